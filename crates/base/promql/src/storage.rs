@@ -2,13 +2,16 @@
 
 use crate::column::is_present;
 use crate::{Error, Millis};
+use peermon_model::names::NODE_JOB;
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL};
-use peermon_model::{Bucket, LabelSet, Selector, SeriesKey, Unit};
+use peermon_model::{Bucket, LabelSet, Principal, Selector, Series, SeriesKey, Unit};
 
 /// How far an instant selector looks back for a sample, unless the series says otherwise.
 pub const LOOKBACK: Millis = peermon_timeseries::LOOKBACK;
 /// The longest time for which a sample stays the value of a series that is rarely measured.
 pub const LOOKBACK_MAX: Millis = 7_200_000;
+/// A host series is measured at this interval, and every second while something uses it.
+const HOST_INTERVAL: Millis = 15_000;
 /// A series that is measured at this interval or more could have gaps with the usual lookback.
 const SLOW_INTERVAL: Millis = LOOKBACK * 9 / 10;
 
@@ -91,6 +94,8 @@ pub struct StoredSeries {
     /// How long a sample remains the value of the series. It should exceed [`LOOKBACK`] for a series
     /// that is measured less often.
     pub lookback: Millis,
+    /// The time between samples when the series is measured least often, if that varies. Otherwise zero.
+    pub slowest_interval: Millis,
     /// The samples in order of time, with no two at the same time.
     pub samples: Vec<Sample>,
     /// `rollups[i]` describes `samples[i]`. Samples beyond its end are single samples.
@@ -104,6 +109,7 @@ impl StoredSeries {
             labels,
             unit: Unit::None,
             lookback: LOOKBACK,
+            slowest_interval: 0,
             samples,
             rollups: Vec::new(),
         }
@@ -144,6 +150,17 @@ impl StoredSeries {
         }
         series.lookback = series.usual_lookback();
         series
+    }
+
+    /// Sets what follows from the description of the series.
+    pub fn described_by(mut self, series: &Series) -> StoredSeries {
+        // A copy has only its author as the producer.
+        let is_copy = matches!(series.producer, Some(Principal::Peer(_)));
+        if series.is_from_host() || (is_copy && series.key.label(JOB) == NODE_JOB) {
+            self.slowest_interval = HOST_INTERVAL;
+        }
+        self.unit = series.unit;
+        self
     }
 
     fn usual_lookback(&self) -> Millis {

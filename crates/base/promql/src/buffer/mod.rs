@@ -328,9 +328,8 @@ impl<F: Fn(&Series) -> bool> Storage for View<'_, F> {
                 let labels = entry.labels.clone();
                 let times = read.start..=read.end;
                 let kind = entry.series.kind;
-                let mut stored = entry.recent.read(labels, kind, times, &track.retention);
-                stored.unit = entry.series.unit;
-                visit(stored)?;
+                let stored = entry.recent.read(labels, kind, times, &track.retention);
+                visit(stored.described_by(&entry.series))?;
             }
         }
         Ok(())

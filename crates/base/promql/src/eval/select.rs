@@ -189,6 +189,7 @@ impl Evaluator<'_> {
                 start,
                 end,
                 time,
+                slowest_interval: series.slowest_interval,
                 parameter: slide.parameters.get(step).copied().unwrap_or_default(),
             };
             // The rollup that ends after the window can begin in it.

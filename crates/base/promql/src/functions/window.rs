@@ -38,6 +38,8 @@ pub(crate) struct Window<'a> {
     pub(crate) end: Millis,
     /// The evaluation time, which differs from `end` if there is an offset.
     pub(crate) time: Millis,
+    /// See [`StoredSeries::slowest_interval`](crate::StoredSeries::slowest_interval).
+    pub(crate) slowest_interval: Millis,
     /// The function's scalar argument.
     pub(crate) parameter: f64,
 }
@@ -107,8 +109,10 @@ fn extrapolated_change(window: &Window<'_>, is_counter: bool) -> Option<f64> {
 
     let covered = seconds(last.time - first.time);
     let interval = covered / (window.count() - 1.0);
+    // The mean says little about the gaps at the ends if the interval has changed in between.
+    let gap_max = interval.max(seconds(window.slowest_interval)) * 1.1;
     let extension = |gap: Millis| match seconds(gap) {
-        gap if gap < interval * 1.1 => gap,
+        gap if gap < gap_max => gap,
         _ => interval / 2.0,
     };
     let mut before = extension(first.time - window.start);

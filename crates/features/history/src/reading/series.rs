@@ -12,10 +12,7 @@ const TIME_MAX: Millis = 1_000_000_000_000_000;
 
 /// Converts a series to the engine's form.
 pub(super) fn to_stored(data: TieredSeries, labels: LabelSet) -> StoredSeries {
-    StoredSeries {
-        unit: data.series.unit,
-        ..StoredSeries::from_parts(labels, &data.rollups, data.samples)
-    }
+    StoredSeries::from_parts(labels, &data.rollups, data.samples).described_by(&data.series)
 }
 
 /// Adds what `copy` has about the times that `data` lacks, so that no sample counts twice.

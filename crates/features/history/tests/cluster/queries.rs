@@ -7,14 +7,15 @@ use super::{
 use futures_util::StreamExt;
 use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive, ReadLog};
 use peermon_api::history::{HistoryQuery, HistorySource};
+use peermon_api::query::Evaluate;
 use peermon_api::select::Selection;
 use peermon_api::{Call, Error, Route, Stream};
 use peermon_history::FEATURE;
 use peermon_history::api::{SqlQuery, WhyQuery};
 use peermon_model::float::STALE;
-use peermon_model::{Kind, NodeId, Series, SeriesKey, Timestamp, Unit, Value};
-use peermon_runtime::testing::Cluster;
-use peermon_runtime::{Context, Feature, now};
+use peermon_model::{Kind, NodeId, Point, Principal, Series, SeriesKey, Timestamp, Unit, Value};
+use peermon_runtime::testing::{Cluster, eventually};
+use peermon_runtime::{Context, Feature, SeriesSpec, now};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -409,4 +410,45 @@ async fn invalid_queries_are_explained() {
             .to_string();
         assert!(error.contains(expected), "{error}");
     }
+}
+
+#[tokio::test]
+async fn rate_of_a_host_series_stays_the_same_when_its_interval_changes() -> TestResult {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    let cx = cluster.node(0);
+    let spec = SeriesSpec {
+        key: SeriesKey::new(cx.host.name(), "node_sent_total"),
+        unit: Unit::None,
+        kind: Kind::Counter,
+        help: "".into(),
+        ttl: Duration::from_hours(1),
+    };
+    let series = cx.bus.register(&Principal::Host, spec)?;
+    let start = ago(400);
+    let seconds = (0..120)
+        .step_by(15)
+        .chain(120..210)
+        .chain((210..=330).step_by(15));
+    let point = |second: u32| Point {
+        series: series.clone(),
+        time: start + Duration::from_secs(second.into()),
+        value: f64::from(1000 + 20 * second),
+    };
+    cx.bus.publish(seconds.map(point).collect());
+
+    let request = Evaluate {
+        query: "rate(node_sent_total[1m])".into(),
+        from: Some(start + Duration::from_secs(60)),
+        to: Some(start + Duration::from_secs(330)),
+        step: Some(1.0),
+        ..Evaluate::default()
+    };
+    let found = async || cx.call(&request).await.ok()?.series.pop();
+    let rates = eventually("the rates", found).await.points;
+    assert_eq!(rates.len(), 271);
+    assert!(
+        rates.iter().all(|(_, rate)| (rate - 20.0).abs() < 1e-9),
+        "{rates:?}"
+    );
+    Ok(())
 }
