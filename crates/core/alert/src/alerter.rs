@@ -202,10 +202,13 @@ impl Alerter {
     }
 
     /// Takes the news that this node has begun to poll a target. Recording rules then end the series
-    /// that an earlier evaluator has left.
+    /// that an earlier evaluator has left, and alerts from before a restart stop waiting for their data.
     pub fn handle_first_poll(&mut self, instance: &str, has_samples: bool) {
         for active in self.rules.iter_mut() {
             active.inherit_instance(instance, has_samples);
+            if active.rule().scope() == Scope::Local {
+                active.parts().1.handle_first_poll(instance, self.seen_at.1);
+            }
         }
     }
 

@@ -520,6 +520,23 @@ fn flood_leaves_room_for_the_host_and_other_producers() {
 }
 
 #[test]
+fn restored_alert_waits_for_its_data_only_until_its_target_is_polled() {
+    let rules = "high = { when = 'm > 0' }";
+    let mut node = Node::with_rules(rules);
+    node.push(SOURCE, "m{instance=polled, job=web}", 1.0);
+    node.push(SOURCE, "m{instance=waiting, job=web}", 1.0);
+    node.run(5);
+
+    node.restart(rules, 1);
+    node.alerter.handle_first_poll("polled", true);
+    for _ in 0..60 {
+        node.run(1);
+    }
+    let alerts = node.alerter.rules().flat_map(|rule| rule.alerts());
+    assert_eq!(Vec::from_iter(alerts.map(|alert| &alert.node)), ["waiting"]);
+}
+
+#[test]
 fn brief_restart_does_not_extend_the_wait_before_firing() {
     let rules = "a = { when = 'x > 0', for = '100s' }";
     for (downtime, fires) in [(30, true), (600, false)] {

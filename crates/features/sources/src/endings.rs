@@ -53,13 +53,20 @@ struct Takeover {
 
 impl Endings {
     /// Returns the instances that this node has ended lately. While it advertises them as its
-    /// targets, the alerts of their dead poller can be closed.
+    /// targets, their alerts can be closed, also those of a dead poller.
     pub(crate) fn instances(&self) -> Option<Summary> {
         let ended = self
             .ended
             .lock()
             .filter(|(_, time)| time.elapsed() < RETENTION);
         ended.map(|(instances, _)| instances)
+    }
+
+    /// Adds to [`Endings::instances`].
+    pub(crate) fn note(&self, ended: &Summary) {
+        let mut instances = self.instances().unwrap_or_default();
+        instances.merge(ended);
+        *self.ended.lock() = Some((instances, Instant::now()));
     }
 
     /// Ends the instance whose `source.up` has this key at `time`, unless this node has that series.
@@ -82,9 +89,9 @@ impl Endings {
         });
         cx.bus.end_foreign(series.map(|series| (series, time)));
 
-        let mut instances = self.instances().unwrap_or_default();
-        instances.insert(&key.target);
-        *self.ended.lock() = Some((instances, Instant::now()));
+        let mut instance = Summary::default();
+        instance.insert(&key.target);
+        self.note(&instance);
         let is_up = false;
         let poll = FirstPoll { key, time, is_up };
         cx.first_polls.send(Arc::new(poll)).ok();

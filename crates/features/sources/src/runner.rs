@@ -120,12 +120,15 @@ impl Runner {
             Some(cx.clone()),
             Arc::clone(&pool.jobs),
         );
+        // An alert that the first poll ends must not look as if its target had moved away.
+        let mut targets = Summary::default();
         if let Some(previous) = previous {
             env.buffer().inherit(&mut previous.env.buffer());
+            targets = previous.state().1;
         }
         let status = Status {
             view: SourceView::default(),
-            targets: Summary::default(),
+            targets,
             size: 0,
             warned: Instant::now(),
         };

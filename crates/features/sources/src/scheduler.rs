@@ -242,6 +242,8 @@ impl Scheduler {
             if plan.elsewhere.contains(id) {
                 runner.env.buffer().hand_over();
                 self.removed.handle_handover(id.clone());
+            } else if !plan.polls.contains_key(id) && !runner.state().1.is_empty() {
+                self.pool.endings.note(&runner.state().1);
             }
             plan.polls.contains_key(id)
         });

@@ -14,7 +14,7 @@ use crate::moment::is_live;
 use crate::rule::Scope;
 use crate::rules::Rules;
 use crate::summary::Summary;
-use peermon_model::names::JOB;
+use peermon_model::names::{JOB, NO_INSTANCE};
 use peermon_model::{Instant, MemberState, NodeEntry, NodeId, Timestamp};
 use peermon_targets::Summary as Polled;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,8 +24,6 @@ use std::time::Duration;
 const HANDOVER: Duration = Duration::from_secs(30);
 /// How long an alert stays open while the rules of its target's new poller fail.
 const RESULTS_WAIT: Duration = Duration::from_mins(15);
-/// How long a node waits for the data of a target that it still polls.
-const DATA_WAIT: Duration = Duration::from_mins(6);
 /// Time for this node's table to agree with those of the others.
 const TABLE_LAG: Duration = Duration::from_secs(3);
 /// Time for a new rule to reach this node.
@@ -316,12 +314,15 @@ impl Evidence<'_, '_> {
             return self.judge_successors(episode, absence, &successors);
         }
 
-        // The origin's own rule waits longer for its data after a restart.
         let elapsed = view.now() - absence.alone_since;
         let is_polled = pollers(view, episode).next().is_some();
         let cause = match view.is_up(origin) {
             true if is_polled => {
-                (origin == view.me() && elapsed > DATA_WAIT).then_some(Cause::MissingData)?
+                // A rule that still has the alert is waiting for its data, and will end it itself.
+                let rules = self.rules.named(&episode.alert.name);
+                let is_kept =
+                    (rules.flat_map(ActiveRule::alerts)).any(|one| one.id == episode.alert.id);
+                (origin == view.me() && !is_kept).then_some(Cause::MissingData)?
             }
             true => Cause::MissingData,
             false => self
@@ -494,5 +495,8 @@ pub(super) fn pollers<'a>(
 
 /// Returns whether a node may poll the target that an episode is about. False positives are possible.
 pub(super) fn is_polled_by(node: &NodeEntry, episode: &Episode) -> bool {
-    Polled::may_poll(node, [&episode.alert.node])
+    match episode.alert.node.is_empty() {
+        true => Polled::may_poll(node, [&NO_INSTANCE.into()]),
+        false => Polled::may_poll(node, [&episode.alert.node]),
+    }
 }

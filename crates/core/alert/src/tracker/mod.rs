@@ -15,7 +15,7 @@ use crate::shared::Coverage;
 use crate::state::{Lifecycle, Reading};
 use lookup::Lookup;
 use peermon_api::{Alert, AlertState};
-use peermon_model::names::{INSTANCE, NAME_LABEL};
+use peermon_model::names::{INSTANCE, NAME_LABEL, NO_INSTANCE};
 use peermon_model::{LabelSet, NodeId, Timestamp, Unit};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -27,6 +27,8 @@ use trends::Trends;
 const ALERTS_MAX: usize = 10_240;
 /// The least time that a restored alert waits for its data to return.
 const RESTORE_GRACE: Duration = Duration::from_mins(5);
+/// How long it waits after the first poll of its target, besides the rule's window.
+const RESTORE_GRACE_POLLED: Duration = Duration::from_secs(5);
 /// How long it waits for its node to appear in the table.
 const RESTORE_GRACE_MEMBER: Duration = Duration::from_hours(24);
 /// How long it waits if missing data looks the same as a recovery.
@@ -81,6 +83,9 @@ struct Tracked {
     /// When the alert was restored, if no data has arrived since.
     #[serde(skip)]
     restored: Option<Timestamp>,
+    /// When its target was first polled after that.
+    #[serde(skip)]
+    polled: Option<Timestamp>,
     /// When its data first returned after that, and whether the alert was firing then.
     #[serde(skip)]
     resumed: Option<(Timestamp, bool)>,
@@ -304,6 +309,16 @@ impl Tracker {
         }
     }
 
+    /// Takes the first poll of an instance, after which its restored alerts have little to wait for.
+    pub(crate) fn handle_first_poll(&mut self, instance: &str, now: Timestamp) {
+        for (labels, tracked) in &mut self.alerts {
+            if tracked.restored.is_some() && labels.get(INSTANCE).unwrap_or(NO_INSTANCE) == instance
+            {
+                tracked.polled = Some(now);
+            }
+        }
+    }
+
     /// Prepares the alerts for a new version of their rule.
     pub(crate) fn handle_rule_change(&mut self, has_new_query: bool) {
         for tracked in self.alerts.values_mut() {
@@ -324,7 +339,11 @@ impl Tracker {
             tracked.lifecycle.handle_clock_step(step);
             tracked.is_saved = false;
             let resumed = tracked.resumed.iter_mut().map(|(time, _)| time);
-            let times = tracked.restored.iter_mut().chain(resumed);
+            let times = tracked
+                .restored
+                .iter_mut()
+                .chain(resumed)
+                .chain(&mut tracked.polled);
             for time in times.chain(&mut tracked.doubted_since) {
                 step.apply(time);
             }
@@ -367,6 +386,7 @@ impl Tracker {
             }
             tracked.subject = tracked.subject.as_ref().map(relabel);
             tracked.restored = Some(moment.wall);
+            tracked.polled = None;
             tracked.last = None;
             tracked.is_outdated = true;
             tracked.is_saved = false;
@@ -593,7 +613,10 @@ impl Tracked {
             }
             _ => return false,
         };
-        (self.restored).is_some_and(|time| setting.moment.wall < time + grace)
+        let now = setting.moment.wall;
+        let grace_polled = RESTORE_GRACE_POLLED + setting.rule.window();
+        (self.restored).is_some_and(|time| now < time + grace)
+            && self.polled.is_none_or(|time| now < time + grace_polled)
     }
 
     /// Applies a verdict. Returns the alert if the change is worth recording.
