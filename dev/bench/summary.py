@@ -23,6 +23,7 @@ import urllib.request
 
 sys.dont_write_bytecode = True
 import history_import
+import profiles
 from history_import import ask, wait_until_ready
 from targets import free_port, start
 
@@ -36,6 +37,7 @@ def main():
     parser.add_argument("--bench", default="target/release/peermon-bench", help="the program that generates a large host")
     parser.add_argument("--only", nargs="+", choices=parts, default=list(parts), help="parts to run")
     parser.add_argument("--seconds", type=int, default=90, help="length of each measurement")
+    parser.add_argument("--profile", action="store_true", help="also print where the daemon's costs are; needs perf and symbols")
     options = parser.parse_args()
 
     print("| In the same run | peermon | The other | Result | Target |\n| --- | --- | --- | --- | --- |", flush=True)
@@ -54,7 +56,8 @@ def idle(rig):
     began = time.time()
     time.sleep(WARM_UP)
 
-    ours, theirs = rig.measure(members[0], netdata)
+    with rig.profile("idle", members[0]):
+        ours, theirs = rig.measure(members[0], netdata)
     row("CPU of an idle member, against Netdata, on a quiet machine", ours.cpu, theirs.cpu, "{:.2%}", 0.15)
     row("Resident memory, against node_exporter", resident(members[0]), resident(exporter), "{:.1f} MiB", 1)
     row("Wake-ups per second", ours.wake_ups, None, "{:.0f}", 15)
@@ -70,13 +73,16 @@ def idle(rig):
     members[0].instance, prometheus.instance = "n0", exporter.address
     for title, matcher in (("", 'instance="$node"'), (", with a pattern", 'instance=~"$node|other.*"')):
         panels = [panel(name, matcher) for name in sorted(names) if name.startswith("node_")]
-        ours, theirs = query_costs([members[0], prometheus], panels, began, time.time(), 15)
+        with rig.profile(f"queries as recorded{title}", members[0]):
+            ours, theirs = query_costs([members[0], prometheus], panels, began, time.time(), 15)
         row(f"Queries on data as recorded{title}, against Prometheus", ours, theirs, "{:.2f} s", 0.5)
 
     for _ in range(8):
         urllib.request.urlopen(f"http://{members[0].address}/metrics").read()
         query_costs(members[:1], panels[:20], began, time.time(), 15)
         time.sleep(5)
+    if rig.options.profile:
+        profiles.print_memory(members[0].pid)
     row("Resident memory while scraped and queried", resident(members[0]), resident(exporter), "{:.1f} MiB", 1)
 
 
@@ -88,7 +94,8 @@ def scrape(rig):
     source = f'kind = "prometheus"\nname = "app"\ntarget = "http://{address}/"\ninterval = "10s"\nseries_max = 20000\n'
     servers = [rig.daemon(0, f"[[source]]\n{source}"), rig.prometheus(address, 10)]
     time.sleep(WARM_UP)
-    ours, theirs = rig.measure(*servers)
+    with rig.profile("10,000 series", servers[0]):
+        ours, theirs = rig.measure(*servers)
     assert all(ask(one.url, "count(app_0_total)", time.time()) == [100] for one in servers)
     row("CPU with 10,000 scraped series, against Prometheus", ours.cpu, theirs.cpu, "{:.2%}", 1)
 
@@ -97,7 +104,17 @@ def host(rig):
     """The large host of `make bench-large`."""
     command = [rig.options.bench, "large", "--only", "host", "--peermon", rig.options.peermon]
     command += ["--warm-up", str(WARM_UP), "--seconds", str(rig.options.seconds)]
-    output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    bench = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+    if rig.options.profile:
+        # Generating the host takes a while, and the daemon starts after that.
+        while not (daemons := [pid for pid in family(bench.pid) if "\0daemon\0" in read(f"/proc/{pid}/cmdline")]):
+            assert bench.poll() is None, "the benchmark has exited"
+            time.sleep(1)
+        time.sleep(WARM_UP)
+        with profiles.record("256 CPUs", daemons[:1]):
+            time.sleep(rig.options.seconds - 2)
+    output, _ = bench.communicate()
+    assert bench.returncode == 0, "the benchmark has failed"
     ours, theirs = (float(line.split("%")[0].split()[-1]) for line in output.splitlines() if " % " in line and "MB" in line)
     row("CPU on the 256-CPU host, against node_exporter with Prometheus", ours, theirs, "{:.2f}%", 1)
 
@@ -122,7 +139,8 @@ def queries(rig):
 
     panels = [panel(name, 'job="bench"') for name in names]
     for title, span, step in (("an hour", 3600, 15), ("20 hours", 72_000, 120)):
-        ours, theirs = query_costs([daemon, victoria], panels, end - span, end, step)
+        with rig.profile(f"queries over {title}", daemon):
+            ours, theirs = query_costs([daemon, victoria], panels, end - span, end, step)
         row(f"Queries on equal data over {title}, against VictoriaMetrics", ours, theirs, "{:.2f} s", 1)
 
 
@@ -136,7 +154,8 @@ def cluster(rig):
         assert ask(members[0].url, "count(node_load1)", time.time()) == [len(members)]
         return (sum(map(cpu_seconds, members)) - before) * 1000
 
-    first = cost()
+    with rig.profile("first query", *members):
+        first = cost()
     row("First query over 40 nodes, against a repeat", first, min(cost() for _ in range(3)), "{:.0f} ms", 2)
 
 
@@ -197,6 +216,9 @@ class Rig:
         user = "root" if os.geteuid() == 0 else ""
         text = f"[global]\nrun as user = {user}\n[directories]\n{places}[web]\nbind to = 127.0.0.1:{free_port()}\n"
         return self.start(["netdata", "-D", "-c", self.write("netdata.conf", text)])
+
+    def profile(self, title, *daemons):
+        return profiles.record(title, [one.pid for one in daemons]) if self.options.profile else contextlib.nullcontext()
 
     def measure(self, *processes):
         """Returns the share of a CPU and the wake-ups per second of each."""
