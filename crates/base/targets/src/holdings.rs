@@ -22,7 +22,9 @@ pub struct Holdings {
     pub until: Timestamp,
     /// Changes whenever the response to [`ListHeld`] does.
     pub version: u32,
-    /// No result that one of its rules has recorded from an incomplete answer is later.
+    /// The metrics that its rules have recorded from incomplete answers.
+    pub incomplete: Summary,
+    /// None of those results is later.
     pub incomplete_until: Timestamp,
 }
 
@@ -37,12 +39,14 @@ impl Holdings {
         let (until, rest) = rest.split_first_chunk()?;
         let (current, rest) = rest.split_first_chunk::<BYTES>()?;
         let (former, rest) = rest.split_first_chunk::<BYTES>()?;
+        let (incomplete, rest) = rest.split_first_chunk().unwrap_or((&[0; BYTES], &[]));
         let incomplete_until = rest.first_chunk().copied().unwrap_or_default();
         Some(Holdings {
             current: Summary(*current),
             former: Summary(*former),
             until: Timestamp(i64::from_le_bytes(*until)),
             version: u32::from_le_bytes(*version),
+            incomplete: Summary(*incomplete),
             incomplete_until: Timestamp(i64::from_le_bytes(incomplete_until)),
         })
     }
@@ -76,7 +80,8 @@ impl Holdings {
         let version = self.version.to_le_bytes();
         let until = self.until.0.to_le_bytes();
         let mut bytes = [&version[..], &until, &self.current.0, &self.former.0].concat();
-        if self.incomplete_until != Timestamp::default() {
+        if !self.incomplete.is_empty() {
+            bytes.extend(self.incomplete.0);
             bytes.extend(self.incomplete_until.0.to_le_bytes());
         }
         bytes

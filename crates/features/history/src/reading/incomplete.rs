@@ -4,7 +4,7 @@
 
 use peermon_api::query::{Evaluate, Evaluation, IncompleteRecord};
 use peermon_model::names::{
-    INSTANCE, MISSING_LABEL, RECORD_LABEL, RULE_INCOMPLETE, RULES_INSTANCE,
+    INSTANCE, MISSING_LABEL, NAME_LABEL, RECORD_LABEL, RULE_INCOMPLETE, RULES_INSTANCE,
 };
 use peermon_model::{Selector, Timestamp};
 use peermon_promql::{Detail, LOOKBACK, Millis, Read};
@@ -24,14 +24,13 @@ impl Check {
     pub(super) fn new(cx: &Context, reads: impl FnOnce() -> Vec<Read>) -> Option<Check> {
         let table = cx.host.table();
         let holdings = table.nodes.iter().filter_map(Holdings::of);
-        let until = holdings.map(|holdings| holdings.incomplete_until).max();
-        let until = until.filter(|until| *until != Timestamp::default())?;
+        let holdings = Vec::from_iter(holdings.filter(|one| !one.incomplete.is_empty()));
+        if holdings.is_empty() {
+            return None;
+        }
 
-        let is_built_in = |name: &str| cx.bus.builtin().find(name).is_some();
         let mut reads = reads();
-        reads.retain(|read| {
-            read.start <= until.as_millis() && !read.selector.name().is_some_and(is_built_in)
-        });
+        reads.retain(|read| holdings.iter().any(|one| may_have(one, read)));
         // An instant selector returns the last result, which replaces those before it.
         let start = |read: &Read| match read.detail {
             Detail::Latest => (read.start + LOOKBACK).min(read.end),
@@ -79,6 +78,14 @@ impl Check {
         };
         missing.into_iter().map(record).collect()
     }
+}
+
+/// Returns whether a node may have an incomplete result that `read` selects.
+fn may_have(holdings: &Holdings, read: &Read) -> bool {
+    let is_recorded = |name: &String| holdings.incomplete.may_contain(name);
+    let names = read.selector.possible_values(NAME_LABEL);
+    read.start <= holdings.incomplete_until.as_millis()
+        && names.is_none_or(|names| names.iter().any(is_recorded))
 }
 
 /// Describes a record for the warnings of an answer.

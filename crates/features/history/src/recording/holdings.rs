@@ -4,7 +4,7 @@ use crate::store::worker::{Arrivals, Worker};
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use peermon_api::{Call, Error, Route};
-use peermon_model::names::{JOB, RULES_INSTANCE};
+use peermon_model::names::{JOB, RECORD_LABEL, RULES_INSTANCE};
 use peermon_model::{Extension, NodeId, Selector, SeriesKey, Timestamp};
 use peermon_runtime::{BatchReceiver, Context, is_live, now};
 use peermon_storage::{Listing, SeriesFilter, Store};
@@ -79,6 +79,8 @@ struct Index {
     jobs: BTreeMap<String, Job>,
     /// What the copies have that queries must read here, because their authors cannot serve it.
     copies: BTreeMap<NodeId, Index>,
+    /// The metrics that rules have recorded from incomplete answers.
+    incomplete: Summary,
     bytes: usize,
     is_loading: bool,
     /// The instances that were last advertised as current.
@@ -352,7 +354,10 @@ impl Index {
         if self.is_full() {
             return false;
         }
-        let before = self.bytes;
+        let before = (self.bytes, self.incomplete);
+        if key.target == RULES_INSTANCE {
+            self.incomplete.insert(key.label(RECORD_LABEL));
+        }
         let name = key.label(JOB);
         if !self.jobs.contains_key(name) {
             self.bytes += name.len() + NAME_BYTES;
@@ -372,7 +377,7 @@ impl Index {
         let is_resumed = seen.is_current && !known.is_current;
         known.is_current |= seen.is_current;
         known.last = known.last.max(seen.last);
-        is_resumed || self.bytes > before
+        is_resumed || (self.bytes, self.incomplete) != before
     }
 
     fn is_any_full(&self) -> bool {
@@ -397,6 +402,13 @@ impl Index {
             if job.instances.values().any(|seen| seen.last >= recent) {
                 job.metrics.extend(old.metrics);
             }
+        }
+        if stored
+            .jobs
+            .values()
+            .any(|job| job.instances.contains_key(RULES_INSTANCE))
+        {
+            stored.incomplete.merge(&self.incomplete);
         }
         stored.copies = std::mem::take(&mut self.copies);
         stored.recount();
@@ -461,6 +473,9 @@ impl Index {
                     holdings.until = holdings.until.max(seen.last);
                 }
             }
+        }
+        for index in self.copies.values().chain([&*self]) {
+            holdings.incomplete.merge(&index.incomplete);
         }
         if self.is_any_full() {
             holdings.current = Summary::ALL;
