@@ -624,21 +624,17 @@ impl ActiveRule {
         };
         let jobs = live.jobs();
         let is_gone = |name: &String| !jobs.contains_key(name.as_str());
-        if self.rule.rule().record.is_some() {
-            self.shared.confirm_departures(is_gone);
-        }
         let formerly_shared = self.shared.instances.iter().filter(|name| is_gone(name));
         let continued = formerly_shared.filter(|name| sharing.is_recorded_elsewhere(name));
         let moved = &mut self.output.moved;
         moved.extend(continued.cloned());
         moved.retain(is_gone);
 
-        self.shared.set_instances(sharing.find(
-            round.moment,
-            &self.rule,
-            &jobs,
-            round.uptime < WARM_UP,
-        ));
+        let found = sharing.find(round.moment, &self.rule, &jobs, round.uptime < WARM_UP);
+        if self.rule.rule().record.is_some() {
+            self.shared.confirm_departures(&found);
+        }
+        self.shared.set_instances(found);
         // Alerts outlast their data, and so must the knowledge that it has moved.
         let mut continued = match self.tracker.is_active() {
             true => moved.clone(),

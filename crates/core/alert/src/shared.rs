@@ -47,7 +47,7 @@ pub(crate) struct Shared {
     settled: BTreeSet<String>,
     /// Those that are shared whatever samples this node has, and for how many more results.
     inherited: BTreeMap<String, u8>,
-    /// Those of which this node has no more samples, and which have had their last query.
+    /// Those that are no longer found to be shared, and for which a last query has been planned.
     departed: BTreeSet<String>,
     /// Those whose last result had series that this node's samples do not give.
     with_foreign_results: BTreeSet<String>,
@@ -74,16 +74,14 @@ impl Shared {
         self.due = Instant::ZERO;
     }
 
-    /// Queries once more the instances that this node has lost. Only that shows whether their results
-    /// have ended, or continue on another node.
-    pub(crate) fn confirm_departures(&mut self, is_gone: impl Fn(&String) -> bool) {
-        self.departed
-            .retain(|name| is_gone(name) && self.instances.contains(name));
-        for name in self.instances.iter().filter(|name| is_gone(name)) {
-            if self.departed.insert(name.clone()) {
-                self.inherited.entry(name.clone()).or_insert(1);
-            }
+    /// Queries once more the instances that are no longer among those `found` to be shared. Only that
+    /// shows which of their results have ended, and which continue on another node.
+    pub(crate) fn confirm_departures(&mut self, found: &BTreeSet<String>) {
+        let leaving = &self.instances - found;
+        for name in leaving.difference(&self.departed) {
+            self.inherited.entry(name.clone()).or_insert(1);
         }
+        self.departed = leaving;
     }
 
     /// Takes the failure of a query for `asked`.

@@ -484,8 +484,9 @@ impl Open {
         let now = view.now();
         let is_due = if episode.witnesses.is_empty() {
             let is_recent = |since| since - self.opened < SAME_CAUSE && since >= self.opened;
+            // A node that starts is in a minority for a moment, which says nothing about earlier readings.
             view.minority_since.is_some_and(is_recent)
-                && view.moment.wall.since(episode.fired) < 2 * SAME_CAUSE
+                && view.moment.wall.since(episode.fired) < (2 * SAME_CAUSE).min(view.uptime)
                 && candidate.reads_silence(view, episode)
         } else {
             let is_outdated = candidate.firing.holds_for.is_some()
