@@ -532,7 +532,10 @@ fn restored_alert_waits_for_its_data_only_until_its_target_is_polled() {
     for _ in 0..60 {
         node.run(1);
     }
-    let alerts = node.alerter.rules().flat_map(|rule| rule.alerts());
+    let alerts = node
+        .alerter
+        .rules()
+        .flat_map(peermon_alert::ActiveRule::alerts);
     assert_eq!(Vec::from_iter(alerts.map(|alert| &alert.node)), ["waiting"]);
 }
 
