@@ -12,7 +12,7 @@ use peermon_promql::Millis;
 use peermon_storage::TieredSeries;
 use peermon_timeseries::Bucket;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The interval that is assumed if no recording has two samples.
@@ -108,18 +108,22 @@ struct Stretch {
 
 /// Returns the one series that queries see. There must be a recording.
 ///
-/// It follows the runs of the one of `targets` whose polls measured it. Any other series, such as
-/// the result of a rule, has runs of its own.
+/// It follows the runs of the `targets` whose polls measured it. There can be several, such as two
+/// gateways with the same series. Any other series, such as the result of a rule, has runs of its own.
 pub(super) fn combine(mut recordings: Recordings, targets: &[&Runs]) -> TieredSeries {
-    let has_polled = |runs: &&&Runs| recordings.iter().any(|(id, data)| runs.polled(id, data));
-    if let Some(target) = targets.iter().find(has_polled) {
-        let is_polled =
-            |recorder: &Recorder, data: &mut TieredSeries| target.polled(recorder, data);
-        let polled = Recordings::from_iter(recordings.extract_if(.., is_polled));
-        if let Some(recorder) = polled.keys().next() {
-            recordings.insert(*recorder, target.select(&polled));
+    for (index, target) in targets.iter().enumerate() {
+        let polled = target.take_polled(&mut recordings);
+        let Some(recorder) = polled.keys().next() else {
+            continue;
+        };
+        let mut parts = Recordings::from([(*recorder, target.select(&polled))]);
+        if !recordings.is_empty() {
+            let others = combine(recordings, &targets[index + 1..]);
+            parts.insert(Recorder::Unknown, others);
         }
+        return combine(parts, &[]);
     }
+
     if recordings.len() > 1 {
         return Runs::new(&recordings, |_| Finding::Success, Millis::MAX).select(&recordings);
     }
@@ -164,21 +168,18 @@ impl Runs {
         }
     }
 
-    /// Returns whether the samples have the times of the recorder's polls.
-    fn polled(&self, recorder: &Recorder, data: &TieredSeries) -> bool {
-        let Some(polls) = self.polls.get(recorder) else {
-            return false;
-        };
-        let is_poll = |time: Millis| {
-            let next = polls.partition_point(|poll| *poll < time - TIME_TOLERANCE);
-            polls
-                .get(next)
-                .is_some_and(|poll| *poll <= time + TIME_TOLERANCE)
-        };
-        // The first can be the backdated baseline of a counter, and a crash can cut the last poll.
-        let samples = data.buckets().filter(|(_, bucket)| !bucket.is_end());
-        let mut times = samples.take(3).map(|(_, bucket)| bucket.time).peekable();
-        times.peek().is_none() || times.any(is_poll)
+    /// Removes and returns the samples that the polls of this target have measured.
+    fn take_polled(&self, recordings: &mut Recordings) -> Recordings {
+        let mut polled = Recordings::new();
+        for (recorder, polls) in &self.polls {
+            let Some(data) = recordings.remove(recorder) else {
+                continue;
+            };
+            let (own, others) = split_by_polls(data, polls);
+            polled.extend(own.map(|own| (*recorder, own)));
+            recordings.extend(others.map(|others| (*recorder, others)));
+        }
+        polled
     }
 
     /// Takes each run's samples from its recorder. The series ends where a run begins without it.
@@ -219,6 +220,47 @@ impl Runs {
         let last = self.polls.get(&run.recorder).and_then(|polls| polls.last());
         last.is_some_and(|last| *last > run.last)
     }
+}
+
+/// Divides a recording into the samples that have the times of `polls`, and the others.
+///
+/// A sample between polls goes with its neighbours unless the next or the previous one is like it:
+/// the first can be the backdated baseline of a counter, and a crash can cut the last poll.
+fn split_by_polls(
+    data: TieredSeries,
+    polls: &[Millis],
+) -> (Option<TieredSeries>, Option<TieredSeries>) {
+    let is_poll = |time: Millis| {
+        let next = polls.partition_point(|poll| *poll < time - TIME_TOLERANCE);
+        (polls.get(next)).is_some_and(|poll| *poll <= time + TIME_TOLERANCE)
+    };
+    let values = data.buckets().filter(|(_, bucket)| !bucket.is_end());
+    let values = Vec::from_iter(values.map(|(width, b)| (b.time, width, is_poll(b.time))));
+    if !values.is_empty() && values.iter().all(|(_, _, is_poll)| !is_poll) {
+        return (None, Some(data));
+    }
+
+    // The time of a rollup says little, because the series may have paused within it.
+    let stretches = values.chunk_by(|a, b| a.2 == b.2);
+    let is_foreign = |stretch: &&[(Millis, Millis, bool)]| {
+        !stretch[0].2 && stretch.iter().filter(|(_, width, _)| *width == 0).count() > 1
+    };
+    let foreign = stretches.filter(is_foreign).flatten();
+    let foreign = BTreeSet::from_iter(foreign.map(|(time, ..)| *time));
+    if foreign.is_empty() {
+        return (Some(data), None);
+    }
+
+    let mut own = TieredSeries::new(Arc::clone(&data.series));
+    let mut others = own.clone();
+    let mut is_own = true;
+    for (width, bucket) in data.buckets() {
+        if !bucket.is_end() {
+            is_own = !foreign.contains(&bucket.time);
+        }
+        if is_own { &mut own } else { &mut others }.push(width, bucket);
+    }
+    (Some(own), Some(others))
 }
 
 /// The polls that have been chosen so far.
@@ -456,6 +498,19 @@ pub(super) mod tests {
         let up = ["0=1 10=1", "25=1 35=1"];
         check(&up, &["2=7 17=7", "32=8"], "2=7 17=7 32=8");
         check(&[], &["2=7 17=7", "20=x"], "2=7 17=7 20=x");
+    }
+
+    #[test]
+    fn series_of_two_targets_outlasts_either() {
+        // The first target moves and is then removed. The second takes its series over.
+        let up = ["0=1 10=1", "22=1 32=1 35=x"];
+        let series = ["0=5 10=5 16=5 26=5 36=5 46=5", "22=5 32=5 35=x"];
+        check(&up, &series, "0=5 10=5 22=5 32=5 46=5");
+
+        // The other way round, the second target ends first.
+        let up = ["40=1 50=1", "62=1 72=1"];
+        let series = ["3=5 13=5 18=x 40=5 50=5", ""];
+        check(&up, &series, "3=5 13=5 18=x 40=5 50=5 62=x");
     }
 
     #[test]
