@@ -58,7 +58,7 @@ pub struct StoredProcesses {
     /// When the list was recorded, in Unix seconds.
     pub time: Timestamp,
     /// The list.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "peermon_api::codec::flattened")]
     pub usage: ProcessesResponse,
 }
 

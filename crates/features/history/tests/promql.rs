@@ -566,15 +566,16 @@ async fn hung_node_gives_a_warning_and_many_queries_wait_for_their_turn() -> Tes
     };
     fixture.publish(0, "n0", "g", [(ago(1, 1), 1.0)]);
     fixture.publish(1, "n1", "g", [(ago(1, 1), 2.0)]);
+
+    let request = instant(r#"sum(g{instance=~"n0|n1"})"#, None);
+    let answers = future::join_all((0..100).map(|_| fixture.check(0, &request))).await;
+    assert!(answers.iter().all(|found| found.warnings.is_empty()));
+
     let request = Evaluate {
         timeout: Some(4.0),
         ..instant("sum(g)", None)
     };
     assert_eq!(unanswered(&fixture.check(0, &request).await), ["n2"]);
-
-    let request = instant(r#"sum(g{instance=~"n0|n1"})"#, None);
-    let answers = future::join_all((0..100).map(|_| fixture.check(0, &request))).await;
-    assert!(answers.iter().all(|found| found.warnings.is_empty()));
     Ok(())
 }
 

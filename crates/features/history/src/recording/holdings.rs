@@ -256,6 +256,7 @@ impl Held {
     async fn follow_own_log(self, worker: Worker) {
         loop {
             let listing = self.0.listing.lock().await;
+            let was_restored = worker.is_restored();
             let stored = self.read_log(&worker, None).await;
             let pause = match stored {
                 Ok(_) => RELOAD_INTERVAL,
@@ -272,7 +273,12 @@ impl Held {
             }
             drop(listing);
             self.0.changed.notify_one();
-            sleep(pause).await;
+            if was_restored {
+                sleep(pause).await;
+            } else {
+                // The pages that holders return can have further instances.
+                timeout(pause, worker.restored()).await.ok();
+            }
         }
     }
 

@@ -8,7 +8,7 @@ use peermon_model::{NodeId, Principal};
 use peermon_runtime::{Context, Slots, now};
 use peermon_storage::ExportCursor;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::timeout;
 
 /// Batches that are read at the same time, and those of one node.
 const READS_MAX: usize = 4;
@@ -17,7 +17,6 @@ const READS_PER_NODE_MAX: usize = 1;
 const RANGES_MAX: usize = 4096;
 /// How long a request waits for a node that has just started, before it gets an empty batch.
 const RESTORE_WAIT: Duration = Duration::from_secs(2);
-const RESTORE_POLL: Duration = Duration::from_millis(20);
 
 pub(crate) fn register(cx: &Context, worker: &Worker) {
     let reads = Slots::new(READS_MAX, READS_PER_NODE_MAX);
@@ -33,12 +32,8 @@ async fn serve(
         return Err(Error::BadRequest("the position has too many ranges".into()));
     }
     // A batch counts as done, even if some of its pages were still on their way back from a holder.
-    let deadline = Instant::now() + RESTORE_WAIT;
-    while !worker.is_restored() {
-        if Instant::now() >= deadline {
-            return Ok(LogPage::default());
-        }
-        sleep(RESTORE_POLL).await;
+    if timeout(RESTORE_WAIT, worker.restored()).await.is_err() {
+        return Ok(LogPage::default());
     }
     let _slot = reads.acquire(&Principal::Peer(reader)).await;
     let start = worker.run(|store| Ok(store.start_export(request, seconds(now()))));

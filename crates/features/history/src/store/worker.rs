@@ -19,12 +19,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::time::timeout_at;
 
 /// The error of a node without a store.
 pub(crate) const HISTORY_OFF: &str = "history is off; set history.enabled = true on that node";
 
 /// The time limit for reading one node's store.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// For this long after the start, reads wait for the holders to return the pages that a crash has
+/// lost. A holder that needs longer serves them itself.
+const RESTORE_WAIT: Duration = Duration::from_secs(5);
 /// The time after which a long read or maintenance lets other jobs run.
 const SLICE: Duration = Duration::from_millis(20);
 /// Jobs that can wait for the thread. Further callers wait for room.
@@ -80,6 +84,7 @@ pub(crate) struct Worker {
     reads: Slots,
     signals: Arc<Signals>,
     is_enabled: bool,
+    started: tokio::time::Instant,
 }
 
 /// What the thread and its callers tell each other without a job.
@@ -90,7 +95,7 @@ struct Signals {
     /// the thread told itself would wake the runtime again.
     has_arrivals: Notify,
     has_holders: AtomicBool,
-    is_restored: AtomicBool,
+    is_restored: watch::Sender<bool>,
     damage: Mutex<Damage>,
 }
 
@@ -119,6 +124,7 @@ impl Worker {
             reads: Slots::new(READS_MAX, READS_PER_NODE_MAX),
             signals: Arc::default(),
             is_enabled: config.enabled,
+            started: tokio::time::Instant::now(),
         };
         if !config.enabled {
             return worker;
@@ -212,8 +218,10 @@ impl Worker {
     }
 
     /// Gives a read the pages that the store has now. The caller decodes them, so that it delays
-    /// neither the recording nor other reads.
+    /// neither the recording nor other reads. After a start, it waits up to [`RESTORE_WAIT`].
     pub(crate) async fn start_read(&self, cursor: TierCursor) -> Result<TierCursor, Error> {
+        let deadline = self.started + RESTORE_WAIT;
+        timeout_at(deadline, self.restored()).await.ok();
         self.run(|store| Ok(store.start_read(cursor))).await
     }
 
@@ -249,12 +257,20 @@ impl Worker {
 
     /// Says that the holders have returned whatever this node had lost before its start.
     pub(crate) fn set_restored(&self) {
-        self.signals.is_restored.store(true, Ordering::Relaxed);
+        self.signals.is_restored.send_replace(true);
     }
 
     /// Returns whether that has been said, or history is off.
     pub(crate) fn is_restored(&self) -> bool {
-        !self.is_enabled || self.signals.is_restored.load(Ordering::Relaxed)
+        !self.is_enabled || *self.signals.is_restored.borrow()
+    }
+
+    /// Waits for [`Worker::is_restored`].
+    pub(crate) async fn restored(&self) {
+        let mut changes = self.signals.is_restored.subscribe();
+        while !self.is_restored() {
+            changes.changed().await.ok();
+        }
     }
 
     /// Returns the damage that the store has found recently.

@@ -3,6 +3,7 @@
 use super::{
     TestResult, ago, emit, publish, query, values, wait_for_copy, wait_for_replica, wait_for_values,
 };
+use futures_util::TryStreamExt;
 use peermon_api::history::{HistoryQuery, StoredEventsQuery};
 use peermon_history::FEATURE;
 use peermon_history::api::StoredCopiesQuery;
@@ -186,5 +187,30 @@ async fn series_polled_about_a_member_outlive_their_poller() -> TestResult {
         (response.series.first()?.points[0].1 == 300.0).then_some(())
     })
     .await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn first_query_after_a_crash_has_what_only_the_holders_had() -> TestResult {
+    let cluster = Cluster::new(2, &[FEATURE]);
+    publish(&cluster.node(0), "cpu.busy", ago(9), &[0.5]).await;
+    wait_for_replica(&cluster.node(1)).await;
+
+    // The node sends these at once, but does not write them yet.
+    publish(&cluster.node(0), "mem.available", ago(9), &[1.0, 2.0]).await;
+    let holder = cluster.node(1);
+    let request = super::ReadTiers::of_copies("mem.available{instance=n0}");
+    eventually("the unsaved samples", async || {
+        let mut found = holder
+            .peer_subscribe(holder.host.id(), &request)
+            .await
+            .ok()?;
+        found.try_next().await.ok()?
+    })
+    .await;
+
+    cluster.crash(0);
+    let response = cluster.restart(0).call(&query("mem.available")).await?;
+    assert_eq!(values(&response), [1.0, 2.0]);
     Ok(())
 }
