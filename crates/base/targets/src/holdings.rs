@@ -56,12 +56,12 @@ impl Holdings {
         (node.record.extensions.get(&Extension::HOLDINGS)).is_some_and(Vec::is_empty)
     }
 
-    /// Returns the instances of which `node` may have samples from `since` on. For a running node that does
-    /// not know yet, that is all of them.
+    /// Returns the instances of which `node` may have samples from `since` on. For a node that does not
+    /// know yet, or died before it knew, that is all of them.
     pub fn since(node: &NodeEntry, since: Timestamp) -> Summary {
         match Holdings::of(node) {
             Some(holdings) => holdings.instances_since(since),
-            None if node.state.is_live() && Holdings::is_loading(node) => Summary::ALL,
+            None if Holdings::is_loading(node) => Summary::ALL,
             None => Summary::default(),
         }
     }
