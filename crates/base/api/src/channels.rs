@@ -254,7 +254,7 @@ pub struct MetricList {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct MetricSeries {
     /// The latest sample.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "crate::codec::flattened")]
     pub sample: WatchSample,
     /// Gauge or counter.
     pub kind: Kind,

@@ -39,15 +39,15 @@ macro_rules! encode_body {
     };
 }
 
-/// Decodes `$bytes`, the body of a `$part` of `$method`.
+/// Decodes `$bytes`, the body of a `$part` of `$method`. `$decode_json` is for the public API.
 macro_rules! decode_body {
-    ($method:expr, $bytes:expr, $part:expr) => {
+    ($method:expr, $bytes:expr, $part:expr, $decode_json:ident) => {
         if const { $method.is_binary() } {
             decode_binary($bytes, $part, $part.memory_max($method))
         } else if const { $method.is_peer() } {
             decode_peer_json($bytes, $part)
         } else {
-            decode_json($bytes, $part)
+            $decode_json($bytes, $part)
         }
     };
 }
@@ -66,7 +66,7 @@ pub fn decode_request<R: Call>(bytes: &[u8]) -> Result<R, Error> {
     if const { R::ROUTE.method.is_get() } {
         decode_query(bytes)
     } else {
-        decode_body!(R::ROUTE.method, bytes, Part::Request)
+        decode_body!(R::ROUTE.method, bytes, Part::Request, decode_json)
     }
 }
 
@@ -98,7 +98,8 @@ pub(crate) fn decode_response_with<R: Call>(
     bytes: &[u8],
     invalid: &dyn Fn(&str) -> Error,
 ) -> Result<R::Response, Error> {
-    decode_body!(R::ROUTE.method, bytes, Part::Response(invalid))
+    let part = Part::Response(invalid);
+    decode_body!(R::ROUTE.method, bytes, part, decode_known_json)
 }
 
 /// Encodes the request that opens a stream.
@@ -115,7 +116,7 @@ pub fn decode_subscription<R: Subscribe>(bytes: &[u8]) -> Result<R, Error> {
     if const { R::ROUTE.method.is_get() } {
         decode_query(bytes)
     } else {
-        decode_body!(R::ROUTE.method, bytes, Part::Request)
+        decode_body!(R::ROUTE.method, bytes, Part::Request, decode_json)
     }
 }
 
@@ -126,7 +127,8 @@ pub fn encode_item<R: Subscribe>(item: &R::Item) -> Result<Vec<u8>, Error> {
 
 /// Decodes an item of the stream `R`.
 pub fn decode_item<R: Subscribe>(bytes: &[u8]) -> Result<R::Item, Error> {
-    decode_body!(R::ROUTE.method, bytes, Part::Response(&invalid_response))
+    let part = Part::Response(&invalid_response);
+    decode_body!(R::ROUTE.method, bytes, part, decode_known_json)
 }
 
 /// Encodes a message as JSON, for a caller that knows its endpoint only at run time.
@@ -231,6 +233,20 @@ pub fn from_stored_json<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result
     read_json(bytes, &Allowance::new(usize::MAX))
 }
 
+/// Reads a flattened field of a response as far as this version knows it. Serde buffers such fields,
+/// which takes them past the decoder of the whole response. Use it with `deserialize_with`.
+///
+/// # Errors
+///
+/// Fails if a known field is missing or invalid.
+pub fn flattened<'de, D, T>(decoder: D) -> Result<T, D::Error>
+where
+    D: serde::Deserializer<'de>,
+    T: serde::Deserialize<'de>,
+{
+    T::deserialize(Allowance::new(usize::MAX).limit(decoder))
+}
+
 /// Checks that a peer's message is a `T`, and that no part of it would be skipped or replaced.
 ///
 /// # Errors
@@ -312,6 +328,11 @@ fn decode_query<T: Message>(bytes: &[u8]) -> Result<T, Error> {
 
 fn decode_json<T: Message>(bytes: &[u8], part: Part<'_>) -> Result<T, Error> {
     serde_json::from_slice(bytes).map_err(|cause| part.invalid(&cause))
+}
+
+/// Decodes what this version knows of a response, because the daemon can be newer than its client.
+fn decode_known_json<T: Message>(bytes: &[u8], part: Part<'_>) -> Result<T, Error> {
+    from_stored_json(bytes).map_err(|cause| part.invalid(&cause))
 }
 
 fn decode_peer_json<T: Message>(bytes: &[u8], part: Part<'_>) -> Result<T, Error> {

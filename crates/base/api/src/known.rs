@@ -217,6 +217,14 @@ mod tests {
         }
     }
 
+    #[derive(Serialize, Deserialize)]
+    struct GetOld {}
+
+    impl crate::Call for GetOld {
+        type Response = Old;
+        const ROUTE: crate::Route = crate::Route::query("old");
+    }
+
     #[test]
     fn older_node_skips_new_fields_and_replaces_new_variants() -> Result<(), Error> {
         let binary = to_binary(&new())?;
@@ -227,7 +235,8 @@ mod tests {
         let json = to_json(&new())?;
         assert_eq!(from_stored_json::<Old>(&json).ok(), Some(old()));
         assert!(check_known::<Old>(false, &json).is_err());
-        assert!(from_json::<Old>(&json).is_err(), "the API stays strict");
+        assert!(from_json::<Old>(&json).is_err(), "requests stay strict");
+        assert_eq!(crate::codec::decode_response::<GetOld>(&json)?, old());
         Ok(())
     }
 

@@ -138,7 +138,7 @@ pub struct AlertRuleView {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unmatched: Option<String>,
     /// The definition.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "peermon_api::codec::flattened")]
     pub rule: AlertRule,
 }
 
@@ -298,7 +298,7 @@ pub struct AlertReceiverView {
     /// The error of the owner's last attempt, if that failed.
     pub error: Option<String>,
     /// The definition.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "peermon_api::codec::flattened")]
     pub receiver: AlertReceiver,
 }
 

@@ -33,7 +33,7 @@ impl Call for GetJob {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct JobResponse {
     /// The report.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "peermon_api::codec::flattened")]
     pub job: JobReport,
     /// How some of its nodes differed from the others: slow ranks first, then software and hardware.
     #[serde(default)]

@@ -101,7 +101,7 @@ pub struct ServiceEvent {
     /// Why the instance was removed.
     pub reason: Option<String>,
     /// The instance, or its last known state if it was removed.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "peermon_api::codec::flattened")]
     pub instance: ServiceInstance,
 }
 
@@ -146,7 +146,7 @@ pub struct ServiceTargetGroup {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct ServiceInstance {
     /// What the node publishes about the instance.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "peermon_api::codec::flattened")]
     pub service: ServiceRecord,
     /// The node's name.
     pub node: String,
