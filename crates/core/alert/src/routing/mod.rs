@@ -145,6 +145,9 @@ pub enum RoutingError {
     /// A route names a time interval that is not declared.
     #[error("there is no time interval {0:?}; add it under `time_intervals`")]
     UnknownInterval(String),
+    /// No route could refer to a time interval.
+    #[error("a time interval has no name; give it one")]
+    UnnamedInterval,
     /// A route would send without a pause.
     #[error("group_interval and repeat_interval cannot be zero")]
     ZeroInterval,
@@ -167,6 +170,9 @@ impl RoutingConfig {
     /// Returns the first mistake.
     pub fn check(&self) -> Result<(), RoutingError> {
         self.compile_templates()?;
+        if self.time_intervals.contains_key("") {
+            return Err(RoutingError::UnnamedInterval);
+        }
         let Some(root) = &self.route else {
             return Ok(());
         };
