@@ -17,5 +17,6 @@ pub mod random;
 pub mod record;
 pub mod run;
 pub mod scenario;
+pub mod soak;
 pub mod span;
 pub mod suite;

@@ -5,6 +5,7 @@ use anyhow::Result;
 use peermon_alerts::api::ListAlertReceivers;
 use peermon_api::ConnectionExt;
 use peermon_api::channels::{Push, PushSample};
+use peermon_reference::soak::Episodes;
 use peermon_testbed::{Daemon, Webhook, report};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -69,6 +70,7 @@ impl<'a> Alerts<'a> {
                 false_pages: Vec::new(),
                 is_firing: BTreeMap::new(),
                 duplicates: 0,
+                episodes: Episodes::default(),
             },
             open: Vec::new(),
             raised: 0,
@@ -178,6 +180,18 @@ impl<'a> Alerts<'a> {
         true
     }
 
+    /// Prints the number of Alertmanager's episodes, and returns how the cluster's messages differ.
+    pub(super) fn compare_with_alertmanager(&self) -> Vec<String> {
+        let now = unix_seconds(OffsetDateTime::now_utc());
+        let episodes = &self.inbox.episodes;
+        let (count, problems) = episodes.judge(RECEIVERS[0], DEADLINE.as_secs_f64(), now);
+        report(&format!(
+            "alerts beside Alertmanager: {count} episodes, {} lost, late or false",
+            problems.len()
+        ));
+        problems
+    }
+
     /// Waits until nothing is firing, prints the results and returns the lost and false notifications.
     pub(super) fn finish(mut self) -> Result<Vec<String>> {
         let start = Instant::now();
@@ -247,6 +261,8 @@ struct Inbox<'a> {
     /// The state by receiver and subject.
     is_firing: BTreeMap<(String, String), bool>,
     duplicates: usize,
+    /// The messages about the rule that Prometheus has too.
+    episodes: Episodes,
 }
 
 impl Inbox<'_> {
@@ -264,6 +280,10 @@ impl Inbox<'_> {
                         self.check_absence(&text(&labels["node"]), &text(&alert["startsAt"]))?;
                         format!("node-down {}", text(&labels["node"]))
                     }
+                    Some(Episodes::ALERT) => {
+                        self.note_episode(&text(&payload["receiver"]), alert)?;
+                        continue;
+                    }
                     _ => continue,
                 };
                 let key = (text(&payload["receiver"]), subject);
@@ -275,6 +295,21 @@ impl Inbox<'_> {
             }
         }
         Ok(())
+    }
+
+    fn note_episode(&mut self, receiver: &str, alert: &Value) -> Result<()> {
+        let time = |field: &str| {
+            let text = alert[field].as_str().unwrap_or_default();
+            OffsetDateTime::parse(text, &Rfc3339).map(unix_seconds)
+        };
+        let start = time("startsAt")?;
+        let end = (alert["status"] == "resolved").then(|| time("endsAt"));
+        let end = end.transpose()?;
+        let instance = alert["labels"]["instance"].as_str().unwrap_or_default();
+        let now = unix_seconds(OffsetDateTime::now_utc());
+        self.episodes.note(receiver, instance, now, (start, end));
+        let line = format!("{receiver}: wave {instance} from {start} to {end:?}");
+        append_line(&self.record, &line)
     }
 
     fn check_absence(&mut self, node: &str, start: &str) -> Result<()> {
@@ -299,4 +334,8 @@ impl Inbox<'_> {
     fn firing(&self) -> impl Iterator<Item = &(String, String)> {
         (self.is_firing.iter()).filter_map(|(key, is_firing)| is_firing.then_some(key))
     }
+}
+
+fn unix_seconds(time: OffsetDateTime) -> f64 {
+    time.unix_timestamp() as f64
 }

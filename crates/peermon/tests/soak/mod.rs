@@ -3,15 +3,18 @@
 //! `make soak` runs this test. `docs/internals/soak.md` defines what it requires.
 
 mod alerts;
+mod answers;
 mod faults;
 mod limits;
 mod resources;
 mod workload;
 
 use alerts::Alerts;
+use answers::Answers;
 use anyhow::{Context, Result, ensure};
 use faults::Faults;
 use limits::Limits;
+use peermon_reference::soak::Oracle;
 use peermon_testbed::{
     Cluster, Containers, DaemonSpec, Family, Testbed, Webhook, report, skip, wait_for,
 };
@@ -23,7 +26,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use workload::Workload;
 
-/// The number of daemons. One more host, which comes last, receives the notifications.
+/// The number of daemons. One more host, which comes last, receives the notifications and runs
+/// Prometheus, Alertmanager and their targets.
 const NODES: usize = 20;
 /// The first daemons are never killed. They run the clients, and are checked for leaks.
 const STABLE: usize = 4;
@@ -96,7 +100,10 @@ fn run(
     let address = receiver.address();
     let thread = receiver.spawn_thread(move || Webhook::bind((address, 0).into()))?;
     let webhook = thread.join().expect("binding does not panic")??;
+    let files = cluster.directory.path().join("oracle");
+    let oracle = Oracle::start(receiver, &files, &webhook.url(""))?;
     let mut workload = Workload::start(cluster, binary, &webhook.url(""))?;
+    let answers = Answers::start(cluster, oracle);
     let mut alerts = Alerts::new(&webhook, cluster.directory.path());
     let mut faults = Faults::new(seed, duration, &webhook);
     let mut containers = Containers::new()?;
@@ -121,6 +128,9 @@ fn run(
     faults.report();
     report(&format!("churn: {} containers", containers.started()));
     failures.extend(resources.report());
+    let (wrong_answers, _oracle) = answers.finish()?;
+    failures.extend(wrong_answers);
+    failures.extend(alerts.compare_with_alertmanager());
 
     converge(cluster)?;
     failures.extend(workload.finish());
