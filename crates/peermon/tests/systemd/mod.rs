@@ -46,6 +46,8 @@ mount -t overlay overlay -o "lowerdir=/,upperdir=$dir/upper,workdir=$dir/work" "
 cd "$dir/root"
 # Leave out the host's services and its own installation of peermon.
 rm -rf etc/systemd/system/* usr/sbin/policy-rc.d usr/bin/peermon {etc,var/lib}/peermon
+# Leave out what the host starts in each login shell.
+rm -f root/.{bashrc,bash_profile,profile} etc/profile.d/*
 printf '[Unit]\nWants=sysinit.target\n' > etc/systemd/system/only.target
 if [ -n "$program" ]; then
     cp "$packaging/peermon.service" etc/systemd/system
