@@ -127,7 +127,7 @@ check-features: ## Check that the daemon builds without its optional features
 	cargo clippy -p peermon --no-default-features --locked -- -D warnings
 
 .PHONY: test-long
-test-long: deps web-if-possible build check-rustdoc check-features ## Run the slow tests that `make test` leaves out
+test-long: deps web-if-possible build check-rustdoc check-features test-upgrade ## Run the slow tests that `make test` leaves out
 	@dev/xtask/deps.sh long
 	release="$(abspath $(TARGET))/release/peermon"; GUEST_PEERMON="$$release" PACKAGED_BINARY="$$release" \
 		cargo test --workspace --locked --lib --bins --tests --no-fail-fast -- --ignored --test-threads 1 --skip ::reference_
@@ -136,6 +136,11 @@ test-long: deps web-if-possible build check-rustdoc check-features ## Run the sl
 test-reference: deps ## Compare with Prometheus and Alertmanager, and simulate faults and ageing (root); PEERMON=FILE
 	$(if $(PEERMON),PEERMON="$(abspath $(PEERMON))") \
 		$(CARGO) test --workspace --locked --lib --bins --tests --no-fail-fast -- ::reference_ --ignored --test-threads 1
+
+.PHONY: test-upgrade
+test-upgrade: deps ## Build a made-up later version, and upgrade a cluster to it and back
+	next=$$(dev/xtask/next-version.sh); NEXT_PEERMON="$$next" \
+		$(CARGO) test --workspace --locked --test integration -- --ignored deployment::versions::
 
 .PHONY: soak
 soak: deps $(if $(PEERMON),,build) ## Run 20 daemons under faults for DURATION (900) seconds (root); PEERMON=FILE SEED=N
@@ -189,7 +194,8 @@ bench-dashboard: ## Compare metrics with node_exporter and count those of Node E
 
 .PHONY: bench-install
 bench-install: build deps ## Measure the time from the .deb to a secured three-node cluster (1 min, root)
-	PACKAGED_BINARY="$(abspath $(TARGET))/release/peermon" cargo test --locked -p peermon --test integration -- --ignored packages_form_a_cluster
+	PACKAGE_COMPRESSED=1 PACKAGED_BINARY="$(abspath $(TARGET))/release/peermon" \
+		cargo test --locked -p peermon --test integration -- --ignored packages_form_a_cluster
 
 .PHONY: bench-path
 bench-path: bench-build ## Compare the throughput of path tests with iperf3 (60 s, root)

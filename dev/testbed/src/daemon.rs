@@ -101,6 +101,11 @@ impl Daemon {
         Ok(daemon)
     }
 
+    /// Sets the executable of the daemon's next start.
+    pub fn set_binary(&mut self, binary: &Path) {
+        self.binary = binary.into();
+    }
+
     /// Sets the name that the daemon has from its next start.
     pub fn rename(&mut self, name: &str) {
         self.spec.name = name.into();

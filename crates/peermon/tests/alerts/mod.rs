@@ -6,7 +6,7 @@ mod defaults;
 mod delivery;
 mod dialect;
 mod import;
-mod lab;
+pub(crate) mod lab;
 mod prometheus;
 mod receivers;
 mod routing;

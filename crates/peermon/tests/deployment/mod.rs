@@ -2,6 +2,7 @@
 
 mod services;
 mod updates;
+mod versions;
 
 use std::process::Child;
 
