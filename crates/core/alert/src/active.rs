@@ -7,7 +7,7 @@ use crate::moment::Moment;
 use crate::observation::{Element, Observation};
 use crate::protocol::{EvaluateRule, FillWindows, Output, Recording};
 use crate::rule::{CompiledRule, Scope};
-use crate::setting::{Doubt, Setting};
+use crate::setting::{Doubt, Setting, Unpolled};
 use crate::shared::{Coverage, Shared};
 use crate::sharing::Sharing;
 use crate::tracker::Tracker;
@@ -84,6 +84,7 @@ pub(crate) struct ClusterLabels {
 pub(crate) struct Round<'a> {
     pub(crate) moment: &'a Moment<'a>,
     pub(crate) labels: Arc<ClusterLabels>,
+    pub(crate) unpolled: Unpolled,
     pub(crate) uptime: Duration,
     pub(crate) isolated_from: &'a BTreeSet<&'a str>,
     pub(crate) duty: Duty,
@@ -839,6 +840,7 @@ fn with_setting<T>(
         external_labels: &round.labels.external,
         member: &member,
         doubt,
+        unpolled: &round.unpolled,
         coverage,
         was_incomplete,
         uptime: (round.trusts_past && rule.follows_member_state()).then_some(round.uptime),

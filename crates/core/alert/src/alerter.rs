@@ -17,6 +17,7 @@ use crate::routing::{Router, receiver_of};
 use crate::rule::Scope;
 use crate::rules::Rules;
 use crate::saved::{NodeState, Save, SavedState, Stored};
+use crate::setting::Unpolled;
 use crate::summary::{DrainState, Summary, reference_clock};
 use peermon_api::query::WindowSeries;
 use peermon_api::{Alert, AlertList, AlertState};
@@ -198,7 +199,8 @@ impl Alerter {
     /// Takes the instance and job of each target that exists, but that no running node may poll. Their alerts
     /// stay open.
     pub fn handle_unpolled(&mut self, targets: BTreeSet<(String, String)>) {
-        self.delivery.handle_unpolled(targets);
+        self.rules.unpolled = Unpolled(targets.into());
+        self.delivery.handle_unpolled(self.rules.unpolled.clone());
     }
 
     /// Takes the news that this node has begun to poll a target. Recording rules then end the series

@@ -240,6 +240,7 @@ impl Replay {
             rule,
             member: &|name| by_name.get(name).copied(),
             doubt: &|_| None,
+            unpolled: &Default::default(),
             coverage: &Coverage::ALL,
             was_incomplete: false,
             uptime: None,

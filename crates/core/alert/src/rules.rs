@@ -8,6 +8,7 @@ use crate::moment::{Moment, is_live, rank};
 use crate::observation::Observation;
 use crate::protocol::{EvaluateRule, Output};
 use crate::rule::{CompiledRule, REACHABILITY, Scope};
+use crate::setting::Unpolled;
 use crate::sharing::Sharing;
 use peermon_api::Alert;
 use peermon_model::memory::Ledger;
@@ -42,6 +43,7 @@ pub(crate) struct Rules {
     ledger: Ledger,
     names: SelectedNames,
     pub(crate) sharing: Sharing,
+    pub(crate) unpolled: Unpolled,
     /// Only for the series with those names, which on a scraper are a small share.
     routes: BTreeMap<SeriesId, Route>,
     /// The node's name and labels.
@@ -312,6 +314,7 @@ impl Rules {
         let round = Round {
             moment,
             labels: Arc::clone(&self.labels),
+            unpolled: self.unpolled.clone(),
             uptime,
             isolated_from: &moment.isolated_from(),
             duty: self.duty(moment),
@@ -336,6 +339,7 @@ impl Rules {
         let round = Round {
             moment,
             labels: Arc::clone(&self.labels),
+            unpolled: self.unpolled.clone(),
             uptime,
             isolated_from,
             duty: self.duty(moment),

@@ -251,6 +251,29 @@ fn recorded_result_says_whether_a_listener_has_changed_it() {
 }
 
 #[test]
+fn alert_stays_open_while_its_target_has_no_poller() {
+    let mut node = Node::with_rules("a = { when = 'x > 5' }");
+    node.push(SOURCE, "x{job=web}", 9.0);
+    node.push(SOURCE, "x{job=other}", 9.0);
+    node.run(1);
+
+    // The target was given to nodes that are down.
+    let unpolled = [("n1".into(), "web".into())];
+    node.alerter.handle_unpolled(unpolled.into());
+    node.push(SOURCE, "x{job=web}", float::STALE);
+    node.push(SOURCE, "x{job=other}", float::STALE);
+    let jobs = |alerts: Vec<_>| {
+        let job = |alert: &Alert| alert.labels["job"].clone();
+        Vec::from_iter(resolved(alerts).iter().map(|alert| job(alert)))
+    };
+    assert_eq!(jobs(node.run(120)), ["other"]);
+
+    node.alerter.handle_unpolled([].into());
+    node.run(5);
+    assert_eq!(jobs(node.run(40)), ["web"]);
+}
+
+#[test]
 fn alert_that_ends_without_a_recovery_says_why() {
     for (when, last, ending) in [
         ("x > 5", 1.0, "x > 5 on n1"),

@@ -13,8 +13,9 @@ use crate::log::{Log, RETENTION};
 use crate::moment::is_live;
 use crate::rule::Scope;
 use crate::rules::Rules;
+use crate::setting::Unpolled;
 use crate::summary::Summary;
-use peermon_model::names::{JOB, NO_INSTANCE};
+use peermon_model::names::NO_INSTANCE;
 use peermon_model::{Instant, MemberState, NodeEntry, NodeId, Timestamp};
 use peermon_targets::Summary as Polled;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,8 +39,7 @@ pub(super) struct Closer {
     unobserved: BTreeMap<EpisodeId, Absence>,
     /// The names of the alerts whose rules this node has seen being removed.
     removed_rules: BTreeSet<String>,
-    /// The instance and job of each target that no running node may poll.
-    pub(super) unpolled: BTreeSet<(String, String)>,
+    pub(super) unpolled: Unpolled,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -141,14 +141,6 @@ impl Closer {
         judgement
     }
 
-    /// Returns whether an episode may be about a target that no running node may poll.
-    fn lacks_poller(&self, episode: &Episode) -> bool {
-        let alert = &episode.alert;
-        let following = self.unpolled.range((alert.node.clone(), String::new())..);
-        let mut targets = following.take_while(|(instance, _)| *instance == alert.node);
-        targets.any(|(_, job)| alert.labels.get(JOB).is_none_or(|own| own == job))
-    }
-
     fn verdict(
         &self,
         evidence: &Evidence<'_, '_>,
@@ -187,7 +179,7 @@ impl Closer {
                 has_expired.then_some((view.moment.wall, Some(Cause::MissingData)))
             }),
             Kind::Member => evidence.judge_member(episode, absence),
-            Kind::Target if self.lacks_poller(episode) => evidence.recovery(episode),
+            Kind::Target if self.unpolled.includes(&episode.alert) => evidence.recovery(episode),
             Kind::Target => evidence
                 .recovery(episode)
                 .or_else(|| evidence.judge_target(episode, absence)),

@@ -49,6 +49,7 @@ use crate::protocol::{Note, Output};
 use crate::routing::{Inhibitions, Router, receiver_of};
 use crate::rule::Scope;
 use crate::rules::Rules;
+use crate::setting::Unpolled;
 use closing::{Closer, Evidence};
 use leases::Leases;
 use notifier::{Notifier, Shared};
@@ -155,7 +156,7 @@ impl Delivery {
         self.next_round = Instant::ZERO;
     }
 
-    pub(crate) fn handle_unpolled(&mut self, targets: BTreeSet<(String, String)>) {
+    pub(crate) fn handle_unpolled(&mut self, targets: Unpolled) {
         self.closer.unpolled = targets;
     }
 

@@ -661,7 +661,12 @@ impl Tracked {
         let now = setting.moment.wall;
         self.last = Some(verdict);
         let before = self.lifecycle.state();
-        self.lifecycle.update(now, verdict.reading, rule);
+        let is_unpolled = |alert: &Arc<Alert>| setting.unpolled.includes(alert);
+        let reading = match verdict.reading {
+            Reading::Unknown if self.alert.as_ref().is_some_and(is_unpolled) => Reading::Between,
+            reading => reading,
+        };
+        self.lifecycle.update(now, reading, rule);
         let trend = |value| trends.get(self.subject.as_ref(), now, value);
 
         let Some(state) = self.lifecycle.state() else {
