@@ -211,6 +211,10 @@ impl ApplySources {
             ))
         } else if loses("from_members") {
             Some(format!("{name} has from_members; repeat --from-members"))
+        } else if loses("textfile_directory") {
+            Some(format!(
+                "{name} reads text files; repeat --textfile-directory"
+            ))
         } else {
             let nodes = old.nodes.as_ref().filter(|_| new.nodes.is_none());
             nodes.map(|nodes| format!("{name} is limited to the nodes {nodes}; repeat --nodes"))

@@ -6,6 +6,7 @@ use peermon_testbed::require_program;
 use serde_json::json;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener};
+use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::sync::mpsc;
 
@@ -230,7 +231,12 @@ fn daemon_takes_the_place_of_node_exporter_without_a_break_or_a_double_count() -
     expect_value(&lab, 1, copy, "1")?;
     lab.run(0, "alert rule add loaded --when node_load1>=0")?;
 
-    apply(&lab, config.clone(), "--from-members hosts")?;
+    let files = tempfile::tempdir()?;
+    std::fs::write(files.path().join("backup.prom"), "backup_ok 1\n")?;
+    std::fs::set_permissions(files.path(), PermissionsExt::from_mode(0o755))?;
+    let directory = files.path().display();
+    let options = format!("--from-members hosts --textfile-directory {directory}");
+    apply(&lab, config.clone(), &options)?;
     let forgotten = apply(&lab, config, "")
         .err()
         .context("the option was dropped")?;
@@ -243,6 +249,9 @@ fn daemon_takes_the_place_of_node_exporter_without_a_break_or_a_double_count() -
     for (query, expected) in [
         ("count(node_load1)", "2"),
         ("count(up)", "2"),
+        ("backup_ok{job='hosts',instance='gpu01:9100'}", "1"),
+        ("node_textfile_scrape_error{job='hosts'}", "0"),
+        ("count(node_textfile_mtime_seconds{job='hosts'})", "1"),
         ("count(node_load1{job='node'})", "2"),
     ] {
         expect_value(&lab, 1, query, expected)?;

@@ -92,6 +92,8 @@ with_client! {
         // Prometheus has neither these nor the previous one.
         pub(crate) nodes: Option<String>,
         pub(crate) from_members: Option<bool>,
+        /// The directory whose `*.prom` files a member adds to its host metrics.
+        pub(crate) textfile_directory: Option<PathBuf>,
         /// Patterns for the other hosts to which an exporter may redirect.
         #[serde(deserialize_with = "or_default")]
         pub(crate) redirect_hosts: Vec<String>,

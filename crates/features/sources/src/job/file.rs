@@ -62,6 +62,8 @@ pub struct Additions {
     pub nodes: Option<String>,
     /// The jobs that take the host metrics of members from their daemons.
     pub from_members: Vec<String>,
+    /// The directory of text files for those jobs, unless one names its own.
+    pub textfile_directory: Option<std::path::PathBuf>,
     /// Patterns for the discovered hosts that may get credentials, unless a job has its own.
     pub credential_hosts: Vec<String>,
     /// Which credentials every member stores, so that any can poll.
@@ -317,6 +319,9 @@ fn convert(
         .contains(&name)
         .then_some(true)
         .or(job.from_members);
+    if job.from_members == Some(true) && job.textfile_directory.is_none() {
+        (job.textfile_directory).clone_from(&additions.textfile_directory);
+    }
     if job.credential_hosts.is_empty() {
         job.credential_hosts.clone_from(&additions.credential_hosts);
     }

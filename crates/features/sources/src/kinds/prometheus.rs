@@ -1,5 +1,6 @@
 //! Scrapes a Prometheus exporter.
 
+use super::textfile;
 use crate::env::Env;
 use crate::exposition::Reader;
 use crate::job::config::{CLIENT_SECRETS, ScrapeConfig};
@@ -43,10 +44,18 @@ struct Prometheus {
     bytes_max: usize,
     /// Whether the target's name has led to this host.
     is_host_confirmed: bool,
+    text_files: Option<textfile::Reader>,
 }
 
 fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
     let options: ScrapeConfig = spec.options()?;
+    if let Some(directory) = &options.textfile_directory
+        && (options.from_members != Some(true) || directory.is_relative())
+    {
+        return Err(
+            "textfile_directory must be an absolute path, in a job with from_members".into(),
+        );
+    }
     let mut client = options
         .client()
         .with_short_options(options.password, options.token);
@@ -61,6 +70,7 @@ fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
         server: Server::new(spec.target(), client, spec.timeout)?,
         redirect_hosts: options.redirect_hosts,
         is_host_confirmed: false,
+        text_files: options.textfile_directory.map(textfile::Reader::new),
         accepts_gzip: options.enable_compression.unwrap_or(true),
         bytes_max: limit.unwrap_or(RESPONSE_BYTES_MAX).min(RESPONSE_BYTES_MAX),
     }))
@@ -78,9 +88,13 @@ impl Source for Prometheus {
 
     async fn run(&mut self, env: &Env) -> Result<(), String> {
         let scrape = env.spec().scrape.expect("the job has decoded the options");
-        match scrape.reads_host && self.is_this_host(env).await {
-            true => read_host(env).await?,
-            false => self.request(env).await?,
+        if scrape.reads_host && self.is_this_host(env).await {
+            read_host(env).await?;
+            if let Some(files) = &mut self.text_files {
+                files.push_as_exporter(env).await?;
+            }
+        } else {
+            self.request(env).await?;
         }
         let kept = env.buffer().samples_kept();
         if (1..kept).contains(&scrape.sample_limit) {

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::task::JoinHandle;
 
 pub(crate) const KIND: Kind = Kind {
@@ -36,16 +36,21 @@ struct Options {
 }
 
 struct TextFiles {
-    directory: PathBuf,
+    reader: Reader,
     max_age: Duration,
+}
+
+/// Reads the files of one directory.
+pub(super) struct Reader {
+    directory: PathBuf,
     /// A read that outlasted its timeout. No other is started, because each occupies a thread.
     reading: Option<JoinHandle<Result<Vec<TextFile>, String>>>,
 }
 
 struct TextFile {
     name: String,
-    /// The age and contents.
-    contents: io::Result<(Duration, Vec<u8>)>,
+    /// The time of the last change, and the contents.
+    contents: io::Result<(SystemTime, Vec<u8>)>,
 }
 
 fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
@@ -56,26 +61,20 @@ fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
         return Err("the target must be a directory of *.prom files".into());
     }
     Ok(Box::new(TextFiles {
-        directory: spec.target().into(),
+        reader: Reader::new(spec.target().into()),
         max_age: max_age.unwrap_or(Duration::MAX),
-        reading: None,
     }))
 }
 
 #[async_trait]
 impl Source for TextFiles {
     async fn run(&mut self, env: &Env) -> Result<(), String> {
-        let directory = self.directory.clone();
-        let access = env.access(&directory);
-        let reading = (self.reading).get_or_insert_with(|| {
-            tokio::task::spawn_blocking(move || read_all(&directory, access))
-        });
-        let files = reading.await;
-        self.reading = None;
-
-        for TextFile { name, contents } in files.map_err(|error| error.to_string())?? {
+        for TextFile { name, contents } in self.reader.read(env).await? {
             let errors = match contents {
-                Ok((age, text)) => self.push_file(env, &name, age, &text)?,
+                Ok((changed, text)) => {
+                    let age = changed.elapsed().unwrap_or_default();
+                    self.push_file(env, &name, age, &text)?
+                }
                 Err(error) => {
                     env.warn(format!("{name}: {error}"));
                     1
@@ -100,22 +99,70 @@ impl TextFiles {
             ));
             return Ok(1);
         }
-
-        let mut errors = 0;
-        for (line, sample) in exposition::samples(text) {
-            let problem = match sample {
-                Ok(sample) => match env.record(sample, Update::Set) {
-                    Ok(()) => continue,
-                    Err(Refusal::Invalid(problem)) => problem,
-                    Err(Refusal::Full(error)) => return Err(format!("{name}:{line}: {error}")),
-                },
-                Err(problem) => problem,
-            };
-            env.warn(format!("{name}:{line}: {problem}"));
-            errors += 1;
-        }
-        Ok(errors)
+        push_samples(env, name, text)
     }
+}
+
+impl Reader {
+    pub(super) fn new(directory: PathBuf) -> Reader {
+        let reading = None;
+        Reader { directory, reading }
+    }
+
+    /// Adds the files to a scrape, with node_exporter's metrics about them. As there, a file that
+    /// cannot be read does not fail the scrape.
+    pub(super) async fn push_as_exporter(&mut self, env: &Env) -> Result<(), String> {
+        let files = self.read(env).await;
+        let mut has_failed = files.is_err();
+        let files = files.inspect_err(|error| env.warn(error.clone()));
+        for TextFile { name, contents } in files.unwrap_or_default() {
+            let contents = contents.inspect_err(|error| env.warn(format!("{name}: {error}")));
+            let Ok((changed, text)) = contents else {
+                has_failed = true;
+                continue;
+            };
+            has_failed |= push_samples(env, &name, &text)? > 0;
+
+            let time = changed.duration_since(UNIX_EPOCH).unwrap_or_default();
+            let seconds = time.as_secs() as f64;
+            let sample = Sample::gauge("node_textfile_mtime_seconds", Unit::None, seconds);
+            let path = self.directory.join(name);
+            let sample = sample.label("file", path.to_string_lossy());
+            env.push(sample.help("When the file was written."))?;
+        }
+        let failed = f64::from(u8::from(has_failed));
+        let sample = Sample::gauge("node_textfile_scrape_error", Unit::None, failed);
+        env.push(sample.help("1 if a file could not be read in full."))
+    }
+
+    async fn read(&mut self, env: &Env) -> Result<Vec<TextFile>, String> {
+        let directory = self.directory.clone();
+        let access = env.access(&directory);
+        let reading = (self.reading).get_or_insert_with(|| {
+            tokio::task::spawn_blocking(move || read_all(&directory, access))
+        });
+        let files = reading.await;
+        self.reading = None;
+        files.map_err(|error| error.to_string())?
+    }
+}
+
+/// Pushes the valid samples of the file `name`, and returns the number of invalid lines.
+fn push_samples(env: &Env, name: &str, text: &[u8]) -> Result<u32, String> {
+    let mut errors = 0;
+    for (line, sample) in exposition::samples(text) {
+        let problem = match sample {
+            Ok(sample) => match env.record(sample, Update::Set) {
+                Ok(()) => continue,
+                Err(Refusal::Invalid(problem)) => problem,
+                Err(Refusal::Full(error)) => return Err(format!("{name}:{line}: {error}")),
+            },
+            Err(problem) => problem,
+        };
+        env.warn(format!("{name}:{line}: {problem}"));
+        errors += 1;
+    }
+    Ok(errors)
 }
 
 /// Reads the files, smallest first, so that one that reaches a limit does not hide the others.
@@ -147,17 +194,21 @@ fn read_all(path: &Path, access: Access) -> Result<Vec<TextFile>, String> {
     Ok(files.collect())
 }
 
-fn read(directory: &Directory, name: &OsStr, budget: &mut u64) -> io::Result<(Duration, Vec<u8>)> {
+fn read(
+    directory: &Directory,
+    name: &OsStr,
+    budget: &mut u64,
+) -> io::Result<(SystemTime, Vec<u8>)> {
     let file = directory.file(name).map_err(io::Error::other)?;
     if file.metadata().len() > *budget {
         let message = format!("the files exceed {} MiB together", BYTES_MAX >> 20);
         return Err(io::Error::other(message));
     }
 
-    let age = file.metadata().modified()?.elapsed().unwrap_or_default();
+    let changed = file.metadata().modified()?;
     let bytes = file.read(*budget).map_err(io::Error::other)?;
     *budget -= bytes.len() as u64;
-    Ok((age, bytes))
+    Ok((changed, bytes))
 }
 
 #[cfg(test)]
@@ -168,7 +219,6 @@ mod tests {
     use serde_json::json;
     use std::fs::{self, File, Permissions};
     use std::os::unix::fs::{PermissionsExt, symlink};
-    use std::time::SystemTime;
 
     /// Polls files that are given as their name, age in hours and contents.
     async fn check(files: &[(&str, u64, &str)]) -> (Vec<String>, SourceTest) {

@@ -34,6 +34,9 @@ pub(super) struct Options {
     /// Job whose targets that are members give their own host metrics, in place of node_exporter
     #[arg(long, value_name = "JOB")]
     from_members: Vec<String>,
+    /// Directory of node_exporter's textfile collector, whose files those members then read
+    #[arg(long, value_name = "DIR", requires = "from_members")]
+    textfile_directory: Option<PathBuf>,
     /// Node name, node set or group that may poll the jobs and send messages [default: all]
     #[arg(long, short = 'w', value_name = "SET")]
     nodes: Option<String>,
@@ -166,6 +169,7 @@ impl Site {
             home,
             nodes: options.nodes.clone(),
             from_members: options.from_members.clone(),
+            textfile_directory: options.textfile_directory.clone(),
             credential_hosts: options.credential_hosts.clone(),
             stored_secrets: match options.keep_secret_files {
                 true => StoredSecrets::Written,

@@ -26,6 +26,9 @@ pub(crate) struct Args {
     /// Job whose targets that are members give their own host metrics, in place of node_exporter
     #[arg(long, value_name = "JOB")]
     from_members: Vec<String>,
+    /// Directory of node_exporter's textfile collector, whose files those members then read
+    #[arg(long, value_name = "DIR", requires = "from_members")]
+    textfile_directory: Option<PathBuf>,
     /// Pattern for the discovered hosts that may get a job's credentials, such as '*.example.org'
     #[arg(long, value_name = "PATTERN")]
     credential_hosts: Vec<String>,
@@ -56,6 +59,7 @@ pub(crate) fn run(
         home: local_node(client)?,
         nodes: args.nodes,
         from_members: args.from_members,
+        textfile_directory: args.textfile_directory,
         credential_hosts: args.credential_hosts,
         ..Additions::default()
     };

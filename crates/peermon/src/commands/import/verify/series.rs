@@ -148,7 +148,8 @@ impl Comparison<'_> {
 
     /// A daemon has most of node_exporter's metrics. The others matter if a rule needs them.
     fn only_in_exporter(&self, job: &str, labels: &Labels, has_metric: bool) -> Difference {
-        const ADVICE: &str = "to keep them, scrape the exporter instead of using --from-members";
+        const ADVICE: &str = "to keep them, add --textfile-directory if they are from text files, or \
+                      scrape the exporter instead of using --from-members";
         let set = LabelSet::from(labels.clone());
         let reads =
             |selector: &&Selector| selector.name().is_some() && selector.matches_labels(&set);
