@@ -54,7 +54,11 @@ fn try_run(seed: u64, retention: Retention, measurements: &mut Measurements) -> 
         let start = EPOCH + DAY * day;
         let (steps, bytes) = heap::allocated_by(|| site.pass_day(start));
         measurements.record(day, "store-day-maintenance-steps", steps?);
-        measurements.record(day, "store-day-allocated-bytes", bytes);
+        let name = match retention {
+            Retention::Short => "store-day-allocated-bytes",
+            Retention::Default => "filling-store-day-allocated-bytes",
+        };
+        measurements.record(day, name, bytes);
 
         let store = &mut site.store;
         let lost = store.take_dropped();
