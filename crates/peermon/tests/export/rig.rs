@@ -128,6 +128,15 @@ impl Server {
         Ok(server)
     }
 
+    /// Starts a server that has no TCP port to wait for.
+    pub(crate) fn spawn(mut command: Command) -> Result<Server> {
+        Ok(Server {
+            child: Some(command.spawn()?),
+            command,
+            port: 0,
+        })
+    }
+
     fn resume(&mut self) -> Result<()> {
         self.child = Some(self.command.spawn()?);
         until("the server", || {

@@ -18,7 +18,6 @@ const GUIDE: &str = include_str!("../../../../docs/hardware.md");
 const BMC_CONFIG: &str = r#"
 name "test"
 set_working_mc 0x20
-console 127.0.0.1 9623
 startlan 1
 addr 127.0.0.1 623
 priv_limit admin
@@ -86,7 +85,7 @@ fn bmc_sensor_beyond_its_limit_raises_an_alert() -> Result<()> {
         fs::write(path.join("lan.conf"), BMC_CONFIG)?;
         fs::write(path.join("bmc.password"), "secret\n")?;
         let arguments = format!("-c lan.conf -f {SCRIPTS}/bmc.emu -s . -n");
-        let _bmc = Server::start(command(&emulator, path, &arguments), 9623)?;
+        let _bmc = Server::spawn(command(&emulator, path, &arguments))?;
 
         let config = example("bmc-sensors")?
             .replace("/usr/share/peermon", PACKAGING)

@@ -139,5 +139,9 @@ fn measure(pid: u32) -> Result<Sample> {
         .partition(|target| peer_sockets.contains(&*target.to_string_lossy()));
 
     let memory = field("RssAnon:")? + field("VmSwap:")?;
-    Ok([memory, others.len(), field("Threads:")?, peers.len()])
+    // The pool for blocking work has a limit, and under steady load keeps the size of its last peak.
+    let names = fs::read_dir(format!("/proc/{pid}/task"))?
+        .filter_map(|task| fs::read_to_string(task.ok()?.path().join("comm")).ok());
+    let threads = names.filter(|name| name != "worker\n").count();
+    Ok([memory, others.len(), threads, peers.len()])
 }
