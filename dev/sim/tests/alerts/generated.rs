@@ -11,8 +11,9 @@ use peermon_differences::{Difference, List};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// The seeds that `make test` runs besides the examples of the known differences.
-const QUICK_SEEDS: Range<u64> = 0..3;
+/// The seeds that `make test` runs besides the examples of the known differences. In the last, an
+/// attempt times out after another sender has succeeded.
+const QUICK_SEEDS: [u64; 4] = [0, 1, 2, 29];
 /// Examples with hundreds of series, which only the long test runs.
 const SLOW_EXAMPLES: [u64; 3] = [70, 174, 184];
 const ALL_SEEDS: Range<u64> = 0..500;

@@ -14,7 +14,7 @@ use super::sync::Links;
 use super::view::View;
 use crate::attempt::{AttemptId, SendOutcome};
 use crate::episode::Kind;
-use crate::log::Log;
+use crate::log::{Certainty, Entry, Log};
 use crate::messages::{ClaimAlerts, ClaimReply, Claimed, Intent};
 use crate::moment::rank;
 use crate::protocol::{DropReason, Note, Output};
@@ -508,6 +508,16 @@ impl Notifier {
     }
 
     fn record_doubt(&self, view: &View<'_>, alert: &str, notice: &Notice, log: &mut Log) {
+        // Another sender may have been luckier. The receiver then knows, whatever became of this one.
+        let is_known = |entry: &Entry| {
+            let announced = entry.firing.as_ref().map(|episode| episode.id);
+            entry.certainty == Certainty::Confirmed && announced == Some(notice.episode.id)
+        };
+        let entry = log.entry(&self.receiver, alert);
+        if notice.is_firing() && entry.is_some_and(|held| is_known(&held.value)) {
+            return;
+        }
+
         let run = log.run();
         log.update_entry(view.now(), &self.receiver, alert, |entry| {
             if notice.is_firing() {
