@@ -72,6 +72,7 @@ struct Circumstances {
     router: Router,
     revoked: BTreeSet<NodeId>,
     minority_since: Option<Instant>,
+    minority_until: Option<Instant>,
 }
 
 impl Alerter {
@@ -98,6 +99,7 @@ impl Alerter {
                 router: Router::default(),
                 revoked: BTreeSet::new(),
                 minority_since: None,
+                minority_until: None,
             },
             rules: Rules::new(ledger.clone()),
             rule_errors: BTreeMap::new(),
@@ -168,8 +170,12 @@ impl Alerter {
         let Circumstances {
             router,
             minority_since,
+            minority_until,
             ..
         } = &mut self.circumstances;
+        if minority_since.is_some() {
+            *minority_until = Some(moment.now);
+        }
         *minority_since = moment
             .is_minority()
             .then(|| minority_since.unwrap_or(moment.now));
@@ -619,6 +625,7 @@ impl Circumstances {
             router: &self.router,
             revoked: &self.revoked,
             minority_since: self.minority_since,
+            minority_until: self.minority_until,
             by_name: Default::default(),
             routed: Default::default(),
         }

@@ -19,6 +19,8 @@ const WITNESS_WAIT: Duration = Duration::from_secs(15);
 /// How long an episode that has ended waits for other nodes' records of it to end too. After that,
 /// one of those takes its place.
 const HANDOVER_WAIT: Duration = Duration::from_secs(20);
+/// How long a node needs after a partition to find out whether it still has the data of its alerts.
+const REJOINING: Duration = Duration::from_secs(5);
 /// How long after its start a node may still be learning what it has missed.
 const CATCHING_UP: Duration = Duration::from_mins(5);
 
@@ -341,7 +343,10 @@ impl<'a> Planner<'a, '_> {
         // Any node can see a member's state, and another's old record may be of an event that is over.
         let is_outdated = || {
             let is_resolved = (records.entry).is_some_and(|held| held.value.has_resolved(episode));
-            !self.is_observed(episode) && (episode.kind == Kind::Member || is_resolved)
+            match self.is_observed(episode) {
+                true => is_resolved && episode.kind == Kind::Target && self.is_rejoining(episode),
+                false => is_resolved || episode.kind == Kind::Member,
+            }
         };
         let origin = episode.id.origin;
         self.route(episode).is_some()
@@ -377,6 +382,18 @@ impl<'a> Planner<'a, '_> {
             listed.is_some_and(|time| now.since(time) < route.repeat_interval)
         };
         age >= route.repeat_interval && self.is_observed(episode) && !was_listed()
+    }
+
+    /// Returns whether the origin of an episode was cut off a moment ago. Its rule may have had no
+    /// result since the partition began.
+    fn is_rejoining(&self, episode: &Episode) -> bool {
+        let view = self.view;
+        if episode.id.origin == view.me() {
+            let is_recent = |time| view.now() - time < REJOINING;
+            view.minority_since.is_none() && view.minority_until.is_some_and(is_recent)
+        } else {
+            (view.node(episode.id.origin)).is_some_and(|node| node.in_state < REJOINING)
+        }
     }
 
     fn is_observed(&self, episode: &Episode) -> bool {
