@@ -86,7 +86,8 @@ impl AgedStore {
                 self.starts[tier as usize] = start;
                 return Ok(store.sync()?);
             }
-            kept -= ((time - start) / 2).max(HOUR);
+            // An hour of retention keeps a whole block, which can be a day here.
+            kept -= ((time - start) / 2).min(kept / 8).max(HOUR);
         }
         bail!("{tier:?} do not expire")
     }

@@ -48,7 +48,10 @@ pub(super) fn of_notice(truth: &Truth<'_>, notice: &Notice, seconds: Range<Secon
     let history = truth.history;
     let was_apart = history.during(seconds.clone()).iter().any(is_apart);
     let recent = history.during(seconds.end.saturating_sub(NOTICE)..seconds.end);
-    let is_across = recent.iter().any(|f| is_apart(f) && f.can_deliver(sender));
+    // A receiver that is too slow to confirm a message still gets it.
+    let arrival = history.during(notice.attempt.sent..notice.attempt.arrived + 1);
+    let is_across = recent.iter().any(|f| is_apart(f) && f.can_deliver(sender))
+        || (!arrival.is_empty() && arrival.iter().all(is_apart));
 
     let episode = truth.episode_at(notice.attempt.sent);
     let has_missed_start =
