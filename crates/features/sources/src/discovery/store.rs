@@ -165,7 +165,13 @@ impl Store {
             None => tracing::info!(key, targets = count, "the discovery has a new list"),
         }
 
-        self.write(key, groups, error, Pins::new());
+        // A node that has been away must not replace newer targets with those that it has kept.
+        let kept = previous.map_or(&[][..], |old| &old.groups);
+        let time = match error.is_some() && groups == kept {
+            true => Timestamp::default(),
+            false => self.cx.expiry_clock.now(),
+        };
+        self.write(key, time, groups, error, Pins::new());
     }
 
     /// Returns the pollers that have been chosen for their load.
@@ -177,21 +183,25 @@ impl Store {
     }
 
     pub(crate) fn publish_pins(&self, pins: Pins) {
-        self.write(PINS_KEY, Vec::new(), None, pins);
+        let time = self.cx.expiry_clock.now();
+        self.write(PINS_KEY, time, Vec::new(), None, pins);
     }
 
-    fn write(&self, key: &str, groups: Vec<Group>, error: Option<String>, pins: Pins) {
+    /// Replaces a list. Its version is `time`, or else just after that of the list that it replaces.
+    fn write(
+        &self,
+        key: &str,
+        time: Timestamp,
+        groups: Vec<Group>,
+        error: Option<String>,
+        pins: Pins,
+    ) {
         let previous = self.lists.borrow().get(key).map(|held| held.list.time);
         let earliest = previous.map(|time| time + Duration::from_millis(1));
         let list = List {
             key: key.into(),
             author: self.cx.host.id(),
-            time: self
-                .cx
-                .expiry_clock
-                .now()
-                .max(earliest.unwrap_or_default())
-                .whole_millis(),
+            time: time.max(earliest.unwrap_or_default()).whole_millis(),
             groups,
             error,
             pins: Arc::new(pins),
