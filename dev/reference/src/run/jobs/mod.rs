@@ -23,6 +23,8 @@ const NODES: usize = 3;
 const DISCOVERY_PORT: u16 = 8000;
 /// Prometheus applies a discovery after five seconds, and a busy machine takes longer.
 const TIMEOUT: Duration = Duration::from_secs(90);
+/// A node sends its holders the polled samples every two seconds.
+const COPY_TIME: Duration = Duration::from_secs(6);
 /// All series, except those of the nodes and those that depend on which scrape was the last.
 const SERIES: &str = r#"{job=~".+", job!="node", __name__!~"source.up|scrape_(duration_seconds|series_added)|ALERTS.*"}"#;
 
@@ -101,7 +103,9 @@ pub fn compare(seed: u32, binary: &Path, directory: &TestDir) -> Result<()> {
     discovery.change()?;
     comparison.wait("after a change", &daemons, &[1, 2, 3], discovery.round)?;
 
-    // This removes some targets of the dead poller.
+    // This removes some targets of the dead poller. Their series with timestamps stay for five minutes,
+    // but only if a holder has a sample. No query shows that while the poller runs.
+    std::thread::sleep(COPY_TIME);
     daemons.kill(3)?;
     discovery.change()?;
     comparison.wait(
