@@ -2,10 +2,12 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use peermon_api::Service;
-use peermon_testbed::{Daemon, DaemonSpec, TestDir, require_program, wait_for, within_since};
+use peermon_testbed::{
+    Daemon, DaemonSpec, TestDir, free_address, require_program, wait_for, within_since,
+};
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
@@ -32,21 +34,10 @@ impl Drop for ChildGuard {
     }
 }
 
-/// Returns a port that is free for both UDP and TCP.
-fn free_port() -> Result<u16> {
-    loop {
-        let tcp = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("finding a port")?;
-        let port = tcp.local_addr()?.port();
-        if UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
-            return Ok(port);
-        }
-    }
-}
-
 /// Starts `n` daemons on distinct loopback addresses. The first gets the `dns` configuration.
 fn cluster(directory: &TestDir, n: u8, dns: &str) -> Result<Vec<Daemon>> {
     let gossip = |i: u8, port| SocketAddr::from(([127, 19, 81, i], port));
-    let port = free_port()?;
+    let port = free_address()?.port();
     let mut daemons = Vec::new();
     for i in 1..=n {
         let config = format!(
@@ -296,7 +287,7 @@ const ZONE: &str = "$TTL 60\n@ IN SOA ns hostmaster 1 3600 600 86400 60\n@ IN NS
 
 impl Bind {
     fn start(directory: &Path) -> Result<Bind> {
-        let port = free_port()?;
+        let port = free_address()?.port();
         let dir = directory.join("bind");
         std::fs::create_dir_all(&dir)?;
 

@@ -3,9 +3,9 @@
 
 use anyhow::{Context, Result, ensure};
 use peermon_api::{NodesQuery, Service};
-use peermon_testbed::{Daemon, DaemonSpec, TestDir, require_program, skip, wait_for};
+use peermon_testbed::{Daemon, DaemonSpec, TestDir, free_address, require_program, skip, wait_for};
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -16,9 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts `program` as a daemon and returns it with its HTTP address.
 fn start(program: &Path, directory: &TestDir) -> Result<(Daemon, SocketAddr)> {
-    let http = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
-        .and_then(|l| l.local_addr())
-        .context("looking for a free port")?;
+    let http = free_address()?;
     let spec = DaemonSpec {
         name: "captured".into(),
         listen: (Ipv4Addr::LOCALHOST, 0).into(),

@@ -7,12 +7,11 @@ use peermon_model::{Kind, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
 use peermon_runtime::now;
 use peermon_storage::{Limits, Store};
 use peermon_testbed::{
-    Daemon, DaemonSpec, SmallDisk, TestDir, WITHOUT_PROBES, report, skip, wait_for,
+    Daemon, DaemonSpec, SmallDisk, TestDir, WITHOUT_PROBES, free_address, report, skip, wait_for,
 };
 use serde_json::Value;
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -25,7 +24,7 @@ fn start(directory: &TestDir, name: &str, seed: Option<&Daemon>) -> Result<Daemo
     let store = directory.path().join(format!("{name}-store"));
     let spec = DaemonSpec {
         name: name.into(),
-        listen: TcpListener::bind("127.0.0.1:0")?.local_addr()?,
+        listen: free_address()?,
         http: None,
         join: seed.map(|seed| seed.spec().listen).into_iter().collect(),
         key: [42; 32],

@@ -3,9 +3,11 @@
 use crate::tmux::Tmux;
 use anyhow::{Context, Result, ensure};
 use peermon_api::Service;
-use peermon_testbed::{Daemon, DaemonSpec, Signal, TestDir, require_program, wait_for};
+use peermon_testbed::{
+    Daemon, DaemonSpec, Signal, TestDir, free_address, require_program, wait_for,
+};
 use rustix::process::{Pid, kill_process};
-use std::net::{Ipv4Addr, UdpSocket};
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -64,9 +66,7 @@ NAME▲ STATE CPU MEM LOAD
 /// Starts three daemons on loopback.
 fn start_cluster(directory: &TestDir) -> Result<Vec<Daemon>> {
     // The first daemon needs a fixed port because the test restarts it.
-    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).context("looking for a free port")?;
-    let first = socket.local_addr().context("reading the bound address")?;
-    drop(socket);
+    let first = free_address()?;
 
     let mut daemons = Vec::new();
     for i in 0..3 {

@@ -3,14 +3,13 @@
 //! Prometheus scrapes the same daemons and evaluates its rules once a second, so both systems react
 //! to the same events. Hold times and grouping delays are zero in both.
 
-use crate::footprint::free_address;
 use anyhow::{Context, Result, ensure};
 use peermon_alerts::api::ApplyAlerts;
 use peermon_api::channels::{Push, PushSample};
 use peermon_api::{ConnectionExt, NodesQuery, Service};
 use peermon_bench::process::{Process, ProcessMonitor};
 use peermon_bench::table;
-use peermon_testbed::{Daemon, DaemonSpec, TestDir, Webhook, find_program, wait_for};
+use peermon_testbed::{Daemon, DaemonSpec, TestDir, Webhook, find_program, free_address, wait_for};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::{Command, Stdio};

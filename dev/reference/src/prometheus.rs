@@ -3,9 +3,8 @@
 use crate::api::Api;
 use crate::http::{Endpoint, on_host};
 use anyhow::{Context, Result, bail};
-use peermon_testbed::{Host, find_program};
+use peermon_testbed::{Host, find_program, free_address};
 use std::fs::File;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -138,8 +137,4 @@ impl Drop for Server {
         drop(self.child.kill());
         drop(self.child.wait());
     }
-}
-
-fn free_address() -> std::io::Result<SocketAddr> {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()
 }

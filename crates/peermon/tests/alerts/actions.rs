@@ -1,7 +1,8 @@
 //! Commands, escalation and drains.
 
-use super::lab::{BINARY, Lab, contains, eventually, free_address};
+use super::lab::{BINARY, Lab, contains, eventually};
 use anyhow::{Context, Result, ensure};
+use peermon_testbed::free_address;
 
 #[test]
 fn command_runs_twice_before_the_node_notifies_and_drains() -> Result<()> {

@@ -2,12 +2,13 @@
 
 use anyhow::{Context, Result, ensure};
 use peermon_api::{NodesQuery, Service, State};
-use peermon_testbed::{Daemon, DaemonSpec, TestDir, WITHOUT_PROBES, Webhook, wait_for};
+use peermon_testbed::{
+    Daemon, DaemonSpec, TestDir, WITHOUT_PROBES, Webhook, free_address, wait_for,
+};
 use serde_json::Value;
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_peermon");
@@ -198,16 +199,6 @@ pub(crate) fn eventually(mut check: impl FnMut() -> Result<()>) -> Result<()> {
 pub(crate) fn contains(text: &str, part: &str) -> Result<()> {
     ensure!(text.contains(part), "{part:?} is not in:\n{text}");
     Ok(())
-}
-
-/// Returns an address below the ephemeral ports, which any outgoing connection could take.
-pub(crate) fn free_address() -> Result<SocketAddr> {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let offsets = (0..100).map(|_| std::process::id() * 37 + NEXT.fetch_add(1, Ordering::Relaxed));
-    offsets
-        .map(|offset| SocketAddr::from(([127, 0, 0, 1], 10_000 + (offset % 8_000) as u16)))
-        .find(|address| TcpStream::connect(address).is_err())
-        .context("no free port")
 }
 
 pub(crate) fn http_get(address: SocketAddr, path: &str) -> Result<String> {

@@ -1,8 +1,8 @@
 //! Each kind of receiver.
 
-use super::lab::{BINARY, Lab, contains, eventually, free_address, http_get};
+use super::lab::{BINARY, Lab, contains, eventually, http_get};
 use anyhow::{Result, ensure};
-use peermon_testbed::{require_program, skip_unless_ci};
+use peermon_testbed::{free_address, require_program, skip_unless_ci};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 

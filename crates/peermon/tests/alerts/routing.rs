@@ -1,13 +1,13 @@
 //! Routes, messages and the API, beside Alertmanager and `amtool`.
 
-use super::lab::{BINARY, Lab, contains, eventually, free_address, http_get};
+use super::lab::{BINARY, Lab, contains, eventually, http_get};
 use super::receivers::Server;
 use anyhow::{Context, Result, ensure};
 use peermon_alert::routing::Router;
 use peermon_alerts::alertmanager::AlertmanagerFile;
 use peermon_api::AlertSeverity;
 use peermon_model::Labels;
-use peermon_testbed::require_program;
+use peermon_testbed::{free_address, require_program};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};

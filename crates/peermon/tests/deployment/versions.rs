@@ -2,9 +2,9 @@
 //! message and to a setting, two endpoints, a kind of setting and a severity.
 
 use super::ChildGuard;
-use crate::alerts::lab::{BINARY, Lab, contains, eventually, free_address, http_get};
+use crate::alerts::lab::{BINARY, Lab, contains, eventually, http_get};
 use anyhow::{Context, Result, ensure};
-use peermon_testbed::{report, skip};
+use peermon_testbed::{free_address, report, skip};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,8 @@
 //! Runs the queries of the Grafana dashboards, in a member and in a real Prometheus.
 
-use super::{ChildGuard, TIMEOUT, free_address, get, start_daemon, with_program};
+use super::{ChildGuard, TIMEOUT, get, start_daemon, with_program};
 use anyhow::{Context, Result, ensure};
-use peermon_testbed::{TestDir, wait_for};
+use peermon_testbed::{TestDir, free_address, wait_for};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};

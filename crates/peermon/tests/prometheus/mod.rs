@@ -6,10 +6,10 @@ mod node_exporter;
 
 use anyhow::{Context, Result, ensure};
 use peermon_api::{NodesQuery, Service};
-use peermon_testbed::{Daemon, DaemonSpec, TestDir, require_program, wait_for};
+use peermon_testbed::{Daemon, DaemonSpec, TestDir, free_address, require_program, wait_for};
 use std::fs::File;
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -27,12 +27,6 @@ impl Drop for ChildGuard {
         drop(self.0.kill());
         drop(self.0.wait());
     }
-}
-
-/// Returns a loopback address with a free port.
-fn free_address() -> Result<SocketAddr> {
-    let socket = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("looking for a free port")?;
-    socket.local_addr().context("reading the bound address")
 }
 
 /// Sends an HTTP/1.0 GET and returns the head and body of a 200 response.

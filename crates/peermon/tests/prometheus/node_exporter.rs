@@ -1,8 +1,8 @@
 //! Compares the `node_*` metrics with a real node_exporter, and measures dashboard coverage.
 
-use super::{ChildGuard, TIMEOUT, free_address, get, start_daemon};
+use super::{ChildGuard, TIMEOUT, get, start_daemon};
 use anyhow::{Context, Result, ensure};
-use peermon_testbed::{Daemon, TestDir, report, require_program, wait_for};
+use peermon_testbed::{Daemon, TestDir, free_address, report, require_program, wait_for};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -1,11 +1,11 @@
 //! `peermon import --history`, whose result must answer queries like the Prometheus it came from.
 
 use super::jobs::{serve, start_prometheus};
-use super::lab::{Lab, eventually, free_address, output};
+use super::lab::{Lab, eventually, output};
 use anyhow::{Context, Result, ensure};
 use peermon_api::ConnectionExt;
 use peermon_history::import::api::ImportStateQuery;
-use peermon_testbed::require_program;
+use peermon_testbed::{free_address, require_program};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,8 +1,8 @@
 //! Jobs with many targets, beside Prometheus and its exporters.
 
-use super::lab::{Lab, eventually, free_address, output, squeeze};
+use super::lab::{Lab, eventually, output, squeeze};
 use anyhow::{Context, Result, ensure};
-use peermon_testbed::require_program;
+use peermon_testbed::{free_address, require_program};
 use serde_json::json;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener};

@@ -1,8 +1,8 @@
 //! Each kind against its counterpart.
 
-use super::lab::{Lab, PROGRAM, eventually, free_address, output, squeeze};
+use super::lab::{Lab, PROGRAM, eventually, output, squeeze};
 use anyhow::{Context, Result, ensure};
-use peermon_testbed::{python_environment, require_program, skip, skip_unless_ci};
+use peermon_testbed::{free_address, python_environment, require_program, skip, skip_unless_ci};
 use std::io::Write;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::process::CommandExt;

@@ -1,10 +1,10 @@
 //! Daemons and counterpart programs on loopback.
 
 use anyhow::{Context, Result, ensure};
-use peermon_testbed::{Daemon, DaemonSpec, TestDir, WITHOUT_PROBES, wait_for};
+use peermon_testbed::{Daemon, DaemonSpec, TestDir, WITHOUT_PROBES, free_address, wait_for};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -123,10 +123,6 @@ impl Drop for Lab {
             server.wait().ok();
         }
     }
-}
-
-pub(crate) fn free_address() -> Result<SocketAddr> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?)
 }
 
 /// Returns the standard output of a command that must succeed, followed by its standard error.

@@ -1,8 +1,8 @@
 //! Misbehaving sources, permissions and credentials.
 
-use super::lab::{Lab, eventually, free_address, output};
+use super::lab::{Lab, eventually, output};
 use anyhow::{Context, Result, ensure};
-use peermon_testbed::Signal;
+use peermon_testbed::{Signal, free_address};
 use std::io::{Read, Write};
 use std::net::{TcpListener, UdpSocket};
 use std::process::Command;

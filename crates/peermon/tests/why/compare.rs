@@ -3,8 +3,9 @@
 use super::{PROGRAM, run};
 use anyhow::{Result, ensure};
 use peermon_api::compare::Comparison;
-use peermon_testbed::{Daemon, DaemonSpec, TestDir, WITHOUT_PROBES, report, wait_for};
-use std::net::TcpListener;
+use peermon_testbed::{
+    Daemon, DaemonSpec, TestDir, WITHOUT_PROBES, free_address, report, wait_for,
+};
 use std::path::Path;
 use std::time::Duration;
 
@@ -54,7 +55,7 @@ fn start_all(directory: &TestDir, machines: impl Iterator<Item = Machine>) -> Re
         std::fs::write(&trace, machine.trace(index))?;
         let spec = DaemonSpec {
             name: format!("n{index:02}"),
-            listen: TcpListener::bind("127.0.0.1:0")?.local_addr()?,
+            listen: free_address()?,
             http: None,
             join: Vec::from_iter(daemons.first().map(|seed| seed.spec().listen)),
             key: [61; 32],

@@ -5,10 +5,10 @@ mod compare;
 use anyhow::{Result, ensure};
 use peermon_history::api::{Explanation, Resource};
 use peermon_testbed::{
-    Daemon, DaemonSpec, TestDir, Testbed, WITHOUT_PROBES, report, require_program, skip, wait_for,
+    Daemon, DaemonSpec, TestDir, Testbed, WITHOUT_PROBES, free_address, report, require_program,
+    skip, wait_for,
 };
 use std::fs;
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -102,7 +102,7 @@ impl Drop for Cgroups {
 fn start(program: &Path, directory: &TestDir, name: &str, seed: Option<&Daemon>) -> Result<Daemon> {
     let spec = DaemonSpec {
         name: name.into(),
-        listen: TcpListener::bind("127.0.0.1:0")?.local_addr()?,
+        listen: free_address()?,
         http: None,
         join: seed.map(|seed| seed.spec().listen).into_iter().collect(),
         key: [48; 32],

@@ -11,10 +11,10 @@ use hosts::Hosts;
 use monitors::Monitor;
 use peermon_api::{NodesQuery, Service};
 use peermon_bench::process::{CpuRates, CpuSample, Memory, TreeMonitor};
-use peermon_testbed::{Daemon, DaemonSpec, TestDir, wait_for};
+use peermon_testbed::{Daemon, DaemonSpec, TestDir, free_address, wait_for};
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -312,12 +312,6 @@ impl Netdata {
     pub(crate) fn pid(&self) -> u32 {
         self.monitor.pid()
     }
-}
-
-/// Returns a loopback address with an unused port.
-pub(crate) fn free_address() -> Result<SocketAddr> {
-    let socket = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("looking for a free port")?;
-    socket.local_addr().context("reading the bound address")
 }
 
 /// Fetches `/metrics` and returns the size of the response.

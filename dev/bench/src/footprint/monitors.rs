@@ -1,10 +1,10 @@
 //! Starts and stops the Debian builds of the monitors used for comparison.
 
+use super::TIMEOUT;
 use super::hosts::Hosts;
-use super::{TIMEOUT, free_address};
 use anyhow::{Context, Result, bail};
 use peermon_bench::process::descendants;
-use peermon_testbed::{find_program, wait_for};
+use peermon_testbed::{find_program, free_address, wait_for};
 use rustix::process::{Pid, Signal, kill_process};
 use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::process::CommandExt;

@@ -6,7 +6,6 @@
 
 pub(crate) mod server;
 
-use crate::footprint::free_address;
 use anyhow::{Context, Result, ensure};
 use peermon_api::ConnectionExt;
 use peermon_api::archive::{LogPage, RawSeries};
@@ -16,7 +15,7 @@ use peermon_bench::process::{self, ProcessMonitor};
 use peermon_bench::table;
 use peermon_model::{Point, Timestamp, units};
 use peermon_storage::{Limits, RangeQuery, SeriesData, SeriesFilter, Store};
-use peermon_testbed::{Daemon, DaemonSpec, TestDir, wait_for};
+use peermon_testbed::{Daemon, DaemonSpec, TestDir, free_address, wait_for};
 use server::{Product, Server};
 use std::net::SocketAddr;
 use std::path::Path;

@@ -2,12 +2,11 @@
 
 use super::Options;
 use super::exporter::Exporter;
-use crate::footprint::free_address;
 use anyhow::{Context, Result, ensure};
 use peermon_api::ConnectionExt;
 use peermon_bench::process::Process;
 use peermon_sources::api::ListSources;
-use peermon_testbed::{Daemon, DaemonSpec, TestDir, wait_for};
+use peermon_testbed::{Daemon, DaemonSpec, TestDir, free_address, wait_for};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -13,10 +13,10 @@ use crate::http::Endpoint;
 use crate::random::Random;
 use anyhow::{Context, Result, ensure};
 use peermon_differences::Difference;
-use peermon_testbed::{Daemon, DaemonSpec, TestDir, WITHOUT_PROBES, wait_for};
+use peermon_testbed::{Daemon, DaemonSpec, TestDir, WITHOUT_PROBES, free_address, wait_for};
 use samples::Samples;
 use std::fmt;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 use store::{AgedStore, Tier};
@@ -175,10 +175,7 @@ impl Server {
         let history = directory.path().join("history");
         store.copy_to(&history)?;
 
-        // On this process's own loopback address, no other test takes the port in the meantime.
-        let [_, high, middle, low] = std::process::id().to_be_bytes();
-        let address = Ipv4Addr::new(127, 128 | high, middle, low);
-        let address = TcpListener::bind((address, 0))?.local_addr()?;
+        let address = free_address()?;
         let spec = DaemonSpec {
             name: "reader".into(),
             listen: (Ipv4Addr::LOCALHOST, 0).into(),

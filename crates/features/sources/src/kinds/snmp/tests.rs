@@ -2,9 +2,8 @@
 
 use crate::api::SourceTest;
 use crate::trial::testing::{lines, poll, source};
-use peermon_testbed::{python_environment, require_program};
+use peermon_testbed::{free_address, python_environment, require_program};
 use serde_json::{Value, json};
-use std::net::UdpSocket;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -18,11 +17,6 @@ impl Drop for Server {
         self.0.kill().ok();
         self.0.wait().ok();
     }
-}
-
-fn free_address() -> String {
-    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    socket.local_addr().unwrap().to_string()
 }
 
 fn definition(kind: &str, address: &str, mut options: Value) -> Value {
@@ -63,7 +57,7 @@ async fn snmpd_answers_every_version() {
         return;
     };
     let directory = tempfile::tempdir().unwrap();
-    let address = free_address();
+    let address = free_address().unwrap().to_string();
     let config = directory.path().join("test.conf");
     let text = "rocommunity public\nsysLocation rack 7\n\
         createUser new SHA-256 first-secret AES second-secret\nrouser new priv\n\
@@ -152,7 +146,7 @@ async fn ports_keep_their_series_when_indices_change() {
         return;
     };
     let directory = tempfile::tempdir().unwrap();
-    let address = free_address();
+    let address = free_address().unwrap().to_string();
     let path = |name: &str| directory.path().join(name).display().to_string();
     let before = switch([(1, "a", Some(10)), (2, "lo", Some(20)), (3, "lo", None)]);
     let after = switch([(7, "a", Some(15)), (2, "lo", None), (3, "lo", None)]);
@@ -193,7 +187,7 @@ async fn traps_and_informs_become_events() {
         return;
     };
     let directory = tempfile::tempdir().unwrap();
-    let address = free_address();
+    let address = free_address().unwrap().to_string();
     let options = json!({"community": "campus", "user": "u",
         "auth_password": "first-secret", "priv_password": "second-secret"});
     let (mut listener, env) = source(definition("snmptrap", &address, options));
