@@ -222,6 +222,7 @@ fn write_day(directory: &TestDir, end: Timestamp) -> Result<()> {
         key,
         unit: Unit::Ratio,
         kind: Kind::Gauge,
+        has_own_time: false,
         producer: None,
     });
     let points = (0..1440).rev().map(|minutes| Point {

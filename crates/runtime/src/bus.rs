@@ -32,6 +32,8 @@ pub struct SeriesSpec {
     pub unit: Unit,
     /// Gauge or counter.
     pub kind: Kind,
+    /// See [`Series::has_own_time`].
+    pub has_own_time: bool,
     /// A one-sentence description.
     pub help: Cow<'static, str>,
     /// The series ends after this long without a sample.
@@ -50,6 +52,7 @@ impl SeriesSpec {
             key,
             unit: metric.unit,
             kind: metric.kind,
+            has_own_time: false,
             help: metric.help.clone(),
             ttl,
         }

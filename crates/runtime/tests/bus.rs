@@ -36,6 +36,7 @@ fn spec(key: SeriesKey) -> SeriesSpec {
         key,
         unit: Unit::None,
         kind: Kind::Gauge,
+        has_own_time: false,
         help: "".into(),
         ttl: TTL,
     }

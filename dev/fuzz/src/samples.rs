@@ -32,6 +32,7 @@ pub(crate) fn points(round: u32) -> Vec<Point> {
             },
             unit: Unit::None,
             kind,
+            has_own_time: false,
             producer: None,
         }),
         time: time(round),

@@ -109,6 +109,7 @@ fn simulate(seed: u64, has_faults: bool) -> Totals {
         key,
         unit: Unit::Count,
         kind: Kind::Counter,
+        has_own_time: false,
         producer: None,
     });
 

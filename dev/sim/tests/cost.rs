@@ -90,6 +90,7 @@ fn store_with_hours(hours: i64) -> TestResult<(TempDir, Store, Vec<Arc<Series>>)
             key: key.with_label("device", &(index % 10).to_string()),
             unit: Unit::None,
             kind: Kind::Counter,
+            has_own_time: false,
             producer: None,
         })
     }));

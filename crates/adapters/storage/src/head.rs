@@ -180,6 +180,7 @@ impl Head {
             unit: series.unit,
             kind: series.kind,
             producer: series.producer.clone(),
+            flags: u32::from(series.has_own_time) * SeriesType::OWN_TIME,
         }
     }
 

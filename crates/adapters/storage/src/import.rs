@@ -152,6 +152,7 @@ impl Encoder {
             unit: Unit::None,
             kind,
             producer: Some(Principal::Source(PRODUCER.into())),
+            flags: 0,
         };
         (self.writer).add_series(&encoded, &series_type, &buckets, &numbers);
         self.last_key = encoded;

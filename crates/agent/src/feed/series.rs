@@ -273,6 +273,7 @@ impl Registrar {
             key,
             unit: metric.unit,
             kind: metric.kind,
+            has_own_time: false,
             help: metric.help.clone(),
             ttl: self.ttl,
         };

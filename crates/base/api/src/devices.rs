@@ -378,6 +378,7 @@ mod tests {
                 key,
                 unit: Unit::None,
                 kind: Kind::Gauge,
+                has_own_time: false,
                 producer: None,
             };
             points.push(Point {

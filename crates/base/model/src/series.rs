@@ -152,6 +152,10 @@ pub struct Series {
     pub unit: Unit,
     /// Gauge or counter.
     pub kind: Kind,
+    /// Whether the samples have a target's own timestamps, instead of the times of its polls. As in
+    /// Prometheus, such a series does not end with its target, but lasts for the lookback.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_own_time: bool,
     /// The owner, or `None` if it is not known, as for a series that was received from a peer.
     #[serde(skip)]
     pub producer: Option<Principal>,

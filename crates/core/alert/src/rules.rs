@@ -440,6 +440,7 @@ impl Rules {
             key: SeriesKey::new(moment.name, &*ISOLATED.name),
             unit: ISOLATED.unit,
             kind: ISOLATED.kind,
+            has_own_time: false,
             producer: None,
         });
         self.push(&Point {

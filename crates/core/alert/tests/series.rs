@@ -73,6 +73,7 @@ impl Node {
             key,
             unit: Unit::None,
             kind: Kind::Gauge,
+            has_own_time: false,
             producer: Some(Principal::from(producer)),
         };
         self.alerter.handle_points(&[Point {
@@ -382,6 +383,7 @@ fn window_is_filled_from_the_store_which_a_listener_cannot_use_for_an_action() {
             key: SeriesKey::new("n1", "x").with_label("job", job),
             unit: Unit::None,
             kind: Kind::Gauge,
+            has_own_time: false,
             producer: None,
         };
         node.stored.push(WindowSeries {

@@ -176,6 +176,7 @@ impl Results {
                     key: series_key(entry.key().clone(), &self.name),
                     unit,
                     kind: Kind::Gauge,
+                    has_own_time: false,
                     producer: None,
                 };
                 self.next_id += 1;

@@ -38,6 +38,7 @@ fn point(index: u64, time: Timestamp, value: f64) -> Point {
         key,
         unit: Unit::None,
         kind: Kind::Counter,
+        has_own_time: false,
         producer: None,
     };
     Point {

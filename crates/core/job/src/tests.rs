@@ -19,6 +19,7 @@ fn series(id: &str, user: &str, metric: &str, producer: Principal) -> Arc<Series
         key: key.with_label("user", user),
         unit: Unit::None,
         kind: Kind::Gauge,
+        has_own_time: false,
         producer: Some(producer),
     })
 }

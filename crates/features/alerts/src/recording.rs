@@ -206,6 +206,7 @@ fn register(
         key,
         unit: element.unit,
         kind: Kind::Gauge,
+        has_own_time: false,
         help,
         ttl: (recording.interval * INTERVALS_TO_LIVE).max(TIME_TO_LIVE_MIN),
     };

@@ -21,6 +21,7 @@ fn poll(cx: &Context, [instance, job, metric]: [&str; 3], age: u64, value: f64) 
         key: SeriesKey::new(instance, metric).with_label(JOB, job),
         unit: Unit::None,
         kind: Kind::Gauge,
+        has_own_time: false,
         help: "".into(),
         ttl: Duration::from_hours(1),
     };

@@ -94,6 +94,7 @@ impl Publisher<'_> {
             key: key.with_label(PUSHED_BY, self.pushed_by.as_deref().unwrap_or_default()),
             unit: sample.unit.unwrap_or(Unit::None),
             kind: sample.kind.unwrap_or(Kind::Gauge),
+            has_own_time: false,
             help: sample.help.map_or(DEFAULT_HELP.into(), Into::into),
             ttl: self.ttl,
         };
@@ -120,6 +121,7 @@ impl Publisher<'_> {
             key: point.series.key.clone(),
             unit: point.series.unit,
             kind: point.series.kind,
+            has_own_time: false,
             help: DEFAULT_HELP.into(),
             // The same delay must not end it again.
             ttl: self.ttl + peermon_runtime::now().since(self.time),

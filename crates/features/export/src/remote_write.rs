@@ -216,6 +216,7 @@ impl<'a> Sender<'a> {
             } else {
                 Kind::Gauge
             },
+            has_own_time: false,
             help: "Received by remote write.".into(),
             ttl: TTL,
         };

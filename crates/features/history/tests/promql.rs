@@ -54,6 +54,7 @@ fn describe(instance: &str, text: &str) -> Series {
         } else {
             Kind::Gauge
         },
+        has_own_time: false,
         producer: None,
     }
 }
@@ -101,6 +102,7 @@ impl Fixture {
             key,
             unit,
             kind,
+            has_own_time: false,
             help: "Help.".into(),
             ttl: Duration::from_hours(1),
         };

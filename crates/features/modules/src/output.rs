@@ -213,6 +213,7 @@ impl Outputs {
                 key: old.key.clone(),
                 unit: old.unit,
                 kind: old.kind,
+                has_own_time: false,
                 help: known.help.clone().into(),
                 ttl: SERIES_TTL,
             };
@@ -244,6 +245,7 @@ impl Outputs {
             key,
             unit: output.unit,
             kind: output.kind,
+            has_own_time: false,
             help: output.help.clone().into(),
             ttl: SERIES_TTL,
         };

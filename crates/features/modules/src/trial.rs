@@ -66,6 +66,7 @@ impl Trial {
             },
             unit: sample.unit,
             kind: Kind::Gauge,
+            has_own_time: false,
             help: "".into(),
             ttl: Duration::MAX,
         };

@@ -85,6 +85,7 @@ impl Endings {
             key,
             unit: TARGET_UP.unit,
             kind: TARGET_UP.kind,
+            has_own_time: false,
             producer: Some(Principal::Source(source.into())),
         });
         cx.bus.end_foreign(series.map(|series| (series, time)));

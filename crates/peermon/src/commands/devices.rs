@@ -159,6 +159,7 @@ mod tests {
                 key: SeriesKey::new("a", name).with_label("gpu", "1"),
                 unit: Unit::None,
                 kind: Kind::Gauge,
+                has_own_time: false,
                 producer: None,
             }),
             time: Timestamp(0),

@@ -141,6 +141,7 @@ impl Registry {
             key: spec.key,
             unit: spec.unit,
             kind: spec.kind,
+            has_own_time: spec.has_own_time,
             producer: Some(producer.clone()),
         });
         let charge = Charge::new(&series, help_bytes, series_max);

@@ -75,6 +75,7 @@ fn register((raw, id): (&RawSeries, u64)) -> Arc<Series> {
         key: raw.key.clone(),
         unit: raw.unit,
         kind: raw.kind,
+        has_own_time: false,
         producer: Some(Principal::Host),
     })
 }

@@ -148,6 +148,7 @@ fn series_of(key: SeriesKey, kind: Kind) -> Arc<Series> {
         key,
         unit: Unit::None,
         kind,
+        has_own_time: false,
         producer: None,
     })
 }

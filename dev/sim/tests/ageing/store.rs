@@ -294,6 +294,7 @@ fn counter(key: SeriesKey) -> Arc<Series> {
         key,
         unit: Unit::Seconds,
         kind: Kind::Counter,
+        has_own_time: false,
         producer: None,
     })
 }

@@ -126,6 +126,7 @@ fn series(id: SeriesId, sensor: Sensor, node: &str) -> Arc<Series> {
         key,
         unit: Unit::None,
         kind: Kind::Gauge,
+        has_own_time: false,
         producer: None,
     })
 }

@@ -57,6 +57,13 @@ pub(crate) struct SeriesType {
     pub(crate) unit: Unit,
     pub(crate) kind: Kind,
     pub(crate) producer: Option<Principal>,
+    /// A later version can add flags, which this one ignores and passes on.
+    pub(crate) flags: u32,
+}
+
+impl SeriesType {
+    /// The flag for [`Series::has_own_time`](peermon_model::Series::has_own_time).
+    pub(crate) const OWN_TIME: u32 = 1;
 }
 
 /// Reads the position of a unit. One that a later version has appended is no unit.

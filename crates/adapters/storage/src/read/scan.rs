@@ -219,12 +219,14 @@ impl Scan {
             unit,
             kind,
             producer,
+            flags,
         } = &group.series_type;
         Ok(filter.matches(&key).then(|| Series {
             id: SeriesId(0),
             key,
             unit: *unit,
             kind: *kind,
+            has_own_time: flags & SeriesType::OWN_TIME != 0,
             producer: (self.copy_of.map(Principal::Peer)).or_else(|| producer.clone()),
         }))
     }

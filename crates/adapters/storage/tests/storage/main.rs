@@ -26,6 +26,7 @@ fn series(metric: &str, kind: Kind) -> Arc<Series> {
         key,
         unit: Unit::Count,
         kind,
+        has_own_time: false,
         producer: None,
     })
 }

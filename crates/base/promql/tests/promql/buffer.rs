@@ -17,6 +17,7 @@ fn series(device: usize, user: Option<&str>) -> Arc<Series> {
         key: SeriesKey::new("n1", "x").with_label("device", &device.to_string()),
         unit: Unit::Bytes,
         kind: Kind::Gauge,
+        has_own_time: false,
         producer: Some(user.map_or(Principal::Host, Principal::from)),
     })
 }

@@ -22,6 +22,7 @@ pub(crate) fn series(labels: &LabelSet) -> Arc<Series> {
         } else {
             Kind::Gauge
         },
+        has_own_time: false,
         producer: None,
     })
 }

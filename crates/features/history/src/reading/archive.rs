@@ -138,6 +138,7 @@ fn convert(archived: ArchivedSeries, query: &RangeQuery) -> SeriesData {
         key,
         unit,
         kind,
+        has_own_time: false,
         producer: None,
     });
     SeriesData {

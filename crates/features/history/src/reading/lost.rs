@@ -182,6 +182,7 @@ fn up_series(name: &str) -> Arc<Series> {
         key: SeriesKey::new(name, UP),
         unit: Unit::None,
         kind: Kind::Gauge,
+        has_own_time: false,
         producer: None,
     })
 }

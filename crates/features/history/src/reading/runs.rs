@@ -230,6 +230,10 @@ fn split_by_polls(
     data: TieredSeries,
     polls: &[Millis],
 ) -> (Option<TieredSeries>, Option<TieredSeries>) {
+    // Such times can equal those of polls by chance.
+    if data.series.has_own_time {
+        return (None, Some(data));
+    }
     let is_poll = |time: Millis| {
         let next = polls.partition_point(|poll| *poll < time - TIME_TOLERANCE);
         (polls.get(next)).is_some_and(|poll| *poll <= time + TIME_TOLERANCE)
@@ -416,6 +420,7 @@ pub(super) mod tests {
             key: SeriesKey::new("web", "x"),
             unit: Unit::None,
             kind: Kind::Gauge,
+            has_own_time: false,
             producer: None,
         });
         let mut data = TieredSeries::new(series);
@@ -498,6 +503,17 @@ pub(super) mod tests {
         let up = ["0=1 10=1", "25=1 35=1"];
         check(&up, &["2=7 17=7", "32=8"], "2=7 17=7 32=8");
         check(&[], &["2=7 17=7", "20=x"], "2=7 17=7 20=x");
+    }
+
+    #[test]
+    fn series_with_own_times_outlasts_its_target_even_if_they_equal_the_polls() {
+        let runs = Runs::of_target(recordings(&["0=1 10=1", "25=x"]), Millis::MAX);
+        let mut series = recordings(&["0=7 10=7"]);
+        for data in series.values_mut() {
+            Arc::make_mut(&mut data.series).has_own_time = true;
+        }
+        let found = combine(series, &Vec::from_iter(&runs));
+        assert_eq!(format(&found), "0=7 10=7");
     }
 
     #[test]

@@ -95,6 +95,7 @@ mod tests {
             key: SeriesKey::new("n0", "x"),
             unit: Unit::None,
             kind,
+            has_own_time: false,
             producer: None,
         }));
         data.samples = Vec::from_iter(points.into_iter().map(|(time, value)| (time * 1000, value)));

@@ -137,6 +137,7 @@ impl Resumed {
         let is_shared = |name: &str| name == JOB || !(is_indirect || name == SOURCE_LABEL);
         let mut labels = own.key.labels.iter().filter(|(name, _)| is_shared(name));
         !last.is_end()
+            && !other.has_own_time
             && last.time < self.time.as_millis()
             && other.producer == own.producer
             && labels.all(|(name, value)| other.key.label(name) == value)

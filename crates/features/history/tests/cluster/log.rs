@@ -146,6 +146,7 @@ async fn series_that_a_target_lacks_after_a_restart_of_its_poller_ends() -> Test
                 key: key(name),
                 unit: Unit::None,
                 kind: Kind::Gauge,
+                has_own_time: false,
                 help: "".into(),
                 ttl: Duration::from_hours(1),
             };

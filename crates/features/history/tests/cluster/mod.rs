@@ -41,6 +41,7 @@ fn register(cx: &Context, name: &str) -> Arc<Series> {
         key: SeriesKey::new(cx.host.name(), metric).with_label(label, value),
         unit,
         kind,
+        has_own_time: false,
         help: "".into(),
         ttl: Duration::from_hours(1),
     };

@@ -420,6 +420,7 @@ async fn rate_of_a_host_series_stays_the_same_when_its_interval_changes() -> Tes
         key: SeriesKey::new(cx.host.name(), "node_sent_total"),
         unit: Unit::None,
         kind: Kind::Counter,
+        has_own_time: false,
         help: "".into(),
         ttl: Duration::from_hours(1),
     };

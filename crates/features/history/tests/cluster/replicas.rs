@@ -164,6 +164,7 @@ async fn series_polled_about_a_member_outlive_their_poller() -> TestResult {
         key: SeriesKey::new("n1", "watts").with_label("job", "bmc"),
         unit: Unit::None,
         kind: Kind::Gauge,
+        has_own_time: false,
         help: "".into(),
         ttl: Duration::from_hours(1),
     };

@@ -329,6 +329,7 @@ impl Table {
             if entry.published.is_some() {
                 return false;
             }
+            entry.leave_if_timing_changed(bus);
             if entry.has_own_time {
                 entry.published = Some(now);
                 return !self
@@ -562,6 +563,16 @@ impl Entry {
         true
     }
 
+    /// Has the series registered again if its target has started or stopped sending timestamps.
+    fn leave_if_timing_changed(&mut self, bus: &Bus) {
+        let series = self.series();
+        if let Some(series) = series.filter(|series| series.has_own_time != self.has_own_time) {
+            let end = Point::moved(Arc::clone(series), self.last + RESOLUTION);
+            publish_any(bus, vec![end]);
+            self.identity = Identity::New(Box::new(self.key().clone()));
+        }
+    }
+
     fn end(&mut self, time: Timestamp) -> Option<Point> {
         let series = Arc::clone(self.series()?);
         Some(match self.has_own_time {
@@ -653,6 +664,7 @@ impl Registrar {
             key,
             unit: entry.unit,
             kind: entry.kind,
+            has_own_time: entry.has_own_time,
             help: entry.help.to_string().into(),
             ttl: self.ttl + LOOKBACK * u32::from(entry.has_own_time) * 3,
         }

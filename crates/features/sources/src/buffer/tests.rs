@@ -321,3 +321,17 @@ async fn own_time_is_recorded_once_and_lasts_for_the_lookback() {
     }
     assert!(rig.points("a").contains("400=4"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn series_says_whether_its_latest_sample_has_its_own_time() {
+    let mut rig = Rig::new(json!({"kind": "prometheus", "target": "http://db/"}));
+    for (second, own_time) in [(10, None), (20, Some(at(15))), (30, None)] {
+        let mut sample = Sample::gauge("a", Unit::None, 1.0);
+        (sample.time, sample.has_own_time) = (own_time, own_time.is_some());
+        rig.step(second, &[(sample, Update::Set)], None).await;
+
+        let points = rig.bus.select(&[Selector::named("a")]);
+        assert_eq!(points[0].series.has_own_time, own_time.is_some());
+    }
+    assert_eq!(rig.points("a"), "10=1 10.001=moved 15=1 15.001=moved 30=1");
+}

@@ -190,6 +190,7 @@ mod tests {
                 key,
                 unit: Unit::None,
                 kind,
+                has_own_time: false,
                 producer: Some(producer),
             };
             points.push(Point {

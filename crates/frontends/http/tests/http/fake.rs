@@ -387,6 +387,7 @@ impl Local for FakeService {
                         true => Kind::Counter,
                         false => Kind::Gauge,
                     },
+                    has_own_time: false,
                     producer: Some(kind.clone()),
                 };
                 points.push(Point {

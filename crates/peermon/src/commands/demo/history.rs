@@ -93,6 +93,7 @@ fn series(metric: &str, unit: Unit) -> Arc<Series> {
         key: SeriesKey::new(NODE, metric),
         unit,
         kind: Kind::Gauge,
+        has_own_time: false,
         producer: None,
     })
 }

@@ -154,6 +154,7 @@ fn container(host: &Member, id: u64) -> Arc<Series> {
         key: key.with_label("container", &format!("{id:016x}")),
         unit: Unit::None,
         kind: Kind::Gauge,
+        has_own_time: false,
         producer: None,
     })
 }
