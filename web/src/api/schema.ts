@@ -454,6 +454,7 @@ export interface Responses {
       events_truncated: boolean;
       rows: unknown[][];
       unanswered: UnansweredNode[];
+      warnings?: string[];
     };
     status: Status;
     targets: {

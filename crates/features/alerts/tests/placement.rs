@@ -1,8 +1,10 @@
 //! A rule gives what its query gives, whichever nodes have its series.
 
 use peermon_alerts::api::ApplyAlerts;
+use peermon_api::history::HistoryQuery;
 use peermon_api::query::Evaluate;
 use peermon_api::{Error, ListAlerts};
+use peermon_history::api::SqlQuery;
 use peermon_model::names::{JOB, SOURCE_UP};
 use peermon_model::{Kind, Point, Principal, SeriesKey, Unit};
 use peermon_runtime::testing::{Cluster, eventually};
@@ -190,6 +192,18 @@ async fn result_that_was_recorded_without_a_node_keeps_its_warning() -> Result<(
     let record = eventually("a warning", found).await;
     assert_eq!(record.metric, "all:twice");
     assert_eq!(record.nodes, [name]);
+    for (metric, count) in [("all:twice", 1), ("used", 0)] {
+        let history = HistoryQuery {
+            selector: vec![metric.into()],
+            ..HistoryQuery::default()
+        };
+        assert_eq!(cx.call(&history).await?.warnings.len(), count);
+        let statement = SqlQuery {
+            sql: format!("SELECT count(*) FROM samples WHERE metric = '{metric}'"),
+            ..SqlQuery::default()
+        };
+        assert_eq!(cx.call(&statement).await?.warnings.len(), count);
+    }
     assert_eq!(incomplete("used[1h]").await, Some(Vec::new()));
     let is_complete = async || incomplete("all:used").await?.is_empty().then_some(());
     eventually("a complete result", is_complete).await;

@@ -92,6 +92,9 @@ pub struct SqlResponse {
     pub events_truncated: bool,
     /// The nodes that did not answer.
     pub unanswered: Vec<UnansweredNode>,
+    /// Other reasons why the result may be incomplete.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// Summarises availability and utilisation by node, and usage by user.

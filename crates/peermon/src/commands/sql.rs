@@ -61,6 +61,9 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
     if response.events_truncated {
         output.hint("warning: only the newest events were loaded; narrow them with --nodes")?;
     }
+    for warning in &response.warnings {
+        output.hint(&format!("warning: {}", sanitise(warning)))?;
+    }
     warn_unanswered(&response.unanswered, output)
 }
 

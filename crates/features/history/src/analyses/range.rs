@@ -75,6 +75,8 @@ pub(super) async fn serve(
 
     // Each evaluation waits for a turn of its own, so this one must end first.
     drop(scope);
+    let (selectors, range) = (arguments.plain_selectors(), response.from..response.to);
+    response.warnings = promql::warn_of_incomplete(&queries, &caller, selectors, range).await?;
     for query in &arguments.expressions {
         let range = Evaluate {
             query: query.to_string(),

@@ -1,22 +1,24 @@
 //! Connects the SQL engine to the cluster's stores.
 
 use crate::api::{SqlQuery, SqlResponse};
-use crate::reading::Queries;
 use crate::reading::events::{self, EVENTS_MAX};
 use crate::reading::probes::{PROBE_TIMEOUT, Probes};
 use crate::reading::scope::{Scope, duration};
 use crate::reading::select::Scan;
 use crate::reading::window::{SECONDS_MAX, Window};
+use crate::reading::{Queries, promql};
 use crate::store::worker::READ_TIMEOUT;
 use crate::timestamp;
 use parking_lot::Mutex;
 use peermon_api::history::{StoredEvents, StoredEventsQuery, UnansweredNode};
+use peermon_api::select::SELECTORS_MAX;
 use peermon_api::{Caller, Error, NodesQuery, list_nodes};
-use peermon_model::Timestamp;
+use peermon_model::{Selector, Timestamp};
 use peermon_runtime::Slots;
 use peermon_storage::SeriesData;
 use peermon_storage::sql::{self, Deadline, SeriesIter, SqlError, Tables};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -93,6 +95,7 @@ impl Engine {
             deadline: Instant::now() + timeout,
             cancelled: cancelled.clone(),
             unanswered: Mutex::default(),
+            scanned: Mutex::default(),
         });
         let deadline = Deadline {
             time: reader.deadline.into_std(),
@@ -127,12 +130,20 @@ impl Engine {
             error => Error::BadRequest(error.to_string()),
         })?;
 
-        let unanswered = reader.unanswered.lock();
+        let unanswered = std::mem::take(&mut *reader.unanswered.lock());
+        let scanned = reader.scanned.lock().take();
+        // The search for warnings waits for a turn of its own, so the statement's must end first.
+        drop(reader);
+        let mut warnings = Vec::new();
+        if let Some(Scanned { selectors, times }) = scanned {
+            warnings = promql::warn_of_incomplete(&self.queries, &caller, selectors, times).await?;
+        }
         Ok(SqlResponse {
             columns: result.columns,
             rows: result.rows,
             events_truncated: stored.truncated,
-            unanswered: unanswered.values().cloned().collect(),
+            unanswered: unanswered.into_values().collect(),
+            warnings,
         })
     }
 }
@@ -144,6 +155,13 @@ struct Reader {
     deadline: Instant,
     cancelled: CancellationToken,
     unanswered: Mutex<BTreeMap<String, UnansweredNode>>,
+    scanned: Mutex<Option<Scanned>>,
+}
+
+/// Covers all scans of a statement.
+struct Scanned {
+    selectors: Vec<Selector>,
+    times: Range<Timestamp>,
 }
 
 impl Reader {
@@ -159,12 +177,27 @@ impl Reader {
 
         let _runtime = self.runtime.enter();
         let range = request.range.start..request.range.end.min(timestamp(SECONDS_MAX));
+        self.note_scan(&request.selector, &range);
         match Scan::start(&scope, vec![request.selector], Some(Window::raw(range))) {
             Ok(scan) => Box::new(Parts {
                 reader: Arc::clone(self),
                 scan,
             }),
             Err(error) => Box::new(std::iter::once(Err(error.to_string()))),
+        }
+    }
+
+    fn note_scan(&self, selector: &Selector, range: &Range<Timestamp>) {
+        let mut scanned = self.scanned.lock();
+        let Scanned { selectors, times } = scanned.get_or_insert_with(|| Scanned {
+            selectors: Vec::new(),
+            times: range.clone(),
+        });
+        *times = times.start.min(range.start)..times.end.max(range.end);
+        if selectors.len() >= SELECTORS_MAX {
+            *selectors = vec![Selector::all()];
+        } else if !selectors.contains(selector) {
+            selectors.push(selector.clone());
         }
     }
 

@@ -16,11 +16,12 @@ use peermon_api::query::{
     ResultType,
 };
 use peermon_api::{Caller, Error, codec};
-use peermon_model::{Timestamp, labels_bytes};
+use peermon_model::{Selector, Timestamp, labels_bytes};
 use peermon_promql::{
-    self as promql, Answer, Budget, Combine, Grid, Millis, Part, Plan, Query, Value,
+    self as promql, Answer, Budget, Combine, Detail, Grid, Millis, Part, Plan, Query, Read, Value,
 };
 use peermon_runtime::{Context, Reservation, blocking, now};
+use std::ops::Range;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
@@ -87,22 +88,50 @@ async fn run<T: Send + 'static>(
     let deadline = Instant::now() + limit.transpose()?.unwrap_or(TIMEOUT_MAX).min(TIMEOUT_MAX);
     let work = async {
         let mut prepared = Prepared::new(request).await?;
-        prepared.incomplete = find_incomplete(queries, caller, &prepared, deadline).await?;
+        let reads = || prepared.query.reads(prepared.grid).unwrap_or_default();
+        let check = Check::new(&queries.cx, reads);
+        prepared.incomplete = find_incomplete(queries, caller, check, deadline).await?;
         run_prepared(queries, caller, request, prepared, deadline, output).await
     };
     let result = timeout_at(deadline, Box::pin(work)).await;
     result.map_err(|_| api_error(promql::Error::Timeout))?
 }
 
+/// Returns the warnings that a query would give about the recorded results which `selectors` have
+/// within `times`. It is for reads that bypass the engine, and waits for the caller's turn.
+///
+/// # Errors
+///
+/// Fails like [`evaluate`].
+pub(crate) async fn warn_of_incomplete(
+    queries: &Queries,
+    caller: &Caller,
+    selectors: Vec<Selector>,
+    times: Range<Timestamp>,
+) -> Result<Vec<String>, Error> {
+    let end = times.end.min(now()).as_millis();
+    let read = |selector| Read {
+        index: 0,
+        selector,
+        start: times.start.as_millis().min(end),
+        end,
+        detail: Detail::Window,
+    };
+    let check = Check::new(&queries.cx, || selectors.into_iter().map(read).collect());
+    let deadline = Instant::now() + TIMEOUT_MAX;
+    let records = timeout_at(deadline, find_incomplete(queries, caller, check, deadline)).await;
+    let records = records.map_err(|_| api_error(promql::Error::Timeout))??;
+    Ok(records.iter().map(incomplete::warning).collect())
+}
+
 /// Lists the selected metrics that a rule has recorded from an incomplete answer.
 async fn find_incomplete(
     queries: &Queries,
     caller: &Caller,
-    prepared: &Prepared,
+    check: Option<Check>,
     deadline: Instant,
 ) -> Result<Vec<IncompleteRecord>, Error> {
-    let reads = || prepared.query.reads(prepared.grid).unwrap_or_default();
-    let Some(check) = Check::new(&queries.cx, reads) else {
+    let Some(check) = check else {
         return Ok(Vec::new());
     };
     let request = check.request();
