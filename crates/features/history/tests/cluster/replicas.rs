@@ -192,6 +192,33 @@ async fn series_polled_about_a_member_outlive_their_poller() -> TestResult {
 }
 
 #[tokio::test]
+async fn copy_says_that_a_series_has_its_own_times() {
+    let cluster = Cluster::new(2, &[FEATURE]);
+    let (poller, holder) = (cluster.node(0), cluster.node(1));
+    let spec = SeriesSpec {
+        key: SeriesKey::new("db:9100", "timed"),
+        unit: Unit::None,
+        kind: Kind::Gauge,
+        has_own_time: true,
+        help: "".into(),
+        ttl: Duration::from_hours(1),
+    };
+    let series = (poller.bus.register(&Principal::Daemon, spec)).expect("a new series");
+    poller.bus.publish(vec![Point {
+        series,
+        time: ago(5),
+        value: 1.0,
+    }]);
+
+    let request = super::ReadTiers::of_copies("timed");
+    let copy = eventually("the copy", async || {
+        let found = holder.peer_subscribe(holder.host.id(), &request).await;
+        found.ok()?.try_next().await.ok()?
+    });
+    assert!(copy.await.data.series.has_own_time);
+}
+
+#[tokio::test]
 async fn first_query_after_a_crash_has_what_only_the_holders_had() -> TestResult {
     let cluster = Cluster::new(2, &[FEATURE]);
     publish(&cluster.node(0), "cpu.busy", ago(9), &[0.5]).await;
