@@ -138,10 +138,10 @@ impl Mechanism {
         loop {
             let found = tokio::time::timeout(TIMEOUT, self.method.refresh(&env)).await;
             let found = found.unwrap_or_else(|_| Refresh::failed("timed out".into()));
-            let previous = lists.borrow().get(&self.key).cloned();
-            let previous = previous.as_ref().map_or(&[][..], |held| &held.list.groups);
-            let (groups, error) = found.merge(previous);
-            store.publish(&self.key, groups, error.map(|error| env.redact(&error)));
+            let previous = store.get(&self.key);
+            let (groups, error) = found.merge(previous.as_ref().map_or(&[], |list| &list.groups));
+            let error = error.map(|error| env.redact(&error));
+            store.publish(&self.key, previous.as_deref(), groups, error);
 
             tokio::time::sleep(PAUSE).await;
             // A list that another node has replaced, or whose author was revoked, is found again.

@@ -151,10 +151,21 @@ impl Store {
         });
     }
 
-    /// Replaces a list with what this node has found, unless nothing has changed.
-    pub(super) fn publish(&self, key: &str, groups: Vec<Group>, error: Option<String>) {
-        let previous = self.lists.borrow().get(key).cloned();
-        let previous = previous.as_ref().map(|held| &*held.list);
+    pub(super) fn get(&self, key: &str) -> Option<Arc<List>> {
+        let lists = self.lists.borrow();
+        lists.get(key).map(|held| Arc::clone(&held.list))
+    }
+
+    /// Replaces the `previous` list with what this node has found, unless nothing has changed.
+    ///
+    /// The version follows from `previous`, because a newer list may have arrived since it was read.
+    pub(super) fn publish(
+        &self,
+        key: &str,
+        previous: Option<&List>,
+        groups: Vec<Group>,
+        error: Option<String>,
+    ) {
         let is_same = |old: &List| self.is_own(old) && old.groups == groups && old.error == error;
         if previous.is_some_and(is_same) {
             return;
@@ -171,23 +182,21 @@ impl Store {
             true => Timestamp::default(),
             false => self.cx.expiry_clock.now(),
         };
-        self.write(key, time, groups, error, Pins::new());
+        self.write(key, time_after(previous, time), groups, error, Pins::new());
     }
 
     /// Returns the pollers that have been chosen for their load.
     pub(crate) fn pins(&self) -> Arc<Pins> {
-        let lists = self.lists.borrow();
-        let held = lists.get(PINS_KEY);
-        held.map(|held| Arc::clone(&held.list.pins))
-            .unwrap_or_default()
+        let list = self.get(PINS_KEY);
+        list.map(|list| Arc::clone(&list.pins)).unwrap_or_default()
     }
 
     pub(crate) fn publish_pins(&self, pins: Pins) {
-        let time = self.cx.expiry_clock.now();
+        let time = time_after(self.get(PINS_KEY).as_deref(), self.cx.expiry_clock.now());
         self.write(PINS_KEY, time, Vec::new(), None, pins);
     }
 
-    /// Replaces a list. Its version is `time`, or else just after that of the list that it replaces.
+    /// Signs a list, and offers it to [`Store::insert`].
     fn write(
         &self,
         key: &str,
@@ -196,12 +205,10 @@ impl Store {
         error: Option<String>,
         pins: Pins,
     ) {
-        let previous = self.lists.borrow().get(key).map(|held| held.list.time);
-        let earliest = previous.map(|time| time + Duration::from_millis(1));
         let list = List {
             key: key.into(),
             author: self.cx.host.id(),
-            time: time.max(earliest.unwrap_or_default()).whole_millis(),
+            time,
             groups,
             error,
             pins: Arc::new(pins),
@@ -214,9 +221,19 @@ impl Store {
             .into();
         let signed = Signed { json, signature };
         let list = Arc::new(list);
-        let held = Arc::new(Held { list, signed });
-        self.lists
-            .send_modify(|lists| drop(lists.insert(key.into(), held)));
+        self.insert(Held { list, signed });
+    }
+
+    /// Keeps a list if it is newer than the one with its key, and returns whether it was.
+    fn insert(&self, held: Held) -> bool {
+        self.lists.send_if_modified(|lists| {
+            let known = lists.get(&held.list.key).map(|known| known.list.version());
+            let is_newer = known < Some(held.list.version());
+            if is_newer {
+                lists.insert(held.list.key.clone(), Arc::new(held));
+            }
+            is_newer
+        })
     }
 
     async fn serve(self: Arc<Self>, _: NodeId, request: PullLists) -> Result<Vec<Signed>, Error> {
@@ -276,15 +293,7 @@ impl Store {
                 format!("{CONTEXT}{}", signed.json).as_bytes(),
                 &signed.signature,
             );
-
-        self.lists.send_if_modified(|lists| {
-            let known = lists.get(&held.list.key).map(|known| known.list.version());
-            let is_taken = is_valid && known < Some(held.list.version());
-            if is_taken {
-                lists.insert(held.list.key.clone(), Arc::new(held));
-            }
-            is_taken
-        })
+        is_valid && self.insert(held)
     }
 
     async fn follow_peers(self: Arc<Self>) {
@@ -384,6 +393,12 @@ impl Pulled for Store {
     fn withdraw(&self, _: NodeId) {}
 }
 
+/// Returns `time`, or else the first one after that of the `previous` list.
+fn time_after(previous: Option<&List>, time: Timestamp) -> Timestamp {
+    let earliest = previous.map(|list| list.time + Duration::from_millis(1));
+    time.max(earliest.unwrap_or_default()).whole_millis()
+}
+
 fn path(cx: &Context) -> PathBuf {
     cx.host.state_dir().join(FILE)
 }
@@ -400,7 +415,7 @@ mod tests {
         let home = cluster.node(0).host.name().parse().unwrap();
         stores[2].set_wanted(&[("a".into(), Some(home))].into());
         let signed_by = |index: usize| {
-            stores[index].publish("a", Vec::new(), None);
+            stores[index].publish("a", None, Vec::new(), None);
             stores[index].lists().borrow()["a"].signed.clone()
         };
 
@@ -410,5 +425,32 @@ mod tests {
         assert!(!stores[2].accept(altered));
         assert!(stores[2].accept(signed_by(0)));
         assert!(!stores[2].accept(signed_by(0)));
+    }
+
+    #[tokio::test]
+    async fn failure_does_not_bring_back_older_targets() {
+        let cluster = Cluster::new(1, &[]);
+        let store = Store::start(&cluster.node(0));
+        let write = |second: i64, target: &str| {
+            let group = Group {
+                targets: vec![target.into()],
+                ..Group::default()
+            };
+            let time = Timestamp::from_millis(second * 1000);
+            store.write("a", time, vec![group], None, Pins::new());
+            store.get("a").unwrap()
+        };
+        let fail = |previous: &List| {
+            let error = Some("refused".into());
+            store.publish("a", Some(previous), previous.groups.clone(), error);
+            store.get("a").unwrap()
+        };
+
+        let old = write(1, "old");
+        assert!(fail(&old).error.is_some());
+        let new = write(2, "new");
+        assert_eq!(new.groups[0].targets, ["new"]);
+        // The newer list has arrived while the refresh was being merged with the old one.
+        assert_eq!(fail(&old).groups, new.groups);
     }
 }
