@@ -4,7 +4,6 @@ use super::pair::{Pair, eventually};
 use anyhow::{Result, ensure};
 use peermon_api::files::PROC_FILES;
 use peermon_testbed::require_program;
-use std::time::Duration;
 
 #[test]
 fn files_are_exact_at_any_offset_and_each_open_is_a_snapshot() -> Result<()> {
@@ -68,25 +67,33 @@ fn traffic_follows_reads_and_control_files() -> Result<()> {
         };
         // Keep-alive pings are all that an idle connection carries.
         const IDLE_BYTES_MAX: u64 = 200;
-        let listing = traffic("ls -lR cluster")?;
-        ensure!(listing < IDLE_BYTES_MAX, "ls sent {listing} bytes");
+        // Other features send a message now and then, but a subscription would spoil every attempt.
+        let expect_quiet = |script: &str| {
+            eventually("a quiet second", || {
+                let bytes = traffic(script)?;
+                ensure!(bytes < IDLE_BYTES_MAX, "`{script}` sent {bytes} bytes");
+                Ok(())
+            })
+        };
+        expect_quiet("ls -lR cluster; sleep 1.2")?;
 
         for entry in ["loadavg", "metrics/load.1"] {
-            let rate_at = |interval: &str| {
+            let set_interval = |interval: &str| {
                 pair.run(&format!(
                     "echo {interval} >cluster/remote/control/{entry}/interval
                      eventually cat cluster/remote/{entry}"
-                ))?;
-                // Together with the measurement, this is the 2 s in which a change must apply.
-                std::thread::sleep(Duration::from_secs(1));
-                traffic("sleep 1")
+                ))
             };
-            let fast = rate_at("10ms")?;
-            let slow = rate_at("1h")?;
-            ensure!(
-                fast > 1000 && slow < IDLE_BYTES_MAX,
-                "{entry}: {fast}, then {slow} bytes"
-            );
+            // Reading keeps the subscription from ending, which would be quiet too.
+            let read = format!("cat cluster/remote/{entry}; sleep 1");
+            set_interval("10ms")?;
+            eventually("fast samples", || {
+                let bytes = traffic(&read)?;
+                ensure!(bytes > 1000, "{entry} sent {bytes} bytes");
+                Ok(())
+            })?;
+            set_interval("1h")?;
+            expect_quiet(&read)?;
         }
 
         pair.run("echo 10ms >cluster/remote/control/loadavg/interval; cat cluster/remote/loadavg")?;
