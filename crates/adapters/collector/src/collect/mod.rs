@@ -44,7 +44,7 @@ pub struct Round {
     /// The collector's current interval. Only collectors marked [`ScheduledBy::Collector`] need to
     /// observe it.
     pub interval: Duration,
-    /// Whether [details](is_detail) are due. It is always true, except for collectors with
+    /// Whether details are due. It is always true, except for collectors with
     /// [`Entry::has_summary`], which can save the work for them.
     pub with_details: bool,
     /// `/proc/stat`, which several collectors use.
@@ -170,7 +170,7 @@ pub struct Entry {
     pub priority: Priority,
     /// The component that enforces the interval.
     pub scheduled_by: ScheduledBy,
-    /// Whether the collector reports its [details](is_detail) less often than its other metrics.
+    /// Whether the collector reports its details less often than its other metrics.
     pub has_summary: bool,
     /// A shorter interval, which applies while a subscriber wants this metric at least that often.
     pub fast: Option<(&'static Metric, Duration)>,
@@ -221,7 +221,7 @@ impl Entry {
         self.metrics.iter().any(|m| selector.matches_name(&m.name))
     }
 
-    /// Like [`Self::provides`], but only for [details](is_detail).
+    /// Like [`Self::provides`], but only for details.
     pub(crate) fn provides_detail(&self, selector: &Selector) -> bool {
         let mut details = self.metrics.iter().filter(|m| is_detail(m));
         details.any(|m| selector.matches_name(&m.name))
