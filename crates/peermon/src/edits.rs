@@ -27,13 +27,18 @@ pub(crate) const EDITORS: &[Editor] = &[
     Editor::of::<peermon_alerts::api::RemoveAlertSetting>(),
     Editor::of::<peermon_dashboards::api::RemoveDashboard>(),
     Editor::of::<peermon_dashboards::api::SaveDashboard>(),
+    #[cfg(feature = "wasm")]
     Editor::of::<peermon_modules::api::DeployModule>(),
+    #[cfg(feature = "wasm")]
     Editor::of::<peermon_modules::api::RemoveModule>(),
+    #[cfg(feature = "wasm")]
     Editor::of::<peermon_modules::api::SetModule>(),
     Editor::of::<peermon_paths::api::SetMeshSchedule>(),
     Editor::of::<peermon_sources::api::AddSource>(),
     Editor::of::<peermon_sources::api::ApplySources>(),
     Editor::of::<peermon_sources::api::RemoveSource>(),
+    #[cfg(feature = "updates")]
     Editor::of::<peermon_updates::api::ApplyUpdate>(),
+    #[cfg(feature = "updates")]
     Editor::of::<peermon_updates::api::CancelUpdate>(),
 ];
