@@ -14,7 +14,7 @@ pub(super) fn of(scenario: &Scenario, about: About<'_>, time: u32) -> BTreeSet<S
             .iter()
             .flat_map(|inputs| inputs.features.iter().copied()),
     );
-    if names.contains(&"default-rule") {
+    if names.contains(&"default-rule") || about.subject == "probe-failing" {
         names.push(about.subject);
     }
 
@@ -50,7 +50,29 @@ pub(super) fn of(scenario: &Scenario, about: About<'_>, time: u32) -> BTreeSet<S
         .min()
         .unwrap_or(scenario.nodes);
     let so_far = 0..about.asked.unwrap_or(0).max(recent.end);
+    let count_so_far = |fault| {
+        scenario
+            .faults_in(so_far.clone())
+            .filter(|kind| kind.node_fault() == Some(fault))
+            .count()
+    };
+    let has_lost_power = |at| {
+        scenario
+            .all_nodes()
+            .all(|node| !scenario.is_running(node, at))
+            && scenario
+                .all_nodes()
+                .any(|node| scenario.has_fault(node, NodeFault::Crash, at))
+    };
     let states = [
+        ("restart-loop", count_so_far(NodeFault::Kill) >= 3),
+        (
+            "site-lost-power",
+            scenario
+                .faults
+                .iter()
+                .any(|fault| so_far.contains(&fault.at) && has_lost_power(fault.at)),
+        ),
         ("node-out-of-reach", smallest_side < scenario.nodes),
         ("no-majority", 2 * smallest_side <= scenario.nodes),
         (

@@ -125,6 +125,8 @@ struct Delivery<'a> {
     mentions: Vec<Mention<'a>>,
     muted: Bounds,
     deadline: Deadline,
+    /// The same without the outages of the receiver, during which the senders still hear of an end.
+    hearing: Deadline,
 }
 
 impl<'a> Delivery<'a> {
@@ -159,6 +161,9 @@ impl<'a> Delivery<'a> {
         let pauses = scenario
             .undeliverable(&expected.inputs, receiver)
             .or(&expected.unknown);
+        let unheard = pauses
+            .and(&scenario.during(|kind| kind.moves_work() || kind.hinders_calls()))
+            .or(&expected.unknown);
         let deadline = Deadline::new(allowed, scenario.interval, &pauses);
         Delivery {
             scenario,
@@ -168,6 +173,7 @@ impl<'a> Delivery<'a> {
             mentions,
             muted,
             deadline,
+            hearing: Deadline::new(allowed, scenario.interval, &unheard),
         }
     }
 
@@ -332,8 +338,8 @@ impl<'a> Delivery<'a> {
         }
     }
 
-    /// Reports each `false-message`, `muted-message`, `annotation` and `false-resolution`. A reminder
-    /// of an alert that has ended is left to [`Delivery::check_end`].
+    /// Reports each `false-message`, `stale-message`, `muted-message`, `annotation` and `false-resolution`.
+    /// A reminder of an alert that has ended is left to [`Delivery::check_end`].
     fn check_truth(&self, report: &mut Report<'_>) {
         let Bounds { must, may } = &self.expected.firing;
         let mut is_open = false;
@@ -345,6 +351,8 @@ impl<'a> Delivery<'a> {
                 (!is_open).then_some("false-message")
             } else if !alert.is_firing {
                 must.covers(shown).then_some("false-resolution")
+            } else if !is_open && !may.overlaps(self.hearing.shown_at(time)) {
+                Some("stale-message")
             } else if self.muted.must.covers(recent) {
                 Some("muted-message")
             } else {

@@ -18,6 +18,7 @@ pub(super) fn check(oracle: &Oracle<'_>, round: &Round, report: &mut Report<'_>)
     let is_disturbed = scenario
         .out_of_reach(round.node)
         .overlaps(round.time..round.finished + 1);
+    let may_lack = scenario.may_lack_history(round.node, round.time..round.finished + 1);
     let count = scenario.queries.len();
 
     for (index, (question, answer)) in questions.iter().zip(&round.answers).enumerate() {
@@ -50,7 +51,7 @@ pub(super) fn check(oracle: &Oracle<'_>, round: &Round, report: &mut Report<'_>)
         .into_iter()
         .filter(|reading| reading.error.is_none())
     {
-        let may_be_partial = is_disturbed && !reading.warnings.is_empty();
+        let may_be_partial = may_lack && !reading.warnings.is_empty();
         let mut early = Store::default();
         let mut late = Store::default();
         for scrapes in Scrapes::of_all_targets(scenario, reading) {
@@ -71,7 +72,7 @@ pub(super) fn check(oracle: &Oracle<'_>, round: &Round, report: &mut Report<'_>)
                 question,
                 answer,
                 expected,
-                may_be_partial: is_disturbed && !answer.warnings.is_empty(),
+                may_be_partial: may_lack && !answer.warnings.is_empty(),
             };
             let unjudged = comparison.run(report);
             let is_judged = |point: &Point<'_>| {

@@ -17,9 +17,7 @@ const RATE_ERROR: f64 = 0.25;
 /// Reports each `missing-state`, `false-state`, `missing-sample`, `false-sample` and `sample-value`.
 pub(super) fn check_round(oracle: &Oracle<'_>, round: &Round, report: &mut Report<'_>) {
     let scenario = report.scenario;
-    let is_disturbed = scenario
-        .out_of_reach(round.node)
-        .overlaps(round.time..round.finished + 1);
+    let may_lack = scenario.may_lack_history(round.node, round.time..round.finished + 1);
     let questions = scenario.questions(round.node, round.time);
     let pairs = questions
         .iter()
@@ -31,7 +29,7 @@ pub(super) fn check_round(oracle: &Oracle<'_>, round: &Round, report: &mut Repor
             round,
             question,
             answer,
-            may_be_partial: is_disturbed && !answer.warnings.is_empty(),
+            may_be_partial: may_lack && !answer.warnings.is_empty(),
         };
         if question.expr == "ALERTS" {
             history.check(Aspect::Active, report);
@@ -114,7 +112,16 @@ pub(super) fn is_plausible(expected: &Expected<'_>, span: &Range<u32>, value: f6
     } else {
         0.05 * high
     };
-    value <= high + error && (is_changing || value >= low - error)
+    // The first rate of an incident depends on how much of it the first scrape sees, which can be
+    // less than at any of the oracle's phases.
+    let is_first_rate = expected.rule.expr.contains("rate(")
+        && expected
+            .active
+            .may
+            .spans()
+            .iter()
+            .any(|active| span.contains(&active.start));
+    value <= high + error && (is_changing || is_first_rate || value >= low - error)
 }
 
 fn deadline(scenario: &Scenario, pauses: &Periods) -> Deadline {

@@ -64,8 +64,13 @@ fn warning_excuses_only_missing_points_and_only_during_a_fault() {
         warn(record);
         omit(record);
     };
-    check(NODE_KILLED, &[], warn_and_omit);
-    check(NODE_KILLED, &["missing-series"], omit);
+    let two_killed = format!(
+        "{NODE_KILLED}, {}",
+        NODE_KILLED.replace("node = 3", "node = 1")
+    );
+    check(&two_killed, &[], warn_and_omit);
+    check(&two_killed, &["missing-series"], omit);
+    check(NODE_KILLED, &["missing-series"], warn_and_omit);
     check("", &["missing-series", "needless-warning"], warn_and_omit);
     check(NODE_KILLED, &["value"], |record| {
         warn(record);

@@ -5,6 +5,7 @@ use super::inputs::Inputs;
 use crate::periods::Periods;
 use crate::{FaultKind, Job, NodeFault, Receiver, Scenario};
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 /// The seconds in which a cluster notices that a node has come or gone, and moves its work.
 pub(crate) const FAILOVER: u32 = 12;
@@ -137,6 +138,31 @@ impl Scenario {
         periods.widen(0, FAILOVER)
     }
 
+    /// Returns whether history may be missing from an answer that `node` gives during `span`. One
+    /// node that has merely stopped is no excuse, because its holders have copies.
+    pub(crate) fn may_lack_history(&self, node: usize, span: Range<u32>) -> bool {
+        let faults = self.faults_in(span.start.saturating_sub(FAILOVER)..span.end);
+        let faults = Vec::from_iter(faults.filter(|kind| is_of_cluster(kind)));
+        let is_one_stop =
+            matches!(faults[..], [only] if only.stops_daemon() && only.nodes() != [node]);
+        self.out_of_reach(node).overlaps(span.clone())
+            && !(is_one_stop && self.has_had_holders(faults[0], span.end))
+    }
+
+    /// Returns whether the holders had a quiet minute to catch up before the last such `stop`.
+    fn has_had_holders(&self, stop: &FaultKind, time: u32) -> bool {
+        let last = self
+            .faults
+            .iter()
+            .rfind(|fault| fault.kind == *stop && fault.at < time);
+        last.is_some_and(|last| {
+            self.faults_in(last.at.saturating_sub(60)..time)
+                .filter(|kind| is_of_cluster(kind))
+                .count()
+                == 1
+        })
+    }
+
     /// Returns when all copies of the `past` seconds of a target may be out of reach.
     fn lost_past(&self, past: u32) -> Periods {
         let is_split = |time| {
@@ -156,4 +182,8 @@ impl Scenario {
                 .iter()
                 .all(|(job, target)| self.can_record(&side, job, *target, time))
     }
+}
+
+fn is_of_cluster(kind: &FaultKind) -> bool {
+    kind.node_fault().is_some() || kind.is_partition()
 }

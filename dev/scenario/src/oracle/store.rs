@@ -6,14 +6,28 @@ use crate::steps::Question;
 use crate::{Job, NODE_JOB};
 use peermon_model::LabelSet;
 use peermon_model::float::STALE;
-use peermon_promql::{Error, FixedBudget, Grid, MemoryStorage, Query, Sample};
+use peermon_promql::{
+    Error, FixedBudget, Grid, Query, Read, Sample, Storage, StoredSeries, Visitor,
+};
 use std::collections::BTreeMap;
 
 /// The result of a query.
 pub(crate) type Matrix = BTreeMap<Labels, Points>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Store(MemoryStorage);
+pub(crate) struct Store(BTreeMap<LabelSet, Vec<Sample>>);
+
+impl Storage for Store {
+    fn select(&self, read: &Read, visit: &mut Visitor<'_>) -> Result<(), Error> {
+        let mut selected = self
+            .0
+            .iter()
+            .filter(|(labels, _)| read.selector.matches_labels(labels));
+        selected.try_for_each(|(labels, samples)| {
+            visit(StoredSeries::new(labels.clone(), samples.clone()))
+        })
+    }
+}
 
 /// The outcome of one scrape.
 pub(crate) enum Scrape<'a> {
@@ -83,11 +97,12 @@ impl Store {
     }
 
     fn add_series(&mut self, labels: &LabelSet, points: &Points, times: &[i64]) {
+        let samples = self.0.entry(labels.clone()).or_default();
         let mut exists = false;
         for &time in times {
             let value = points.get(&time).copied();
             if let Some(value) = value.or(exists.then_some(STALE)) {
-                self.0.add(labels.clone(), Sample { time, value });
+                samples.push(Sample { time, value });
             }
             exists = value.is_some();
         }
@@ -98,8 +113,7 @@ impl Store {
             Some((start, step)) => Grid::range(start, question.end, step)?,
             None => Grid::instant(question.end)?,
         };
-        let answer =
-            Query::parse(&question.expr)?.evaluate(grid, &self.0, &FixedBudget::default())?;
+        let answer = Query::parse(&question.expr)?.evaluate(grid, self, &FixedBudget::default())?;
 
         let mut matrix = Matrix::new();
         for series in answer.value.into_series() {
