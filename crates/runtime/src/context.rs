@@ -43,8 +43,6 @@ pub struct FirstPoll {
     pub key: peermon_model::SeriesKey,
     /// The time of its samples.
     pub time: peermon_model::Timestamp,
-    /// Whether it succeeded.
-    pub is_up: bool,
 }
 
 /// A feature's handle to the daemon. Clones refer to the same daemon.
@@ -66,6 +64,12 @@ pub struct Context {
     pub host_targets: watch::Sender<peermon_model::HostTargets>,
     /// The instance and job of each target that no running node may poll. The sources set them.
     pub unpolled_targets: watch::Sender<std::collections::BTreeSet<(String, String)>>,
+    /// The names of the sources whose targets can move between nodes. The sources set them.
+    pub movable_sources: watch::Sender<std::collections::BTreeSet<String>>,
+    /// The host metrics that are measured more often while something reads them, and their interval
+    /// while nothing does. The agent sets them.
+    pub idle_intervals:
+        watch::Sender<std::collections::BTreeMap<&'static str, std::time::Duration>>,
     /// Changes whenever samples of the past have been added to this node's history.
     pub history_imports: watch::Sender<()>,
     /// The source of timers for periodic work.
@@ -98,6 +102,8 @@ impl Context {
             expiry_clock: ExpiryClock::default(),
             host_targets: watch::Sender::default(),
             unpolled_targets: watch::Sender::default(),
+            idle_intervals: watch::Sender::default(),
+            movable_sources: watch::Sender::default(),
             history_imports: watch::Sender::default(),
             rounds: crate::Rounds::default(),
             first_polls: broadcast::Sender::new(FIRST_POLLS_MAX),

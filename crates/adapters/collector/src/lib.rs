@@ -64,5 +64,5 @@ pub use process_info::process_arguments;
 pub use run_metrics::OMITTED;
 pub use runner::Runner;
 pub use sampler::Sampler;
-pub use schedule::{Demand, interval_max};
+pub use schedule::{Demand, idle_intervals, interval_max};
 pub use source::Source;

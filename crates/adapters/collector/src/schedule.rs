@@ -1,6 +1,6 @@
 //! Collection intervals, adjusted for reader activity and the CPU budget.
 
-use crate::collect::{Entry, Priority, ScheduledBy};
+use crate::collect::{Entry, Priority, ScheduledBy, changes_rarely, is_detail};
 use crate::limits::{
     DETAILS_PER_ROUND, IDLE_INTERVAL, KERNEL_TABLES_INTERVAL, PUBLISHED_INTERVAL_MAX, SLOWDOWN_MAX,
     SUBSCRIBED_INTERVAL_MAX, THROTTLED_INTERVAL_MAX,
@@ -183,7 +183,29 @@ impl DetailSchedule {
 
 /// Returns whether `elapsed` has reached `interval`, allowing 10% for timer jitter.
 fn has_elapsed(interval: Duration, elapsed: Duration) -> bool {
-    elapsed >= interval.mul_f64(0.9)
+    elapsed >= with_jitter(interval)
+}
+
+fn with_jitter(interval: Duration) -> Duration {
+    interval.mul_f64(0.9)
+}
+
+/// Lists the metrics whose interval depends on their readers, each with the least time between two
+/// samples while only history reads it. `round` is the interval of the rounds.
+pub fn idle_intervals(round: Duration) -> impl Iterator<Item = (&'static str, Duration)> {
+    let of_details = DetailSchedule::new(round).idle;
+    crate::COLLECTORS.iter().flat_map(move |entry| {
+        let can_idle = matches!(entry.priority, Priority::OnDemand | Priority::FaultDetector);
+        let interval = if can_idle {
+            SUBSCRIBED_INTERVAL_MAX
+        } else {
+            of_details
+        };
+        let metrics = entry.metrics.iter().filter(move |metric| {
+            (can_idle || (entry.has_summary && is_detail(metric))) && !changes_rarely(metric)
+        });
+        metrics.map(move |metric| (&*metric.name, with_jitter(interval)))
+    })
 }
 
 /// Returns the longest configurable interval for a collector, or `None` if the name is unknown.

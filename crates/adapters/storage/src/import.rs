@@ -3,12 +3,10 @@
 use crate::error::{ImportError, Result};
 use crate::page::{Author, NewFile, Page, PageWriter, SeriesType, digest, encode_key};
 use peermon_log::{Content, ImportId, Level, Number, PageInfo, Tier};
+use peermon_model::names::IMPORT_SOURCE;
 use peermon_model::{Kind, Principal, SeriesKey, Unit};
 use peermon_timeseries::{Bucket, Mode, Resampler};
 use std::ops::Range;
-
-/// The name of the source that counts as the producer of imported series.
-const PRODUCER: &str = "imported history";
 
 /// A page of imported samples that is being written. Dropping it deletes its file.
 ///
@@ -151,7 +149,7 @@ impl Encoder {
         let series_type = SeriesType {
             unit: Unit::None,
             kind,
-            producer: Some(Principal::Source(PRODUCER.into())),
+            producer: Some(Principal::Source(IMPORT_SOURCE.into())),
             flags: 0,
         };
         (self.writer).add_series(&encoded, &series_type, &buckets, &numbers);

@@ -36,6 +36,11 @@ pub(crate) fn start(cx: &Context, config: &Config, shared: &Arc<Shared>) {
     cx.bus
         .attach_host(shared.registry.clone(), Arc::new(sampling));
 
+    if matches!(config.collect.sample_source, ValueSource::Host) {
+        cx.idle_intervals
+            .send_replace(peermon_collector::idle_intervals(config.engine.period).collect());
+    }
+
     let (sender, rounds) = mpsc::channel(ROUNDS_MAX);
     shared.features.rounds.set(sender).ok();
     let feed = Feed {

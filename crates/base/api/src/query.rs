@@ -240,6 +240,9 @@ pub struct ReadWindow {
     pub start: i64,
     /// The last time in Unix milliseconds, inclusive.
     pub end: i64,
+    /// Whether to read what a query would, from all nodes, instead of only this node's recordings.
+    #[serde(default)]
+    pub from_all_nodes: bool,
 }
 
 impl Subscribe for ReadWindow {

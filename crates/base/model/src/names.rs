@@ -33,6 +33,9 @@ pub const VIA_LABEL: &str = "via";
 pub const RULE_INCOMPLETE: &str = "peermon_rule_incomplete";
 /// The instance of all series of [`RULE_INCOMPLETE`].
 pub const RULES_INSTANCE: &str = "peermon:rules";
+
+/// The name of the source that counts as the producer of imported series.
+pub const IMPORT_SOURCE: &str = "imported history";
 /// The label of [`RULE_INCOMPLETE`] that holds the name of the recorded metric.
 pub const RECORD_LABEL: &str = "record";
 /// The label of [`RULE_INCOMPLETE`] that holds the names of the missing nodes, separated by commas.

@@ -218,41 +218,41 @@ impl Combiner {
     }
 }
 
-/// Returns whether each series of the result comes from one instance, and keeps that label.
-pub(crate) fn is_per_instance(expr: &Expr) -> bool {
-    let keeps_instance = match expr {
+/// Returns whether each result depends only on series with its own value of `label`.
+pub(crate) fn is_per_label(expr: &Expr, label: &str) -> bool {
+    let keeps_label = match expr {
         Expr::Instant(_) | Expr::Range(..) => return true,
         Expr::Number(_) | Expr::Text(_) | Expr::Part(..) => return false,
         Expr::Subquery(_) | Expr::Negate(_) => true,
         Expr::Binary(binary) => {
-            binary.left.is_scalar() || binary.right.is_scalar() || binary.matching.keeps(INSTANCE)
+            binary.left.is_scalar() || binary.right.is_scalar() || binary.matching.keeps(label)
         }
         Expr::Aggregate(aggregate) => {
-            aggregate.grouping.keeps(INSTANCE) && !counts_into_instance(aggregate)
+            aggregate.grouping.keeps(label) && !counts_into(aggregate, label)
         }
         Expr::Call(function, arguments) => match function.body {
             Body::Special(Special::LabelJoin | Special::LabelReplace) => {
-                arguments[1].text() != INSTANCE
+                arguments[1].text() != label
             }
             Body::Special(Special::Absent | Special::AbsentOverTime | Special::Vector) => false,
             _ => !arguments.is_empty(),
         },
     };
-    keeps_instance && !expr.is_scalar() && has_per_instance_inputs(expr)
+    keeps_label && !expr.is_scalar() && has_inputs_per_label(expr, label)
 }
 
-/// Returns whether the series that `expr` uses are per instance, and its other arguments constant.
-fn has_per_instance_inputs(expr: &Expr) -> bool {
+/// Returns whether the series that `expr` uses are per value of `label`, and its other arguments constant.
+fn has_inputs_per_label(expr: &Expr, label: &str) -> bool {
     expr.children()
         .into_iter()
         .all(|child| match child.value_type() {
             ValueType::Scalar | ValueType::String => child.selections().is_empty(),
-            ValueType::Vector | ValueType::Matrix => is_per_instance(child),
+            ValueType::Vector | ValueType::Matrix => is_per_label(child, label),
         })
 }
 
-fn counts_into_instance(aggregate: &Aggregate) -> bool {
-    (aggregate.parameter.as_ref()).is_some_and(|label| label.text() == INSTANCE)
+fn counts_into(aggregate: &Aggregate, label: &str) -> bool {
+    (aggregate.parameter.as_ref()).is_some_and(|name| name.text() == label)
 }
 
 /// Replaces the largest expressions that the nodes can evaluate with references to new parts.
@@ -268,11 +268,11 @@ fn divide(expr: &mut Expr, grid: Grid, parts: &mut Vec<Part>) -> Result<(), Erro
 
     // The order of a union is that in which the nodes answer, so ordering stays with the rest.
     let is_ordered = grid.step().is_none() && expr.any(&crate::eval::orders_series);
-    if expr.value_type() == ValueType::Vector && !is_ordered && is_per_instance(expr) {
+    if expr.value_type() == ValueType::Vector && !is_ordered && is_per_label(expr, INSTANCE) {
         *expr = add(expr.clone(), Combine::Union, expr);
         return Ok(());
     }
-    if has_per_instance_inputs(expr)
+    if has_inputs_per_label(expr, INSTANCE)
         && let Some(replacement) = divide_across_instances(expr, &mut add)
     {
         *expr = replacement;

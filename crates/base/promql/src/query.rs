@@ -5,7 +5,7 @@ use crate::eval::Evaluator;
 use crate::parse::{parse, syntax_with_hint, whole_selector};
 use crate::{Answer, Budget, Error, Grid, Plan, Read, Storage, ValueType, plan, reads};
 use peermon_model::Selector;
-use peermon_model::names::{aliases, resolve_alias};
+use peermon_model::names::{INSTANCE, JOB, aliases, resolve_alias};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::fmt;
@@ -105,7 +105,12 @@ impl Query {
     /// Returns whether each series of the result depends only on the series of one `instance`, and
     /// keeps that label. Each node can then evaluate the whole query over its own series.
     pub fn is_per_instance(&self) -> bool {
-        plan::is_per_instance(&self.expr)
+        plan::is_per_label(&self.expr, INSTANCE)
+    }
+
+    /// Returns the same as [`Query::is_per_instance`] for the label `job`.
+    pub fn is_per_job(&self) -> bool {
+        plan::is_per_label(&self.expr, JOB)
     }
 
     /// Returns whether each series of the result depends on only one selected series.

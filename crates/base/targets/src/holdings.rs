@@ -9,7 +9,7 @@ use peermon_api::{Call, Route};
 use peermon_model::names::JOB;
 use peermon_model::{Extension, NodeEntry, Selector, Timestamp};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The part of a node's record that says of which other instances it has series.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
@@ -88,7 +88,7 @@ impl Holdings {
     }
 }
 
-/// Asks a node what it holds of some instances.
+/// Asks a node which series of some instances it is recording now.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ListHeld {
     /// The names of the instances.
@@ -96,18 +96,18 @@ pub struct ListHeld {
 }
 
 impl Call for ListHeld {
-    /// One entry for each job with such series, or `None` if the node has too many names to tell.
-    type Response = Option<Vec<HeldJob>>;
+    /// One entry for each job with such series.
+    type Response = Vec<HeldJob>;
     const ROUTE: Route = Route::peer_binary("history/held");
 }
 
-/// The series with one value of `job` that a node holds.
+/// The series with one value of `job` that a node is recording.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HeldJob {
     /// The value of `job`, which is empty for series without one.
     pub job: String,
-    /// The instances, each with a time after its last sample, or `None` if it is being recorded.
-    pub instances: BTreeMap<String, Option<Timestamp>>,
+    /// The instances.
+    pub instances: BTreeSet<String>,
     /// The names of the job's metrics. Not every instance needs to have each.
     pub metrics: BTreeSet<String>,
 }

@@ -1,71 +1,49 @@
 //! One rule on one node: its samples, its alerts, and when it is evaluated.
 
+use crate::checkpoint::Checkpoint;
 use crate::describe::{self, Cause};
+use crate::gaps::{GapCause, LOOKBACK};
 use crate::live::{LiveSeries, Window};
-use crate::members::{MemberSeries, is_absent, is_lost};
-use crate::moment::Moment;
+use crate::members::{MemberSeries, is_absent};
+use crate::moment::{Moment, is_live};
 use crate::observation::{Element, Observation};
-use crate::protocol::{EvaluateRule, FillWindows, Output, Recording};
-use crate::rule::{CompiledRule, Scope};
-use crate::setting::{Doubt, Setting, Unpolled};
-use crate::shared::{Coverage, Shared};
+use crate::output::WrittenAlerts;
+use crate::protocol::{FillWindows, Output, Recording};
+use crate::query::{EvaluateRule, RuleResult, Steps};
+use crate::rule::{CompiledRule, IDLE_INTERVAL_MAX, Scope};
+use crate::setting::{MemberIndex, Placement, Setting};
 use crate::sharing::Sharing;
+use crate::targets::{Completeness, Coverage, Progress, Target, Targets};
 use crate::tracker::Tracker;
+use crate::{replay, template};
+use peermon_api::Alert;
 use peermon_api::query::WindowSeries;
-use peermon_api::{Alert, AlertState};
-use peermon_model::Principal;
 use peermon_model::memory::Ledger;
-use peermon_model::names::INSTANCE;
-use peermon_model::{HostTargets, Labels};
-use peermon_model::{Instant, LabelSet, MemberState, NodeEntry, Point, Selector, Unit};
+use peermon_model::names::{IMPORT_SOURCE, INSTANCE, JOB, SOURCE_UP};
+use peermon_model::{
+    HostTargets, Instant, LabelSet, MemberState, NodeEntry, Point, Principal, Selector, Series,
+    Timestamp,
+};
 use peermon_promql::{Error, FixedBudget};
-use std::cell::LazyCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The metric that has a series for each pending or firing alert, as in Prometheus.
-pub const ALERTS: &str = "ALERTS";
-
 /// A refused series is refused again with its next sample, which normally comes within this time.
 const OVERFLOW_LINGER: Duration = Duration::from_mins(2);
+
 const INCOMPLETE: &str = "it selects more series than fit in its memory, so its result is \
                           incomplete and resolves no alerts; select fewer series or use a shorter \
                           window";
-/// The time between updates of the alerts' timers.
+
+/// The time between updates of the alerts' timers, which bounds their cost while samples arrive fast.
 const TIMER_INTERVAL: Duration = Duration::from_millis(500);
-/// The time between evaluations without new data, which only windows and `time()` need. A longer
+/// The least time between evaluations without new data, which only windows and `time()` need. A longer
 /// window changes more slowly.
 const IDLE_INTERVAL_MIN: Duration = Duration::from_secs(3);
-const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(30);
-/// A rule with a window this long is not evaluated for every sample.
-const LONG_WINDOW: Duration = Duration::from_mins(10);
-/// The evaluations of such a rule per length of its window.
-const EVALUATIONS_PER_WINDOW: u32 = 600;
-/// The default `interval` of a rule that spans nodes, and that of a recording rule.
-const CLUSTER_INTERVAL: Duration = Duration::from_secs(5);
-const RECORD_INTERVAL: Duration = Duration::from_secs(15);
 /// Time for a starting node to learn the table, before which counts would be too low.
-const WARM_UP: Duration = Duration::from_secs(10);
+pub(crate) const WARM_UP: Duration = Duration::from_secs(10);
 
-impl CompiledRule {
-    /// See [`ActiveRule::interval`].
-    pub(crate) fn interval(&self) -> Duration {
-        let default = match self.rule().record {
-            Some(_) => RECORD_INTERVAL,
-            None => CLUSTER_INTERVAL.max(self.data_pause()),
-        };
-        self.rule().interval.map_or(default, crate::Seconds::get)
-    }
-
-    /// Returns the least time between evaluations that new samples cause.
-    pub(crate) fn data_pause(&self) -> Duration {
-        match self.window() {
-            window if window < LONG_WINDOW => Duration::ZERO,
-            window => (window / EVALUATIONS_PER_WINDOW).min(IDLE_INTERVAL_MAX),
-        }
-    }
-}
 /// The memory and the samples of one evaluation, which runs on the caller's thread.
 const EVALUATION_BYTES_MAX: usize = 32 << 20;
 const EVALUATION_SAMPLES_MAX: usize = 20_000_000;
@@ -73,25 +51,56 @@ const EVALUATION_SAMPLES_MAX: usize = 20_000_000;
 const PAUSE: Duration = Duration::from_millis(100);
 const SAMPLES_PER_PAUSE: usize = 200_000;
 
-/// The labels from the [`Policy`](crate::Policy) that evaluations need.
-#[derive(Debug, Default, PartialEq)]
-pub(crate) struct ClusterLabels {
-    pub(crate) external: Labels,
+/// What evaluations need of the [`Policy`](crate::Policy).
+#[derive(Debug, Default)]
+pub(crate) struct Site {
+    pub(crate) context: template::Context,
     pub(crate) host_targets: HostTargets,
+    pub(crate) rule_times: BTreeMap<String, Timestamp>,
 }
 
 /// What all rules need to know in one step.
 pub(crate) struct Round<'a> {
     pub(crate) moment: &'a Moment<'a>,
-    pub(crate) labels: Arc<ClusterLabels>,
-    pub(crate) unpolled: Unpolled,
+    pub(crate) members: MemberIndex,
+    pub(crate) site: Arc<Site>,
+    pub(crate) placement: Arc<Placement>,
     pub(crate) uptime: Duration,
-    pub(crate) isolated_from: &'a BTreeSet<&'a str>,
+    pub(crate) isolated_from: BTreeSet<&'a str>,
     pub(crate) duty: Duty,
-    /// Whether this node writes the [`ALERTS`] of the rules that are not local.
-    pub(crate) is_first: bool,
     /// Whether the table's times show what happened to members before this node started.
     pub(crate) trusts_past: bool,
+}
+
+impl Round<'_> {
+    pub(crate) fn setting<'a>(&'a self, rule: &'a CompiledRule) -> Setting<'a> {
+        Setting {
+            placement: &self.placement,
+            isolated_from: &self.isolated_from,
+            uptime: (self.trusts_past && rule.follows_member_state()).then_some(self.uptime),
+            ..Setting::new(self.moment, rule, &self.members, &self.site.context)
+        }
+    }
+
+    /// Returns whether it is too early for rules about all nodes. A node that rejoins a running cluster
+    /// need not wait, because the others hand it their duties at once.
+    fn is_warming_up(&self) -> bool {
+        let long_ago = (self.moment.wall - self.uptime - WARM_UP).as_seconds();
+        let is_older = |node: &NodeEntry| {
+            node.record.id != self.moment.table.me
+                && is_live(node)
+                && f64::from(node.record.incarnation.0) < long_ago
+        };
+        self.uptime < WARM_UP
+            && (self.uptime < crate::alerter::WARM_UP
+                || self.is_joining()
+                || !self.moment.members().any(is_older))
+    }
+
+    /// Returns whether this node has yet to hear from members that may be running.
+    fn is_joining(&self) -> bool {
+        self.uptime < WARM_UP && self.moment.table.nodes.iter().any(|node| node.awaited)
+    }
 }
 
 /// A node's part in the rules that span nodes.
@@ -100,6 +109,31 @@ pub(crate) enum Duty {
     Owner,
     Standby,
     None,
+}
+
+/// What the rules have produced.
+#[derive(Debug, Default)]
+pub(crate) struct Effects {
+    pub(crate) outputs: Vec<Output>,
+    /// The alerts that fired, began to flap or were resolved.
+    pub(crate) changes: Vec<(Scope, Arc<Alert>)>,
+    pub(crate) missed: Vec<MissedEpisode>,
+}
+
+/// An episode that began and ended while no node could evaluate its rule.
+#[derive(Debug)]
+pub(crate) struct MissedEpisode {
+    pub(crate) rule: Arc<CompiledRule>,
+    pub(crate) alert: Arc<Alert>,
+    pub(crate) fired: Timestamp,
+    pub(crate) ended: Timestamp,
+}
+
+impl Effects {
+    pub(crate) fn add_changes(&mut self, scope: Scope, alerts: Vec<Arc<Alert>>) {
+        self.changes
+            .extend(alerts.into_iter().map(|alert| (scope, alert)));
+    }
 }
 
 /// A rule and its state on this node.
@@ -111,38 +145,27 @@ pub struct ActiveRule {
     tracker: Tracker,
     /// The samples of a local rule.
     live: Option<LiveSeries>,
-    /// The instances for which those are not enough.
-    shared: Shared,
-    output: Written,
-    /// When this node first had the rule's query.
-    added: Option<Instant>,
+    targets: Targets,
+    /// The node's part at the last step. Only an owner writes series, and every node owns its local rules.
+    duty: Duty,
+    written: WrittenAlerts,
     /// Whether the last evaluation lacked series that did not fit in memory.
     was_incomplete: bool,
     /// [`LiveSeries::dropped`] when it last grew, and the time.
     overflow: Option<(u64, Instant)>,
-    /// The nodes that have been missing since before the rule's alerts began.
-    long_missing: Option<BTreeSet<String>>,
+    /// See [`EvaluateRule::irrelevant`].
+    irrelevant: BTreeSet<String>,
+    /// The last time for which a recording rule had no old values among its inputs.
+    last_current: Option<Timestamp>,
     schedule: Schedule,
+    /// What was wrong with the last evaluation over the node's own data, and with the last query.
     error: Option<String>,
+    query_error: Option<String>,
     /// The alerts that the last evaluation left out, because the rule has too many.
     excess: u64,
 }
 
-/// What the rule has written to the bus.
 #[derive(Debug, Default)]
-struct Written {
-    /// Whether this node is the one that writes the series of a rule that is not local.
-    is_owner: bool,
-    /// The instances whose source has moved to another node since the last time.
-    moved: BTreeSet<String>,
-    /// The IDs of the alerts in [`ALERTS`] and whether each is firing, and when to repeat them.
-    alerts: Vec<(String, bool)>,
-    alerts_due: Instant,
-    /// What the previous evaluator left in [`ALERTS`].
-    inherited: Vec<Element>,
-}
-
-#[derive(Debug)]
 struct Schedule {
     phase: Phase,
     due: Instant,
@@ -150,15 +173,16 @@ struct Schedule {
     earliest: Instant,
     has_new_data: bool,
     timers_due: Instant,
-    has_run: bool,
+    /// The time of the last evaluation.
+    last: Option<Timestamp>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The state of the windows over the node's own series.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Phase {
-    /// The windows are still to be requested.
     New,
-    /// The caller is reading the windows or evaluating the rule.
-    Waiting,
+    Reading,
+    #[default]
     Ready,
 }
 
@@ -169,37 +193,29 @@ impl ActiveRule {
         ledger: &Ledger,
     ) -> ActiveRule {
         let live = (rule.scope() == Scope::Local).then(|| LiveSeries::new(&rule, ledger));
-        let has_windows = live.is_some() && !rule.window().is_zero();
-        ActiveRule {
+        let mut active = ActiveRule {
             rule: Arc::new(rule),
             is_for_lost_members,
             tracker: Tracker::default(),
             live,
-            shared: Shared::default(),
-            output: Written::default(),
-            added: None,
+            targets: Targets::default(),
+            duty: Duty::None,
+            written: WrittenAlerts::default(),
             was_incomplete: false,
             overflow: None,
-            long_missing: None,
-            schedule: Schedule {
-                phase: if has_windows {
-                    Phase::New
-                } else {
-                    Phase::Ready
-                },
-                due: Instant::ZERO,
-                earliest: Instant::ZERO,
-                has_new_data: false,
-                timers_due: Instant::ZERO,
-                has_run: false,
-            },
+            irrelevant: BTreeSet::new(),
+            last_current: None,
+            schedule: Schedule::default(),
             error: None,
+            query_error: None,
             excess: 0,
-        }
+        };
+        active.refill_windows();
+        active
     }
 
     /// Returns the rule.
-    pub fn rule(&self) -> &CompiledRule {
+    pub fn rule(&self) -> &Arc<CompiledRule> {
         &self.rule
     }
 
@@ -215,7 +231,7 @@ impl ActiveRule {
 
     /// Returns why this node's last evaluation failed or was incomplete.
     pub fn error(&self) -> Option<&str> {
-        self.error.as_deref().or(self.shared.error.as_deref())
+        self.error.as_deref().or(self.query_error.as_deref())
     }
 
     /// Returns how many alerts the last evaluation left out, because the rule has too many.
@@ -228,11 +244,6 @@ impl ActiveRule {
         self.live.as_ref().map_or(0, LiveSeries::dropped) + self.tracker.dropped()
     }
 
-    /// Returns the time between evaluations of a recording rule or a rule that spans nodes.
-    pub fn interval(&self) -> Duration {
-        self.rule.interval()
-    }
-
     /// Returns the name under which the alerts are saved. No rule has a `/` in its name.
     pub(crate) fn key(&self) -> String {
         match self.rule.scope() {
@@ -242,25 +253,31 @@ impl ActiveRule {
         }
     }
 
-    pub(crate) fn is(&self, rule: &Arc<CompiledRule>) -> bool {
-        Arc::ptr_eq(&self.rule, rule)
-    }
-
-    pub(crate) fn has_run(&self) -> bool {
-        self.schedule.has_run
-    }
-
-    /// Returns whether the queries for shared instances fail.
-    pub(crate) fn lacks_results(&self) -> bool {
-        self.shared.error.is_some()
-    }
-
     pub(crate) fn tracker(&self) -> &Tracker {
         &self.tracker
     }
 
     pub(crate) fn parts(&mut self) -> (&CompiledRule, &mut Tracker) {
         (&self.rule, &mut self.tracker)
+    }
+
+    pub(crate) fn close(&self, cause: Cause) -> Vec<Arc<Alert>> {
+        let closed = self.alerts().filter_map(|a| describe::close(a, cause));
+        closed.collect()
+    }
+
+    pub(crate) fn set_node(&mut self, name: &str, labels: &LabelSet, targets: &HostTargets) {
+        if let Some(live) = &mut self.live {
+            live.set_node(name, labels, targets);
+        }
+    }
+
+    pub(crate) fn handle_table_change(&mut self) {
+        self.schedule.has_new_data |= self.rule.scope() == Scope::Members;
+    }
+
+    pub(crate) fn has_run(&self) -> bool {
+        self.schedule.last.is_some()
     }
 
     /// Takes over the alerts of the rule's previous version, and its windows if they still apply.
@@ -276,62 +293,91 @@ impl ActiveRule {
             return previous.close(Cause::RuleChanged);
         }
 
-        self.output = previous.output;
-        self.added = previous.added.filter(|_| old.when == new.when);
+        self.written = previous.written;
         self.tracker = previous.tracker;
         self.tracker.handle_rule_change(old.when != new.when);
+        for (labels, _) in self.tracker.labels().filter(|(_, can_move)| *can_move) {
+            self.targets.take(self.rule.target_of(labels), true);
+        }
         if old.when == new.when && old.clear == new.clear && previous.schedule.phase == Phase::Ready
         {
             self.live = previous.live;
             self.was_incomplete = previous.was_incomplete;
             self.overflow = previous.overflow;
-            self.long_missing = previous.long_missing;
             self.schedule.phase = Phase::Ready;
         }
         Vec::new()
     }
 
-    pub(crate) fn close(&self, cause: Cause) -> Vec<Arc<Alert>> {
-        let closed = self.alerts().filter_map(|a| describe::close(a, cause));
-        closed.collect()
-    }
-
-    pub(crate) fn set_node(&mut self, name: &str, labels: &LabelSet, targets: &HostTargets) {
-        if let Some(live) = &mut self.live {
-            live.set_node(name, labels, targets);
+    /// Returns whether the rule selects the series, or follows a target by it.
+    pub(crate) fn push(&mut self, point: &Point, placement: &Placement) -> bool {
+        let Some(live) = &mut self.live else {
+            return false;
+        };
+        let Series { key, producer, .. } = &*point.series;
+        let is_selected = live.push(point);
+        let is_poll = key.metric == SOURCE_UP
+            && (self.targets.is_live(point.series.id)
+                || self
+                    .rule
+                    .selectors_for(&key.target)
+                    .any(|selector| selector.matches_label(JOB, key.label(JOB))));
+        if !is_selected && !is_poll {
+            return false;
         }
-    }
 
-    /// Returns whether the rule selects the series.
-    pub(crate) fn push(&mut self, point: &Point) -> bool {
-        let is_selected = self.live.as_mut().is_some_and(|live| live.push(point));
-        self.schedule.has_new_data |= is_selected;
-        let target = &point.series.key.target;
-        if is_selected && point.is_moved() && !self.output.moved.contains(target) {
-            self.output.moved.insert(target.clone());
+        let is_own = key.target == live.node_name();
+        let can_move = || placement.can_move(&self.rule, is_own, producer.as_ref());
+        if self.targets.push(&self.rule, point, is_selected, can_move) && is_poll && !can_move() {
+            self.tracker.handle_poll(point);
         }
-        is_selected
+        // As in Prometheus, polled samples wait for the rule's interval, and the results of rules do not.
+        let waits = self.rule.rule().interval.is_some()
+            && !is_own
+            && matches!(producer, Some(Principal::Source(_)));
+        self.schedule.has_new_data |= is_selected && !waits;
+        true
     }
 
-    /// Leaves out the evaluations before `time`.
-    pub(crate) fn postpone(&mut self, time: Instant) {
-        self.schedule.due = self.schedule.due.max(time);
-        self.schedule.earliest = self.schedule.earliest.max(time);
-        self.shared.due = self.shared.due.max(time);
-    }
-
-    pub(crate) fn handle_table_change(&mut self) {
-        self.schedule.has_new_data |= self.rule.scope() == Scope::Members;
+    /// Takes the targets again that other nodes have evaluated while this one was not running.
+    pub(crate) fn handle_resume(&mut self, now: Timestamp, effects: &mut Effects) {
+        let targets = self.targets.select(|progress| progress.can_move);
+        self.release(now, &targets, effects);
+        self.targets.forget_series();
+        self.targets.remove(&targets);
+        for target in targets {
+            self.targets.take(target, true);
+        }
     }
 
     pub(crate) fn handle_window(&mut self, window: &Window, series: &[WindowSeries]) {
-        if let Some(live) = &mut self.live {
-            live.restore(window, series);
+        let Some(live) = &mut self.live else { return };
+        let mut wanted = Vec::new();
+        for stored in series {
+            let key = &stored.series.key;
+            let target = self.rule.target(&key.target, key.label(JOB));
+            let progress = self.targets.get(&target);
+            if window.request.from_all_nodes {
+                wanted.extend(
+                    progress
+                        .is_some_and(Progress::needs_windows)
+                        .then_some(stored),
+                );
+            } else if key.target == live.node_name() {
+                wanted.extend(
+                    progress
+                        .is_none_or(|progress| !progress.can_move)
+                        .then_some(stored),
+                );
+            } else if progress.is_none() && !is_announced(stored.producer.as_ref()) {
+                self.targets.take(target, false);
+            }
         }
+        live.restore(&self.rule, window, &wanted);
     }
 
     pub(crate) fn handle_windows_filled(&mut self) {
-        if self.schedule.phase == Phase::Waiting {
+        if self.schedule.phase == Phase::Reading {
             self.schedule.phase = Phase::Ready;
         }
     }
@@ -340,309 +386,250 @@ impl ActiveRule {
         if self.live.is_some() && !self.rule.window().is_zero() {
             self.schedule.phase = Phase::New;
             self.schedule.due = Instant::ZERO;
+            self.targets.take_all();
         }
     }
 
-    /// Does what is due, and returns the alerts that fired, began to flap or were resolved.
-    pub(crate) fn step(
-        &mut self,
-        round: &Round<'_>,
-        sharing: &mut Sharing,
-        outputs: &mut Vec<Output>,
-    ) -> Vec<Arc<Alert>> {
-        self.added.get_or_insert(round.moment.now);
-        let changes = self.evaluate_if_due(round, sharing, outputs);
-        self.query_shared(round.moment.now, outputs);
-        self.write_alerts(round, sharing, outputs);
-        changes
-    }
+    /// Does what is due.
+    pub(crate) fn step(&mut self, round: &Round<'_>, sharing: &mut Sharing, effects: &mut Effects) {
+        let rule = Arc::clone(&self.rule);
+        let now = round.moment.wall;
+        if round.is_warming_up() && !rule.is_per_instance() {
+            return;
+        }
+        let setting = round.setting(&rule);
+        self.follow_duty(round, effects);
+        self.review(&setting, sharing, effects);
 
-    fn evaluate_if_due(
-        &mut self,
-        round: &Round<'_>,
-        sharing: &mut Sharing,
-        outputs: &mut Vec<Output>,
-    ) -> Vec<Arc<Alert>> {
-        let now = round.moment.now;
         match (self.schedule.phase, &self.live) {
             (Phase::New, Some(live)) => {
-                self.schedule.phase = Phase::Waiting;
-                outputs.push(Output::FillWindows(FillWindows {
-                    rule: Arc::clone(&self.rule),
-                    windows: live.missing(round.moment.wall),
+                self.schedule.phase = Phase::Reading;
+                effects.outputs.push(Output::FillWindows(FillWindows {
+                    rule: Arc::clone(&rule),
+                    windows: live.missing(now, false),
                 }));
-                return Vec::new();
             }
-            (Phase::Ready, _) => {}
-            _ => return Vec::new(),
-        }
-        let is_local = self.rule.scope() == Scope::Local;
-        if !is_local && round.uptime < WARM_UP && self.needs_whole_table() {
-            return Vec::new();
-        }
-
-        let is_recording = self.rule.rule().record.is_some();
-        let has_news = self.schedule.has_new_data && now >= self.schedule.earliest && !is_recording;
-        if now < self.schedule.due && !has_news {
-            return self.advance_timers(round);
-        }
-
-        // A node that is no longer the owner or standby follows its alerts to their end.
-        let has_duty = match (self.rule.scope(), round.duty) {
-            (Scope::Local, _) | (_, Duty::Owner) => true,
-            _ if is_recording => false,
-            (Scope::Members, _) | (_, Duty::Standby) => true,
-            _ => self.tracker.is_active(),
-        };
-        if !has_duty {
-            self.error = None;
-            self.excess = 0;
-            self.long_missing = None;
-            if is_recording && std::mem::take(&mut self.output.is_owner) {
-                outputs.push(Output::Publish(self.handover(round)));
+            (Phase::Ready, _)
+                if rule.scope() != Scope::Cluster
+                    && (!rule.is_recording() || self.duty == Duty::Owner) =>
+            {
+                self.evaluate_if_due(round, &setting, effects);
             }
-            return Vec::new();
+            _ => {}
         }
-        if self.rule.scope() == Scope::Cluster {
-            self.schedule.phase = Phase::Waiting;
-            self.schedule.due = now + self.interval();
-            outputs.push(Output::Evaluate(EvaluateRule {
-                rule: Arc::clone(&self.rule),
-                is_active: self.tracker.is_active(),
-                instances: None,
-                // The standby has followed the alerts, so it needs none of their past.
-                takeover: (round.is_first && !self.output.is_owner).then_some(Duration::ZERO),
-            }));
-            return Vec::new();
-        }
-        self.evaluate(round, sharing, outputs)
-    }
 
-    /// Makes a local recording rule query an instance that this node has begun to poll.
-    pub(crate) fn inherit_instance(&mut self, instance: &str, has_samples: bool) {
-        if self.rule.scope() == Scope::Local && self.rule.rule().record.is_some() {
-            self.shared.inherit(instance, has_samples);
-        }
-    }
-
-    /// Starts the query for the shared instances of a local rule, if it is due.
-    fn query_shared(&mut self, now: Instant, outputs: &mut Vec<Output>) {
-        if self.shared.instances.is_empty() || self.shared.is_waiting || now < self.shared.due {
-            return;
-        }
-        let rule = self.rule.rule();
-        let interval = match rule.record {
-            Some(_) => self.interval(),
-            None => self
-                .interval()
-                .min(CLUSTER_INTERVAL.max(self.rule.data_pause())),
-        };
-        self.shared.is_waiting = true;
-        self.shared.due = now + interval;
-        // A new rule waits for its whole `for`, whatever happened before.
-        let known_for = now - self.added.unwrap_or(now);
-        outputs.push(Output::Evaluate(EvaluateRule {
-            rule: Arc::clone(&self.rule),
-            is_active: self.tracker.is_active(),
-            instances: Some(self.shared.instances.clone()),
-            takeover: (self.shared.is_takeover()).then(|| rule.hold.get().min(known_for)),
-        }));
-    }
-
-    /// Takes the result of that query.
-    fn handle_shared(
-        &mut self,
-        round: &Round<'_>,
-        asked: &BTreeSet<String>,
-        result: Result<Observation, peermon_api::Error>,
-        outputs: &mut Vec<Output>,
-    ) -> Vec<Arc<Alert>> {
-        self.shared.is_waiting = false;
-        let moment = round.moment;
-        let mut observation = match result {
-            Ok(observation) => observation,
-            Err(error) => {
-                self.shared.fail(asked, error.to_string());
-                return Vec::new();
-            }
-        };
-        // Replicas answer for a node that is down, but a minority may have lost those as well.
-        let is_cut_off = moment.is_minority() && observation.unanswered.len() > 1;
-        let needs_others = self.rule.reads_beyond_one_sample();
-        let is_missing = |node: &NodeEntry| {
-            is_cut_off
-                || node.state == MemberState::Alive
-                || (node.awaited && round.uptime < WARM_UP)
-        };
-        if let Some(error) =
-            describe_lack(moment, &observation, is_missing).filter(|_| needs_others)
+        if !round.is_joining()
+            && let Some(mut request) = self.targets.poll_query(&setting, &rule)
         {
-            self.shared.fail(asked, error);
-            return Vec::new();
-        }
-
-        let coverage = (self.shared).adopt(self.rule.name(), asked, &mut observation);
-        self.apply(round, observation, coverage, BTreeSet::new(), outputs)
-    }
-
-    /// Writes [`ALERTS`] when the alerts have changed, and regularly while there are any.
-    fn write_alerts(&mut self, round: &Round<'_>, sharing: &Sharing, outputs: &mut Vec<Output>) {
-        if self.rule.rule().record.is_some() {
-            return;
-        }
-        if self.rule.scope() != Scope::Local && !round.is_first {
-            self.output.is_owner = false;
-            if !std::mem::take(&mut self.output.alerts).is_empty() {
-                outputs.push(Output::Publish(self.handover(round)));
+            request.is_active = self.tracker.is_active() || request.past.is_some();
+            request.irrelevant.clone_from(&self.irrelevant);
+            if let Some(live) = self.live.as_ref().filter(|_| {
+                request.is_takeover && !self.targets.select(Progress::needs_windows).is_empty()
+            }) {
+                request.windows = live.missing(now, true);
             }
-            return;
+            effects.outputs.push(Output::Evaluate(Box::new(request)));
         }
 
-        let now = round.moment.now;
-        let states = || self.tracker.alerts().map(|a| (&a.id, a.state.is_firing()));
-        let written = &mut self.output;
-        let is_same = states().eq(written
-            .alerts
-            .iter()
-            .map(|(id, is_firing)| (id, *is_firing)));
-        let is_due = now >= written.alerts_due && !written.alerts.is_empty();
-        if is_same && !is_due && written.inherited.is_empty() {
-            return;
-        }
-        written.alerts = states()
-            .map(|(id, is_firing)| (id.clone(), is_firing))
-            .collect();
-        written.alerts_due = now + RECORD_INTERVAL;
-        let previous = std::mem::take(&mut written.inherited);
-        written
-            .moved
-            .retain(|name| sharing.is_recorded_elsewhere(name));
-        let continued = Coverage::Only(written.moved.clone());
-        let elements = self.tracker.alerts().map(|alert| alert_series(alert));
-        outputs.push(Output::Publish(Recording {
-            interval: RECORD_INTERVAL,
-            elements: elements.collect(),
-            continued,
-            previous,
-            ..self.handover(round)
-        }));
-    }
-
-    /// Returns a recording that leaves all series of the rule to another node.
-    fn handover(&self, round: &Round<'_>) -> Recording {
-        Recording {
-            rule: Arc::clone(&self.rule),
-            time: round.moment.wall,
-            interval: self.interval(),
-            elements: Vec::new(),
-            coverage: Coverage::ALL,
-            continued: Coverage::ALL,
-            previous: Vec::new(),
-            missing: Some(BTreeSet::new()),
+        if self.duty == Duty::Owner && !rule.is_recording() {
+            let coverage = || Coverage::Except(self.targets.select(Progress::is_waiting));
+            effects.outputs.extend(
+                self.written
+                    .poll(&rule, now, self.tracker.alerts(), coverage)
+                    .map(Output::Publish),
+            );
         }
     }
 
-    /// Takes the result of [`Output::Evaluate`], and returns the same as [`ActiveRule::step`].
-    pub(crate) fn handle_evaluation(
-        &mut self,
-        round: &Round<'_>,
-        request: &EvaluateRule,
-        result: Result<Observation, peermon_api::Error>,
-        outputs: &mut Vec<Output>,
-    ) -> Vec<Arc<Alert>> {
-        if let Some(asked) = &request.instances {
-            return self.handle_shared(round, asked, result, outputs);
-        }
-        self.schedule.phase = Phase::Ready;
-        let mut observation = match result {
-            Ok(observation) => observation,
-            Err(error) => return self.fail(&error),
+    fn follow_duty(&mut self, round: &Round<'_>, effects: &mut Effects) {
+        let duty = match (self.rule.scope(), round.duty) {
+            (Scope::Local, _) => Duty::Owner,
+            (_, Duty::Standby) if self.rule.is_recording() => Duty::None,
+            (_, duty) => duty,
         };
-        // Each rule gets a share of the limits, so none can crowd out the host's alerts.
-        let producer = Principal::Rule(self.rule.name().into());
-        for element in &mut observation.when.holds {
-            element.producer = Some(producer.clone());
+        let before = std::mem::replace(&mut self.duty, duty);
+        if before == Duty::Owner && duty != before {
+            self.written = WrittenAlerts::default();
+            effects.outputs.push(Output::Publish(Recording::handover(
+                &self.rule,
+                round.moment.wall,
+                Coverage::ALL,
+            )));
         }
-        self.output.is_owner |= request.takeover.is_some();
-        self.error = describe_lack(round.moment, &observation, |node| {
-            node.state == MemberState::Alive
-        });
-        self.apply(round, observation, Coverage::ALL, BTreeSet::new(), outputs)
+        match (self.rule.scope(), duty) {
+            // The table decides these alerts, but an owner that has failed may have left series to end.
+            (Scope::Members, Duty::Owner)
+                if before == Duty::Standby && !self.is_for_lost_members =>
+            {
+                self.targets.take(Target::default(), false);
+            }
+            (Scope::Cluster, Duty::None) => self.targets.leave(&Target::default()),
+            (Scope::Cluster, _) if duty != before && before != Duty::Owner => {
+                self.targets.take(Target::default(), true);
+            }
+            _ => {}
+        }
     }
 
-    fn needs_whole_table(&self) -> bool {
-        self.rule.scope() == Scope::Cluster || !self.rule.is_per_instance()
+    fn review(&mut self, setting: &Setting<'_>, sharing: &mut Sharing, effects: &mut Effects) {
+        let review = self.targets.review(setting, sharing);
+        self.release(setting.moment.wall, &review.released, effects);
+        if let Some(live) = self.live.as_mut().filter(|_| !review.outdated.is_empty()) {
+            live.retain(|series| {
+                self.targets.is_live(series.id)
+                    || !review.outdated.contains(&target_of(&self.rule, series))
+            });
+        }
+        self.query_error
+            .take_if(|_| self.targets.select(|progress| progress.by_query).is_empty());
     }
 
-    /// Evaluates the rule over its own samples or the table.
+    /// Forgets targets without ending their alerts or series.
+    fn release(&mut self, now: Timestamp, targets: &BTreeSet<Target>, effects: &mut Effects) {
+        if targets.is_empty() {
+            return;
+        }
+        if let Some(live) = &mut self.live {
+            live.retain(|series| !targets.contains(&target_of(&self.rule, series)));
+        }
+        let coverage = Coverage::Only(targets.clone());
+        self.tracker.release(&self.rule, &coverage);
+        self.written.take_previous(&self.rule, &coverage);
+        self.excess = 0;
+        effects.outputs.push(Output::Publish(Recording::handover(
+            &self.rule, now, coverage,
+        )));
+    }
+
+    /// Evaluates the rule over the node's own samples or the table, or else advances its timers.
+    fn evaluate_if_due(&mut self, round: &Round<'_>, setting: &Setting<'_>, effects: &mut Effects) {
+        let Moment { now, wall, .. } = *round.moment;
+        let rule = setting.rule;
+        let schedule = &mut self.schedule;
+        let has_ticks =
+            rule.is_recording() || (rule.scope() == Scope::Local && rule.rule().interval.is_some());
+        let is_new_tick = schedule
+            .last
+            .is_none_or(|last| rule.tick(last) != rule.tick(wall));
+        let is_due = now >= schedule.due && (is_new_tick || !has_ticks);
+        let has_news = schedule.has_new_data && now >= schedule.earliest && !rule.is_recording();
+        let is_between_ticks = has_ticks && schedule.last == Some(rule.tick(wall));
+        let are_timers_due = now >= schedule.timers_due
+            && !is_between_ticks
+            && self.error.is_none()
+            && !self.tracker.is_empty();
+        if !is_due && !has_news && !are_timers_due {
+            return;
+        }
+        schedule.timers_due = now + TIMER_INTERVAL;
+        let time = if has_ticks && !has_news && schedule.last.is_some() {
+            rule.tick(wall)
+        } else {
+            wall
+        };
+
+        // While queries fail, the node's own instance stays, because its alerts must not depend on a disk.
+        let mut queried = self.targets.select(|progress| progress.by_query);
+        queried.retain(|target| self.query_error.is_none() || target.instance != round.moment.name);
+        let setting = Setting {
+            coverage: &Coverage::Except(queried),
+            ..*setting
+        };
+        if !is_due && !has_news {
+            return effects.add_changes(rule.scope(), self.tracker.advance(&setting));
+        }
+
+        let pause = self.evaluate(round, &setting, time, effects);
+        let idle = (rule.window() / 60).clamp(IDLE_INTERVAL_MIN, IDLE_INTERVAL_MAX);
+        self.schedule.last = Some(time);
+        self.schedule.has_new_data = false;
+        self.schedule.earliest = now + pause.max(rule.data_pause());
+        self.schedule.due = now + if has_ticks { pause } else { pause.max(idle) };
+        self.forget_idle_targets();
+    }
+
+    /// Returns the pause that the work has earned. An error is neither a fault nor a recovery, so it
+    /// leaves the alerts as they are.
     fn evaluate(
         &mut self,
         round: &Round<'_>,
-        sharing: &mut Sharing,
-        outputs: &mut Vec<Output>,
-    ) -> Vec<Arc<Alert>> {
-        let Moment { now, wall, .. } = *round.moment;
+        setting: &Setting<'_>,
+        time: Timestamp,
+        effects: &mut Effects,
+    ) -> Duration {
+        let rule = setting.rule;
         let budget = FixedBudget::new(EVALUATION_BYTES_MAX, EVALUATION_SAMPLES_MAX);
-        let is_active = self.tracker.is_active();
-        let is_recording = self.rule.rule().record.is_some();
         let result = match &mut self.live {
-            Some(live) => {
-                let needs_trend = !is_recording && self.tracker.is_trend_due(wall);
-                live.observe(&self.rule, wall, &budget, is_active, needs_trend)
-            }
-            None => self.observe_members(round, &budget),
+            Some(live) => live.observe(
+                rule,
+                time,
+                &budget,
+                self.tracker.is_active(),
+                !rule.is_recording() && self.tracker.is_trend_due(time),
+            ),
+            None => self.observe_members(round, time, &budget),
         };
+        let is_incomplete = self.has_overflowed(round.moment.now);
+        self.error = is_incomplete.then(|| INCOMPLETE.into());
 
-        let pauses = (EVALUATION_SAMPLES_MAX - budget.samples_left()) / SAMPLES_PER_PAUSE;
-        let pause = PAUSE * pauses as u32;
-        let idle = if is_recording {
-            self.interval()
-        } else {
-            (self.rule.window() / 60).clamp(IDLE_INTERVAL_MIN, IDLE_INTERVAL_MAX)
-        };
-        self.schedule.has_new_data = false;
-        self.schedule.earliest = now + pause.max(self.rule.data_pause());
-        self.schedule.due = now + pause.max(idle);
-        let is_incomplete = self.has_overflowed(now);
         match result {
-            Ok(_) if is_incomplete && is_recording => self.fail(&INCOMPLETE),
+            Err(error) => self.error = Some(error.to_string()),
+            Ok(_) if is_incomplete && rule.is_recording() => {}
+            Ok(observation) if rule.is_recording() => effects
+                .outputs
+                .push(Output::Publish(self.recording(setting, observation))),
             // The series that fit must still alert, so that a flood cannot hide a fault.
-            Ok(mut observation) => {
-                self.error = is_incomplete.then(|| INCOMPLETE.into());
-                self.output.is_owner = is_recording;
-                let continued = self.find_shared(round, sharing);
-                let coverage = self.shared.divide(round.moment.name, &mut observation);
-                self.apply(round, observation, coverage, continued, outputs)
+            Ok(observation) => {
+                let was_incomplete = std::mem::replace(&mut self.was_incomplete, is_incomplete);
+                let changes = self.apply(
+                    &Setting {
+                        is_incomplete,
+                        was_incomplete,
+                        ..*setting
+                    },
+                    &observation,
+                );
+                effects.add_changes(rule.scope(), changes);
             }
-            Err(error) => self.fail(&error),
+        }
+        PAUSE * ((EVALUATION_SAMPLES_MAX - budget.samples_left()) / SAMPLES_PER_PAUSE) as u32
+    }
+
+    fn apply(&mut self, setting: &Setting<'_>, observation: &Observation) -> Vec<Arc<Alert>> {
+        let dropped = self.tracker.dropped();
+        let changes = self.tracker.apply(setting, observation);
+        self.excess = self.tracker.dropped() - dropped;
+        changes
+    }
+
+    fn recording(&mut self, setting: &Setting<'_>, observation: Observation) -> Recording {
+        let mut elements = observation.when.holds;
+        elements.retain(|element| setting.coverage.includes(&self.rule, &element.labels));
+        Recording {
+            elements,
+            previous: self.written.take_previous(&self.rule, setting.coverage),
+            ..Recording::new(&self.rule, observation.time, setting.coverage.clone())
         }
     }
 
-    /// Updates the shared instances, and returns those that this node has just left to another.
-    fn find_shared(&mut self, round: &Round<'_>, sharing: &mut Sharing) -> BTreeSet<String> {
-        let Some(live) = &self.live else {
-            return BTreeSet::new();
-        };
-        let jobs = live.jobs();
-        let is_gone = |name: &String| !jobs.contains_key(name.as_str());
-        let formerly_shared = self.shared.instances.iter().filter(|name| is_gone(name));
-        let continued = formerly_shared.filter(|name| sharing.is_recorded_elsewhere(name));
-        let moved = &mut self.output.moved;
-        moved.extend(continued.cloned());
-        moved.retain(is_gone);
-
-        let found = sharing.find(round.moment, &self.rule, &jobs, round.uptime < WARM_UP);
-        if self.rule.rule().record.is_some() {
-            self.shared.confirm_departures(&found);
+    fn forget_idle_targets(&mut self) {
+        let mut idle = self.targets.select(Progress::is_idle);
+        if idle.is_empty() {
+            return;
         }
-        self.shared.set_instances(found);
-        // Alerts outlast their data, and so must the knowledge that it has moved.
-        let mut continued = match self.tracker.is_active() {
-            true => moved.clone(),
-            false => std::mem::take(moved),
-        };
-        continued.extend(self.shared.take_continued());
-        continued
+        let with_samples = self
+            .live
+            .iter()
+            .flat_map(LiveSeries::series)
+            .map(|series| target_of(&self.rule, series));
+        for target in with_samples.chain(
+            self.tracker
+                .labels()
+                .map(|(labels, _)| self.rule.target_of(labels)),
+        ) {
+            idle.remove(&target);
+        }
+        self.targets.remove(&idle);
     }
 
     /// Returns whether series have recently been left out for lack of memory.
@@ -657,6 +644,7 @@ impl ActiveRule {
     fn observe_members(
         &self,
         round: &Round<'_>,
+        time: Timestamp,
         budget: &FixedBudget,
     ) -> Result<Observation, Error> {
         let moment = round.moment;
@@ -669,180 +657,336 @@ impl ActiveRule {
         }
         let storage = MemberSeries {
             nodes,
-            host_targets: round.labels.host_targets.clone(),
+            host_targets: round.site.host_targets.clone(),
             elapsed: moment.now - moment.table.taken,
         };
 
-        let mut observation = Observation {
-            when: (self.rule.when()).evaluate(moment.wall, &storage, budget, is_active)?,
-            ..Observation::default()
-        };
-        if let Some(clear) = self.rule.clear().filter(|_| is_active) {
-            observation.clear = clear.evaluate(moment.wall, &storage, budget, true)?;
-        }
+        let mut observation = Observation::of(&self.rule, time, [&storage; 2], budget, is_active)?;
         if self.is_for_lost_members {
-            (observation.when.holds).retain(|e| e.labels.get(INSTANCE).is_some_and(is_lost));
+            observation
+                .when
+                .holds
+                .retain(|element| element.labels.get(INSTANCE).is_some_and(is_lost));
         }
         Ok(observation)
     }
 
-    /// Leaves the alerts as they are, because an error is neither a fault nor a recovery.
-    fn fail(&mut self, error: &dyn std::fmt::Display) -> Vec<Arc<Alert>> {
-        self.error = Some(error.to_string());
-        Vec::new()
-    }
-
-    fn apply(
+    /// Takes the failure of [`Output::Evaluate`]. A rule with a window waits for one more attempt, and
+    /// then makes do with the node's own samples.
+    pub(crate) fn handle_failure(
         &mut self,
         round: &Round<'_>,
-        mut observation: Observation,
-        coverage: Coverage,
-        continued: BTreeSet<String>,
-        outputs: &mut Vec<Output>,
-    ) -> Vec<Arc<Alert>> {
-        self.schedule.has_run = true;
-        self.schedule.timers_due = round.moment.now + TIMER_INTERVAL;
-        if self.rule.rule().record.is_some() {
-            outputs.push(Output::Publish(Recording {
-                time: observation.time.unwrap_or(round.moment.wall),
-                elements: observation.when.holds,
-                coverage,
-                continued: Coverage::Only(continued),
-                previous: observation.previous,
-                missing: (observation.time)
-                    .map(|_| &observation.unanswered | &observation.missing_in_records),
-                ..self.handover(round)
-            }));
-            return Vec::new();
-        }
-        self.output.inherited.append(&mut observation.previous);
-
-        let is_incomplete = self.has_overflowed(round.moment.now);
-        let was_incomplete = std::mem::replace(&mut self.was_incomplete, is_incomplete);
-        let (missing, has_lost_node) = self.missing_nodes(round, &observation);
-        let is_isolated = !round.isolated_from.is_empty() && self.needs_whole_table();
-        let scope = self.rule.scope();
-        let doubt = |instance: &str| match scope {
-            Scope::Local => is_incomplete.then_some(Doubt::Incomplete),
-            _ if is_isolated || round.isolated_from.contains(instance) => Some(Doubt::Isolated),
-            _ if missing.contains(instance) => Some(Doubt::MissingNode),
-            _ => (has_lost_node && instance.is_empty()).then_some(Doubt::MissingNode),
-        };
-        // The error of a rule that spans nodes says that its result lacks a running node.
-        let is_unproven =
-            self.error.is_some() && self.rule.when().query.can_follow_from_missing_data();
-        let may_add = scope != Scope::Cluster || (round.duty != Duty::None && !is_unproven);
-        let dropped = self.tracker.dropped();
-        let changes = with_setting(
-            round,
-            &self.rule,
-            &doubt,
-            &coverage,
-            was_incomplete,
-            |setting| self.tracker.apply(setting, &observation, may_add),
+        request: &EvaluateRule,
+        error: &peermon_api::Error,
+    ) {
+        let can_wait = !self.rule.window().is_zero();
+        self.targets.finish_query(
+            request,
+            round.moment.wall,
+            Completeness::Failed,
+            |_, progress| !(can_wait && progress.is_waiting()),
         );
-        self.excess = self.tracker.dropped() - dropped;
-        changes
+        let coverage = &Coverage::Only(self.targets.select(|progress| progress.by_query));
+        self.tracker.handle_failure(&Setting {
+            coverage,
+            ..round.setting(&request.rule)
+        });
+        self.query_error = Some(error.to_string());
+        self.written.previous.get_or_insert_default();
+        self.schedule.has_new_data = true;
     }
 
-    /// Returns the nodes that a result lacks, and whether any was lost while the rule had alerts.
-    fn missing_nodes(&mut self, round: &Round<'_>, seen: &Observation) -> (BTreeSet<String>, bool) {
-        if self.rule.scope() != Scope::Cluster {
-            return (BTreeSet::new(), false);
-        }
-        // A replica answers for a node that is down, but its series end.
-        let members = round.moment.members_by_name().into_iter();
-        let is_selected = |name: &str| {
-            let mut selectors = self.rule.selectors();
-            selectors.any(|selector| selector.matches_label(INSTANCE, name))
+    /// Takes the result of [`Output::Evaluate`].
+    pub(crate) fn handle_result(
+        &mut self,
+        round: &Round<'_>,
+        request: &EvaluateRule,
+        mut result: RuleResult,
+        effects: &mut Effects,
+    ) {
+        let rule = &*request.rule;
+        let asked = Coverage::Only(self.targets.select(Progress::is_in_query));
+        let coverage = &Coverage::Only(
+            self.targets
+                .select(|progress| progress.is_in_query() && progress.by_query),
+        );
+        let setting = Setting {
+            coverage,
+            ..round.setting(rule)
         };
-        let lost = members.filter(|(name, node)| is_lost(node) && is_selected(name));
-        let lost: BTreeSet<String> = lost.map(|(name, _)| name.into()).collect();
-        let missing = &lost | &seen.unanswered;
+        result.find_gaps(&setting, request);
+        self.note_gaps(&setting, &result);
+        result
+            .previous
+            .retain(|element| asked.includes(rule, &element.labels));
+        let differing = self.compare(&setting, &mut result.present);
+        let is_partial = result.lacks_past
+            || result
+                .unanswered
+                .iter()
+                .any(|name| setting.member(name).is_some_and(is_live));
+        let is_unpolled = result
+            .present
+            .gaps
+            .iter()
+            .any(|gap| gap.cause == GapCause::Unpolled);
 
-        let known = self.long_missing.get_or_insert(lost);
-        if self.tracker.is_active() {
-            known.retain(|name| missing.contains(name));
+        if rule.is_recording() {
+            effects
+                .outputs
+                .extend(self.record(&setting, result).map(Output::Publish));
         } else {
-            known.clone_from(&missing);
+            if request.is_takeover {
+                for by_query in [false, true] {
+                    self.replay(round, request, &result, by_query, effects);
+                }
+                self.written.previous = Some(std::mem::take(&mut result.previous));
+                self.schedule.has_new_data = true;
+            }
+            self.catch_up(
+                &setting,
+                request.past.filter(|_| !result.lacks_past),
+                &result,
+                effects,
+            );
         }
-        let has_lost_node = missing.len() > known.len();
-        (missing, has_lost_node)
+
+        // A partial result is no better than the node's own samples.
+        let completeness = if is_partial {
+            Completeness::Partial
+        } else {
+            Completeness::Complete
+        };
+        self.targets.finish_query(
+            request,
+            round.moment.wall,
+            completeness,
+            |target, progress| {
+                !is_unpolled
+                    && (!differing.contains(target) || (is_partial && progress.has_series()))
+            },
+        );
     }
 
-    fn advance_timers(&mut self, round: &Round<'_>) -> Vec<Arc<Alert>> {
-        // Nothing is known about a rule that spans nodes until its next evaluation.
-        let is_current = self.rule.scope() != Scope::Cluster && self.error().is_none();
-        if !is_current || round.moment.now < self.schedule.timers_due {
-            return Vec::new();
+    fn note_gaps(&mut self, setting: &Setting<'_>, result: &RuleResult) {
+        let names = BTreeSet::from_iter(result.present.gaps.iter().map(|gap| gap.name.as_str()));
+        let is_running = |name: &str| setting.member(name).is_some_and(is_live);
+        let silent = Vec::from_iter(names.iter().copied().filter(|name| is_running(name)));
+        self.query_error = (!silent.is_empty()).then(|| {
+            format!(
+                "the result lacks {}, which did not answer",
+                peermon_expr::nodeset::fold(silent).text
+            )
+        });
+
+        if result.inputs.is_some() {
+            self.irrelevant.clone_from(&result.unanswered);
         }
-        self.schedule.timers_due = round.moment.now + TIMER_INTERVAL;
-        with_setting(
-            round,
-            &self.rule,
-            &|_| None,
-            &Coverage::ALL,
-            false,
-            |setting| self.tracker.advance(setting),
-        )
+        self.irrelevant.retain(|name| {
+            result.unanswered.contains(name) && !is_running(name) && !names.contains(name.as_str())
+        });
+    }
+
+    /// Gives the results of a query the producers that the node's own samples show. Returns the targets for
+    /// which those give other results.
+    fn compare(&mut self, setting: &Setting<'_>, queried: &mut Observation) -> BTreeSet<Target> {
+        let budget = FixedBudget::new(EVALUATION_BYTES_MAX, EVALUATION_SAMPLES_MAX);
+        let own = self.live.as_mut().and_then(|live| {
+            live.observe(setting.rule, queried.time, &budget, false, false)
+                .ok()
+        });
+        let identify = |element: &Element| describe::series_identity(setting, &element.labels);
+        let mut own = BTreeMap::from_iter(
+            own.iter()
+                .flat_map(|own| &own.when.holds)
+                .map(|element| (identify(element), element)),
+        );
+
+        self.mark_foreign(queried);
+        let mut differing = BTreeSet::new();
+        for element in &mut queried.when.holds {
+            if let Some(own) = own.remove(&identify(element)) {
+                element.is_from_listener = own.is_from_listener;
+                element.producer.clone_from(&own.producer);
+            } else {
+                differing.insert(self.rule.target_of(&element.labels));
+            }
+        }
+        differing.extend(own.keys().map(|labels| self.rule.target_of(labels)));
+        differing
+    }
+
+    /// The producers of other nodes' series are not known, so these start no action, and cannot crowd out
+    /// the host's alerts.
+    fn mark_foreign(&self, observation: &mut Observation) {
+        for element in observation.elements_mut() {
+            let known = self
+                .targets
+                .get(&self.rule.target_of(&element.labels))
+                .and_then(|progress| progress.producer.clone());
+            element.producer = Some(
+                known
+                    .filter(|producer| !producer.is_built_in())
+                    .unwrap_or_else(|| Principal::Rule(self.rule.name().into())),
+            );
+            element.is_from_listener = true;
+        }
+    }
+
+    /// Returns what to record of a query. That is nothing while it has old values in place of missing ones.
+    fn record(&mut self, setting: &Setting<'_>, result: RuleResult) -> Option<Recording> {
+        let RuleResult {
+            present,
+            previous,
+            missing_in_records: mut missing,
+            ..
+        } = result;
+        let has_old_values = present.gaps.iter().any(|gap| gap.cause != GapCause::Down);
+        // A member can be alive and never answer, as without history. A new rule does not wait for that.
+        let is_alive = |name: &str| {
+            setting
+                .member(name)
+                .is_some_and(|node| node.state == MemberState::Alive)
+        };
+        let can_wait = !previous.is_empty() || !present.gaps.iter().all(|gap| is_alive(&gap.name));
+        if !has_old_values || (self.last_current.is_none() && can_wait) {
+            self.last_current = Some(present.time);
+        }
+        self.written
+            .previous
+            .get_or_insert_default()
+            .extend(previous);
+        if has_old_values
+            && self
+                .last_current
+                .is_some_and(|time| present.time.since(time) < LOOKBACK)
+        {
+            return None;
+        }
+
+        missing.extend(present.gaps.iter().map(|gap| gap.name.clone()));
+        Some(Recording {
+            missing: Some(missing),
+            ..self.recording(setting, present)
+        })
+    }
+
+    /// Returns the time up to which the targets that wait for the query have been evaluated.
+    fn evaluated(&self) -> Option<Timestamp> {
+        let targets = self
+            .targets
+            .select(|progress| progress.is_in_query() && progress.by_query);
+        targets
+            .iter()
+            .filter_map(|target| Some(self.targets.get(target)?.evaluated))
+            .max()
+    }
+
+    /// Computes the state that the alerts of new targets had when this node began to evaluate them.
+    fn replay(
+        &mut self,
+        round: &Round<'_>,
+        request: &EvaluateRule,
+        result: &RuleResult,
+        by_query: bool,
+        effects: &mut Effects,
+    ) {
+        let targets = self
+            .targets
+            .select(|progress| progress.is_in_query() && progress.by_query == by_query);
+        let Some(steps) = request
+            .past
+            .filter(|_| !targets.is_empty() && self.rule.memory().is_some())
+        else {
+            return;
+        };
+        let end = self
+            .evaluated()
+            .filter(|_| by_query)
+            .unwrap_or(request.time);
+        let setting = Setting {
+            coverage: &Coverage::Only(targets),
+            is_past: true,
+            ..round.setting(&request.rule)
+        };
+        let changed = round
+            .site
+            .rule_times
+            .get(self.rule.name())
+            .copied()
+            .unwrap_or_default();
+        let mut checkpoint = Checkpoint::new(&setting, &result.past_alerts, steps.step, changed);
+
+        let mut tracker = Tracker::default();
+        for mut observation in
+            replay::observations(&result.past, steps.times().take_while(|time| *time <= end))
+        {
+            checkpoint.apply(&setting, &mut observation);
+            self.mark_foreign(&mut observation);
+            tracker.apply(&setting, &observation);
+        }
+        effects.add_changes(self.rule.scope(), self.tracker.merge(tracker));
+    }
+
+    /// Applies the evaluations that were missed since the last result, and then the present one.
+    fn catch_up(
+        &mut self,
+        setting: &Setting<'_>,
+        past: Option<Steps>,
+        result: &RuleResult,
+        effects: &mut Effects,
+    ) {
+        let Some(evaluated) = self.evaluated() else {
+            return;
+        };
+        let times = past
+            .into_iter()
+            .flat_map(Steps::times)
+            .filter(|time| *time > evaluated);
+        let mut fired = BTreeMap::new();
+        for mut observation in
+            replay::observations(&result.past, times).chain([result.present.clone()])
+        {
+            let is_past = observation.time < result.present.time;
+            if is_past {
+                observation.gaps.clone_from(&result.present.gaps);
+                self.mark_foreign(&mut observation);
+            }
+            let changes = self.apply(
+                &Setting {
+                    is_past,
+                    ..*setting
+                },
+                &observation,
+            );
+            for alert in &changes {
+                if alert.state.is_firing() {
+                    fired
+                        .entry(alert.id.clone())
+                        .or_insert((Arc::clone(alert), observation.time));
+                } else if let Some((alert, fired)) = fired.remove(&alert.id) {
+                    effects.missed.push(MissedEpisode {
+                        rule: Arc::clone(&self.rule),
+                        alert,
+                        fired,
+                        ended: observation.time,
+                    });
+                }
+            }
+            effects.add_changes(self.rule.scope(), changes);
+        }
     }
 }
 
-/// Names the members that did not answer, as far as `counts` accepts them.
-fn describe_lack(
-    moment: &Moment<'_>,
-    observation: &Observation,
-    counts: impl Fn(&NodeEntry) -> bool,
-) -> Option<String> {
-    let members = moment.table.nodes.iter().filter(|node| counts(node));
-    let names = members.map(|node| node.record.name.as_str());
-    let silent = Vec::from_iter(names.filter(|name| observation.unanswered.contains(*name)));
-    let names = (!silent.is_empty()).then(|| peermon_expr::nodeset::fold(silent).text)?;
-    Some(format!("the result lacks {names}, which did not answer"))
-}
-
-/// Returns an alert's series in [`ALERTS`].
-fn alert_series(alert: &Alert) -> Element {
-    let state = match alert.state {
-        AlertState::Pending => "pending",
-        _ => "firing",
-    };
-    let labels = alert
-        .labels
-        .iter()
-        .map(|(name, value)| (name.as_str(), value.as_str()));
-    let labels = labels.chain([("alertname", alert.name.as_str()), ("alertstate", state)]);
-    Element {
-        // An alert can have any cause, so it must not start the action of another rule.
-        is_from_listener: true,
-        ..Element::new(labels.collect(), Unit::None, 1.0)
+/// Returns whether the producer will publish again if its target is still this node's.
+fn is_announced(producer: Option<&Principal>) -> bool {
+    match producer {
+        Some(Principal::Source(name)) => **name != *IMPORT_SOURCE,
+        Some(Principal::Rule(_) | Principal::UntrustedRule(_)) => true,
+        _ => false,
     }
 }
 
-fn with_setting<T>(
-    round: &Round<'_>,
-    rule: &CompiledRule,
-    doubt: &dyn Fn(&str) -> Option<Doubt>,
-    coverage: &Coverage,
-    was_incomplete: bool,
-    function: impl FnOnce(&Setting<'_>) -> T,
-) -> T {
-    let moment = round.moment;
-    let by_name = LazyCell::new(|| moment.members_by_name());
-    let me = LazyCell::new(|| moment.table.node(&moment.table.me));
-    let member = |name: &str| match rule.scope() {
-        Scope::Local => me.filter(|_| name == moment.name),
-        Scope::Members | Scope::Cluster => by_name.get(name).copied(),
-    };
-    function(&Setting {
-        moment,
-        rule,
-        external_labels: &round.labels.external,
-        member: &member,
-        doubt,
-        unpolled: &round.unpolled,
-        coverage,
-        was_incomplete,
-        uptime: (round.trusts_past && rule.follows_member_state()).then_some(round.uptime),
-    })
+fn target_of(rule: &CompiledRule, series: &Series) -> Target {
+    rule.target(&series.key.target, series.key.label(JOB))
 }

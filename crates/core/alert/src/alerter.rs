@@ -11,13 +11,13 @@ use crate::fairness::{Claim, interleave};
 use crate::live::Window;
 use crate::messages::{ClaimAlerts, ClaimReply, SyncLog};
 use crate::moment::Moment;
-use crate::observation::Observation;
-use crate::protocol::{EvaluateRule, FillWindows, Note, Output};
+use crate::protocol::{FillWindows, Output};
+use crate::query::{EvaluateRule, RuleResult};
 use crate::routing::{Router, receiver_of};
-use crate::rule::Scope;
+use crate::rule::{CompiledRule, Scope};
 use crate::rules::Rules;
 use crate::saved::{NodeState, Save, SavedState, Stored};
-use crate::setting::Unpolled;
+use crate::setting::Placement;
 use crate::summary::{DrainState, Summary, reference_clock};
 use peermon_api::query::WindowSeries;
 use peermon_api::{Alert, AlertList, AlertState};
@@ -25,10 +25,11 @@ use peermon_model::memory::Ledger;
 use peermon_model::{Extension, Instant, NodeEntry, NodeId, Point, Principal, SeriesId, Timestamp};
 use peermon_targets::{HeldJob, ListHeld};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Time for a node that starts or resumes to hear from the others.
-const WARM_UP: Duration = Duration::from_secs(3);
+pub(crate) const WARM_UP: Duration = Duration::from_secs(3);
 /// How long the summary mentions pending alerts after the last one, to limit gossip.
 const PENDING_LINGER: Duration = Duration::from_mins(10);
 /// `for` keeps counting across a restart that takes less than this. After a longer one, too little
@@ -55,6 +56,7 @@ pub struct Alerter {
     outputs: Vec<Output>,
     summary: Option<Summary>,
     last_pending: Option<Instant>,
+    imports: u16,
     stored: Stored,
     /// The number of silences in force by the time that is saved, if one is.
     saved_silences: Option<usize>,
@@ -72,7 +74,6 @@ struct Circumstances {
     router: Router,
     revoked: BTreeSet<NodeId>,
     minority_since: Option<Instant>,
-    minority_until: Option<Instant>,
 }
 
 impl Alerter {
@@ -99,7 +100,6 @@ impl Alerter {
                 router: Router::default(),
                 revoked: BTreeSet::new(),
                 minority_since: None,
-                minority_until: None,
             },
             rules: Rules::new(ledger.clone()),
             rule_errors: BTreeMap::new(),
@@ -108,6 +108,7 @@ impl Alerter {
             outputs: Vec::new(),
             summary: None,
             last_pending: None,
+            imports: 0,
             stored: Stored::default(),
             saved_silences: node.agreed_time.map(|_| 0),
             saved_at: moment.now,
@@ -134,7 +135,7 @@ impl Alerter {
             // The file must not bring back the alerts of a rule that is removed and added again.
             self.stored.bytes = None;
         }
-        self.rules.set_labels(&policy);
+        self.rules.set_site(&policy);
         let router = Router::new(&policy.routing, &policy.receivers);
         self.delivery.handle_policy(old, &policy, &router);
         self.circumstances.router = router;
@@ -170,12 +171,9 @@ impl Alerter {
         let Circumstances {
             router,
             minority_since,
-            minority_until,
             ..
         } = &mut self.circumstances;
-        if minority_since.is_some() {
-            *minority_until = Some(moment.now);
-        }
+
         *minority_since = moment
             .is_minority()
             .then(|| minority_since.unwrap_or(moment.now));
@@ -191,33 +189,19 @@ impl Alerter {
     /// Takes the news that the process has not run for several seconds, as after `SIGSTOP`. Its
     /// samples and its table are then out of date, so the rules wait for new ones.
     pub fn handle_resume(&mut self, moment: &Moment<'_>) {
-        for rule in self.rules.iter_mut() {
-            rule.postpone(moment.now + WARM_UP);
-        }
+        self.rules.handle_resume(moment, moment.now + WARM_UP);
     }
 
-    /// Takes the news that this node's store has gained samples of the past. The rules fill their
-    /// windows again. Those of other nodes read such samples with a query.
+    /// Takes the news that this node's store has gained samples of the past. The rules of all nodes fill
+    /// their windows again.
     pub fn handle_import(&mut self) {
+        self.imports = self.imports.wrapping_add(1);
         self.rules.iter_mut().for_each(ActiveRule::refill_windows);
     }
 
-    /// Takes the instance and job of each target that exists, but that no running node may poll. Their alerts
-    /// stay open.
-    pub fn handle_unpolled(&mut self, targets: BTreeSet<(String, String)>) {
-        self.rules.unpolled = Unpolled(targets.into());
-        self.delivery.handle_unpolled(self.rules.unpolled.clone());
-    }
-
-    /// Takes the news that this node has begun to poll a target. Recording rules then end the series
-    /// that an earlier evaluator has left, and alerts from before a restart stop waiting for their data.
-    pub fn handle_first_poll(&mut self, instance: &str, has_samples: bool) {
-        for active in self.rules.iter_mut() {
-            active.inherit_instance(instance, has_samples);
-            if active.rule().scope() == Scope::Local {
-                active.parts().1.handle_first_poll(instance, self.seen_at.1);
-            }
-        }
+    /// Takes news of which targets can move, and which have no poller.
+    pub fn handle_placement(&mut self, placement: Placement) {
+        self.rules.placement = Arc::new(placement);
     }
 
     /// Takes samples of this node's series, and returns whether any rule reads them.
@@ -247,14 +231,14 @@ impl Alerter {
         self.rules.take_needs_samples()
     }
 
-    /// Takes some of the stored series of one window of [`Output::FillWindows`].
+    /// Takes some of the stored series of one window of [`Output::FillWindows`] or [`Output::Evaluate`].
     pub fn handle_window(
         &mut self,
-        request: &FillWindows,
+        rule: &Arc<CompiledRule>,
         window: &Window,
         series: &[WindowSeries],
     ) {
-        if let Some(rule) = self.rules.find(&request.rule) {
+        if let Some(rule) = self.rules.find(rule) {
             rule.handle_window(window, series);
         }
     }
@@ -271,11 +255,17 @@ impl Alerter {
         &mut self,
         moment: &Moment<'_>,
         request: &EvaluateRule,
-        result: Result<Observation, peermon_api::Error>,
+        result: Result<RuleResult, peermon_api::Error>,
     ) {
         self.follow_name_and_clock(moment);
         let uptime = moment.now - self.circumstances.started;
-        (self.rules).handle_evaluation(moment, uptime, request, result, &mut self.outputs);
+        let round = self.rules.round(moment, uptime);
+        match request.episodes.is_empty() {
+            true => self.rules.handle_evaluation(&round, request, result),
+            false => self
+                .delivery
+                .handle_evaluation(&round, request, result.ok()),
+        }
     }
 
     /// Takes the result of [`Output::ListHeld`].
@@ -283,7 +273,7 @@ impl Alerter {
         &mut self,
         from: NodeId,
         request: ListHeld,
-        result: Result<Option<Vec<HeldJob>>, peermon_api::Error>,
+        result: Result<Vec<HeldJob>, peermon_api::Error>,
     ) {
         self.rules.sharing.handle_held(from, request, result);
     }
@@ -480,13 +470,15 @@ impl Alerter {
         let view = self.circumstances.view(moment);
         self.rules
             .close_departed(&|member, name| view.departure(member, name));
-        let mut changes = self.rules.step(moment, view.uptime, outputs);
+        let effects = self.rules.step(moment, view.uptime);
+        outputs.extend(effects.outputs);
+        let mut changes = effects.changes;
 
         let alerts = changes.iter().map(|(_, alert)| &**alert);
         let resolved = alerts.filter(|alert| alert.state == AlertState::Resolved);
-        let released = (self.delivery).follow_rules(&view, &self.rules, resolved, outputs);
-        let unobserved = changes.extract_if(.., |(_, alert)| released.contains(&alert.id));
-        outputs.extend(unobserved.map(|(_, alert)| Output::Note(alert, Note::Unobserved)));
+        let released =
+            (self.delivery).follow_rules(&view, &self.rules, resolved, &effects.missed, outputs);
+        changes.retain(|(_, alert)| !released.contains(&alert.id));
 
         Rules::keep_own_changes(moment, self.delivery.roles().is_holder(), &mut changes);
         let changes = interleave(changes, |(_, alert)| Claim::from(&**alert));
@@ -602,7 +594,7 @@ impl Alerter {
             digest,
             firing,
             pending: (self.last_pending).is_some_and(|time| now - time < PENDING_LINGER),
-            lacks_results: self.rules.iter().any(crate::ActiveRule::lacks_results),
+            imports: self.imports,
             drain: self.drain.state(),
             clock: reference_clock(moment, self.summary.and_then(|old| old.clock))
                 .filter(|_| is_warm),
@@ -625,7 +617,7 @@ impl Circumstances {
             router: &self.router,
             revoked: &self.revoked,
             minority_since: self.minority_since,
-            minority_until: self.minority_until,
+
             by_name: Default::default(),
             routed: Default::default(),
         }

@@ -6,7 +6,7 @@ use peermon_model::{Instant, Timestamp};
 use std::time::Duration;
 
 /// Clocks that differ by less than this agree.
-const TOLERANCE: Duration = Duration::from_secs(2);
+pub(crate) const TOLERANCE: Duration = Duration::from_secs(2);
 /// How long most clocks must show another time before it is followed. After two clusters have
 /// merged, the other nodes' clocks seem to be ahead until they are published again.
 const FOLLOW_DELAY: Duration = Duration::from_secs(10);

@@ -9,6 +9,7 @@ use peermon_model::{NodeRefs, Snapshot};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::LazyLock;
 use std::time::Duration;
 use utoipa::ToSchema;
 
@@ -20,6 +21,8 @@ const NODE_LABELS: [&str; 2] = ["node", peermon_model::names::INSTANCE];
 pub struct Policy {
     /// The rules by name, including the default rules.
     pub rules: BTreeMap<String, AlertRule>,
+    /// When each stored rule was last changed. No alert of it can have begun earlier, unless `ALERTS` says so.
+    pub rule_times: BTreeMap<String, Timestamp>,
     /// The routing of each receiver, by name.
     pub receivers: BTreeMap<String, Routing>,
     /// The route tree, the inhibition rules and the time intervals.
@@ -50,7 +53,10 @@ impl Policy {
 
 /// Returns the rules that apply until an administrator replaces them.
 pub fn default_rules() -> BTreeMap<String, AlertRule> {
-    toml::from_str(include_str!("defaults.toml")).expect("the default rules are valid")
+    static RULES: LazyLock<BTreeMap<String, AlertRule>> = LazyLock::new(|| {
+        toml::from_str(include_str!("defaults.toml")).expect("the default rules are valid")
+    });
+    RULES.clone()
 }
 
 /// A condition to alert on.

@@ -1,17 +1,22 @@
 //! The labels, message and evidence of an alert.
 
+use crate::observation::Element;
 use crate::rule::{CompiledRule, Scope};
 use crate::setting::Setting;
 use crate::template;
 use peermon_api::{Alert, AlertEvidence, AlertState};
 use peermon_expr::nodeset;
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NODE_JOB, short_name};
-use peermon_model::{LabelSet, Labels, NodeEntry, Unit, Usage, WorkloadKind, units};
-use peermon_promql::Query;
+use peermon_model::{LabelSet, Labels, NodeEntry, Usage, WorkloadKind, units};
 use std::sync::Arc;
 
 /// The annotation that says why an alert ended without a recovery.
 pub const CLOSED_BECAUSE: &str = "closed_because";
+
+/// The annotation that says why an alert is not resolved, although its query does not return it.
+pub(crate) const HELD_BECAUSE: &str = "held_because";
+/// Stands in an alert's identity for the labels that its rule computes from the value.
+const COMPUTED_LABEL: &str = "__computed__";
 
 /// Processes listed as evidence for each resource.
 const TOP_PROCESSES: usize = 3;
@@ -50,8 +55,7 @@ const ACTION_WITHHELD: &str = "The rule's action was not taken, because it depen
 pub(crate) struct Occurrence<'a> {
     /// The labels, without those of the node.
     pub(crate) labels: &'a LabelSet,
-    pub(crate) value: f64,
-    pub(crate) unit: Unit,
+    pub(crate) element: &'a Element,
     pub(crate) trend: Vec<f64>,
     /// Whether the rule's action may not be taken.
     pub(crate) is_withheld: bool,
@@ -92,7 +96,41 @@ impl Cause {
     }
 }
 
-/// Returns the ID of the alert about a series.
+/// Returns the labels by which results belong to the same series. An alert continues when its node gets
+/// other labels.
+pub(crate) fn series_identity(setting: &Setting<'_>, labels: &LabelSet) -> LabelSet {
+    let node = labels.get(INSTANCE).and_then(|name| setting.member(name));
+    let attached = node
+        .map(|node| node.record.target_labels())
+        .unwrap_or_default();
+    let is_own = |&(name, value): &(&str, &str)| {
+        !value.is_empty()
+            && (setting.rule.keeps_names() || name != NAME_LABEL)
+            && attached.get(name) != Some(value)
+    };
+    labels.iter().filter(is_own).collect()
+}
+
+/// Returns the labels that identify the alert of a result. A new value of a computed label makes a new
+/// alert, as in Prometheus.
+pub(crate) fn identity(setting: &Setting<'_>, element: &Element) -> LabelSet {
+    let mut labels = series_identity(setting, &element.labels);
+    let templates = &setting.rule.rule().labels;
+    if templates
+        .values()
+        .any(|text| text.contains("$value") || text.contains(".Value"))
+    {
+        let computed =
+            Expander::new(setting, &labels, element).values(templates, MESSAGE_BYTES_MAX);
+        labels.insert(
+            COMPUTED_LABEL,
+            &crate::stable_hash(computed.values()).to_string(),
+        );
+    }
+    labels
+}
+
+/// Returns the ID of the alert with an identity.
 pub(crate) fn id(rule: &CompiledRule, labels: &LabelSet) -> String {
     let identity = labels.iter().flat_map(|(name, value)| [name, value]);
     let hash = crate::stable_hash(std::iter::once(rule.name()).chain(identity));
@@ -102,55 +140,42 @@ pub(crate) fn id(rule: &CompiledRule, labels: &LabelSet) -> String {
 /// Returns a pending alert, without its start and producer.
 pub(crate) fn alert(setting: &Setting<'_>, occurrence: Occurrence<'_>) -> Alert {
     let Setting { moment, rule, .. } = setting;
-    let Occurrence { labels, value, .. } = occurrence;
+    let Element { value, unit, .. } = *occurrence.element;
+    let mut labels = occurrence.labels.clone();
+    labels.remove(COMPUTED_LABEL);
+    let labels = &labels;
     let instance = labels.get(INSTANCE).unwrap_or_default();
-    let node = (setting.member)(instance);
-    // A poller of a member must give its alert the labels that the member itself would.
-    let polled = || (moment.members()).find(|node| node.record.name.as_str() == instance);
-    let series = series_labels(labels, node.or_else(polled));
-    let mut variables = series.clone();
-    if rule.rule().group.is_none() {
-        variables.entry("node".into()).or_insert(instance.into());
-    }
-    let expander = Expander {
-        value,
-        context: template::Context {
-            unit: Some(occurrence.unit),
-            external_labels: setting.external_labels.clone(),
-            unreachable: nodeset::fold(moment.isolated_from()).text,
-            ..template::Context::default()
-        },
-    };
+    let expander = Expander::new(setting, labels, occurrence.element);
 
-    let is_local = rule.scope() == Scope::Local && node.is_some();
+    let is_local = rule.scope() == Scope::Local && instance == moment.name;
     let usage = moment.usage.filter(|_| is_local);
-    let annotations = expander.values(&rule.rule().annotations, &variables, ANNOTATION_BYTES_MAX);
+    let annotations = expander.values(&rule.rule().annotations, ANNOTATION_BYTES_MAX);
     let advice = match (&*rule.rule().advice, annotations.get("description")) {
         _ if occurrence.is_withheld && rule.has_action() => ACTION_WITHHELD,
         ("", Some(description)) => description,
         (advice, _) => advice,
     };
     let mut alert = Alert {
-        id: id(rule, labels),
+        id: id(rule, occurrence.labels),
         name: rule.alert_name().into(),
         node: instance.into(),
         severity: rule.rule().severity,
         labels: alert_labels(
             rule,
-            &series,
-            expander.values(&rule.rule().labels, &variables, MESSAGE_BYTES_MAX),
+            &expander.series,
+            expander.values(&rule.rule().labels, MESSAGE_BYTES_MAX),
         ),
         advice: advice.into(),
         annotations,
         // JSON has no infinities, so only the message shows them.
         value: Some(value).filter(|value| value.is_finite()),
-        unit: Some(occurrence.unit),
+        unit: Some(unit),
         evidence: AlertEvidence {
             trend: occurrence.trend,
             processes: usage
                 .map(|usage| top_processes(usage, rule))
                 .unwrap_or_default(),
-            metric: charted_metric(rule),
+            metric: rule.charted_metric(),
         },
         ..Alert::default()
     };
@@ -158,7 +183,9 @@ pub(crate) fn alert(setting: &Setting<'_>, occurrence: Occurrence<'_>) -> Alert 
     // An external label must not lose to one that only peermon adds.
     let is_own = |name: &str| labels.get(name).is_some() || rule.rule().labels.contains_key(name);
     let gives_way = |name: &&str| {
-        rule.rule().group.is_some() && setting.external_labels.contains_key(*name) && !is_own(name)
+        rule.rule().group.is_some()
+            && setting.context.external_labels.contains_key(*name)
+            && !is_own(name)
     };
     for name in ["node", "zone"].into_iter().filter(gives_way) {
         alert.labels.remove(name);
@@ -225,13 +252,6 @@ fn alert_labels(rule: &CompiledRule, series: &Labels, own: Labels) -> Labels {
     labels
 }
 
-/// Returns the rule's first selector as it was written, if it selects stored series.
-fn charted_metric(rule: &CompiledRule) -> Option<String> {
-    let query = Query::parse(&rule.rule().when).ok()?;
-    let selector = *query.selectors().first()?;
-    (rule.scope() != Scope::Members).then(|| selector.to_string())
-}
-
 /// Returns the rule's `message`, or else its summary or condition, with the error if it failed.
 fn message(rule: &CompiledRule, alert: &Alert, series: &LabelSet, expander: &Expander) -> String {
     let expanded = (rule.rule().message.as_ref())
@@ -249,16 +269,46 @@ fn message(rule: &CompiledRule, alert: &Alert, series: &LabelSet, expander: &Exp
 
 /// Expands the templates of one alert.
 struct Expander {
+    /// The labels of the node and the series, and `$labels`.
+    series: Labels,
+    variables: Labels,
     value: f64,
     context: template::Context,
 }
 
 impl Expander {
+    fn new(setting: &Setting<'_>, labels: &LabelSet, element: &Element) -> Expander {
+        let instance = labels.get(INSTANCE).unwrap_or_default();
+        let series = series_labels(labels, setting.member(instance));
+        let mut variables = series.clone();
+        variables.extend(
+            element
+                .labels
+                .get(NAME_LABEL)
+                .map(|name| (NAME_LABEL.into(), name.into())),
+        );
+        if setting.rule.rule().group.is_none() {
+            variables.entry("node".into()).or_insert(instance.into());
+        }
+        let context = template::Context {
+            unit: Some(element.unit),
+            unreachable: nodeset::fold(setting.isolated_from.iter().copied()).text,
+            external_labels: setting.context.external_labels.clone(),
+            external_url: setting.context.external_url.clone(),
+        };
+        Expander {
+            series,
+            variables,
+            value: element.value,
+            context,
+        }
+    }
+
     /// An error takes the place of a value, as in Prometheus.
-    fn values(&self, templates: &Labels, labels: &Labels, bytes_max: usize) -> Labels {
+    fn values(&self, templates: &Labels, bytes_max: usize) -> Labels {
         let mut expanded = Labels::new();
         for (name, text) in templates {
-            let text = template::expand_with(text, labels, self.value, &self.context)
+            let text = template::expand_with(text, &self.variables, self.value, &self.context)
                 .unwrap_or_else(|error| format!("<error expanding template: {error}>"));
             expanded.insert(name.clone(), truncate(&text, bytes_max).into());
         }
@@ -289,8 +339,7 @@ fn truncate(text: &str, bytes_max: usize) -> &str {
 
 /// Describes the processes that use most of the resources that the rule is about.
 fn top_processes(usage: &Usage, rule: &CompiledRule) -> Vec<String> {
-    let query = Query::parse(&rule.rule().when).ok();
-    let selectors = query.iter().flat_map(Query::selectors);
+    let selectors = rule.when().query.selectors().into_iter();
     let names = Vec::from_iter(selectors.filter_map(|selector| selector.name()));
     let is_about =
         |parts: &[&str]| (names.iter()).any(|name| parts.iter().any(|part| name.starts_with(part)));

@@ -35,11 +35,11 @@ pub(crate) struct EpisodeId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Kind {
-    /// Whichever node polls its target.
+    /// Whichever node polls its target, or else any by a query.
     Target,
     /// Any node, from its cluster table.
     Member,
-    /// The owner and the standby of the rules that span nodes.
+    /// The owner and the standby of the rules that span nodes, or else any by a query.
     Cluster,
     /// Any node that its sender posts it to.
     Posted,
@@ -59,6 +59,9 @@ pub(crate) struct Episode {
     pub(crate) version: u64,
     /// The alert as it fires. Its `since` is the start, by the agreed clock.
     pub(crate) alert: Arc<Alert>,
+    /// The name of its rule, if another node can evaluate that in the origin's place.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) rule: String,
     pub(crate) kind: Kind,
     /// The member that the alert is about.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -175,6 +178,7 @@ impl Episode {
             .iter()
             .flat_map(|end| end.owed.iter().chain(&end.reason));
         EPISODE_BASE_BYTES
+            + self.rule.len()
             + alert_size(&self.alert)
             + text_size(self.settled.iter().chain(owed))
             + NODE_BYTES * (self.witnesses.len() + self.via.len())

@@ -2,13 +2,14 @@
 //!
 //! Every node runs an [`Alerter`]. It evaluates rules, records each episode, and gossips a digest of
 //! them. For each receiver, three nodes fetch the episodes and share a log of what was sent. See
-//! `docs/decisions/0025-alert-delivery.md` for the protocol.
+//! `docs/internals/alert-state.md` for the protocol.
 //!
 //! This crate does no I/O. The daemon and the simulator carry out each [`Output`].
 
 mod active;
 mod alerter;
 mod attempt;
+mod checkpoint;
 mod clock;
 mod config;
 mod delivery;
@@ -16,14 +17,17 @@ mod describe;
 mod drain;
 mod episode;
 mod fairness;
+mod gaps;
 mod live;
 mod log;
 mod members;
 mod messages;
 mod moment;
 mod observation;
+mod output;
 pub mod prometheus;
 mod protocol;
+mod query;
 mod recurrence;
 pub mod replay;
 pub mod routing;
@@ -31,15 +35,14 @@ mod rule;
 mod rules;
 mod saved;
 mod setting;
-mod shared;
 mod sharing;
 mod state;
 mod summary;
+mod targets;
 pub mod template;
 mod tracker;
 mod zone;
 
-pub use active::ALERTS;
 pub use active::ActiveRule;
 pub use alerter::Alerter;
 pub use attempt::{AttemptId, SEND_TIMEOUT, SendOutcome};
@@ -47,21 +50,23 @@ pub use config::{AlertAction, AlertRule, Policy, Seconds, Silence, default_rules
 pub use delivery::{PostError, PostedAlert, ReceiverStatus, SILENCED_BY};
 pub use describe::CLOSED_BECAUSE;
 pub use episode::{Run, UNREACHABLE};
+pub use gaps::{Gap, Inputs};
 pub use live::Window;
 pub use members::MEMBER_METRICS;
 pub use messages::{ClaimAlerts, ClaimReply, SyncLog};
 pub use moment::Moment;
 pub use observation::{Condition, Element, Observation, Outcome};
-pub use protocol::{
-    DropReason, EvaluateRule, FillWindows, Note, Notification, NotifiedAlert, Output, Recording,
-};
+pub use output::ALERTS;
+pub use protocol::{DropReason, FillWindows, Note, Notification, NotifiedAlert, Output, Recording};
+pub use query::{EvaluateRule, RuleResult, Steps};
 pub use recurrence::{Recurrence, TimeOfDay, Weekday, ZoneOffset};
 pub use routing::Routing;
 pub use rule::{CompiledRule, RuleError, Scope};
 pub use rules::ISOLATED;
 pub use saved::{Save, SavedState};
-pub use shared::Coverage;
+pub use setting::Placement;
 pub use summary::clock_skew;
+pub use targets::Coverage;
 
 /// How far ahead of this node's clock another node's times may be. It allows for a wrong time zone.
 const CLOCK_LEAD_MAX: std::time::Duration = std::time::Duration::from_hours(24);

@@ -7,8 +7,8 @@ use peermon_model::HostTargets;
 use peermon_model::Principal;
 use peermon_model::memory::{Ledger, Pool, Reservation};
 use peermon_model::names::{JOB, NAME_LABEL, PUSHED_BY};
-use peermon_model::{LabelSet, Point, Selector, Series, Timestamp};
-use peermon_promql::{Budget, Buffer, Error, series_labels};
+use peermon_model::{LabelSet, Point, Selector, Series, SeriesId, Timestamp};
+use peermon_promql::{Budget, Buffer, Error, Storage, series_labels};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -18,10 +18,10 @@ const BUFFER_BYTES_MAX: usize = 12 << 20;
 /// The memory that a rule asks the ledger for at a time, and that it has even if the pool is full.
 const STEP_BYTES: usize = 16 << 10;
 
-/// The values of `job` that a rule has samples of, by instance.
-pub(crate) type Jobs<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
+/// The ID of a series that is only from history. The bus never assigns it.
+const STORED_ID: SeriesId = SeriesId(u64::MAX - 1);
 
-/// A window to fill from the node's store.
+/// A window to fill from history.
 #[derive(Clone, Debug)]
 pub struct Window {
     /// The request for the store.
@@ -67,14 +67,19 @@ impl LiveSeries {
         self.buffers.iter().flat_map(Buffer::selectors).collect()
     }
 
-    /// Lists the jobs of each instance that the rule has samples of.
-    pub(crate) fn jobs(&self) -> Jobs<'_> {
-        let mut jobs = Jobs::new();
-        for series in self.buffers.iter().flat_map(Buffer::series) {
-            let key = &series.key;
-            jobs.entry(&key.target).or_default().insert(key.label(JOB));
+    /// Lists the series that it has samples of.
+    pub(crate) fn series(&self) -> impl Iterator<Item = &Arc<Series>> {
+        self.buffers.iter().flat_map(Buffer::series)
+    }
+
+    pub(crate) fn retain(&mut self, keep: impl Fn(&Series) -> bool) {
+        for buffer in &mut self.buffers {
+            buffer.retain(&keep);
         }
-        jobs
+    }
+
+    pub(crate) fn node_name(&self) -> &str {
+        &self.node.0
     }
 
     /// Counts how often a series was refused or evicted for lack of memory.
@@ -116,7 +121,7 @@ impl LiveSeries {
         }
     }
 
-    pub(crate) fn missing(&self, now: Timestamp) -> Vec<Window> {
+    pub(crate) fn missing(&self, now: Timestamp, from_all_nodes: bool) -> Vec<Window> {
         let mut windows = Vec::new();
         for (position, buffer) in self.buffers.iter().enumerate() {
             windows.extend(
@@ -130,6 +135,7 @@ impl LiveSeries {
                             start: read.start,
                             end: read.end,
                             selector: read.selector,
+                            from_all_nodes,
                         },
                     }),
             );
@@ -137,7 +143,12 @@ impl LiveSeries {
         windows
     }
 
-    pub(crate) fn restore(&mut self, window: &Window, stored: &[WindowSeries]) {
+    pub(crate) fn restore(
+        &mut self,
+        rule: &CompiledRule,
+        window: &Window,
+        stored: &[&WindowSeries],
+    ) {
         let buffer = &mut self.buffers[window.buffer];
         let keys: BTreeSet<_> = stored.iter().map(|stored| &stored.series.key).collect();
         let known: BTreeMap<_, _> = (buffer.series())
@@ -145,7 +156,7 @@ impl LiveSeries {
             .collect();
         for stored in stored {
             let series = known.get(&stored.series.key).cloned();
-            let series = series.unwrap_or_else(|| with_producer(stored));
+            let series = series.unwrap_or_else(|| with_producer(stored, window, rule));
             buffer.restore(window.selector, &series, &stored.rollups, &stored.samples);
         }
         self.reserve();
@@ -165,18 +176,16 @@ impl LiveSeries {
             buffer.expire(now.as_millis());
         }
         self.reserve();
-        let mut observation = Observation {
-            when: (rule.when()).evaluate(
-                now,
-                &self.buffers[0],
-                budget,
-                is_active || needs_subject,
-            )?,
-            lacks_input: self.buffers[0].series().next().is_none(),
-            ..Observation::default()
-        };
-        if let Some(clear) = rule.clear().filter(|_| is_active) {
-            observation.clear = clear.evaluate(now, &self.buffers[1], budget, true)?;
+        let storages: [&dyn Storage; 2] = [&self.buffers[0], &self.buffers[self.buffers.len() - 1]];
+        let mut observation = Observation::of(rule, now, storages, budget, is_active)?;
+        observation.lacks_input = self.buffers[0].series().next().is_none();
+        if let Some(subject) = rule
+            .when()
+            .subject
+            .as_ref()
+            .filter(|_| needs_subject && observation.when.subject.is_none())
+        {
+            observation.when.subject = Some(elements(subject, now, &self.buffers[0], budget)?);
         }
 
         let results = &mut observation.when.holds;
@@ -255,10 +264,17 @@ fn share(series: &Series) -> Option<&Principal> {
     (series.producer.as_ref()).filter(|producer| !producer.is_built_in())
 }
 
-/// Returns a stored series with the producer that the store has for it.
-fn with_producer(stored: &WindowSeries) -> Arc<Series> {
+/// Returns a stored series with the producer that the store has for it. Other nodes do not name theirs.
+fn with_producer(stored: &WindowSeries, window: &Window, rule: &CompiledRule) -> Arc<Series> {
+    let producer = match &stored.producer {
+        None | Some(Principal::Peer(_)) if window.request.from_all_nodes => {
+            Some(Principal::UntrustedRule(rule.name().into()))
+        }
+        producer => producer.clone(),
+    };
     Arc::new(Series {
-        producer: stored.producer.clone(),
+        id: STORED_ID,
+        producer,
         ..Series::clone(&stored.series)
     })
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Nodes that are lost within this time of each other were probably lost for the same reason.
-const SAME_CAUSE: Duration = Duration::from_secs(10);
+pub(crate) const SAME_CAUSE: Duration = Duration::from_secs(10);
 
 /// What a node knows at one point in time.
 #[derive(Clone, Copy, Debug)]

@@ -1,9 +1,9 @@
 //! What a rule's queries return at one time.
 
+use crate::gaps::Gap;
+use crate::rule::CompiledRule;
 use peermon_model::{LabelSet, Timestamp, Unit};
 use peermon_promql::{Budget, Error, Grid, Query, Storage};
-use std::collections::BTreeSet;
-use std::time::Duration;
 
 /// A rule's `when` or `clear`.
 #[derive(Clone, Debug)]
@@ -23,7 +23,7 @@ impl Condition {
     }
 
     /// Evaluates the query, and the subject if `needs_subject` is set or the query returns a series.
-    pub(crate) fn evaluate(
+    fn evaluate(
         &self,
         time: Timestamp,
         storage: &dyn Storage,
@@ -42,20 +42,49 @@ impl Condition {
 /// The results of a rule's queries at one time.
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
-    /// The time for which the queries ran, if the result arrives later.
-    pub time: Option<Timestamp>,
+    /// The time for which the queries ran.
+    pub time: Timestamp,
     /// The result of `when`.
     pub when: Outcome,
     /// The result of `clear`. It may be empty while the rule has no alerts.
     pub clear: Outcome,
-    /// The names of the nodes whose series are missing because they did not answer.
-    pub unanswered: BTreeSet<String>,
-    /// The names of those that were missing when other rules recorded what this one has read.
-    pub missing_in_records: BTreeSet<String>,
+    /// The selected data that is missing.
+    pub gaps: Vec<Gap>,
     /// Whether it is known that `when` selects no series at all.
     pub lacks_input: bool,
-    /// After a takeover, the series that the rule had written until now.
-    pub previous: Vec<Element>,
+}
+
+impl Observation {
+    /// Evaluates a rule over a storage for `when` and one for `clear`. `is_active` says that it has alerts.
+    pub(crate) fn of(
+        rule: &CompiledRule,
+        time: Timestamp,
+        [when, clear]: [&dyn Storage; 2],
+        budget: &dyn Budget,
+        is_active: bool,
+    ) -> Result<Observation, Error> {
+        let mut observation = Observation {
+            time,
+            ..Observation::default()
+        };
+        if rule.is_recording() {
+            observation.when.holds = elements(&rule.when().query, time, when, budget)?;
+            return Ok(observation);
+        }
+        observation.when = rule.when().evaluate(time, when, budget, is_active)?;
+        if let Some(condition) = rule.clear().filter(|_| is_active) {
+            observation.clear = condition.evaluate(time, clear, budget, true)?;
+        }
+        Ok(observation)
+    }
+
+    /// Lists the results of `when` and of its subject.
+    pub(crate) fn elements_mut(&mut self) -> impl Iterator<Item = &mut Element> {
+        self.when
+            .holds
+            .iter_mut()
+            .chain(self.when.subject.iter_mut().flatten())
+    }
 }
 
 /// The result of a [`Condition`].
@@ -81,8 +110,8 @@ pub struct Element {
     /// Whether, without the samples of listeners and other nodes, the result would lack the series or
     /// a recording rule would store another value.
     pub is_from_listener: bool,
-    /// After a takeover, for how long the result has had the series.
-    pub holds_for: Duration,
+    /// In a replay, whether its alert is known to have been firing at this time.
+    pub(crate) was_firing: bool,
 }
 
 impl Element {
@@ -94,7 +123,7 @@ impl Element {
             value,
             producer: None,
             is_from_listener: false,
-            holds_for: Duration::ZERO,
+            was_firing: false,
         }
     }
 }

@@ -5,8 +5,9 @@ use crate::config::AlertAction;
 use crate::live::Window;
 use crate::messages::{ClaimAlerts, SyncLog};
 use crate::observation::Element;
+use crate::query::EvaluateRule;
 use crate::rule::CompiledRule;
-use crate::shared::Coverage;
+use crate::targets::Coverage;
 use peermon_api::Alert;
 use peermon_model::{Extension, Labels, NodeId, Timestamp};
 use peermon_targets::ListHeld;
@@ -38,7 +39,7 @@ pub enum Output {
     /// `handle_windows_filled`, even after a failure.
     FillWindows(FillWindows),
     /// Evaluate a rule over the whole cluster, then call `handle_evaluation`.
-    Evaluate(EvaluateRule),
+    Evaluate(Box<EvaluateRule>),
     /// Send the request to a node, then call `handle_held`.
     ListHeld(NodeId, ListHeld),
     /// Publish the series of a rule on the bus, and end those that it no longer has.
@@ -119,20 +120,6 @@ pub struct FillWindows {
     pub windows: Vec<Window>,
 }
 
-/// A rule that is due, and needs the series of other nodes.
-#[derive(Clone, Debug)]
-pub struct EvaluateRule {
-    /// The rule.
-    pub rule: Arc<CompiledRule>,
-    /// Whether it has alerts. If not, `clear` is not needed, and nor is the subject of an empty result.
-    pub is_active: bool,
-    /// The instances that are needed, or `None` for all.
-    pub instances: Option<BTreeSet<String>>,
-    /// If another node may have evaluated it until now, how far back to look for the start of each
-    /// result. The observation must then have [`Observation::previous`](crate::Observation::previous).
-    pub takeover: Option<Duration>,
-}
-
 /// The result of a recording rule, or the `ALERTS` of another rule.
 #[derive(Clone, Debug)]
 pub struct Recording {
@@ -144,13 +131,13 @@ pub struct Recording {
     pub interval: Duration,
     /// The series.
     pub elements: Vec<Element>,
-    /// The instances that they are about. The rule's other series stay as they are.
+    /// The targets that they are about. The rule's other series stay as they are.
     pub coverage: Coverage,
-    /// The instances whose series another node continues, so that they must not end in history.
-    pub continued: Coverage,
+    /// Whether another node continues the series of those targets.
+    pub is_handover: bool,
     /// The series that another node had written. Those that are not among `elements` must end.
     pub previous: Vec<Element>,
-    /// The names of the nodes without whose answers the result was computed. `None` if it needed no
+    /// The names of the nodes and targets whose data the result lacks. `None` if it needed no
     /// query, whose last result then still stands.
     pub missing: Option<BTreeSet<String>>,
 }

@@ -4,8 +4,8 @@ use crate::members::MemberSeries;
 use crate::moment::Moment;
 use crate::observation::{Element, Observation, Outcome};
 use crate::rule::{CompiledRule, Scope};
-use crate::setting::Setting;
-use crate::shared::Coverage;
+use crate::setting::{MemberIndex, Setting};
+use crate::template::Context;
 use crate::tracker::Tracker;
 use peermon_api::Alert;
 use peermon_api::query::ResultSeries;
@@ -131,6 +131,20 @@ pub fn over_membership(
     Ok(replay.episodes)
 }
 
+/// Lists what the range queries for `when` and `clear` have returned at each of `times`.
+pub(crate) fn observations(
+    ranges: &[Ranges; 2],
+    times: impl Iterator<Item = Timestamp>,
+) -> impl Iterator<Item = Observation> {
+    let [when, clear] = ranges.each_ref().map(Cursor::new);
+    times.map(move |time| Observation {
+        time,
+        when: when.at(time),
+        clear: clear.at(time),
+        ..Observation::default()
+    })
+}
+
 /// Reads [`Ranges`] one step at a time.
 struct Cursor<'a> {
     holds: Vec<(LabelSet, &'a ResultSeries)>,
@@ -180,18 +194,10 @@ impl Replay {
         &mut self,
         rule: &CompiledRule,
         table: &Snapshot,
-        [when, clear]: [&Ranges; 2],
-        mut times: impl Iterator<Item = Timestamp>,
+        ranges: &[Ranges; 2],
+        times: impl Iterator<Item = Timestamp>,
     ) -> bool {
-        let [when, clear] = [when, clear].map(Cursor::new);
-        times.all(|time| {
-            let observation = Observation {
-                when: when.at(time),
-                clear: clear.at(time),
-                ..Observation::default()
-            };
-            self.apply(rule, table, time, &observation)
-        })
+        observations(ranges, times).all(|observation| self.apply(rule, table, &observation))
     }
 
     /// Returns whether an alert is pending or firing. If not, only a result of `when` can change that.
@@ -213,39 +219,21 @@ impl Replay {
         storage: &dyn Storage,
         budget: &dyn Budget,
     ) -> Result<bool, Error> {
-        let is_active = self.tracker.is_active();
-        let mut observation = Observation {
-            when: rule.when().evaluate(time, storage, budget, is_active)?,
-            ..Observation::default()
-        };
-        if let Some(clear) = rule.clear().filter(|_| is_active) {
-            observation.clear = clear.evaluate(time, storage, budget, true)?;
-        }
-        Ok(self.apply(rule, table, time, &observation))
+        let observation = Observation::of(rule, time, [storage; 2], budget, self.is_active())?;
+        Ok(self.apply(rule, table, &observation))
     }
 
     /// Returns whether there is room for more episodes.
-    fn apply(
-        &mut self,
-        rule: &CompiledRule,
-        table: &Snapshot,
-        time: Timestamp,
-        observation: &Observation,
-    ) -> bool {
+    fn apply(&mut self, rule: &CompiledRule, table: &Snapshot, observation: &Observation) -> bool {
+        let time = observation.time;
         let moment = moment(table, time);
-        let by_name = moment.members_by_name();
+        let members = MemberIndex::default();
+        let context = Context::default();
         let setting = Setting {
-            external_labels: &Default::default(),
-            moment: &moment,
-            rule,
-            member: &|name| by_name.get(name).copied(),
-            doubt: &|_| None,
-            unpolled: &Default::default(),
-            coverage: &Coverage::ALL,
-            was_incomplete: false,
-            uptime: None,
+            is_past: true,
+            ..Setting::new(&moment, rule, &members, &context)
         };
-        for alert in self.tracker.apply(&setting, observation, true) {
+        for alert in self.tracker.apply(&setting, observation) {
             if !alert.state.is_firing() {
                 if let Some(position) = self.open.remove(&alert.id) {
                     self.episodes[position].resolved = Some(time);
@@ -263,7 +251,7 @@ impl Replay {
     }
 }
 
-fn moment(table: &Snapshot, wall: Timestamp) -> Moment<'_> {
+pub(crate) fn moment(table: &Snapshot, wall: Timestamp) -> Moment<'_> {
     Moment {
         now: table.taken,
         wall,

@@ -2,9 +2,10 @@
 
 use crate::config::AlertRule;
 use crate::observation::Condition;
+use crate::targets::Target;
 use crate::{members, template};
-use peermon_model::Selector;
-use peermon_model::names::{self, JOB, NODE_JOB, PUSHED_BY, UP};
+use peermon_model::names::{self, INSTANCE, JOB, NO_INSTANCE, NODE_JOB, PUSHED_BY, UP};
+use peermon_model::{LabelSet, Selector, Timestamp};
 use peermon_promql::{Buffer, Query, ValueType};
 use std::fmt;
 use std::time::Duration;
@@ -12,6 +13,16 @@ use std::time::Duration;
 /// The range of a rule's `interval`.
 const INTERVALS: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_hours(24);
+
+/// The default `interval` of a rule that runs as a query, and that of a recording rule.
+pub(crate) const QUERY_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const RECORD_INTERVAL: Duration = Duration::from_secs(15);
+/// A rule with a long window is evaluated this often per window, and not for every sample.
+const EVALUATIONS_PER_WINDOW: u32 = 600;
+/// The longest time between evaluations of a rule without an `interval`.
+pub(crate) const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// Starts the names of the metrics that only a node itself can report about itself.
+const RESERVED_PREFIX: &str = "peermon_";
 
 /// The metrics that say whether a target answers.
 pub(crate) const REACHABILITY: [&str; 4] = [UP, "source.up", "source_up", "probe_success"];
@@ -59,6 +70,11 @@ pub struct CompiledRule {
     when: Condition,
     clear: Option<Condition>,
     window: Duration,
+    keeps_names: bool,
+    is_per_job: bool,
+    is_per_series: bool,
+    /// The first selector as it was written.
+    charted_metric: Option<String>,
 }
 
 impl CompiledRule {
@@ -91,8 +107,28 @@ impl CompiledRule {
             when,
             clear,
             window,
+            keeps_names: false,
+            is_per_job: false,
+            is_per_series: false,
+            charted_metric: None,
         };
         compiled.scope = compiled.choose_scope();
+        let keeps_names = compiled
+            .selectors()
+            .any(|selector| selector.name().is_none());
+        compiled.keeps_names = keeps_names;
+        let is_per_job = compiled.queries().all(Query::is_per_job);
+        compiled.is_per_job = is_per_job && !rule.labels.contains_key(JOB);
+        let first = compiled.when.query.selectors();
+        let is_per_series = compiled
+            .queries()
+            .all(|query| query.is_per_series() && query.selectors() == first);
+        compiled.is_per_series = is_per_series;
+        let written = Query::parse(&rule.when)
+            .ok()
+            .filter(|_| compiled.scope != Scope::Members);
+        compiled.charted_metric =
+            written.and_then(|query| query.selectors().first().map(ToString::to_string));
         if let Some((field, cause)) = template_mistake(rule) {
             return Err(error(Some(field), cause));
         }
@@ -147,7 +183,7 @@ impl CompiledRule {
 
     /// Returns whether a selector can match several metrics, so that names tell results apart.
     pub(crate) fn keeps_names(&self) -> bool {
-        self.selectors().any(|selector| selector.name().is_none())
+        self.keeps_names
     }
 
     /// Returns whether each alert depends only on the state of its member.
@@ -173,15 +209,91 @@ impl CompiledRule {
 
     /// Returns whether each alert depends on only one series.
     pub(crate) fn is_per_series(&self) -> bool {
-        let when = &self.when.query;
-        let is_alike =
-            |query: &Query| query.is_per_series() && query.selectors() == when.selectors();
-        self.queries().all(is_alike)
+        self.is_per_series
     }
 
-    /// Returns whether a result depends on more than the latest sample of its own series.
-    pub(crate) fn reads_beyond_one_sample(&self) -> bool {
-        !self.is_per_series() || !self.window.is_zero()
+    /// Returns whether each alert depends on the series of only one job.
+    pub(crate) fn is_per_job(&self) -> bool {
+        self.is_per_job
+    }
+
+    /// Returns the target to which a series or a result belongs.
+    pub(crate) fn target(&self, instance: &str, job: &str) -> Target {
+        match self.scope {
+            Scope::Local => Target {
+                instance: instance.into(),
+                job: self.is_per_job.then(|| job.into()),
+            },
+            Scope::Members | Scope::Cluster => Target::default(),
+        }
+    }
+
+    pub(crate) fn target_of(&self, labels: &LabelSet) -> Target {
+        self.target(
+            labels.get(INSTANCE).unwrap_or(NO_INSTANCE),
+            labels.get(JOB).unwrap_or_default(),
+        )
+    }
+
+    /// Lists the selectors that can match what a source or a rule reports about an instance.
+    pub(crate) fn selectors_for<'a>(
+        &'a self,
+        instance: &'a str,
+    ) -> impl Iterator<Item = &'a Selector> {
+        let instance = if instance == NO_INSTANCE {
+            ""
+        } else {
+            instance
+        };
+        self.selectors().filter(move |selector| {
+            selector.matches_label(INSTANCE, instance)
+                && !selector
+                    .name()
+                    .is_some_and(|name| name.starts_with(RESERVED_PREFIX))
+        })
+    }
+
+    pub(crate) fn charted_metric(&self) -> Option<String> {
+        self.charted_metric.clone()
+    }
+
+    /// Returns whether it records series instead of raising alerts.
+    pub fn is_recording(&self) -> bool {
+        self.rule.record.is_some()
+    }
+
+    /// Returns the time between scheduled evaluations.
+    pub fn interval(&self) -> Duration {
+        let default = match self.is_recording() {
+            true => RECORD_INTERVAL,
+            false => QUERY_INTERVAL.max(self.data_pause()),
+        };
+        self.rule.interval.map_or(default, crate::Seconds::get)
+    }
+
+    /// Returns the last scheduled evaluation up to `time`. It is the same on every node.
+    pub(crate) fn tick(&self, time: Timestamp) -> Timestamp {
+        crate::query::round_down(time, self.interval())
+    }
+
+    /// Returns the least time between evaluations that new samples cause, in whole seconds.
+    pub(crate) fn data_pause(&self) -> Duration {
+        Duration::from_secs((self.window / EVALUATIONS_PER_WINDOW).as_secs()).min(IDLE_INTERVAL_MAX)
+    }
+
+    /// Returns how far back the results decide the state of an alert, unless only the last one does.
+    pub fn memory(&self) -> Option<Duration> {
+        let timers = self
+            .rule
+            .hold
+            .get()
+            .saturating_add(self.rule.keep_firing_for.get());
+        (!self.is_recording() && (!timers.is_zero() || self.clear.is_some())).then_some(timers)
+    }
+
+    /// Returns whether it is an alerting rule for which the latest sample of one series gives each result.
+    pub(crate) fn is_threshold(&self) -> bool {
+        self.is_per_series && self.window.is_zero() && !self.is_recording()
     }
 
     /// Returns the part of a local rule that is about members that are down, if it selects their
@@ -206,7 +318,8 @@ impl CompiledRule {
         conditions.map(|condition| &condition.query)
     }
 
-    pub(crate) fn selectors(&self) -> impl Iterator<Item = &Selector> {
+    /// Lists the selectors of `when` and `clear`.
+    pub fn selectors(&self) -> impl Iterator<Item = &Selector> {
         self.queries().flat_map(Query::selectors)
     }
 

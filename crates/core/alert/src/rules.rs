@@ -1,18 +1,19 @@
 //! All rules of a node, and the routing of samples to them.
 
-use crate::active::{ActiveRule, ClusterLabels, Duty, Round};
+use crate::active::{ActiveRule, Duty, Effects, Round, Site};
 use crate::clock::ClockStep;
 use crate::config::{AlertRule, Policy};
 use crate::describe::Cause;
 use crate::moment::{Moment, is_live, rank};
-use crate::observation::Observation;
-use crate::protocol::{EvaluateRule, Output};
+use crate::query::{EvaluateRule, RuleResult};
 use crate::rule::{CompiledRule, REACHABILITY, Scope};
-use crate::setting::Unpolled;
+use crate::setting::{MemberIndex, Placement};
 use crate::sharing::Sharing;
+use crate::summary::Summary;
+use crate::template;
 use peermon_api::Alert;
 use peermon_model::memory::Ledger;
-use peermon_model::names::NAME_LABEL;
+use peermon_model::names::{NAME_LABEL, SOURCE_UP};
 use peermon_model::{
     Instant, LabelSet, MemberState, Metric, NodeEntry, NodeId, Point, Selector, Series, SeriesId,
     SeriesKey, Timestamp, Unit,
@@ -43,28 +44,30 @@ pub(crate) struct Rules {
     ledger: Ledger,
     names: SelectedNames,
     pub(crate) sharing: Sharing,
-    pub(crate) unpolled: Unpolled,
+    pub(crate) placement: Arc<Placement>,
     /// Only for the series with those names, which on a scraper are a small share.
     routes: BTreeMap<SeriesId, Route>,
     /// The node's name and labels.
     node: (String, LabelSet),
-    labels: Arc<ClusterLabels>,
+    site: Arc<Site>,
     /// The table's nodes and their states. Its other changes can wait for the next evaluation.
     members: Vec<(NodeId, MemberState)>,
     /// Since when each live member has been alive or suspect.
     live_since: BTreeMap<NodeId, Instant>,
     /// Whether the rules may lack the latest sample of a series.
     needs_samples: bool,
-    /// The owner and the standby of the rules that span nodes, or `None` after the table changed.
-    evaluators: Option<Vec<NodeId>>,
-    /// Whether this node ranks first among the live ones, or `None` after the table changed.
-    is_first: Option<bool>,
+    /// The owner and the standby of the rules that span nodes.
+    evaluators: Vec<NodeId>,
+    /// The sum of the other nodes' [`Summary::imports`].
+    imports: u64,
+    /// No rule is evaluated before this time.
+    paused_until: Instant,
     /// Whether this node has lost all its peers at once since it started.
     was_isolated: bool,
     /// The last value of [`ISOLATED`], and when the next is due.
     isolation: Option<(bool, Instant)>,
-    /// The alerts that fired, began to flap or were resolved since the last step.
-    changes: Vec<(Scope, Arc<Alert>)>,
+    /// What has arisen since the last step.
+    effects: Effects,
 }
 
 /// Where the samples of one series go.
@@ -131,7 +134,7 @@ impl Rules {
             for mut new in std::iter::once(ActiveRule::new(rule, false, &self.ledger)).chain(twin) {
                 if let Some(old) = previous.remove(&new.key()) {
                     let closed = new.inherit(old);
-                    self.note_changes(new.rule().scope(), closed);
+                    self.effects.add_changes(new.rule().scope(), closed);
                 }
                 self.rules.push(new);
             }
@@ -142,19 +145,24 @@ impl Rules {
                 Some(rule) if rule.enabled => Cause::RuleChanged,
                 _ => Cause::RuleRemoved,
             };
-            self.note_changes(old.rule().scope(), old.close(cause));
+            self.effects
+                .add_changes(old.rule().scope(), old.close(cause));
         }
         self.reroute();
         errors
     }
 
-    pub(crate) fn set_labels(&mut self, policy: &Policy) {
-        let labels = ClusterLabels {
-            external: policy.site_labels.external_labels.clone(),
+    pub(crate) fn set_site(&mut self, policy: &Policy) {
+        let has_new_targets = self.site.host_targets != policy.host_targets;
+        self.site = Arc::new(Site {
+            context: template::Context {
+                external_labels: policy.site_labels.external_labels.clone(),
+                ..template::Context::default()
+            },
             host_targets: policy.host_targets.clone(),
-        };
-        if *self.labels != labels {
-            self.labels = Arc::new(labels);
+            rule_times: policy.rule_times.clone(),
+        });
+        if has_new_targets {
             self.reroute();
         }
     }
@@ -169,7 +177,9 @@ impl Rules {
 
     /// Returns the active rule that a request is about, unless it has been replaced.
     pub(crate) fn find(&mut self, rule: &Arc<CompiledRule>) -> Option<&mut ActiveRule> {
-        self.rules.iter_mut().find(|active| active.is(rule))
+        self.rules
+            .iter_mut()
+            .find(|active| Arc::ptr_eq(active.rule(), rule))
     }
 
     /// Returns the rules whose alerts have this name.
@@ -179,7 +189,14 @@ impl Rules {
 
     /// Returns the node that owns the rules that span nodes, if there are any.
     pub(crate) fn owner(&self) -> Option<NodeId> {
-        self.evaluators.as_ref()?.first().copied()
+        let has_owner = |rule: &CompiledRule| {
+            rule.scope() == Scope::Cluster
+                || (rule.scope() == Scope::Members && rule.is_recording())
+        };
+        self.evaluators
+            .first()
+            .copied()
+            .filter(|_| self.rules.iter().any(|active| has_owner(active.rule())))
     }
 
     /// Returns how long a live member has been so. A busy one can be suspect every few seconds.
@@ -215,7 +232,7 @@ impl Rules {
                 closed.extend(tracker.rename(moment, rule, old));
             }
         }
-        self.note_changes(Scope::Local, closed);
+        self.effects.add_changes(Scope::Local, closed);
     }
 
     /// Closes the alerts from the table for whose member's ID and name `cause` gives a cause.
@@ -226,7 +243,7 @@ impl Rules {
                 closed.extend(tracker.close_departed(cause));
             }
         }
-        self.note_changes(Scope::Members, closed);
+        self.effects.add_changes(Scope::Members, closed);
     }
 
     pub(crate) fn take_needs_samples(&mut self) -> bool {
@@ -252,11 +269,15 @@ impl Rules {
 
         if let Some(readers) = &route.readers {
             for index in readers {
-                self.rules[*index].push(point);
+                self.rules[*index].push(point, &self.placement);
             }
         } else {
             let indices = 0..self.rules.len();
-            route.readers = Some(indices.filter(|i| self.rules[*i].push(point)).collect());
+            route.readers = Some(
+                indices
+                    .filter(|i| self.rules[*i].push(point, &self.placement))
+                    .collect(),
+            );
         }
         let is_read = route.readers.as_ref().is_some_and(|r| !r.is_empty());
         if point.is_end() {
@@ -287,11 +308,23 @@ impl Rules {
                 (node.record.id, known.unwrap_or(moment.now))
             });
             self.live_since = since.collect();
-            self.evaluators = None;
-            self.is_first = None;
+            self.evaluators = ranked_members(moment);
+            self.evaluators.truncate(2);
+            self.sharing.handle_member_change();
             for rule in &mut self.rules {
                 rule.handle_table_change();
             }
+        }
+
+        let others = moment
+            .members()
+            .filter(|node| node.record.id != moment.table.me);
+        let imports = others
+            .filter_map(Summary::of)
+            .map(|summary| u64::from(summary.imports))
+            .sum();
+        if std::mem::replace(&mut self.imports, imports) < imports {
+            self.rules.iter_mut().for_each(ActiveRule::refill_windows);
         }
 
         let me = moment.table.node(&moment.table.me);
@@ -302,59 +335,67 @@ impl Rules {
         }
     }
 
-    /// Takes the result of [`Output::Evaluate`].
-    pub(crate) fn handle_evaluation(
-        &mut self,
-        moment: &Moment<'_>,
-        uptime: Duration,
-        request: &EvaluateRule,
-        result: Result<Observation, peermon_api::Error>,
-        outputs: &mut Vec<Output>,
-    ) {
-        let round = Round {
-            moment,
-            labels: Arc::clone(&self.labels),
-            unpolled: self.unpolled.clone(),
-            uptime,
-            isolated_from: &moment.isolated_from(),
-            duty: self.duty(moment),
-            is_first: self.is_first(moment),
-            trusts_past: false,
-        };
-        if let Some(rule) = self.find(&request.rule) {
-            let changes = rule.handle_evaluation(&round, request, result, outputs);
-            self.note_changes(request.rule.scope(), changes);
+    /// Pauses the rules until `time`, after this node has not run for a while.
+    pub(crate) fn handle_resume(&mut self, moment: &Moment<'_>, time: Instant) {
+        self.paused_until = time;
+        if moment.members().nth(1).is_some() {
+            for rule in &mut self.rules {
+                rule.handle_resume(moment.wall, &mut self.effects);
+            }
         }
     }
 
-    /// Evaluates the rules that are due, and returns the alerts that fired or were resolved.
-    pub(crate) fn step(
+    /// Takes the result of a query for this node's targets.
+    pub(crate) fn handle_evaluation(
         &mut self,
-        moment: &Moment<'_>,
-        uptime: Duration,
-        outputs: &mut Vec<Output>,
-    ) -> Vec<(Scope, Arc<Alert>)> {
-        let isolated_from = &moment.isolated_from();
-        self.was_isolated |= !isolated_from.is_empty();
-        let round = Round {
-            moment,
-            labels: Arc::clone(&self.labels),
-            unpolled: self.unpolled.clone(),
-            uptime,
-            isolated_from,
-            duty: self.duty(moment),
-            is_first: self.is_first(moment),
-            trusts_past: uptime < STARTING && !self.was_isolated,
+        round: &Round<'_>,
+        request: &EvaluateRule,
+        result: Result<RuleResult, peermon_api::Error>,
+    ) {
+        let Some(rule) = self
+            .rules
+            .iter_mut()
+            .find(|active| Arc::ptr_eq(active.rule(), &request.rule))
+        else {
+            return;
         };
-        self.push_isolation(moment, !round.isolated_from.is_empty());
-        for rule in &mut self.rules {
-            let scope = rule.rule().scope();
-            let changes = rule.step(&round, &mut self.sharing, outputs).into_iter();
-            self.changes.extend(changes.map(|alert| (scope, alert)));
+        match result {
+            Ok(result) => rule.handle_result(round, request, result, &mut self.effects),
+            Err(error) => rule.handle_failure(round, request, &error),
         }
-        self.sharing.poll(moment.now, outputs);
+    }
 
-        std::mem::take(&mut self.changes)
+    pub(crate) fn round<'a>(&self, moment: &'a Moment<'a>, uptime: Duration) -> Round<'a> {
+        let isolated_from = moment.isolated_from();
+        let duty = match self.evaluators.iter().position(|id| *id == moment.table.me) {
+            Some(0) => Duty::Owner,
+            Some(_) => Duty::Standby,
+            None => Duty::None,
+        };
+        Round {
+            moment,
+            members: MemberIndex::default(),
+            site: Arc::clone(&self.site),
+            placement: Arc::clone(&self.placement),
+            uptime,
+            duty,
+            trusts_past: uptime < STARTING && !self.was_isolated && isolated_from.is_empty(),
+            isolated_from,
+        }
+    }
+
+    /// Evaluates the rules that are due.
+    pub(crate) fn step(&mut self, moment: &Moment<'_>, uptime: Duration) -> Effects {
+        let round = self.round(moment, uptime);
+        self.was_isolated |= !round.isolated_from.is_empty();
+        self.push_isolation(moment, !round.isolated_from.is_empty());
+        if moment.now >= self.paused_until {
+            for rule in &mut self.rules {
+                rule.step(&round, &mut self.sharing, &mut self.effects);
+            }
+        }
+        self.sharing.poll(moment.now, &mut self.effects.outputs);
+        std::mem::take(&mut self.effects)
     }
 
     /// Keeps the changes that this node should record.
@@ -380,16 +421,13 @@ impl Rules {
         });
     }
 
-    fn note_changes(&mut self, scope: Scope, alerts: Vec<Arc<Alert>>) {
-        (self.changes).extend(alerts.into_iter().map(|alert| (scope, alert)));
-    }
-
     /// Makes the rules choose their series again.
     fn reroute(&mut self) {
         for rule in &mut self.rules {
-            rule.set_node(&self.node.0, &self.node.1, &self.labels.host_targets);
+            rule.set_node(&self.node.0, &self.node.1, &self.site.host_targets);
         }
         self.names = SelectedNames::default();
+        self.names.add(Selector::named(SOURCE_UP));
         for selector in self.rules.iter().flat_map(ActiveRule::selectors) {
             self.names.add(selector);
         }
@@ -399,30 +437,6 @@ impl Rules {
         });
         self.isolation = None;
         self.needs_samples = true;
-    }
-
-    fn is_first(&mut self, moment: &Moment<'_>) -> bool {
-        let ranks_first = || ranked_members(moment).first() == Some(&moment.table.me);
-        *self.is_first.get_or_insert_with(ranks_first)
-    }
-
-    fn duty(&mut self, moment: &Moment<'_>) -> Duty {
-        let has_owner = |active: &ActiveRule| match active.rule().scope() {
-            Scope::Local => false,
-            Scope::Members => active.rule().rule().record.is_some(),
-            Scope::Cluster => true,
-        };
-        if !self.rules.iter().any(has_owner) {
-            self.evaluators = None;
-            return Duty::None;
-        }
-        let evaluators = (self.evaluators)
-            .get_or_insert_with(|| ranked_members(moment).into_iter().take(2).collect());
-        match evaluators.iter().position(|id| *id == moment.table.me) {
-            Some(0) => Duty::Owner,
-            Some(_) => Duty::Standby,
-            None => Duty::None,
-        }
     }
 
     fn push_isolation(&mut self, moment: &Moment<'_>, is_isolated: bool) {

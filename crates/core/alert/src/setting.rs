@@ -1,55 +1,122 @@
 //! What an evaluation of a rule knows besides its results.
 
-use crate::moment::Moment;
-use crate::rule::CompiledRule;
-use crate::shared::Coverage;
-use peermon_api::Alert;
-use peermon_model::NodeEntry;
-use peermon_model::names::JOB;
+use crate::moment::{Moment, is_live};
+use crate::rule::{CompiledRule, Scope};
+use crate::targets::Coverage;
+use crate::template;
+
+use peermon_model::{NodeEntry, Principal};
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
+
+static ALL_TARGETS: Coverage = Coverage::ALL;
+static NO_NAMES: BTreeSet<&str> = BTreeSet::new();
+static NO_PLACEMENT: Placement = Placement {
+    movable_sources: BTreeSet::new(),
+    unpolled: BTreeSet::new(),
+};
 
 /// The circumstances of an evaluation.
 #[derive(Clone, Copy)]
 pub(crate) struct Setting<'a> {
-    pub(crate) external_labels: &'a peermon_model::Labels,
     pub(crate) moment: &'a Moment<'a>,
     pub(crate) rule: &'a CompiledRule,
-    /// Finds the member with a name.
-    pub(crate) member: &'a dyn Fn(&str) -> Option<&'a NodeEntry>,
-    /// Says how far the result for an instance can be trusted.
-    pub(crate) doubt: &'a dyn Fn(&str) -> Option<Doubt>,
-    pub(crate) unpolled: &'a Unpolled,
-    /// The instances that the evaluation is about. The alerts of others stay as they are.
+    pub(crate) members: &'a MemberIndex,
+    pub(crate) context: &'a template::Context,
+    pub(crate) placement: &'a Placement,
+    /// The members whose loss may only mean that this node is cut off.
+    pub(crate) isolated_from: &'a BTreeSet<&'a str>,
+    /// The targets that the evaluation is about. The alerts of others stay as they are.
     pub(crate) coverage: &'a Coverage,
-    /// Whether the previous evaluation lacked series that did not fit in memory.
+    /// Whether this evaluation, and the previous one, lacked series that did not fit in memory.
+    pub(crate) is_incomplete: bool,
     pub(crate) was_incomplete: bool,
+    /// Whether a later evaluation follows at once, so that a new value needs no new texts.
+    pub(crate) is_past: bool,
     /// This node's uptime, if a member that has been gone for longer has had its alert since then.
     pub(crate) uptime: Option<Duration>,
 }
 
-/// A reason not to trust a result.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Doubt {
-    /// This node may be cut off, so nothing fires and nothing is resolved.
-    Isolated,
-    /// The series of a node are missing, so an empty result is no recovery.
-    MissingNode,
-    /// Some series did not fit in memory, so nothing is resolved.
-    Incomplete,
+/// What the sources know about the placement of targets.
+#[derive(Clone, Debug, Default)]
+pub struct Placement {
+    /// The names of the sources whose targets can move between nodes.
+    pub movable_sources: BTreeSet<String>,
+    /// The instance and job of each target that exists, but that no running node may poll.
+    pub unpolled: BTreeSet<(String, String)>,
 }
 
-/// The instance and job of each target that exists, but that no running node may poll. Nobody knows what
-/// has become of such a target, so the lack of its data closes no alert. Clones share the set.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Unpolled(pub(crate) Arc<BTreeSet<(String, String)>>);
+/// The positions of the members in one table, in order of name. It is sorted when it is first needed.
+#[derive(Debug, Default)]
+pub(crate) struct MemberIndex(OnceCell<Vec<usize>>);
 
-impl Unpolled {
-    /// Returns whether an alert may be about one of the targets.
-    pub(crate) fn includes(&self, alert: &Alert) -> bool {
-        let following = self.0.range((alert.node.clone(), String::new())..);
-        let mut targets = following.take_while(|(instance, _)| *instance == alert.node);
-        targets.any(|(_, job)| alert.labels.get(JOB).is_none_or(|own| own == job))
+impl<'a> Setting<'a> {
+    /// Returns the setting of a complete evaluation of all targets.
+    pub(crate) fn new(
+        moment: &'a Moment<'a>,
+        rule: &'a CompiledRule,
+        members: &'a MemberIndex,
+        context: &'a template::Context,
+    ) -> Setting<'a> {
+        Setting {
+            moment,
+            rule,
+            members,
+            context,
+            placement: &NO_PLACEMENT,
+            isolated_from: &NO_NAMES,
+            coverage: &ALL_TARGETS,
+            is_incomplete: false,
+            was_incomplete: false,
+            is_past: false,
+            uptime: None,
+        }
+    }
+
+    /// Finds the member with a name. A reinstalled machine replaces its former identity.
+    pub(crate) fn member(&self, name: &str) -> Option<&'a NodeEntry> {
+        let table = self.moment.table;
+        if name == self.moment.name && !name.is_empty() {
+            return table.node(&table.me);
+        }
+
+        let nodes = &table.nodes;
+        let name_at = |index: &usize| nodes[*index].record.name.as_str();
+        let sorted = self.members.0.get_or_init(|| {
+            let mut sorted =
+                Vec::from_iter((0..nodes.len()).filter(|index| !nodes[*index].record.listen_only));
+            sorted.sort_by_key(|index| {
+                (
+                    name_at(index),
+                    !is_live(&nodes[*index]),
+                    nodes[*index].in_state,
+                )
+            });
+            sorted
+        });
+        let index = sorted.get(sorted.partition_point(|index| name_at(index) < name))?;
+        (name_at(index) == name).then(|| &nodes[*index])
+    }
+}
+
+impl Placement {
+    /// Returns whether another node can take over what `rule` makes of the series of `producer`.
+    /// `is_own` says that their instance is this node.
+    pub(crate) fn can_move(
+        &self,
+        rule: &CompiledRule,
+        is_own: bool,
+        producer: Option<&Principal>,
+    ) -> bool {
+        match (rule.scope(), producer) {
+            (Scope::Cluster, _) => true,
+            (Scope::Local, Some(Principal::Source(name))) => {
+                self.movable_sources.contains(&**name)
+                    && (!is_own || (rule.is_per_job() && !rule.has_action()))
+            }
+            (Scope::Local, Some(Principal::Rule(_) | Principal::UntrustedRule(_))) => !is_own,
+            _ => false,
+        }
     }
 }

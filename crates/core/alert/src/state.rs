@@ -11,8 +11,6 @@ use std::time::Duration;
 const FLAP_WINDOW: Duration = Duration::from_mins(10);
 /// How long the condition must stay the same before an alert stops flapping.
 const FLAP_QUIET: Duration = Duration::from_mins(5);
-/// How long a firing alert outlasts its data.
-const MISSING_DATA_GRACE: Duration = Duration::from_secs(30);
 
 /// What a rule's queries say about one series.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,7 +21,7 @@ pub(crate) enum Reading {
     Between,
     /// The alert can be resolved.
     Good,
-    /// Data is missing.
+    /// The series has ended, which ends the alert too.
     Unknown,
 }
 
@@ -38,8 +36,6 @@ pub(crate) struct Lifecycle {
     firings: Vec<Timestamp>,
     attempts: u32,
     last_attempt: Option<Timestamp>,
-    #[serde(skip)]
-    unknown_since: Option<Timestamp>,
 }
 
 impl Lifecycle {
@@ -65,6 +61,16 @@ impl Lifecycle {
         self.attempts = 0;
     }
 
+    /// Skips the rest of `for`, because the alert is known to have fired already.
+    pub(crate) fn resume(&mut self, now: Timestamp) {
+        if self.state.is_none() {
+            self.begin_at(now);
+        }
+        if !self.is_firing() {
+            self.state = Some(AlertState::Firing);
+        }
+    }
+
     pub(crate) fn is_firing(&self) -> bool {
         self.state.is_some_and(AlertState::is_firing)
     }
@@ -76,15 +82,11 @@ impl Lifecycle {
 
     pub(crate) fn update(&mut self, now: Timestamp, reading: Reading, rule: &AlertRule) {
         self.expire(now, rule);
-        self.unknown_since =
-            (reading == Reading::Unknown).then(|| self.unknown_since.unwrap_or(now).min(now));
-        let is_gone = self
-            .unknown_since
-            .is_some_and(|time| now.since(time) >= MISSING_DATA_GRACE);
+
         let is_bad = match reading {
             Reading::Bad => true,
-            Reading::Good => false,
-            Reading::Between | Reading::Unknown => self.is_bad && self.is_firing() && !is_gone,
+            Reading::Good | Reading::Unknown => false,
+            Reading::Between => self.is_bad && self.is_firing(),
         };
         if is_bad != self.is_bad {
             self.is_bad = is_bad;
@@ -118,8 +120,7 @@ impl Lifecycle {
     /// Keeps the timers running across a jump of the wall clock.
     pub(crate) fn handle_clock_step(&mut self, step: ClockStep) {
         step.apply(&mut self.changed);
-        let optional = self.last_attempt.iter_mut().chain(&mut self.unknown_since);
-        for time in optional.chain(&mut self.firings) {
+        for time in self.last_attempt.iter_mut().chain(&mut self.firings) {
             step.apply(time);
         }
     }
@@ -195,8 +196,8 @@ mod tests {
     }
 
     #[test]
-    fn short_gap_in_the_data_does_not_resolve() {
-        check("", "#?#??", "FFFF.");
+    fn alert_ends_with_its_series() {
+        check("", "#?#??", "F.F..");
     }
 
     #[test]

@@ -18,8 +18,8 @@ pub(crate) struct Summary {
     pub(crate) firing: bool,
     /// Whether an alert was pending recently. Pending alerts change too often to be gossiped.
     pub(crate) pending: bool,
-    /// Whether a rule cannot read what other nodes have about one of its instances.
-    pub(crate) lacks_results: bool,
+    /// Counts the imports of history since the node started, after which rules read their windows again.
+    pub(crate) imports: u16,
     pub(crate) drain: DrainState,
     /// Wall-clock time minus cluster time in milliseconds, if the node is a reference clock.
     pub(crate) clock: Option<i64>,

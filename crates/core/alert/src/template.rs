@@ -82,7 +82,7 @@ pub fn expand(text: &str, labels: &Labels, value: f64) -> Result<String, Templat
 }
 
 /// What a template can read besides the labels and value of its series.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Context {
     /// A setting of a Prometheus server, which only unit tests of rules have.
     pub(crate) external_labels: Labels,

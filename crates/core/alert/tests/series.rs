@@ -1,11 +1,11 @@
 //! Which series raise alerts on one node, and how producers share its limits.
 
 use peermon_alert::{
-    AlertRule, Alerter, Element, EvaluateRule, Moment, Observation, Output, Policy, Recording, Run,
-    Save, SavedState, default_rules,
+    AlertRule, Alerter, Element, EvaluateRule, Inputs, Moment, Output, Placement, Policy,
+    Recording, RuleResult, Run, Save, SavedState, default_rules,
 };
 use peermon_api::Alert;
-use peermon_api::query::WindowSeries;
+use peermon_api::query::{ResultSeries, WindowSeries};
 use peermon_model::Principal;
 use peermon_model::facts::Value;
 use peermon_model::{
@@ -60,6 +60,11 @@ impl Node {
 
     /// Publishes a sample of the series `name{label=value}`.
     fn push(&mut self, producer: &str, series: &str, value: f64) {
+        let point = self.point(producer, series, value);
+        self.alerter.handle_points(&[point]);
+    }
+
+    fn point(&mut self, producer: &str, series: &str, value: f64) -> Point {
         let selector: Selector = series.parse().expect("a series");
         let instance = selector.required_value("instance").unwrap_or("n1");
         let mut key = SeriesKey::new(instance, selector.name().expect("a name"));
@@ -76,11 +81,11 @@ impl Node {
             has_own_time: false,
             producer: Some(Principal::from(producer)),
         };
-        self.alerter.handle_points(&[Point {
+        Point {
             series: Arc::new(series),
             time: moment(&self.table, self.seconds).wall,
             value,
-        }]);
+        }
     }
 
     /// Restarts the daemon for the first time, which takes `seconds`.
@@ -110,7 +115,8 @@ impl Node {
         for output in &outputs {
             if let Output::FillWindows(request) = output {
                 for window in &request.windows {
-                    self.alerter.handle_window(request, window, &self.stored);
+                    self.alerter
+                        .handle_window(&request.rule, window, &self.stored);
                 }
                 self.alerter.handle_windows_filled(request);
             }
@@ -127,19 +133,36 @@ impl Node {
         self.alerter.handle_table_change(&moment, |_| Vec::new());
     }
 
+    /// Steps for `seconds`, and answers each query with an empty result.
+    fn run_without_data(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            for output in self.run(1) {
+                if let Output::Evaluate(request) = output {
+                    self.answer(
+                        &request,
+                        RuleResult {
+                            inputs: Some(Inputs::default()),
+                            ..RuleResult::default()
+                        },
+                    );
+                }
+            }
+        }
+    }
+
     /// Steps until the rule asks for a query.
     fn next_query(&mut self) -> EvaluateRule {
         let outputs = (0..60).flat_map(|_| self.run(1));
         let mut queries = outputs.filter_map(|output| match output {
-            Output::Evaluate(request) => Some(request),
+            Output::Evaluate(request) => Some(*request),
             _ => None,
         });
         queries.next().expect("a query within a minute")
     }
 
-    fn answer(&mut self, request: &EvaluateRule, observation: Observation) {
+    fn answer(&mut self, request: &EvaluateRule, result: RuleResult) {
         let moment = moment(&self.table, self.seconds);
-        (self.alerter).handle_evaluation(&moment, request, Ok(observation));
+        (self.alerter).handle_evaluation(&moment, request, Ok(result));
     }
 
     /// Returns the firing alerts that the node reports.
@@ -171,11 +194,17 @@ fn recording(outputs: Vec<Output>) -> Option<Recording> {
 }
 
 /// Returns a result with one series that has no labels.
-fn one_result() -> Observation {
-    let mut observation = Observation::default();
-    let element = Element::new(Default::default(), Unit::None, 1.0);
-    observation.when.holds.push(element);
-    observation
+fn one_result() -> RuleResult {
+    let mut result = RuleResult {
+        inputs: Some(Inputs::default()),
+        ..RuleResult::default()
+    };
+    result
+        .present
+        .when
+        .holds
+        .push(Element::new(Default::default(), Unit::None, 1.0));
+    result
 }
 
 fn moment(table: &Snapshot, seconds: u64) -> Moment<'_> {
@@ -253,25 +282,38 @@ fn recorded_result_says_whether_a_listener_has_changed_it() {
 
 #[test]
 fn alert_stays_open_while_its_target_has_no_poller() {
-    let mut node = Node::with_rules("a = { when = 'x > 5' }");
-    node.push(SOURCE, "x{job=web}", 9.0);
-    node.push(SOURCE, "x{job=other}", 9.0);
-    node.run(1);
-
-    // The target was given to nodes that are down.
-    let unpolled = [("n1".into(), "web".into())];
-    node.alerter.handle_unpolled(unpolled.into());
-    node.push(SOURCE, "x{job=web}", float::STALE);
-    node.push(SOURCE, "x{job=other}", float::STALE);
-    let jobs = |alerts: Vec<_>| {
-        let job = |alert: &Alert| alert.labels["job"].clone();
-        Vec::from_iter(resolved(alerts).iter().map(|alert| job(alert)))
+    let mut node = Node::with_rules("a = { when = 'x > 5', interval = '1m' }");
+    let mut placement = Placement {
+        movable_sources: ["web".into()].into(),
+        ..Placement::default()
     };
-    assert_eq!(jobs(node.run(120)), ["other"]);
+    node.alerter.handle_placement(placement.clone());
+    for (job, is_moved) in [
+        ("web", false),
+        ("other", false),
+        ("web", true),
+        ("other", true),
+    ] {
+        let mut point = node.point(SOURCE, &format!("x{{instance=db, job={job}}}"), 9.0);
+        if is_moved {
+            point = Point::moved(point.series, point.time);
+        }
+        node.alerter.handle_points(&[point]);
+        node.run(1);
+    }
 
-    node.alerter.handle_unpolled([].into());
-    node.run(5);
-    assert_eq!(jobs(node.run(40)), ["web"]);
+    // One target was given to nodes that are down, and no query finds either.
+    placement.unpolled.insert(("db".into(), "web".into()));
+    node.alerter.handle_placement(placement);
+    node.run_without_data(1200);
+    assert_eq!(
+        node.messages(),
+        ["x > 5 on db, job=web (held open because the data of db is missing)"]
+    );
+
+    node.alerter.handle_placement(Placement::default());
+    node.run_without_data(62);
+    assert_eq!(node.firing(), []);
 }
 
 #[test]
@@ -318,29 +360,125 @@ fn resolution_has_the_last_value_and_removal_closes() {
 
 #[test]
 fn restored_absent_alert_is_resolved_as_soon_as_there_is_data() {
-    use peermon_alert::{Element, Observation};
-
-    fn evaluate(node: &mut Node, holds: &[Element]) {
-        for output in node.run(40) {
-            if let Output::Evaluate(request) = output {
-                let mut observation = Observation::default();
-                observation.when.holds = holds.to_vec();
-                let moment = moment(&node.table, node.seconds);
-                (node.alerter).handle_evaluation(&moment, &request, Ok(observation));
-            }
-        }
-    }
-
     let rules = "a = { when = 'absent(x)' }";
     let mut node = Node::with_rules(rules);
-    evaluate(&mut node, &[Element::new([].into(), Unit::None, 1.0)]);
-    node.run(1);
+    let request = node.next_query();
+    node.answer(&request, one_result());
+    node.step();
     assert_eq!(node.firing().len(), 1);
 
     node.restart(rules, 0);
-    evaluate(&mut node, &[]);
-    node.run(1);
+    // The warm-up, and at most two intervals.
+    node.run_without_data(20);
     assert_eq!(node.firing(), []);
+}
+
+#[test]
+fn annotations_and_labels_follow_the_value() {
+    let mut node = Node::with_rules(
+        r#"
+        [a]
+        when = 'x > 80'
+        labels = { level = '{{ if gt $value 95.0 }}high{{ else }}low{{ end }}' }
+        annotations = { summary = '{{ $labels.__name__ }} is {{ $value }}' }
+        "#,
+    );
+    for (value, level, ends) in [(85.0, "low", 0), (90.0, "low", 0), (99.0, "high", 1)] {
+        node.push(HOST, "x", value);
+        assert_eq!(resolved(node.run(1)).len(), ends);
+        assert_eq!(node.messages(), [format!("x is {value}")]);
+        assert_eq!(node.firing()[0].labels["level"], level);
+    }
+}
+
+/// Takes over a target after one result for each minute, of which the last is the present: `#` if the
+/// condition holds, and `F` if `ALERTS` also has it as firing. Returns whether the alert fires.
+fn fires_after_takeover(timers: &str, results: &str) -> bool {
+    let mut node = Node::with_rules(&format!(
+        "a = {{ when = 'x > 0', interval = '1m', {timers} }}"
+    ));
+    node.alerter.handle_placement(Placement {
+        movable_sources: ["web".into()].into(),
+        ..Placement::default()
+    });
+    node.push(
+        SOURCE,
+        "x{instance=db, job=web}",
+        f64::from(results.ends_with('#')),
+    );
+    let request = node.next_query();
+
+    let series = |extra: &[(&str, &str)], symbols: &str| {
+        let times = results
+            .chars()
+            .rev()
+            .zip(0..)
+            .filter(|(symbol, _)| symbols.contains(*symbol));
+        let mut points =
+            Vec::from_iter(times.map(|(_, age)| (request.time - Duration::from_mins(age), 1.0)));
+        points.reverse();
+        let labels = [("instance", "db"), ("job", "web")].iter().chain(extra);
+        ResultSeries {
+            labels: labels
+                .map(|(name, value)| (name.to_string(), value.to_string()))
+                .collect(),
+            unit: Unit::None,
+            points,
+        }
+    };
+    let mut result = RuleResult::default();
+    result.past[0].holds.push(series(&[], "#F"));
+    result.past_alerts.push(series(
+        &[
+            ("alertname", "a"),
+            ("alertstate", "firing"),
+            ("node", "db"),
+            ("severity", "warning"),
+        ],
+        "F",
+    ));
+    node.answer(&request, result);
+    node.run(1);
+    !node.firing().is_empty()
+}
+
+#[test]
+fn new_poller_computes_the_timers_from_the_past() {
+    let both = "for = '3m', keep_firing_for = '2m'";
+    for (timers, results, fires) in [
+        ("for = '3m'", ".####", true),
+        ("for = '3m'", "..###", false),
+        ("for = '3m'", "FFF.#", false),
+        (both, "####..", true),
+        (both, "####...", false),
+        (both, "#.#.#.#.#", false),
+        (both, "F.F.F.F.#", true),
+    ] {
+        assert_eq!(
+            fires_after_takeover(timers, results),
+            fires,
+            "{timers}: {results}"
+        );
+    }
+}
+
+#[test]
+fn episode_between_two_results_is_not_lost() {
+    let mut node = Node::with_rules("a = { when = 'sum(x) > 0' }");
+    let slow = node.next_query();
+    node.seconds += 30;
+    node.answer(&slow, RuleResult::default());
+
+    let request = node.next_query();
+    let times = request.past.expect("the missed evaluations").times();
+    let mut result = RuleResult::default();
+    result.past[0].holds.push(ResultSeries {
+        labels: [].into(),
+        unit: Unit::None,
+        points: times.take(3).map(|time| (time, 1.0)).collect(),
+    });
+    node.answer(&request, result);
+    assert_eq!(resolved(node.step()).len(), 1);
 }
 
 #[test]
@@ -553,7 +691,9 @@ fn restored_alert_waits_for_its_data_only_until_its_target_is_polled() {
     node.run(5);
 
     node.restart(rules, 1);
-    node.alerter.handle_first_poll("polled", true);
+    node.push(SOURCE, "source.up{instance=polled, job=web}", 1.0);
+    let request = node.next_query();
+    node.answer(&request, RuleResult::default());
     for _ in 0..60 {
         node.run(1);
     }
@@ -590,8 +730,7 @@ fn series_that_come_and_go_do_not_accumulate() {
         }
     }
     let rule = node.alerter.rules().next().expect("a rule");
-    assert_eq!(rule.alerts().count() as u64 + rule.dropped(), 12_000);
-    assert_eq!(rule.alerts().count(), 10_240);
+    assert_eq!(rule.alerts().count(), 0);
 }
 
 #[test]
@@ -716,11 +855,8 @@ fn late_result_is_recorded_at_the_time_of_its_query() {
     let request = node.next_query();
     let time = moment(&node.table, node.seconds).wall;
     node.seconds += 15;
-    let late = Observation {
-        time: Some(time),
-        ..one_result()
-    };
-    node.answer(&request, late);
+
+    node.answer(&request, one_result());
     assert_eq!(recording(node.step()).expect("a recording").time, time);
 }
 

@@ -4,14 +4,16 @@ use crate::api::{AlertReceiver, ReceiverKind};
 use crate::metrics::Metrics;
 use crate::service::{Service, revoked_nodes};
 use crate::{delivery, settings};
-use peermon_alert::{ActiveRule, Alerter, default_rules};
+use peermon_alert::{ActiveRule, Alerter, Placement, default_rules};
 use peermon_model::Selector;
+use peermon_model::names::SOURCE_UP;
 use peermon_runtime::{Batch, Demand, DemandGuard, NodeSelector, now};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 /// The longest time between steps. It is a little above the usual collection interval, so that an
@@ -37,9 +39,7 @@ pub(crate) async fn run(service: Arc<Service>) {
     let mut settings = cx.settings.watch();
     let mut host_targets = cx.host_targets.subscribe();
     let mut imports = cx.history_imports.subscribe();
-    let mut unpolled = cx.unpolled_targets.subscribe();
-    unpolled.mark_changed();
-    let mut first_polls = cx.first_polls.subscribe();
+
     let mut table = cx.host.table_changes();
     let mut revoked = cx.host.revoked();
     revoked.mark_changed();
@@ -55,6 +55,8 @@ pub(crate) async fn run(service: Arc<Service>) {
         next_report: Instant::now(),
         table_changed: true,
         is_revoked: false,
+        unpolled: cx.unpolled_targets.subscribe(),
+        movable: cx.movable_sources.subscribe(),
     };
     driver.apply_settings();
 
@@ -68,6 +70,7 @@ pub(crate) async fn run(service: Arc<Service>) {
         service.save();
 
         let stepped = Instant::now();
+        let stepped_at = now();
         let mut next_step = stepped + STEP_INTERVAL_MAX;
         while Instant::now() < next_step {
             tokio::select! {
@@ -82,12 +85,7 @@ pub(crate) async fn run(service: Arc<Service>) {
                     break;
                 }
                 Ok(()) = imports.changed() => service.lock().handle_import(),
-                Ok(()) = unpolled.changed() => {
-                    service.lock().handle_unpolled(unpolled.borrow().clone());
-                }
-                Ok(poll) = first_polls.recv() => if poll.key.target != cx.host.name() {
-                    service.lock().handle_first_poll(&poll.key.target, poll.is_up);
-                },
+
                 Ok(()) = revoked.changed() => {
                     service.lock().handle_revoked(revoked_nodes(&cx));
                 }
@@ -98,8 +96,10 @@ pub(crate) async fn run(service: Arc<Service>) {
             }
             next_step = stepped + STEP_INTERVAL_MIN;
         }
-        if stepped.elapsed() >= PAUSE_MIN {
-            tracing::info!(pause = ?stepped.elapsed(), "rules wait for new samples after a pause");
+        // Only the wall clock runs while the machine is suspended.
+        let pause = stepped.elapsed().max(now().since(stepped_at));
+        if pause >= PAUSE_MIN {
+            tracing::info!(?pause, "rules wait for new samples after a pause");
             service.with(peermon_alert::Alerter::handle_resume);
         }
     }
@@ -115,6 +115,8 @@ struct Driver {
     next_upkeep: Instant,
     next_report: Instant,
     table_changed: bool,
+    unpolled: watch::Receiver<BTreeSet<(String, String)>>,
+    movable: watch::Receiver<BTreeSet<String>>,
     /// Whether the alerter has been told that this node is revoked.
     is_revoked: bool,
 }
@@ -137,10 +139,27 @@ impl Driver {
         let policy = settings::policy(cx);
         self.service.recorder.lock().retain(cx, &policy.rules);
         self.service.lock().handle_policy(policy);
+        self.movable.mark_changed();
+    }
+
+    /// The rules must know of a new placement before they get the samples that follow from it.
+    fn follow_placement(&mut self) {
+        if [self.unpolled.has_changed(), self.movable.has_changed()]
+            .into_iter()
+            .flatten()
+            .any(|has_changed| has_changed)
+        {
+            let placement = Placement {
+                movable_sources: self.movable.borrow_and_update().clone(),
+                unpolled: self.unpolled.borrow_and_update().clone(),
+            };
+            self.service.lock().handle_placement(placement);
+        }
     }
 
     /// Returns whether any rule has new data.
-    fn handle_batch(&self, batch: Result<Batch, RecvError>) -> bool {
+    fn handle_batch(&mut self, batch: Result<Batch, RecvError>) -> bool {
+        self.follow_placement();
         let cx = &self.service.cx;
         let mut alerter = self.service.lock();
         match batch {
@@ -156,7 +175,9 @@ impl Driver {
     }
 
     fn step(&mut self) {
+        self.follow_placement();
         let cx = &self.service.cx;
+        self.service.recorder.lock().end_abandoned(cx);
         if self.is_revoked != cx.is_revoked() {
             self.is_revoked = !self.is_revoked;
             self.service.lock().handle_revoked(revoked_nodes(cx));
@@ -175,6 +196,7 @@ impl Driver {
                 });
             }
             if alerter.take_needs_samples() {
+                alerter.handle_points(&cx.bus.select(&[Selector::named(SOURCE_UP)]));
                 let demands = demands(alerter);
                 for demand in &demands {
                     alerter.handle_points(&cx.bus.select(&demand.selectors));
@@ -237,7 +259,7 @@ fn demands(alerter: &Alerter) -> Vec<Demand> {
     for active in alerter.rules() {
         let rule = active.rule();
         let span = if rule.rule().record.is_some() && rule.window().is_zero() {
-            active.interval()
+            rule.interval()
         } else if rule.window().is_zero() {
             rule.rule().hold.get()
         } else {

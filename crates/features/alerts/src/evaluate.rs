@@ -2,16 +2,18 @@
 
 use crate::recording;
 use futures_util::StreamExt;
+use peermon_alert::replay::Ranges;
 use peermon_alert::{
-    CompiledRule, Condition, Element, EvaluateRule, FillWindows, Observation, Outcome, Window,
+    CompiledRule, Condition, Element, EvaluateRule, FillWindows, Inputs, Outcome, RuleResult,
+    Steps, Window,
 };
 use peermon_api::Error;
-use peermon_api::query::{Evaluate, IncompleteRecord, WindowSeries};
-use peermon_model::names::{INSTANCE, NAME_LABEL, NO_INSTANCE};
-use peermon_model::{LabelSet, MatchOperator, Selector, Timestamp};
+use peermon_api::query::{Evaluate, IncompleteRecord, ResultSeries, WindowSeries};
+use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NO_INSTANCE, NODE_JOB, UP};
+use peermon_model::{MatchOperator, Selector, Timestamp};
 use peermon_promql::Query;
-use peermon_runtime::{Context, now};
-use std::collections::{BTreeMap, BTreeSet};
+use peermon_runtime::{Context, is_live, now};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -25,11 +27,6 @@ const SERIES_PER_CHUNK: usize = 64;
 const QUERY_TIMEOUT: f64 = 20.0;
 /// The series of one result: ten for each node of the largest cluster.
 const SERIES_MAX: usize = 20_000;
-/// With more instances than this, a query is for all of them, which is simpler to match.
-const INSTANCES_NAMED_MAX: usize = 100;
-/// The steps in which a node that takes over looks for the start of each result, and their least length.
-const TAKEOVER_STEPS_MAX: u32 = 120;
-const TAKEOVER_STEP_MIN: Duration = Duration::from_secs(1);
 
 /// Passes the stored samples of a rule's windows to `accept`. A window that cannot be read stays
 /// empty, and fills from the bus.
@@ -74,169 +71,263 @@ async fn fill_window(
     Ok(())
 }
 
-/// Evaluates the queries of a rule over the whole cluster, all for the same time.
-pub(crate) async fn observe(cx: &Context, request: &EvaluateRule) -> Result<Observation, Error> {
+/// Carries out a request over the whole cluster. The series of its windows go to `accept`.
+///
+/// # Errors
+///
+/// Fails if the present cannot be evaluated. Without its past, a rule still works.
+pub(crate) async fn observe(
+    cx: &Context,
+    request: &EvaluateRule,
+    accept: impl Fn(&Window, &[WindowSeries]) + Sync,
+) -> Result<RuleResult, Error> {
     let mut queries = Queries {
         cx,
-        time: now().whole_millis(),
-        instances: (request.instances.as_ref()).filter(|names| names.len() <= INSTANCES_NAMED_MAX),
+        request,
         unanswered: BTreeSet::new(),
         incomplete: Vec::new(),
     };
     let rule = &request.rule;
-    let mut when = if rule.rule().record.is_some() {
-        Outcome {
-            holds: queries.evaluate(&rule.when().query).await?,
-            subject: None,
-        }
-    } else {
-        queries.outcome(rule.when(), request.is_active).await?
-    };
-    let clear = match rule.clear().filter(|_| request.is_active) {
-        Some(clear) => queries.outcome(clear, true).await?,
-        None => Outcome::default(),
-    };
-    let unanswered = std::mem::take(&mut queries.unanswered);
-    // A rule that reads its own results would otherwise pass the warning on for ever.
-    let records = queries.incomplete.drain(..);
-    let records = records.filter(|record| record.metric != recording::metric(rule.rule()));
-    let missing_in_records = records.flat_map(|record| record.nodes).collect();
-
-    let mut previous = Vec::new();
-    if let Some(period) = request.takeover {
-        // Without these the rule still works: `for` starts again, and old series last five minutes.
-        let failed =
-            |error| tracing::debug!(rule = rule.name(), %error, "cannot read a rule's past");
-        let starts = queries.find_starts(&rule.when().query, period, &mut when.holds);
-        starts.await.unwrap_or_else(failed);
-        previous = queries
-            .written_by(rule)
-            .await
-            .map_err(failed)
-            .unwrap_or_default();
+    let mut result = RuleResult::default();
+    result.present.when = outcome(
+        queries
+            .condition(rule.when(), None, request.is_active)
+            .await?,
+    );
+    if let Some(clear) = rule.clear().filter(|_| request.is_active) {
+        result.present.clear = outcome(queries.condition(clear, None, true).await?);
     }
-    Ok(Observation {
-        time: Some(queries.time),
-        when,
-        clear,
-        unanswered,
-        missing_in_records,
-        previous,
-        ..Observation::default()
-    })
+    result.unanswered = std::mem::take(&mut queries.unanswered);
+    // A rule that reads its own results would otherwise pass the warning on for ever.
+    let records = queries
+        .incomplete
+        .drain(..)
+        .filter(|record| record.metric != recording::metric(rule.rule()));
+    result.missing_in_records = records.flat_map(|record| record.nodes).collect();
+
+    if let Err(error) = queries.read_past(&mut result, &accept).await {
+        tracing::warn!(rule = rule.name(), %error, "cannot read the past of a rule");
+        result.lacks_past = true;
+    }
+    let table = cx.host.table();
+    result.lacks_past |= table.nodes.iter().any(|node| {
+        (is_live(node) || node.awaited) && queries.unanswered.contains(node.record.name.as_str())
+    });
+
+    if let Some(steps) = request.input_steps(&table, &result) {
+        let inputs = queries.inputs(steps, &result.unanswered).await;
+        let inputs = inputs.inspect_err(
+            |error| tracing::debug!(rule = rule.name(), %error, "cannot tell what a result lacks"),
+        );
+        result.inputs = Some(inputs.unwrap_or_default());
+    }
+    Ok(result)
 }
 
+/// The queries for one request.
 struct Queries<'a> {
     cx: &'a Context,
-    time: Timestamp,
-    /// The instances to which every selector is limited.
-    instances: Option<&'a BTreeSet<String>>,
+    request: &'a EvaluateRule,
     unanswered: BTreeSet<String>,
     incomplete: Vec<IncompleteRecord>,
 }
 
 impl Queries<'_> {
-    async fn outcome(&mut self, condition: &Condition, is_active: bool) -> Result<Outcome, Error> {
-        let holds = self.evaluate(&condition.query).await?;
-        let subject = match &condition.subject {
-            Some(subject) if is_active || !holds.is_empty() => match self.evaluate(subject).await {
-                Ok(elements) => Some(elements),
+    async fn condition(
+        &mut self,
+        condition: &Condition,
+        steps: Option<Steps>,
+        needs_subject: bool,
+    ) -> Result<Ranges, Error> {
+        let holds = self.evaluate(self.limited(&condition.query), steps).await?;
+        let needs_subject = (needs_subject || (steps.is_none() && !holds.is_empty()))
+            && !self.request.rule.is_recording();
+        let subject = match condition.subject.as_ref().filter(|_| needs_subject) {
+            Some(subject) => match self.evaluate(self.limited(subject), steps).await {
                 // The rule still works without it, as in Prometheus.
                 Err(Error::TooMany(_)) => None,
-                Err(error) => return Err(error),
+                series => Some(series?),
             },
-            _ => None,
+            None => None,
         };
-        Ok(Outcome { holds, subject })
+        Ok(Ranges { holds, subject })
     }
 
-    /// Sets for how much of the last `period` the query has returned each of its `results`.
-    async fn find_starts(
-        &self,
-        query: &Query,
-        period: Duration,
-        results: &mut [Element],
+    async fn read_past(
+        &mut self,
+        result: &mut RuleResult,
+        accept: &(impl Fn(&Window, &[WindowSeries]) + Sync),
     ) -> Result<(), Error> {
-        let step = (period / TAKEOVER_STEPS_MAX).max(TAKEOVER_STEP_MIN);
-        let step = Duration::from_secs(step.as_secs_f64().ceil() as u64);
-        if results.is_empty() || period < step {
+        let EvaluateRule {
+            rule,
+            past,
+            windows,
+            ..
+        } = self.request;
+        if past.is_some() {
+            result.past[0] = self
+                .condition(rule.when(), *past, rule.clear().is_some())
+                .await?;
+            if let Some(clear) = rule.clear() {
+                result.past[1] = self.condition(clear, *past, false).await?;
+            }
+        }
+        if !self.request.is_takeover {
             return Ok(());
         }
-        let request = Evaluate {
-            from: Some(self.time - step * period.div_duration_f64(step).ceil() as u32),
-            step: Some(step.as_secs_f64()),
-            ..self.request(query)
-        };
-        let mut durations = BTreeMap::<LabelSet, _>::new();
-        for series in self.cx.call(&request).await?.series {
-            let times = series.points.iter().rev().map(|(time, _)| *time);
-            let unbroken = times
-                .zip(0..)
-                .take_while(|&(time, n)| time == self.time - step * n);
-            let steps = unbroken.last().map_or(0, |(_, steps)| steps);
-            durations.insert(series.labels.into(), (step * steps).min(period));
+
+        let written = self.limit(&written_by(rule)?).to_promql();
+        result.previous = elements(self.evaluate(written.clone(), None).await?);
+        if past.is_some() && rule.memory().is_some() {
+            result.past_alerts = self.evaluate(written, *past).await?;
         }
-        for result in results {
-            result.holds_for = durations.get(&result.labels).copied().unwrap_or_default();
+        for mut window in windows.iter().cloned() {
+            window.request.selector = self.limit(&window.request.selector);
+            fill_window(self.cx, &window, accept).await?;
         }
         Ok(())
     }
 
-    /// Returns the present series that a rule has written, on any node.
-    async fn written_by(&mut self, rule: &CompiledRule) -> Result<Vec<Element>, Error> {
-        let mut labels = vec![(NAME_LABEL, recording::metric(rule.rule()))];
-        if rule.rule().record.is_none() {
-            labels.push(("alertname", rule.alert_name()));
+    async fn inputs(
+        &mut self,
+        steps: Steps,
+        unanswered: &BTreeSet<String>,
+    ) -> Result<Inputs, Error> {
+        let mut inputs = Inputs::default();
+        for selector in Vec::from_iter(self.request.rule.selectors()) {
+            let query = format!(
+                "max by (instance, job) (timestamp({}))",
+                self.limit(selector).to_promql()
+            );
+            inputs.latest.push(self.evaluate(query, Some(steps)).await?);
         }
-        // Rules with one name differ in their labels. Those of an alerting rule can be templates.
-        let own = rule
-            .rule()
-            .labels
-            .iter()
-            .filter(|(_, value)| !value.contains("{{"));
-        labels.extend(own.map(|(name, value)| (name.as_str(), value.as_str())));
-        let matchers = labels
-            .into_iter()
-            .map(|(name, value)| (name, MatchOperator::Equal, value));
-        let selector = Selector::from_matchers(matchers);
-        let selector = selector.map_err(|error| Error::BadRequest(error.to_string()))?;
-        self.evaluate(&selector.into()).await
+        inputs.copied = copied_nodes(self.cx, unanswered, steps.start).await?;
+        Ok(inputs)
     }
 
-    fn request(&self, query: &Query) -> Evaluate {
-        let limited = self.instances.map(|names| {
-            query.map_selectors(|selector| selector.with_one_of(INSTANCE, label_values(names)))
-        });
-        Evaluate {
-            query: limited.as_ref().unwrap_or(query).to_string(),
-            to: Some(self.time),
+    /// Restricts a selector to the instances of the request.
+    fn limit(&self, selector: &Selector) -> Selector {
+        match self
+            .request
+            .instances
+            .as_ref()
+            .filter(|names| names.len() <= EvaluateRule::INSTANCES_NAMED_MAX)
+        {
+            Some(names) => selector.with_one_of(
+                INSTANCE,
+                names
+                    .iter()
+                    .map(|name| if name == NO_INSTANCE { "" } else { name }),
+            ),
+            None => selector.clone(),
+        }
+    }
+
+    fn limited(&self, query: &Query) -> String {
+        query
+            .map_selectors(|selector| self.limit(selector))
+            .to_string()
+    }
+
+    async fn evaluate(
+        &mut self,
+        query: String,
+        steps: Option<Steps>,
+    ) -> Result<Vec<ResultSeries>, Error> {
+        let request = Evaluate {
+            query,
+            from: steps.map(|steps| steps.start),
+            step: steps.map(|steps| steps.step.as_secs_f64()),
+            to: steps.map_or(Some(self.request.time), |steps| steps.times().last()),
             timeout: Some(QUERY_TIMEOUT),
             ..Evaluate::default()
-        }
-    }
-
-    async fn evaluate(&mut self, query: &Query) -> Result<Vec<Element>, Error> {
-        let evaluation = self.cx.call(&self.request(query)).await?;
+        };
+        let evaluation = self.cx.call(&request).await?;
         if evaluation.series.len() > SERIES_MAX {
             return Err(Error::TooMany(format!(
                 "the query returns more than {SERIES_MAX} series; aggregate them"
             )));
         }
-
         self.incomplete.extend(evaluation.incomplete);
-        let unanswered = evaluation.unanswered.into_iter();
-        self.unanswered.extend(unanswered.map(|node| node.node));
-        let elements = evaluation.series.into_iter().filter_map(|series| {
-            let (_, value) = *series.points.first()?;
-            Some(Element::new(series.labels.into(), series.unit, value))
-        });
-        Ok(elements.collect())
+        self.unanswered
+            .extend(evaluation.unanswered.into_iter().map(|node| node.node));
+        Ok(evaluation.series)
     }
 }
 
-/// Returns the values of `instance` for the targets of some keys.
-fn label_values(targets: &BTreeSet<String>) -> impl Iterator<Item = &str> {
-    targets
+/// Returns those of the members `names` that are down, and whose history since `start` has a copy that can be read.
+pub(crate) async fn copied_nodes(
+    cx: &Context,
+    names: &BTreeSet<String>,
+    start: Timestamp,
+) -> Result<BTreeSet<String>, Error> {
+    let table = cx.host.table();
+    let down = table
+        .nodes
         .iter()
-        .map(|name| if name == NO_INSTANCE { "" } else { name })
+        .filter(|node| !is_live(node))
+        .map(|node| node.record.name.as_str());
+    let down = BTreeSet::from_iter(down.filter(|name| names.contains(*name)));
+    if down.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+
+    let mut up = Selector::named(UP).with_one_of(JOB, [NODE_JOB].into_iter());
+    if down.len() <= EvaluateRule::INSTANCES_NAMED_MAX {
+        up = up.with_one_of(INSTANCE, down.iter().copied());
+    }
+    let query = format!(
+        "max_over_time({}[{}s]) == 1",
+        up.to_promql(),
+        now().since(start).as_secs() + 1
+    );
+    let answer = cx
+        .call(&Evaluate {
+            query,
+            timeout: Some(QUERY_TIMEOUT),
+            ..Evaluate::default()
+        })
+        .await?;
+    let names = answer
+        .series
+        .into_iter()
+        .filter_map(|mut series| series.labels.remove(INSTANCE));
+    Ok(names.filter(|name| down.contains(name.as_str())).collect())
+}
+
+/// Selects the series that a rule writes.
+fn written_by(rule: &CompiledRule) -> Result<Selector, Error> {
+    let mut labels = vec![(NAME_LABEL, recording::metric(rule.rule()))];
+    if !rule.is_recording() {
+        labels.push(("alertname", rule.alert_name()));
+    }
+    // Rules with one name differ in their labels. Those of an alerting rule can be templates.
+    let own = rule
+        .rule()
+        .labels
+        .iter()
+        .filter(|(_, value)| !value.contains("{{"));
+    labels.extend(own.map(|(name, value)| (name.as_str(), value.as_str())));
+    let matchers = labels
+        .into_iter()
+        .map(|(name, value)| (name, MatchOperator::Equal, value));
+    Selector::from_matchers(matchers).map_err(|error| Error::BadRequest(error.to_string()))
+}
+
+fn outcome(Ranges { holds, subject }: Ranges) -> Outcome {
+    Outcome {
+        holds: elements(holds),
+        subject: subject.map(elements),
+    }
+}
+
+fn elements(series: Vec<ResultSeries>) -> Vec<Element> {
+    let elements = series.into_iter().filter_map(|series| {
+        Some(Element::new(
+            series.labels.into(),
+            series.unit,
+            series.points.first()?.1,
+        ))
+    });
+    elements.collect()
 }

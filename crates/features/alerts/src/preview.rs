@@ -3,7 +3,7 @@
 use crate::api::{AlertEpisode, AlertPreview, PreviewAlertRule, Seconds};
 use crate::{settings, validate};
 use peermon_alert::replay::{self, EPISODES_MAX, Ranges, Replay};
-use peermon_alert::{AlertAction, AlertRule, CompiledRule, Condition, Scope};
+use peermon_alert::{AlertAction, AlertRule, CompiledRule, Condition, Scope, Steps};
 use peermon_api::history::StoredEventsQuery;
 use peermon_api::query::{Evaluate, ResultSeries};
 use peermon_api::{Caller, Error};
@@ -115,14 +115,6 @@ struct Schedule {
     steps_per_part: u32,
 }
 
-/// The times of one range query.
-#[derive(Clone, Copy)]
-struct Part {
-    start: Timestamp,
-    step: Duration,
-    steps: u32,
-}
-
 impl Schedule {
     fn new(range: &Range<Timestamp>, interval: Duration, nodes: usize) -> Schedule {
         let seconds = range.end.since(range.start).as_secs();
@@ -135,7 +127,7 @@ impl Schedule {
         }
     }
 
-    fn next_part(&mut self) -> Option<Part> {
+    fn next_part(&mut self) -> Option<Steps> {
         // With steps at multiples of their length, a repeated replay finds the same episodes.
         let step = self.step.as_micros() as i64;
         let start = Timestamp(self.after.0 - self.after.0.rem_euclid(step) + step);
@@ -144,10 +136,10 @@ impl Schedule {
         }
         let steps = ((self.end.0 - start.0) / step + 1).min(self.steps_per_part.into()) as u32;
         self.after = start + self.step * (steps - 1);
-        Some(Part {
+        Some(Steps {
             start,
             step: self.step,
-            steps,
+            count: steps,
         })
     }
 
@@ -157,12 +149,6 @@ impl Schedule {
         let remaining = self.end.since(self.after).as_secs_f64();
         let seconds = remaining / (affordable * f64::from(self.steps_per_part));
         self.step = self.step.max(Duration::from_secs(seconds.ceil() as u64));
-    }
-}
-
-impl Part {
-    fn times(self) -> impl Iterator<Item = Timestamp> {
-        (0..self.steps).map(move |index| self.start + self.step * index)
     }
 }
 
@@ -199,10 +185,10 @@ impl Reader<'_> {
         let mut has_room = true;
         while has_room && let Some(part) = schedule.next_part() {
             let part_started = Instant::now();
-            if let Some([when, clear]) = self.read_part(&rule, part, replay.is_active()).await? {
+            if let Some(ranges) = self.read_part(&rule, part, replay.is_active()).await? {
                 let (rule, table) = (Arc::clone(&rule), Arc::clone(&table));
                 let advance = self.run(move || {
-                    let has_room = replay.advance(&rule, &table, [&when, &clear], part.times());
+                    let has_room = replay.advance(&rule, &table, &ranges, part.times());
                     (replay, has_room)
                 });
                 (replay, has_room) = advance.await?;
@@ -238,7 +224,7 @@ impl Reader<'_> {
     async fn read_part(
         &mut self,
         rule: &CompiledRule,
-        part: Part,
+        part: Steps,
         is_active: bool,
     ) -> Result<Option<[Ranges; 2]>, Error> {
         let request = Evaluate {

@@ -1,14 +1,15 @@
 //! Publishes the results of recording rules, and the `ALERTS` of alerting rules, on the bus.
 
 use crate::metrics::INCOMPLETE;
-use peermon_alert::{ALERTS, AlertRule, Element, Recording, Scope};
+use peermon_alert::{ALERTS, AlertRule, Coverage, Element, Recording, Scope};
 use peermon_model::Principal;
-use peermon_model::names::{INSTANCE, NAME_LABEL, NO_INSTANCE, RULES_INSTANCE};
-use peermon_model::{Kind, Point, Series, SeriesKey};
+use peermon_model::names::{MISSING_LABEL, NAME_LABEL, RECORD_LABEL, RULES_INSTANCE};
+use peermon_model::{Kind, LabelSet, Point, Series, SeriesId, SeriesKey, Timestamp};
 use peermon_runtime::{Context, SeriesSpec, now};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// If its rule fails or is slow, a series ends after these intervals, but not before Prometheus
 /// would stop returning it.
@@ -21,9 +22,24 @@ const QUERY_MARGIN: Duration = Duration::from_secs(5);
 /// The resolution of the times of samples.
 const TICK: Duration = Duration::from_millis(1);
 
-/// What each rule has published, by the name and scope of the rule.
+/// The series of all rules.
 #[derive(Debug, Default)]
-pub(crate) struct Recorder(BTreeMap<(String, Scope), Published>);
+pub(crate) struct Recorder {
+    /// By the name and scope of the rule.
+    rules: BTreeMap<(String, Scope), Published>,
+    handed_over: Vec<HandedOver>,
+}
+
+/// Recorded series that this node has left to another, whose result may never have had them.
+///
+/// They get end markers once that node has had the time to write its own samples. Queries ignore the
+/// marker of a series that another node has continued.
+#[derive(Debug)]
+struct HandedOver {
+    series: Vec<Arc<Series>>,
+    end: Timestamp,
+    due: Instant,
+}
 
 #[derive(Debug, Default)]
 struct Published {
@@ -35,8 +51,8 @@ struct Published {
 #[derive(Debug)]
 struct Recorded {
     series: Arc<Series>,
-    /// The instance that it was computed from, which the rule's labels can replace in its key.
-    instance: String,
+    /// The labels of the result, which the rule's can replace in its key.
+    labels: LabelSet,
 }
 
 impl Recorder {
@@ -52,9 +68,13 @@ impl Recorder {
             }
         }
 
-        let published = self.0.entry((name.into(), recording.rule.scope()));
+        let missing = recording
+            .missing
+            .clone()
+            .unwrap_or_else(|| self.missing_in_inputs(recording));
+        let published = self.rules.entry((name.into(), recording.rule.scope()));
         let published = published.or_default();
-        if let Err(error) = published.note_missing(cx, recording) {
+        if let Err(error) = published.note_missing(cx, recording, &missing) {
             problem = Some(error.to_string());
         }
         let published = &mut published.results;
@@ -63,15 +83,27 @@ impl Recorder {
         });
         // Ending the old series first makes room for the new ones.
         let ended = published.extract_if(.., |key, old| {
-            recording.coverage.contains(&old.instance) && !results.contains_key(key)
+            recording.coverage.includes(&recording.rule, &old.labels) && !results.contains_key(key)
         });
-        let markers = ended.map(
-            |(_, old)| match recording.continued.contains(&old.instance) {
-                true => Point::moved(old.series, now()),
-                false => Point::end(old.series, now()),
-            },
+        let series = Vec::from_iter(ended.map(|(_, old)| old.series));
+        let marker = if recording.is_handover {
+            Point::moved
+        } else {
+            Point::end
+        };
+        publish(
+            cx,
+            series
+                .iter()
+                .map(|series| marker(Arc::clone(series), now())),
         );
-        publish(cx, markers);
+        if recording.is_handover && recording.rule.is_recording() && !series.is_empty() {
+            self.handed_over.push(HandedOver {
+                series,
+                end: now() + recording.interval,
+                due: Instant::now() + 2 * recording.interval + QUERY_MARGIN,
+            });
+        }
 
         // A series keeps its producer, so one that a listener has changed starts again, just
         // before its new sample. It then stays untrusted, because windows still hold that sample.
@@ -93,8 +125,13 @@ impl Recorder {
                         time: recording.time,
                         value: element.value,
                     });
-                    let instance = element.labels.get(INSTANCE).unwrap_or(NO_INSTANCE).into();
-                    published.insert(key, Recorded { series, instance });
+                    published.insert(
+                        key,
+                        Recorded {
+                            series,
+                            labels: element.labels.clone(),
+                        },
+                    );
                 }
                 Err(error) => {
                     cx.count("alerts.dropped.series", 1);
@@ -104,6 +141,41 @@ impl Recorder {
         }
         publish(cx, points.into_iter());
         cx.set_problem(&component(name), problem);
+    }
+
+    /// Returns the nodes that were missing when this node recorded what a recording rule reads, or when
+    /// a query last gave that rule's other targets.
+    fn missing_in_inputs(&self, recording: &Recording) -> BTreeSet<String> {
+        let rule = &recording.rule;
+        let is_input = |name: &str| match name == metric(rule.rule()) {
+            true => recording.coverage != Coverage::ALL,
+            false => {
+                rule.is_recording() && rule.selectors().any(|selector| selector.matches_name(name))
+            }
+        };
+        let markers = self
+            .rules
+            .values()
+            .filter_map(|published| published.incomplete.as_ref());
+        markers
+            .filter(|series| is_input(series.key.label(RECORD_LABEL)))
+            .flat_map(|series| series.key.label(MISSING_LABEL).split(','))
+            .map(String::from)
+            .collect()
+    }
+
+    /// Writes the end markers of [`HandedOver`] series that are due.
+    pub(crate) fn end_abandoned(&mut self, cx: &Context) {
+        for old in self
+            .handed_over
+            .extract_if(.., |old| old.due <= Instant::now())
+        {
+            cx.bus.end_foreign(
+                old.series
+                    .iter()
+                    .map(|series| (Series::clone(series), old.end)),
+            );
+        }
     }
 
     /// Ends the series of the rules that are gone, or record under another name.
@@ -117,7 +189,7 @@ impl Recorder {
                     .any(|key| key.metric != metric(rule))
             })
         };
-        for ((name, _), published) in self.0.extract_if(.., is_outdated) {
+        for ((name, _), published) in self.rules.extract_if(.., is_outdated) {
             publish(
                 cx,
                 published
@@ -136,14 +208,15 @@ impl Published {
         &mut self,
         cx: &Context,
         recording: &Recording,
+        missing: &BTreeSet<String>,
     ) -> Result<(), peermon_api::Error> {
-        let Some(missing) = &recording.missing else {
+        if missing.is_empty() && self.incomplete.is_none() {
             return Ok(());
-        };
+        }
         let named = missing.iter().take(MISSING_NAMED_MAX);
         let named = Vec::from_iter(named.map(String::as_str)).join(",");
         let labels = [metric(recording.rule.rule()), &named, &cx.host.name()];
-        // It expires if the rule's next results need no query.
+        // It expires if the rule's next query fails.
         let ttl = recording.interval * 2 + QUERY_MARGIN;
         let spec = SeriesSpec::of(&INCOMPLETE, RULES_INSTANCE, &labels, ttl);
 
@@ -174,20 +247,21 @@ pub(crate) fn metric(rule: &AlertRule) -> &str {
 
 /// Ends the series that the previous evaluator left, unless `is_continued` accepts them.
 fn end_inherited(cx: &Context, recording: &Recording, is_continued: impl Fn(&SeriesKey) -> bool) {
-    for element in &recording.previous {
-        let key = key(recording, element);
-        if is_continued(&key) {
-            continue;
-        }
-        // The bus takes no marker for a series without a sample, so the value comes once more.
-        if let Ok(series) = register(cx, recording, key, element) {
-            let last = Point {
-                series: Arc::clone(&series),
-                time: recording.time - TICK,
-                value: element.value,
-            };
-            publish(cx, [last, Point::end(series, recording.time)].into_iter());
-        }
+    let series = recording.previous.iter().map(|element| Series {
+        id: SeriesId(0),
+        key: key(recording, element),
+        unit: element.unit,
+        kind: Kind::Gauge,
+        has_own_time: false,
+        producer: Some(Principal::Rule(recording.rule.name().into())),
+    });
+    let ends = Vec::from_iter(
+        series
+            .filter(|series| !is_continued(&series.key))
+            .map(|series| (series, recording.time)),
+    );
+    if !ends.is_empty() {
+        cx.bus.end_foreign(ends);
     }
 }
 

@@ -20,6 +20,8 @@ use tokio::time::Instant;
 
 /// The rules that read stores at once, so that they leave room for the queries of people.
 const READS_MAX: usize = 2;
+/// A read that takes longer is waiting for another node, and gives up its turn.
+const READ_TURN: Duration = Duration::from_secs(1);
 /// The least time between writes, for alerts that change continuously, and that after a failure.
 const WRITE_PAUSE: Duration = Duration::from_millis(100);
 const WRITE_RETRY: Duration = Duration::from_secs(10);
@@ -171,6 +173,17 @@ impl Service {
         events::record_attempt(&self.cx, &notification, fate);
     }
 
+    /// Runs a rule's reads in their turn.
+    async fn read<T>(&self, work: impl Future<Output = T>) -> T {
+        let permit = self.reads.acquire().await;
+        let mut work = std::pin::pin!(work);
+        if let Ok(result) = tokio::time::timeout(READ_TURN, &mut work).await {
+            return result;
+        }
+        drop(permit);
+        work.await
+    }
+
     pub(crate) fn execute(self: &Arc<Self>, outputs: Vec<Output>) {
         for output in outputs {
             self.cx.spawn(Arc::clone(self).perform(output));
@@ -218,18 +231,22 @@ impl Service {
                 self.update(|alerter, moment| alerter.handle_probe(moment, &receiver, outcome));
             }
             Output::FillWindows(request) => {
-                let _permit = self.reads.acquire().await;
                 let filling = evaluate::fill_windows(cx, &request, |window, series| {
-                    self.with(|alerter, _| alerter.handle_window(&request, window, series));
+                    self.with(|alerter, _| alerter.handle_window(&request.rule, window, series));
                 });
-                if let Err(error) = panic::catch_async(Box::pin(filling)).await {
+                if let Err(error) = self.read(panic::catch_async(Box::pin(filling))).await {
                     tracing::warn!(%error, "cannot fill the windows of a rule");
                 }
                 self.update(|alerter, _| alerter.handle_windows_filled(&request));
             }
             Output::Evaluate(request) => {
-                let _permit = self.reads.acquire().await;
-                let result = panic::catch_async(Box::pin(evaluate::observe(cx, &request))).await;
+                if request.is_takeover {
+                    tracing::debug!(rule = request.rule.name(), instances = ?request.instances, "replaying a rule");
+                }
+                let reading = evaluate::observe(cx, &request, |window, series| {
+                    self.with(|alerter, _| alerter.handle_window(&request.rule, window, series));
+                });
+                let result = self.read(panic::catch_async(Box::pin(reading))).await;
                 let result = result.unwrap_or_else(|error| {
                     Err(Error::Unavailable(format!("the evaluation {error}")))
                 });

@@ -98,6 +98,15 @@ pub(crate) fn routings(receivers: BTreeMap<String, AlertReceiver>) -> BTreeMap<S
     routings.collect()
 }
 
+fn rule_times(cx: &Context) -> BTreeMap<String, peermon_model::Timestamp> {
+    let settings = cx.settings.watch();
+    let settings = settings.borrow();
+    let times = settings.0.iter().filter_map(|(key, setting)| {
+        Some((key.strip_prefix(RULES.as_str())?.into(), setting.time))
+    });
+    times.collect()
+}
+
 pub(crate) fn policy(cx: &Context) -> Policy {
     let removed = list(cx, FORGOTTEN).into_keys();
     let roster = list(cx, ROSTER).into_iter();
@@ -110,6 +119,7 @@ pub(crate) fn policy(cx: &Context) -> Policy {
         removed: removed.filter_map(|key| key.parse().ok()).collect(),
         replaced: replaced.filter_map(|(key, _)| key.parse().ok()).collect(),
         rules: rules(cx),
+        rule_times: rule_times(cx),
         receivers: routings(receivers(cx)),
         routing: routing(cx),
         silences: silences(cx),

@@ -3,10 +3,11 @@
 //! A selector is first looked up on the local bus, which needs no request to other nodes, and then in
 //! the history of the cluster. Only a complete answer shows that it matches nothing.
 
+use crate::evaluate::copied_nodes;
 use crate::{settings, validate};
 use parking_lot::Mutex;
 use peermon_alert::{AlertRule, CompiledRule, MEMBER_METRICS, default_rules};
-use peermon_api::query::{LabelList, LabelListing, ListLabels};
+use peermon_api::query::{Evaluate, LabelList, LabelListing, ListLabels};
 use peermon_model::names::{NAME_LABEL, PUSHED_BY, Quoted};
 use peermon_model::{LabelSet, Matcher, Selector, Timestamp, rendezvous};
 use peermon_promql::matches_series;
@@ -227,6 +228,7 @@ struct Search<'a> {
     /// Whether each selector has had a series since a time. `None` is unknown.
     found: BTreeMap<(String, Timestamp), Option<bool>>,
     start: Timestamp,
+    has_all_history: Option<bool>,
 }
 
 impl<'a> Search<'a> {
@@ -238,6 +240,7 @@ impl<'a> Search<'a> {
             is_before_apply: false,
             found: BTreeMap::new(),
             start: now(),
+            has_all_history: None,
         }
     }
 
@@ -386,11 +389,47 @@ impl<'a> Search<'a> {
 
         let found = match self.values(selector, NAME_LABEL, from, 1).await {
             Some(list) if !list.values.is_empty() => Some(true),
-            Some(list) if list.warnings.is_empty() => Some(false),
-            _ => None,
+            Some(list) => {
+                (list.warnings.is_empty() || self.has_all_history().await).then_some(false)
+            }
+            None => None,
         };
         self.found.insert(key, found);
         found
+    }
+
+    /// Returns whether each node that does not answer has a copy of its history, or has none in the period.
+    async fn has_all_history(&mut self) -> bool {
+        if self.has_all_history.is_none() {
+            self.has_all_history = Some(
+                self.find_missing_history()
+                    .await
+                    .is_ok_and(|names| names.is_empty()),
+            );
+        }
+        self.has_all_history == Some(true)
+    }
+
+    async fn find_missing_history(&self) -> Result<BTreeSet<String>, peermon_api::Error> {
+        let answer = self
+            .cx
+            .call(&Evaluate {
+                query: r#"count(last_over_time(up{job="node"}[1m]))"#.into(),
+                ..Evaluate::default()
+            })
+            .await?;
+        let mut names = BTreeSet::from_iter(answer.unanswered.into_iter().map(|entry| entry.node));
+        for node in self
+            .cx
+            .host
+            .table()
+            .nodes
+            .iter()
+            .filter(|node| !is_live(node) && node.in_state > HISTORY)
+        {
+            names.remove(node.record.name.as_str());
+        }
+        Ok(&names - &copied_nodes(self.cx, &names, self.start - HISTORY).await?)
     }
 
     async fn values(

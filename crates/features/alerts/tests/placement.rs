@@ -8,7 +8,7 @@ use peermon_history::api::SqlQuery;
 use peermon_model::names::{JOB, SOURCE_UP};
 use peermon_model::{Kind, Point, Principal, SeriesKey, Unit};
 use peermon_runtime::testing::{Cluster, eventually};
-use peermon_runtime::{Context, FirstPoll, SeriesSpec, now};
+use peermon_runtime::{Context, SeriesSpec, now};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -146,12 +146,7 @@ async fn recorded_series_ends_although_the_next_poller_gets_no_samples() -> Resu
     eventually("the end of the input", async || has_ended(when).await).await;
     assert!(has_ended("db:used").await.is_none());
 
-    let failed = FirstPoll {
-        key: SeriesKey::new("db:9100", SOURCE_UP),
-        time: now(),
-        is_up: false,
-    };
-    cluster.node(2).first_polls.send(failed.into()).ok();
+    poll(&cluster.node(2), ["db:9100", "db", SOURCE_UP], 0, 0.0);
     eventually("the end of the result", async || has_ended("db:used").await).await;
     Ok(())
 }
@@ -160,8 +155,8 @@ async fn recorded_series_ends_although_the_next_poller_gets_no_samples() -> Resu
 async fn result_that_was_recorded_without_a_node_keeps_its_warning() -> Result<(), Error> {
     let cluster = cluster();
     let cx = cluster.node(0);
-    poll(&cluster.node(0), ["web:9100", "web", "used"], 0, 5.0);
-    poll(&cluster.node(1), ["db:9100", "db", "used"], 0, 95.0);
+    poll(&cluster.node(0), ["n0", "node", "used"], 0, 5.0);
+    poll(&cluster.node(1), ["n1", "node", "used"], 0, 95.0);
     let rules = json!({
         "sum": {"when": "sum(used)", "record": "all:used", "interval": 1},
         "twice": {"when": "2 * all:used", "record": "all:twice", "interval": 1},
@@ -227,16 +222,7 @@ async fn recorded_series_ends_if_its_input_has_while_the_poller_restarted() -> R
     eventually("the end of the input", async || has_ended(when).await).await;
 
     let poller = cluster.restart(1);
-    poll(&poller, ["db:9100", "db", "other"], 0, 1.0);
-    eventually("the end of the result", async || {
-        let first = FirstPoll {
-            key: SeriesKey::new("db:9100", SOURCE_UP),
-            time: now(),
-            is_up: true,
-        };
-        poller.first_polls.send(first.into()).ok();
-        has_ended("db:used").await
-    })
-    .await;
+    poll(&poller, ["db:9100", "db", SOURCE_UP], 0, 1.0);
+    eventually("the end of the result", async || has_ended("db:used").await).await;
     Ok(())
 }

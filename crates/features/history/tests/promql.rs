@@ -469,6 +469,7 @@ async fn rollups_are_read_only_where_samples_have_expired() -> TestResult {
     assert_eq!(values(&cx.call(&ended).await?), [1.0; 61]);
 
     let window = ReadWindow {
+        from_all_nodes: false,
         selector: "ended".parse().expect("a selector"),
         start: (start + 10 * HOUR) * 1000,
         end: (start + 11 * HOUR) * 1000,

@@ -11,7 +11,7 @@ use peermon_api::query::Evaluate;
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, SOURCE_LABEL, SOURCE_UP, UP, VIA_LABEL};
 use peermon_model::{Labels, Principal, Selector, Series, SeriesId, SeriesKey, Timestamp};
 use peermon_runtime::{Context, FirstPoll};
-use peermon_targets::Summary;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,11 +30,9 @@ const RETRIES: [Duration; 3] = [
     Duration::from_mins(2),
 ];
 
-/// What this node has ended lately, and the targets whose other instances it still has to find.
+/// The targets whose other instances this node still has to find.
 #[derive(Default)]
 pub(crate) struct Endings {
-    /// The instances that it has ended, and when it ended the last.
-    ended: Mutex<Option<(Summary, Instant)>>,
     takeovers: Mutex<Vec<Takeover>>,
     has_takeovers: Notify,
 }
@@ -52,25 +50,8 @@ struct Takeover {
 }
 
 impl Endings {
-    /// Returns the instances that this node has ended lately. While it advertises them as its
-    /// targets, their alerts can be closed, also those of a dead poller.
-    pub(crate) fn instances(&self) -> Option<Summary> {
-        let ended = self
-            .ended
-            .lock()
-            .filter(|(_, time)| time.elapsed() < RETENTION);
-        ended.map(|(instances, _)| instances)
-    }
-
-    /// Adds to [`Endings::instances`].
-    pub(crate) fn note(&self, ended: &Summary) {
-        let mut instances = self.instances().unwrap_or_default();
-        instances.merge(ended);
-        *self.ended.lock() = Some((instances, Instant::now()));
-    }
-
     /// Ends the instance whose `source.up` has this key at `time`, unless this node has that series.
-    fn end(&self, cx: &Context, key: SeriesKey, time: Timestamp) {
+    fn end(cx: &Context, key: SeriesKey, time: Timestamp) {
         let source = key.label(SOURCE_LABEL);
         tracing::debug!(source, target = key.target, "ending");
         let mut keys = vec![key.clone()];
@@ -90,18 +71,14 @@ impl Endings {
         });
         cx.bus.end_foreign(series.map(|series| (series, time)));
 
-        let mut instance = Summary::default();
-        instance.insert(&key.target);
-        self.note(&instance);
-        let is_up = false;
-        let poll = FirstPoll { key, time, is_up };
+        let poll = FirstPoll { key, time };
         cx.first_polls.send(Arc::new(poll)).ok();
     }
 
     /// Ends a target that this node does not poll, with its other instances. `key` is that of its
     /// `source.up`.
     pub(crate) fn end_target(&self, cx: &Context, spec: &Spec, key: SeriesKey, time: Timestamp) {
-        self.end(cx, key.clone(), time);
+        Endings::end(cx, key.clone(), time);
         self.add(spec, key, time, true);
     }
 
@@ -128,8 +105,8 @@ impl Endings {
         }
     }
 
-    /// Searches for the instances of [`Endings::take_over`]. Notifies `changed` after ending any.
-    pub(crate) async fn run(&self, cx: &Context, changed: &Notify) {
+    /// Searches for the instances of [`Endings::take_over`].
+    pub(crate) async fn run(&self, cx: &Context) {
         loop {
             if self.takeovers.lock().is_empty() {
                 self.has_takeovers.notified().await;
@@ -140,8 +117,8 @@ impl Endings {
                 continue;
             }
 
-            let is_complete = self.end_lacking(cx, &due).await;
-            changed.notify_one();
+            let is_complete = Endings::end_lacking(cx, &due).await;
+
             for mut takeover in due {
                 takeover.searches += 1;
                 if !is_complete && takeover.searches <= RETRIES.len() {
@@ -152,7 +129,7 @@ impl Endings {
     }
 
     /// Returns whether all nodes have answered.
-    async fn end_lacking(&self, cx: &Context, takeovers: &[Takeover]) -> bool {
+    async fn end_lacking(cx: &Context, takeovers: &[Takeover]) -> bool {
         let sources = BTreeSet::from_iter(takeovers.iter().map(|one| one.key.label(SOURCE_LABEL)));
         let selector = Selector::named(SOURCE_UP).with_one_of(SOURCE_LABEL, sources.into_iter());
         let request = Evaluate {
@@ -184,7 +161,7 @@ impl Endings {
             for takeover in by_origin.get(&origin).into_iter().flatten() {
                 let key = takeover.key_for(labels);
                 if !own.contains(&key) {
-                    self.end(cx, key, takeover.time);
+                    Endings::end(cx, key, takeover.time);
                 }
             }
         }

@@ -9,14 +9,13 @@ use crate::kinds;
 use crate::source::{self, Source};
 use crate::spec::Spec;
 use parking_lot::Mutex;
+use peermon_model::{Timestamp, rendezvous};
 use peermon_runtime::{Context, panic};
 use peermon_targets::Summary;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::{
-    Instant, MissedTickBehavior, interval, interval_at, sleep, sleep_until, timeout,
-};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, sleep_until, timeout};
 
 /// Polls that run at once.
 const POLLS_MAX: usize = 64;
@@ -24,6 +23,12 @@ const POLLS_MAX: usize = 64;
 /// their own limit, so that dead targets cannot delay the others. Most only hold a socket.
 const SLOW_POLLS_MAX: usize = 2_048;
 const SLOW_POLL: Duration = Duration::from_millis(500);
+/// The first poll waits for the target's phase if that comes within this part of an interval, and
+/// within this time. A rate over two samples so close together would be noise.
+const CLOSE_POLL_DIVISOR: u32 = 4;
+const FIRST_POLL_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Spreads the phases of targets with similar names, by Fibonacci hashing.
+const PHASE_MIXER: u64 = 0x9e37_79b9_7f4a_7c15;
 /// The time between publications of a listener's samples.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for a listener to bind before it is reported as working.
@@ -120,11 +125,15 @@ impl Runner {
             Some(cx.clone()),
             Arc::clone(&pool.jobs),
         );
-        // An alert that the first poll ends must not look as if its target had moved away.
+
         let mut targets = Summary::default();
         if let Some(previous) = previous {
             env.buffer().inherit(&mut previous.env.buffer());
             targets = previous.state().1;
+            if !env.spec().is_listener() && env.spec().job == previous.env.spec().job {
+                // Only the next poll shows which of the remaining series have ended.
+                previous.env.buffer().hand_over();
+            }
         }
         let status = Status {
             view: SourceView::default(),
@@ -181,15 +190,16 @@ impl Runner {
     }
 
     async fn poll(&self, source: &mut dyn Source, delay: Duration) {
-        let period = self.env.spec().interval;
         sleep(delay).await;
-        let mut ticks = interval(period);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let wait = self.time_until_next_poll(Duration::ZERO);
+        if wait < self.env.spec().interval / CLOSE_POLL_DIVISOR && wait < FIRST_POLL_WAIT_MAX {
+            sleep(wait).await;
+        }
 
         let mut has_failed = false;
         let mut is_first = self.env.buffer().last_polls().next().is_none();
         loop {
-            ticks.tick().await;
+            let start = Instant::now();
             // A check that times out reports its target as down, but does not fail.
             let previous = self.status.lock().view.duration.unwrap_or_default();
             let is_slow = has_failed || previous >= self.env.spec().timeout.as_secs_f64();
@@ -199,6 +209,32 @@ impl Runner {
             if std::mem::take(&mut is_first) {
                 self.announce_first_poll();
             }
+            sleep(self.time_until_next_poll(start.elapsed())).await;
+        }
+    }
+
+    /// Returns the time until the next poll, if the last one began `elapsed` ago.
+    ///
+    /// A scrape has the same phase on every node, so that a change of poller does not move its samples.
+    fn time_until_next_poll(&self, elapsed: Duration) -> Duration {
+        let spec = self.env.spec();
+        let position = match spec.scrape {
+            Some(_) => {
+                let phase = rendezvous::hash(self.target.instance().unwrap_or(&spec.name));
+                let phase = Duration::from_millis(phase.wrapping_mul(PHASE_MIXER) >> 32);
+                peermon_runtime::now().since(Timestamp(0)) + phase
+            }
+            None => elapsed,
+        };
+        let wait = spec.interval
+            - Duration::from_nanos((position.as_nanos() % spec.interval.as_nanos()) as u64);
+        // A timer that ends just before the wall clock's tick must not cause a second poll.
+        let is_same_tick = !elapsed.is_zero()
+            && elapsed + wait < spec.interval.min(FIRST_POLL_WAIT_MAX) / CLOSE_POLL_DIVISOR;
+        if is_same_tick {
+            wait + spec.interval
+        } else {
+            wait
         }
     }
 

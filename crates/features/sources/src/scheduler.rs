@@ -83,7 +83,7 @@ struct Task<T> {
 #[derive(Default)]
 struct Plan {
     polls: BTreeMap<TargetId, (Target, Spec)>,
-    /// The targets of other nodes, whose series continue there.
+    /// The targets of other nodes, whose series continue there once those are running.
     elsewhere: BTreeSet<TargetId>,
     /// The instance and job of each target that no running node may poll.
     unpolled: BTreeSet<(String, String)>,
@@ -117,7 +117,7 @@ impl Scheduler {
         let mut table = cx.host.table_changes();
         let _endings = AbortOnDropHandle::new(peermon_platform::spawn({
             let (cx, pool) = (cx.clone(), Arc::clone(&pool));
-            async move { pool.endings.run(&cx, &pool.changed).await }
+            async move { pool.endings.run(&cx).await }
         }));
         let mut has_new_jobs = true;
         loop {
@@ -156,7 +156,10 @@ impl Scheduler {
         let jobs = self.manager.jobs();
         let mechanisms = jobs.values().flat_map(|job| &job.mechanisms);
         let wanted = mechanisms.map(|one| (one.key.clone(), one.nodes.clone()));
-        let has_movable = jobs.values().any(|job| job.spec.has_one_owner());
+        let movable = jobs.values().filter(|job| job.spec.has_one_owner());
+        let movable = BTreeSet::from_iter(movable.map(|job| job.name().to_string()));
+        let has_movable = !movable.is_empty();
+        self.manager.cx.movable_sources.send_replace(movable);
         let pins = has_movable.then(|| (PINS_KEY.into(), Some(NodeSelector::all())));
         let wanted = wanted.chain(pins);
         self.manager.discovery.set_wanted(&wanted.collect());
@@ -242,8 +245,6 @@ impl Scheduler {
             if plan.elsewhere.contains(id) {
                 runner.env.buffer().hand_over();
                 self.removed.handle_handover(id.clone());
-            } else if !plan.polls.contains_key(id) && !runner.state().1.is_empty() {
-                self.pool.endings.note(&runner.state().1);
             }
             plan.polls.contains_key(id)
         });
@@ -382,7 +383,7 @@ impl Scheduler {
 
     /// Advertises the targets, and shows what has failed in `peermon status`.
     fn report(&mut self) {
-        let mut summary = self.pool.endings.instances();
+        let mut summary = None::<Summary>;
         let mut failed = BTreeSet::new();
         for ((name, _), task) in &self.polls {
             let (state, targets) = task.subject.state();
@@ -450,9 +451,12 @@ impl Plan {
                 if let Some(access) = placement.access(target, me) {
                     plan.polls
                         .insert(id, (target.clone(), spec_for(job, target, access)));
-                } else if running.contains(&id) && placement.has_successor() {
+                    continue;
+                }
+                if running.contains(&id) && job.spec.has_one_owner() {
                     plan.elsewhere.insert(id);
-                } else if placement.lacks_poller() {
+                }
+                if placement.lacks_poller() {
                     let label = |name| target.labels.get(name).unwrap_or_default().to_string();
                     plan.unpolled.insert((label(INSTANCE), label(JOB)));
                 }

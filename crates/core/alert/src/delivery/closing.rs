@@ -3,33 +3,32 @@
 //! That takes another node's reading, or a statement: that a node was removed, renamed or
 //! reinstalled, or that a rule was removed. Not knowing a node closes nothing for a week.
 
+use super::orphans::Orphans;
 use super::posted::POSTED_LIFETIME;
 use super::sync::Links;
 use super::view::View;
-use crate::active::ActiveRule;
+use crate::active::WARM_UP;
 use crate::describe::Cause;
 use crate::episode::{End, Episode, EpisodeId, Kind, UNREACHABLE};
 use crate::log::{Log, RETENTION};
 use crate::moment::is_live;
-use crate::rule::Scope;
+use crate::protocol::Output;
+use crate::rule::{CompiledRule, Scope};
 use crate::rules::Rules;
-use crate::setting::Unpolled;
-use crate::summary::Summary;
-use peermon_model::names::NO_INSTANCE;
+use std::sync::Arc;
+
 use peermon_model::{Instant, MemberState, NodeEntry, NodeId, Timestamp};
-use peermon_targets::Summary as Polled;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Time for another node to take over a target or a rule, and to evaluate it.
-const HANDOVER: Duration = Duration::from_secs(30);
-/// How long an alert stays open while the rules of its target's new poller fail.
-const RESULTS_WAIT: Duration = Duration::from_mins(15);
+/// Time for a node that has lost its state to collect its own metrics, and to evaluate them.
+const FIRST_READING: Duration = Duration::from_secs(30);
 /// Time for this node's table to agree with those of the others.
 const TABLE_LAG: Duration = Duration::from_secs(3);
 /// Time for a new rule to reach this node.
 const SETTINGS_LAG: Duration = Duration::from_secs(45);
-/// How long a minority waits before it closes an alert about the whole cluster.
+/// How long a minority waits before it closes an alert that counts members.
 const MINORITY_WAIT: Duration = Duration::from_mins(15);
 /// How long the alerts of an ephemeral node outlast its entry in the table.
 const EPHEMERAL_WAIT: Duration = Duration::from_mins(10);
@@ -39,17 +38,14 @@ pub(super) struct Closer {
     unobserved: BTreeMap<EpisodeId, Absence>,
     /// The names of the alerts whose rules this node has seen being removed.
     removed_rules: BTreeSet<String>,
-    pub(super) unpolled: Unpolled,
+    pub(super) orphans: Orphans,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Absence {
     /// Since when the origin has had no reading.
     since: Instant,
-    /// Since when no other node has had the alert either, even as pending.
-    alone_since: Instant,
-    /// The node that took over, if the alert was last seen to be pending there.
-    pending_on: Option<NodeId>,
+
     /// Since when the table has lacked the origin or the subject.
     unlisted_since: Option<Instant>,
 }
@@ -62,16 +58,10 @@ pub(super) struct Evidence<'a, 'v> {
     pub(super) links: &'a Links,
     /// The IDs of the pending and firing alerts that follow from this node's table.
     pub(super) table_alerts: &'a BTreeSet<&'a str>,
-    /// The IDs of all alerts that are pending on this node.
-    pub(super) own_pending: &'a BTreeSet<&'a str>,
-}
-
-/// The result of [`Closer::judge`].
-#[derive(Default)]
-pub(super) struct Judgement {
-    pub(super) ends: Vec<(EpisodeId, End)>,
-    /// The nodes whose pending alerts would decide other episodes.
-    pub(super) to_ask: BTreeSet<NodeId>,
+    /// Whether this node is a sender or keeper.
+    pub(super) is_holder: bool,
+    /// The IDs of the alerts that fire on this node, whose rules will end them.
+    pub(super) own_firing: &'a BTreeSet<&'a str>,
 }
 
 /// When an episode ended, and why unless it recovered.
@@ -85,38 +75,25 @@ impl Closer {
 
     /// Returns the ends of the episodes that can be closed now. Those of other nodes are judged only
     /// if this node follows them.
-    pub(super) fn judge(&mut self, evidence: &Evidence<'_, '_>, follows_others: bool) -> Judgement {
+    pub(super) fn judge(
+        &mut self,
+        evidence: &Evidence<'_, '_>,
+        follows_others: bool,
+        outputs: &mut Vec<Output>,
+    ) -> Vec<(EpisodeId, End)> {
         let view = evidence.view;
         let now = view.now();
         let previous = std::mem::take(&mut self.unobserved);
-        let mut judgement = Judgement::default();
+        let mut ends = Vec::new();
+        let mut orphans = Vec::new();
         for episode in evidence.log.episodes().filter(|episode| episode.is_open()) {
             if evidence.is_observed(episode) || !(follows_others || episode.id.origin == view.me())
             {
                 continue;
             }
             let old = previous.get(&episode.id);
-            let is_alone = !evidence
-                .others(episode)
-                .any(|other| other.is_open() && evidence.is_observed(other));
-            let successors = if is_alone {
-                evidence.successors(episode)
-            } else {
-                Vec::new()
-            };
-            let pending = successors
-                .iter()
-                .find(|node| evidence.is_pending_on(node, episode) == Some(true));
-            let pending_on = pending.map(|node| node.record.id);
-            let remote = successors
-                .iter()
-                .filter(|node| node.record.id != view.me() && has_pending(node));
-            judgement.to_ask.extend(remote.map(|node| node.record.id));
-            let is_alone = is_alone && pending_on.is_none();
             let absence = Absence {
-                pending_on: pending_on.or(old.filter(|_| is_alone).and_then(|old| old.pending_on)),
                 since: old.map_or(now, |old| old.since),
-                alone_since: old.filter(|_| is_alone).map_or(now, |old| old.alone_since),
                 unlisted_since: (!view.is_listed(episode))
                     .then(|| old.and_then(|old| old.unlisted_since).unwrap_or(now)),
             };
@@ -129,16 +106,23 @@ impl Closer {
                     .is_none()
                     .then(|| time.since(episode.fired));
                 let end = end_of(view, episode, reason, audible);
-                judgement.ends.push((
+                ends.push((
                     episode.id,
                     End {
                         time: time.max(episode.fired),
                         ..end
                     },
                 ));
+            } else if evidence.is_orphan(episode) {
+                orphans.extend(evidence.rule_of(episode).map(|rule| (episode, rule)));
             }
         }
-        judgement
+        self.orphans.follow(
+            &evidence.rules.round(&view.moment, view.uptime),
+            &orphans,
+            outputs,
+        );
+        ends
     }
 
     fn verdict(
@@ -169,24 +153,29 @@ impl Closer {
         match episode.kind {
             Kind::Own => {
                 let cause = evidence.judge_own(episode, absence);
-                let own_recovery = evidence
+                // Several nodes can each poll a target that never moves.
+                let is_about_origin = episode
+                    .subject
+                    .is_some_and(|subject| subject.node == episode.id.origin);
+                let recovery = evidence
                     .recovery(episode)
-                    .filter(|_| episode.id.origin == view.me());
-                own_recovery.or(cause.map(|cause| (view.moment.wall, Some(cause))))
+                    .filter(|_| episode.id.origin == view.me() || !is_about_origin);
+                recovery.or(cause.map(|cause| (view.moment.wall, Some(cause))))
             }
             Kind::Posted => evidence.recovery(episode).or_else(|| {
                 let has_expired = now - absence.since >= POSTED_LIFETIME;
                 has_expired.then_some((view.moment.wall, Some(Cause::MissingData)))
             }),
             Kind::Member => evidence.judge_member(episode, absence),
-            Kind::Target if self.unpolled.includes(&episode.alert) => evidence.recovery(episode),
-            Kind::Target => evidence
-                .recovery(episode)
-                .or_else(|| evidence.judge_target(episode, absence)),
-            Kind::Cluster if !evidence.sees_cluster() => None,
-            Kind::Cluster => evidence
-                .recovery(episode)
-                .or_else(|| evidence.judge_cluster(episode, absence)),
+            Kind::Target | Kind::Cluster if evidence.rule_of(episode).is_none() => {
+                (now - absence.since >= SETTINGS_LAG)
+                    .then_some((view.moment.wall, Some(Cause::RuleChanged)))
+            }
+            Kind::Target | Kind::Cluster => evidence.recovery(episode).or_else(|| {
+                self.orphans
+                    .end(&episode.id)
+                    .filter(|_| evidence.is_orphan(episode))
+            }),
         }
     }
 }
@@ -197,6 +186,27 @@ impl Evidence<'_, '_> {
         let is_reachable =
             episode.kind == Kind::Own || self.links.unreachable_for(self.view, origin).is_none();
         episode.is_observed && self.view.is_up(origin) && is_reachable
+    }
+
+    fn is_observed_elsewhere(&self, episode: &Episode) -> bool {
+        self.others(episode)
+            .any(|other| other.is_open() && self.is_observed(other))
+    }
+
+    /// Returns whether it is for this node to decide an unobserved episode by a query.
+    fn is_orphan(&self, episode: &Episode) -> bool {
+        matches!(episode.kind, Kind::Target | Kind::Cluster)
+            && self.is_holder
+            && self.view.uptime >= WARM_UP
+            && !self.is_observed_elsewhere(episode)
+            && !self.own_firing.contains(episode.alert.id.as_str())
+    }
+
+    fn rule_of(&self, episode: &Episode) -> Option<&Arc<CompiledRule>> {
+        let mut rules = self.rules.iter().map(crate::ActiveRule::rule);
+        rules.find(|rule| {
+            rule.name() == episode.rule && rule.scope() != Scope::Members && !rule.is_recording()
+        })
     }
 
     /// Returns the other episodes of the same alert.
@@ -298,109 +308,22 @@ impl Evidence<'_, '_> {
         is_news.then(|| (now - node.in_state.min(view.uptime), None))
     }
 
-    fn judge_target(&self, episode: &Episode, absence: Absence) -> Option<Verdict> {
-        let view = self.view;
-        let origin = episode.id.origin;
-        let successors = self.successors(episode);
-        if !successors.is_empty() {
-            return self.judge_successors(episode, absence, &successors);
-        }
-
-        let elapsed = view.now() - absence.alone_since;
-        let is_polled = pollers(view, episode).next().is_some();
-        let cause = match view.is_up(origin) {
-            true if is_polled => {
-                // A rule that still has the alert is waiting for its data, and will end it itself.
-                let rules = self.rules.named(&episode.alert.name);
-                let is_kept =
-                    (rules.flat_map(ActiveRule::alerts)).any(|one| one.id == episode.alert.id);
-                (origin == view.me() && !is_kept).then_some(Cause::MissingData)?
-            }
-            true => Cause::MissingData,
-            false => self
-                .departure(episode, origin)
-                .filter(|cause| *cause != Cause::NodeRenamed)?,
-        };
-        self.has_had_time(episode, elapsed)
-            .then_some((view.moment.wall, Some(cause)))
-    }
-
-    fn judge_cluster(&self, episode: &Episode, absence: Absence) -> Option<Verdict> {
-        let mut rules = self.rules.named(&episode.alert.name);
-        if rules.any(|rule| rule.error().is_some()) {
-            return None;
-        }
-        self.judge_successors(episode, absence, &self.successors(episode))
-    }
-
-    /// Returns the nodes that may now evaluate the alert in place of its origin.
-    fn successors(&self, episode: &Episode) -> Vec<&NodeEntry> {
-        match episode.kind {
-            Kind::Target => pollers(self.view, episode)
-                .filter(|node| node.record.id != episode.id.origin)
-                .collect(),
-            Kind::Cluster => Vec::from_iter(self.rules.owner().and_then(|id| self.view.node(id))),
-            Kind::Member | Kind::Posted | Kind::Own => Vec::new(),
-        }
-    }
-
-    /// An alert has recovered if it is not even pending on the nodes that took over.
-    fn judge_successors(
-        &self,
-        episode: &Episode,
-        absence: Absence,
-        successors: &[&NodeEntry],
-    ) -> Option<Verdict> {
-        let view = self.view;
-        let elapsed = view.now() - absence.alone_since;
-        let are_current = successors
-            .iter()
-            .all(|node| self.links.is_current(view, node));
-        let is_absent = successors
-            .iter()
-            .all(|node| self.is_pending_on(node, episode) == Some(false));
-        let has_ended_there = successors
-            .iter()
-            .any(|node| Some(node.record.id) == absence.pending_on);
-        // A new poller reads the past of its windows from the other nodes. While it says that it
-        // cannot, it does not know whether the alert holds.
-        let has_past =
-            episode.kind == Kind::Target && !successors.iter().any(|node| lacks_results(node));
-        if episode.kind == Kind::Target && !has_past && elapsed < RESULTS_WAIT {
-            return None;
-        }
-        let wait = match has_past {
-            true => Duration::ZERO,
-            false => self.longest(episode, evaluation_time),
-        };
-        let has_reading = has_ended_there || elapsed > HANDOVER + wait;
-        let has_recovered = (is_absent && has_reading && elapsed >= TABLE_LAG)
-            || self.has_had_time(episode, elapsed);
-        (are_current && has_recovered).then_some((view.moment.wall, None))
-    }
-
-    fn is_pending_on(&self, node: &NodeEntry, episode: &Episode) -> Option<bool> {
-        let alert = &episode.alert;
-        if node.record.id != self.view.me() {
-            return self.links.is_pending_on(self.view.now(), node, &alert.id);
-        }
-        Some(self.own_pending.contains(alert.id.as_str()))
-    }
-
-    /// Returns the recovery that another node has read, unless some node still has the alert.
+    /// Returns the end that another node has read, unless some node still has the alert.
     fn recovery(&self, episode: &Episode) -> Option<Verdict> {
-        if self
-            .others(episode)
-            .any(|other| other.is_open() && self.is_observed(other))
-        {
+        if self.is_observed_elsewhere(episode) {
             return None;
         }
         let same = self
             .others(episode)
             .filter(|other| episode.is_same_event(other) && other.witnesses.is_empty());
         let ends = same.filter_map(|other| other.end.as_ref());
-        let recoveries = ends.filter(|end| end.reason.is_none() && end.time > episode.fired);
-        recoveries.map(|end| (end.time, None)).next()
+        let causes = [None, Some(Cause::MissingData), Some(Cause::MissingNode)];
+        ends.filter(|end| end.time > episode.fired).find_map(|end| {
+            let cause = causes
+                .into_iter()
+                .find(|cause| cause.map(Cause::reason) == end.reason.as_deref())?;
+            Some((end.time, cause))
+        })
     }
 
     /// Like [`View::departure`], except for a name that this node may have from an older record.
@@ -423,20 +346,16 @@ impl Evidence<'_, '_> {
         !is_minority && !view.moment.table.nodes.iter().any(|node| node.awaited)
     }
 
-    /// Returns whether a node that took over `elapsed` ago would have raised the alert.
+    /// Returns whether a node that started without its state `elapsed` ago would have raised the alert.
     fn has_had_time(&self, episode: &Episode, elapsed: Duration) -> bool {
-        let delay =
-            |rule: &ActiveRule| evaluation_time(rule).saturating_add(rule.rule().rule().hold.get());
-        elapsed.saturating_sub(HANDOVER) > self.longest(episode, delay)
-    }
-
-    /// Returns the longest `time` of the rules that raise the alert.
-    fn longest(&self, episode: &Episode, time: impl Fn(&ActiveRule) -> Duration) -> Duration {
-        self.rules
+        let rules = self
+            .rules
             .named(&episode.alert.name)
-            .map(time)
-            .max()
-            .unwrap_or_default()
+            .map(crate::ActiveRule::rule);
+        let delay = rules
+            .map(|rule| rule.window().saturating_add(rule.rule().hold.get()))
+            .max();
+        elapsed.saturating_sub(FIRST_READING) > delay.unwrap_or_default()
     }
 }
 
@@ -456,39 +375,5 @@ pub(super) fn end_of(
         time: view.moment.wall.max(episode.alert.since),
         reason,
         owed: receivers.map(|(name, _)| name.clone()).collect(),
-    }
-}
-
-/// Returns how long a node that has just got a rule's data needs for a full result.
-fn evaluation_time(active: &ActiveRule) -> Duration {
-    match active.rule().scope() {
-        Scope::Cluster => active.interval(),
-        Scope::Local | Scope::Members => active.rule().window(),
-    }
-}
-
-fn lacks_results(node: &NodeEntry) -> bool {
-    Summary::of(node).is_none_or(|summary| summary.lacks_results)
-}
-
-fn has_pending(node: &NodeEntry) -> bool {
-    Summary::of(node).is_some_and(|summary| summary.pending)
-}
-
-/// Returns the nodes that are up, and poll the target of an episode.
-pub(super) fn pollers<'a>(
-    view: &View<'a>,
-    episode: &Episode,
-) -> impl Iterator<Item = &'a NodeEntry> {
-    view.moment
-        .members()
-        .filter(|node| is_live(node) && is_polled_by(node, episode))
-}
-
-/// Returns whether a node may poll the target that an episode is about. False positives are possible.
-pub(super) fn is_polled_by(node: &NodeEntry, episode: &Episode) -> bool {
-    match episode.alert.node.is_empty() {
-        true => Polled::may_poll(node, [&NO_INSTANCE.into()]),
-        false => Polled::may_poll(node, [&episode.alert.node]),
     }
 }

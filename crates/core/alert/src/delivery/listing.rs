@@ -2,6 +2,7 @@
 
 use super::Delivery;
 use super::view::View;
+use crate::describe::HELD_BECAUSE;
 use crate::episode::{Episode, Kind};
 use crate::members::is_lost;
 use crate::moment::is_live;
@@ -24,30 +25,50 @@ pub(super) fn list(
     rules: &Rules,
     is_local: bool,
 ) -> AlertList {
-    let mut alerts = BTreeMap::new();
+    let mut alerts = BTreeMap::<String, Alert>::new();
     let inhibitions = view.inhibitions(&delivery.log);
     let mut add = |alert: &Alert, muting: Option<String>| {
         let source = inhibitions.source_of(&view.policy.routing.inhibit_rules, alert);
         let muting = muting.or_else(|| Some(format!("inhibited by {}", source?)));
-        let alert = Alert {
+        let mut alert = Alert {
             suppressed: alert.suppressed.clone().or(muting),
             ..alert.clone()
         };
+        if let Some(reason) = alert.annotations.get(HELD_BECAUSE) {
+            alert.message += &format!(" (held open because {reason})");
+        }
+
+        // Of equal ones, the later has the newer value.
         let old = alerts.get(&alert.id);
-        if old.is_none_or(|old| urgency(old) < urgency(&alert)) {
+        if let Some(old) = old.filter(|old| urgency(old) == urgency(&alert)) {
+            alert.since = old.since;
+        }
+        if old.is_none_or(|old| urgency(old) <= urgency(&alert)) {
             alerts.insert(alert.id.clone(), alert);
         }
     };
 
-    for episode in delivery.log.episodes() {
+    let mut episodes = Vec::from_iter(delivery.log.episodes());
+    episodes.sort_by_key(|episode| {
+        (
+            episode.is_observed && view.is_up(episode.id.origin),
+            episode.alert.since,
+        )
+    });
+    for episode in episodes {
         let is_wanted = episode.id.origin == view.me() || !is_local;
         if is_wanted
             && episode.is_open()
             && !episode.is_refuted(view.moment.table)
             && (episode.kind != Kind::Member || agrees_with_table(view, episode))
         {
+            let mut alert = Alert::clone(&episode.alert);
+            let reason = delivery.closer.orphans.held_because(&episode.id);
+            alert
+                .annotations
+                .extend(reason.map(|reason| (HELD_BECAUSE.into(), reason.clone())));
             add(
-                &episode.alert,
+                &alert,
                 absence(view, episode).or_else(|| view.silence_of(episode)),
             );
         }

@@ -5,7 +5,7 @@
 //! | `opening` | When this node's episodes begin and end |
 //! | `posted` | Which alerts of other programs fire |
 //! | `sync` | What is copied between nodes |
-//! | `closing` | When an episode ends whose origin cannot say so |
+//! | `closing`, `orphans` | When an episode ends whose origin cannot say so |
 //! | `plan` | What a receiver is owed about one alert |
 //! | `groups`, `outbox`, `pace` | When that is sent, and with which other alerts |
 //! | `compose` | What the message says |
@@ -22,6 +22,7 @@ mod listing;
 mod notice;
 mod notifier;
 mod opening;
+mod orphans;
 mod outbox;
 mod pace;
 mod plan;
@@ -38,7 +39,7 @@ pub(crate) use roles::Roles;
 pub use view::SILENCED_BY;
 pub(crate) use view::View;
 
-use crate::active::ActiveRule;
+use crate::active::{ActiveRule, MissedEpisode, Round};
 use crate::attempt::{AttemptId, SendOutcome};
 use crate::config::Policy;
 use crate::episode::{Kind, Run};
@@ -46,10 +47,10 @@ use crate::log::{Changes, Delta, Log, MessageSubject, Stream};
 use crate::messages::{ClaimAlerts, ClaimReply, SyncLog};
 use crate::moment::Moment;
 use crate::protocol::{Note, Output};
+use crate::query::{EvaluateRule, RuleResult};
 use crate::routing::{Inhibitions, Router, receiver_of};
 use crate::rule::Scope;
 use crate::rules::Rules;
-use crate::setting::Unpolled;
 use closing::{Closer, Evidence};
 use leases::Leases;
 use notifier::{Notifier, Shared};
@@ -156,8 +157,16 @@ impl Delivery {
         self.next_round = Instant::ZERO;
     }
 
-    pub(crate) fn handle_unpolled(&mut self, targets: Unpolled) {
-        self.closer.unpolled = targets;
+    /// Takes the result of a query for episodes without an evaluator.
+    pub(crate) fn handle_evaluation(
+        &mut self,
+        round: &Round<'_>,
+        request: &EvaluateRule,
+        result: Option<RuleResult>,
+    ) {
+        self.closer
+            .orphans
+            .handle_result(round, &self.log, request, result);
     }
 
     pub(crate) fn handle_receiver_change(&mut self, receiver: &str) {
@@ -195,6 +204,7 @@ impl Delivery {
         view: &View<'_>,
         rules: &Rules,
         resolved: impl Iterator<Item = &'a Alert>,
+        missed: &[MissedEpisode],
         outputs: &mut Vec<Output>,
     ) -> BTreeSet<String> {
         self.log.update_budget();
@@ -206,6 +216,9 @@ impl Delivery {
         let unreachable = self.opener.follow_links(view, &self.links);
         let is_resolved = |alert: &&Alert| !alert.state.is_firing();
         let released = self.opener.end(view, resolved, &mut self.log);
+        for episode in missed {
+            self.opener.add_missed(view, episode, &mut self.log);
+        }
         self.opener.end(
             view,
             unreachable.iter().map(|alert| &**alert).filter(is_resolved),
@@ -549,20 +562,20 @@ impl Delivery {
         let table_alerts = from_table.flat_map(|active| active.tracker().observed_alerts());
         let table_alerts = table_alerts.chain(self.opener.unreachable());
         let alerts = rules.iter().flat_map(ActiveRule::alerts);
-        let pending = alerts.filter(|alert| !alert.state.is_firing());
+        let firing = alerts.filter(|alert| alert.state.is_firing());
         let evidence = Evidence {
-            own_pending: &pending.map(|alert| alert.id.as_str()).collect(),
+            is_holder: self.roles.is_holder(),
+            own_firing: &firing.map(|alert| alert.id.as_str()).collect(),
             view,
             log: &self.log,
             rules,
             links: &self.links,
             table_alerts: &table_alerts.map(|alert| alert.id.as_str()).collect(),
         };
-        let judgement = self.closer.judge(&evidence, self.roles.keeps_episodes());
-        for node in judgement.to_ask {
-            self.links.ask_for_pending(view.now(), node, &self.roles);
-        }
-        for (id, end) in judgement.ends {
+        for (id, end) in self
+            .closer
+            .judge(&evidence, self.roles.keeps_episodes(), outputs)
+        {
             let is_own = id.origin == view.me();
             if is_own {
                 self.opener.note_change();
@@ -573,7 +586,7 @@ impl Delivery {
                     let reason = end
                         .reason
                         .as_deref()
-                        .unwrap_or("the node that took over does not have it");
+                        .unwrap_or("a later evaluation does not have it");
                     outputs.push(Output::Note(
                         Arc::clone(&episode.alert),
                         Note::Closed(reason.into()),

@@ -1,14 +1,16 @@
 //! Keeps this node's episodes in step with the alerts of its rules. Only a reading opens one.
 
-use super::closing::{end_of, is_polled_by, pollers};
+use super::closing::end_of;
 use super::posted::Posted;
 use super::sync::Links;
 use super::view::View;
-use crate::clock::distance;
-use crate::describe::{CLOSED_BECAUSE, Cause};
+use crate::active::MissedEpisode;
+use crate::clock::{TOLERANCE, distance};
+use crate::describe::{CLOSED_BECAUSE, Cause, HELD_BECAUSE};
 use crate::episode::{Episode, EpisodeId, Kind, Sighting, UNREACHABLE};
 use crate::fairness::Excess;
 use crate::log::Log;
+use crate::moment::SAME_CAUSE;
 use crate::protocol::{Note, Output};
 use crate::rule::{CompiledRule, Scope};
 use crate::rules::Rules;
@@ -26,10 +28,9 @@ const SETTLE: Duration = Duration::from_secs(20);
 const TARGET_SETTLE: Duration = Duration::from_mins(5);
 /// [`Opener::last_minority`] can be earlier than the end of the minority by this much.
 const MINORITY_LAG: Duration = Duration::from_secs(2);
-/// Members that are lost for the same reason are noticed within this time of each other.
-const SAME_CAUSE: Duration = Duration::from_secs(10);
-/// An alert keeps the start by this node's clock if the agreed clock differs by less.
-const CLOCK_TOLERANCE: Duration = Duration::from_secs(2);
+
+/// The longest time until the senders get the new value of a firing alert, as in Prometheus.
+const RESEND_DELAY: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Opener {
@@ -46,13 +47,14 @@ pub(super) struct Opener {
     /// Counts the changes that other nodes must fetch.
     changes: u32,
     pass: u64,
+    /// When new values were last written. All go together, because each time changes the node's record.
+    resent: Instant,
 }
 
 /// What this node remembers about one of its open episodes.
 #[derive(Debug)]
 struct Open {
     id: EpisodeId,
-    kind: Kind,
     /// The rule's alert from which the episode was last written.
     source: Option<Arc<Alert>>,
     opened: Instant,
@@ -118,15 +120,48 @@ impl Opener {
                 .is_some_and(|r| r != Cause::MissingData.reason());
             let audible = open.audible(view.now());
             self.update(view, log, open.id, |episode| {
-                if !is_statement && has_lost_sight(view, episode, reason.is_some()) {
+                if !is_statement && has_lost_sight(view, episode) {
                     episode.is_observed = false;
                     released.insert(alert.id.clone());
                 } else if episode.is_open() {
+                    let last = Arc::make_mut(&mut episode.alert);
+                    last.annotations.remove(HELD_BECAUSE);
+                    if reason.is_none() && episode.kind != Kind::Posted {
+                        last.annotations.clone_from(&alert.annotations);
+                        last.message.clone_from(&alert.message);
+                    }
                     episode.end = Some(end_of(view, episode, reason, audible));
                 }
             });
         }
         released
+    }
+
+    /// Adds an episode that has already ended.
+    pub(super) fn add_missed(&mut self, view: &View<'_>, missed: &MissedEpisode, log: &mut Log) {
+        let firing = Firing {
+            alert: &missed.alert,
+            member: None,
+            holds_for: Some(view.local_time.since(missed.alert.since)),
+            is_observed: true,
+            can_move: true,
+        };
+        let candidate = Candidate {
+            firing,
+            rule: Some(&missed.rule),
+            is_posted: false,
+            has_new_polls: false,
+        };
+        let Some(open) = self.begin(view, &candidate, true, log) else {
+            return;
+        };
+        let audible = open.audible_since.map(|_| missed.ended.since(missed.fired));
+        self.update(view, log, open.id, |episode| {
+            episode.fired = view.moment.wall - view.local_time.since(missed.fired);
+            let mut end = end_of(view, episode, None, audible);
+            end.time = view.moment.wall - view.local_time.since(missed.ended);
+            episode.end = Some(end);
+        });
     }
 
     /// Raises and resolves [`UNREACHABLE`]. Returns the alerts that have changed.
@@ -159,6 +194,14 @@ impl Opener {
         log: &mut Log,
     ) {
         self.pass += 1;
+        let reminders = view
+            .router
+            .routes()
+            .iter()
+            .map(|route| route.repeat_interval / 2);
+        if view.now() - self.resent >= reminders.fold(RESEND_DELAY, Duration::min) {
+            self.resent = view.now();
+        }
         self.refused = Excess::default();
         let rejoined = self.rejoined(view);
         let last_polls = LazyCell::new(|| rules.last_polls());
@@ -189,6 +232,7 @@ impl Opener {
                 member: Some(node),
                 holds_for: Some(view.local_time.since(alert.since)),
                 is_observed: true,
+                can_move: false,
             };
             let candidate = Candidate {
                 firing,
@@ -204,6 +248,7 @@ impl Opener {
                 member: None,
                 holds_for: Some(view.local_time.since(alert.since)),
                 is_observed: true,
+                can_move: false,
             };
             let candidate = Candidate {
                 firing,
@@ -237,7 +282,12 @@ impl Opener {
                 && followed.is_none_or(|open| open.id != episode.id)
         });
         for id in Vec::from_iter(abandoned.map(|episode| episode.id)) {
-            self.update(view, log, id, |episode| episode.is_observed = false);
+            self.update(view, log, id, |episode| {
+                episode.is_observed = false;
+                if episode.kind == Kind::Target {
+                    outputs.push(Output::Note(Arc::clone(&episode.alert), Note::Unobserved));
+                }
+            });
         }
     }
 
@@ -284,16 +334,11 @@ impl Opener {
         open.pass = self.pass;
         let Some(episode) = log.episode(&open.id).filter(|episode| episode.is_open()) else {
             // That node may know better, and this node's readings may be about to agree.
-            // That does not hold for a target's episode that ended while the daemon was off.
-            let is_outdated =
-                open.id.run != log.run() && open.kind == Kind::Target && view.uptime < SETTLE;
             self.open.remove(&alert.id);
-            if !is_outdated {
-                self.ended_elsewhere.insert(alert.id.clone(), view.now());
-            }
+            self.ended_elsewhere.insert(alert.id.clone(), view.now());
             return;
         };
-        if let Some(revised) = open.revise(view, candidate, episode) {
+        if let Some(revised) = open.revise(view, candidate, episode, self.resent == view.now()) {
             self.update(view, log, revised.id, |episode| *episode = revised);
         }
     }
@@ -333,7 +378,7 @@ impl Opener {
         let holds_for = holds_for.min(since_end.unwrap_or(holds_for));
         let start = view.moment.wall - holds_for;
         let mut alert = candidate.outgoing(view);
-        if distance(start, alert.since) >= CLOCK_TOLERANCE {
+        if distance(start, alert.since) >= TOLERANCE {
             Arc::make_mut(&mut alert).since = start;
         }
 
@@ -341,6 +386,7 @@ impl Opener {
             id: log.next_id(),
             version: 1,
             alert,
+            rule: String::new(),
             kind: Kind::Own,
             subject: None,
             is_ephemeral: false,
@@ -356,7 +402,7 @@ impl Opener {
             episode.witnesses = view.witnesses(member);
             // A poller can go on reporting a target as down that it could not reach in a partition.
             if let Some((time, witnesses)) = &self.last_minority
-                && episode.kind == Kind::Target
+                && matches!(episode.kind, Kind::Target | Kind::Own)
                 && episode.witnesses.is_empty()
                 && !candidate.has_new_polls
                 && view.now() - *time < (holds_for + SAME_CAUSE).min(TARGET_SETTLE)
@@ -398,7 +444,7 @@ impl Open {
     fn new(view: &View<'_>, episode: &Episode) -> Open {
         Open {
             id: episode.id,
-            kind: episode.kind,
+
             source: None,
             opened: view.now(),
             muting: None,
@@ -436,22 +482,23 @@ impl Open {
         view: &View<'_>,
         candidate: &Candidate<'_>,
         episode: &Episode,
+        resends: bool,
     ) -> Option<Episode> {
         let Firing {
             alert, is_observed, ..
         } = candidate.firing;
         let witnesses = self.review_witnesses(view, candidate, episode);
-        let is_new = self
-            .source
-            .as_ref()
-            .is_none_or(|source| !Arc::ptr_eq(source, alert));
+        let is_new = self.source.as_ref().is_none_or(|source| {
+            !Arc::ptr_eq(source, alert) && (resends || !differs_only_in_value(source, alert))
+        });
         // Nobody else can observe such an alert, so it makes no difference to others.
         let is_observed = is_observed || episode.kind == Kind::Own;
-        // The table can lag behind a new target, and a member can be reinstalled.
+        // A source can be made movable, and a member can be reinstalled.
         let may_differ = match episode.kind {
-            Kind::Own => alert.producer.is_some() && view.now() - self.opened < SETTLE,
+            Kind::Own => candidate.firing.can_move,
+            Kind::Target => !candidate.firing.can_move,
             Kind::Member => episode.subject.map(|s| s.node) != candidate.firing.member,
-            Kind::Target | Kind::Cluster | Kind::Posted => false,
+            Kind::Cluster | Kind::Posted => false,
         };
         if !is_new && !may_differ && is_observed == episode.is_observed && witnesses.is_none() {
             return None;
@@ -491,7 +538,8 @@ impl Open {
         } else {
             let is_outdated = candidate.firing.holds_for.is_some()
                 && (view.minority_since.is_none() || episode.is_refuted(view.moment.table));
-            let is_waiting = episode.kind == Kind::Target && !candidate.has_new_polls;
+            let is_waiting =
+                matches!(episode.kind, Kind::Target | Kind::Own) && !candidate.has_new_polls;
             self.doubted_since = is_outdated.then(|| self.doubted_since.unwrap_or(now));
             self.settling_since =
                 (is_outdated && !is_waiting).then(|| self.settling_since.unwrap_or(now));
@@ -520,13 +568,17 @@ impl Candidate<'_> {
     /// Sets what tells other nodes how to follow the episode.
     fn describe(&self, view: &View<'_>, episode: &mut Episode) {
         let me = view.node(view.me());
-        let is_polled =
-            episode.alert.producer.is_some() && me.is_some_and(|me| is_polled_by(me, episode));
+        let can_move = self.firing.can_move;
+        episode.rule = self
+            .rule
+            .filter(|_| can_move)
+            .map(|rule| rule.name().into())
+            .unwrap_or_default();
         episode.kind = match self.rule.map_or(Scope::Members, CompiledRule::scope) {
             _ if self.is_posted => Kind::Posted,
             Scope::Members => Kind::Member,
             Scope::Cluster => Kind::Cluster,
-            Scope::Local if is_polled => Kind::Target,
+            Scope::Local if can_move => Kind::Target,
             Scope::Local => Kind::Own,
         };
         let subject = self.firing.member.and_then(|id| view.node(id));
@@ -542,32 +594,33 @@ impl Candidate<'_> {
     /// Returns whether the alert would also fire if this node were merely cut off.
     fn reads_silence(&self, view: &View<'_>, episode: &Episode) -> bool {
         match episode.kind {
-            Kind::Member | Kind::Cluster => true,
-            Kind::Target => {
+            Kind::Member => true,
+            Kind::Cluster => self.rule.is_some_and(|rule| {
+                rule.reads_reachability() || rule.when().query.can_follow_from_missing_data()
+            }),
+            Kind::Target | Kind::Own => {
                 episode.alert.node != view.moment.name
                     && self.rule.is_some_and(CompiledRule::reads_reachability)
             }
-            Kind::Posted | Kind::Own => false,
+            Kind::Posted => false,
         }
     }
 }
 
-/// Returns whether an alert has left this node's results without having ended: another node has taken
-/// over its target, or its member is missing from the table.
-fn has_lost_sight(view: &View<'_>, episode: &Episode, is_data_missing: bool) -> bool {
-    match episode.kind {
-        Kind::Target => {
-            let (own, others): (Vec<_>, Vec<_>) =
-                pollers(view, episode).partition(|node| node.record.id == view.me());
-            own.is_empty() || (is_data_missing && !others.is_empty())
-        }
-        Kind::Member => {
-            episode.subject.is_some()
-                && !episode.is_ephemeral
-                && view.member_named(&episode.alert.node).is_none()
-        }
-        Kind::Cluster | Kind::Posted | Kind::Own => false,
-    }
+/// Returns whether an alert has left this node's results only because its member is missing from the table.
+fn has_lost_sight(view: &View<'_>, episode: &Episode) -> bool {
+    episode.kind == Kind::Member
+        && episode.subject.is_some()
+        && !episode.is_ephemeral
+        && view.member_named(&episode.alert.node).is_none()
+}
+
+/// Returns whether the other nodes can wait for the difference between two versions of an alert.
+fn differs_only_in_value(old: &Alert, new: &Alert) -> bool {
+    old.state == new.state
+        && old.suppressed == new.suppressed
+        && old.labels == new.labels
+        && old.annotations.keys().eq(new.annotations.keys())
 }
 
 fn unreachable_alert(view: &View<'_>, node: &str, duration: Duration) -> Alert {

@@ -4,7 +4,7 @@ use super::groups::Groups;
 use super::notice::Notice;
 use super::sync::Links;
 use super::view::View;
-use crate::describe::Cause;
+use crate::describe::{Cause, HELD_BECAUSE};
 use crate::episode::{End, Episode, EpisodeId, Kind};
 use crate::log::{Certainty, Entry, Held, Log};
 use crate::protocol::DropReason;
@@ -12,6 +12,7 @@ use crate::routing::{Destination, Inhibitions, ResolvedRoute};
 use peermon_model::Timestamp;
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a minority's episode waits after its end for the other witnesses to return.
@@ -19,8 +20,6 @@ const WITNESS_WAIT: Duration = Duration::from_secs(15);
 /// How long an episode that has ended waits for other nodes' records of it to end too. After that,
 /// one of those takes its place.
 const HANDOVER_WAIT: Duration = Duration::from_secs(20);
-/// How long a node needs after a partition to find out whether it still has the data of its alerts.
-const REJOINING: Duration = Duration::from_secs(5);
 /// How long after its start a node may still be learning what it has missed.
 const CATCHING_UP: Duration = Duration::from_mins(5);
 
@@ -106,8 +105,11 @@ impl<'a> Planner<'a, '_> {
     /// Returns an alert that the receiver counts as firing, unless it has ended or is muted.
     pub(super) fn unchanged(&self, alert: &str) -> Option<Notice> {
         let records = self.records(alert);
-        let mut open = records.open.iter();
-        let episode = open.find(|episode| self.may_announce(&records, episode))?;
+        let open = records
+            .open
+            .iter()
+            .filter(|episode| self.may_announce(&records, episode));
+        let episode = open.min_by_key(|episode| !self.is_observed(episode))?;
         Some(Notice {
             episode: with_start_of(episode, records.announced),
             is_announced: true,
@@ -266,9 +268,20 @@ impl<'a> Planner<'a, '_> {
         {
             end.reason.get_or_insert(Cause::CutOff.reason().into());
         }
+        // The message has the last value, as Alertmanager's does.
+        let mut alert = Arc::clone(&known.alert);
+        let last = copies
+            .iter()
+            .rfind(|copy| copy.is_observed)
+            .unwrap_or(&copies[0]);
+        let resolved = Arc::make_mut(&mut alert);
+        resolved.annotations.clone_from(&last.alert.annotations);
+        resolved.annotations.remove(HELD_BECAUSE);
+        resolved.message.clone_from(&last.alert.message);
         Notice {
             episode: Episode {
                 end,
+                alert,
                 ..known.clone()
             },
             is_announced: true,
@@ -344,7 +357,12 @@ impl<'a> Planner<'a, '_> {
         let is_outdated = || {
             let is_resolved = (records.entry).is_some_and(|held| held.value.has_resolved(episode));
             match self.is_observed(episode) {
-                true => is_resolved && episode.kind == Kind::Target && self.is_rejoining(episode),
+                true => {
+                    is_resolved
+                        && matches!(episode.kind, Kind::Target | Kind::Cluster)
+                        && records.announced.is_none()
+                        && self.was_just_resolved(records)
+                }
                 false => is_resolved || episode.kind == Kind::Member,
             }
         };
@@ -384,16 +402,11 @@ impl<'a> Planner<'a, '_> {
         age >= route.repeat_interval && self.is_observed(episode) && !was_listed()
     }
 
-    /// Returns whether the origin of an episode was cut off a moment ago. Its rule may have had no
-    /// result since the partition began.
-    fn is_rejoining(&self, episode: &Episode) -> bool {
-        let view = self.view;
-        if episode.id.origin == view.me() {
-            let is_recent = |time| view.now() - time < REJOINING;
-            view.minority_since.is_none() && view.minority_until.is_some_and(is_recent)
-        } else {
-            (view.node(episode.id.origin)).is_some_and(|node| node.in_state < REJOINING)
-        }
+    /// Returns whether a resolution is so recent that another evaluator may be about to agree with it.
+    fn was_just_resolved(&self, records: &Records<'a>) -> bool {
+        records
+            .entry
+            .is_some_and(|held| self.view.now() - held.changed < HANDOVER_WAIT)
     }
 
     fn is_observed(&self, episode: &Episode) -> bool {
@@ -429,7 +442,7 @@ impl Records<'_> {
 fn with_start_of(episode: &Episode, announced: Option<&Episode>) -> Episode {
     let mut episode = episode.clone();
     if let Some(announced) = announced.filter(|a| a.alert.since != episode.alert.since) {
-        std::sync::Arc::make_mut(&mut episode.alert).since = announced.alert.since;
+        Arc::make_mut(&mut episode.alert).since = announced.alert.since;
     }
     episode
 }

@@ -316,32 +316,6 @@ impl Links {
         }
     }
 
-    /// Fetches a node's pending alerts, unless it has just done so.
-    pub(super) fn ask_for_pending(&mut self, now: Instant, node: NodeId, roles: &Roles) {
-        let link = self.link(now, node, roles);
-        link.wants_pending |= link
-            .pending
-            .as_ref()
-            .is_none_or(|(time, _)| now - *time >= RECENT);
-    }
-
-    /// Returns whether an alert is pending on another node, if that is known.
-    pub(super) fn is_pending_on(
-        &self,
-        now: Instant,
-        node: &NodeEntry,
-        alert: &str,
-    ) -> Option<bool> {
-        if !Summary::of(node)?.pending {
-            return Some(false);
-        }
-        let pending = self.links.get(&node.record.id)?.pending.as_ref();
-        let (_, alerts) = pending.filter(|(time, _)| now - *time < 2 * RECENT)?;
-        let is_pending = alerts.iter().any(|pending| pending.id == alert);
-        let bytes: usize = alerts.iter().map(|alert| alert_size(alert)).sum();
-        (is_pending || bytes < PENDING_BYTES_MAX / 2).then_some(is_pending)
-    }
-
     /// Starts again with all peers, because records have been withdrawn.
     pub(super) fn restart(&mut self) {
         for link in self.links.values_mut() {

@@ -33,8 +33,7 @@ pub(crate) struct View<'a> {
     pub(crate) revoked: &'a BTreeSet<NodeId>,
     /// Since when this node has seen no more members up than it has lost.
     pub(crate) minority_since: Option<Instant>,
-    /// When it last did.
-    pub(crate) minority_until: Option<Instant>,
+
     pub(crate) by_name: OnceCell<BTreeMap<&'a str, &'a NodeEntry>>,
     pub(crate) routed: RefCell<Routed>,
 }

@@ -25,6 +25,7 @@ pub(crate) fn episode(origin: u8, number: u32) -> Episode {
         },
         version: 1,
         alert: Arc::new(alert),
+        rule: String::new(),
         kind: Kind::Own,
         subject: None,
         is_ephemeral: false,

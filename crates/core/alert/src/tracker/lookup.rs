@@ -15,10 +15,12 @@ pub(super) struct Lookup<'a> {
 }
 
 impl<'a> Lookup<'a> {
-    pub(super) fn new(elements: &'a [Element], identify: impl Fn(&LabelSet) -> LabelSet) -> Self {
-        let elements = elements.iter();
+    pub(super) fn new(
+        elements: impl Iterator<Item = &'a Element>,
+        identify: impl Fn(&Element) -> LabelSet,
+    ) -> Self {
         Lookup {
-            elements: elements.map(|e| (identify(&e.labels), e)).collect(),
+            elements: elements.map(|e| (identify(e), e)).collect(),
             comparisons_left: Cell::new(COMPARISONS_MAX),
         }
     }

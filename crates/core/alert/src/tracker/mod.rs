@@ -4,21 +4,22 @@ mod lookup;
 mod trends;
 
 use crate::clock::ClockStep;
-use crate::describe::{self, Cause, Occurrence};
+use crate::describe::{self, Cause, HELD_BECAUSE, Occurrence};
 use crate::episode::alert_size;
 use crate::fairness::{Claim, interleave};
+use crate::gaps::{self, Gap, GapCause, HOLD_MAX};
 use crate::moment::Moment;
 use crate::observation::{Element, Observation};
 use crate::rule::{CompiledRule, Scope};
-use crate::setting::{Doubt, Setting};
-use crate::shared::Coverage;
+use crate::setting::Setting;
 use crate::state::{Lifecycle, Reading};
+use crate::targets::Coverage;
 use lookup::Lookup;
 use peermon_api::{Alert, AlertState};
-use peermon_model::names::{INSTANCE, NAME_LABEL, NO_INSTANCE};
-use peermon_model::{LabelSet, NodeId, Timestamp, Unit};
+use peermon_model::names::{INSTANCE, NO_INSTANCE};
+use peermon_model::{LabelSet, NodeId, Point, Timestamp};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use trends::Trends;
@@ -33,10 +34,6 @@ const RESTORE_GRACE_POLLED: Duration = Duration::from_secs(5);
 const RESTORE_GRACE_MEMBER: Duration = Duration::from_hours(24);
 /// How long it waits if missing data looks the same as a recovery.
 const RESTORE_GRACE_WITHOUT_SUBJECT: Duration = Duration::from_mins(1);
-/// How long after that a gap in the data does not make a pending alert start again.
-const REJOIN_GRACE: Duration = Duration::from_secs(30);
-/// How long an alert waits for a node whose series are missing from the result.
-const MISSING_NODE_GRACE: Duration = Duration::from_mins(15);
 
 /// The size of a saved alert without its texts, and that of typical texts.
 const SAVED_BASE_BYTES: usize = 400;
@@ -59,10 +56,12 @@ pub(crate) struct Firing<'a> {
     pub(crate) alert: &'a Arc<Alert>,
     /// The member that it is about.
     pub(crate) member: Option<NodeId>,
-    /// For how long the condition has held, if it did at the last evaluation.
+    /// For how long it has been active, if the last evaluation has confirmed it.
     pub(crate) holds_for: Option<Duration>,
     /// Whether the last evaluation had its data.
     pub(crate) is_observed: bool,
+    /// Whether another node can take it over.
+    pub(crate) can_move: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -86,12 +85,23 @@ struct Tracked {
     /// When its target was first polled after that.
     #[serde(skip)]
     polled: Option<Timestamp>,
-    /// When its data first returned after that, and whether the alert was firing then.
+    /// When its data first returned after that, if the alert was firing then.
     #[serde(skip)]
-    resumed: Option<(Timestamp, bool)>,
-    /// Since when a missing node has kept the alert from being resolved.
+    resumed: Option<Timestamp>,
+    /// Whether another node can take it over. It is then computed from history, and is not saved.
     #[serde(skip)]
-    doubted_since: Option<Timestamp>,
+    can_move: bool,
+    /// The last result of the query for it, and whether `alert` has another value.
+    #[serde(skip)]
+    element: Option<Element>,
+    #[serde(skip)]
+    has_new_value: bool,
+    /// The names of the gaps that are older than the alert, and so do not hold it open.
+    #[serde(skip)]
+    old_gaps: BTreeSet<String>,
+    /// Since when a gap or a failed query has kept the alert from being judged.
+    #[serde(skip)]
+    held_since: Option<Timestamp>,
     /// Whether `alert` describes an earlier version of the rule.
     #[serde(skip)]
     is_outdated: bool,
@@ -103,7 +113,7 @@ struct Tracked {
 #[derive(Clone, Copy, Debug)]
 struct Verdict {
     reading: Reading,
-    value: Option<(f64, Unit)>,
+    value: Option<f64>,
     /// Why the alert would end without a recovery.
     cause: Option<Cause>,
 }
@@ -134,31 +144,34 @@ struct Results<'a> {
     clear: Lookup<'a>,
     clear_subject: Option<Lookup<'a>>,
     lacks_input: bool,
+    time: Timestamp,
+    gaps: &'a [Gap],
 }
 
 impl Tracker {
     /// Returns the pending, firing and flapping alerts.
-    pub(crate) fn alerts(&self) -> impl Iterator<Item = &Arc<Alert>> {
+    pub(crate) fn alerts(&self) -> impl Iterator<Item = &Arc<Alert>> + Clone {
         (self.alerts.values()).filter_map(|tracked| tracked.alert.as_ref())
+    }
+
+    /// Returns the same alerts, each with the labels of its series.
+    pub(crate) fn by_series(&self) -> impl Iterator<Item = (&LabelSet, &Arc<Alert>)> {
+        self.alerts
+            .iter()
+            .filter_map(|(labels, tracked)| Some((labels, tracked.alert.as_ref()?)))
     }
 
     /// Returns the firing and flapping alerts.
     pub(crate) fn firing(&self, now: Timestamp) -> impl Iterator<Item = Firing<'_>> {
         self.alerts.values().filter_map(move |tracked| {
-            let is_bad = tracked.reading() == Some(Reading::Bad);
-            // What was restored may be from an earlier episode, whose end was not saved.
-            let resumed = tracked
-                .resumed
-                .and_then(|(time, was_firing)| was_firing.then_some(time));
-            let since = tracked.lifecycle.holds_since().filter(|_| is_bad);
-            let since = since.map(|since| since.max(resumed.unwrap_or(since)));
             Some(Firing {
                 alert: tracked
                     .alert
                     .as_ref()
                     .filter(|alert| alert.state.is_firing())?,
                 member: tracked.member,
-                holds_for: since.map(|since| now.since(since)),
+                holds_for: tracked.active_since().map(|since| now.since(since)),
+                can_move: tracked.can_move,
                 is_observed: tracked.is_observed(),
             })
         })
@@ -191,42 +204,34 @@ impl Tracker {
     }
 
     /// Applies an evaluation, and returns the alerts that fired, began to flap or were resolved.
-    /// Without `may_add`, it only follows the existing alerts to their end.
     pub(crate) fn apply(
         &mut self,
         setting: &Setting<'_>,
         observation: &Observation,
-        may_add: bool,
     ) -> Vec<Arc<Alert>> {
         let results = Results::new(setting, observation);
-        let now = setting.moment.wall;
-        if let (Some(subject), Coverage::Except(_)) = (&results.subject, setting.coverage) {
+        let now = observation.time;
+        let has_all = matches!(setting.coverage, Coverage::Except(_))
+            || setting.rule.scope() == Scope::Cluster;
+        if let Some(subject) = results.subject.as_ref().filter(|_| has_all) {
             self.trends.record(now, subject);
         }
 
         let mut changes = Vec::new();
-        if may_add {
-            self.admit(&results.when, &mut changes);
-        }
-        self.alerts.retain(|labels, tracked| {
-            if !setting.coverage.includes(labels) {
-                return true;
-            }
-            let mut verdict = tracked.judge(setting, labels, &results);
+        self.admit(setting, &results, &mut changes);
+        self.update_all(setting, now, &mut changes, |labels, tracked| {
+            let mut verdict = tracked.judge(setting, labels, &results)?;
             if tracked.awaits_data(setting, &verdict) {
-                return true;
+                return None;
             }
             if tracked.restored.take().is_some() {
-                tracked.resumed = Some((now, tracked.lifecycle.is_firing()));
+                tracked.resumed = tracked.lifecycle.is_firing().then_some(now);
             }
             // The first reason for the loss of the data remains the reason.
             if let (Some(Cause::MissingData), Some(last)) = (verdict.cause, tracked.last) {
                 verdict.cause = last.cause.or(verdict.cause);
             }
-            changes.extend(tracked.update(setting, labels, verdict, &self.trends));
-            self.removed
-                .extend(tracked.lifecycle.is_idle().then(|| labels.clone()));
-            !tracked.lifecycle.is_idle()
+            Some(verdict)
         });
         changes
     }
@@ -234,25 +239,109 @@ impl Tracker {
     /// Lets time pass between evaluations, and returns the same as [`Tracker::apply`].
     pub(crate) fn advance(&mut self, setting: &Setting<'_>) -> Vec<Arc<Alert>> {
         let mut changes = Vec::new();
-        self.alerts.retain(|labels, tracked| {
-            if let Some(verdict) = tracked.last {
-                changes.extend(tracked.update(setting, labels, verdict, &self.trends));
-            }
-            self.removed
-                .extend(tracked.lifecycle.is_idle().then(|| labels.clone()));
-            !tracked.lifecycle.is_idle()
+        self.update_all(setting, setting.moment.wall, &mut changes, |_, tracked| {
+            tracked.last.filter(|_| tracked.held_since.is_none())
         });
         changes
     }
 
+    fn update_all(
+        &mut self,
+        setting: &Setting<'_>,
+        now: Timestamp,
+        changes: &mut Vec<Arc<Alert>>,
+        judge: impl Fn(&LabelSet, &mut Tracked) -> Option<Verdict>,
+    ) {
+        self.alerts.retain(|labels, tracked| {
+            if setting.coverage.includes(setting.rule, labels)
+                && let Some(verdict) = judge(labels, tracked)
+            {
+                changes.extend(tracked.update(setting, labels, now, verdict, &self.trends));
+            }
+            let is_idle = tracked.lifecycle.is_idle();
+            self.removed
+                .extend((is_idle && !tracked.can_move).then(|| labels.clone()));
+            !is_idle
+        });
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.alerts.is_empty()
+    }
+
+    /// Lists the labels of the alerts, and whether each can move.
+    pub(crate) fn labels(&self) -> impl Iterator<Item = (&LabelSet, bool)> {
+        self.alerts
+            .iter()
+            .map(|(labels, tracked)| (labels, tracked.can_move))
+    }
+
+    /// Forgets the alerts of some targets without ending them.
+    pub(crate) fn release(&mut self, rule: &CompiledRule, targets: &Coverage) {
+        let released = self
+            .alerts
+            .extract_if(.., |labels, _| targets.includes(rule, labels));
+        self.removed.extend(
+            released
+                .filter(|(_, tracked)| !tracked.can_move)
+                .map(|(labels, _)| labels),
+        );
+    }
+
+    /// Notes that the query for some targets has failed, which leaves their alerts to other nodes.
+    pub(crate) fn handle_failure(&mut self, setting: &Setting<'_>) {
+        for (_, tracked) in self
+            .alerts
+            .iter_mut()
+            .filter(|(labels, _)| setting.coverage.includes(setting.rule, labels))
+        {
+            tracked.held_since.get_or_insert(setting.moment.wall);
+        }
+    }
+
+    /// Takes the alerts of a replay, unless this node's have come further. Returns those that now fire.
+    pub(crate) fn merge(&mut self, replayed: Tracker) -> Vec<Arc<Alert>> {
+        let mut fired = Vec::new();
+        for (labels, new) in replayed
+            .alerts
+            .into_iter()
+            .filter(|(_, new)| new.alert.is_some())
+        {
+            let own = self.alerts.entry(labels).or_default();
+            let is_ahead = new.lifecycle.is_firing()
+                || own.alert.is_none()
+                || new.lifecycle.since() < own.lifecycle.since();
+            if is_ahead && !own.lifecycle.is_firing() {
+                fired.extend(new.alert.clone().filter(|alert| alert.state.is_firing()));
+                *own = Tracked { last: None, ..new };
+            }
+        }
+        fired
+    }
+
     /// Starts to track new results. At the limit, producers get equal shares, in which the alerts
     /// that still have a result come first.
-    fn admit(&mut self, when: &Lookup<'_>, changes: &mut Vec<Arc<Alert>>) {
-        let new = when
+    fn admit(
+        &mut self,
+        setting: &Setting<'_>,
+        results: &Results<'_>,
+        changes: &mut Vec<Arc<Alert>>,
+    ) {
+        let when = &results.when;
+        // An alert that waits for its `clear` has only a subject.
+        let waiting = results
+            .subject
             .iter()
-            .filter(|(labels, _)| !self.alerts.contains_key(labels));
-        let new: Vec<_> = new.collect();
-        let mut refused = std::collections::BTreeSet::new();
+            .filter(|_| setting.rule.clear().is_some())
+            .flat_map(Lookup::iter);
+        let waiting =
+            waiting.filter(|(labels, element)| element.was_firing && when.get(labels).is_none());
+        let new = Vec::from_iter(
+            when.iter()
+                .chain(waiting)
+                .filter(|(labels, _)| !self.alerts.contains_key(labels)),
+        );
+        let mut refused = BTreeSet::new();
         if !new.is_empty() && self.alerts.len() + new.len() > ALERTS_MAX {
             let old = self.alerts.iter().map(|(labels, tracked)| {
                 let rank = match when.get(labels) {
@@ -309,12 +398,18 @@ impl Tracker {
         }
     }
 
-    /// Takes the first poll of an instance, after which its restored alerts have little to wait for.
-    pub(crate) fn handle_first_poll(&mut self, instance: &str, now: Timestamp) {
+    /// Takes the first sample or the end of the `source.up` of a target that cannot move. Its alerts wait
+    /// while the source restarts, but not after its next poll.
+    pub(crate) fn handle_poll(&mut self, up: &Point) {
         for (labels, tracked) in &mut self.alerts {
-            if tracked.restored.is_some() && labels.get(INSTANCE).unwrap_or(NO_INSTANCE) == instance
+            if labels.get(INSTANCE).unwrap_or(NO_INSTANCE) != up.series.key.target
+                || tracked.producer != up.series.producer
             {
-                tracked.polled = Some(now);
+                continue;
+            }
+            tracked.polled = (!up.is_moved()).then_some(up.time);
+            if up.is_moved() {
+                tracked.restored = Some(up.time);
             }
         }
     }
@@ -338,13 +433,13 @@ impl Tracker {
         for tracked in self.alerts.values_mut() {
             tracked.lifecycle.handle_clock_step(step);
             tracked.is_saved = false;
-            let resumed = tracked.resumed.iter_mut().map(|(time, _)| time);
+
             let times = tracked
                 .restored
                 .iter_mut()
-                .chain(resumed)
+                .chain(&mut tracked.resumed)
                 .chain(&mut tracked.polled);
-            for time in times.chain(&mut tracked.doubted_since) {
+            for time in times.chain(&mut tracked.held_since) {
                 step.apply(time);
             }
         }
@@ -423,7 +518,8 @@ impl Tracker {
             tracked: None,
         }));
         for (labels, tracked) in &mut self.alerts {
-            if !std::mem::replace(&mut tracked.is_saved, true) || is_complete {
+            if !tracked.can_move && (!std::mem::replace(&mut tracked.is_saved, true) || is_complete)
+            {
                 saved.push(SavedAlert {
                     labels: labels.clone(),
                     tracked: Some(tracked.clone()),
@@ -461,25 +557,26 @@ impl Tracker {
 
 impl<'a> Results<'a> {
     fn new(setting: &Setting<'_>, observation: &'a Observation) -> Results<'a> {
-        let keeps_names = setting.rule.keeps_names();
-        // An alert continues when its node gets other labels.
-        let identify = |labels: &LabelSet| {
-            let node = labels.get(INSTANCE).and_then(setting.member);
-            let attached = node.map(|node| node.record.target_labels());
-            let is_own = |&(name, value): &(&str, &str)| {
-                !value.is_empty()
-                    && (keeps_names || name != NAME_LABEL)
-                    && attached.as_ref().is_none_or(|a| a.get(name) != Some(value))
-            };
-            labels.iter().filter(is_own).collect()
+        let covered = |elements: &'a [Element]| {
+            elements
+                .iter()
+                .filter(|element| setting.coverage.includes(setting.rule, &element.labels))
         };
-        let lookup = |elements: &'a [Element]| Lookup::new(elements, identify);
+        let lookup = |elements: &'a [Element]| {
+            Lookup::new(covered(elements), |element| {
+                describe::series_identity(setting, &element.labels)
+            })
+        };
         Results {
-            when: lookup(&observation.when.holds),
+            when: Lookup::new(covered(&observation.when.holds), |element| {
+                describe::identity(setting, element)
+            }),
             subject: observation.when.subject.as_deref().map(lookup),
             clear: lookup(&observation.clear.holds),
             clear_subject: observation.clear.subject.as_deref().map(lookup),
             lacks_input: observation.lacks_input,
+            time: observation.time,
+            gaps: &observation.gaps,
         }
     }
 }
@@ -491,70 +588,170 @@ impl Tracked {
 
     fn is_observed(&self) -> bool {
         // A change of the rule clears the last verdict until the next evaluation.
-        self.restored.is_none() && self.reading() != Some(Reading::Unknown)
+        self.restored.is_none()
+            && self.held_since.is_none()
+            && (self.can_move || self.reading() != Some(Reading::Unknown))
     }
 
+    /// Returns since when the alert has been active, if the last evaluation has confirmed that.
+    fn active_since(&self) -> Option<Timestamp> {
+        if self.can_move {
+            return self.is_observed().then(|| self.lifecycle.since());
+        }
+        // What was restored may be from an earlier episode, whose end was not saved.
+        let since = self
+            .lifecycle
+            .holds_since()
+            .filter(|_| self.reading() == Some(Reading::Bad))?;
+        Some(since.max(self.resumed.unwrap_or(since)))
+    }
+
+    /// Returns `None` if the evaluation says nothing about the alert.
     fn judge(
         &mut self,
         setting: &Setting<'_>,
         labels: &LabelSet,
         results: &Results<'_>,
-    ) -> Verdict {
-        let instance = labels.get(INSTANCE).unwrap_or_default();
-        let doubt = (setting.doubt)(instance);
-        let now = setting.moment.wall;
-        let mut verdict = Verdict {
+    ) -> Option<Verdict> {
+        let rule = setting.rule;
+        let undecided = Verdict {
             reading: Reading::Between,
             value: None,
             cause: None,
         };
-        if doubt == Some(Doubt::Isolated) {
-            return verdict;
+        let isolated_from = setting.isolated_from;
+        if rule.scope() == Scope::Members
+            && !isolated_from.is_empty()
+            && (!rule.is_per_instance()
+                || isolated_from.contains(labels.get(INSTANCE).unwrap_or_default()))
+        {
+            return Some(undecided);
         }
 
+        let mut gaps = Vec::from_iter(results.gaps.iter().filter(|gap| gap.affects(labels)));
+        self.old_gaps
+            .retain(|name| gaps.iter().any(|gap| gap.name == *name));
         if let Some(element) = results.when.get(labels) {
-            self.note_result(labels, element, results);
-            if self.lifecycle.state().is_none() && !element.holds_for.is_zero() {
-                self.lifecycle.begin_at(now - element.holds_for);
+            let is_unproven = gaps.iter().any(|gap| gap.cause != GapCause::Down)
+                && rule.when().query.can_follow_from_missing_data();
+            if is_unproven && !self.lifecycle.is_firing() && !element.was_firing {
+                return None;
             }
-            self.member = (setting.member)(instance).map(|node| node.record.id);
-            verdict.reading = Reading::Bad;
-            verdict.value = Some((element.value, element.unit));
-            return verdict;
-        }
-
-        if doubt == Some(Doubt::Incomplete) {
-            return verdict;
-        }
-        if doubt == Some(Doubt::MissingNode) {
-            if now.since(*self.doubted_since.get_or_insert(now)) >= MISSING_NODE_GRACE {
-                verdict.reading = Reading::Unknown;
-                verdict.cause = Some(Cause::MissingNode);
+            if self.lifecycle.state().is_none() && !element.was_firing {
+                self.old_gaps = gaps
+                    .iter()
+                    .filter(|gap| gap.cause != GapCause::Unpolled && !gap.has_last_values)
+                    .map(|gap| gap.name.clone())
+                    .collect();
             }
-            return verdict;
+            self.note_result(setting, labels, element, results);
+            return Some(Verdict {
+                reading: Reading::Bad,
+                value: Some(element.value),
+                cause: None,
+            });
         }
-        self.doubted_since = None;
+        if setting.is_incomplete {
+            return Some(undecided);
+        }
 
         let series = self.subject.as_ref().unwrap_or(labels);
         let subject = results.subject.as_ref().and_then(|all| all.get(series));
-        verdict.value = subject.map(|element| (element.value, element.unit));
-        verdict.reading = self.read_absence(setting.rule, labels, subject, results);
-        verdict.cause = match verdict.reading {
+        if let Some(element) =
+            subject.filter(|element| element.was_firing && self.element.is_none())
+        {
+            self.note_result(setting, labels, element, results);
+        }
+        let reading = self.read_absence(rule, labels, subject, results);
+
+        // A pending alert whose node is down starts again, as it does in Prometheus.
+        gaps.retain(|gap| {
+            !self.old_gaps.contains(&gap.name)
+                && !rule.when().query.is_absence()
+                && (self.lifecycle.is_firing() || gap.cause != GapCause::Down)
+        });
+        let may_wait = gaps.iter().any(|gap| {
+            gap.cause == GapCause::Unpolled
+                || self
+                    .held_since
+                    .is_none_or(|since| results.time.since(since) < HOLD_MAX)
+        });
+        if may_wait {
+            self.hold(
+                results.time,
+                gaps::describe(gaps.iter().map(|gap| gap.name.as_str())),
+            );
+            return None;
+        }
+        if gaps.is_empty() {
+            self.end_hold();
+        }
+
+        let cause = match reading {
+            _ if !gaps.is_empty() => Some(Cause::MissingNode),
             Reading::Unknown if setting.was_incomplete => Some(Cause::Limit),
             Reading::Unknown => Some(Cause::MissingData),
             Reading::Good if subject.is_none() && setting.was_incomplete => Some(Cause::Limit),
             Reading::Good if subject.is_none() && self.is_outdated => Some(Cause::RuleChanged),
             _ => None,
         };
-        verdict
+        Some(Verdict {
+            reading,
+            value: subject.map(|element| element.value),
+            cause,
+        })
     }
 
-    /// Remembers where the alert's result came from.
-    fn note_result(&mut self, labels: &LabelSet, element: &Element, results: &Results<'_>) {
+    fn hold(&mut self, now: Timestamp, reason: String) {
+        self.held_since.get_or_insert(now);
+        if let Some(alert) = self
+            .alert
+            .as_mut()
+            .filter(|alert| alert.annotations.get(HELD_BECAUSE) != Some(&reason))
+        {
+            Arc::make_mut(alert)
+                .annotations
+                .insert(HELD_BECAUSE.into(), reason);
+        }
+    }
+
+    fn end_hold(&mut self) {
+        if let (Some(_), Some(alert)) = (self.held_since.take(), &mut self.alert) {
+            Arc::make_mut(alert).annotations.remove(HELD_BECAUSE);
+        }
+    }
+
+    /// Remembers the alert's result, and where it came from.
+    fn note_result(
+        &mut self,
+        setting: &Setting<'_>,
+        labels: &LabelSet,
+        element: &Element,
+        results: &Results<'_>,
+    ) {
+        let instance = labels.get(INSTANCE).unwrap_or_default();
+        self.member = setting.member(instance).map(|node| node.record.id);
         self.producer.clone_from(&element.producer);
+        self.can_move = setting.placement.can_move(
+            setting.rule,
+            instance == setting.moment.name,
+            element.producer.as_ref(),
+        );
         self.is_outdated |= self.is_from_listener != element.is_from_listener;
         self.is_from_listener = element.is_from_listener;
-        self.doubted_since = None;
+        if self
+            .element
+            .as_ref()
+            .is_none_or(|old| old.value.to_bits() != element.value.to_bits())
+        {
+            self.element = Some(element.clone());
+            self.has_new_value = true;
+        }
+        if element.was_firing {
+            self.lifecycle.resume(results.time);
+        }
+        self.end_hold();
+
         if let Some(subject) = &results.subject
             && self
                 .subject
@@ -575,7 +772,11 @@ impl Tracked {
     ) -> Reading {
         // A sample of NaN is a failed measurement, whereas `errors / requests` is NaN when idle.
         let is_measured = (rule.when().subject.as_ref()).is_some_and(|s| s.as_selector().is_some());
-        if is_measured && subject.is_some_and(|element| element.value.is_nan()) {
+        // Rules from Prometheus's files behave as they do there.
+        if is_measured
+            && rule.rule().group.is_none()
+            && subject.is_some_and(|element| element.value.is_nan())
+        {
             return Reading::Between;
         }
 
@@ -595,15 +796,6 @@ impl Tracked {
 
     /// Returns whether the alert was restored, and its data may still arrive.
     fn awaits_data(&self, setting: &Setting<'_>, verdict: &Verdict) -> bool {
-        // A target can move back and forth while its poller rejoins.
-        let is_rejoining = |(time, _)| setting.moment.wall < time + REJOIN_GRACE;
-        if self.lifecycle.state() == Some(AlertState::Pending)
-            && verdict.reading == Reading::Unknown
-            && self.resumed.is_some_and(is_rejoining)
-        {
-            return true;
-        }
-
         let grace = match (verdict.reading, setting.rule.scope()) {
             (Reading::Unknown, Scope::Members) => RESTORE_GRACE_MEMBER,
             (Reading::Unknown, _) => RESTORE_GRACE + setting.rule.window(),
@@ -624,25 +816,34 @@ impl Tracked {
         &mut self,
         setting: &Setting<'_>,
         labels: &LabelSet,
+        now: Timestamp,
         verdict: Verdict,
         trends: &Trends,
     ) -> Option<Arc<Alert>> {
-        let before = (self.lifecycle.holds_since(), self.alert.clone());
+        let before = self.alert.as_ref().map(|alert| alert.state);
+        let held_since = self.lifecycle.holds_since();
         if verdict.reading == Reading::Bad && self.lifecycle.state().is_none() {
             self.backdate(setting, labels);
         }
-        let change = self.apply_verdict(setting, labels, verdict, trends);
+        self.last = Some(verdict);
+        self.lifecycle
+            .update(now, verdict.reading, setting.rule.rule());
+        self.is_saved &=
+            before == self.lifecycle.state() && held_since == self.lifecycle.holds_since();
 
-        let is_same_alert =
-            before.1.as_ref().map(Arc::as_ptr) == self.alert.as_ref().map(Arc::as_ptr);
-        self.is_saved &= is_same_alert && before.0 == self.lifecycle.holds_since();
-        change
+        let Some(state) = self.lifecycle.state() else {
+            return self.resolve(now, verdict, trends);
+        };
+        self.describe(setting, labels, now, state, trends);
+        self.alert
+            .clone()
+            .filter(|_| state.is_firing() && before != Some(state))
     }
 
     /// Lets `for` count from when the member went, if that was before this node started.
     fn backdate(&mut self, setting: &Setting<'_>, labels: &LabelSet) {
         let node = setting.uptime.and_then(|uptime| {
-            let node = (setting.member)(labels.get(INSTANCE)?)?;
+            let node = setting.member(labels.get(INSTANCE)?)?;
             (!node.state.is_live() && node.in_state > uptime).then_some(node)
         });
         if let Some(node) = node {
@@ -650,70 +851,62 @@ impl Tracked {
         }
     }
 
-    fn apply_verdict(
+    /// Removes the alert, and returns its end if it was firing.
+    fn resolve(&mut self, now: Timestamp, verdict: Verdict, trends: &Trends) -> Option<Arc<Alert>> {
+        self.end_hold();
+        let mut alert = self.alert.take().filter(|alert| alert.state.is_firing())?;
+        if let Some(cause) = verdict.cause {
+            return describe::close(&alert, cause);
+        }
+        let resolved = Arc::make_mut(&mut alert);
+        resolved.state = AlertState::Resolved;
+        if let Some(value) = verdict.value {
+            resolved.value = Some(value).filter(|value| value.is_finite());
+            resolved.evidence.trend = trends.get(self.subject.as_ref(), now, value);
+        }
+        Some(alert)
+    }
+
+    /// Brings the alert's state, value and texts up to date.
+    fn describe(
         &mut self,
         setting: &Setting<'_>,
         labels: &LabelSet,
-        verdict: Verdict,
+        now: Timestamp,
+        state: AlertState,
         trends: &Trends,
-    ) -> Option<Arc<Alert>> {
-        let rule = setting.rule.rule();
-        let now = setting.moment.wall;
-        self.last = Some(verdict);
-        let before = self.lifecycle.state();
-        let is_unpolled = |alert: &Arc<Alert>| setting.unpolled.includes(alert);
-        let reading = match verdict.reading {
-            Reading::Unknown if self.alert.as_ref().is_some_and(is_unpolled) => Reading::Between,
-            reading => reading,
-        };
-        self.lifecycle.update(now, reading, rule);
-        let trend = |value| trends.get(self.subject.as_ref(), now, value);
-
-        let Some(state) = self.lifecycle.state() else {
-            let mut alert = self.alert.take().filter(|alert| alert.state.is_firing())?;
-            if let Some(cause) = verdict.cause {
-                return describe::close(&alert, cause);
-            }
-            let resolved = Arc::make_mut(&mut alert);
-            resolved.state = AlertState::Resolved;
-            if let Some((value, _)) = verdict.value {
-                resolved.value = Some(value).filter(|value| value.is_finite());
-                resolved.evidence.trend = trend(value);
-            }
-            return Some(alert);
-        };
-
-        let is_remediating = !self.is_from_listener && self.lifecycle.is_remediating(&rule.action);
+    ) {
+        let is_remediating =
+            !self.is_from_listener && self.lifecycle.is_remediating(&setting.rule.rule().action);
         let suppressed = is_remediating.then(|| "action in progress".to_string());
-        let is_current =
-            |alert: &Arc<Alert>| alert.state == state && alert.suppressed == suppressed;
-        match (verdict.reading, verdict.value, &mut self.alert) {
-            (Reading::Bad, Some((value, unit)), alert)
-                if self.is_outdated || !alert.as_ref().is_some_and(is_current) =>
-            {
-                let occurrence = Occurrence {
-                    labels,
-                    value,
-                    unit,
-                    trend: trend(value),
-                    is_withheld: self.is_from_listener,
-                };
-                *alert = Some(Arc::new(Alert {
-                    state,
-                    suppressed,
-                    since: self.lifecycle.since(),
-                    producer: self.producer.clone(),
-                    ..describe::alert(setting, occurrence)
-                }));
-                self.is_outdated = false;
-            }
-            (_, _, Some(alert)) if !is_current(alert) => {
-                let alert = Arc::make_mut(alert);
-                alert.state = state;
-                alert.suppressed = suppressed;
-            }
-            _ => {}
+        let has_state = self
+            .alert
+            .as_ref()
+            .is_some_and(|alert| alert.state == state && alert.suppressed == suppressed);
+        let has_new_rule = self.is_outdated && self.reading() == Some(Reading::Bad);
+        if has_state && !has_new_rule && (!self.has_new_value || setting.is_past) {
+            return;
         }
-        (self.alert.clone()).filter(|_| state.is_firing() && before != Some(state))
+        self.is_saved &= has_state && !has_new_rule;
+        self.is_outdated &= !has_new_rule;
+        self.has_new_value = false;
+
+        if let Some(element) = &self.element {
+            let occurrence = Occurrence {
+                labels,
+                element,
+                trend: trends.get(self.subject.as_ref(), now, element.value),
+                is_withheld: self.is_from_listener,
+            };
+            self.alert = Some(Arc::new(Alert {
+                since: self.lifecycle.since(),
+                producer: self.producer.clone(),
+                ..describe::alert(setting, occurrence)
+            }));
+        }
+        if let Some(alert) = self.alert.as_mut().map(Arc::make_mut) {
+            alert.state = state;
+            alert.suppressed = suppressed;
+        }
     }
 }

@@ -1,6 +1,5 @@
 //! What all reads on one node share.
 
-use super::charts::OpenCharts;
 use super::lost::WrongClock;
 use crate::recording::holdings::Held;
 use crate::recording::renames::first_heartbeat;
@@ -42,7 +41,6 @@ pub(super) struct Evaluator {
     /// When the start of the store was found, and that start.
     start: Arc<Mutex<Option<(Instant, Millis)>>>,
     pub(super) wrong_clock: WrongClock,
-    pub(super) charts: OpenCharts,
 }
 
 impl Evaluator {
@@ -57,7 +55,6 @@ impl Evaluator {
             retries: Slots::new(EVALUATIONS_MAX, 1),
             start: Arc::default(),
             wrong_clock: WrongClock::watch(cx),
-            charts: OpenCharts::start(cx),
         }
     }
 

@@ -301,14 +301,21 @@ impl<'a> NodeStorage<'a> {
         }
         let evaluator = &self.task.evaluator;
         let own_name = evaluator.cx.host.name();
-        if targets.contains(&own_name) {
-            evaluator.charts.handle_read(&evaluator.cx, need);
-        }
+
         let selectors = need.selectors.iter();
         let margin = match self.fetcher.borrow().has_holders() {
             true => runs::MARGIN,
             false => 0,
         };
+        // Nodes without history give their latest samples the time at which the read ends.
+        let end = need
+            .times
+            .end()
+            .saturating_add(if evaluator.worker.is_enabled() {
+                margin
+            } else {
+                0
+            });
         let query = TierQuery {
             filter: SeriesFilter {
                 selectors: selectors
@@ -317,14 +324,14 @@ impl<'a> NodeStorage<'a> {
                 targets: Some(targets),
                 replicas: false,
             },
-            times: need.times.start() - margin..=*need.times.end(),
+            times: need.times.start() - margin..=end,
             resolution: need.resolution,
             lookback: need.lookback,
         };
 
         let is_wanted = |key: &SeriesKey| self.wanted.matches(&need.selectors, key);
         let mut copies = self.fetch(need, &query, &is_wanted)?;
-        let runs = copies.take_runs(now().as_millis().min(*need.times.end()));
+        let runs = copies.take_runs(now().as_millis().min(end));
         let (mut copies, mut memory) = copies.into_parts();
 
         let points = self.latest(need, &query);
@@ -391,6 +398,7 @@ impl<'a> NodeStorage<'a> {
         mut recordings: Recordings,
         targets: &[&runs::Runs],
     ) -> Option<TieredSeries> {
+        let end = *need.times.end();
         let imported = imported::take(&mut recordings);
         let is_orphan = self.lost.is_orphan(recordings.keys());
         let mut data = match recordings.is_empty() {
@@ -398,14 +406,15 @@ impl<'a> NodeStorage<'a> {
             false => runs::combine(recordings, targets),
         };
         if need.latest != Latest::Only {
-            data = self.lost.complete(data, &need.times, is_orphan);
+            data = self.lost.complete(up_to(data, end), &need.times, is_orphan);
+            data = runs::end_abandoned_alerts(data, now().as_millis().min(end));
         }
 
         let Some(imported) = imported else {
-            return Some(data);
+            return Some(data).filter(|data| !data.is_empty());
         };
         let times = need.since().as_millis()..=*need.times.end();
-        Some(imported::combine(imported, data, &times)).filter(|data| !data.is_empty())
+        Some(up_to(imported::combine(imported, data, &times), end)).filter(|data| !data.is_empty())
     }
 
     fn has_store(&self, need: &Need) -> bool {
@@ -521,6 +530,19 @@ impl Wanted {
         self.instances.contains(&key.target)
             && (selectors.iter()).any(|selector| self.labels.matches(selector, key))
     }
+}
+
+/// Removes what was read after `end` only to choose the runs.
+fn up_to(mut data: TieredSeries, end: promql::Millis) -> TieredSeries {
+    if data.samples.is_empty() {
+        let kept = data
+            .buckets()
+            .filter(|(width, bucket)| bucket.time - width <= end);
+        return TieredSeries::from_buckets(Arc::clone(&data.series), Vec::from_iter(kept));
+    }
+    data.samples
+        .truncate(data.samples.partition_point(|(time, _)| *time <= end));
+    data
 }
 
 /// Adds a recording, and completes it from the copy that is there.

@@ -136,8 +136,9 @@ impl Lost {
         let series = Arc::clone(&data.series);
         let key = &series.key;
         let is_up = key.metric == UP;
-        // With further labels, it is the `up` of a target.
-        let is_of_target = key.label(JOB) != NODE_JOB || (is_up && !key.labels.is_empty());
+        // With further labels, it is the `up` of a target. Only the results of rules have no job.
+        let is_of_target =
+            ![NODE_JOB, ""].contains(&key.label(JOB)) || (is_up && !key.labels.is_empty());
         if !(is_up || is_orphan) || is_of_target {
             return data;
         }

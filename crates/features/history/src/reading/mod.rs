@@ -2,7 +2,7 @@
 
 mod archive;
 mod budget;
-mod charts;
+
 pub(crate) mod choice;
 mod copies;
 mod distribute;

@@ -39,7 +39,7 @@ pub(crate) fn register(queries: &Queries) {
     router.peer_call(&queries.evaluator, labels::serve_node);
     router.peer_subscribe(&queries.evaluator, task::serve);
     router.peer_subscribe(&queries.evaluator, read::serve_tiers);
-    router.peer_subscribe(&queries.evaluator, read::serve_window);
+    router.peer_subscribe(queries, read::serve_window);
 }
 
 /// Evaluates a query over the cluster, after waiting for the caller's turn.

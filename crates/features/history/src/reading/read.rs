@@ -1,21 +1,27 @@
 //! Serves the local store, with its rollups, to evaluations on other nodes and to [`ReadWindow`].
 
+use super::Queries;
 use super::evaluator::Evaluator;
 use super::imported;
 use super::need::Latest;
 use super::runs::{self, Recorder};
+use super::scope::Scope;
+use super::select::Scan;
 use super::series::{summarise, transfer_width};
+use super::window::Window;
 use crate::store::worker::Worker;
 use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use peermon_api::history::HistorySource;
 use peermon_api::query::{ReadWindow, WindowSeries};
 use peermon_api::{Error, Route, Stream, Subscribe};
-use peermon_model::{NodeId, Point, Principal};
+use peermon_model::{NodeId, Point, Principal, Timestamp};
 use peermon_runtime::Reservation;
 use peermon_runtime::{blocking, requester};
 use peermon_storage::{SeriesFilter, TierCursor, TierQuery, TieredSeries};
 use peermon_timeseries::Bucket;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 type Pages = Stream<Vec<TieredSeries>>;
@@ -66,10 +72,14 @@ pub(super) async fn serve_tiers(
 }
 
 pub(super) async fn serve_window(
-    evaluator: Evaluator,
+    queries: Queries,
     from: NodeId,
     request: ReadWindow,
 ) -> Result<Stream<WindowSeries>, Error> {
+    if request.from_all_nodes {
+        return read_from_all_nodes(&queries, from, request).await;
+    }
+    let evaluator = queries.evaluator;
     if !evaluator.worker.is_enabled() {
         return Err(Error::NotFound(HISTORY_OFF.into()));
     }
@@ -98,6 +108,36 @@ pub(super) async fn serve_window(
         all.collect()
     });
     Ok(send(evaluator, from, pages.boxed(), window_series))
+}
+
+async fn read_from_all_nodes(
+    queries: &Queries,
+    from: NodeId,
+    request: ReadWindow,
+) -> Result<Stream<WindowSeries>, Error> {
+    let owner = requester(from);
+    let slot = queries.slots.acquire(&owner).await;
+    let scope = Scope::new(&queries.evaluator, &owner, slot, None, HistorySource::Auto)?;
+    let times = Timestamp::from_millis(request.start)..Timestamp::from_millis(request.end);
+    let mut scan = Scan::start(&scope, vec![request.selector], Some(Window::raw(times)))?;
+
+    let mut memory = scope.reservation();
+    let mut all = BTreeMap::new();
+    while let Some(part) = scan.next().await? {
+        memory.grow(part.memory_bytes())?;
+        let whole = all
+            .entry(part.series.key.clone())
+            .or_insert_with(|| TieredSeries::new(Arc::clone(&part.series)));
+        for (width, bucket) in part.buckets() {
+            whole.push(width, bucket);
+        }
+    }
+    Ok(stream::iter(all.into_values())
+        .map(move |data| {
+            let _memory = &memory;
+            Ok(window_series(data))
+        })
+        .boxed())
 }
 
 fn window_series(data: TieredSeries) -> WindowSeries {

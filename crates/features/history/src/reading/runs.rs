@@ -21,9 +21,12 @@ const INTERVAL_DEFAULT: Millis = 15_000;
 const TIME_TOLERANCE: Millis = 10;
 /// Queries warn about a node whose clock differs by more.
 const CLOCK_ERROR_MAX: Millis = 15_000;
-/// A read of several recordings begins this much earlier. A change of run at the very start of a range
-/// could otherwise not be told from a reset; see [`count_repeated`].
-pub(super) const MARGIN: Millis = 3 * CLOCK_ERROR_MAX;
+/// A read of several recordings begins this much earlier and ends this much later, so that the choice of
+/// runs does not depend on its range. That is two polls at Prometheus's default interval.
+pub(super) const MARGIN: Millis = 120_000 + CLOCK_ERROR_MAX;
+/// Evaluators write `ALERTS` at least every [`INTERVAL_DEFAULT`]. A failover adds the samples that were not
+/// saved, and the time to notice it.
+const ALERTS_PAUSE_MAX: Millis = 3 * INTERVAL_DEFAULT;
 
 /// Who measured some samples.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -131,6 +134,24 @@ pub(super) fn combine(mut recordings: Recordings, targets: &[&Runs]) -> TieredSe
     only
 }
 
+/// Ends a series of `ALERTS` wherever no evaluator has continued it, up to `until`. One that fails or
+/// loses its target cannot know whether the alert goes on, and so writes no end marker.
+pub(super) fn end_abandoned_alerts(data: TieredSeries, until: Millis) -> TieredSeries {
+    if data.series.key.metric != "ALERTS" || data.series.has_own_time {
+        return data;
+    }
+    let mut ended = TieredSeries::new(Arc::clone(&data.series));
+    let mut buckets = data.buckets().peekable();
+    while let Some((width, bucket)) = buckets.next() {
+        ended.push(width, bucket);
+        let next = buckets.peek().map_or(until, |(_, next)| next.first_time);
+        if width == 0 && !bucket.is_end() && next - bucket.time > ALERTS_PAUSE_MAX {
+            ended.push(0, Bucket::sample(bucket.time + INTERVAL_DEFAULT, STALE));
+        }
+    }
+    ended
+}
+
 impl Runs {
     /// Finds the runs of a target from the recordings of its `up`. Returns `None` if there is no
     /// choice to make. The recordings have all polls up to `until`.
@@ -168,9 +189,27 @@ impl Runs {
         }
     }
 
+    /// Returns whether a recording has a value from a poll. `ALERTS` can be written at such a time too.
+    fn has_polled(&self, recorder: &Recorder, data: &TieredSeries) -> bool {
+        let polls = self
+            .polls
+            .get(recorder)
+            .filter(|_| data.series.key.metric != "ALERTS");
+        polls.is_some_and(|polls| {
+            data.buckets()
+                .any(|(_, bucket)| !bucket.is_end() && is_poll(polls, bucket.time))
+        })
+    }
+
     /// Removes and returns the samples that the polls of this target have measured.
     fn take_polled(&self, recordings: &mut Recordings) -> Recordings {
         let mut polled = Recordings::new();
+        if !recordings
+            .iter()
+            .any(|(recorder, data)| self.has_polled(recorder, data))
+        {
+            return polled;
+        }
         for (recorder, polls) in &self.polls {
             let Some(data) = recordings.remove(recorder) else {
                 continue;
@@ -222,6 +261,13 @@ impl Runs {
     }
 }
 
+fn is_poll(polls: &[Millis], time: Millis) -> bool {
+    let next = polls.partition_point(|poll| *poll < time - TIME_TOLERANCE);
+    polls
+        .get(next)
+        .is_some_and(|poll| *poll <= time + TIME_TOLERANCE)
+}
+
 /// Divides a recording into the samples that have the times of `polls`, and the others.
 ///
 /// A sample between polls goes with its neighbours unless the next or the previous one is like it:
@@ -234,12 +280,9 @@ fn split_by_polls(
     if data.series.has_own_time {
         return (None, Some(data));
     }
-    let is_poll = |time: Millis| {
-        let next = polls.partition_point(|poll| *poll < time - TIME_TOLERANCE);
-        (polls.get(next)).is_some_and(|poll| *poll <= time + TIME_TOLERANCE)
-    };
+
     let values = data.buckets().filter(|(_, bucket)| !bucket.is_end());
-    let values = Vec::from_iter(values.map(|(width, b)| (b.time, width, is_poll(b.time))));
+    let values = Vec::from_iter(values.map(|(width, b)| (b.time, width, is_poll(polls, b.time))));
     if !values.is_empty() && values.iter().all(|(_, _, is_poll)| !is_poll) {
         return (None, Some(data));
     }
@@ -303,12 +346,18 @@ impl Chosen {
         let near = self.periods.range(time - wide..).map(|(_, period)| period);
         let mut near = near.take_while(|(run, ..)| run.first <= time + wide);
         !near.any(|(run, finding, silent_until)| {
+            // A failure that began long before the other recorder did was not caused by a partition.
+            let lead = if stretch.start < run.first - wide {
+                interval / 2
+            } else {
+                wide
+            };
             let (before, after) = match stretch.finding {
                 // The next recorder says at once that a series is gone.
                 Finding::End => (wide, 0),
                 same if same == *finding => (interval / 2, interval / 2),
-                _ if *silent_until > run.last + wide => (wide, interval / 2),
-                _ => (wide, wide),
+                _ if *silent_until > run.last + wide => (lead, interval / 2),
+                _ => (lead, wide),
             };
             run.recorder != stretch.recorder
                 && (run.first - before..=run.last + after).contains(&time)
@@ -344,8 +393,8 @@ fn stretches(
             true => Finding::End,
             false => finding(&bucket),
         };
-        // One missed poll is no reason to change the recorder.
-        let has_gap = bucket.first_time - previous > interval * 5 / 2;
+        // Another recorder may have stood in for even one poll.
+        let has_gap = bucket.first_time - previous > interval * 6 / 5;
         match all.last_mut() {
             Some(last) if last.finding == finding && !has_gap => last.times.push(bucket.time),
             last => {
@@ -465,6 +514,36 @@ pub(super) mod tests {
     fn former_poller_resumes_after_its_gap() {
         let up = ["0=1 10=1 50=1 60=1", "22=1 32=1 42=1 52=1"];
         check(&up, &up, "0=1 10=1 22=1 32=1 42=1 52=1 60=1");
+    }
+
+    #[test]
+    fn alert_that_no_evaluator_continues_ends() {
+        let mut data = parse("0=1 15=1 55=1 200=1");
+        Arc::make_mut(&mut data.series).key = SeriesKey::new("web", "ALERTS");
+        let read = |until| format(&end_abandoned_alerts(data.clone(), until));
+        assert_eq!(read(240_000), "0=1 15=1 55=1 70=x 200=1");
+        assert_eq!(read(250_000), "0=1 15=1 55=1 70=x 200=1 215=x");
+    }
+
+    #[test]
+    fn stand_in_for_one_poll_is_read() {
+        let up = ["0=1 10=1 20=1 40=1 50=1", "30=1"];
+        check(&up, &up, "0=1 10=1 20=1 30=1 40=1 50=1");
+    }
+
+    #[test]
+    fn long_failure_lasts_until_the_next_poller_succeeds() {
+        let up = ["0=0 10=0 20=0", "30=1 40=1"];
+        check(&up, &up, "0=0 10=0 20=0 30=1 40=1");
+    }
+
+    #[test]
+    fn result_of_a_rule_can_end_before_the_next_run_begins() {
+        check(
+            &["0=1 10=1", "20=1 30=1"],
+            &["2=7 12=7", "15=x"],
+            "2=7 12=7 15=x",
+        );
     }
 
     #[test]

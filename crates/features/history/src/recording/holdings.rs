@@ -4,9 +4,9 @@ use crate::store::worker::{Arrivals, Worker};
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use peermon_api::{Call, Error, Route};
-use peermon_model::names::{JOB, RECORD_LABEL, RULES_INSTANCE};
-use peermon_model::{Extension, NodeId, Selector, SeriesKey, Timestamp};
-use peermon_runtime::{BatchReceiver, Context, is_live, now};
+use peermon_model::names::{JOB, RECORD_LABEL, RULES_INSTANCE, SOURCE_UP};
+use peermon_model::{Extension, NodeId, Point, Principal, Selector, SeriesKey, Timestamp};
+use peermon_runtime::{BatchReceiver, Context, blocking, is_live, now};
 use peermon_storage::{Listing, SeriesFilter, Store};
 use peermon_targets::{HeldJob, Holdings, ListHeld, Summary};
 use serde::{Deserialize, Serialize};
@@ -83,6 +83,10 @@ struct Index {
     incomplete: Summary,
     bytes: usize,
     is_loading: bool,
+    /// Counts the times that a target or a rule's result has come to this node or left it.
+    moves: u64,
+    /// The highest ID among the series that have counted as such an arrival.
+    newest: u64,
     /// The instances that were last advertised as current.
     advertised: Summary,
     /// The version that was last advertised, if there was anything to advertise.
@@ -200,14 +204,36 @@ impl Held {
         Ok(holdings.map(|holdings| holdings.version))
     }
 
-    async fn serve(self, _: NodeId, request: ListHeld) -> Result<Option<Vec<HeldJob>>, Error> {
-        let index = self.0.index.lock();
-        if index.is_loading {
-            return Err(Error::Unavailable("the store is still opening".into()));
+    async fn serve(self, _: NodeId, request: ListHeld) -> Result<Vec<HeldJob>, Error> {
+        blocking(move || self.list_current(&request.instances)).await
+    }
+
+    fn list_current(&self, instances: &BTreeSet<String>) -> Vec<HeldJob> {
+        let points = self
+            .0
+            .cx
+            .bus
+            .latest(|series| instances.contains(&series.key.target));
+        // The results of rules are listed apart, because they can be about instances that others poll.
+        let mut jobs = BTreeMap::<_, (BTreeSet<&String>, BTreeSet<&String>)>::new();
+        for series in points.iter().map(|point| &point.series) {
+            let is_result = matches!(
+                series.producer,
+                Some(Principal::Rule(_) | Principal::UntrustedRule(_))
+            );
+            let name = is_result.then_some(&series.key.metric);
+            let (instances, metrics) = jobs.entry((series.key.label(JOB), name)).or_default();
+            instances.insert(&series.key.target);
+            metrics.insert(&series.key.metric);
         }
-        let jobs = index.all_jobs();
-        let jobs = jobs.filter_map(|(name, job)| job.describe(name, &request.instances));
-        Ok((!index.is_any_full()).then(|| jobs.collect()))
+        let jobs = jobs
+            .into_iter()
+            .map(|((job, _), (instances, metrics))| HeldJob {
+                job: job.into(),
+                instances: instances.into_iter().cloned().collect(),
+                metrics: metrics.into_iter().cloned().collect(),
+            });
+        jobs.collect()
     }
 
     async fn follow_bus(self, batches: &mut BatchReceiver) {
@@ -225,8 +251,10 @@ impl Held {
 
     fn note_samples(&self, batch: &peermon_runtime::Batch) {
         let name = self.0.cx.host.name();
-        let keys = batch.iter().map(|point| &point.series.key);
-        let mut others = keys.filter(|key| key.target != name).peekable();
+        let mut others = batch
+            .iter()
+            .filter(|point| point.series.key.target != name)
+            .peekable();
         if others.peek().is_none() {
             return;
         }
@@ -238,7 +266,11 @@ impl Held {
         let mut index = self.0.index.lock();
         let mut previous = None;
         let mut is_urgent = false;
-        for key in others {
+        for point in others {
+            if index.follow_moves(point) {
+                self.0.changed.notify_one();
+            }
+            let key = &point.series.key;
             // A scrape lists the series of each metric together.
             let names = Some((&key.metric, &key.target, key.label(JOB)));
             if std::mem::replace(&mut previous, names) != names && index.add(key, seen) {
@@ -386,6 +418,23 @@ impl Index {
         is_resumed || (self.bytes, self.incomplete) != before
     }
 
+    /// Returns whether a point shows such a move.
+    fn follow_moves(&mut self, point: &Point) -> bool {
+        let series = &point.series;
+        let is_result = matches!(
+            series.producer,
+            Some(Principal::Rule(_) | Principal::UntrustedRule(_))
+        );
+        let can_move =
+            series.key.metric == SOURCE_UP || (is_result && series.key.metric != "ALERTS");
+        let is_move = can_move && (point.is_end() || series.id.0 > self.newest);
+        if is_move {
+            self.moves += 1;
+            self.newest = self.newest.max(series.id.0);
+        }
+        is_move
+    }
+
     fn is_any_full(&self) -> bool {
         self.bytes + self.copies.values().map(|copy| copy.bytes).sum::<usize>() > BYTES_MAX
     }
@@ -456,7 +505,7 @@ impl Index {
             return Some(Holdings::LOADING);
         }
         let mut holdings = Holdings::default();
-        let mut version = 0_u64;
+        let mut version = self.moves;
         for seen in self
             .jobs
             .values_mut()
@@ -497,19 +546,6 @@ impl Index {
 impl Job {
     fn names(&self) -> impl Iterator<Item = &String> {
         self.instances.keys().chain(&self.metrics)
-    }
-
-    /// Describes the job, if it has one of the `wanted` instances.
-    fn describe(&self, name: &str, wanted: &BTreeSet<String>) -> Option<HeldJob> {
-        let instances = self.instances.iter();
-        let instances = instances.filter(|(instance, _)| wanted.contains(*instance));
-        let instances = instances.map(|(instance, seen)| (instance.clone(), seen.until()));
-        let instances = BTreeMap::from_iter(instances);
-        (!instances.is_empty()).then(|| HeldJob {
-            job: name.into(),
-            instances,
-            metrics: self.metrics.clone(),
-        })
     }
 }
 

@@ -4,3 +4,4 @@ pub(crate) mod holdings;
 pub(crate) mod recorder;
 pub(crate) mod renames;
 pub(crate) mod resumed;
+mod thinning;

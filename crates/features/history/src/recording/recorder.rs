@@ -1,8 +1,9 @@
 //! Feeds this node's samples, events and top processes to the store.
 
+use super::thinning::Thinning;
 use crate::store::worker::{Append, Worker};
 use crate::{long_name, seconds, timestamp};
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use peermon_api::ProcessesResponse;
 use peermon_api::hardware::KERNEL_WARNING;
 use peermon_model::{Metric, Point, Principal, Selector, Unit, vitals};
@@ -73,6 +74,22 @@ pub(crate) fn main_metrics() -> BTreeSet<String> {
 pub(crate) fn start(cx: &Context, worker: &Worker) {
     let batches = stream::unfold(cx.bus.subscribe(), |mut batches| async {
         Some((batches.recv().await, batches))
+    });
+    let mut thinning = Thinning::default();
+    let intervals = cx.idle_intervals.subscribe();
+    let batches = batches.map_ok(move |batch| {
+        if !batch
+            .first()
+            .is_some_and(|point| point.series.is_from_host())
+        {
+            return batch;
+        }
+        let intervals = intervals.borrow();
+        batch
+            .iter()
+            .filter(|point| !point.series.is_from_host() || thinning.admits(point, &intervals))
+            .cloned()
+            .collect()
     });
     let events = stream::unfold(cx.events(), |mut events| async {
         Some((events.recv().await, events))

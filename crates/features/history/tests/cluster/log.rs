@@ -160,10 +160,8 @@ async fn series_that_a_target_lacks_after_a_restart_of_its_poller_ends() -> Test
         };
         cx.bus
             .publish([SOURCE_UP].iter().chain(metrics).map(point).collect());
-        let (key, is_up) = (key(SOURCE_UP), true);
-        cx.first_polls
-            .send(FirstPoll { key, time, is_up }.into())
-            .ok();
+        let key = key(SOURCE_UP);
+        cx.first_polls.send(FirstPoll { key, time }.into()).ok();
     };
 
     let cluster = Cluster::new(1, &[FEATURE]);

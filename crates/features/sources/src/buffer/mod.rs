@@ -379,7 +379,6 @@ impl Buffer {
         polls.map(|(key, entry)| FirstPoll {
             key: key.clone(),
             time: entry.last,
-            is_up: entry.value() > 0.0,
         })
     }
 

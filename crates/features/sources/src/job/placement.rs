@@ -295,12 +295,6 @@ impl<'a> Placement<'a> {
         (Pollers::AnyOf(nodes), access)
     }
 
-    /// Returns whether another node than this one may poll the job's targets.
-    pub(crate) fn has_successor(&self) -> bool {
-        let me = self.hosts.cluster.me;
-        self.job.spec.has_one_owner() && self.candidates.iter().any(|member| member.id != me)
-    }
-
     /// Returns whether `node` records the end of a removed target: the one that would poll it, or
     /// else any one that is running.
     pub(crate) fn is_ended_by(&self, target: &Target, node: NodeId) -> bool {

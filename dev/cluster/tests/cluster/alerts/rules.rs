@@ -1,6 +1,5 @@
 //! Rules that span nodes, and actions.
 
-use super::check_or_report;
 use crate::harness::{OWNER, PLAIN, STANDBY, Sim, pass, run};
 use peermon_api::GetNode;
 use peermon_model::Principal;
@@ -60,15 +59,17 @@ fn death_of_a_node_is_no_recovery_of_a_sum() {
         pass(600).await;
         assert_eq!(sim.messages().len(), 1);
 
+        let alerts = sim.list(OWNER).await.alerts;
+        let reason = format!(
+            "(held open because the data of {} is missing)",
+            sim.name(STANDBY)
+        );
+        assert!(alerts[0].message.ends_with(&reason), "{alerts:?}");
+
         pass(420).await;
         assert_eq!(sim.told_firing(), [].into());
         let text = sim.last_text("only");
-        check_or_report(
-            "death_of_a_node_is_no_recovery_of_a_sum",
-            "missing-reason",
-            text.ends_with("the data of a node is missing)"),
-            &text,
-        );
+        assert!(text.ends_with("the data of a node is missing)"), "{text}");
     });
 }
 

@@ -1,15 +1,20 @@
 //! Evaluates rules at a fixed interval over series in memory.
 
-use crate::config::AlertRule;
+use crate::observation::{Element, Observation};
+use crate::output::{ALERTS, alert_series};
 use crate::prometheus::FileRule;
-use crate::state::{Lifecycle, Reading};
-use crate::template::{self, Context};
+use crate::replay;
+use crate::rule::{CompiledRule, RuleError};
+use crate::setting::{MemberIndex, Setting};
+use crate::tracker::Tracker;
+use peermon_api::Alert;
+
+use crate::template::Context;
 use peermon_model::float::STALE;
 use peermon_model::names::NAME_LABEL;
-use peermon_model::{LabelSet, Labels, Timestamp};
+use peermon_model::{LabelSet, Labels, NodeId, Snapshot, Timestamp};
 use peermon_promql::{FixedBudget, Grid, MemoryStorage, Millis, Query, Sample, format_duration};
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 /// The labels and value of each series of a result.
 type Samples = Vec<(LabelSet, f64)>;
@@ -19,6 +24,8 @@ type Samples = Vec<(LabelSet, f64)>;
 pub(super) enum Error {
     #[error(transparent)]
     Query(#[from] peermon_promql::Error),
+    #[error(transparent)]
+    Invalid(#[from] RuleError),
     #[error("two series have the labels {0:?} after the rule's labels are applied")]
     Duplicate(LabelSet),
     #[error("rule {name} failed at {}: {cause}", format_duration(*.time))]
@@ -46,22 +53,10 @@ pub(super) struct Simulation {
 }
 
 struct SimulatedRule {
-    /// The name of the alerts or of the recorded series.
-    name: String,
-    rule: AlertRule,
-    when: Query,
-    clear: Option<Query>,
-    alerts: BTreeMap<LabelSet, Tracked>,
+    rule: CompiledRule,
+    tracker: Tracker,
     /// The series that the last evaluation wrote.
     written: BTreeSet<LabelSet>,
-}
-
-#[derive(Default)]
-struct Tracked {
-    lifecycle: Lifecycle,
-    /// The series that the query last returned for the alert, and its value.
-    series: LabelSet,
-    value: f64,
 }
 
 impl Simulation {
@@ -87,7 +82,7 @@ impl Simulation {
             for rule in &mut self.rules {
                 rule.evaluate(self.next, &mut self.storage, &self.context)
                     .map_err(|cause| Error::Rule {
-                        name: rule.name.clone(),
+                        name: rule.name().into(),
                         time: self.next,
                         cause: Box::new(cause),
                     })?;
@@ -103,27 +98,23 @@ impl Simulation {
 
     pub(super) fn has_alerting_rule(&self, name: &str) -> bool {
         let mut rules = self.rules.iter();
-        rules.any(|rule| rule.name == name && rule.rule.record.is_none())
+        rules.any(|rule| rule.name() == name && !rule.rule.is_recording())
     }
 
     /// Returns the firing alerts of all rules with this name.
     pub(super) fn firing(&self, name: &str) -> Vec<FiringAlert> {
-        let mut firing = Vec::new();
-        for rule in self.rules.iter().filter(|rule| rule.name == name) {
-            for (labels, alert) in &rule.alerts {
-                if alert.lifecycle.is_firing() {
-                    let templates = &rule.rule.annotations;
-                    let mut annotations =
-                        expand(templates, &alert.series, alert.value, &self.context);
-                    annotations.retain(|_, text| !text.is_empty());
-                    firing.push(FiringAlert {
-                        labels: labels.to_map(),
-                        annotations,
-                    });
-                }
-            }
-        }
+        let alerts = self
+            .rules
+            .iter()
+            .filter(|rule| rule.name() == name)
+            .flat_map(SimulatedRule::alerts);
+        let firing = alerts.filter(|alert| alert.state.is_firing());
         firing
+            .map(|alert| FiringAlert {
+                labels: alert.labels,
+                annotations: alert.annotations,
+            })
+            .collect()
     }
 }
 
@@ -133,20 +124,21 @@ impl SimulatedRule {
         if rule.group.is_some() {
             // Tests of Prometheus's rules must have the results that they have in `promtool`.
             rule.flap_limit = 0;
-        } else if rule.record.is_none() {
-            let severity = rule.labels.entry("severity".into());
-            severity.or_insert(rule.severity.name().into());
         }
-
-        let name = rule.record.as_ref().or(rule.alert_name.as_ref());
         Ok(SimulatedRule {
-            name: name.unwrap_or(&written.name).clone(),
-            when: Query::parse(&rule.when)?,
-            clear: rule.clear.as_deref().map(Query::parse).transpose()?,
-            rule,
-            alerts: BTreeMap::new(),
+            rule: CompiledRule::new(&written.name, &rule)?,
+            tracker: Tracker::default(),
             written: BTreeSet::new(),
         })
+    }
+
+    /// Returns the name of the alerts or of the recorded series.
+    fn name(&self) -> &str {
+        self.rule
+            .rule()
+            .record
+            .as_deref()
+            .unwrap_or(self.rule.alert_name())
     }
 
     fn evaluate(
@@ -155,30 +147,33 @@ impl SimulatedRule {
         storage: &mut MemoryStorage,
         context: &Context,
     ) -> Result<(), Error> {
-        let mut results = BTreeMap::new();
-        for (series, value) in evaluate(&self.when, time, storage)? {
-            let labels = self.labels(&series, value, context);
-            if results.insert(labels.clone(), (series, value)).is_some() {
-                return Err(Error::Duplicate(labels));
+        let observation = Observation::of(
+            &self.rule,
+            Timestamp::from_millis(time),
+            [&*storage; 2],
+            &FixedBudget::default(),
+            self.tracker.is_active(),
+        )?;
+        let output = match self.rule.is_recording() {
+            true => self.recorded_series(observation),
+            false => {
+                let table = Snapshot::empty(NodeId([0; 32]));
+                let moment = replay::moment(&table, observation.time);
+                self.tracker.apply(
+                    &Setting::new(&moment, &self.rule, &MemberIndex::default(), context),
+                    &observation,
+                );
+                self.alert_series()
             }
-        }
-
-        let output: Samples = if self.rule.record.is_some() {
-            let results = results.into_iter();
-            results
-                .map(|(labels, (_, value))| (labels, value))
-                .collect()
-        } else {
-            let clear = self
-                .clear
-                .as_ref()
-                .map(|clear| evaluate(clear, time, storage));
-            self.update_alerts(time, &results, clear.transpose()?.as_ref());
-            self.alert_series()
         };
 
-        let written = output.iter().map(|(labels, _)| labels.clone()).collect();
-        let previous = std::mem::replace(&mut self.written, written);
+        let previous = std::mem::take(&mut self.written);
+        if let Some((labels, _)) = output
+            .iter()
+            .find(|(labels, _)| !self.written.insert(labels.clone()))
+        {
+            return Err(Error::Duplicate(labels.clone()));
+        }
         let ended = previous
             .difference(&self.written)
             .map(|labels| (labels.clone(), STALE));
@@ -188,70 +183,49 @@ impl SimulatedRule {
         Ok(())
     }
 
-    /// Returns the labels of the alert or recorded series for one series of the result.
-    fn labels(&self, series: &LabelSet, value: f64, context: &Context) -> LabelSet {
-        let mut labels = series.to_map();
-        if self.rule.record.is_some() {
-            labels.extend(self.rule.labels.clone());
-            labels.insert(NAME_LABEL.into(), self.name.clone());
-        } else {
-            labels.remove(NAME_LABEL);
-            labels.extend(expand(&self.rule.labels, series, value, context));
-            labels.insert("alertname".into(), self.name.clone());
+    fn recorded_series(&self, observation: Observation) -> Samples {
+        let mut samples = Vec::new();
+        for Element {
+            mut labels, value, ..
+        } in observation.when.holds
+        {
+            labels.extend(&self.rule.rule().labels);
+            labels.insert(NAME_LABEL, self.name());
+            labels.retain(|_, value| !value.is_empty());
+            samples.push((labels, value));
         }
-        labels.retain(|_, value| !value.is_empty());
-        labels.into()
+        samples
     }
 
-    fn update_alerts(
-        &mut self,
-        time: Millis,
-        results: &BTreeMap<LabelSet, (LabelSet, f64)>,
-        cleared: Option<&Samples>,
-    ) {
-        for (labels, (series, value)) in results {
-            let alert = self.alerts.entry(labels.clone()).or_default();
-            alert.series = series.clone();
-            alert.value = *value;
-        }
-
-        let now = Timestamp::default() + Duration::from_millis(time.cast_unsigned());
-        for (labels, alert) in &mut self.alerts {
-            let is_cleared = cleared.is_none_or(|cleared| {
-                let mut cleared = cleared.iter();
-                cleared.any(|(series, _)| unnamed(series).eq(unnamed(&alert.series)))
-            });
-            let reading = if results.contains_key(labels) {
-                Reading::Bad
-            } else if is_cleared {
-                Reading::Good
-            } else {
-                Reading::Between
-            };
-            alert.lifecycle.update(now, reading, &self.rule);
-        }
-        self.alerts.retain(|_, alert| !alert.lifecycle.is_idle());
+    /// Lists the alerts, without the labels that Prometheus would not give them.
+    fn alerts(&self) -> impl Iterator<Item = Alert> {
+        self.tracker.by_series().map(|(series, alert)| {
+            let mut alert = Alert::clone(alert);
+            alert.labels.remove(NAME_LABEL);
+            if !series.contains_key("node") && !self.rule.rule().labels.contains_key("node") {
+                alert.labels.remove("node");
+            }
+            alert.annotations.retain(|_, text| !text.is_empty());
+            alert
+        })
     }
 
     /// Returns the series `ALERTS` and `ALERTS_FOR_STATE` of the pending and firing alerts.
     fn alert_series(&self) -> Samples {
         let mut samples = Vec::new();
-        for (labels, Tracked { lifecycle, .. }) in &self.alerts {
-            let Some(state) = lifecycle.state() else {
-                continue;
-            };
-            let state = if state.is_firing() {
-                "firing"
-            } else {
-                "pending"
-            };
-            let since = lifecycle.since().since(Timestamp::default()).as_secs() as f64;
-
-            let mut labels = labels.clone();
-            labels.insert(NAME_LABEL, "ALERTS_FOR_STATE");
-            samples.push((labels.clone(), since));
-            labels.extend([(NAME_LABEL, "ALERTS"), ("alertstate", state)]);
-            samples.push((labels, 1.0));
+        for alert in self.alerts() {
+            let series = [
+                (
+                    "ALERTS_FOR_STATE",
+                    LabelSet::from(&alert.labels),
+                    alert.since.as_seconds().floor(),
+                ),
+                (ALERTS, alert_series(&alert).labels, 1.0),
+            ];
+            for (name, mut labels, value) in series {
+                labels.insert(NAME_LABEL, name);
+                samples.push((labels, value));
+            }
         }
         samples
     }
@@ -262,18 +236,4 @@ fn evaluate(query: &Query, time: Millis, storage: &MemoryStorage) -> Result<Samp
     let series = answer.value.into_series().into_iter();
     let samples = series.filter_map(|series| Some((series.labels, series.samples.last()?.value)));
     Ok(samples.collect())
-}
-
-fn expand(templates: &Labels, series: &LabelSet, value: f64, context: &Context) -> Labels {
-    let labels = series.to_map();
-    let texts = templates.iter().map(|(name, text)| {
-        let text = template::expand_with(text, &labels, value, context);
-        let text = text.unwrap_or_else(|error| format!("<error expanding template: {error}>"));
-        (name.clone(), text)
-    });
-    texts.collect()
-}
-
-fn unnamed(labels: &LabelSet) -> impl Iterator<Item = (&str, &str)> {
-    labels.iter().filter(|(name, _)| *name != NAME_LABEL)
 }

@@ -1,0 +1,194 @@
+//! Evaluates the rules of open episodes that have lost their evaluator.
+//!
+//! The state of an alert follows from its rule and the samples, so a sender need not find out which node
+//! has taken over. It runs the query itself, until that ends the episode or another node reports the alert.
+
+use crate::active::Round;
+use crate::describe::Cause;
+use crate::episode::{Episode, EpisodeId};
+use crate::gaps::{self, GapCause, HOLD_MAX, LOOKBACK};
+use crate::log::Log;
+use crate::protocol::Output;
+use crate::query::{EvaluateRule, RuleResult, Steps};
+use crate::replay;
+use crate::rule::CompiledRule;
+use crate::setting::Setting;
+use crate::tracker::Tracker;
+use peermon_model::names::NO_INSTANCE;
+use peermon_model::{Instant, LabelSet, Timestamp};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The episodes that no node reports, but that any can decide.
+#[derive(Debug, Default)]
+pub(super) struct Orphans {
+    all: BTreeMap<EpisodeId, Orphan>,
+    /// The names of the rules whose queries are in progress.
+    busy: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+struct Orphan {
+    since: Instant,
+    /// The last scheduled evaluation that needs no query.
+    tick: Timestamp,
+    /// Since when a gap has held it open, and which.
+    held: Option<(Instant, String)>,
+    end: Option<(Timestamp, Option<Cause>)>,
+}
+
+impl Orphans {
+    /// Takes the present orphans with their rules, and starts the queries that are due.
+    pub(super) fn follow(
+        &mut self,
+        round: &Round<'_>,
+        episodes: &[(&Episode, &Arc<CompiledRule>)],
+        outputs: &mut Vec<Output>,
+    ) {
+        let mut previous = std::mem::take(&mut self.all);
+        let mut requests = BTreeMap::new();
+        for (episode, rule) in episodes {
+            let tick = rule.tick(round.moment.wall);
+            let mut orphan = previous.remove(&episode.id).unwrap_or(Orphan {
+                since: round.moment.now,
+                tick,
+                held: None,
+                end: None,
+            });
+            if orphan.tick != tick && !self.busy.contains(rule.name()) {
+                orphan.tick = tick;
+                let request = requests
+                    .entry(rule.name())
+                    .or_insert_with(|| request(round, rule, tick));
+                request.episodes.push(episode.id);
+                if let Some(instances) = &mut request.instances {
+                    let node = &episode.alert.node;
+                    instances.insert(if node.is_empty() { NO_INSTANCE } else { node }.into());
+                }
+            }
+            self.all.insert(episode.id, orphan);
+        }
+        for (name, request) in requests {
+            self.busy.insert(name.into());
+            outputs.push(Output::Evaluate(Box::new(request)));
+        }
+    }
+
+    /// Returns when an episode has ended, and why unless it recovered.
+    pub(super) fn end(&self, id: &EpisodeId) -> Option<(Timestamp, Option<Cause>)> {
+        self.all.get(id)?.end
+    }
+
+    /// Returns why an episode is held open.
+    pub(super) fn held_because(&self, id: &EpisodeId) -> Option<&String> {
+        self.all.get(id)?.held.as_ref().map(|(_, reason)| reason)
+    }
+
+    /// Takes the result of a query, which is `None` on failure.
+    pub(super) fn handle_result(
+        &mut self,
+        round: &Round<'_>,
+        log: &Log,
+        request: &EvaluateRule,
+        result: Option<RuleResult>,
+    ) {
+        let rule = &*request.rule;
+        self.busy.remove(rule.name());
+        let Some(mut result) = result else {
+            return;
+        };
+        let setting = Setting {
+            is_past: true,
+            ..round.setting(rule)
+        };
+        result.find_gaps(&setting, request);
+        let firing = still_firing(&setting, request, &result);
+        let with_data = result.present.when.subject.as_ref().map(|subject| {
+            BTreeSet::from_iter(
+                subject
+                    .iter()
+                    .map(|element| rule.target_of(&element.labels)),
+            )
+        });
+
+        let now = round.moment.now;
+
+        for episode in request.episodes.iter().filter_map(|id| log.episode(id)) {
+            let Some(orphan) = self.all.get_mut(&episode.id) else {
+                continue;
+            };
+            let held_since = orphan.held.take().map_or(now, |(since, _)| since);
+            // The log can add a suffix to an ID.
+            if firing.contains(episode.alert.id.split('-').next().unwrap_or_default()) {
+                continue;
+            }
+
+            let labels = LabelSet::from(episode.alert.rule_labels());
+            let gaps = Vec::from_iter(
+                result
+                    .present
+                    .gaps
+                    .iter()
+                    .filter(|gap| gap.affects(&labels)),
+            );
+            let lacks_data = with_data
+                .as_ref()
+                .is_some_and(|targets| !targets.contains(&rule.target_of(&labels)));
+            // Without the past, the window has to fill again and `keep_firing_for` to run.
+            let wait = match (lacks_data, result.lacks_past) {
+                (_, true) => rule.rule().keep_firing_for.get(),
+                (true, _) => rule.window().min(LOOKBACK),
+                _ => Default::default(),
+            };
+            if gaps
+                .iter()
+                .any(|gap| gap.cause == GapCause::Unpolled || now - held_since < HOLD_MAX)
+            {
+                orphan.held = Some((
+                    held_since,
+                    gaps::describe(gaps.iter().map(|gap| gap.name.as_str())),
+                ));
+            } else if now - orphan.since >= wait {
+                let cause = gaps
+                    .first()
+                    .map(|_| Cause::MissingNode)
+                    .or(lacks_data.then_some(Cause::MissingData));
+                orphan.end = Some((request.time, cause));
+            }
+        }
+    }
+}
+
+fn request(round: &Round<'_>, rule: &Arc<CompiledRule>, time: Timestamp) -> EvaluateRule {
+    let keep = Some(rule.rule().keep_firing_for.get()).filter(|keep| !keep.is_zero());
+    EvaluateRule {
+        past: keep.and_then(|keep| Steps::between(rule, time - keep - 2 * rule.interval(), time)),
+        ..EvaluateRule::new(&round.setting(rule), rule, BTreeSet::new(), time)
+    }
+}
+
+/// Returns the IDs of the alerts that fire now, provided that they had fired before.
+fn still_firing(
+    setting: &Setting<'_>,
+    request: &EvaluateRule,
+    result: &RuleResult,
+) -> BTreeSet<String> {
+    let mut tracker = Tracker::default();
+    let past = replay::observations(
+        &result.past,
+        request.past.into_iter().flat_map(Steps::times),
+    );
+    for (index, mut observation) in past.chain([result.present.clone()]).enumerate() {
+        observation
+            .when
+            .holds
+            .iter_mut()
+            .for_each(|element| element.was_firing = true);
+        observation
+            .elements_mut()
+            .for_each(|element| element.was_firing |= index == 0);
+        observation.gaps.clear();
+        tracker.apply(setting, &observation);
+    }
+    tracker.alerts().map(|alert| alert.id.clone()).collect()
+}

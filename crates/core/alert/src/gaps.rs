@@ -1,0 +1,240 @@
+//! Decides whether a query's result lacks data that the rule selects.
+//!
+//! A node that does not answer is no gap by itself: its targets move, and its history has copies.
+
+use crate::moment::is_live;
+use crate::query::EvaluateRule;
+use crate::setting::Setting;
+use peermon_api::query::ResultSeries;
+use peermon_model::names::{INSTANCE, JOB, NO_INSTANCE, NODE_JOB};
+use peermon_model::{LabelSet, NodeEntry, Selector, Timestamp};
+use peermon_targets::Holdings;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// How long a gap holds an alert open. A reboot takes less, and a node that is gone must not hide a recovery.
+pub(crate) const HOLD_MAX: Duration = Duration::from_mins(15);
+/// How long a sample remains the value of its series, as in Prometheus.
+pub(crate) const LOOKBACK: Duration = Duration::from_millis(peermon_promql::LOOKBACK as u64);
+
+/// Selected data that a result lacks.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Gap {
+    /// The node that has it, or else the target.
+    pub(crate) name: String,
+    /// The instance and the job of its series, if they are known.
+    instance: Option<String>,
+    job: Option<String>,
+    pub(crate) cause: GapCause,
+    /// Whether the result still has the last values of a node that is down.
+    pub(crate) has_last_values: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum GapCause {
+    /// The series have ended with their node, as they would in Prometheus.
+    Down,
+    /// They may continue, but the result has only their old values, or none.
+    Unanswered,
+    /// No running node may poll their target.
+    Unpolled,
+}
+
+/// What a rule has selected since some nodes stopped answering.
+#[derive(Clone, Debug, Default)]
+pub struct Inputs {
+    /// For each of the rule's selectors, the time of the latest sample by instance and job, at each step.
+    pub latest: Vec<Vec<ResultSeries>>,
+    /// The names of the nodes that are down, and of whose history a copy can be read.
+    pub copied: BTreeSet<String>,
+}
+
+/// The series of one instance and job.
+struct Input<'a> {
+    instance: &'a str,
+    job: &'a str,
+    last_sample: Timestamp,
+    /// They had no value from this time on.
+    until: Timestamp,
+}
+
+impl Inputs {
+    /// The time between the steps.
+    pub const STEP: Duration = Duration::from_secs(30);
+}
+
+impl Gap {
+    /// Returns whether a result with these labels can depend on the missing data.
+    pub(crate) fn affects(&self, labels: &LabelSet) -> bool {
+        [(INSTANCE, &self.instance), (JOB, &self.job)]
+            .iter()
+            .all(|(name, own)| {
+                labels
+                    .get(name)
+                    .zip(own.as_deref())
+                    .is_none_or(|(value, own)| value == own)
+            })
+    }
+
+    fn new(name: &str, instance: &str, job: &str, cause: GapCause) -> Gap {
+        Gap {
+            name: name.into(),
+            instance: (instance != NO_INSTANCE).then(|| instance.into()),
+            job: (!job.is_empty()).then(|| job.into()),
+            cause,
+            has_last_values: false,
+        }
+    }
+}
+
+/// Returns the text that follows "held open because".
+pub(crate) fn describe<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    format!(
+        "the data of {:.200} is missing",
+        peermon_expr::nodeset::fold(BTreeSet::from_iter(names)).text
+    )
+}
+
+/// Returns for how long a node that does not answer has been gone, unless that is too long to matter.
+pub(crate) fn absence(node: &NodeEntry) -> Option<Duration> {
+    let time = if is_live(node) {
+        Duration::ZERO
+    } else {
+        node.in_state
+    };
+    (time < HOLD_MAX + LOOKBACK).then_some(time)
+}
+
+/// Returns the gaps in the result of `request`, for which the `unanswered` nodes could not be read.
+pub(crate) fn find(
+    setting: &Setting<'_>,
+    request: &EvaluateRule,
+    unanswered: &BTreeSet<String>,
+    inputs: &Inputs,
+) -> Vec<Gap> {
+    let nodes = Vec::from_iter(
+        unanswered
+            .difference(&request.irrelevant)
+            .filter_map(|name| setting.member(name)),
+    );
+    let mut gaps = BTreeSet::new();
+    for (index, selector) in setting.rule.selectors().enumerate() {
+        let series = inputs.latest.get(index).into_iter().flatten();
+        let search = Search {
+            setting,
+            request,
+            selector,
+            inputs: series.filter_map(Input::new).collect(),
+        };
+        gaps.extend(search.unpolled());
+        for node in &nodes {
+            if is_live(node) {
+                gaps.extend(search.of_running(node));
+            } else if let Some(time) = absence(node) {
+                let has_copy = inputs.copied.contains(node.record.name.as_str());
+                gaps.extend(search.of_stopped(node, setting.moment.wall - time, has_copy));
+            }
+        }
+    }
+    gaps.into_iter().collect()
+}
+
+impl<'a> Input<'a> {
+    fn new(series: &'a ResultSeries) -> Option<Input<'a>> {
+        let (step, seconds) = *series.points.last()?;
+        Some(Input {
+            instance: series
+                .labels
+                .get(INSTANCE)
+                .map_or(NO_INSTANCE, String::as_str),
+            job: series.labels.get(JOB).map_or("", String::as_str),
+            last_sample: Timestamp::from_seconds(seconds),
+            until: step + Inputs::STEP,
+        })
+    }
+}
+
+/// The search for what one selector lacks.
+struct Search<'a> {
+    setting: &'a Setting<'a>,
+    request: &'a EvaluateRule,
+    selector: &'a Selector,
+    inputs: Vec<Input<'a>>,
+}
+
+impl Search<'_> {
+    /// Returns whether series that cannot be seen may match. Those that can show which jobs have the metric.
+    fn may_select(&self, instance: &str, job: &str) -> bool {
+        self.request
+            .instances
+            .as_ref()
+            .is_none_or(|names| names.contains(instance))
+            && self.selector.matches_label(INSTANCE, instance)
+            && self.selector.matches_label(JOB, job)
+            && (self.inputs.is_empty() || self.inputs.iter().any(|input| input.job == job))
+    }
+
+    fn unpolled(&self) -> impl Iterator<Item = Gap> {
+        let targets = self.setting.placement.unpolled.iter();
+        let selected = targets.filter(|(instance, job)| self.may_select(instance, job));
+        selected.map(|(instance, job)| Gap::new(instance, instance, job, GapCause::Unpolled))
+    }
+
+    /// A running node keeps its targets, and nobody else has their latest samples.
+    fn of_running(&self, node: &NodeEntry) -> Option<Gap> {
+        let name = node.record.name.as_str();
+        let held = Holdings::since(node, self.request.time);
+        let is_member_only = self.selector.required_value(JOB) == Some(NODE_JOB)
+            || (!self.inputs.is_empty() && self.inputs.iter().all(|input| input.job == NODE_JOB));
+        let has_targets = match &self.request.instances {
+            Some(names) => names.iter().any(|name| held.may_contain(name)),
+            None => !held.is_empty(),
+        };
+        if has_targets && !is_member_only {
+            return Some(Gap::new(name, NO_INSTANCE, "", GapCause::Unanswered));
+        }
+        let has_own = self.may_select(name, NODE_JOB)
+            || self.inputs.iter().any(|input| input.instance == name);
+        has_own.then(|| Gap::new(name, name, "", GapCause::Unanswered))
+    }
+
+    /// Finds the series that a node had until it `stopped`, and that no other has continued or ended.
+    fn of_stopped(&self, node: &NodeEntry, stopped: Timestamp, has_copy: bool) -> Vec<Gap> {
+        let name = node.record.name.as_str();
+        let held = Holdings::since(node, stopped);
+        let down = match self.setting.isolated_from.contains(name) {
+            true => GapCause::Unanswered,
+            false => GapCause::Down,
+        };
+
+        let mut gaps = Vec::new();
+        if !has_copy && self.may_select(name, NODE_JOB) {
+            gaps.push(Gap::new(name, name, NODE_JOB, down));
+        }
+        // A node ends its series some time before the others hear that it has stopped.
+        for input in self
+            .inputs
+            .iter()
+            .filter(|input| input.last_sample <= stopped && input.until + Inputs::STEP >= stopped)
+        {
+            let has_value = input.until > self.request.time;
+            let has_ended = !has_value && input.until < input.last_sample + LOOKBACK;
+            let cause = if input.instance == name {
+                (!has_ended || [NODE_JOB, ""].contains(&input.job)).then_some(down)
+            } else {
+                (!has_ended && input.job != NODE_JOB && held.may_contain(input.instance)).then_some(
+                    if has_value {
+                        GapCause::Unanswered
+                    } else {
+                        down
+                    },
+                )
+            };
+            gaps.extend(cause.map(|cause| Gap {
+                has_last_values: has_value,
+                ..Gap::new(name, input.instance, input.job, cause)
+            }));
+        }
+        gaps
+    }
+}

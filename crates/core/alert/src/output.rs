@@ -1,0 +1,131 @@
+//! The series that a rule writes: its results, or `ALERTS`.
+
+use crate::observation::Element;
+use crate::protocol::Recording;
+use crate::rule::{CompiledRule, RECORD_INTERVAL};
+use crate::targets::Coverage;
+use peermon_api::{Alert, AlertState};
+use peermon_model::{Timestamp, Unit};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The metric that has a series for each pending or firing alert, as in Prometheus.
+pub const ALERTS: &str = "ALERTS";
+/// Its label that is `pending` or `firing`.
+pub(crate) const ALERT_STATE: &str = "alertstate";
+
+impl Recording {
+    /// Returns a recording without series, which ends those of `coverage`.
+    pub(crate) fn new(rule: &Arc<CompiledRule>, time: Timestamp, coverage: Coverage) -> Recording {
+        let interval = match rule.rule().interval {
+            _ if rule.is_recording() => rule.interval(),
+            Some(interval) => interval.get().min(RECORD_INTERVAL),
+            None => RECORD_INTERVAL,
+        };
+        Recording {
+            rule: Arc::clone(rule),
+            time,
+            interval,
+            elements: Vec::new(),
+            coverage,
+            is_handover: false,
+            previous: Vec::new(),
+            missing: None,
+        }
+    }
+
+    /// Returns a recording that leaves the series of `coverage` to another node.
+    pub(crate) fn handover(
+        rule: &Arc<CompiledRule>,
+        time: Timestamp,
+        coverage: Coverage,
+    ) -> Recording {
+        Recording {
+            is_handover: true,
+            missing: Some(BTreeSet::new()),
+            ..Recording::new(rule, time, coverage)
+        }
+    }
+}
+
+/// What a rule has written to [`ALERTS`].
+#[derive(Debug, Default)]
+pub(crate) struct WrittenAlerts {
+    /// The IDs of the alerts, and whether each is firing.
+    states: Vec<(String, bool)>,
+    time: Timestamp,
+    /// What the previous evaluator has left, after a takeover.
+    pub(crate) previous: Option<Vec<Element>>,
+}
+
+impl WrittenAlerts {
+    /// Removes what the previous evaluator has left of some targets. Only a result for its own target can
+    /// show that a series has ended.
+    pub(crate) fn take_previous(
+        &mut self,
+        rule: &CompiledRule,
+        coverage: &Coverage,
+    ) -> Vec<Element> {
+        let Some(previous) = &mut self.previous else {
+            return Vec::new();
+        };
+        previous
+            .extract_if(.., |element| coverage.includes(rule, &element.labels))
+            .collect()
+    }
+
+    /// Returns a recording when the alerts have changed, and regularly while there are any.
+    pub(crate) fn poll<'a>(
+        &mut self,
+        rule: &Arc<CompiledRule>,
+        now: Timestamp,
+        alerts: impl Iterator<Item = &'a Arc<Alert>> + Clone,
+        coverage: impl FnOnce() -> Coverage,
+    ) -> Option<Recording> {
+        let mut recording = Recording::new(rule, now, Coverage::ALL);
+        let states = alerts
+            .clone()
+            .map(|alert| (&alert.id, alert.state.is_firing()));
+        let is_same = states
+            .clone()
+            .eq(self.states.iter().map(|(id, is_firing)| (id, *is_firing)));
+        let is_recent =
+            self.states.is_empty() || (self.time..self.time + recording.interval).contains(&now);
+        if is_same && is_recent && self.previous.is_none() {
+            return None;
+        }
+
+        self.states = states
+            .map(|(id, is_firing)| (id.clone(), is_firing))
+            .collect();
+        self.time = now;
+        recording.coverage = coverage();
+        recording.previous = self.previous.take().unwrap_or_default();
+        let elements = alerts.map(|alert| alert_series(alert));
+        recording.elements = elements
+            .filter(|element| recording.coverage.includes(rule, &element.labels))
+            .collect();
+        Some(recording)
+    }
+}
+
+/// Returns an alert's series in [`ALERTS`], without the name.
+pub(crate) fn alert_series(alert: &Alert) -> Element {
+    let state = match alert.state {
+        AlertState::Pending => "pending",
+        _ => "firing",
+    };
+    let labels = alert
+        .labels
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_str()));
+    Element {
+        // An alert can have any cause, so it must not start the action of another rule.
+        is_from_listener: true,
+        ..Element::new(
+            labels.chain([(ALERT_STATE, state)]).collect(),
+            Unit::None,
+            1.0,
+        )
+    }
+}

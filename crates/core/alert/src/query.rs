@@ -1,0 +1,159 @@
+//! The evaluation of a rule by queries over the cluster's history.
+
+use crate::episode::EpisodeId;
+use crate::gaps::{self, Inputs};
+use crate::live::Window;
+use crate::observation::{Element, Observation};
+use crate::replay::Ranges;
+use crate::rule::CompiledRule;
+use crate::setting::Setting;
+use peermon_api::query::ResultSeries;
+use peermon_model::{Snapshot, Timestamp};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The evaluations of one replay. A longer past is replayed in multiples of the rule's interval.
+const STEPS_MAX: u32 = 240;
+
+/// A rule that needs the series of other nodes, or its past.
+#[derive(Clone, Debug)]
+pub struct EvaluateRule {
+    /// The rule.
+    pub rule: Arc<CompiledRule>,
+    /// The instances that are needed, or `None` for all.
+    pub instances: Option<BTreeSet<String>>,
+    /// The time of the evaluation.
+    pub time: Timestamp,
+    /// The earlier evaluations to replay.
+    pub past: Option<Steps>,
+    /// Whether it may have alerts. If not, `clear` is not needed, and nor is the subject of an empty result.
+    pub is_active: bool,
+    /// Whether another node may have evaluated it until now. The result then has what that node wrote.
+    pub is_takeover: bool,
+    /// The windows to read first, and to pass to `handle_window`.
+    pub windows: Vec<Window>,
+    /// The names of the nodes that are down, and are known to have left no gap.
+    pub(crate) irrelevant: BTreeSet<String>,
+    pub(crate) has_unpolled: bool,
+    /// The episodes without an evaluator that it is to decide. If there are none, it is for this node's targets.
+    pub(crate) episodes: Vec<EpisodeId>,
+}
+
+/// The result of [`EvaluateRule`].
+#[derive(Clone, Debug, Default)]
+pub struct RuleResult {
+    /// The result at the time of the request.
+    pub present: Observation,
+    /// The results of `when` and `clear` at the steps of the past.
+    pub past: [Ranges; 2],
+    /// After a takeover, the rule's `ALERTS` at those steps.
+    pub past_alerts: Vec<ResultSeries>,
+    /// After a takeover, the rule's series that have not ended.
+    pub previous: Vec<Element>,
+    /// The names of the nodes that did not answer about the present.
+    pub unanswered: BTreeSet<String>,
+    /// Whether a read of the past has failed, or has lacked a node that is running.
+    pub lacks_past: bool,
+    /// The names of the nodes that were missing when other rules recorded what this one has read.
+    pub missing_in_records: BTreeSet<String>,
+    /// The inputs at [`EvaluateRule::input_steps`].
+    pub inputs: Option<Inputs>,
+}
+
+/// The times of a range query.
+#[derive(Clone, Copy, Debug)]
+pub struct Steps {
+    /// The first time.
+    pub start: Timestamp,
+    /// The time between two.
+    pub step: Duration,
+    /// Their number, which is at least 1.
+    pub count: u32,
+}
+
+impl EvaluateRule {
+    /// With more instances than this, a query is for all of them, which is simpler to match. A takeover has no more.
+    pub const INSTANCES_NAMED_MAX: usize = 100;
+
+    /// Returns a request for only the present.
+    pub(crate) fn new(
+        setting: &Setting<'_>,
+        rule: &Arc<CompiledRule>,
+        instances: BTreeSet<String>,
+        time: Timestamp,
+    ) -> EvaluateRule {
+        EvaluateRule {
+            rule: Arc::clone(rule),
+            instances: (rule.scope() == crate::Scope::Local).then_some(instances),
+            time: time.whole_millis(),
+            past: None,
+            is_active: true,
+            is_takeover: false,
+            windows: Vec::new(),
+            irrelevant: BTreeSet::new(),
+            has_unpolled: !setting.placement.unpolled.is_empty(),
+            episodes: Vec::new(),
+        }
+    }
+
+    /// Returns the times at which [`Inputs`] must be read to tell whether `result` is complete, if
+    /// that is in doubt and can matter.
+    pub fn input_steps(&self, table: &Snapshot, result: &RuleResult) -> Option<Steps> {
+        if !self.is_active && result.present.when.holds.is_empty() && !self.rule.is_recording() {
+            return None;
+        }
+        let names = &result.unanswered - &self.irrelevant;
+        let nodes = table
+            .nodes
+            .iter()
+            .filter(|node| names.contains(node.record.name.as_str()));
+        let longest = nodes
+            .filter_map(gaps::absence)
+            .chain(self.has_unpolled.then_some(gaps::HOLD_MAX))
+            .max()?;
+        let count = longest.div_duration_f64(Inputs::STEP) as u32 + 3;
+        Some(Steps {
+            start: self.time - Inputs::STEP * (count - 1),
+            step: Inputs::STEP,
+            count,
+        })
+    }
+}
+
+impl RuleResult {
+    /// Sets the time and the gaps of the present.
+    pub(crate) fn find_gaps(&mut self, setting: &Setting<'_>, request: &EvaluateRule) {
+        self.present.time = request.time;
+        if let Some(inputs) = &self.inputs {
+            self.present.gaps = gaps::find(setting, request, &self.unanswered, inputs);
+        }
+    }
+}
+
+impl Steps {
+    /// Returns the scheduled evaluations of `rule` between two times, unless there are none.
+    pub(crate) fn between(
+        rule: &CompiledRule,
+        after: Timestamp,
+        before: Timestamp,
+    ) -> Option<Steps> {
+        let after = after.max(Timestamp(0));
+        let step = rule.interval()
+            * (before.since(after).div_duration_f64(rule.interval()) as u32 / STEPS_MAX + 1);
+        let start = round_down(after, step) + step;
+        let count = before.since(start).div_duration_f64(step).ceil() as u32;
+        (count > 0).then_some(Steps { start, step, count })
+    }
+
+    /// Lists the times.
+    pub fn times(self) -> impl Iterator<Item = Timestamp> {
+        (0..self.count).map(move |index| self.start + self.step * index)
+    }
+}
+
+/// Returns the last multiple of `step` up to `time`.
+pub(crate) fn round_down(time: Timestamp, step: Duration) -> Timestamp {
+    let millis = time.as_millis();
+    Timestamp::from_millis(millis - millis.rem_euclid(step.as_millis() as i64))
+}

@@ -1,0 +1,400 @@
+//! The targets for which this node evaluates one rule.
+//!
+//! A node takes a target when it gets its first series, whether it has started, joined or replaced another
+//! node. It then reads the past once, and evaluates the rule by queries until its own samples give the same result.
+
+use crate::gaps::HOLD_MAX;
+use crate::query::EvaluateRule;
+use crate::query::Steps;
+use crate::rule::{CompiledRule, QUERY_INTERVAL, Scope};
+use crate::setting::Setting;
+use crate::sharing::Sharing;
+use peermon_model::names::JOB;
+use peermon_model::{LabelSet, Point, Principal, SeriesId, Timestamp};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The series from which a rule computes some results, independently of all others. A rule that spans
+/// instances has one target, with no instance.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Target {
+    pub(crate) instance: String,
+    /// `None` if the rule combines jobs.
+    pub(crate) job: Option<String>,
+}
+
+/// The targets that one evaluation of a rule is about.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Coverage {
+    /// All but these.
+    Except(BTreeSet<Target>),
+    /// Only these.
+    Only(BTreeSet<Target>),
+}
+
+impl Coverage {
+    /// All targets.
+    pub const ALL: Coverage = Coverage::Except(BTreeSet::new());
+
+    /// Returns whether it includes the target of a result of `rule`.
+    pub fn includes(&self, rule: &CompiledRule, labels: &LabelSet) -> bool {
+        match self {
+            Coverage::Except(targets) => {
+                targets.is_empty() || !targets.contains(&rule.target_of(labels))
+            }
+            Coverage::Only(targets) => targets.contains(&rule.target_of(labels)),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Targets {
+    all: BTreeMap<Target, Progress>,
+    /// The series on the bus that the rule selects, or that tell of a poll.
+    live: BTreeSet<SeriesId>,
+    /// [`Sharing::version`] at the last review, or `None` after a change of the targets.
+    reviewed: Option<u64>,
+    is_querying: bool,
+    /// Whether any target needs a query, now or later.
+    has_work: bool,
+}
+
+/// How far the rule has got with one target.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    /// The number of selected series on the bus, and the jobs that this node records.
+    series: usize,
+    jobs: BTreeSet<String>,
+    pub(crate) producer: Option<Principal>,
+    pub(crate) can_move: bool,
+    /// Whether other nodes record selected series too, and whether that is certain.
+    is_shared: bool,
+    is_certain: bool,
+    /// Whether queries evaluate it, and not the node's own samples.
+    pub(crate) by_query: bool,
+    /// The time of the last result that a query has given, and that of the last query.
+    pub(crate) evaluated: Timestamp,
+    asked: Option<Timestamp>,
+    is_in_query: bool,
+    takeover: Option<Takeover>,
+    /// What has happened since the last review.
+    is_new: bool,
+    has_left: bool,
+}
+
+/// A read of the past that is still to succeed.
+#[derive(Clone, Copy, Debug)]
+struct Takeover {
+    since: Timestamp,
+    retry_at: Option<Timestamp>,
+}
+
+/// The result of [`Targets::review`].
+#[derive(Default)]
+pub(crate) struct Review {
+    /// The targets that are now another node's.
+    pub(crate) released: BTreeSet<Target>,
+    /// Those of which only the live series may stay in the buffer, because the others would get gaps.
+    pub(crate) outdated: BTreeSet<Target>,
+}
+
+impl Targets {
+    /// Notes a sample or end marker of a selected series, or else of the `source.up` of a target that may
+    /// have some. Returns whether the series begins or ends with it.
+    pub(crate) fn push(
+        &mut self,
+        rule: &CompiledRule,
+        point: &Point,
+        is_selected: bool,
+        can_move: impl FnOnce() -> bool,
+    ) -> bool {
+        let series = &point.series;
+        if !point.is_end() && !self.live.insert(series.id) {
+            return false;
+        }
+        let has_ended = point.is_end() && self.live.remove(&series.id);
+        let job = series.key.label(JOB);
+        let can_move = can_move();
+        let progress = self
+            .all
+            .entry(rule.target(&series.key.target, job))
+            .or_default();
+        progress.series = progress.series + usize::from(is_selected && !point.is_end())
+            - usize::from(is_selected && has_ended);
+
+        // A series with its own timestamps always ends with this marker.
+        if point.is_moved() && can_move && !series.has_own_time {
+            progress.has_left = true;
+            progress.is_new |= is_selected;
+            progress.jobs.remove(job);
+        } else if !has_ended {
+            progress.has_left = false;
+            progress.is_new |= progress.jobs.insert(job.into());
+            progress.can_move |= can_move;
+            progress.producer = series.producer.as_ref().map(Principal::owner);
+        }
+        self.reviewed = None;
+        true
+    }
+
+    /// Takes a target, or takes it again, without a sample of it.
+    pub(crate) fn take(&mut self, target: Target, can_move: bool) {
+        let progress = self.all.entry(target).or_default();
+        progress.is_new = true;
+        progress.can_move |= can_move;
+        self.reviewed = None;
+    }
+
+    /// Has the past of all targets read again.
+    pub(crate) fn take_all(&mut self) {
+        self.all
+            .values_mut()
+            .for_each(|progress| progress.is_new = true);
+        self.reviewed = None;
+    }
+
+    pub(crate) fn leave(&mut self, target: &Target) {
+        if let Some(progress) = self.all.get_mut(target) {
+            progress.has_left = true;
+            self.reviewed = None;
+        }
+    }
+
+    /// Counts each series as new at its next sample.
+    pub(crate) fn forget_series(&mut self) {
+        self.live.clear();
+        self.all
+            .values_mut()
+            .for_each(|progress| progress.series = 0);
+    }
+
+    pub(crate) fn get(&self, target: &Target) -> Option<&Progress> {
+        self.all.get(target)
+    }
+
+    pub(crate) fn is_live(&self, series: SeriesId) -> bool {
+        self.live.contains(&series)
+    }
+
+    pub(crate) fn select(&self, is_wanted: impl Fn(&Progress) -> bool) -> BTreeSet<Target> {
+        let wanted = self.all.iter().filter(|(_, progress)| is_wanted(progress));
+        wanted.map(|(target, _)| target.clone()).collect()
+    }
+
+    pub(crate) fn remove(&mut self, targets: &BTreeSet<Target>) {
+        self.all.retain(|target, _| !targets.contains(target));
+    }
+
+    /// Follows what has happened to the series here and on other nodes.
+    pub(crate) fn review(&mut self, setting: &Setting<'_>, sharing: &mut Sharing) -> Review {
+        let mut review = Review::default();
+        if self.reviewed.replace(sharing.version()) == Some(sharing.version()) {
+            return review;
+        }
+
+        for (target, progress) in &mut self.all {
+            let is_local = setting.rule.scope() == Scope::Local;
+            let was_shared = progress.is_shared;
+            let shared = match is_local {
+                true => {
+                    sharing.is_shared(setting, target, progress.can_move && progress.series > 0)
+                }
+                false => Some(setting.rule.scope() == Scope::Cluster),
+            };
+            let is_own = target.instance == setting.moment.name && !progress.can_move;
+            progress.update(setting, shared, is_own);
+
+            let has_left = std::mem::take(&mut progress.has_left);
+            if progress.series == 0 && (has_left || (progress.is_shared && is_local && !is_own)) {
+                review.released.insert(target.clone());
+            } else if progress.by_query
+                && !is_own
+                && (has_left || (progress.is_shared && !was_shared))
+            {
+                review.outdated.insert(target.clone());
+            }
+        }
+        self.remove(&review.released);
+        self.has_work = true;
+        review
+    }
+
+    /// Returns the next query, if one is due. Takeovers go first.
+    pub(crate) fn poll_query(
+        &mut self,
+        setting: &Setting<'_>,
+        rule: &Arc<CompiledRule>,
+    ) -> Option<EvaluateRule> {
+        self.has_work = self.has_work
+            && self
+                .all
+                .values()
+                .any(|progress| progress.by_query || progress.takeover.is_some());
+        if self.is_querying || !self.has_work {
+            return None;
+        }
+
+        let now = setting.moment.wall.whole_millis();
+        let tick = rule.tick(now);
+        let is_takeover = self
+            .all
+            .values()
+            .any(|progress| progress.is_takeover_due(now));
+        let is_due = |progress: &Progress| match is_takeover {
+            true => progress.is_takeover_due(now),
+            false => {
+                progress.by_query
+                    && !progress.is_waiting()
+                    && progress
+                        .asked
+                        .map_or(progress.is_certain, |asked| rule.tick(asked) != tick)
+            }
+        };
+        let mut due = Vec::from_iter(self.all.iter_mut().filter(|(_, progress)| is_due(progress)));
+        if is_takeover {
+            due.truncate(EvaluateRule::INSTANCES_NAMED_MAX);
+        }
+        let evaluated = due
+            .iter()
+            .map(|(_, progress)| {
+                if progress.by_query {
+                    progress.evaluated
+                } else {
+                    now
+                }
+            })
+            .min()?;
+        let is_scheduled = !is_takeover && due.iter().all(|(_, progress)| progress.asked.is_some());
+        let time = if is_scheduled { tick } else { now };
+        for (_, progress) in &mut due {
+            progress.is_in_query = true;
+            progress.asked = Some(time);
+        }
+        self.is_querying = true;
+
+        // Two more intervals reach the evaluation at which the oldest timer began.
+        let memory = rule
+            .memory()
+            .filter(|_| is_takeover)
+            .map(|memory| memory.saturating_add(2 * rule.interval()));
+        let start = evaluated.max(now - HOLD_MAX) - memory.unwrap_or_default();
+        let instances = due
+            .iter()
+            .map(|(target, _)| target.instance.clone())
+            .collect();
+        Some(EvaluateRule {
+            is_takeover,
+            past: Steps::between(rule, start, time)
+                .filter(|_| !rule.is_recording() && rule.scope() != Scope::Members),
+            ..EvaluateRule::new(setting, rule, instances, time)
+        })
+    }
+
+    /// Ends the query. `is_settled` says for which targets the node's own samples can take over.
+    pub(crate) fn finish_query(
+        &mut self,
+        request: &EvaluateRule,
+        now: Timestamp,
+        completeness: Completeness,
+        is_settled: impl Fn(&Target, &Progress) -> bool,
+    ) {
+        let rule = &request.rule;
+        let useful_for = rule
+            .memory()
+            .unwrap_or_default()
+            .saturating_add(rule.window() + 2 * rule.interval());
+        self.is_querying = false;
+        for (target, progress) in self
+            .all
+            .iter_mut()
+            .filter(|(_, progress)| progress.is_in_query)
+        {
+            progress.is_in_query = false;
+            progress.by_query &=
+                progress.is_shared || !progress.is_certain || !is_settled(target, progress);
+            if completeness != Completeness::Failed {
+                progress.evaluated = request.time;
+            }
+            if let Some(Takeover { since, .. }) = progress.takeover.take_if(|_| request.is_takeover)
+                && completeness != Completeness::Complete
+                && now.since(since) < useful_for
+            {
+                // Each wait doubles the time since the takeover.
+                let retry_at = Some(now + now.since(since).max(QUERY_INTERVAL));
+                progress.takeover = Some(Takeover { since, retry_at });
+            }
+        }
+    }
+}
+
+/// How much a query has read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Completeness {
+    Complete,
+    Partial,
+    Failed,
+}
+
+impl Progress {
+    pub(crate) fn is_in_query(&self) -> bool {
+        self.is_in_query
+    }
+
+    pub(crate) fn has_series(&self) -> bool {
+        self.series > 0
+    }
+
+    /// Returns whether the query in progress is to fill its windows.
+    pub(crate) fn needs_windows(&self) -> bool {
+        self.is_in_query && !self.is_shared
+    }
+
+    /// Returns whether the first attempt to read its past is still to end.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.takeover
+            .is_some_and(|takeover| takeover.retry_at.is_none())
+    }
+
+    /// Returns whether only old samples and alerts can be left of it.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.series == 0 && !self.by_query && self.takeover.is_none()
+    }
+
+    fn is_takeover_due(&self, now: Timestamp) -> bool {
+        let is_due = |takeover: Takeover| {
+            takeover
+                .retry_at
+                .is_none_or(|time| !(takeover.since..time).contains(&now))
+        };
+        self.takeover.is_some_and(is_due) && (self.series > 0 || self.is_certain)
+    }
+
+    /// `is_own` says that no other node can have evaluated it.
+    fn update(&mut self, setting: &Setting<'_>, shared: Option<bool>, is_own: bool) {
+        let now = setting.moment.wall.whole_millis();
+        let was_by_query = self.by_query;
+        let is_new = std::mem::take(&mut self.is_new) || (self.is_shared && shared == Some(false));
+        self.is_shared = shared.unwrap_or(self.is_shared);
+        self.is_certain = shared.is_some();
+        if is_new && !is_own {
+            self.takeover = Some(Takeover {
+                since: now,
+                retry_at: None,
+            });
+            self.is_in_query = false;
+        }
+
+        let needs_nothing = match is_own {
+            true => self.is_certain && self.asked.is_none(),
+            false => {
+                setting.rule.scope() == Scope::Members
+                    || (setting.rule.is_threshold() && self.series > 0)
+            }
+        };
+        self.by_query = self.is_shared || ((self.by_query || is_new) && !needs_nothing);
+        if self.by_query && !was_by_query {
+            self.evaluated = now;
+            self.asked = None;
+        }
+    }
+}
