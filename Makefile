@@ -156,7 +156,7 @@ part-soak: deps $(RELEASE_BUILD)
 part-hardware: PART_ENV = GUEST_PEERMON="$(RELEASE_BINARY)"
 part-packages part-recipes: PART_ENV = PACKAGED_BINARY="$(RELEASE_BINARY)"
 part-upgrade: PART_ENV = NEXT_PEERMON="$$(dev/xtask/next-version.sh)"
-part-soak: PART_ENV = SOAK_PEERMON="$(RELEASE_BINARY)" SOAK_DURATION="$(DURATION)" SOAK_SEED="$(SEED)"
+part-soak: PART_ENV = SOAK_PEERMON="$(RELEASE_BINARY)" SOAK_DURATION="$(DURATION)" SOAK_SEED="$(SEED)" SOAK_NODES="$(or $(NODES),8)"
 part-fuzz: fuzz
 part-scenarios: simulate
 
@@ -174,7 +174,7 @@ release-deps:
 	@dev/xtask/deps.sh long
 
 .PHONY: soak
-soak: part-soak ## Run 20 daemons under faults for DURATION (900) seconds (root); PEERMON=FILE SEED=N
+soak: part-soak ## Run NODES (8) daemons under faults for DURATION (900) seconds (root); PEERMON=FILE SEED=N
 
 .PHONY: fuzz
 fuzz: ## Fuzz each parser for DURATION (10) seconds; TARGETS="dns-query stamp"

@@ -1,6 +1,6 @@
 //! Raises numbered alerts, and checks that each receiver hears of them, and of no false failure.
 
-use super::{NODES, TICK, append_line};
+use super::{TICK, append_line, node_count};
 use anyhow::Result;
 use peermon_alerts::api::ListAlertReceivers;
 use peermon_api::ConnectionExt;
@@ -100,7 +100,7 @@ impl<'a> Alerts<'a> {
     /// Raises an alert on each running daemon in turn.
     pub(super) fn raise_if_due(&mut self, daemons: &[Daemon]) {
         let now = Instant::now();
-        let mut nodes = (self.raised..self.raised + NODES).map(|node| node % NODES);
+        let mut nodes = (self.raised..self.raised + node_count()).map(|node| node % node_count());
         if now >= self.next_raise
             && let Some(node) = nodes.find(|node| daemons[*node].pid().is_some())
         {

@@ -1,7 +1,7 @@
 //! Injects the faults that a seed selects.
 
 use super::alerts::{self, Alerts};
-use super::{NODES, STABLE, append_line};
+use super::{STABLE, append_line, node_count};
 use anyhow::Result;
 use peermon_testbed::{Cluster, Impairment, Webhook, report};
 use std::collections::{BTreeMap, VecDeque};
@@ -9,8 +9,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 use std::time::Duration;
 
-/// A kill is skipped while this many daemons are down.
-const DOWN_MAX: usize = 4;
+/// A kill is skipped while one in this many daemons is down.
+const DOWN_SHARE: usize = 5;
 
 pub(super) struct Faults<'a> {
     webhook: &'a Webhook,
@@ -20,6 +20,7 @@ pub(super) struct Faults<'a> {
     down: Vec<(usize, Duration, Restart)>,
     /// The hosts that a partition separates from the receiver.
     cut_off: Vec<usize>,
+    loses_packets: bool,
     counts: BTreeMap<&'static str, usize>,
 }
 
@@ -53,8 +54,14 @@ impl<'a> Faults<'a> {
             plan: plan.into(),
             down: Vec::new(),
             cut_off: Vec::new(),
+            loses_packets: false,
             counts: BTreeMap::new(),
         }
+    }
+
+    /// Returns whether a fault can keep a daemon from answering another.
+    pub(super) fn hides_a_node(&self) -> bool {
+        !self.down.is_empty() || !self.cut_off.is_empty() || self.loses_packets
     }
 
     pub(super) fn is_active(&self) -> bool {
@@ -97,9 +104,10 @@ impl<'a> Faults<'a> {
     /// Returns the daemons that are dead, or are cut off from the receiver or from the majority.
     fn absent(&self) -> Vec<usize> {
         let is_up = |node: &usize| self.down.iter().all(|(dead, ..)| dead != node);
-        let has_majority = 2 * self.cut_off.iter().filter(|node| is_up(node)).count() > NODES;
+        let has_majority =
+            2 * self.cut_off.iter().filter(|node| is_up(node)).count() > node_count();
         let is_absent = |node: &usize| has_majority || !is_up(node) || self.cut_off.contains(node);
-        (0..NODES).filter(is_absent).collect()
+        (0..node_count()).filter(is_absent).collect()
     }
 
     pub(super) fn report(&self) {
@@ -126,6 +134,7 @@ impl<'a> Faults<'a> {
                     loss_percent,
                     ..Impairment::default()
                 })?;
+                self.loses_packets = true;
                 "periods of loss"
             }
             Fault::ReceiverOutage => {
@@ -135,6 +144,7 @@ impl<'a> Faults<'a> {
             Fault::Heal => {
                 self.webhook.set_failing(false);
                 self.cut_off.clear();
+                self.loses_packets = false;
                 return cluster.testbed.heal();
             }
         };
@@ -149,7 +159,9 @@ impl<'a> Faults<'a> {
         restart: Restart,
         cluster: &mut Cluster,
     ) -> Result<()> {
-        if self.down.len() < DOWN_MAX && cluster.daemons[node].pid().is_some() {
+        if self.down.len() < node_count().div_ceil(DOWN_SHARE)
+            && cluster.daemons[node].pid().is_some()
+        {
             log(cluster, &format!("kill node-{}", node + 1))?;
             cluster.daemons[node].kill()?;
             self.down.push((node, now, restart));
@@ -169,7 +181,7 @@ fn kills(mut random: Random, duration: Duration) -> Vec<(Duration, Fault)> {
         };
         let fault = match random.pick(0..4) {
             0 => Fault::KillSender(restart),
-            _ => Fault::Kill(random.pick(STABLE..NODES), restart),
+            _ => Fault::Kill(random.pick(STABLE..node_count()), restart),
         };
         plan.push((time, fault));
         time += random.seconds(5..20);
@@ -184,9 +196,13 @@ fn network_faults(mut random: Random, duration: Duration) -> Vec<(Duration, Faul
     while time < duration {
         let fault = match plan.len() / 2 % 5 {
             0 | 3 => {
-                let first = random.pick(0..NODES);
-                let size = random.pick(1..NODES * 3 / 4);
-                Fault::Partition((first..first + size).map(|node| node % NODES).collect())
+                let first = random.pick(0..node_count());
+                let size = random.pick(1..node_count() * 3 / 4);
+                Fault::Partition(
+                    (first..first + size)
+                        .map(|node| node % node_count())
+                        .collect(),
+                )
             }
             1 | 4 => Fault::Loss(random.pick(5..31) as u8),
             _ => Fault::ReceiverOutage,

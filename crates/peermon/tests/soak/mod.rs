@@ -1,4 +1,4 @@
-//! Runs 20 daemons with all features enabled under churn, kills, partitions and packet loss.
+//! Runs daemons with all features enabled under churn, kills, partitions and packet loss.
 //!
 //! `make soak` runs this test. `docs/internals/soak.md` defines what it requires.
 
@@ -6,6 +6,7 @@ mod alerts;
 mod answers;
 mod faults;
 mod limits;
+mod load;
 mod resources;
 mod workload;
 
@@ -28,7 +29,11 @@ use workload::Workload;
 
 /// The number of daemons. One more host, which comes last, receives the notifications and runs
 /// Prometheus, Alertmanager and their targets.
-const NODES: usize = 20;
+fn node_count() -> usize {
+    let count = number("SOAK_NODES").ok().flatten();
+    count.map_or(NODES_MIN, |count| count as usize)
+}
+const NODES_MIN: usize = 8;
 /// The first daemons are never killed. They run the clients, and are checked for leaks.
 const STABLE: usize = 4;
 /// A container starts on every tick, and runs for this many ticks.
@@ -48,13 +53,18 @@ fn cluster_survives_faults_without_leaks() -> Result<()> {
     let binary = std::fs::canonicalize(&binary).with_context(|| format!("finding {binary:?}"))?;
     let duration = Duration::from_secs(number("SOAK_DURATION")?.unwrap_or(900));
     let seed = number("SOAK_SEED")?.unwrap_or(std::process::id().into());
+    ensure!(
+        number("SOAK_NODES")?.is_some_and(|count| count >= NODES_MIN as u64),
+        "set NODES to {NODES_MIN} or more"
+    );
     Testbed::available().map_err(anyhow::Error::msg)?;
 
-    let mut limits = Limits::new(NODES)?;
+    let mut limits = Limits::new(node_count())?;
     let path = binary.to_str().context("the path is not UTF-8")?;
-    let mut cluster = Cluster::without_daemons(path, NODES + 1, Family::Both)?;
+    let mut cluster = Cluster::without_daemons(path, node_count() + 1, Family::Both)?;
     report(&format!(
-        "\nsoak: {NODES} daemons for {duration:?} with SEED={seed}, in {}",
+        "\nsoak: {} daemons for {duration:?} with SEED={seed}, in {}",
+        node_count(),
         cluster.directory.path().display()
     ));
     let mut failures = Vec::new();
@@ -96,7 +106,7 @@ fn run(
     start_daemons(cluster)?;
     limits.apply(&cluster.daemons)?;
     converge(cluster)?;
-    let receiver = &cluster.testbed.hosts()[NODES];
+    let receiver = &cluster.testbed.hosts()[node_count()];
     let address = receiver.address();
     let thread = receiver.spawn_thread(move || Webhook::bind((address, 0).into()))?;
     let webhook = thread.join().expect("binding does not panic")??;
@@ -107,6 +117,7 @@ fn run(
     let mut alerts = Alerts::new(&webhook, cluster.directory.path());
     let mut faults = Faults::new(seed, duration, &webhook);
     let mut containers = Containers::new()?;
+    let mut load = load::Load::new(duration);
     let mut resources = Resources::new(duration, cluster, &workload)?;
 
     // After `duration`, no fault or alert starts, and those in progress run to their end.
@@ -116,10 +127,14 @@ fn run(
         workload.check_running()?;
         faults.advance(start.elapsed(), cluster, &mut alerts)?;
         limits.apply(&cluster.daemons)?;
+        if faults.hides_a_node() {
+            answers.note_fault();
+        }
         containers.start()?;
         containers.keep_newest(CONTAINERS);
         if start.elapsed() < duration {
             resources.sample(start.elapsed())?;
+            load.sample(start.elapsed(), cluster)?;
             alerts.raise_if_due(&cluster.daemons);
         }
         alerts.advance(&cluster.daemons)?;
@@ -127,6 +142,7 @@ fn run(
     }
     faults.report();
     report(&format!("churn: {} containers", containers.started()));
+    load.report();
     failures.extend(resources.report());
     let (wrong_answers, _oracle) = answers.finish()?;
     failures.extend(wrong_answers);
@@ -138,14 +154,14 @@ fn run(
     workload.check_running()?;
     check_running(cluster)?;
 
-    cluster.daemons[NODES - 1].kill()?;
+    cluster.daemons[node_count() - 1].kill()?;
     workload.check_replicas()
 }
 
 fn start_daemons(cluster: &mut Cluster) -> Result<()> {
     let template = std::fs::read_to_string(Path::new(FILES).join("peermon.toml"))?;
     let template = template.replace("@PID@", &std::process::id().to_string());
-    for i in 0..NODES {
+    for i in 0..node_count() {
         let spec = cluster.spec(i);
         let directory = cluster.directory.path().join(&spec.name);
         let config = template.replace("@DIR@", &directory.to_string_lossy());

@@ -1,7 +1,7 @@
 //! Detects growth in the memory, file descriptors and threads of the processes that never restart.
 
 use super::workload::Workload;
-use super::{NODES, STABLE};
+use super::{STABLE, node_count};
 use anyhow::{Context, Result};
 use peermon_testbed::{Cluster, PORT, report};
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use std::fs;
 use std::time::Duration;
 
 /// The run is divided into periods. Their lower quartiles ignore requests in progress.
-const PERIODS: usize = 6;
+pub(super) const PERIODS: usize = 6;
 /// The first period after the warm-up, with which the last period is compared.
 const BASELINE: usize = 2;
 
@@ -19,12 +19,12 @@ const MEASURES: [(&str, Limit); 4] = [
     ("other descriptors", Limit::Growth(3)),
     ("threads", Limit::Growth(4)),
     // Their number follows the faults, with one in each direction and one closing for each peer.
-    ("peer connections", Limit::Total(3 * (NODES - 1))),
+    ("peer connections", Limit::PerPeer(3)),
 ];
 
 enum Limit {
     Growth(usize),
-    Total(usize),
+    PerPeer(usize),
 }
 
 /// A value for each of [`MEASURES`].
@@ -91,7 +91,7 @@ impl Resources {
 
                 let max = match limit {
                     Limit::Growth(growth) => quartiles[BASELINE] + growth,
-                    Limit::Total(total) => *total,
+                    Limit::PerPeer(count) => count * (node_count() - 1),
                 };
                 if let [.., last] = quartiles
                     && last > max

@@ -1,6 +1,6 @@
 //! Uses every feature through the stable daemons, with the functions in `workload.sh`.
 
-use super::{FILES, NODES, STABLE, TICK, TIMEOUT};
+use super::{FILES, STABLE, TICK, TIMEOUT, node_count};
 use anyhow::{Context, Result, ensure};
 use peermon_testbed::{Cluster, Host, Signal, report, wait_for};
 use rustix::process::{Pid, kill_process};
@@ -118,7 +118,7 @@ impl Workload {
         let total = self.checks.len();
         let passed = total - errors.len();
         report(&format!(
-            "checks that passed for all {NODES} nodes afterwards: {passed}/{total}"
+            "checks that passed for all nodes afterwards: {passed}/{total}"
         ));
         failures.extend(errors);
         failures
@@ -127,7 +127,7 @@ impl Workload {
     /// Checks that the history of the last node is available after it was killed.
     pub(super) fn check_replicas(&self) -> Result<()> {
         retry("replicated history", || {
-            self.nodes[0].run(&["read_replicas", &format!("node-{NODES}")])
+            self.nodes[0].run(&["read_replicas", &format!("node-{}", node_count())])
         })
     }
 
@@ -164,7 +164,7 @@ impl Node {
     /// Returns an error for each check that does not come to pass for all nodes.
     fn check_eventually(&self, checks: &[String]) -> Vec<String> {
         (checks.iter())
-            .filter_map(|check| retry(check, || self.check(check, NODES)).err())
+            .filter_map(|check| retry(check, || self.check(check, node_count())).err())
             .map(|error| error.to_string())
             .collect()
     }

@@ -20,7 +20,7 @@ has_file() { find ../node-*/"$2" -newermt '45 seconds ago' | has_nodes "$1"; }
 
 configure() { # WEBHOOK_URL
     peermon alert receiver add stable --webhook "$1" --nodes 'node-[1-4]'
-    peermon alert receiver add killed --webhook "$1" --nodes 'node-[5-20]'
+    peermon alert receiver add killed --webhook "$1" --nodes "node-[5-$SOAK_NODES]"
     peermon alert rule add soak --when 'soak.alarm > 0'
     peermon alert rule add action --when 'soak_exec > 0' --run record --attempts 1000 --cooldown 20s
     # A flapping alert is neither resolved nor sent again, and nodes fail here every few minutes.
@@ -67,7 +67,7 @@ check_query() { peermon query 'sum by (instance) (rate(container_cpu_usage_secon
 check_scrape() { peermon query 'node_load1{scraped="yes"}' | has_nodes "$1"; }
 check_shm() { grep -ao 'node-[0-9]*' sock.table | has_nodes "$1" && has_file "$1" sock.table; }
 check_sql() { peermon sql --timeout 30s "SELECT DISTINCT node FROM samples WHERE metric = 'peermon_load_1' AND time > unixepoch() - 30" | has_nodes "$1"; }
-check_why() { peermon why "node-$((1 + RANDOM % 20))"; }
+check_why() { peermon why "node-$((1 + RANDOM % SOAK_NODES))"; }
 check_workloads() { peermon workloads --kind container --json | has_nodes "$1"; }
 
 check_dashboards() {
@@ -77,7 +77,7 @@ check_dashboards() {
     peermon dashboard list | grep "soak-$number"
 }
 
-check_dns() { (($(dig +short @127.0.0.1 node-{1..20}.soak.example | sort -u | grep -c '^10\.') >= $1)); }
+check_dns() { (($(dig +short @127.0.0.1 $(seq -f node-%g.soak.example "$SOAK_NODES") | sort -u | grep -c '^10\.') >= $1)); }
 
 check_services() {
     for socket in ../node-*/sock; do
@@ -95,7 +95,7 @@ check_settings() {
 }
 
 check_statsd() {
-    for host in 10.77.0.{1..20}; do
+    for host in $(seq -f 10.77.0.%g "$SOAK_NODES"); do
         printf 'soak.requests:1|c\nsoak.latency:%d|ms' $RANDOM >"/dev/udp/$host/8125" || true
     done
     has_metric "$1" soak.requests
