@@ -457,12 +457,6 @@ impl ActiveRule {
             )));
         }
         match (self.rule.scope(), duty) {
-            // The table decides these alerts, but an owner that has failed may have left series to end.
-            (Scope::Members, Duty::Owner)
-                if before == Duty::Standby && !self.is_for_lost_members =>
-            {
-                self.targets.take(Target::default(), false);
-            }
             (Scope::Cluster, Duty::None) => self.targets.leave(&Target::default()),
             (Scope::Cluster, _) if duty != before && before != Duty::Owner => {
                 self.targets.take(Target::default(), true);

@@ -199,7 +199,7 @@ impl Targets {
                 true => {
                     sharing.is_shared(setting, target, progress.can_move && progress.series > 0)
                 }
-                false => Some(setting.rule.scope() == Scope::Cluster),
+                false => Some(true),
             };
             let is_own = target.instance == setting.moment.name && !progress.can_move;
             progress.update(setting, shared, is_own);
@@ -284,8 +284,7 @@ impl Targets {
             .collect();
         Some(EvaluateRule {
             is_takeover,
-            past: Steps::between(rule, start, time)
-                .filter(|_| !rule.is_recording() && rule.scope() != Scope::Members),
+            past: Steps::between(rule, start, time).filter(|_| !rule.is_recording()),
             ..EvaluateRule::new(setting, rule, instances, time)
         })
     }
@@ -386,10 +385,7 @@ impl Progress {
 
         let needs_nothing = match is_own {
             true => self.is_certain && self.asked.is_none(),
-            false => {
-                setting.rule.scope() == Scope::Members
-                    || (setting.rule.is_threshold() && self.series > 0)
-            }
+            false => setting.rule.is_threshold() && self.series > 0,
         };
         self.by_query = self.is_shared || ((self.by_query || is_new) && !needs_nothing);
         if self.by_query && !was_by_query {

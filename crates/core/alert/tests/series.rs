@@ -135,6 +135,9 @@ impl Node {
 
     /// Steps for `seconds`, and answers each query with an empty result.
     fn run_without_data(&mut self, seconds: u64) {
+        // The table makes the node a keeper, which decides the episodes that have no evaluator.
+        self.alerter
+            .handle_table_change(&moment(&self.table, self.seconds), |_| Vec::new());
         for _ in 0..seconds {
             for output in self.run(1) {
                 if let Output::Evaluate(request) = output {

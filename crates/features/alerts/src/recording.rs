@@ -30,7 +30,7 @@ pub(crate) struct Recorder {
     handed_over: Vec<HandedOver>,
 }
 
-/// Recorded series that this node has left to another, whose result may never have had them.
+/// Series that this node has left to another, whose result may never have had them.
 ///
 /// They get end markers once that node has had the time to write its own samples. Queries ignore the
 /// marker of a series that another node has continued.
@@ -97,7 +97,7 @@ impl Recorder {
                 .iter()
                 .map(|series| marker(Arc::clone(series), now())),
         );
-        if recording.is_handover && recording.rule.is_recording() && !series.is_empty() {
+        if recording.is_handover && !series.is_empty() {
             self.handed_over.push(HandedOver {
                 series,
                 end: now() + recording.interval,

@@ -134,8 +134,8 @@ pub(super) fn combine(mut recordings: Recordings, targets: &[&Runs]) -> TieredSe
     only
 }
 
-/// Ends a series of `ALERTS` wherever no evaluator has continued it, up to `until`. One that fails or
-/// loses its target cannot know whether the alert goes on, and so writes no end marker.
+/// Ends a series of `ALERTS` wherever no evaluator has continued it, up to `until`. One that fails
+/// writes no end marker.
 pub(super) fn end_abandoned_alerts(data: TieredSeries, until: Millis) -> TieredSeries {
     if data.series.key.metric != "ALERTS" || data.series.has_own_time {
         return data;
