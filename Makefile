@@ -124,11 +124,12 @@ test: test-build ## Run the tests that need no root and no other programs; ONLY=
 test-system: deps web-if-possible test-build ## Install real counterparts, and test with them, namespaces and a browser (root); ONLY=...
 	@$(XTASK) test system $(ONLY)
 
+COMMA := ,
 .PHONY: simulate
-simulate: ## Run whole clusters under faults in virtual time; SEEDS=1..1000 (default: the examples of known bugs) OPTIONS=--help
+simulate: ## Run whole clusters under faults in virtual time; SEEDS=1..1000 (default: 20,24) OPTIONS=--help
 	@dev/xtask/deps.sh build
 	@$(CARGO) build --locked --profile simulate --workspace --bin peermon-simulate --example promqltest
-	@"$(TARGET)/simulate/peermon-simulate" run $(if $(SEEDS),--seeds $(SEEDS),$(if $(OPTIONS),,--examples)) $(OPTIONS)
+	@"$(TARGET)/simulate/peermon-simulate" run $(if $(SEEDS),--seeds $(SEEDS),$(if $(OPTIONS),,--seeds 20$(COMMA)24)) $(OPTIONS)
 
 .PHONY: test-count
 test-count: test-build ## Print the number of tests in each command
