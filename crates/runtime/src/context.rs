@@ -2,7 +2,7 @@
 
 use crate::file_server::{FileKind, FileServer};
 use crate::panic::{self, Restarts};
-use crate::{Bus, ExpiryClock, Host, Router, Settings};
+use crate::{Bus, Host, Router, Settings};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -58,8 +58,6 @@ pub struct Context {
     pub memory: Ledger,
     /// The daemon's endpoints.
     pub router: Arc<Router>,
-    /// The time by which drains, silences, tokens and invitations end.
-    pub expiry_clock: ExpiryClock,
     /// The targets that stand for members. The sources set them, and readers of series follow them.
     pub host_targets: watch::Sender<peermon_model::HostTargets>,
     /// The instance and job of each target that no running node may poll. The sources set them.
@@ -99,7 +97,7 @@ impl Context {
             bus,
             router: Arc::new(Router::new(memory.clone())),
             memory,
-            expiry_clock: ExpiryClock::default(),
+
             host_targets: watch::Sender::default(),
             unpolled_targets: watch::Sender::default(),
             idle_intervals: watch::Sender::default(),
@@ -399,9 +397,14 @@ impl std::fmt::Debug for Context {
     }
 }
 
-/// Returns the wall-clock time.
+/// Returns the wall-clock time, which follows the other nodes if this machine's clock is wrong.
 pub fn now() -> Timestamp {
     Timestamp(0) + peermon_platform::clock::unix_time()
+}
+
+/// Returns the time by this machine's own clock, to compare it with others.
+pub fn system_time() -> Timestamp {
+    Timestamp(0) + peermon_platform::clock::system_time()
 }
 
 async fn receive(reply: Reply) -> Result<Vec<u8>, Error> {

@@ -10,7 +10,6 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod bus;
-mod clock;
 mod context;
 mod download;
 mod feature;
@@ -36,8 +35,7 @@ mod tolerant;
 pub use bus::{
     Batch, BatchReceiver, Bus, Demand, DemandGuard, FastRound, FastSampling, SeriesSpec,
 };
-pub use clock::{Correction, ExpiryClock};
-pub use context::{CLOCK_LEAD_MAX, Context, FirstPoll, now};
+pub use context::{CLOCK_LEAD_MAX, Context, FirstPoll, now, system_time};
 pub use download::{Download, DownloadError};
 pub use feature::Feature;
 pub use file_server::FileKind;

@@ -119,9 +119,6 @@ impl Cluster {
         };
         std::fs::create_dir_all(host.state_dir()).expect("a state directory");
         let context = Context::new(Arc::new(host), self.settings.clone(), Arc::default());
-        if index == 0 {
-            *self.settings.clock.lock() = context.expiry_clock.clone();
-        }
         self.network
             .edit(index, |member| member.context = Some(context.clone()));
         crate::serve_local_names(&context);
@@ -197,7 +194,6 @@ pub struct MemorySettings {
     map: watch::Sender<SettingsMap>,
     root: RootSecret,
     /// The first node's, which dates the changes.
-    clock: parking_lot::Mutex<crate::ExpiryClock>,
     replica: parking_lot::Mutex<Replica>,
 }
 
@@ -206,7 +202,7 @@ impl Default for MemorySettings {
         let root = RootSecret::new(&[0; 32]);
         MemorySettings {
             map: watch::Sender::default(),
-            clock: Default::default(),
+
             replica: Replica::new(root.cluster(), root.initial_key()).into(),
             root,
         }
@@ -232,7 +228,7 @@ impl Settings for MemorySettings {
             node: cluster,
             run: cluster,
             node_name: "n0".parse().expect("a valid name"),
-            time: self.clock.lock().now(),
+            time: crate::now(),
             seed,
         };
         let mut draft = Draft::new(&replica, &terms);

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
@@ -28,6 +29,7 @@ pub(crate) struct Process {
     pub(crate) connections: Inbox<(Box<dyn Stream>, SocketAddr)>,
     this: Weak<Process>,
     started: Duration,
+    agreed_boot_time: AtomicU64,
     random: Mutex<Random>,
     disk: Mutex<Disk>,
     /// While it is paused, the tasks that want to run.
@@ -57,6 +59,7 @@ impl Process {
             connections: Inbox::default(),
             this: this.clone(),
             started: elapsed(),
+            agreed_boot_time: AtomicU64::new(0),
             random: random.into(),
             disk: disk.into(),
             paused: Mutex::default(),
@@ -128,7 +131,11 @@ impl Process {
 }
 
 impl Machine for Process {
-    fn unix_time(&self) -> Duration {
+    fn agreed_boot_time(&self) -> &AtomicU64 {
+        &self.agreed_boot_time
+    }
+
+    fn system_time(&self) -> Duration {
         let time = EPOCH + elapsed();
         let error = self.conditions(|now| now.clock_error);
         Duration::new(

@@ -7,6 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -14,7 +15,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 /// A simulated machine, from one start of its daemon to the end of that process.
 pub trait Machine: Debug + Send + Sync {
     /// Returns the time since the Unix epoch, by this machine's clock.
-    fn unix_time(&self) -> Duration;
+    fn system_time(&self) -> Duration;
+
+    /// Returns where the process keeps the agreed time of its boot, in Unix microseconds. It starts as 0, for unknown.
+    fn agreed_boot_time(&self) -> &AtomicU64;
 
     /// Returns the time since the machine booted.
     fn uptime(&self) -> Duration;

@@ -18,7 +18,7 @@ use crate::rule::{CompiledRule, Scope};
 use crate::rules::Rules;
 use crate::saved::{NodeState, Save, SavedState, Stored};
 use crate::setting::Placement;
-use crate::summary::{DrainState, Summary, reference_clock};
+use crate::summary::{DrainState, Summary, clock_offset, clock_skew, reference_clock};
 use peermon_api::query::WindowSeries;
 use peermon_api::{Alert, AlertList, AlertState};
 use peermon_model::memory::Ledger;
@@ -55,6 +55,8 @@ pub struct Alerter {
     /// Work that arose between steps.
     outputs: Vec<Output>,
     summary: Option<Summary>,
+    /// The [`clock_offset`] of the machine's own clock.
+    clock_offset: Option<i64>,
     last_pending: Option<Instant>,
     imports: u16,
     stored: Stored,
@@ -107,6 +109,7 @@ impl Alerter {
             drain: node.drain,
             outputs: Vec::new(),
             summary: None,
+            clock_offset: None,
             last_pending: None,
             imports: 0,
             stored: Stored::default(),
@@ -339,7 +342,6 @@ impl Alerter {
     /// Evaluates rules, advances notifications, and returns the work to do.
     pub fn step(&mut self, moment: &Moment<'_>) -> Vec<Output> {
         self.follow_name_and_clock(moment);
-        self.circumstances.clock.update(moment);
         self.follow_silences(moment);
         let mut outputs = std::mem::take(&mut self.outputs);
         self.evaluate(moment, &mut outputs);
@@ -423,10 +425,20 @@ impl Alerter {
         self.delivery.without_senders()
     }
 
-    /// Returns the time on which most nodes agree. It is the wall clock, unless that differs by two
-    /// seconds or more.
-    pub fn agreed_time(&self, moment: &Moment<'_>) -> Timestamp {
-        self.circumstances.clock.now(moment)
+    /// Compares the machine's own clock, which `moment` must have, with those of other nodes. Call it before
+    /// each step.
+    ///
+    /// Returns the Unix time of [`Instant::ZERO`] on which most nodes agree, if any do. All other methods
+    /// expect a wall-clock time that has been corrected by it.
+    pub fn update_clock(&mut self, moment: &Moment<'_>) -> Option<Duration> {
+        self.clock_offset = clock_offset(moment);
+        self.circumstances.clock.update(moment)
+    }
+
+    /// Returns how many seconds the machine's clock is ahead of the median of its zone's reference clocks,
+    /// to within about half a second.
+    pub fn clock_skew(&self, moment: &Moment<'_>) -> Option<f64> {
+        clock_skew(moment, self.clock_offset?)
     }
 
     /// Describes the limits that keep alerts from being sent, or the node from draining itself.
@@ -596,7 +608,11 @@ impl Alerter {
             pending: (self.last_pending).is_some_and(|time| now - time < PENDING_LINGER),
             imports: self.imports,
             drain: self.drain.state(),
-            clock: reference_clock(moment, self.summary.and_then(|old| old.clock))
+            clock: self
+                .clock_offset
+                .and_then(|offset| {
+                    reference_clock(moment, offset, self.summary.and_then(|old| old.clock))
+                })
                 .filter(|_| is_warm),
         };
         if self.summary.replace(summary) != Some(summary) {
@@ -608,8 +624,7 @@ impl Alerter {
 impl Circumstances {
     fn view<'a>(&'a self, moment: &Moment<'a>) -> View<'a> {
         View {
-            moment: self.clock.correct(moment),
-            local_time: moment.wall,
+            moment: *moment,
             is_time_confirmed: self.clock.is_confirmed(),
             silence_time: self.clock.for_silences(moment),
             uptime: moment.now - self.started,

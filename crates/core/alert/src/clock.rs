@@ -13,7 +13,7 @@ const FOLLOW_DELAY: Duration = Duration::from_secs(10);
 /// How long the agreed time is kept while no clock supports it.
 const HOLD: Duration = Duration::from_hours(1);
 
-/// The time for silences and the notification log.
+/// The time for samples, rules, settings and messages.
 ///
 /// It is the wall clock until two clocks agree. From then on it advances with the monotonic clock,
 /// and moves only to follow the median of this node's clock and its zone's reference clocks.
@@ -51,7 +51,8 @@ impl AgreedClock {
         }
     }
 
-    pub(crate) fn update(&mut self, moment: &Moment<'_>) {
+    /// See [`Alerter::update_clock`](crate::Alerter::update_clock).
+    pub(crate) fn update(&mut self, moment: &Moment<'_>) -> Option<Duration> {
         self.anchor.take_if(|(at, _)| moment.now - *at > HOLD);
         let current = self.now(moment);
         let mut clocks = reference_times(moment);
@@ -74,17 +75,22 @@ impl AgreedClock {
             None => is_shared || (agrees(current) && self.is_confirmed()),
         };
         if is_accepted {
-            self.anchor = Some((moment.now, median));
+            // Following the noise of the comparison would make the times of samples jump.
+            let running = self.anchor.map(|(at, time)| time + (moment.now - at));
+            let steady = running.filter(|time| distance(*time, median) < TOLERANCE / 2);
+            self.anchor = Some((moment.now, steady.unwrap_or(median)));
             self.outvoted_since = None;
         }
 
         (self.doubted_until).take_if(|until| is_accepted || moment.now >= *until);
         self.alternative = self.doubted_until.and(self.alternative.or(of_peer));
+        self.anchor
+            .map(|(at, time)| (time - (at - Instant::ZERO)).since(Timestamp(0)))
     }
 
     pub(crate) fn for_silences(&self, moment: &Moment<'_>) -> SilenceTime {
         SilenceTime {
-            now: self.now(moment),
+            now: moment.wall,
             alternative: self.alternative.map(|(at, time)| time + (moment.now - at)),
         }
     }
@@ -105,18 +111,10 @@ impl AgreedClock {
         !self.is_confirmed() && self.outvoted_since.is_some()
     }
 
-    pub(crate) fn now(&self, moment: &Moment<'_>) -> Timestamp {
+    fn now(&self, moment: &Moment<'_>) -> Timestamp {
         let agreed = self.anchor.map(|(at, time)| time + (moment.now - at));
         let corrected = agreed.filter(|time| distance(*time, moment.wall) >= TOLERANCE);
         corrected.unwrap_or(moment.wall)
-    }
-
-    /// Returns `moment` with the agreed time in place of the wall clock.
-    pub(crate) fn correct<'a>(&self, moment: &Moment<'a>) -> Moment<'a> {
-        Moment {
-            wall: self.now(moment),
-            ..*moment
-        }
     }
 }
 

@@ -65,7 +65,7 @@ pub use rule::{CompiledRule, RuleError, Scope};
 pub use rules::ISOLATED;
 pub use saved::{Save, SavedState};
 pub use setting::Placement;
-pub use summary::clock_skew;
+
 pub use targets::Coverage;
 
 /// How far ahead of this node's clock another node's times may be. It allows for a wrong time zone.

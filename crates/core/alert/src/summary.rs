@@ -43,15 +43,14 @@ impl Summary {
     }
 }
 
-/// Returns how many seconds this node's wall clock is ahead of the median of its zone's reference
-/// clocks, to within about half a second.
-pub fn clock_skew(moment: &Moment<'_>) -> Option<f64> {
+/// Returns how many seconds a clock with this [`clock_offset`] is ahead of the median of the reference clocks.
+pub(crate) fn clock_skew(moment: &Moment<'_>, offset: i64) -> Option<f64> {
     let mut offsets: Vec<_> = references(moment)
         .filter_map(|node| Summary::of(node)?.clock)
         .collect();
     offsets.sort_unstable();
     let median = offsets.get(offsets.len() / 2)?;
-    Some(clock_offset(moment)?.saturating_sub(*median) as f64 / 1e3)
+    Some(offset.saturating_sub(*median) as f64 / 1e3)
 }
 
 /// Returns the present time by each of the zone's reference clocks, other than this node's.
@@ -71,9 +70,12 @@ pub(crate) fn reference_times(moment: &Moment<'_>) -> Vec<Timestamp> {
 }
 
 /// Returns the next value of [`Summary::clock`].
-pub(crate) fn reference_clock(moment: &Moment<'_>, published: Option<i64>) -> Option<i64> {
+pub(crate) fn reference_clock(
+    moment: &Moment<'_>,
+    offset: i64,
+    published: Option<i64>,
+) -> Option<i64> {
     references(moment).find(|node| node.record.id == moment.table.me)?;
-    let offset = clock_offset(moment)?;
     published
         .filter(|old| old.abs_diff(offset) < CLOCK_TOLERANCE_MS)
         .or(Some(offset))
@@ -90,7 +92,8 @@ fn references<'a>(moment: &Moment<'a>) -> impl Iterator<Item = &'a NodeEntry> {
         .take(REFERENCE_CLOCKS)
 }
 
-fn clock_offset(moment: &Moment<'_>) -> Option<i64> {
+/// Returns the wall-clock time minus the cluster time, in milliseconds.
+pub(crate) fn clock_offset(moment: &Moment<'_>) -> Option<i64> {
     let cluster_time = moment.table.clock + (moment.now - moment.table.taken);
     (!moment.table.clock.is_zero()).then(|| (moment.wall - cluster_time).0 / 1000)
 }

@@ -13,7 +13,7 @@ use peermon_api::{Authenticate, Caller, Error, Role};
 use peermon_model::Principal;
 use peermon_model::{NodeId, Timestamp};
 use peermon_runtime::{
-    Authority, CLOCK_LEAD_MAX, Context, Draft, Edit, ExpiryClock, Feature, Settings, SettingsMap,
+    Authority, CLOCK_LEAD_MAX, Context, Draft, Edit, Feature, Settings, SettingsMap, now,
 };
 use ring::rand::{SecureRandom, SystemRandom};
 use serde::{Deserialize, Serialize};
@@ -53,7 +53,7 @@ async fn check_stored(cx: Context) {
 /// Checks tokens and administrator keys against the current cluster settings.
 pub struct Credentials {
     settings: Arc<dyn Settings>,
-    clock: ExpiryClock,
+
     tokens: Mutex<Index>,
 }
 
@@ -69,7 +69,7 @@ impl Credentials {
         settings.mark_changed();
         Credentials {
             settings: Arc::clone(&cx.settings),
-            clock: cx.expiry_clock.clone(),
+
             tokens: Mutex::new(Index {
                 settings,
                 by_hash: HashMap::new(),
@@ -90,7 +90,7 @@ impl Authenticate for Credentials {
         }
 
         let view = index.by_hash.get(&hash(token))?;
-        is_current(view, self.clock.now()).then(|| Caller {
+        is_current(view, now()).then(|| Caller {
             principal: Principal::Token(view.name.as_str().into()),
             role: view.role,
         })
@@ -301,24 +301,13 @@ mod tests {
     async fn wrong_clock_neither_extends_nor_revives_a_token() -> Result<(), Error> {
         let cluster = Cluster::new(1, &[FEATURE]);
         let cx = cluster.node(0);
-        let credentials = Credentials::new(&cx);
-        let create = async |name: &str| {
-            let request = serde_json::json!({"name": name, "role": "viewer", "ttl_seconds": 3600});
-            let request: CreateToken = serde_json::from_value(request).expect("a request");
-            Ok::<_, Error>(cx.call(&request).await?.token.expect("a secret"))
-        };
-        let usual = create("usual").await?;
+        let request = serde_json::json!({"name": "hour", "role": "viewer", "ttl_seconds": 3600});
+        let request: CreateToken = serde_json::from_value(request).expect("a request");
+        let token = cx.call(&request).await?.view;
 
-        // The wall clock is two hours ahead of the time by which tokens expire.
-        cx.expiry_clock.set_lead(Duration::from_hours(2));
-        let corrected = create("corrected").await?;
-        assert!(credentials.authenticate(&corrected).is_some());
-        cx.expiry_clock.set_lead(Duration::ZERO);
-        assert!(credentials.authenticate(&corrected).is_none());
-        assert!(credentials.authenticate(&usual).is_some());
-
-        cx.expiry_clock.set_lead(Duration::from_hours(365 * 24));
-        assert!(credentials.authenticate(&usual).is_none());
+        assert!(is_current(&token, now()));
+        assert!(!is_current(&token, now() + Duration::from_hours(2)));
+        assert!(!is_current(&token, now() - Duration::from_hours(365 * 24)));
         Ok(())
     }
 }

@@ -151,7 +151,7 @@ async fn list(admin: Admin, _: Caller, _: ListInvitations) -> Result<Vec<Invitat
         .replica
         .trust()
         .invitations()
-        .map(|invitation| view(&admin, invitation))
+        .map(view)
         .collect();
     invitations.sort_by_key(|invitation| invitation.expires);
     Ok(invitations)
@@ -164,7 +164,7 @@ async fn revoke(
 ) -> Result<InvitationView, Error> {
     let mut invitation = admin.cx.edit(&caller, &request, &()).await?;
     invitation.withdrawn = true;
-    Ok(view(&admin, &invitation))
+    Ok(view(&invitation))
 }
 
 impl Edit for RevokeInvitation {
@@ -282,8 +282,8 @@ fn sign_closure(cluster: NodeId, key: &NodeKey, invitation: &InvitationState) ->
     SignedEntry::new(cluster, key, &body)
 }
 
-fn view(admin: &Admin, invitation: &InvitationState) -> InvitationView {
-    let spent = invitation.spent(admin.cx.expiry_clock.now());
+fn view(invitation: &InvitationState) -> InvitationView {
+    let spent = invitation.spent(peermon_runtime::now());
     InvitationView {
         id: invitation.terms.id.short(),
         state: spent.map_or("open", Spent::name).into(),

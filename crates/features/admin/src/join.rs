@@ -249,7 +249,7 @@ async fn admit(
 
     // A node may repeat its request, for example if the response was lost.
     if !invitation.members.contains_key(&peer) {
-        let time = admin.cx.expiry_clock.now();
+        let time = peermon_runtime::now();
         let orphaned = is_orphaned(&state.replica, invitation).then_some(Spent::Revoked);
         if let Some(spent) = invitation.spent(time).or(orphaned) {
             admin.cx.count("settings.refused.invitation", 1);

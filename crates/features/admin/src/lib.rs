@@ -61,7 +61,6 @@ impl Admin {
 /// Registers the endpoints and starts replication. `token` is an invitation that was saved while
 /// the daemon was stopped.
 pub fn start(cx: &Context, store: Arc<Store>, token: Option<Token>) {
-    store.set_clock(cx.expiry_clock.clone());
     cx.supervise(
         "settings store",
         &(Arc::clone(&store), cx.clone()),

@@ -5,15 +5,15 @@ use crate::signing::ClientSigner;
 use crate::state::State;
 use async_trait::async_trait;
 use peermon_api::{Caller, Error, JournalEvent, Role};
+use peermon_model::NodeId;
 use peermon_model::Principal;
-use peermon_model::{NodeId, Timestamp};
-use peermon_runtime::{Context, EditFn, ExpiryClock, Settings, SettingsMap, now};
+use peermon_runtime::{Context, EditFn, Settings, SettingsMap, now};
 use peermon_settings::{
     Authority, Basis, Body, Draft, Person, Replica, SignedEntry, Statement, Summary, Terms,
     is_root_proof,
 };
 use peermon_trust::NodeKey;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, broadcast, watch};
 use tokio::time::{Instant, sleep};
@@ -31,7 +31,7 @@ const EVENTS_MAX: usize = 16;
 /// The daemon's implementation of [`Settings`].
 pub struct Store {
     /// Dates the entries, once the feature has started.
-    clock: OnceLock<ExpiryClock>,
+
     /// Stands for this run of the daemon in the positions of changes.
     pub(crate) run: NodeId,
     agent: Arc<dyn Agent>,
@@ -54,17 +54,13 @@ impl Store {
     pub fn new(agent: Arc<dyn Agent>, state: State) -> Arc<Store> {
         Arc::new(Store {
             agent,
-            clock: OnceLock::new(),
+
             run: NodeId(crate::random()),
             settings: watch::Sender::new(state.settings()),
             events: broadcast::Sender::new(EVENTS_MAX),
             saved: Mutex::new(state.replica.digest()),
             state: watch::Sender::new(Arc::new(state)),
         })
-    }
-
-    pub(crate) fn set_clock(&self, clock: ExpiryClock) {
-        self.clock.set(clock).ok();
     }
 
     pub(crate) fn agent(&self) -> Arc<dyn Agent> {
@@ -92,11 +88,6 @@ impl Store {
         self.events.subscribe()
     }
 
-    /// Returns the time for a new entry.
-    pub(crate) fn now(&self) -> Timestamp {
-        self.clock.get().map_or_else(now, ExpiryClock::now)
-    }
-
     /// Decides who signs a change by `principal`, and what it may do.
     fn terms(&self, principal: &Principal, state: &State) -> Result<(Terms, Signer), Error> {
         let cluster = state.replica.cluster();
@@ -108,7 +99,7 @@ impl Store {
             node: node_key.id(),
             run: self.run,
             node_name: self.agent.name().parse().expect("the node's name is valid"),
-            time: self.now(),
+            time: now(),
             seed: crate::random(),
         };
 
@@ -144,7 +135,7 @@ impl Store {
         let _writing = self.saved.lock().await;
         let state = self.state();
         let node_key = self.agent.node_key();
-        let time = self.now();
+        let time = now();
         let Some(key) = state.administrator_key(node_key) else {
             return Ok(());
         };

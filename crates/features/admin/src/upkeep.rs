@@ -93,7 +93,7 @@ fn roster_statements(admin: &Admin) -> Vec<Statement> {
     excluded.retain(|id| !table.node(id).is_some_and(is_live));
     excluded.extend(state.replica.trust().revoked().keys());
 
-    let now = admin.store.now();
+    let now = peermon_runtime::now();
     let changes = roster_changes(&state.members, &table, &excluded).into_iter();
     let statements = changes.map(|(id, entry)| {
         let is_replaced = entry.as_ref().is_some_and(|e| e.replaced_by.is_some());
@@ -234,7 +234,9 @@ async fn compact(admin: Admin) {
         let state = admin.store.state();
         let garbage = garbage(&admin, &state);
         if garbage.is_worth_compacting() {
-            let compaction = state.replica.compaction(seen, &garbage, admin.store.now());
+            let compaction = state
+                .replica
+                .compaction(seen, &garbage, peermon_runtime::now());
             match admin
                 .store
                 .maintain(vec![Statement::Compact(compaction)])
@@ -253,7 +255,9 @@ async fn compact(admin: Admin) {
 /// The clock is corrected by those of the peers, so it counts only while most of them are present.
 fn garbage(admin: &Admin, state: &State) -> Garbage {
     let has_quorum = invitations::agrees_with_most_members(state, &admin.cx.host.table());
-    state.replica.garbage(has_quorum.then(|| admin.store.now()))
+    state
+        .replica
+        .garbage(has_quorum.then(|| peermon_runtime::now()))
 }
 
 fn is_keeper(admin: &Admin, state: &State) -> bool {

@@ -4,10 +4,11 @@ use crate::api::{AlertReceiver, ReceiverKind};
 use crate::metrics::Metrics;
 use crate::service::{Service, revoked_nodes};
 use crate::{delivery, settings};
-use peermon_alert::{ActiveRule, Alerter, Placement, default_rules};
+use peermon_alert::{ActiveRule, Alerter, Moment, Placement, default_rules};
 use peermon_model::Selector;
 use peermon_model::names::SOURCE_UP;
-use peermon_runtime::{Batch, Demand, DemandGuard, NodeSelector, now};
+use peermon_platform::clock::set_agreed_boot_time;
+use peermon_runtime::{Batch, Demand, DemandGuard, NodeSelector, now, system_time};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -183,6 +184,15 @@ impl Driver {
             self.service.lock().handle_revoked(revoked_nodes(cx));
         }
         let outputs = self.service.with(|alerter, moment| {
+            set_agreed_boot_time(alerter.update_clock(&Moment {
+                wall: system_time(),
+                ..*moment
+            }));
+            let moment = &Moment {
+                wall: now(),
+                ..*moment
+            };
+
             if std::mem::take(&mut self.table_changed) {
                 alerter.handle_table_change(moment, |name| {
                     let receiver = self.receivers.get(name);
@@ -205,9 +215,6 @@ impl Driver {
             }
             peermon_runtime::panic::checkpoint("alerts", "step");
             let outputs = alerter.step(moment);
-            let agreed = alerter.agreed_time(moment);
-            cx.expiry_clock.set_lead(moment.wall.since(agreed));
-            cx.expiry_clock.set_lag(agreed.since(moment.wall));
             if let dropped @ 1.. = alerter.take_dropped() {
                 cx.count("alerts.dropped.from_peers", dropped as u64);
             }

@@ -331,7 +331,7 @@ pub(crate) async fn silence(
         &table,
     )
     .refs;
-    let offsets = schedule::zone_offsets(&request, cx.expiry_clock.now()).await;
+    let offsets = schedule::zone_offsets(&request, peermon_runtime::now()).await;
     let offsets = offsets.map_err(|error| Error::BadRequest(error.to_string()))?;
     cx.edit(&caller, &request, &(selection, matched, offsets))
         .await

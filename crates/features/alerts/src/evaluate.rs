@@ -121,6 +121,7 @@ pub(crate) async fn observe(
         );
         result.inputs = Some(inputs.unwrap_or_default());
     }
+    tracing::debug!(rule = rule.name(), instances = ?request.instances, request.is_takeover, results = result.present.when.holds.len(), ?result.unanswered, result.lacks_past, "evaluated a rule by queries");
     Ok(result)
 }
 

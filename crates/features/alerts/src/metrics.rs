@@ -1,6 +1,6 @@
 //! Series that describe alerts, and those that the default rules need and no collector produces.
 
-use peermon_alert::{Alerter, Moment, clock_skew};
+use peermon_alert::{Alerter, Moment};
 use peermon_model::Principal;
 use peermon_model::names::{MISSING_LABEL, RECORD_LABEL, RULE_INCOMPLETE};
 use peermon_model::{Metric, Notice, Point, Unit};
@@ -92,7 +92,11 @@ impl Metrics {
 
         let spec = |metric, labels: &[&str]| SeriesSpec::of(metric, moment.name, labels, TTL);
         let mut samples = vec![(spec(&RULES, &[]), self.rules as f64)];
-        samples.extend(clock_skew(moment).map(|skew| (spec(&SKEW, &[]), skew)));
+        samples.extend(
+            alerter
+                .clock_skew(moment)
+                .map(|skew| (spec(&SKEW, &[]), skew)),
+        );
         for (name, status) in alerter.receivers(moment) {
             samples.push((spec(&OWED, &[&name]), status.owed as f64));
             samples.push((spec(&OVERDUE, &[&name]), status.overdue.as_secs_f64()));

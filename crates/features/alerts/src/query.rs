@@ -97,7 +97,7 @@ async fn rules(
 async fn silences(cx: Context, _: Caller, _: ListSilences) -> Result<Vec<SilenceView>, Error> {
     let silences = settings::silences(&cx).into_values();
     Ok(silences
-        .filter_map(|silence| SilenceView::new(silence, cx.expiry_clock.now()))
+        .filter_map(|silence| SilenceView::new(silence, peermon_runtime::now()))
         .collect())
 }
 

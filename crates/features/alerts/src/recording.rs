@@ -86,6 +86,9 @@ impl Recorder {
             recording.coverage.includes(&recording.rule, &old.labels) && !results.contains_key(key)
         });
         let series = Vec::from_iter(ended.map(|(_, old)| old.series));
+        for old in &series {
+            tracing::debug!(series = %old.key, instance = old.key.target, recording.is_handover, "a rule leaves a series");
+        }
         let marker = if recording.is_handover {
             Point::moved
         } else {
@@ -260,6 +263,9 @@ fn end_inherited(cx: &Context, recording: &Recording, is_continued: impl Fn(&Ser
             .filter(|series| !is_continued(&series.key))
             .map(|series| (series, recording.time)),
     );
+    for (old, _) in &ends {
+        tracing::debug!(series = %old.key, instance = old.key.target, "a rule ends a series of its previous evaluator");
+    }
     if !ends.is_empty() {
         cx.bus.end_foreign(ends);
     }

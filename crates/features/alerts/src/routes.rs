@@ -43,7 +43,7 @@ async fn list(cx: Context, _: Caller, request: ListAlertRoutes) -> Result<AlertR
             repeat_interval: route.repeat_interval.into(),
             mute_time_intervals: route.mute_time_intervals.clone(),
             active_time_intervals: route.active_time_intervals.clone(),
-            muted: route.muting(&config, cx.expiry_clock.now()),
+            muted: route.muting(&config, peermon_runtime::now()),
             is_taken: taken.as_ref().is_some_and(|taken| taken.contains(&index)),
         });
     Ok(AlertRoutes {

@@ -235,7 +235,7 @@ fn describe_receivers(
             "it"
         };
         let wait = seconds(route.group_wait);
-        let muting = route.muting(&config, cx.expiry_clock.now());
+        let muting = route.muting(&config, peermon_runtime::now());
         Some(match (&view.owner, &view.error) {
             _ if muting.is_some() => {
                 let muting = muting.unwrap_or_default();

@@ -39,7 +39,7 @@ pub(crate) struct Exporter {
 impl Exporter {
     pub(crate) fn new(cx: &Context, export: Export) -> Exporter {
         let directory = cx.host.state_dir().join("export").join(&export.name);
-        let cursors = Cursors::new(directory, cx.expiry_clock.now() - export.options.backfill);
+        let cursors = Cursors::new(directory, peermon_runtime::now() - export.options.backfill);
         Exporter {
             cx: cx.clone(),
             export,
@@ -141,7 +141,7 @@ impl Exporter {
 
     /// Leaves out what is far in the future. It would stay in the destination, beyond its retention.
     fn without_future(&mut self, node: &str, mut page: LogPage) -> LogPage {
-        let limit = self.cx.expiry_clock.now() + CLOCK_LEAD_MAX;
+        let limit = peermon_runtime::now() + CLOCK_LEAD_MAX;
         let count = |page: &LogPage| {
             page.events.len()
                 + page

@@ -11,7 +11,7 @@ use peermon_api::{Call, Caller, Error, Route, find_node};
 use peermon_diagnosis::tuning::{self, Check};
 use peermon_diagnosis::units::delay;
 use peermon_model::{MemberState, NodeId, Record, Snapshot, Timestamp, rendezvous, units};
-use peermon_runtime::{Context, is_live, live_peers, now};
+use peermon_runtime::{Context, is_live, live_peers, system_time};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::net::SocketAddr;
@@ -38,7 +38,7 @@ pub(crate) fn start(local: &Arc<Local>) {
     local
         .cx
         .router
-        .peer_call(&(), |(), _, _: ReadClock| async { Ok(now()) });
+        .peer_call(&(), |(), _, _: ReadClock| async { Ok(system_time()) });
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -226,10 +226,13 @@ fn check_administrators(table: &Snapshot, count: AdministratorCount) -> Check {
 
 async fn check_peer(cx: &Context, peer: &Record) -> Check {
     let name = format!("peer {}", peer.name);
-    let before = now();
+    let before = system_time();
     match cx.peer_call(peer.id, &ReadClock {}).await {
         Ok(time) => {
-            let offset = time.since(now()).max(before.since(time)).as_secs_f64();
+            let offset = time
+                .since(system_time())
+                .max(before.since(time))
+                .as_secs_f64();
             let agrees = offset < CLOCK_OFFSET_MAX;
             let detail = if agrees {
                 "connected; the clocks agree".into()

@@ -76,7 +76,7 @@ pub(super) fn list(
     for active in rules.iter() {
         let is_from_table = active.rule().scope() == Scope::Members;
         let origin = (!is_from_table).then(|| view.me());
-        let firing = active.tracker().firing(view.local_time);
+        let firing = active.tracker().firing(view.moment.wall);
         let firing = firing.filter(|firing| is_from_table || firing.holds_for.is_some());
         let pending = active
             .alerts()

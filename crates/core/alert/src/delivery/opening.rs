@@ -142,7 +142,7 @@ impl Opener {
         let firing = Firing {
             alert: &missed.alert,
             member: None,
-            holds_for: Some(view.local_time.since(missed.alert.since)),
+            holds_for: Some(view.moment.wall.since(missed.alert.since)),
             is_observed: true,
             can_move: true,
         };
@@ -157,9 +157,9 @@ impl Opener {
         };
         let audible = open.audible_since.map(|_| missed.ended.since(missed.fired));
         self.update(view, log, open.id, |episode| {
-            episode.fired = view.moment.wall - view.local_time.since(missed.fired);
+            episode.fired = missed.fired;
             let mut end = end_of(view, episode, None, audible);
-            end.time = view.moment.wall - view.local_time.since(missed.ended);
+            end.time = missed.ended;
             episode.end = Some(end);
         });
     }
@@ -207,7 +207,7 @@ impl Opener {
         let last_polls = LazyCell::new(|| rules.last_polls());
         for active in rules.iter() {
             let rule = active.rule();
-            for firing in active.tracker().firing(view.local_time) {
+            for firing in active.tracker().firing(view.moment.wall) {
                 let may_open = is_holder || rule.scope() != Scope::Members;
                 let has_new_polls = rejoined.is_some_and(|rejoined| {
                     let last = last_polls.get(firing.alert.node.as_str());
@@ -230,7 +230,7 @@ impl Opener {
             let firing = Firing {
                 alert: &alert,
                 member: Some(node),
-                holds_for: Some(view.local_time.since(alert.since)),
+                holds_for: Some(view.moment.wall.since(alert.since)),
                 is_observed: true,
                 can_move: false,
             };
@@ -246,7 +246,7 @@ impl Opener {
             let firing = Firing {
                 alert,
                 member: None,
-                holds_for: Some(view.local_time.since(alert.since)),
+                holds_for: Some(view.moment.wall.since(alert.since)),
                 is_observed: true,
                 can_move: false,
             };
@@ -305,11 +305,11 @@ impl Opener {
         }
     }
 
-    /// Returns when this node's minority ended, by its own clock, if that can still matter.
+    /// Returns when this node's minority ended, if that can still matter.
     fn rejoined(&self, view: &View<'_>) -> Option<Timestamp> {
         let elapsed = view.now() - self.last_minority.as_ref()?.0;
         let is_recent = view.minority_since.is_none() && elapsed < 2 * TARGET_SETTLE;
-        is_recent.then(|| view.local_time - elapsed + MINORITY_LAG)
+        is_recent.then(|| view.moment.wall - elapsed + MINORITY_LAG)
     }
 
     fn follow(
@@ -626,6 +626,7 @@ fn differs_only_in_value(old: &Alert, new: &Alert) -> bool {
 fn unreachable_alert(view: &View<'_>, node: &str, duration: Duration) -> Alert {
     let labels = [
         ("alertname", UNREACHABLE),
+        ("instance", node),
         ("node", node),
         ("severity", "warning"),
     ];
@@ -637,7 +638,7 @@ fn unreachable_alert(view: &View<'_>, node: &str, duration: Duration) -> Alert {
         labels: labels
             .map(|(name, value)| (name.to_string(), value.to_string()))
             .into(),
-        since: view.local_time - duration,
+        since: view.moment.wall - duration,
         message: format!("{node} has alerts, but does not accept peer connections"),
         advice: "Run `peermon alert list` on it, and allow TCP on the gossip port.".into(),
         ..Alert::default()

@@ -9,7 +9,7 @@ use crate::members::is_lost;
 use crate::moment::{Moment, is_live};
 use crate::routing::{Destination, Inhibitions, ResolvedRoute, Router};
 use peermon_api::Alert;
-use peermon_model::{Instant, NodeEntry, NodeId, Timestamp};
+use peermon_model::{Instant, NodeEntry, NodeId};
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,10 +21,7 @@ pub const SILENCED_BY: &str = "silenced by ";
 const WITNESSES_MAX: usize = 5;
 
 pub(crate) struct View<'a> {
-    /// Its wall-clock time is the one on which the nodes agree.
     pub(crate) moment: Moment<'a>,
-    /// The time on this node's own clock.
-    pub(crate) local_time: Timestamp,
     pub(crate) is_time_confirmed: bool,
     pub(crate) silence_time: SilenceTime,
     pub(crate) uptime: Duration,

@@ -58,12 +58,10 @@ pub(crate) fn start(admin: &Admin) {
 
 async fn follow(admin: Admin) {
     let mut settings = admin.cx.settings.watch();
-    let mut clock = admin.cx.expiry_clock.changes();
     loop {
         let delay = apply(&admin);
         tokio::select! {
             Ok(()) = settings.changed() => {}
-            Ok(()) = clock.changed() => {}
             () = tokio::time::sleep(delay) => {}
         }
     }
@@ -72,7 +70,7 @@ async fn follow(admin: Admin) {
 /// Passes the active drains to the agent, and returns the time until the next check.
 fn apply(admin: &Admin) -> Duration {
     let active = active(admin);
-    let now = admin.cx.expiry_clock.now();
+    let now = peermon_runtime::now();
     let ends = (active.by_name.values())
         .chain(active.own.values())
         .filter_map(|drain| drain.until);
@@ -99,7 +97,7 @@ async fn apply_now(admin: &Admin) -> Result<(), Error> {
 }
 
 fn active(admin: &Admin) -> Active {
-    let now = admin.cx.expiry_clock.now();
+    let now = peermon_runtime::now();
     let settings = admin.cx.settings.watch();
     let settings = settings.borrow();
     let ids = settings.list(DRAIN).into_iter();

@@ -26,7 +26,7 @@ pub(super) struct Ends {
 
 impl Ends {
     pub(super) fn new(cx: &Context) -> Ends {
-        let now = cx.expiry_clock.now();
+        let now = peermon_runtime::now();
         let settings = cx.settings.watch();
         let settings = settings.borrow();
         let applies = |silence: &Silence| silence.with_drain && silence.is_active(now);

@@ -302,14 +302,11 @@ async fn get_silences(
             .iter()
             .all(|text| matchers_of(silence).texts().contains(text))
     });
-    Ok(silences
-        .iter()
-        .filter_map(|silence| describe_silence(&cx, silence))
-        .collect())
+    Ok(silences.iter().filter_map(describe_silence).collect())
 }
 
 async fn get_silence(cx: Context, _: Caller, request: AlertmanagerSilence) -> Result<Value, Error> {
-    let silence = describe_silence(&cx, &find_silence(&cx, &request.id)?);
+    let silence = describe_silence(&find_silence(&cx, &request.id)?);
     silence.ok_or_else(|| Error::NotFound("the silence has ended".into()))
 }
 
@@ -333,8 +330,8 @@ fn matchers_of(silence: &Silence) -> Matchers {
 }
 
 /// A silence that recurs has the times of its current or next window.
-fn describe_silence(cx: &Context, silence: &Silence) -> Option<Value> {
-    let time = cx.expiry_clock.now();
+fn describe_silence(silence: &Silence) -> Option<Value> {
+    let time = now();
     let window = silence.window(time)?;
     let matchers = matchers_of(silence);
     let matchers = matchers.iter().map(|matcher| WrittenMatcher {
@@ -436,7 +433,7 @@ async fn post_silence(cx: Context, caller: Caller, request: PostSilence) -> Resu
         ));
     }
 
-    let time = cx.expiry_clock.now();
+    let time = now();
     let start = parse_time(&written.starts_at)?.filter(|start| *start > time);
     let end = parse_time(&written.ends_at)?.unwrap_or_default();
     let create = CreateSilence {

@@ -1,6 +1,5 @@
 //! What all reads on one node share.
 
-use super::lost::WrongClock;
 use crate::recording::holdings::Held;
 use crate::recording::renames::first_heartbeat;
 use crate::store::worker::Worker;
@@ -40,7 +39,6 @@ pub(super) struct Evaluator {
     pub(super) retries: Slots,
     /// When the start of the store was found, and that start.
     start: Arc<Mutex<Option<(Instant, Millis)>>>,
-    pub(super) wrong_clock: WrongClock,
 }
 
 impl Evaluator {
@@ -54,7 +52,6 @@ impl Evaluator {
             relays: Slots::new(RELAYS_MAX, RELAYS_PER_PEER_MAX),
             retries: Slots::new(EVALUATIONS_MAX, 1),
             start: Arc::default(),
-            wrong_clock: WrongClock::watch(cx),
         }
     }
 

@@ -108,7 +108,7 @@ impl<'a> NodeStorage<'a> {
         NodeStorage {
             is_holder: others.remove(&own).is_some(),
             fetcher: RefCell::new(Fetcher::new(task, others)),
-            lost: Lost::new(table, &instances, now(), &task.evaluator.wrong_clock),
+            lost: Lost::new(table, &instances, now()),
             wanted: Arc::new(Wanted { instances, labels }),
             damage: task.evaluator.worker.damage(),
             metrics: RefCell::default(),
@@ -224,7 +224,9 @@ impl<'a> NodeStorage<'a> {
                     targets: targets.clone(),
                     replicas: origin == Origin::Any,
                 };
-                for name in self.instances(filter, is_stored.then_some(since..start))? {
+                let margin = if has_series { 0 } else { runs::MARGIN };
+                let start = Timestamp::from_millis(start.as_millis() - margin);
+                for name in self.instances(filter, is_stored.then_some(since.min(start)..start))? {
                     let finding = survey.entry(name).or_default();
                     finding.has_series |= has_series;
                     finding.origins.insert(origin);

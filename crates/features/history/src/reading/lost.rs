@@ -3,18 +3,17 @@
 
 use super::runs::Recorder;
 use super::series::{HOUR, MINUTE};
-use parking_lot::Mutex;
+
 use peermon_model::float::STALE;
 use peermon_model::names::{JOB, NODE_JOB, UP, UP_INTERVAL};
 use peermon_model::{Kind, MemberState, Series, SeriesId, SeriesKey, Snapshot, Timestamp, Unit};
 use peermon_promql::{LOOKBACK, Millis};
-use peermon_runtime::{Context, ExpiryClock, now};
+
 use peermon_storage::TieredSeries;
 use peermon_timeseries::Bucket;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
-use tokio::time::Instant;
 
 /// The time between the zeros of `up`, which is that between its ones.
 const INTERVAL: Millis = UP_INTERVAL.as_millis() as Millis;
@@ -22,48 +21,6 @@ const INTERVAL: Millis = UP_INTERVAL.as_millis() as Millis;
 const ZEROS_MAX: Millis = 100_000;
 /// A longer gap in `up` is an outage. A busy node can be late by a few seconds.
 const OUTAGE_MIN: Millis = 3 * INTERVAL;
-/// A clock that differs from those of its peers by more is wrong, which takes the second to notice.
-const CLOCK_ERROR_MAX: Millis = 15_000;
-const NOTICE_TIME: Millis = 40_000;
-/// The periods that [`WrongClock`] remembers.
-const PERIODS_MAX: usize = 64;
-
-/// The periods since the start in which this node's clock was wrong, by the time of its peers. Its
-/// samples then have other times, which leaves a gap that is no outage.
-#[derive(Clone, Default)]
-pub(super) struct WrongClock(Arc<Mutex<Vec<Range<Millis>>>>);
-
-impl WrongClock {
-    pub(super) fn watch(cx: &Context) -> WrongClock {
-        let periods = WrongClock::default();
-        cx.spawn(periods.clone().record(cx.expiry_clock.clone()));
-        periods
-    }
-
-    async fn record(self, clock: ExpiryClock) {
-        let mut changes = clock.changes();
-        let is_wrong = || (clock.now().as_millis() - now().as_millis()).abs() > CLOCK_ERROR_MAX;
-        loop {
-            while !is_wrong() {
-                changes.changed().await.ok();
-            }
-            let began = Instant::now();
-            let start = clock.now().as_millis() - NOTICE_TIME;
-            self.0.lock().push(start..Millis::MAX);
-
-            while is_wrong() {
-                changes.changed().await.ok();
-            }
-            // After a suspend the agreed time jumps to meet the clock, but that outage was real.
-            let end = start + began.elapsed().as_millis() as Millis + 2 * NOTICE_TIME;
-            let mut periods = self.0.lock();
-            periods.pop();
-            periods.push(start..end);
-            let excess = periods.len().saturating_sub(PERIODS_MAX);
-            periods.drain(..excess);
-        }
-    }
-}
 
 /// The members that are not running, and since when.
 pub(super) struct Lost {
@@ -71,18 +28,13 @@ pub(super) struct Lost {
     /// Those that are retired, or may still be booting. Like a removed target, they have no `up`.
     without_up: BTreeSet<String>,
     table: Arc<Snapshot>,
-    wrong_clock: Vec<Range<Millis>>,
+
     now: Millis,
 }
 
 impl Lost {
     /// Finds the lost members among `instances`.
-    pub(super) fn new(
-        table: Arc<Snapshot>,
-        instances: &BTreeSet<String>,
-        now: Timestamp,
-        wrong_clock: &WrongClock,
-    ) -> Lost {
+    pub(super) fn new(table: Arc<Snapshot>, instances: &BTreeSet<String>, now: Timestamp) -> Lost {
         let nodes = table.nodes.iter();
         let nodes = nodes.filter(|node| instances.contains(node.record.name.as_str()));
         let (down, others): (Vec<_>, Vec<_>) =
@@ -105,7 +57,7 @@ impl Lost {
             since,
             without_up,
             table,
-            wrong_clock: wrong_clock.0.lock().clone(),
+
             now: now.as_millis(),
         }
     }
@@ -146,7 +98,7 @@ impl Lost {
         let Some(&since) = self.since.get(&key.target) else {
             let me = self.table.node(&self.table.me);
             if is_up && me.is_some_and(|me| me.record.name.as_str() == key.target) {
-                return fill_outages(&data, &times, &self.wrong_clock);
+                return fill_outages(&data, &times);
             }
             return data;
         };
@@ -166,7 +118,7 @@ impl Lost {
         // The member failed some time before that was noticed.
         let next = last.map(|last| (last + INTERVAL).min(since).max(last + 1));
         let start = next.filter(|next| since - next < LOOKBACK).unwrap_or(since);
-        let mut data = fill_outages(&data, &(times.start..start.min(times.end)), &[]);
+        let mut data = fill_outages(&data, &(times.start..start.min(times.end)));
         let start = start.max(
             data.buckets()
                 .next_back()
@@ -188,12 +140,8 @@ fn up_series(name: &str) -> Arc<Series> {
     })
 }
 
-/// Adds zeros to a member's `up` wherever it recorded nothing, outside the `excused` periods.
-fn fill_outages(
-    up: &TieredSeries,
-    times: &Range<Millis>,
-    excused: &[Range<Millis>],
-) -> TieredSeries {
+/// Adds zeros to a member's `up` wherever it recorded nothing.
+fn fill_outages(up: &TieredSeries, times: &Range<Millis>) -> TieredSeries {
     let mut filled = TieredSeries::new(Arc::clone(&up.series));
     let mut buckets = up.buckets().peekable();
     let first = buckets
@@ -208,13 +156,9 @@ fn fill_outages(
         let next = buckets
             .peek()
             .map_or(times.end, |(_, next)| next.first_time);
-        let mut start = bucket.time + if bucket.is_end() { 0 } else { INTERVAL };
+        let start = bucket.time + if bucket.is_end() { 0 } else { INTERVAL };
         if !bucket.is_end() && next - bucket.time <= OUTAGE_MIN {
             continue;
-        }
-        for period in excused {
-            push_zeros(&mut filled, start..next.min(period.start), &times);
-            start = start.max(period.end);
         }
         push_zeros(&mut filled, start..next, &times);
     }
@@ -272,7 +216,7 @@ mod tests {
             since: [("n1".into(), 20_000)].into(),
             without_up: BTreeSet::new(),
             table: Cluster::new(1, &[]).node(0).host.table(),
-            wrong_clock: Vec::new(),
+
             now: 27_000,
         };
         let added = |key: SeriesKey, is_orphan| {
@@ -298,24 +242,8 @@ mod tests {
         for quarter in [30, 3600, 200_000] {
             let running = (0..quarter).chain(3 * quarter..4 * quarter);
             let up = ones("n0", running.step_by(5));
-            let filled = fill_outages(&up, &(0..4000 * quarter), &[]);
+            let filled = fill_outages(&up, &(0..4000 * quarter));
             assert_eq!(mean(&filled), 0.5, "{quarter}");
         }
-    }
-
-    #[tokio::test]
-    async fn jump_of_the_clock_is_no_outage() {
-        let cluster = Cluster::new(1, &[]);
-        let cx = cluster.node(0);
-        let wrong_clock = WrongClock::watch(&cx);
-        (cx.expiry_clock).set_lead(std::time::Duration::from_hours(2));
-        let jumped = cx.expiry_clock.now().as_millis();
-        while wrong_clock.0.lock().is_empty() {
-            tokio::task::yield_now().await;
-        }
-
-        let up = ones("n0", [jumped / 1000]);
-        let filled = fill_outages(&up, &(0..jumped + 100_000), &wrong_clock.0.lock());
-        assert_eq!(filled, up);
     }
 }

@@ -180,7 +180,7 @@ impl Store {
         let kept = previous.map_or(&[][..], |old| &old.groups);
         let time = match error.is_some() && groups == kept {
             true => Timestamp::default(),
-            false => self.cx.expiry_clock.now(),
+            false => peermon_runtime::now(),
         };
         self.write(key, time_after(previous, time), groups, error, Pins::new());
     }
@@ -192,7 +192,7 @@ impl Store {
     }
 
     pub(crate) fn publish_pins(&self, pins: Pins) {
-        let time = time_after(self.get(PINS_KEY).as_deref(), self.cx.expiry_clock.now());
+        let time = time_after(self.get(PINS_KEY).as_deref(), peermon_runtime::now());
         self.write(PINS_KEY, time, Vec::new(), None, pins);
     }
 
@@ -287,7 +287,7 @@ impl Store {
                 .iter()
                 .any(|n| n.record.id == list.author)
         }) && !host.revoked().borrow().contains(&list.author)
-            && list.time <= self.cx.expiry_clock.now() + CLOCK_LEAD_MAX
+            && list.time <= peermon_runtime::now() + CLOCK_LEAD_MAX
             && host.verify(
                 list.author,
                 format!("{CONTEXT}{}", signed.json).as_bytes(),

@@ -9,7 +9,7 @@ use crate::spec::{Mode, Spec};
 use async_trait::async_trait;
 use peermon_localfile::{Access, Directory};
 use peermon_model::{Unit, units};
-use peermon_platform::clock::unix_time;
+use peermon_platform::clock::system_time;
 use serde::Deserialize;
 use std::ffi::OsStr;
 use std::io;
@@ -73,7 +73,7 @@ impl Source for TextFiles {
         for TextFile { name, contents } in self.reader.read(env).await? {
             let errors = match contents {
                 Ok((changed, text)) => {
-                    let age = (UNIX_EPOCH + unix_time())
+                    let age = (UNIX_EPOCH + system_time())
                         .duration_since(changed)
                         .unwrap_or_default();
                     self.push_file(env, &name, age, &text)?

@@ -188,6 +188,7 @@ impl Cluster {
     }
 
     fn step(&mut self, index: usize) {
+        self.with(index, Alerter::update_clock);
         for output in self.with(index, Alerter::step) {
             self.execute(index, output);
         }
