@@ -185,6 +185,10 @@ impl Files {
 }
 
 impl Appender {
+    pub(crate) fn file(&self) -> &File {
+        &self.file
+    }
+
     pub(crate) fn sync(&self) -> io::Result<()> {
         disk::sync_data(&self.file)
     }

@@ -43,6 +43,11 @@ pub(super) struct Logs {
 }
 
 impl StoredLog {
+    /// Returns the file to which small pages are being appended.
+    pub(super) fn shared_file(&self) -> Option<&fs::File> {
+        self.appender.as_ref().map(Appender::file)
+    }
+
     /// Returns the size of the pages that are not on the disk.
     pub(super) fn memory_bytes(&self) -> usize {
         let small = self.pages.at_levels(Level::Live..=Level::Saved);

@@ -32,6 +32,7 @@ use peermon_platform::clock::instant;
 use reading::{Reader, UNHURRIED};
 use recorder::Recorder;
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::{Range, RangeInclusive};
 use std::path::Path;
@@ -167,6 +168,17 @@ impl Store {
     /// survive a power failure.
     pub fn sync(&mut self) -> Result<()> {
         self.logs.sync()
+    }
+
+    /// Returns the file with the pages of the last save, unless those are about to be merged. They survive a
+    /// power failure once the caller has synchronised it, which need not hold up the store.
+    pub fn last_saved_file(&self) -> Result<Option<File>> {
+        Ok(self
+            .logs
+            .own()
+            .shared_file()
+            .map(File::try_clone)
+            .transpose()?)
     }
 
     /// Returns the time of the last save, which may be from before a restart.

@@ -11,6 +11,7 @@ use peermon_runtime::{Context, Demand, SeriesSpec, now};
 use peermon_storage::{ProcessList, Store};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::sync::broadcast::error::RecvError;
@@ -169,14 +170,35 @@ fn forward<T: Send + 'static>(
 
 async fn save_periodically(cx: Context, worker: Worker) {
     let mut ticker = cx.rounds.ticker(SAVE_INTERVAL);
+    let is_syncing = Arc::default();
     loop {
         ticker.tick().await;
         // Let the samples of the round reach the queue first.
         tokio::task::yield_now().await;
-        if timeout(SAVE_TIMEOUT, worker.save()).await.is_err() {
+        if timeout(SAVE_TIMEOUT, save(&worker, &is_syncing))
+            .await
+            .is_err()
+        {
             let problem = "saving has taken more than a minute; check the disk";
             cx.set_problem("history", Some(problem.into()));
         }
+    }
+}
+
+/// Saves the store, and starts to synchronise it, because the holders can lose their power with this node.
+/// Failures of the store appear in `peermon status`.
+async fn save(worker: &Worker, is_syncing: &Arc<AtomicBool>) {
+    worker.save().await.ok();
+    if let Ok(Some(file)) = worker.run(|store| store.last_saved_file()).await
+        && !is_syncing.swap(true, Relaxed)
+    {
+        let is_syncing = Arc::clone(is_syncing);
+        peermon_platform::spawn_blocking(move || {
+            if let Err(error) = peermon_platform::disk::sync_data(&file) {
+                tracing::warn!(%error, "cannot synchronise the history store");
+            }
+            is_syncing.store(false, Relaxed);
+        });
     }
 }
 
