@@ -7,7 +7,7 @@
 
 use peermon_log::ImportId;
 use peermon_model::float::STALE;
-use peermon_model::{NodeId, Series};
+use peermon_model::{Kind, NodeId, Series};
 use peermon_promql::Millis;
 use peermon_storage::TieredSeries;
 use peermon_timeseries::Bucket;
@@ -21,9 +21,11 @@ const INTERVAL_DEFAULT: Millis = 15_000;
 const TIME_TOLERANCE: Millis = 10;
 /// Queries warn about a node whose clock differs by more.
 const CLOCK_ERROR_MAX: Millis = 15_000;
+/// A clock that is 2 s from the agreed time is corrected, so two differ by less than this if a third can decide.
+const CLOCK_SPREAD: Millis = 4_000;
 /// A read of several recordings begins this much earlier and ends this much later, so that the choice of
-/// runs does not depend on its range. That is two polls at Prometheus's default interval.
-pub(super) const MARGIN: Millis = 120_000 + CLOCK_ERROR_MAX;
+/// runs does not depend on its range. No usable interval is longer.
+pub(super) const MARGIN: Millis = peermon_promql::LOOKBACK;
 /// Evaluators write `ALERTS` at least every [`INTERVAL_DEFAULT`]. A failover adds the samples that were not
 /// saved, and the time to notice it.
 const ALERTS_PAUSE_MAX: Millis = 3 * INTERVAL_DEFAULT;
@@ -107,6 +109,8 @@ struct Stretch {
     times: Vec<Millis>,
     /// The time of the recorder's next poll.
     next: Option<Millis>,
+    /// Whether it is the one poll with which a recorder begins. That is out of phase, so others go first.
+    is_first_poll: bool,
 }
 
 /// Returns the one series that queries see. There must be a recording.
@@ -171,7 +175,15 @@ impl Runs {
         for (recorder, data) in recordings {
             all.extend(stretches(*recorder, data, interval, finding));
         }
-        all.sort_by_key(|one| (one.finding, one.recorder == Recorder::Unknown, one.start));
+        // The start of a longer stretch cannot decide, because it may be before the range of the read.
+        all.sort_by_key(|one| {
+            (
+                one.finding,
+                one.recorder == Recorder::Unknown,
+                one.is_first_poll.then_some(one.start),
+                one.recorder,
+            )
+        });
 
         let mut chosen = Chosen {
             until,
@@ -223,6 +235,7 @@ impl Runs {
 
     /// Takes each run's samples from its recorder. The series ends where a run begins without it.
     fn select(&self, recordings: &Recordings) -> TieredSeries {
+        let first = recordings.values().next().expect("there is a recording");
         let all = recordings.iter();
         let all = BTreeMap::from_iter(all.map(|(id, data)| (id, Vec::from_iter(data.buckets()))));
         let mut result: Vec<(Millis, Bucket)> = Vec::new();
@@ -246,11 +259,10 @@ impl Runs {
             if is_lacking && result.last().is_some_and(|(_, last)| !last.is_end()) {
                 result.push((0, Bucket::sample(run.first, STALE)));
             }
-            let repeated = count_repeated(&result, taken);
+            let repeated = count_repeated(&result, taken, first.series.kind);
             result.extend(&taken[repeated..]);
         }
 
-        let first = recordings.values().next().expect("there is a recording");
         TieredSeries::from_buckets(first.series.clone(), result)
     }
 
@@ -259,6 +271,11 @@ impl Runs {
         let last = self.polls.get(&run.recorder).and_then(|polls| polls.last());
         last.is_some_and(|last| *last > run.last)
     }
+}
+
+/// Returns the time within which two polls count as one.
+fn same_poll(interval: Millis) -> Millis {
+    CLOCK_SPREAD.min(interval / 2)
 }
 
 fn is_poll(polls: &[Millis], time: Millis) -> bool {
@@ -355,7 +372,7 @@ impl Chosen {
             let (before, after) = match stretch.finding {
                 // The next recorder says at once that a series is gone.
                 Finding::End => (wide, 0),
-                same if same == *finding => (interval / 2, interval / 2),
+                same if same == *finding => (same_poll(interval), same_poll(interval)),
                 _ if *silent_until > run.last + wide => (lead, interval / 2),
                 _ => (lead, wide),
             };
@@ -388,7 +405,7 @@ fn stretches(
 ) -> Vec<Stretch> {
     let mut all: Vec<Stretch> = Vec::new();
     let mut previous = 0;
-    for (_, bucket) in data.buckets() {
+    for (width, bucket) in data.buckets() {
         let finding = match bucket.is_end() {
             true => Finding::End,
             false => finding(&bucket),
@@ -396,8 +413,16 @@ fn stretches(
         // Another recorder may have stood in for even one poll.
         let has_gap = bucket.first_time - previous > interval * 6 / 5;
         match all.last_mut() {
-            Some(last) if last.finding == finding && !has_gap => last.times.push(bucket.time),
+            Some(last)
+                if last.finding == finding
+                    && !has_gap
+                    && (!last.is_first_poll || bucket.time - last.start < same_poll(interval)) =>
+            {
+                last.times.push(bucket.time)
+            }
             last => {
+                let is_first_poll =
+                    (has_gap || last.is_none()) && width == 0 && finding == Finding::Success;
                 if let Some(last) = last {
                     last.next = Some(bucket.first_time);
                 }
@@ -407,6 +432,7 @@ fn stretches(
                     start: bucket.first_time,
                     times: vec![bucket.time],
                     next: None,
+                    is_first_poll,
                 });
             }
         }
@@ -415,30 +441,53 @@ fn stretches(
     all
 }
 
-/// Returns the median time between two samples of one recorder.
+/// Returns the interval at which the recorders have polled for most of the time.
+///
+/// Each change of poller adds a poll or a pause, so only intervals that repeat count, if there are any.
 fn usual_interval(recordings: &Recordings) -> Millis {
-    let mut intervals = Vec::new();
+    let mut all = Vec::new();
+    let mut regular = Vec::new();
     for data in recordings.values() {
         let samples = || data.buckets().filter(|(_, bucket)| !bucket.is_end());
         let pairs = samples().zip(samples().skip(1));
-        intervals.extend(pairs.map(|((_, a), (_, b))| b.first_time - a.time));
+        let intervals =
+            Vec::from_iter(pairs.map(|((_, a), (_, b))| (b.first_time - a.time).max(1)));
+        let repeated = intervals
+            .windows(2)
+            .filter(|pair| (pair[1] - pair[0]).abs() <= pair[0] / 20);
+        regular.extend(repeated.map(|pair| pair[0]));
+        all.extend(intervals);
     }
-    let middle = intervals.len().saturating_sub(1) / 2;
-    match intervals.is_empty() {
-        true => INTERVAL_DEFAULT,
-        false => (*intervals.select_nth_unstable(middle).1).max(1),
+
+    regular.sort_unstable();
+    let mut remaining = regular.iter().sum::<Millis>() / 2;
+    for interval in regular {
+        remaining -= interval;
+        if remaining < 0 {
+            return interval;
+        }
     }
+    all.sort_unstable();
+    all.get(all.len().saturating_sub(1) / 2)
+        .copied()
+        .unwrap_or(INTERVAL_DEFAULT)
 }
 
 /// Counts the first samples of the `next` run that repeat the end of the `previous` ones.
 ///
 /// If the next recorder's clock is ahead, it has stamped older readings with later times. A rising
 /// series then returns to a value that it had just before, whereas a reset takes it further down.
-fn count_repeated(previous: &[(Millis, Bucket)], next: &[(Millis, Bucket)]) -> usize {
+fn count_repeated(previous: &[(Millis, Bucket)], next: &[(Millis, Bucket)], kind: Kind) -> usize {
+    // A gauge can do the same by itself.
+    let error_max = if kind == Kind::Counter {
+        CLOCK_ERROR_MAX
+    } else {
+        CLOCK_SPREAD
+    };
     let Some((_, last)) = previous.last() else {
         return 0;
     };
-    let recent = previous.partition_point(|(_, b)| b.time <= last.time - CLOCK_ERROR_MAX);
+    let recent = previous.partition_point(|(_, b)| b.time <= last.time - error_max);
     let recent = &previous[recent.saturating_sub(1)..];
     if !recent.is_sorted_by(|(_, a), (_, b)| a.last <= b.first) {
         return 0;
@@ -446,7 +495,7 @@ fn count_repeated(previous: &[(Millis, Bucket)], next: &[(Millis, Bucket)]) -> u
     let passed = recent[0].1.first..last.last;
     let is_repeat = |(_, bucket): &&(Millis, Bucket)| {
         // A step from one constant to the next, as of `up`, is not a rise.
-        bucket.time - last.time <= CLOCK_ERROR_MAX
+        bucket.time - last.time <= error_max
             && passed.contains(&bucket.last)
             && bucket.last > passed.start
     };
@@ -460,7 +509,7 @@ fn count_repeated(previous: &[(Millis, Bucket)], next: &[(Millis, Bucket)]) -> u
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use peermon_model::{Kind, SeriesId, SeriesKey, Unit};
+    use peermon_model::{SeriesId, SeriesKey, Unit};
 
     /// Parses `second=value` pairs in which `x` is an end marker.
     pub(crate) fn parse(text: &str) -> TieredSeries {
@@ -468,7 +517,7 @@ pub(super) mod tests {
             id: SeriesId(0),
             key: SeriesKey::new("web", "x"),
             unit: Unit::None,
-            kind: Kind::Gauge,
+            kind: Kind::Counter,
             has_own_time: false,
             producer: None,
         });
@@ -523,6 +572,43 @@ pub(super) mod tests {
         let read = |until| format(&end_abandoned_alerts(data.clone(), until));
         assert_eq!(read(240_000), "0=1 15=1 55=1 70=x 200=1");
         assert_eq!(read(250_000), "0=1 15=1 55=1 70=x 200=1 215=x");
+    }
+
+    #[test]
+    fn choice_does_not_depend_on_where_the_read_begins() {
+        let long = ["21=1 31=1 41=1 51=1", "0=1 10=1 20=1 30=1 40=1 50=1"];
+        check(&long, &long, "0=1 10=1 20=1 31=1 41=1 51=1");
+        let short = ["31=1 41=1 51=1", "40=1 50=1"];
+        check(&short, &short, "31=1 41=1 51=1");
+    }
+
+    #[test]
+    fn restart_loop_does_not_change_the_interval() {
+        let up = [
+            "0=1 60=1 120=1 180=1 191=1 201=1 211=1 221=1",
+            "190=1 200=1 210=1 220=1",
+        ];
+        assert_eq!(usual_interval(&recordings(&up)), 60_000);
+    }
+
+    #[test]
+    fn first_poll_of_a_stand_in_does_not_hide_a_regular_one() {
+        let up = ["0=1 60=1 120=1 160=1", "180=1 240=1"];
+        check(&up, &up, "0=1 60=1 120=1 160=1 180=1 240=1");
+    }
+
+    #[test]
+    fn series_that_begins_as_it_moves_keeps_its_first_sample() {
+        check(&[], &["1=1 2=1 17=1 32=1", "0=1"], "0=1 17=1 32=1");
+    }
+
+    #[test]
+    fn gauge_may_fall_as_the_poller_changes() {
+        let mut series = recordings(&["0=165 15=180 30=195", "45=190"]);
+        for data in series.values_mut() {
+            Arc::make_mut(&mut data.series).kind = Kind::Gauge;
+        }
+        assert_eq!(format(&combine(series, &[])), "0=165 15=180 30=195 45=190");
     }
 
     #[test]
