@@ -196,6 +196,8 @@ impl Runner {
             sleep(wait).await;
         }
 
+        let interval = self.env.spec().interval;
+        let mut spacing_min = interval.min(FIRST_POLL_WAIT_MAX) / CLOSE_POLL_DIVISOR;
         let mut has_failed = false;
         let mut is_first = self.env.buffer().last_polls().next().is_none();
         loop {
@@ -209,7 +211,12 @@ impl Runner {
             if std::mem::take(&mut is_first) {
                 self.announce_first_poll();
             }
-            sleep(self.time_until_next_poll(start.elapsed())).await;
+
+            // An early timer or a small step of the clock must not cause a second poll for one tick.
+            let wait = self.time_until_next_poll(start.elapsed());
+            let is_same_tick = start.elapsed() + wait < spacing_min;
+            sleep(if is_same_tick { wait + interval } else { wait }).await;
+            spacing_min = interval / CLOSE_POLL_DIVISOR;
         }
     }
 
@@ -226,16 +233,8 @@ impl Runner {
             }
             None => elapsed,
         };
-        let wait = spec.interval
-            - Duration::from_nanos((position.as_nanos() % spec.interval.as_nanos()) as u64);
-        // A timer that ends just before the wall clock's tick must not cause a second poll.
-        let is_same_tick = !elapsed.is_zero()
-            && elapsed + wait < spec.interval.min(FIRST_POLL_WAIT_MAX) / CLOSE_POLL_DIVISOR;
-        if is_same_tick {
-            wait + spec.interval
-        } else {
-            wait
-        }
+        spec.interval
+            - Duration::from_nanos((position.as_nanos() % spec.interval.as_nanos()) as u64)
     }
 
     /// Has the series ended that an earlier poll left, and that this one lacks.

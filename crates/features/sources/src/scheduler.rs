@@ -17,7 +17,7 @@ use peermon_targets::Summary;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
@@ -26,6 +26,8 @@ use tracing::Instrument;
 const LISTENERS_MAX: usize = 32;
 /// The time between the first polls of targets that start together.
 const STAGGER: Duration = Duration::from_millis(20);
+/// A starting node seems to be alone, and so to own all targets, until its first round of gossip.
+const FIRST_ROUND: Duration = Duration::from_secs(1);
 /// Limits the work during a burst of changes.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Groups such as `idle` change without a change of membership.
@@ -63,6 +65,7 @@ struct Scheduler {
     advertised: Option<Summary>,
     /// The node's name when the tasks were started.
     name: String,
+    started: Instant,
 }
 
 /// A job, the lists that its mechanisms have found, and the targets that follow from both.
@@ -105,6 +108,7 @@ impl Scheduler {
             discoveries: BTreeMap::new(),
             pollers: Weak::new(),
             advertised: None,
+            started: Instant::now(),
         }
     }
 
@@ -250,10 +254,14 @@ impl Scheduler {
         });
 
         plan.polls.retain(|id, _| !self.polls.contains_key(id));
+        let is_joining = cx.host.table().nodes.iter().any(|node| node.awaited);
         for ((id, (target, spec)), index) in plan.polls.into_iter().zip(0..) {
-            let delay = Duration::from_nanos(
+            let mut delay = Duration::from_nanos(
                 ((STAGGER * index).as_nanos() % spec.interval.as_nanos()) as u64,
             );
+            if is_joining && spec.has_one_owner() {
+                delay += FIRST_ROUND.saturating_sub(self.started.elapsed());
+            }
             let runner = Runner::new(&cx, target, spec, &self.pool, stopped.remove(&id));
             let name = id.0.clone();
             if let Err(error) = self.start(id, runner, delay) {

@@ -101,6 +101,9 @@ impl Job {
 
         let mut common = definition.clone();
         common.targets.clear();
+        // Applying the same job from elsewhere must not restart its targets.
+        common.home = None;
+        common.applied_from = None;
         let fields = Lists::FIELDS.iter().filter(|_| example.is_some());
         let lists = fields.filter_map(|field| common.options.remove_entry(*field));
         let lists = Value::Object(lists.collect());
