@@ -171,11 +171,14 @@ impl Closer {
                 (now - absence.since >= SETTINGS_LAG)
                     .then_some((view.moment.wall, Some(Cause::RuleChanged)))
             }
-            Kind::Target | Kind::Cluster => evidence.recovery(episode).or_else(|| {
-                self.orphans
-                    .end(&episode.id)
-                    .filter(|_| evidence.is_orphan(episode))
-            }),
+            Kind::Target | Kind::Cluster => evidence
+                .recovery(episode)
+                .or_else(|| evidence.announced_end(episode))
+                .or_else(|| {
+                    self.orphans
+                        .end(&episode.id)
+                        .filter(|_| evidence.is_orphan(episode))
+                }),
         }
     }
 }
@@ -237,7 +240,7 @@ impl Evidence<'_, '_> {
         if origin == view.me() {
             // The rule has lost its alert, as it does with the state file.
             let is_renamed = is_about_origin && alert.node != view.moment.name;
-            let has_waited = self.has_had_time(episode, view.now() - absence.since);
+            let has_waited = self.has_had_time(episode, Some(origin), view.now() - absence.since);
             return is_renamed
                 .then_some(Cause::NodeRenamed)
                 .or(has_waited.then_some(Cause::MissingData));
@@ -258,13 +261,16 @@ impl Evidence<'_, '_> {
         let is_replaced = match successor {
             Some(node) => {
                 self.links.is_current(view, node)
-                    && self
-                        .has_had_time(episode, elapsed.min(self.rules.time_live(view.now(), node)))
+                    && self.has_had_time(
+                        episode,
+                        Some(node.record.id),
+                        elapsed.min(self.rules.time_live(view.now(), node)),
+                    )
             }
             None => {
                 !is_about_origin
                     && view.policy.replaced.contains(&origin)
-                    && self.has_had_time(episode, elapsed)
+                    && self.has_had_time(episode, None, elapsed)
             }
         };
         is_replaced.then_some(Cause::NodeReinstalled)
@@ -326,6 +332,19 @@ impl Evidence<'_, '_> {
         })
     }
 
+    /// Returns the end that a receiver has been told of, from an episode that has since left the log.
+    fn announced_end(&self, episode: &Episode) -> Option<Verdict> {
+        let receivers = self.view.router.destinations().keys();
+        let entries = receivers.filter_map(|receiver| self.log.entry(receiver, &episode.alert.id));
+        let resolved = entries
+            .map(|held| &held.value)
+            .filter(|entry| entry.firing.is_none());
+        let end = resolved
+            .filter_map(|entry| entry.end_after(episode.fired))
+            .min()?;
+        self.is_orphan(episode).then_some((end, None))
+    }
+
     /// Like [`View::departure`], except for a name that this node may have from an older record.
     fn departure(&self, episode: &Episode, member: NodeId) -> Option<Cause> {
         let seen = episode.subject.filter(|subject| subject.node == member);
@@ -346,14 +365,31 @@ impl Evidence<'_, '_> {
         !is_minority && !view.moment.table.nodes.iter().any(|node| node.awaited)
     }
 
-    /// Returns whether a node that started without its state `elapsed` ago would have raised the alert.
-    fn has_had_time(&self, episode: &Episode, elapsed: Duration) -> bool {
+    fn may_be_pending(&self, node: NodeId, id: &str) -> bool {
+        if node == self.view.me() {
+            return self
+                .rules
+                .iter()
+                .flat_map(crate::ActiveRule::alerts)
+                .any(|alert| alert.id == id);
+        }
+        self.links
+            .pending_of(node)
+            .is_none_or(|alerts| alerts.iter().any(|alert| alert.id == id))
+    }
+
+    /// Returns whether a `node` that started without its state `elapsed` ago would have raised the alert.
+    fn has_had_time(&self, episode: &Episode, node: Option<NodeId>, elapsed: Duration) -> bool {
+        let may_be_pending = node.is_none_or(|node| self.may_be_pending(node, &episode.alert.id));
         let rules = self
             .rules
             .named(&episode.alert.name)
             .map(crate::ActiveRule::rule);
         let delay = rules
-            .map(|rule| rule.window().saturating_add(rule.rule().hold.get()))
+            .map(|rule| {
+                rule.window()
+                    .saturating_add(rule.rule().hold.get() * u32::from(may_be_pending))
+            })
             .max();
         elapsed.saturating_sub(FIRST_READING) > delay.unwrap_or_default()
     }

@@ -538,6 +538,7 @@ impl Delivery {
         let now = view.now();
         self.roles.expire(now);
         self.links.expire(view, &self.roles);
+        self.links.follow_reinstalled(view, &self.roles, &self.log);
         self.opener.review(view, &mut self.log, outputs);
         self.close_unobserved(view, rules, outputs);
         if retention::enforce_limits(view, &mut self.log, outputs) {

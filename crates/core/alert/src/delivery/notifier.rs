@@ -103,7 +103,12 @@ impl Notifier {
         let refused = due().filter(|due| due.is_refused());
         ReceiverStatus {
             owed: due().count(),
-            overdue: due().map(|due| due.overdue(now)).max().unwrap_or_default(),
+            // A change that replaces a due message waits for the group's next one, which is no fault.
+            overdue: due()
+                .filter(|due| due.is_ready(now))
+                .map(|due| due.overdue(now))
+                .max()
+                .unwrap_or_default(),
             is_failing: self.pace.is_failing(),
             refused: refused
                 .map(|due| due.notices[0].episode.alert.message.clone())
@@ -187,7 +192,7 @@ impl Notifier {
                 _ => drop(self.muted.remove(&alert)),
             }
         }
-        if self.outbox.is_empty() {
+        if !self.outbox.iter().any(|(_, due)| due.is_ready(view.now())) {
             self.pace.handle_idle();
         }
     }

@@ -65,7 +65,7 @@ impl Pace {
         learnt.map_or(MESSAGE_BYTES_MAX, |(bytes, _)| bytes)
     }
 
-    /// Notes that there is nothing left to send. A wait that the receiver asked for still holds.
+    /// Notes that there is nothing to send yet. A wait that the receiver asked for still holds.
     pub(super) fn handle_idle(&mut self) {
         self.failures = 0;
     }

@@ -363,7 +363,9 @@ impl<'a> Planner<'a, '_> {
                         && records.announced.is_none()
                         && self.was_just_resolved(records)
                 }
-                false => is_resolved || episode.kind == Kind::Member,
+                false => {
+                    is_resolved || episode.kind == Kind::Member || records.has_recovered(episode)
+                }
             }
         };
         let origin = episode.id.origin;
@@ -428,6 +430,18 @@ impl Records<'_> {
     fn is_confirmed(&self) -> bool {
         let certainty = self.entry.map(|held| held.value.certainty);
         self.announced.is_some() && certainty == Some(Certainty::Confirmed)
+    }
+
+    /// Returns whether another evaluator has seen the end of an episode, which is then about to be closed.
+    fn has_recovered(&self, episode: &Episode) -> bool {
+        let others = self
+            .ended
+            .iter()
+            .map(|held| &held.value)
+            .filter(|other| episode.is_same_event(other) && other.witnesses.is_empty());
+        others
+            .filter_map(|other| other.end.as_ref())
+            .any(|end| end.reason.is_none() && end.time > episode.fired)
     }
 
     fn is_announced_open(&self, log: &Log) -> bool {

@@ -6,7 +6,7 @@
 
 use super::roles::{Roles, Terms};
 use super::view::View;
-use crate::episode::{Run, alert_size};
+use crate::episode::{Kind, Run, alert_size};
 use crate::log::{Audience, Changes, Log, Stream, Trust};
 use crate::messages::{Cursor, InProgress, Page, SyncLog, Want};
 use crate::moment::is_live;
@@ -57,6 +57,8 @@ pub(super) struct Links {
     followed: BTreeSet<NodeId>,
     /// Records of peers that were invalid or exceeded a limit, since [`Links::take_rejected`].
     rejected: usize,
+    /// When this node last reached nobody. Failures until then say nothing about its peers.
+    cut_off_at: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -149,6 +151,7 @@ impl Links {
             next_token: run.0,
             followed: BTreeSet::new(),
             rejected: 0,
+            cut_off_at: None,
         }
     }
 
@@ -326,6 +329,9 @@ impl Links {
     pub(super) fn expire(&mut self, view: &View<'_>, roles: &Roles) {
         let holders = roles.holders();
         let now = view.now();
+        if self.reaches_nobody(view) {
+            self.cut_off_at = Some(now);
+        }
         self.followed.retain(|id| view.node(*id).is_some());
         self.links.retain(|id, link| {
             link.pending
@@ -379,7 +385,8 @@ impl Links {
         Some(view.now() - since).filter(|time| *time >= UNREACHABLE_AFTER)
     }
 
-    /// Returns the nodes that have episodes but cannot be asked for them, and for how long.
+    /// Returns the nodes that have episodes but cannot be asked for them, and for how long. A node that
+    /// reaches nobody names itself instead.
     pub(super) fn unreachable<'a>(&self, view: &View<'a>) -> Vec<(&'a NodeEntry, Duration)> {
         let nodes = self.links.keys().filter_map(|id| {
             let duration = self.unreachable_for(view, *id)?;
@@ -387,7 +394,33 @@ impl Links {
             let is_missed = Advertised::of(node).has_episodes() && !self.is_current(view, node);
             is_missed.then_some((node, duration))
         });
-        nodes.collect()
+        let nodes = Vec::from_iter(nodes);
+        match nodes.iter().map(|(_, duration)| *duration).max() {
+            Some(duration) if self.reaches_nobody(view) => {
+                Vec::from_iter(view.node(view.me()).map(|me| (me, duration)))
+            }
+            _ if self
+                .cut_off_at
+                .is_some_and(|time| view.now() - time < UNREACHABLE_AFTER) =>
+            {
+                Vec::new()
+            }
+            _ => nodes,
+        }
+    }
+
+    /// Returns whether requests to several nodes fail, and no exchange has succeeded meanwhile.
+    fn reaches_nobody(&self, view: &View<'_>) -> bool {
+        let failing = self
+            .links
+            .values()
+            .filter(|link| link.pull.failing_since().is_some());
+        failing.count() > 1
+            && self
+                .links
+                .values()
+                .filter_map(|link| link.synced_at)
+                .all(|time| view.now() - time >= UNREACHABLE_AFTER)
     }
 
     /// Returns whether a node that has not failed before is still to answer.
@@ -404,6 +437,28 @@ impl Links {
                 .filter(|at| *at > Instant::ZERO)
                 .map(|_| *id)
         })
+    }
+
+    /// Returns the pending alerts of a node that has been asked for them.
+    pub(super) fn pending_of(&self, node: NodeId) -> Option<&[Arc<Alert>]> {
+        Some(&self.links.get(&node)?.pending.as_ref()?.1)
+    }
+
+    /// Asks reinstalled machines for their pending alerts, while their former episodes wait for those.
+    pub(super) fn follow_reinstalled(&mut self, view: &View<'_>, roles: &Roles, log: &Log) {
+        let left = log.episodes().filter(|episode| {
+            episode.is_open()
+                && episode.kind == Kind::Own
+                && episode
+                    .subject
+                    .is_some_and(|subject| subject.node == episode.id.origin)
+                && !view.is_up(episode.id.origin)
+        });
+        for node in left.filter_map(|episode| view.member_named(&episode.alert.node)) {
+            if is_live(node) && node.record.id != view.me() {
+                self.link(view.now(), node.record.id, roles).wants_pending = true;
+            }
+        }
     }
 
     pub(super) fn pending(&self) -> impl Iterator<Item = (NodeId, &Arc<Alert>)> {

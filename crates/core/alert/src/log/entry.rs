@@ -151,6 +151,15 @@ impl Entry {
         })
     }
 
+    /// Returns the first end after `time` that the receiver has been told of.
+    pub(crate) fn end_after(&self, time: Timestamp) -> Option<Timestamp> {
+        self.past
+            .iter()
+            .map(|(_, end)| *end)
+            .filter(|end| *end > time)
+            .min()
+    }
+
     /// Returns the union of two copies.
     pub(super) fn merged_with(&self, other: &Entry) -> Entry {
         let is_same = self.version == other.version;

@@ -211,3 +211,22 @@ fn revoked_node_that_keeps_running_closes_its_alerts_and_sends_no_more() {
         assert!(sim.notices().all(|notice| !notice.key.starts_with("fault")));
     });
 }
+
+#[test]
+#[ignore = "system: slow simulation"]
+fn alert_of_a_reinstalled_node_waits_only_while_it_is_pending_again() {
+    run(3, async |sim| {
+        send_fault(&sim, STANDBY).await;
+        sim.apply(json!({"rules": {"fault": {"when": "fault > 0", "for": "15m"}}}))
+            .await;
+        sim.crash(STANDBY);
+        sim.reinstall(STANDBY).await;
+        sim.host(STANDBY).is_faulty = true;
+        pass(60).await;
+        assert_eq!(sim.told_firing(), [sim.key("fault", STANDBY)].into());
+
+        sim.host(STANDBY).is_faulty = false;
+        pass(30).await;
+        assert_eq!(sim.told_firing(), [].into());
+    });
+}

@@ -3,6 +3,7 @@
 use super::HOUR;
 use crate::harness::{OWNER, PLAIN, RECEIVER, STANDBY, pass, run};
 use peermon_alerts::api::AlertSettingKind;
+use peermon_api::query::Evaluate;
 
 #[test]
 #[ignore = "system: slow simulation"]
@@ -133,5 +134,46 @@ fn only_the_wrong_clock_is_skewed() {
             skews.push(sim.metric(host, "peermon_clock_skew_seconds").await.round());
         }
         assert_eq!(skews, [0.0, 0.0, 30.0, 0.0, 0.0, 0.0, 0.0]);
+    });
+}
+
+#[test]
+fn samples_have_the_agreed_time_after_a_clock_has_jumped() {
+    run(3, async |sim| {
+        pass(20).await;
+        sim.set_clock_error(STANDBY, 48 * HOUR);
+        pass(30).await;
+
+        let query = format!(
+            "time() - timestamp(peermon_clock_skew_seconds{{instance={:?}}})",
+            sim.name(STANDBY)
+        );
+        let answer = sim
+            .call(
+                OWNER,
+                Evaluate {
+                    query,
+                    ..Evaluate::default()
+                },
+            )
+            .await;
+        assert!(
+            answer.warnings.is_empty() && answer.series[0].points[0].1 < 15.0,
+            "{answer:?}"
+        );
+    });
+}
+
+#[test]
+#[ignore = "system: slow simulation"]
+fn sender_whose_calls_hang_does_not_blame_the_others() {
+    run(3, async |sim| {
+        sim.set_conditions(OWNER, |conditions| conditions.calls_hang = true);
+        sim.set_all_faulty(true);
+        pass(90).await;
+
+        let mut expected = sim.keys("fault", sim.hosts());
+        expected.insert(sim.key("alerts-unreachable", OWNER));
+        assert_eq!(sim.told_firing(), expected);
     });
 }
