@@ -57,6 +57,8 @@ pub(crate) struct Site {
     pub(crate) context: template::Context,
     pub(crate) host_targets: HostTargets,
     pub(crate) rule_times: BTreeMap<String, Timestamp>,
+    /// See [`EvaluateRule::reach`], by the name of the rule.
+    pub(crate) reaches: BTreeMap<String, Duration>,
 }
 
 /// What all rules need to know in one step.
@@ -80,6 +82,14 @@ impl Round<'_> {
             uptime: (self.trusts_past && rule.follows_member_state()).then_some(self.uptime),
             ..Setting::new(self.moment, rule, &self.members, &self.site.context)
         }
+    }
+
+    pub(crate) fn reach(&self, rule: &CompiledRule) -> Duration {
+        self.site
+            .reaches
+            .get(rule.name())
+            .copied()
+            .unwrap_or_default()
     }
 
     /// Returns whether it is too early for rules about all nodes. A node that rejoins a running cluster
@@ -339,8 +349,8 @@ impl ActiveRule {
         true
     }
 
-    /// Takes the targets again that other nodes have evaluated while this one was not running.
-    pub(crate) fn handle_resume(&mut self, now: Timestamp, effects: &mut Effects) {
+    /// Computes afresh the state of the targets that can move, after a time in which this node could not follow them.
+    pub(crate) fn take_again(&mut self, now: Timestamp, effects: &mut Effects) {
         let targets = self.targets.select(|progress| progress.can_move);
         self.release(now, &targets, effects);
         self.targets.forget_series();
@@ -373,7 +383,9 @@ impl ActiveRule {
                 self.targets.take(target, false);
             }
         }
-        live.restore(&self.rule, window, &wanted);
+        live.restore(&self.rule, window, &wanted, |series| {
+            self.targets.get(&target_of(&self.rule, series))?.taken()
+        });
     }
 
     pub(crate) fn handle_windows_filled(&mut self) {
@@ -422,7 +434,14 @@ impl ActiveRule {
             && let Some(mut request) = self.targets.poll_query(&setting, &rule)
         {
             request.is_active = self.tracker.is_active() || request.past.is_some();
-            request.irrelevant.clone_from(&self.irrelevant);
+            request.reach = round.reach(&rule);
+            if request.is_takeover {
+                request.reach = request
+                    .reach
+                    .saturating_add(rule.memory().unwrap_or_default());
+            } else {
+                request.irrelevant.clone_from(&self.irrelevant);
+            }
             if let Some(live) = self.live.as_ref().filter(|_| {
                 request.is_takeover && !self.targets.select(Progress::needs_windows).is_empty()
             }) {
@@ -444,6 +463,7 @@ impl ActiveRule {
     fn follow_duty(&mut self, round: &Round<'_>, effects: &mut Effects) {
         let duty = match (self.rule.scope(), round.duty) {
             (Scope::Local, _) => Duty::Owner,
+            _ if round.is_joining() => Duty::None,
             (_, Duty::Standby) if self.rule.is_recording() => Duty::None,
             (_, duty) => duty,
         };
@@ -708,23 +728,30 @@ impl ActiveRule {
             coverage,
             ..round.setting(rule)
         };
+        let was_hindered = self.query_error.is_some() && result.unanswered.is_empty();
         result.find_gaps(&setting, request);
         self.note_gaps(&setting, &result);
+        // A takeover is about only some of the targets.
+        self.irrelevant.retain(|_| !request.is_takeover);
         result
             .previous
             .retain(|element| asked.includes(rule, &element.labels));
         let differing = self.compare(&setting, &mut result.present);
-        let is_partial = result.lacks_past
-            || result
-                .unanswered
-                .iter()
-                .any(|name| setting.member(name).is_some_and(is_live));
-        let is_unpolled = result
-            .present
-            .gaps
+        let lacks_own_store = result.unanswered.contains(round.moment.name);
+        let lacks_present = result
+            .unanswered
             .iter()
-            .any(|gap| gap.cause == GapCause::Unpolled);
-
+            .any(|name| setting.member(name).is_some_and(is_live));
+        let is_partial = lacks_present || result.lacks_past;
+        // The node's own samples would have the same gaps, and not show them.
+        let lasting = Vec::from_iter(
+            result
+                .present
+                .gaps
+                .iter()
+                .filter(|gap| gap.cause == GapCause::Unpolled || gap.is_in_window)
+                .cloned(),
+        );
         if rule.is_recording() {
             effects
                 .outputs
@@ -734,7 +761,8 @@ impl ActiveRule {
                 for by_query in [false, true] {
                     self.replay(round, request, &result, by_query, effects);
                 }
-                self.written.previous = Some(std::mem::take(&mut result.previous));
+                self.written.previous =
+                    (self.duty == Duty::Owner).then(|| std::mem::take(&mut result.previous));
                 self.schedule.has_new_data = true;
             }
             self.catch_up(
@@ -745,7 +773,6 @@ impl ActiveRule {
             );
         }
 
-        // A partial result is no better than the node's own samples.
         let completeness = if is_partial {
             Completeness::Partial
         } else {
@@ -756,10 +783,31 @@ impl ActiveRule {
             round.moment.wall,
             completeness,
             |target, progress| {
-                !is_unpolled
-                    && (!differing.contains(target) || (is_partial && progress.has_series()))
+                let is_filling = !rule.window().is_zero()
+                    && if request.is_takeover {
+                        is_partial
+                    } else {
+                        progress.is_taking()
+                    };
+                let is_as_good = match (differing.contains(target), lacks_present) {
+                    (false, _) => lacks_present || !is_filling,
+                    // A partial result is better only if it has more of the window.
+                    (true, true) => progress.has_series() && (lacks_own_store || !is_filling),
+                    (true, false) => false,
+                };
+                is_as_good && !lasting.iter().any(|gap| gap.is_about(&target.instance))
             },
         );
+
+        // The results that were incomplete may have hidden a recovery, after which `for` starts again.
+        if was_hindered
+            && !request.is_takeover
+            && rule.scope() == Scope::Cluster
+            && !rule.rule().hold.get().is_zero()
+            && self.tracker.is_active()
+        {
+            self.take_again(round.moment.wall, effects);
+        }
     }
 
     fn note_gaps(&mut self, setting: &Setting<'_>, result: &RuleResult) {
@@ -909,7 +957,7 @@ impl ActiveRule {
             .get(self.rule.name())
             .copied()
             .unwrap_or_default();
-        let mut checkpoint = Checkpoint::new(&setting, &result.past_alerts, steps.step, changed);
+        let mut checkpoint = Checkpoint::new(&setting, result, steps.step, changed);
 
         let mut tracker = Tracker::default();
         for mut observation in
@@ -918,6 +966,7 @@ impl ActiveRule {
             checkpoint.apply(&setting, &mut observation);
             self.mark_foreign(&mut observation);
             tracker.apply(&setting, &observation);
+            tracker.retain(|labels| checkpoint.allows(labels, observation.time));
         }
         effects.add_changes(self.rule.scope(), self.tracker.merge(tracker));
     }

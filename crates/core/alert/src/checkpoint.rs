@@ -4,8 +4,10 @@
 //! alert firing since before the replay. `ALERTS` is in the same log as the samples, so it survives as they do.
 
 use crate::describe::{self, Occurrence};
+use crate::gaps::Gap;
 use crate::observation::{Element, Observation};
 use crate::output::ALERT_STATE;
+use crate::query::RuleResult;
 use crate::setting::Setting;
 use peermon_api::query::ResultSeries;
 use peermon_model::names::NAME_LABEL;
@@ -20,20 +22,23 @@ pub(crate) struct Checkpoint<'a> {
     /// The same by identity, for the results that have been looked up.
     found: BTreeMap<LabelSet, Vec<&'a ResultSeries>>,
     step: Duration,
+    changed: Timestamp,
     /// Results before this time count only if they were recorded.
     trusted_from: Timestamp,
+    /// So do those whose past lacks a node, because old values stand in for its samples.
+    gaps: &'a [Gap],
 }
 
 impl<'a> Checkpoint<'a> {
-    /// `alerts` is the result of a range query with this `step`, and the rule was last `changed` at that time.
+    /// The past in `result` has this `step`, and the rule was last `changed` at that time.
     pub(crate) fn new(
         setting: &Setting<'_>,
-        alerts: &'a [ResultSeries],
+        result: &'a RuleResult,
         step: Duration,
         changed: Timestamp,
     ) -> Checkpoint<'a> {
         let mut recorded = BTreeMap::<_, Vec<_>>::new();
-        for series in alerts {
+        for series in &result.past_alerts {
             let mut labels = series.labels.clone();
             labels.retain(|name, _| name != NAME_LABEL && name != ALERT_STATE);
             recorded.entry(labels).or_default().push(series);
@@ -47,19 +52,15 @@ impl<'a> Checkpoint<'a> {
             recorded,
             found: BTreeMap::new(),
             step,
+            changed,
             trusted_from,
+            gaps: &result.present.gaps,
         }
     }
 
     /// Marks the results whose alerts were firing, and removes those that cannot have had one.
     pub(crate) fn apply(&mut self, setting: &Setting<'_>, observation: &mut Observation) {
         let time = observation.time;
-        let has = |series: &ResultSeries, time| {
-            series
-                .points
-                .binary_search_by_key(&time, |point| point.0)
-                .is_ok()
-        };
         for element in observation.elements_mut() {
             element.was_firing = self.find(setting, element).iter().any(|series| {
                 has(series, time)
@@ -69,15 +70,27 @@ impl<'a> Checkpoint<'a> {
                         .is_some_and(|state| state == "firing")
             });
         }
-        if time < self.trusted_from {
-            // A state is written just after its evaluation, so it shows at the next step.
-            let next = time + self.step;
-            observation.when.holds.retain(|element| {
-                self.find(setting, element)
-                    .iter()
-                    .any(|series| has(series, time) || has(series, next))
-            });
-        }
+        let step = self.step;
+        observation.when.holds.retain(|element| {
+            let is_trusted = time >= self.trusted_from && !self.lacks_past(&element.labels);
+            is_trusted || is_recorded(self.find(setting, element), time, step)
+        });
+    }
+
+    /// Returns whether the alert of a result that has been applied can still exist at `time`. `keep_firing_for`
+    /// must neither bridge a removal of the rule, nor count from an old value.
+    pub(crate) fn allows(&self, labels: &LabelSet, time: Timestamp) -> bool {
+        (time >= self.changed && !self.lacks_past(labels))
+            || self
+                .found
+                .get(labels)
+                .is_some_and(|states| is_recorded(states, time, self.step))
+    }
+
+    fn lacks_past(&self, labels: &LabelSet) -> bool {
+        self.gaps
+            .iter()
+            .any(|gap| gap.is_in_window && gap.affects(labels))
     }
 
     fn find(&mut self, setting: &Setting<'_>, element: &Element) -> &[&'a ResultSeries] {
@@ -103,4 +116,18 @@ impl<'a> Checkpoint<'a> {
                     .unwrap_or_default()
             })
     }
+}
+
+/// A state is written just after its evaluation, so it may show only at the next step.
+fn is_recorded(states: &[&ResultSeries], time: Timestamp, step: Duration) -> bool {
+    states
+        .iter()
+        .any(|series| has(series, time) || has(series, time + step))
+}
+
+fn has(series: &ResultSeries, time: Timestamp) -> bool {
+    series
+        .points
+        .binary_search_by_key(&time, |point| point.0)
+        .is_ok()
 }

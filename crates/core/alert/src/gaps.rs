@@ -28,6 +28,8 @@ pub struct Gap {
     pub(crate) cause: GapCause,
     /// Whether the result still has the last values of a node that is down.
     pub(crate) has_last_values: bool,
+    /// Whether the series continue, and lack only their past.
+    pub(crate) is_in_window: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,6 +78,10 @@ impl Gap {
             })
     }
 
+    pub(crate) fn is_about(&self, instance: &str) -> bool {
+        self.instance.as_ref().is_none_or(|own| own == instance)
+    }
+
     fn new(name: &str, instance: &str, job: &str, cause: GapCause) -> Gap {
         Gap {
             name: name.into(),
@@ -83,6 +89,7 @@ impl Gap {
             job: (!job.is_empty()).then(|| job.into()),
             cause,
             has_last_values: false,
+            is_in_window: false,
         }
     }
 }
@@ -211,6 +218,19 @@ impl Search<'_> {
         if !has_copy && self.may_select(name, NODE_JOB) {
             gaps.push(Gap::new(name, name, NODE_JOB, down));
         }
+        if !has_copy && self.request.time.since(stopped) < self.request.reach {
+            let named = self.request.instances.iter().flatten().map(String::as_str);
+            let instances = named.chain(self.inputs.iter().map(|input| input.instance));
+            gaps.extend(
+                instances
+                    .filter(|instance| held.may_contain(instance))
+                    .map(|instance| Gap {
+                        is_in_window: true,
+                        ..Gap::new(name, instance, "", down)
+                    }),
+            );
+        }
+
         // A node ends its series some time before the others hear that it has stopped.
         for input in self
             .inputs

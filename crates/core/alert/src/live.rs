@@ -1,5 +1,6 @@
 //! The recent samples that a rule keeps on one node, and who produced them.
 
+use crate::clock::TOLERANCE;
 use crate::observation::{Element, Observation, elements};
 use crate::rule::CompiledRule;
 use peermon_api::query::{ReadWindow, WindowSeries};
@@ -7,7 +8,7 @@ use peermon_model::HostTargets;
 use peermon_model::Principal;
 use peermon_model::memory::{Ledger, Pool, Reservation};
 use peermon_model::names::{JOB, NAME_LABEL, PUSHED_BY};
-use peermon_model::{LabelSet, Point, Selector, Series, SeriesId, Timestamp};
+use peermon_model::{Kind, LabelSet, Point, Selector, Series, SeriesId, Timestamp};
 use peermon_promql::{Budget, Buffer, Error, Storage, series_labels};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -143,11 +144,13 @@ impl LiveSeries {
         windows
     }
 
+    /// Adds older samples. `taken` returns when this node took the target of a series from another.
     pub(crate) fn restore(
         &mut self,
         rule: &CompiledRule,
         window: &Window,
         stored: &[&WindowSeries],
+        taken: impl Fn(&Series) -> Option<Timestamp>,
     ) {
         let buffer = &mut self.buffers[window.buffer];
         let keys: BTreeSet<_> = stored.iter().map(|stored| &stored.series.key).collect();
@@ -157,7 +160,13 @@ impl LiveSeries {
         for stored in stored {
             let series = known.get(&stored.series.key).cloned();
             let series = series.unwrap_or_else(|| with_producer(stored, window, rule));
-            buffer.restore(window.selector, &series, &stored.rollups, &stored.samples);
+            // Two clocks can put close readings in the wrong order, which would look like a reset.
+            let end = taken(&series)
+                .filter(|_| series.kind == Kind::Counter)
+                .map_or(i64::MAX, |time| (time - 2 * TOLERANCE).as_millis());
+            let samples =
+                &stored.samples[..stored.samples.partition_point(|(time, _)| *time < end)];
+            buffer.restore(window.selector, &series, &stored.rollups, samples);
         }
         self.reserve();
     }

@@ -100,7 +100,8 @@ impl WrittenAlerts {
             .collect();
         self.time = now;
         recording.coverage = coverage();
-        recording.previous = self.previous.take().unwrap_or_default();
+        recording.previous = self.take_previous(rule, &recording.coverage);
+        self.previous = None;
         let elements = alerts.map(|alert| alert_series(alert));
         recording.elements = elements
             .filter(|element| recording.coverage.includes(rule, &element.labels))

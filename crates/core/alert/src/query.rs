@@ -35,6 +35,8 @@ pub struct EvaluateRule {
     pub windows: Vec<Window>,
     /// The names of the nodes that are down, and are known to have left no gap.
     pub(crate) irrelevant: BTreeSet<String>,
+    /// How old the samples can be on which its result depends, also through recording rules.
+    pub(crate) reach: Duration,
     pub(crate) has_unpolled: bool,
     /// The episodes without an evaluator that it is to decide. If there are none, it is for this node's targets.
     pub(crate) episodes: Vec<EpisodeId>,
@@ -92,6 +94,7 @@ impl EvaluateRule {
             is_takeover: false,
             windows: Vec::new(),
             irrelevant: BTreeSet::new(),
+            reach: Duration::ZERO,
             has_unpolled: !setting.placement.unpolled.is_empty(),
             episodes: Vec::new(),
         }

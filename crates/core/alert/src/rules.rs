@@ -161,6 +161,7 @@ impl Rules {
             },
             host_targets: policy.host_targets.clone(),
             rule_times: policy.rule_times.clone(),
+            reaches: self.reaches(),
         });
         if has_new_targets {
             self.reroute();
@@ -340,7 +341,7 @@ impl Rules {
         self.paused_until = time;
         if moment.members().nth(1).is_some() {
             for rule in &mut self.rules {
-                rule.handle_resume(moment.wall, &mut self.effects);
+                rule.take_again(moment.wall, &mut self.effects);
             }
         }
     }
@@ -419,6 +420,27 @@ impl Rules {
             Scope::Members => is_holder,
             Scope::Cluster => ranked.first().is_none_or(|id| *id == me),
         });
+    }
+
+    /// Returns the longest window of each rule and of the recording rules that it depends on.
+    fn reaches(&self) -> BTreeMap<String, Duration> {
+        let rules = || self.rules.iter().map(ActiveRule::rule);
+        let mut reaches = BTreeMap::new();
+        // The longest windows come first, so each rule is visited once.
+        let mut pending = Vec::from_iter(rules().map(|rule| (rule, rule.window())));
+        pending.sort_by_key(|(_, window)| *window);
+        while let Some((rule, window)) = pending.pop() {
+            if reaches.contains_key(rule.name()) {
+                continue;
+            }
+            reaches.insert(rule.name().to_string(), window);
+            if let Some(metric) = &rule.rule().record {
+                let readers =
+                    rules().filter(|other| other.selectors().any(|one| one.matches_name(metric)));
+                pending.extend(readers.map(|reader| (reader, window)));
+            }
+        }
+        reaches
     }
 
     /// Makes the rules choose their series again.

@@ -50,6 +50,8 @@ impl Coverage {
 #[derive(Debug, Default)]
 pub(crate) struct Targets {
     all: BTreeMap<Target, Progress>,
+    /// Those that this node polls while only another has selected series. That may be their former poller.
+    left_to_others: BTreeSet<Target>,
     /// The series on the bus that the rule selects, or that tell of a poll.
     live: BTreeSet<SeriesId>,
     /// [`Sharing::version`] at the last review, or `None` after a change of the targets.
@@ -115,10 +117,9 @@ impl Targets {
         let has_ended = point.is_end() && self.live.remove(&series.id);
         let job = series.key.label(JOB);
         let can_move = can_move();
-        let progress = self
-            .all
-            .entry(rule.target(&series.key.target, job))
-            .or_default();
+        let target = rule.target(&series.key.target, job);
+        self.left_to_others.remove(&target);
+        let progress = self.all.entry(target).or_default();
         progress.series = progress.series + usize::from(is_selected && !point.is_end())
             - usize::from(is_selected && has_ended);
 
@@ -163,6 +164,7 @@ impl Targets {
     /// Counts each series as new at its next sample.
     pub(crate) fn forget_series(&mut self) {
         self.live.clear();
+        self.left_to_others.clear();
         self.all
             .values_mut()
             .for_each(|progress| progress.series = 0);
@@ -188,9 +190,15 @@ impl Targets {
     /// Follows what has happened to the series here and on other nodes.
     pub(crate) fn review(&mut self, setting: &Setting<'_>, sharing: &mut Sharing) -> Review {
         let mut review = Review::default();
-        if self.reviewed.replace(sharing.version()) == Some(sharing.version()) {
+        if self.reviewed == Some(sharing.version()) {
             return review;
         }
+
+        let is_free = |target: &Target| sharing.is_shared(setting, target, false) == Some(false);
+        for target in Vec::from_iter(self.left_to_others.extract_if(.., is_free)) {
+            self.take(target, true);
+        }
+        self.reviewed = Some(sharing.version());
 
         for (target, progress) in &mut self.all {
             let is_local = setting.rule.scope() == Scope::Local;
@@ -207,6 +215,9 @@ impl Targets {
             let has_left = std::mem::take(&mut progress.has_left);
             if progress.series == 0 && (has_left || (progress.is_shared && is_local && !is_own)) {
                 review.released.insert(target.clone());
+                let is_polled = !has_left && progress.can_move && !progress.jobs.is_empty();
+                self.left_to_others
+                    .extend(is_polled.then(|| target.clone()));
             } else if progress.by_query
                 && !is_own
                 && (has_left || (progress.is_shared && !was_shared))
@@ -337,6 +348,16 @@ pub(crate) enum Completeness {
 impl Progress {
     pub(crate) fn is_in_query(&self) -> bool {
         self.is_in_query
+    }
+
+    /// Returns when it came to this node, if it can move and its past is still being read.
+    pub(crate) fn taken(&self) -> Option<Timestamp> {
+        Some(self.takeover.filter(|_| self.can_move)?.since)
+    }
+
+    /// Returns whether its past is still to be read in full.
+    pub(crate) fn is_taking(&self) -> bool {
+        self.takeover.is_some()
     }
 
     pub(crate) fn has_series(&self) -> bool {

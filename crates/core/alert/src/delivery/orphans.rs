@@ -162,6 +162,7 @@ impl Orphans {
 fn request(round: &Round<'_>, rule: &Arc<CompiledRule>, time: Timestamp) -> EvaluateRule {
     let keep = Some(rule.rule().keep_firing_for.get()).filter(|keep| !keep.is_zero());
     EvaluateRule {
+        reach: round.reach(rule) + keep.unwrap_or_default(),
         past: keep.and_then(|keep| Steps::between(rule, time - keep - 2 * rule.interval(), time)),
         ..EvaluateRule::new(&round.setting(rule), rule, BTreeSet::new(), time)
     }

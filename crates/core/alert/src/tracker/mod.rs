@@ -276,6 +276,11 @@ impl Tracker {
             .map(|(labels, tracked)| (labels, tracked.can_move))
     }
 
+    /// Forgets the alerts of a replay whose labels `keep` rejects.
+    pub(crate) fn retain(&mut self, keep: impl Fn(&LabelSet) -> bool) {
+        self.alerts.retain(|labels, _| keep(labels));
+    }
+
     /// Forgets the alerts of some targets without ending them.
     pub(crate) fn release(&mut self, rule: &CompiledRule, targets: &Coverage) {
         let released = self
