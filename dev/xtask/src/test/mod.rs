@@ -74,9 +74,15 @@ fn summarise(tier: &Tier, results: &[(&Test, Outcome)], is_ci: bool) -> Result<(
                 skipped += 1;
                 println!("skipped: {}: {reasons}", test.id());
             }
-            Outcome::Failed(_) => {
+            Outcome::Failed(output) => {
                 failed += 1;
-                println!("failed: {}", test.id());
+                // The end of a long log is often all that is kept.
+                let lines = output.lines().skip_while(|line| {
+                    !line.starts_with("Error: ") && !line.contains(" panicked at ")
+                });
+                let reason =
+                    Vec::from_iter(lines.filter(|line| !line.is_empty()).take(3)).join(" ");
+                println!("failed: {}: {reason:.500}", test.id());
             }
         }
     }
