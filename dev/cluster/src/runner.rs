@@ -200,7 +200,13 @@ impl Runner {
         std::fs::remove_dir_all(self.cluster.state_dir(node)).ok();
         self.cluster.start(node, &[]).await?;
         self.cluster
-            .join(node, via, node <= self.site.scenario.administrators)
+            .join(
+                node,
+                via,
+                self.site
+                    .scenario
+                    .is_administrator(node, self.site.second()),
+            )
             .await
     }
 

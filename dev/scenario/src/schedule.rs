@@ -143,13 +143,30 @@ impl Scenario {
             && self.reaches_receivers(node, time)
     }
 
+    /// Returns whether `node` is an administrator node at `time`. One that is installed after the start is
+    /// not, because only the first node has the root secret that would make it one.
+    pub fn is_administrator(&self, node: usize, time: u32) -> bool {
+        let is_installation = |kind: &FaultKind| {
+            kind.nodes() == [node]
+                && matches!(
+                    kind.node_fault(),
+                    Some(NodeFault::Join | NodeFault::Reinstall)
+                )
+        };
+        node <= self.administrators
+            && !self
+                .faults_in(0..time.saturating_add(1))
+                .any(is_installation)
+    }
+
     /// Returns an administrator node that is healthy around `time`.
     pub(crate) fn administrator(&self, time: u32) -> Option<usize> {
         (1..=self.administrators).find(|node| {
-            self.is_healthy(
-                *node,
-                time.saturating_sub(COMMAND_MARGIN)..time + COMMAND_MARGIN,
-            )
+            self.is_administrator(*node, time)
+                && self.is_healthy(
+                    *node,
+                    time.saturating_sub(COMMAND_MARGIN)..time + COMMAND_MARGIN,
+                )
         })
     }
 

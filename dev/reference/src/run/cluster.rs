@@ -170,7 +170,7 @@ impl Subject for Cluster<'_> {
             Action::Start(node) => daemons.wait_until_ready(node)?,
             Action::Install { node, via } => {
                 daemons.wait_until_ready(node)?;
-                daemons.join(node, via)?;
+                daemons.join(node, via, time)?;
             }
             Action::Forget { node, via } => {
                 daemons.run(via, &["nodes", "remove", &node_name(node)])?;

@@ -64,7 +64,7 @@ impl<'a> Daemons<'a> {
             daemons.install(node)?;
             daemons.wait_until_ready(node)?;
             if node > 1 {
-                daemons.join(node, 1)?;
+                daemons.join(node, 1, 0)?;
             }
         }
 
@@ -147,9 +147,13 @@ impl<'a> Daemons<'a> {
     }
 
     /// Lets the administrator node `via` invite `node`, and waits until that has joined.
-    pub(super) fn join(&self, node: usize, via: usize) -> Result<()> {
+    pub(super) fn join(&self, node: usize, via: usize, time: u32) -> Result<()> {
         let mut invite = vec!["invite"];
-        invite.extend((node <= self.scenario.administrators).then_some("--admin"));
+        invite.extend(
+            self.scenario
+                .is_administrator(node, time)
+                .then_some("--admin"),
+        );
         let token = self.run(via, &invite)?;
         self.run(node, &["join", token.trim(), "--timeout=60s"])
             .map(drop)

@@ -159,7 +159,13 @@ impl<'a> Draw<'a> {
     }
 
     fn clock_error(&mut self) -> Fault {
-        let ahead = *self.random.pick(&[-2, -2, 2, 2, -90, 172_800]);
+        let ahead: i32 = *self.random.pick(&[-2, -2, 2, 2, -90, 172_800]);
+        // Like one Prometheus, a single node has only its own clock to tell the time by.
+        let ahead = if self.scenario.nodes == 1 {
+            ahead.clamp(-2, 2)
+        } else {
+            ahead
+        };
         let (at, seconds) = *self
             .random
             .pick(&[(0, 2 * self.scenario.duration), (self.at, self.any)]);

@@ -21,7 +21,10 @@ struct Shape {
 const SHAPES: &[Shape] = &[
     shape("Level", Level, "$m > 0"),
     shape("Level", Level, "$m > 0"),
-    shape("Level", Level, "$m > 0"),
+    Shape {
+        record: Some("$m + 0"),
+        ..shape("LevelRecorded", Level, "$r > 0")
+    },
     shape("Exists", Appears, "$m == 1"),
     shape("Rate", Errors, "rate($m[$w]) > 0.01"),
     shape("Irate", Errors, "irate($m[$w]) > 0.01"),

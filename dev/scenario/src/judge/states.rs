@@ -175,7 +175,10 @@ impl History<'_> {
             let points = actual.remove(labels).unwrap_or_default();
             let is_asked = match aspect {
                 // The `for` of a default rule exists to hide its brief conditions.
-                Aspect::Active => !expected.inputs.features.contains("default-rule"),
+                Aspect::Active => {
+                    !expected.inputs.features.contains("default-rule")
+                        || expected.rule.name == crate::oracle::PROBE_FAILING
+                }
                 Aspect::Firing => true,
                 Aspect::Series => expected.rule.name == self.question.expr,
             };

@@ -1,12 +1,14 @@
 //! What is expected of peermon's default rules. One that is not named here must never fire.
 
 use super::{Bounds, Expected, FAILOVER, Inputs};
-use crate::NodeFault::{DiskFull, DiskHang, Join, Reboot, Remove, Starve};
+use crate::NodeFault::{DiskFull, DiskHang, HangingCalls, Join, Reboot, Remove, Starve};
 use crate::periods::Periods;
 use crate::record::Labels;
 use crate::{AlertingRule, FaultKind, Scenario, node_name};
 
 pub(super) const TARGET_DOWN: &str = "target-down";
+/// It may be pending, but must never fire.
+pub(crate) const PROBE_FAILING: &str = "probe-failing";
 
 pub(super) fn target_down() -> AlertingRule {
     AlertingRule {
@@ -23,6 +25,14 @@ pub(super) fn about_nodes(scenario: &Scenario) -> Vec<(Labels, Expected<'_>)> {
             (rule("node-stopped", 180, true), stopped(scenario, node)),
             (rule("node-isolated", 15, true), isolated(scenario, node)),
             (rule("clock-skew", 300, false), skewed(scenario, node)),
+            (
+                rule("alerts-unreachable", 30, false),
+                unreachable(scenario, node),
+            ),
+            (
+                rule(PROBE_FAILING, scenario.duration, false),
+                cut_off(scenario, node),
+            ),
             (
                 rule("monitoring-problem", 90, true),
                 troubled(scenario, node),
@@ -157,6 +167,29 @@ fn isolated(scenario: &Scenario, node: usize) -> Bounds {
             && (scenario.side_of(node, time) == [node] || scenario.has_fault(node, Starve, time))
     };
     optional(scenario, node, &scenario.when(is_alone))
+}
+
+fn unreachable(scenario: &Scenario, node: usize) -> Bounds {
+    // Of two nodes, either can be the one whose calls hang.
+    let hangs = |time| {
+        let side = scenario.side_of(node, time);
+        side.iter().any(|other| {
+            scenario.has_fault(*other, HangingCalls, time) && (*other == node || side.len() == 2)
+        })
+    };
+    optional(scenario, node, &scenario.when(hangs))
+}
+
+/// The probe `peers` fails while packets are lost between a node and members that it counts as running.
+fn cut_off(scenario: &Scenario, node: usize) -> Bounds {
+    let changes = scenario.edges(FaultKind::stops_daemon);
+    optional(
+        scenario,
+        node,
+        &changes
+            .or(&scenario.during(disturbs_gossip))
+            .widen(0, FAILOVER),
+    )
 }
 
 fn skewed(scenario: &Scenario, node: usize) -> Bounds {

@@ -10,6 +10,7 @@ mod inputs;
 mod life;
 pub(crate) mod store;
 
+pub(crate) use defaults::PROBE_FAILING;
 pub(crate) use excuses::FAILOVER;
 pub(crate) use inputs::Inputs;
 pub use life::{Life, State};

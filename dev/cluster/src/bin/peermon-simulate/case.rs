@@ -3,8 +3,7 @@
 use crate::worker;
 use anyhow::{Context, Result};
 use peermon_cluster::Outcome;
-use peermon_differences::List;
-use peermon_scenario::judge::SUITE;
+
 use peermon_scenario::{Length, Scenario, parse_seeds};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::RangeInclusive;
@@ -13,7 +12,7 @@ use std::path::PathBuf;
 #[derive(clap::Args)]
 pub(crate) struct Selection {
     /// Scenario files
-    #[arg(required_unless_present_any = ["seeds", "examples"])]
+    #[arg(required_unless_present = "seeds")]
     files: Vec<PathBuf>,
     /// Seeds of generated scenarios, such as 7 or 1..20,35; a range includes its end
     #[arg(long, value_parser = parse_seeds, value_delimiter = ',')]
@@ -21,9 +20,6 @@ pub(crate) struct Selection {
     /// Generate scenarios of 5 minutes, as for real daemons, instead of 65
     #[arg(long)]
     short: bool,
-    /// Also take the seeds that are the examples of known differences
-    #[arg(long)]
-    examples: bool,
     /// Save runs here and reuse them, to work on the oracle; empty it after changing the daemon
     #[arg(long, value_name = "DIRECTORY")]
     cache: Option<PathBuf>,
@@ -55,19 +51,6 @@ impl Selection {
     pub(crate) fn cases(&self) -> Result<Vec<Case>> {
         let seeds = self.seeds.iter().cloned().flatten();
         let mut cases = Vec::from_iter(seeds.map(|seed| Case::generated(seed, self.short)));
-        if self.examples {
-            let list = List::known();
-            for name in list
-                .examples(SUITE)
-                .into_iter()
-                .filter(|name| !name.starts_with("real "))
-            {
-                let (prefix, seed) = name
-                    .split_once("seed ")
-                    .with_context(|| format!("the example {name:?} is not a seed"))?;
-                cases.push(Case::generated(seed.parse()?, prefix == "short "));
-            }
-        }
         for path in &self.files {
             let arguments = path.display().to_string();
             let text = std::fs::read_to_string(path)
