@@ -11,6 +11,8 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
 const INTERVAL_SECONDS: f64 = 2.0;
+/// The samples that may die with their poller.
+const UNSAVED_SECONDS: f64 = 15.0;
 const SWITCH: &str = r#"
 echo "port.up{port=\"p10\"} 0"
 echo "port.up{port=\"p2\",alias=\"uplink\"} 1"
@@ -61,9 +63,12 @@ fn switch_moves_to_another_node_and_keeps_one_series() -> Result<()> {
     let observer = (first + 1) % 3;
     let mut watch = lab.command(observer, "watch switch.clock --nodes sw1 --json");
     let mut watch = Process::from(watch.stdout(Stdio::piped()).spawn()?).stop_with(Signal::TERM);
-    let before = eventually("three samples", || {
+    let before = eventually("a sample that must survive its poller", || {
         let values = history(&lab, observer, " --nodes sw1")?;
-        ensure!(values.len() >= 3, "{values:?}");
+        ensure!(
+            matches!(values[..], [_, second, .., last] if last - second >= UNSAVED_SECONDS),
+            "{values:?}"
+        );
         Ok(values)
     })?;
 
