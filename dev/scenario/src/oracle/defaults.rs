@@ -126,9 +126,11 @@ fn down(scenario: &Scenario, node: usize) -> Bounds {
     let silent = scenario.when(|time| {
         !scenario.is_running(node, time) || scenario.faults_at(time).any(disturbs_gossip)
     });
+    // A side that has not seen it return goes on reporting it as stopped.
+    let missed = missed(scenario, node);
     Bounds {
-        must: missed(scenario, node)
-            .without(&rebooting)
+        must: missed
+            .without(&held_during(&rebooting, &missed))
             .without(&not_member),
         may: silent.without(&known_to_reboot).without(&removed),
     }
@@ -137,8 +139,9 @@ fn down(scenario: &Scenario, node: usize) -> Bounds {
 fn stopped(scenario: &Scenario, node: usize) -> Bounds {
     let rebooting = scenario.when(|time| scenario.has_fault(node, Reboot, time));
     let unseen = down(scenario, node).may;
+    let missed = missed(scenario, node);
     Bounds {
-        must: rebooting.and(&missed(scenario, node)).without(&unseen),
+        must: held_during(&rebooting.and(&missed).without(&unseen), &missed),
         may: held_during(&rebooting, &unseen),
     }
 }
