@@ -25,6 +25,13 @@ const EXTRA_JOBS: usize = 2;
 pub(crate) fn run(tier: &str, filters: &[String]) -> Result<()> {
     let tier = Tier::parse(tier)?;
     let tests = list::all()?;
+    for filter in filters.chunks(1) {
+        anyhow::ensure!(
+            tests.iter().any(|test| test.matches(filter)),
+            "no test matches {:?}",
+            filter[0]
+        );
+    }
     let selected = tests
         .iter()
         .filter(|test| test.tier == tier && test.matches(filters));
