@@ -54,6 +54,13 @@ pub(crate) fn for_prometheus(scenario: &Scenario) -> Scenario {
         job.pollers.clear();
         if job.name == NODE_JOB {
             job.targets = job.targets.min(1);
+            for incident in job
+                .series
+                .iter_mut()
+                .flat_map(|series| &mut series.incidents)
+            {
+                incident.targets.retain(|target| *target == 1);
+            }
         }
     }
     single

@@ -161,7 +161,14 @@ impl Scenario {
             "administrators must be 1 to {}",
             self.nodes
         );
-        ensure!(self.interval > 0, "interval must be positive");
+        ensure!(
+            (1..=300).contains(&self.interval),
+            "interval must be 1 to 300 s"
+        );
+        ensure!(
+            self.route.group_interval > 0 && self.route.repeat_interval > 0,
+            "group_interval and repeat_interval must be positive"
+        );
         ensure!(
             self.duration >= 30.max(4 * self.interval),
             "duration must be at least 30 s and four intervals"
@@ -188,11 +195,17 @@ impl Scenario {
             local <= self.nodes,
             "the job {NODE_JOB} has more targets than there are nodes"
         );
+        self.check_jobs()?;
         for inhibition in &self.inhibitions {
             self.check_rule(&inhibition.source)?;
             self.check_rule(&inhibition.target)?;
         }
         for fault in &self.faults {
+            ensure!(
+                fault.at < self.duration,
+                "the fault at {} s is after the end",
+                fault.at
+            );
             self.check_names(&fault.kind)
                 .with_context(|| format!("in the fault at {} s", fault.at))?;
         }
@@ -212,6 +225,24 @@ impl Scenario {
     /// Returns all jobs but [`NODE_JOB`].
     pub fn scraped_jobs(&self) -> impl Iterator<Item = &Job> {
         self.jobs.iter().filter(|job| job.name != NODE_JOB)
+    }
+
+    fn check_jobs(&self) -> Result<()> {
+        for (index, job) in self.jobs.iter().enumerate() {
+            let name = &job.name;
+            ensure!(
+                self.jobs[..index].iter().all(|other| other.name != *name),
+                "two jobs are named {name}"
+            );
+            let incidents = job.series.iter().flat_map(|series| &series.incidents);
+            for target in incidents.flat_map(|incident| &incident.targets) {
+                ensure!(
+                    (1..=job.targets).contains(target),
+                    "an incident names target {target}, which {name} does not have"
+                );
+            }
+        }
+        Ok(())
     }
 
     fn check_rule(&self, name: &str) -> Result<()> {

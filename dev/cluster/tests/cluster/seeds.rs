@@ -20,6 +20,28 @@ fn scenario_replays_exactly() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn scenario_in_which_nothing_is_judged_fails() -> Result<()> {
+    let file = concat!(env!("CARGO_TARGET_TMPDIR"), "/misspelt.toml");
+    let text = r#"
+        seed = 1
+        nodes = 1
+        administrators = 1
+        interval = 5
+        duration = 30
+        queries = ["singal"]
+        route = { group_by = [], group_wait = 1, group_interval = 5, repeat_interval = 60 }
+        receiver = [{ name = "chat" }]
+        alert = [{ name = "Level", expr = "singal > 0" }]
+        job = [{ name = "app", targets = 1, series = [{ metric = "signal", function = "level" }] }]
+    "#;
+    std::fs::write(file, text)?;
+
+    let error = run(&[file]).expect_err("it must fail");
+    ensure!(error.to_string().contains("nothing was judged"), "{error}");
+    Ok(())
+}
+
 fn run(arguments: &[&str]) -> Result<String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_peermon-simulate"));
     let output = command

@@ -12,7 +12,6 @@ use std::path::PathBuf;
 #[derive(clap::Args)]
 pub(crate) struct Selection {
     /// Scenario files
-    #[arg(required_unless_present = "seeds")]
     files: Vec<PathBuf>,
     /// Seeds of generated scenarios, such as 7 or 1..20,35; a range includes its end
     #[arg(long, value_parser = parse_seeds, value_delimiter = ',')]
@@ -64,6 +63,10 @@ impl Selection {
                 scenario,
             });
         }
+        anyhow::ensure!(
+            !cases.is_empty(),
+            "give --seeds, such as --seeds 1..20, or a scenario file"
+        );
         Ok(cases)
     }
 

@@ -2,10 +2,11 @@
 
 use crate::case::{Case, Selection};
 use crate::worker;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use peermon_cluster::Outcome;
 use peermon_scenario::Scenario;
 use peermon_scenario::judge::{self, Finding};
+use std::collections::BTreeSet;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -36,13 +37,16 @@ pub(crate) fn run(args: &Args) -> Result<()> {
                 .is_none_or(|check| *check == finding.check)
                 && finding.difference().to_string().contains(&args.about)
         };
-        let finding = judge::findings(&case.scenario, &outcome.record)
-            .list
-            .into_iter()
-            .find(is_wanted);
-        let finding = finding.with_context(|| {
+        let findings = judge::findings(&case.scenario, &outcome.record).list;
+        ensure!(
+            !findings.is_empty(),
+            "{} passes, so there is nothing to explain; `log` shows what its daemons do",
+            case.name
+        );
+        let checks = BTreeSet::from_iter(findings.iter().map(|finding| finding.check.clone()));
+        let finding = findings.into_iter().find(is_wanted).with_context(|| {
             format!(
-                "{} has no such difference; `run --all` lists them",
+                "{} has no such difference; it fails {checks:?}, and `run --all` has the details",
                 case.name
             )
         })?;

@@ -22,7 +22,7 @@ use std::process::ExitCode;
     after_help = "\
 Examples:
   peermon-simulate run --seeds 1..100
-  peermon-simulate explain --seeds 7 --check lost-message
+  peermon-simulate log --seeds 20
   peermon-simulate generate --seeds 7 >scenario.toml"
 )]
 enum Command {
@@ -30,7 +30,7 @@ enum Command {
     Run(suite::Args),
     /// Shrink a scenario to what one difference needs, and print it with a timeline
     Explain(explain::Args),
-    /// Print scenario files
+    /// Print a scenario file
     Generate(Selection),
     /// Print what the daemons log; SIMULATE_LOG=debug gives more
     Log(Selection),
@@ -52,9 +52,10 @@ fn run(command: Command) -> Result<()> {
         Command::Run(args) => suite::run(&args)?,
         Command::Explain(args) => explain::run(&args)?,
         Command::Generate(selection) => {
-            for case in selection.cases()? {
-                print!("{}", case.scenario.to_toml());
-            }
+            let [case] = &selection.cases()?[..] else {
+                anyhow::bail!("a file has one scenario; give one seed");
+            };
+            print!("{}", case.scenario.to_toml());
         }
         Command::Log(selection) => {
             for case in selection.cases()? {

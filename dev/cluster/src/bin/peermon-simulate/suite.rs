@@ -133,5 +133,10 @@ fn check(
             );
         }
     }
+    let Coverage { episodes, points } = findings.coverage;
+    ensure!(
+        episodes.judged + points.judged > 0,
+        "nothing was judged; give it a query with results, or an alert that must be sent"
+    );
     Ok(())
 }
