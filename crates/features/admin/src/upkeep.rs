@@ -255,9 +255,7 @@ async fn compact(admin: Admin) {
 /// The clock is corrected by those of the peers, so it counts only while most of them are present.
 fn garbage(admin: &Admin, state: &State) -> Garbage {
     let has_quorum = invitations::agrees_with_most_members(state, &admin.cx.host.table());
-    state
-        .replica
-        .garbage(has_quorum.then(|| peermon_runtime::now()))
+    state.replica.garbage(has_quorum.then(peermon_runtime::now))
 }
 
 fn is_keeper(admin: &Admin, state: &State) -> bool {

@@ -418,7 +418,7 @@ fn stretches(
                     && !has_gap
                     && (!last.is_first_poll || bucket.time - last.start < same_poll(interval)) =>
             {
-                last.times.push(bucket.time)
+                last.times.push(bucket.time);
             }
             last => {
                 let is_first_poll =
