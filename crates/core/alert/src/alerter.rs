@@ -177,9 +177,11 @@ impl Alerter {
             ..
         } = &mut self.circumstances;
 
-        *minority_since = moment
-            .is_minority()
-            .then(|| minority_since.unwrap_or(moment.now));
+        let is_minority = moment.is_minority();
+        if minority_since.is_some() && !is_minority {
+            self.delivery.handle_rejoin();
+        }
+        *minority_since = is_minority.then(|| minority_since.unwrap_or(moment.now));
         let receivers = router.destinations().keys();
         self.delivery.assign(
             moment,

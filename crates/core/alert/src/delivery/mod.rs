@@ -189,6 +189,11 @@ impl Delivery {
         self.next_round = Instant::ZERO;
     }
 
+    /// Has all messages planned again before the next is sent, because the majority refutes some.
+    pub(crate) fn handle_rejoin(&mut self) {
+        self.next_round = Instant::ZERO;
+    }
+
     pub(crate) fn assign(
         &mut self,
         moment: &Moment<'_>,

@@ -505,9 +505,11 @@ impl Links {
                     link.terms.0 != own.roles.generation() || link.told_token != link.cursor.token
                 })
             };
+            // A former sender must still release the lease of its last attempt.
+            let is_prompted = |id: &NodeId| self.links.get(id).is_some_and(|link| link.is_prompted);
             let holders = holders
                 .iter()
-                .filter(|id| own.log.has_foreign_records() || is_waiting(id));
+                .filter(|id| own.log.has_foreign_records() || is_waiting(id) || is_prompted(id));
             holders.filter_map(|id| view.node(*id)).collect()
         };
         peers.retain(|node| is_live(node) && node.record.id != view.me());
