@@ -85,8 +85,13 @@ fn offer(daemon: &Daemon, key: &NodeKey, response: Result<Vec<SignedEntry>, Erro
     });
     runtime.spawn(Transport::new(script.clone(), script.clone()).serve(listener));
     eventually("the daemon's requests", || {
+        // The second byte names the key, so one of two is certain to be unknown to the cluster.
         for version in 0..16 {
-            socket.send_to(&[version << 4; 100], target)?;
+            for key_id in [0, 1] {
+                let mut datagram = [key_id; 100];
+                datagram[0] = version << 4;
+                socket.send_to(&datagram, target)?;
+            }
         }
         runtime.block_on(tokio::time::sleep(Duration::from_millis(200)));
         ensure!(script.requests.load(Ordering::Relaxed) >= 2, "no request");
