@@ -423,8 +423,9 @@ mod tests {
         let mut altered = signed_by(0);
         altered.json = altered.json.replace("[]", r#"[{"targets":["evil"]}]"#);
         assert!(!stores[2].accept(altered));
-        assert!(stores[2].accept(signed_by(0)));
-        assert!(!stores[2].accept(signed_by(0)));
+        let valid = signed_by(0);
+        assert!(stores[2].accept(valid.clone()));
+        assert!(!stores[2].accept(valid));
     }
 
     #[tokio::test]
