@@ -180,7 +180,9 @@ impl fmt::Display for Matcher {
             Test::Equal(values) => write!(f, "{equal}{}", Quoted(&values[0])),
             Test::OneOf(_) | Test::Regex(_) => write!(f, "{regex}{}", Quoted(&self.value)),
             // PromQL refuses a selector that also matches the empty name.
-            Test::Glob if self.label == NAME_LABEL && self.value == "*" => {
+            Test::Glob
+                if self.label == NAME_LABEL && self.value.bytes().all(|byte| byte == b'*') =>
+            {
                 write!(f, "{regex}\".+\"")
             }
             Test::Glob => {

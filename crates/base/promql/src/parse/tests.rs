@@ -125,6 +125,14 @@ fn huge_queries_are_refused() {
     }
 }
 
+#[test]
+fn name_of_only_wildcards_expands_to_valid_promql() {
+    assert_eq!(
+        Query::parse("**").unwrap().expansion(),
+        r#"{__name__=~".+"}"#
+    );
+}
+
 proptest! {
     #[test]
     fn any_text_parses_to_an_error_or_to_a_stable_expansion(
