@@ -87,13 +87,15 @@ impl Recent {
         });
     }
 
-    /// Inserts the stored rollups and samples that are older than all others.
+    /// Inserts the stored rollups and samples that are older than all others. Those that fill a gap replace
+    /// the others of their time, which can be from another poller.
     pub(super) fn restore(
         &mut self,
         rollups: &[(Millis, Bucket)],
         samples: &[(Millis, f64)],
         retention: &Retention,
     ) {
+        self.make_room(samples, retention);
         let oldest = self.chunks.iter().map(|chunk| chunk.oldest).min();
         let oldest = oldest.unwrap_or(Millis::MAX);
         let mut older = Recent::default();
@@ -113,6 +115,31 @@ impl Recent {
 
         self.last = self.last.or(older.last);
         self.chunks.splice(..0, older.chunks);
+    }
+
+    /// Removes the samples up to the last of `stored`, if that has more of their time.
+    fn make_room(&mut self, stored: &[(Millis, f64)], retention: &Retention) {
+        let mut own = Vec::new();
+        for chunk in &self.chunks {
+            let Data::Samples(encoded, _) = &chunk.data else {
+                return;
+            };
+            encoded.scan(|time, value| own.push((time, value)));
+        }
+        let (Some(&(first, _)), Some(&(last, _))) = (own.first(), stored.last()) else {
+            return;
+        };
+        let (before, after) = own.split_at(own.partition_point(|(time, _)| *time <= last));
+        let start = first.max(last - retention.length);
+        let count =
+            |samples: &[(Millis, f64)]| samples.iter().filter(|(time, _)| *time >= start).count();
+        if count(stored) > count(before) {
+            self.chunks.clear();
+            self.last = None;
+            for &(time, value) in after {
+                self.append(time, value, retention);
+            }
+        }
     }
 
     /// Replaces the samples of full chunks with rollups, where these take less memory.

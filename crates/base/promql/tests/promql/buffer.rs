@@ -150,6 +150,23 @@ fn stored_samples_fill_a_window() {
 }
 
 #[test]
+fn stored_samples_fill_a_gap_without_counting_twice() {
+    let text = "count_over_time(x[10m])";
+    let one = series(0, None);
+    let mut live = buffer(text);
+    for time in [100_000, 400_000, 500_000] {
+        push(&mut live, &one, time, 1.0);
+    }
+
+    let read = &live.missing(500_000)[0];
+    let stored = [100_003, 200_003, 300_003, 400_003].map(|time| (time, 1.0));
+    for stored in [&stored[..], &stored[2..]] {
+        live.restore(read.index, &one, &[], stored);
+        assert_eq!(value_at(text, 500_000, &live), Some(5.0));
+    }
+}
+
+#[test]
 fn node_labels_are_attached_and_matched() {
     let text = "x{rack='a'}";
     let mut live = buffer(text);
