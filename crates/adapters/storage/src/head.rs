@@ -266,6 +266,11 @@ impl Naming {
     }
 }
 
+/// Returns whether a page can have series that another node would continue.
+pub(crate) fn can_move(page: &PageInfo) -> bool {
+    page.content == peermon_log::Content::Samples && ![MAIN, HOST].contains(&page.part.as_str())
+}
+
 fn address(series: &Arc<Series>) -> usize {
     Arc::as_ptr(series).addr()
 }

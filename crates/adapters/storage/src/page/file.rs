@@ -25,6 +25,8 @@ const FORMAT: u8 = 1;
 /// and of the prefix itself.
 const PREFIX_BYTES: u64 = 20;
 const PAGES: &str = "pages";
+/// The end of the name of a shared file, whose first frame a power failure can cut as well as any other.
+const SHARED: &str = "shared.pages";
 /// The extension of a file that is being written.
 const TEMPORARY: &str = "tmp";
 /// The time that a stopping daemon has to close the store.
@@ -161,7 +163,7 @@ impl Files {
         let appender = match appender {
             Some(open) if open.end < SHARED_FILE_BYTES => open,
             other => {
-                let path = self.next_path(author);
+                let path = self.next_path(author).with_extension(SHARED);
                 other.insert(Appender {
                     file: File::create_new(&path)?,
                     shared: Arc::new(PageFile::new(path)),
@@ -347,7 +349,7 @@ fn scan_file(path: PathBuf, author: &Author, contents: &mut Contents) -> Result<
                 start += PREFIX_BYTES + bytes;
                 is_aligned = true;
             }
-            Frame::Unfinished if start > 0 && is_aligned => break,
+            Frame::Unfinished if (start > 0 || name.ends_with(SHARED)) && is_aligned => break,
             _ => {
                 contents.damaged.all += u64::from(is_aligned);
                 contents.damaged.own += u64::from(is_aligned && is_own);

@@ -4,6 +4,7 @@ use super::scan::Hit;
 use super::{Scan, SeriesFilter, Snapshot};
 use crate::error::{Error, Result};
 use peermon_log::{ImportId, Tier};
+use peermon_model::Principal;
 use peermon_model::{Selector, Series, SeriesKey};
 use peermon_platform::clock::instant;
 use peermon_timeseries::{Bucket, EARLIER_SAMPLES_MAX, LOOKBACK, Mode, Resampler, sort_samples};
@@ -50,6 +51,9 @@ pub struct TieredSeries {
     /// The server that the data was imported from. Only a [`TierCursor`] sets it.
     #[serde(skip)]
     pub import: Option<ImportId>,
+    /// Whether a rule has written it, which the producer of a copy does not say. Only a [`TierCursor`] sets it.
+    #[serde(skip)]
+    pub is_result: bool,
 }
 
 impl TieredSeries {
@@ -60,6 +64,7 @@ impl TieredSeries {
             rollups: Vec::new(),
             samples: Vec::new(),
             import: None,
+            is_result: false,
         }
     }
 
@@ -225,6 +230,10 @@ impl TierCursor {
         };
 
         let series = Arc::new(series);
+        let is_result = matches!(
+            group.series_type.producer,
+            Some(Principal::Rule(_) | Principal::UntrustedRule(_))
+        );
         let read = |hits: &[Hit]| {
             let import = hits[0].import();
             let times = match import {
@@ -232,7 +241,11 @@ impl TierCursor {
                 None => self.query.times.clone(),
             };
             let data = read_series(&series, hits, &times, self.query.lookback)?;
-            Ok(TieredSeries { import, ..data })
+            Ok(TieredSeries {
+                import,
+                is_result,
+                ..data
+            })
         };
         group.hits.sort_by_key(Hit::import);
         let recordings = group.hits.chunk_by(|a, b| a.import() == b.import());

@@ -120,6 +120,12 @@ pub(super) fn write_copy(logs: &mut Logs, losses: &mut Losses, author: NodeId) -
         }
         written
     } else {
+        // Rules continue from these series on whichever node is first to return after a power failure. Pages
+        // that cannot be written stay in memory, and fail above once they are too many.
+        logs.write_if(author, |page| {
+            page.level == Level::Saved && crate::head::can_move(page)
+        })
+        .ok();
         Ok(())
     }
 }

@@ -149,11 +149,20 @@ impl Logs {
 
     /// Writes the small pages of a log that are only in memory, from the level `lowest` on.
     pub(super) fn write(&mut self, author: NodeId, lowest: Level) -> Result<()> {
+        self.write_if(author, |page| page.level >= lowest)
+    }
+
+    /// Like [`Logs::write`], for the pages that `is_due` accepts.
+    pub(super) fn write_if(
+        &mut self,
+        author: NodeId,
+        is_due: impl Fn(&PageInfo) -> bool,
+    ) -> Result<()> {
         let Some(log) = self.all.get_mut(&author) else {
             return Ok(());
         };
-        let small = log.pages.at_levels(lowest..=Level::Saved);
-        for page in small.filter(|page| page.memory_bytes() > 0) {
+        let small = log.pages.at_levels(Level::Live..=Level::Saved);
+        for page in small.filter(|page| page.memory_bytes() > 0 && is_due(page.info())) {
             self.files.append(&mut log.appender, author, page)?;
         }
         Ok(())

@@ -225,6 +225,43 @@ fn copy_has_everything_and_restores_a_lost_store() -> Result<(), Error> {
 }
 
 #[test]
+fn holder_keeps_the_series_of_targets_through_its_own_crash() -> Result<(), Error> {
+    let (mut node, mut holder) = node_and_holder()?;
+    holder.store.set_author_state(id(1), None, true)?;
+    let all = [
+        node.own("polled", Principal::Source("web".into())),
+        node.own("measured", Principal::Host),
+    ];
+    node.record(&all, node.now..node.now + 10, 5);
+    node.send(1, &mut holder)?;
+
+    let totals = holder.restored(holder.backup()).totals(1)?;
+    assert!(
+        totals.contains_key("n1 polled") && !totals.contains_key("n1 measured"),
+        "{totals:?}"
+    );
+    Ok(())
+}
+
+#[test]
+fn first_page_that_a_power_failure_cuts_is_no_damage() -> Result<(), Error> {
+    let mut node = Node::new(1, Limits::default());
+    node.record_host(10, 10);
+    let backup = node.backup();
+    for entry in std::fs::read_dir(backup.path())? {
+        std::fs::File::options()
+            .write(true)
+            .open(entry?.path())?
+            .set_len(30)?;
+    }
+
+    let restarted = node.restored(backup);
+    assert!(restarted.totals(1)?.is_empty());
+    assert_eq!(restarted.store.damage().found, 0);
+    Ok(())
+}
+
+#[test]
 fn holder_returns_the_seconds_that_a_crash_has_lost() -> Result<(), Error> {
     let (mut node, mut holder) = node_and_holder()?;
     node.store.set_main_metrics(["vital".into()].into());
