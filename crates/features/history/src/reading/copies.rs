@@ -18,7 +18,7 @@ use peermon_api::Error;
 use peermon_api::history::HistorySource;
 use peermon_api::select::SELECTORS_MAX;
 use peermon_model::names::{JOB, NAME_LABEL, NODE_JOB, SOURCE_LABEL, SOURCE_UP, UP, VIA_LABEL};
-use peermon_model::{LabelSet, MatchOperator, Selector, SeriesKey, Snapshot, Timestamp};
+use peermon_model::{LabelSet, MatchOperator, Principal, Selector, SeriesKey, Snapshot, Timestamp};
 use peermon_promql::Millis;
 use peermon_runtime::Reservation;
 use peermon_storage::{RangeQuery, SeriesData, SeriesFilter, TierQuery, TieredSeries};
@@ -385,7 +385,16 @@ impl<'a> Fetcher<'a> {
             let item = timeout_at(next_deadline(), items.next()).await;
             match item.map_err(timed_out)? {
                 Some(recording) => {
-                    let Recording { recorder, data } = recording?;
+                    let Recording {
+                        recorder,
+                        is_result,
+                        mut data,
+                    } = recording?;
+                    if is_result {
+                        let series = Arc::make_mut(&mut data.series);
+                        series.producer =
+                            Some(Principal::UntrustedRule(series.key.metric.as_str().into()));
+                    }
                     instances.extend(copies.lock().add(recorder, checked(data))?);
                 }
                 None => return Ok(()),

@@ -403,6 +403,9 @@ impl<'a> NodeStorage<'a> {
         let end = *need.times.end();
         let imported = imported::take(&mut recordings);
         let is_orphan = self.lost.is_orphan(recordings.keys());
+        for (recorder, data) in &mut recordings {
+            self.lost.end_partial_copy(recorder, data);
+        }
         let mut data = match recordings.is_empty() {
             true => TieredSeries::new(Arc::clone(&imported.as_ref()?.series)),
             false => runs::combine(recordings, targets),

@@ -3,6 +3,7 @@
 
 use super::runs::Recorder;
 use super::series::{HOUR, MINUTE};
+use crate::recording::holdings::is_result;
 
 use peermon_model::float::STALE;
 use peermon_model::names::{JOB, NODE_JOB, UP, UP_INTERVAL};
@@ -76,6 +77,24 @@ impl Lost {
     pub(super) fn is_orphan<'a>(&self, recorders: impl Iterator<Item = &'a Recorder>) -> bool {
         let mut nodes = recorders.filter_map(|recorder| self.table.node(recorder.node()?));
         !self.since.is_empty() && nodes.all(|node| !node.state.is_live())
+    }
+
+    /// Ends the result of a rule on a lost node where its copy does, if the node went on running. What follows is
+    /// unknown, so the last value must not stand for it.
+    pub(super) fn end_partial_copy(&self, recorder: &Recorder, data: &mut TieredSeries) {
+        let node = recorder.node().and_then(|id| self.table.node(id));
+        if let (Some(node), [.., (before, _), (last, value)]) = (node, &data.samples[..])
+            && !node.state.is_live()
+            && !value.is_nan()
+            && is_result(&data.series)
+        {
+            let next = last + (last - before);
+            // A new evaluator's first two samples can be closer than the default interval of a rule.
+            if self.now - node.in_state.as_millis() as Millis > next.max(last + MINUTE) + OUTAGE_MIN
+            {
+                data.push(0, Bucket::sample(next, STALE));
+            }
+        }
     }
 
     /// Adds what a member could not record about its own series while it was not running.

@@ -38,6 +38,9 @@ pub(super) struct ReadTiers {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Recording {
     pub(super) recorder: Recorder,
+    /// Whether a rule has written it.
+    #[serde(default)]
+    pub(super) is_result: bool,
     pub(super) data: TieredSeries,
 }
 
@@ -67,6 +70,7 @@ pub(super) async fn serve_tiers(
             Some(Principal::Peer(author)) => Recorder::of(&data, author),
             _ => Recorder::of(&data, me),
         },
+        is_result: data.is_result,
         data: summarise(data, width),
     }))
 }

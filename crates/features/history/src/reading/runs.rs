@@ -5,6 +5,7 @@
 //! twice and make a counter step back. The method resembles Thanos's deduplication, but it decides
 //! for a whole target, from its `up`, so that all series of a target change together.
 
+use crate::recording::holdings::is_result;
 use peermon_log::ImportId;
 use peermon_model::float::STALE;
 use peermon_model::{Kind, NodeId, Series};
@@ -141,7 +142,7 @@ pub(super) fn combine(mut recordings: Recordings, targets: &[&Runs]) -> TieredSe
 /// Ends a series of `ALERTS` wherever no evaluator has continued it, up to `until`. One that fails
 /// writes no end marker.
 pub(super) fn end_abandoned_alerts(data: TieredSeries, until: Millis) -> TieredSeries {
-    if data.series.key.metric != "ALERTS" || data.series.has_own_time {
+    if data.series.key.metric != "ALERTS" || !is_result(&data.series) {
         return data;
     }
     let mut ended = TieredSeries::new(Arc::clone(&data.series));
@@ -201,12 +202,12 @@ impl Runs {
         }
     }
 
-    /// Returns whether a recording has a value from a poll. `ALERTS` can be written at such a time too.
+    /// Returns whether a recording has a value from a poll. A rule can write at such a time too.
     fn has_polled(&self, recorder: &Recorder, data: &TieredSeries) -> bool {
         let polls = self
             .polls
             .get(recorder)
-            .filter(|_| data.series.key.metric != "ALERTS");
+            .filter(|_| !is_result(&data.series));
         polls.is_some_and(|polls| {
             data.buckets()
                 .any(|(_, bucket)| !bucket.is_end() && is_poll(polls, bucket.time))
@@ -343,7 +344,16 @@ impl Chosen {
         let times = stretch.times.iter();
         let is_free =
             Vec::from_iter(times.map(|time| (*time, self.is_free(stretch, *time, interval))));
-        for part in is_free.chunk_by(|a, b| a.1 == b.1).filter(|part| part[0].1) {
+        // A period must not enclose another, because they are searched in order.
+        let parts = is_free.chunk_by(|a, b| {
+            a.1 == b.1
+                && self
+                    .polls
+                    .range(a.0..)
+                    .next()
+                    .is_none_or(|(next, _)| *next >= b.0)
+        });
+        for part in Vec::from_iter(parts.filter(|part| part[0].1)) {
             let is_start = part[0].0 == stretch.times[0];
             let run = Run {
                 recorder: stretch.recorder,
@@ -568,7 +578,9 @@ pub(super) mod tests {
     #[test]
     fn alert_that_no_evaluator_continues_ends() {
         let mut data = parse("0=1 15=1 55=1 200=1");
-        Arc::make_mut(&mut data.series).key = SeriesKey::new("web", "ALERTS");
+        let series = Arc::make_mut(&mut data.series);
+        series.key = SeriesKey::new("web", "ALERTS");
+        series.producer = Some(peermon_model::Principal::Rule("down".into()));
         let read = |until| format(&end_abandoned_alerts(data.clone(), until));
         assert_eq!(read(240_000), "0=1 15=1 55=1 70=x 200=1");
         assert_eq!(read(250_000), "0=1 15=1 55=1 70=x 200=1 215=x");
@@ -609,6 +621,30 @@ pub(super) mod tests {
             Arc::make_mut(&mut data.series).kind = Kind::Gauge;
         }
         assert_eq!(format(&combine(series, &[])), "0=165 15=180 30=195 45=190");
+    }
+
+    #[test]
+    fn brief_stand_in_does_not_change_the_choice_for_earlier_times() {
+        let series = [
+            "0=1 30=1 60=1 90=x 220=1 221=1 230=1",
+            "61=1 90=1 120=1 150=1 180=1 210=1 240=1",
+        ];
+        check(
+            &[],
+            &series,
+            "0=1 30=1 60=1 90=1 120=1 150=1 180=1 210=1 220=1 221=1 230=1 240=1",
+        );
+    }
+
+    #[test]
+    fn result_of_a_rule_does_not_follow_the_polls_that_it_coincides_with() {
+        let runs = Runs::of_target(recordings(&["0=1 10=1", "20=1 30=1"]), Millis::MAX);
+        let mut series = recordings(&["10=7"]);
+        for data in series.values_mut() {
+            Arc::make_mut(&mut data.series).producer =
+                Some(peermon_model::Principal::Rule("sum".into()));
+        }
+        assert_eq!(format(&combine(series, &Vec::from_iter(&runs))), "10=7");
     }
 
     #[test]

@@ -217,11 +217,7 @@ impl Held {
         // The results of rules are listed apart, because they can be about instances that others poll.
         let mut jobs = BTreeMap::<_, (BTreeSet<&String>, BTreeSet<&String>)>::new();
         for series in points.iter().map(|point| &point.series) {
-            let is_result = matches!(
-                series.producer,
-                Some(Principal::Rule(_) | Principal::UntrustedRule(_))
-            );
-            let name = is_result.then_some(&series.key.metric);
+            let name = is_result(series).then_some(&series.key.metric);
             let (instances, metrics) = jobs.entry((series.key.label(JOB), name)).or_default();
             instances.insert(&series.key.target);
             metrics.insert(&series.key.metric);
@@ -421,12 +417,9 @@ impl Index {
     /// Returns whether a point shows such a move.
     fn follow_moves(&mut self, point: &Point) -> bool {
         let series = &point.series;
-        let is_result = matches!(
-            series.producer,
-            Some(Principal::Rule(_) | Principal::UntrustedRule(_))
-        );
+
         let can_move =
-            series.key.metric == SOURCE_UP || (is_result && series.key.metric != "ALERTS");
+            series.key.metric == SOURCE_UP || (is_result(series) && series.key.metric != "ALERTS");
         let is_move = can_move && (point.is_end() || series.id.0 > self.newest);
         if is_move {
             self.moves += 1;
@@ -541,6 +534,14 @@ impl Index {
         self.version = version;
         version.map(|_| holdings.encode())
     }
+}
+
+/// Returns whether a rule has written the series.
+pub(crate) fn is_result(series: &peermon_model::Series) -> bool {
+    matches!(
+        series.producer,
+        Some(Principal::Rule(_) | Principal::UntrustedRule(_))
+    )
 }
 
 impl Job {

@@ -47,6 +47,7 @@ async fn follow(cx: &Context, worker: &Worker, polls: &mut Receiver<Arc<FirstPol
             tracing::warn!("series that resumed targets lack may last for five minutes");
             continue;
         };
+        worker.readable().await;
         let started = Instant::now();
         let all = std::iter::successors(Some(first), |_| polls.try_recv().ok());
         let times = all.map(|poll| (poll.key.clone(), poll.time)).collect();
@@ -83,8 +84,8 @@ async fn end_lacking(
     let instances = resumed.keys().cloned().collect();
     read_recent(worker, Selector::all(), instances, |data| {
         let mut targets = resumed[&data.series.key.target].iter();
-        let target = targets.find(|target| target.lacks(&data));
-        markers.extend(target.map(|target| (Series::clone(&data.series), target.time)));
+        let end = targets.find_map(|target| target.end_of(&data));
+        markers.extend(end.map(|time| (Series::clone(&data.series), time)));
     })
     .await?;
     if markers.is_empty() {
@@ -126,21 +127,22 @@ async fn read_recent(
 }
 
 impl Resumed {
-    /// Returns whether the last sample of a series is from a poll of this target before the pause.
-    fn lacks(&self, data: &TieredSeries) -> bool {
-        let Some((_, last)) = data.buckets().next_back() else {
-            return false;
-        };
+    /// Returns the time of the next poll, if the last sample of a series is from one before the pause. That can
+    /// be before an earlier pause, whose marker a crash has lost.
+    fn end_of(&self, data: &TieredSeries) -> Option<Timestamp> {
+        let (_, last) = data.buckets().next_back()?;
         let (own, other) = (&self.polls.series, &data.series);
         // Series with their own instance or job can also have their own values of the other labels.
         let is_indirect = own.key.labels.contains_key(VIA_LABEL);
         let is_shared = |name: &str| name == JOB || !(is_indirect || name == SOURCE_LABEL);
         let mut labels = own.key.labels.iter().filter(|(name, _)| is_shared(name));
-        !last.is_end()
+        let mut polls = self.polls.samples.iter().map(|(time, _)| *time);
+        let is_lacking = !last.is_end()
             && !other.has_own_time
             && last.time < self.time.as_millis()
             && other.producer == own.producer
             && labels.all(|(name, value)| other.key.label(name) == value)
-            && (self.polls.samples.iter()).any(|(time, _)| *time == last.time)
+            && polls.any(|time| time == last.time);
+        is_lacking.then(|| polls.next().map_or(self.time, Timestamp::from_millis))
     }
 }

@@ -220,9 +220,15 @@ impl Worker {
     /// Gives a read the pages that the store has now. The caller decodes them, so that it delays
     /// neither the recording nor other reads. After a start, it waits up to [`RESTORE_WAIT`].
     pub(crate) async fn start_read(&self, cursor: TierCursor) -> Result<TierCursor, Error> {
-        let deadline = self.started + RESTORE_WAIT;
-        timeout_at(deadline, self.restored()).await.ok();
+        self.readable().await;
         self.run(|store| Ok(store.start_read(cursor))).await
+    }
+
+    /// Waits until reads start at once.
+    pub(crate) async fn readable(&self) {
+        timeout_at(self.started + RESTORE_WAIT, self.restored())
+            .await
+            .ok();
     }
 
     /// Returns the next series of a read that has been started, and the new position.
