@@ -300,16 +300,25 @@ impl Roster {
         added
     }
 
-    /// Returns the last record of a member, with the stop that this node may have missed.
+    /// Returns the last record of a member, with what this node may have missed.
     fn current_record(&self, member: &Member) -> Arc<Record> {
-        let record = &member.signed.record;
-        match self.settings.recorded.get(&record.id) {
-            Some(entry) if entry.left && !record.left => Arc::new(Record {
-                left: true,
-                ..Record::clone(record)
-            }),
-            _ => Arc::clone(record),
+        let mut record = Arc::clone(&member.signed.record);
+        if !record.left
+            && self
+                .settings
+                .recorded
+                .get(&record.id)
+                .is_some_and(|entry| entry.left)
+        {
+            Arc::make_mut(&mut record).left = true;
         }
+        // A poller that outlived this node has taken over its targets. Empty holdings are unknown ones.
+        if member.gone_for.is_none() && has_holdings(&record) {
+            Arc::make_mut(&mut record)
+                .extensions
+                .insert(Extension::HOLDINGS, Default::default());
+        }
+        record
     }
 
     /// Hashes what is worth a write to the disk. Records also change for passing reasons.
@@ -318,8 +327,13 @@ impl Roster {
         for member in self.members.values() {
             let record = member.record();
             (record.id, record.incarnation.0, record.name.as_str()).hash(&mut hasher);
-            (record.left, member.gone_for.is_some(), member.is_recorded).hash(&mut hasher);
+            // Each doubling of the downtime is saved, so that an old failure does not look new after a crash.
+            let downtime = member
+                .gone_for
+                .map(|time| (time.as_secs() / 60).checked_ilog2());
+            (record.left, downtime, member.is_recorded).hash(&mut hasher);
             record.extensions.get(&Extension::DRAINED).hash(&mut hasher);
+            has_holdings(record).hash(&mut hasher);
             for label in record.facts.labels() {
                 label.hash(&mut hasher);
             }
@@ -363,6 +377,13 @@ fn rehash(snapshot: &mut Snapshot, change: &impl Hash) {
     let mut hasher = DefaultHasher::new();
     (snapshot.generation, change).hash(&mut hasher);
     snapshot.generation = hasher.finish();
+}
+
+fn has_holdings(record: &Record) -> bool {
+    record
+        .extensions
+        .get(&Extension::HOLDINGS)
+        .is_some_and(|value| !value.is_empty())
 }
 
 #[cfg(test)]
