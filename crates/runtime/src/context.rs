@@ -60,6 +60,9 @@ pub struct Context {
     pub router: Arc<Router>,
     /// The targets that stand for members. The sources set them, and readers of series follow them.
     pub host_targets: watch::Sender<peermon_model::HostTargets>,
+    /// The instance and job of each target that has moved to this node, and waits or has waited for its time to be
+    /// scraped. The sources set them.
+    pub taken_targets: watch::Sender<std::collections::BTreeSet<(String, String)>>,
     /// The instance and job of each target that no running node may poll. The sources set them.
     pub unpolled_targets: watch::Sender<std::collections::BTreeSet<(String, String)>>,
     /// The names of the sources whose targets can move between nodes. The sources set them.
@@ -100,6 +103,7 @@ impl Context {
 
             host_targets: watch::Sender::default(),
             unpolled_targets: watch::Sender::default(),
+            taken_targets: watch::Sender::default(),
             idle_intervals: watch::Sender::default(),
             movable_sources: watch::Sender::default(),
             history_imports: watch::Sender::default(),

@@ -27,6 +27,10 @@ const SLOW_POLL: Duration = Duration::from_millis(500);
 /// within this time. A rate over two samples so close together would be noise.
 const CLOSE_POLL_DIVISOR: u32 = 4;
 const FIRST_POLL_WAIT_MAX: Duration = Duration::from_secs(1);
+/// A scrape that the previous poller may have missed is made up within this time, in which gossip notices a failure.
+/// Queries count two polls that are so close as one.
+const LATE_POLL_MAX: Duration = Duration::from_secs(4);
+
 /// Spreads the phases of targets with similar names, by Fibonacci hashing.
 const PHASE_MIXER: u64 = 0x9e37_79b9_7f4a_7c15;
 /// The time between publications of a listener's samples.
@@ -86,6 +90,8 @@ impl Pool {
 pub(crate) struct Runner {
     pub(crate) env: Env,
     pub(crate) target: Target,
+    /// Whether it continues the scrapes of another node, or of an earlier run of this one.
+    pub(crate) is_taken_over: bool,
     cx: Context,
     pool: Arc<Pool>,
     status: Mutex<Status>,
@@ -111,14 +117,18 @@ impl Source for Refused {
 }
 
 impl Runner {
-    /// Creates a runner. It continues the series of a `previous` one for the same target.
+    /// Creates a runner. It continues the series of a `previous` one for the same target. `is_new` says
+    /// that the target has just been added to its job.
     pub(crate) fn new(
         cx: &Context,
         target: Target,
         spec: Spec,
         pool: &Arc<Pool>,
         previous: Option<Arc<Runner>>,
+        is_new: bool,
     ) -> Arc<Runner> {
+        let is_taken_over =
+            !is_new && previous.is_none() && spec.scrape.is_some() && spec.has_one_owner();
         let env = Env::new(
             Arc::new(spec),
             &cx.host.name(),
@@ -144,6 +154,7 @@ impl Runner {
         Arc::new(Runner {
             env,
             target,
+            is_taken_over,
             cx: cx.clone(),
             pool: Arc::clone(pool),
             status: Mutex::new(status),
@@ -192,11 +203,16 @@ impl Runner {
     async fn poll(&self, source: &mut dyn Source, delay: Duration) {
         sleep(delay).await;
         let wait = self.time_until_next_poll(Duration::ZERO);
-        if wait < self.env.spec().interval / CLOSE_POLL_DIVISOR && wait < FIRST_POLL_WAIT_MAX {
+        let interval = self.env.spec().interval;
+        let close = interval / CLOSE_POLL_DIVISOR;
+        // An extra sample would change rates and means.
+        let must_wait = match self.is_taken_over {
+            true => interval - wait > close.min(LATE_POLL_MAX),
+            false => wait < close.min(FIRST_POLL_WAIT_MAX),
+        };
+        if must_wait {
             sleep(wait).await;
         }
-
-        let interval = self.env.spec().interval;
         let mut spacing_min = interval.min(FIRST_POLL_WAIT_MAX) / CLOSE_POLL_DIVISOR;
         let mut has_failed = false;
         let mut is_first = self.env.buffer().last_polls().next().is_none();

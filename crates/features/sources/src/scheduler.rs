@@ -55,6 +55,8 @@ struct Scheduler {
     pool: Arc<Pool>,
     jobs: BTreeMap<String, Known>,
     removed: Removed,
+    /// The targets that have been added to their jobs since the last assignment, or `None` before the first.
+    added: Option<BTreeSet<TargetId>>,
     /// What the tasks were chosen from, or `None` after a change of `jobs`.
     cluster: Option<Cluster>,
     polls: BTreeMap<TargetId, Task<Arc<Runner>>>,
@@ -103,6 +105,7 @@ impl Scheduler {
             pool: Arc::default(),
             jobs: BTreeMap::new(),
             removed: Removed::default(),
+            added: None,
             cluster: None,
             polls: BTreeMap::new(),
             discoveries: BTreeMap::new(),
@@ -203,7 +206,11 @@ impl Scheduler {
         };
         let changed = peermon_runtime::blocking(resolve).await;
         for known in changed.expect("relabelling does not fail") {
-            if let Some(old) = self.jobs.insert(known.job.name().into(), known.clone()) {
+            let old = self.jobs.insert(known.job.name().into(), known.clone());
+            if let Some(added) = &mut self.added {
+                added.extend(known.targets_beyond(old.as_ref()));
+            }
+            if let Some(old) = old {
                 self.removed
                     .add(&old.job, &old.resolved, Some(&known.resolved));
             }
@@ -255,20 +262,39 @@ impl Scheduler {
 
         plan.polls.retain(|id, _| !self.polls.contains_key(id));
         let is_joining = cx.host.table().nodes.iter().any(|node| node.awaited);
+        let added = self.added.replace(BTreeSet::new()).unwrap_or_default();
         for ((id, (target, spec)), index) in plan.polls.into_iter().zip(0..) {
-            let mut delay = Duration::from_nanos(
-                ((STAGGER * index).as_nanos() % spec.interval.as_nanos()) as u64,
+            let runner = Runner::new(
+                &cx,
+                target,
+                spec,
+                &self.pool,
+                stopped.remove(&id),
+                added.contains(&id),
             );
+            let spec = runner.env.spec();
+            let stagger = STAGGER * index * u32::from(!runner.is_taken_over);
+            let mut delay =
+                Duration::from_nanos((stagger.as_nanos() % spec.interval.as_nanos()) as u64);
             if is_joining && spec.has_one_owner() {
                 delay += FIRST_ROUND.saturating_sub(self.started.elapsed());
             }
-            let runner = Runner::new(&cx, target, spec, &self.pool, stopped.remove(&id));
             let name = id.0.clone();
             if let Err(error) = self.start(id, runner, delay) {
                 problem = Some(format!("cannot start {name}: {error}"));
             }
         }
         cx.set_problem("source threads", problem);
+
+        let taken = self
+            .polls
+            .values()
+            .filter(|task| task.subject.is_taken_over);
+        cx.taken_targets.send_replace(
+            taken
+                .map(|task| instance_and_job(&task.subject.target))
+                .collect(),
+        );
     }
 
     /// Places all targets, and ends those that were removed before this node could take them over.
@@ -434,6 +460,21 @@ impl Known {
         }
     }
 
+    fn targets_beyond(&self, old: Option<&Known>) -> Vec<TargetId> {
+        let old = BTreeSet::from_iter(
+            old.iter()
+                .flat_map(|old| &old.resolved.targets)
+                .map(|target| &target.labels),
+        );
+        let new = self
+            .resolved
+            .targets
+            .iter()
+            .filter(|target| !old.contains(&target.labels));
+        new.map(|target| (self.job.name().into(), target.labels.clone()))
+            .collect()
+    }
+
     fn is_for(&self, job: &Job, lists: &[Option<Arc<List>>]) -> bool {
         let address = |list: &Option<Arc<List>>| list.as_ref().map(Arc::as_ptr);
         (&self.job.definition, self.job.spec.origin) == (&job.definition, job.spec.origin)
@@ -465,8 +506,7 @@ impl Plan {
                     plan.elsewhere.insert(id);
                 }
                 if placement.lacks_poller() {
-                    let label = |name| target.labels.get(name).unwrap_or_default().to_string();
-                    plan.unpolled.insert((label(INSTANCE), label(JOB)));
+                    plan.unpolled.insert(instance_and_job(target));
                 }
             }
         }
@@ -487,6 +527,12 @@ impl<T> Task<T> {
             _worker: worker,
         }
     }
+}
+
+fn instance_and_job(target: &Target) -> (String, String) {
+    [INSTANCE, JOB]
+        .map(|name| target.labels.get(name).unwrap_or_default().to_string())
+        .into()
 }
 
 fn spec_for(job: &Job, target: &Target, access: Access) -> Spec {
