@@ -75,7 +75,16 @@ impl Feed {
     async fn run(self) {
         let mut publisher = RoundPublisher::new(Arc::clone(&self.cx.bus));
         let mut rounds = self.rounds.lock().await;
-        while let Some(round) = rounds.recv().await {
+        let mut is_first = true;
+        while let Some(mut round) = rounds.recv().await {
+            // The first round can be from before a wrong clock was corrected.
+            let now = peermon_runtime::now().whole_millis();
+            if std::mem::take(&mut is_first)
+                && rounds.is_empty()
+                && !(now - self.period..now + self.period).contains(&round.time)
+            {
+                Arc::make_mut(&mut round).time = now;
+            }
             self.shared.workload_rounds.record(&round);
             let status = self.shared.status.load_full();
             let period = self.period.max(status.pace.period);

@@ -57,6 +57,7 @@ pub struct Alerter {
     summary: Option<Summary>,
     /// The [`clock_offset`] of the machine's own clock.
     clock_offset: Option<i64>,
+
     last_pending: Option<Instant>,
     imports: u16,
     stored: Stored,
@@ -80,7 +81,7 @@ struct Circumstances {
 
 impl Alerter {
     /// Creates an alerter that continues from `saved`. `run` must be random. Its samples and episodes
-    /// draw on `ledger`.
+    /// draw on `ledger`. `moment` must have the machine's own clock.
     pub fn new(
         moment: &Moment<'_>,
         run: Run,
@@ -92,12 +93,17 @@ impl Alerter {
             name: moment.name.into(),
             ..NodeState::default()
         });
+        let clock = AgreedClock::new(moment, node.agreed_time, node.clock_offsets);
+        let moment = &Moment {
+            wall: clock.now(moment),
+            ..*moment
+        };
         let mut alerter = Alerter {
             name: node.name,
             seen_at: (moment.now, moment.wall),
             circumstances: Circumstances {
                 started: moment.now,
-                clock: AgreedClock::new(moment.now, node.agreed_time),
+                clock,
                 policy: Policy::default(),
                 router: Router::default(),
                 revoked: BTreeSet::new(),
@@ -174,12 +180,17 @@ impl Alerter {
         let Circumstances {
             router,
             minority_since,
+            started,
             ..
         } = &mut self.circumstances;
 
         let is_minority = moment.is_minority();
-        if minority_since.is_some() && !is_minority {
+        if let Some(since) = minority_since.filter(|_| !is_minority) {
             self.delivery.handle_rejoin();
+            // Only the others have the samples from the time in which this node was off.
+            if (since..moment.now).contains(&(*started + crate::active::WARM_UP)) {
+                self.rules.iter_mut().for_each(ActiveRule::refill_windows);
+            }
         }
         *minority_since = is_minority.then(|| minority_since.unwrap_or(moment.now));
         let receivers = router.destinations().keys();
@@ -206,6 +217,10 @@ impl Alerter {
 
     /// Takes news of which targets can move, and which have no poller.
     pub fn handle_placement(&mut self, placement: Placement) {
+        let old = Arc::clone(&self.rules.placement);
+        for rule in self.rules.iter_mut() {
+            rule.handle_placement(&self.name, &old, &placement);
+        }
         self.rules.placement = Arc::new(placement);
     }
 
@@ -392,6 +407,13 @@ impl Alerter {
         self.unsaved = true;
     }
 
+    /// Makes [`Alerter::poll_save`] return the last values of the alerts, which are otherwise not worth a write.
+    pub fn handle_stop(&mut self) {
+        if self.rules().any(|rule| rule.tracker().is_active()) {
+            self.handle_save_failure();
+        }
+    }
+
     /// Returns the active rules. One that selects the `up` of members is listed twice: once for this
     /// node's series, and once for the members that are down.
     pub fn rules(&self) -> impl Iterator<Item = &ActiveRule> {
@@ -434,7 +456,11 @@ impl Alerter {
     /// expect a wall-clock time that has been corrected by it.
     pub fn update_clock(&mut self, moment: &Moment<'_>) -> Option<Duration> {
         self.clock_offset = clock_offset(moment);
-        self.circumstances.clock.update(moment)
+        let clock = &mut self.circumstances.clock;
+        let offsets = clock.offsets();
+        let boot_time = clock.update(moment);
+        self.unsaved |= clock.offsets() != offsets;
+        boot_time
     }
 
     /// Returns how many seconds the machine's clock is ahead of the median of its zone's reference clocks,
@@ -517,6 +543,7 @@ impl Alerter {
             node: Some(NodeState {
                 name: self.name.clone(),
                 agreed_time: self.circumstances.clock.to_save(self.seen_at.0),
+                clock_offsets: self.circumstances.clock.offsets(),
                 time: self.seen_at.1,
                 drain: self.drain.clone(),
             }),

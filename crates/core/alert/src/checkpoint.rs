@@ -90,7 +90,7 @@ impl<'a> Checkpoint<'a> {
     fn lacks_past(&self, labels: &LabelSet) -> bool {
         self.gaps
             .iter()
-            .any(|gap| gap.is_in_window && gap.affects(labels))
+            .any(|gap| (gap.is_in_window || gap.is_only_input) && gap.affects(labels))
     }
 
     fn find(&mut self, setting: &Setting<'_>, element: &Element) -> &[&'a ResultSeries] {

@@ -1,7 +1,7 @@
 //! The time on which most nodes agree, which a wrong or jumping wall clock does not change.
 
 use crate::moment::Moment;
-use crate::summary::reference_times;
+use crate::summary::{clock_offset, reference_times};
 use peermon_model::{Instant, Timestamp};
 use std::time::Duration;
 
@@ -26,6 +26,17 @@ pub(crate) struct AgreedClock {
     alternative: Option<(Instant, Timestamp)>,
     /// Until when there can be one.
     doubted_until: Option<Instant>,
+    offsets: Offsets,
+}
+
+/// How the agreed time has differed from the clocks that outlast a restart, in milliseconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub(crate) struct Offsets {
+    /// From the machine's clock, or 0 if that needs no correction.
+    wall: i64,
+    /// From the cluster time of gossip, which continues as long as any node runs.
+    cluster: Option<i64>,
 }
 
 /// The time by which silences are judged.
@@ -42,9 +53,19 @@ impl AgreedClock {
     /// A node cannot tell a wrong clock from a long time off. Until a peer confirms its clock, or
     /// for [`HOLD`], silences therefore also apply by the saved time plus the uptime. Without a saved
     /// time, the first peer's clock takes its place.
-    pub(crate) fn new(now: Instant, saved: Option<Timestamp>) -> AgreedClock {
+    ///
+    /// A wall clock that was wrong is taken to be so still, unless it has been set back.
+    pub(crate) fn new(
+        moment: &Moment<'_>,
+        saved: Option<Timestamp>,
+        offsets: Offsets,
+    ) -> AgreedClock {
+        let now = moment.now;
+        let corrected = shifted(moment.wall, offsets.wall);
         AgreedClock {
-            anchor: None,
+            offsets,
+            anchor: (offsets.wall != 0 && saved.is_some_and(|time| time <= corrected + TOLERANCE))
+                .then_some((now, corrected)),
             outvoted_since: None,
             alternative: saved.map(|time| (now, time)),
             doubted_until: Some(now + HOLD),
@@ -54,8 +75,12 @@ impl AgreedClock {
     /// See [`Alerter::update_clock`](crate::Alerter::update_clock).
     pub(crate) fn update(&mut self, moment: &Moment<'_>) -> Option<Duration> {
         self.anchor.take_if(|(at, _)| moment.now - *at > HOLD);
-        let current = self.now(moment);
         let mut clocks = reference_times(moment);
+        if let Some(time) = self.continued(moment, &clocks) {
+            self.anchor = Some((moment.now, time));
+            self.doubted_until = None;
+        }
+        let current = self.now(moment);
         let of_peer = clocks.first().map(|time| (moment.now, *time));
         clocks.push(moment.wall);
         clocks.sort_unstable();
@@ -72,7 +97,7 @@ impl AgreedClock {
         self.outvoted_since = must_wait.then(|| self.outvoted_since.unwrap_or(moment.now));
         let is_accepted = match self.outvoted_since {
             Some(since) => moment.now - since >= FOLLOW_DELAY,
-            None => is_shared || (agrees(current) && self.is_confirmed()),
+            None => is_shared || (agrees(current) && self.anchor.is_some()),
         };
         if is_accepted {
             // Following the noise of the comparison would make the times of samples jump.
@@ -84,6 +109,7 @@ impl AgreedClock {
 
         (self.doubted_until).take_if(|until| is_accepted || moment.now >= *until);
         self.alternative = self.doubted_until.and(self.alternative.or(of_peer));
+        self.update_offsets(moment);
         self.anchor
             .map(|(at, time)| (time - (at - Instant::ZERO)).since(Timestamp(0)))
     }
@@ -101,9 +127,44 @@ impl AgreedClock {
         Some(time + (now - at))
     }
 
+    /// Returns what else to remember for the next start. It changes only when that is worth a write.
+    pub(crate) fn offsets(&self) -> Offsets {
+        self.offsets
+    }
+
+    fn update_offsets(&mut self, moment: &Moment<'_>) {
+        let wall = self.now(moment).as_millis() - moment.wall.as_millis();
+        let differs =
+            |old: i64, new: i64| Duration::from_millis(old.abs_diff(new)) >= TOLERANCE / 2;
+        if differs(self.offsets.wall, wall) {
+            self.offsets.wall = wall;
+        }
+        if let Some(own) = clock_offset(moment).filter(|_| self.is_confirmed())
+            && self
+                .offsets
+                .cluster
+                .is_none_or(|old| differs(old, own + wall))
+        {
+            self.offsets.cluster = Some(own + wall);
+        }
+    }
+
+    /// Returns the clock of a peer that still shows the time on which this node agreed before its start.
+    fn continued(&self, moment: &Moment<'_>, peers: &[Timestamp]) -> Option<Timestamp> {
+        let saved = self
+            .offsets
+            .cluster
+            .filter(|_| self.doubted_until.is_some())?;
+        let expected = shifted(moment.wall, saved.saturating_sub(clock_offset(moment)?));
+        peers
+            .iter()
+            .copied()
+            .find(|time| distance(*time, expected) < TOLERANCE)
+    }
+
     /// Returns whether another node's clock has agreed with the time.
     pub(crate) fn is_confirmed(&self) -> bool {
-        self.anchor.is_some()
+        self.anchor.is_some() && self.doubted_until.is_none()
     }
 
     /// Returns whether the time is that of a slow wall clock, and is about to be corrected.
@@ -111,7 +172,8 @@ impl AgreedClock {
         !self.is_confirmed() && self.outvoted_since.is_some()
     }
 
-    fn now(&self, moment: &Moment<'_>) -> Timestamp {
+    /// Returns the wall clock of `moment`, corrected if it is wrong.
+    pub(crate) fn now(&self, moment: &Moment<'_>) -> Timestamp {
         let agreed = self.anchor.map(|(at, time)| time + (moment.now - at));
         let corrected = agreed.filter(|time| distance(*time, moment.wall) >= TOLERANCE);
         corrected.unwrap_or(moment.wall)
@@ -144,4 +206,8 @@ impl ClockStep {
 
 pub(crate) fn distance(a: Timestamp, b: Timestamp) -> Duration {
     a.since(b).max(b.since(a))
+}
+
+fn shifted(time: Timestamp, millis: i64) -> Timestamp {
+    Timestamp(time.0.saturating_add(millis.saturating_mul(1000)))
 }

@@ -2,6 +2,7 @@
 //!
 //! A node that does not answer is no gap by itself: its targets move, and its history has copies.
 
+use crate::clock::TOLERANCE;
 use crate::moment::is_live;
 use crate::query::EvaluateRule;
 use crate::setting::Setting;
@@ -30,6 +31,8 @@ pub struct Gap {
     pub(crate) has_last_values: bool,
     /// Whether the series continue, and lack only their past.
     pub(crate) is_in_window: bool,
+    /// Whether a selector gives the results that it affects nothing but values that others may know to be outdated.
+    pub(crate) is_only_input: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,6 +52,8 @@ pub struct Inputs {
     pub latest: Vec<Vec<ResultSeries>>,
     /// The names of the nodes that are down, and of whose history a copy can be read.
     pub copied: BTreeSet<String>,
+    /// The others of which a copy reaches into the rule's window.
+    pub partly_copied: BTreeSet<String>,
 }
 
 /// The series of one instance and job.
@@ -90,6 +95,7 @@ impl Gap {
             cause,
             has_last_values: false,
             is_in_window: false,
+            is_only_input: false,
         }
     }
 }
@@ -138,8 +144,7 @@ pub(crate) fn find(
             if is_live(node) {
                 gaps.extend(search.of_running(node));
             } else if let Some(time) = absence(node) {
-                let has_copy = inputs.copied.contains(node.record.name.as_str());
-                gaps.extend(search.of_stopped(node, setting.moment.wall - time, has_copy));
+                gaps.extend(search.of_stopped(node, setting.moment.wall - time, inputs));
             }
         }
     }
@@ -182,9 +187,30 @@ impl Search<'_> {
     }
 
     fn unpolled(&self) -> impl Iterator<Item = Gap> {
-        let targets = self.setting.placement.unpolled.iter();
-        let selected = targets.filter(|(instance, job)| self.may_select(instance, job));
-        selected.map(|(instance, job)| Gap::new(instance, instance, job, GapCause::Unpolled))
+        let unpolled = &self.setting.placement.unpolled;
+        let present = || {
+            self.inputs
+                .iter()
+                .filter(|input| input.until > self.request.time)
+        };
+        let is_only_input = self.setting.rule.is_per_instance()
+            || present().all(|input| unpolled.contains(&(input.instance.into(), input.job.into())));
+        let selected = unpolled
+            .iter()
+            .filter(|(instance, job)| self.may_select(instance, job));
+        selected.map(move |(instance, job)| Gap {
+            is_only_input: is_only_input
+                && present().any(|input| input.instance == instance && input.job == job),
+            ..Gap::new(instance, instance, job, GapCause::Unpolled)
+        })
+    }
+
+    /// Returns whether the last sample is as recent as it would be without a failure. Prometheus advises windows of
+    /// at least four scrapes.
+    fn is_current(&self, input: &Input<'_>) -> bool {
+        let rule = self.setting.rule;
+        let age = self.request.time.since(input.last_sample);
+        age <= rule.interval() && (rule.window().is_zero() || 4 * age <= rule.window())
     }
 
     /// A running node keeps its targets, and nobody else has their latest samples.
@@ -206,8 +232,12 @@ impl Search<'_> {
     }
 
     /// Finds the series that a node had until it `stopped`, and that no other has continued or ended.
-    fn of_stopped(&self, node: &NodeEntry, stopped: Timestamp, has_copy: bool) -> Vec<Gap> {
+    fn of_stopped(&self, node: &NodeEntry, stopped: Timestamp, inputs: &Inputs) -> Vec<Gap> {
         let name = node.record.name.as_str();
+        let has_copy = inputs.copied.contains(name);
+        // A node that this one has not seen since its own start may have stopped where its copy ends.
+        let has_window = has_copy
+            || (stopped <= self.setting.started + TOLERANCE && inputs.partly_copied.contains(name));
         let held = Holdings::since(node, stopped);
         let down = match self.setting.isolated_from.contains(name) {
             true => GapCause::Unanswered,
@@ -218,7 +248,14 @@ impl Search<'_> {
         if !has_copy && self.may_select(name, NODE_JOB) {
             gaps.push(Gap::new(name, name, NODE_JOB, down));
         }
-        if !has_copy && self.request.time.since(stopped) < self.request.reach {
+        // Nothing shows which series its targets have, until their next pollers have scraped them.
+        if !has_copy
+            && self.request.time.since(stopped) < self.setting.rule.interval()
+            && !self.setting.rule.is_per_instance()
+        {
+            gaps.extend(self.of_running(node).filter(|gap| gap.instance.is_none()));
+        }
+        if !has_window && self.request.time.since(stopped) < self.request.reach {
             let named = self.request.instances.iter().flatten().map(String::as_str);
             let instances = named.chain(self.inputs.iter().map(|input| input.instance));
             gaps.extend(
@@ -242,16 +279,22 @@ impl Search<'_> {
             let cause = if input.instance == name {
                 (!has_ended || [NODE_JOB, ""].contains(&input.job)).then_some(down)
             } else {
-                (!has_ended && input.job != NODE_JOB && held.may_contain(input.instance)).then_some(
-                    if has_value {
-                        GapCause::Unanswered
-                    } else {
-                        down
-                    },
-                )
+                (!has_ended
+                    && !self.is_current(input)
+                    && input.job != NODE_JOB
+                    && held.may_contain(input.instance))
+                .then_some(if has_value {
+                    GapCause::Unanswered
+                } else {
+                    down
+                })
             };
             gaps.extend(cause.map(|cause| Gap {
                 has_last_values: has_value,
+                is_only_input: has_value
+                    && !has_copy
+                    && input.instance != name
+                    && self.setting.rule.is_per_instance(),
                 ..Gap::new(name, input.instance, input.job, cause)
             }));
         }

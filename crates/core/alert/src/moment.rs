@@ -66,6 +66,12 @@ impl<'a> Moment<'a> {
             >= names.len().max(1)
     }
 
+    /// Returns whether this node is not alone, and sees as many members up as it has lost.
+    pub(crate) fn is_half(&self) -> bool {
+        let live = self.members().filter(|node| is_live(node)).count();
+        live > 1 && live == self.members().filter(|node| is_lost(node)).count()
+    }
+
     /// Returns the names of the nodes that this node lost together, if it is now alone. Its own
     /// network is then the likely cause. The loss of a single node does not count.
     pub(crate) fn isolated_from(&self) -> BTreeSet<&'a str> {

@@ -1,7 +1,9 @@
 //! The series that a rule writes: its results, or `ALERTS`.
 
+use crate::gaps::LOOKBACK;
 use crate::observation::Element;
 use crate::protocol::Recording;
+use crate::query::EvaluateRule;
 use crate::rule::{CompiledRule, RECORD_INTERVAL};
 use crate::targets::Coverage;
 use peermon_api::{Alert, AlertState};
@@ -41,7 +43,8 @@ impl Recording {
         coverage: Coverage,
     ) -> Recording {
         Recording {
-            is_handover: true,
+            // Every node has the results of a rule over the table, so the next one continues them at once.
+            is_handover: rule.scope() != crate::Scope::Members,
             missing: Some(BTreeSet::new()),
             ..Recording::new(rule, time, coverage)
         }
@@ -59,6 +62,42 @@ pub(crate) struct WrittenAlerts {
 }
 
 impl WrittenAlerts {
+    /// Takes what the `previous` evaluator has left. Returns recordings that continue it for the time in
+    /// which some targets were `waiting` for a slow takeover, because a pause would end their series.
+    pub(crate) fn inherit(
+        &mut self,
+        request: &EvaluateRule,
+        waiting: Coverage,
+        previous: Vec<Element>,
+        now: Timestamp,
+    ) -> Vec<Recording> {
+        let rule = &request.rule;
+        let continued = previous
+            .iter()
+            .filter(|element| waiting.includes(rule, &element.labels));
+        let elements = continued.map(|element| Element {
+            is_from_listener: true,
+            ..element.clone()
+        });
+        let recording = Recording {
+            elements: elements.collect(),
+            ..Recording::new(rule, request.taken, waiting)
+        };
+        self.previous = Some(previous);
+
+        let count = now
+            .since(request.taken)
+            .min(LOOKBACK)
+            .div_duration_f64(RECORD_INTERVAL) as u32;
+        let times = (0..count).map(|index| request.taken + RECORD_INTERVAL * index);
+        times
+            .map(|time| Recording {
+                time,
+                ..recording.clone()
+            })
+            .collect()
+    }
+
     /// Removes what the previous evaluator has left of some targets. Only a result for its own target can
     /// show that a series has ended.
     pub(crate) fn take_previous(

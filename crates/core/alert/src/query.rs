@@ -31,12 +31,14 @@ pub struct EvaluateRule {
     pub is_active: bool,
     /// Whether another node may have evaluated it until now. The result then has what that node wrote.
     pub is_takeover: bool,
+    /// Since when its targets have been waiting for it, or else `time`.
+    pub taken: Timestamp,
     /// The windows to read first, and to pass to `handle_window`.
     pub windows: Vec<Window>,
     /// The names of the nodes that are down, and are known to have left no gap.
     pub(crate) irrelevant: BTreeSet<String>,
     /// How old the samples can be on which its result depends, also through recording rules.
-    pub(crate) reach: Duration,
+    pub reach: Duration,
     pub(crate) has_unpolled: bool,
     /// The episodes without an evaluator that it is to decide. If there are none, it is for this node's targets.
     pub(crate) episodes: Vec<EpisodeId>,
@@ -51,7 +53,7 @@ pub struct RuleResult {
     pub past: [Ranges; 2],
     /// After a takeover, the rule's `ALERTS` at those steps.
     pub past_alerts: Vec<ResultSeries>,
-    /// After a takeover, the rule's series that have not ended.
+    /// After a takeover, the series that the rule had at [`EvaluateRule::taken`].
     pub previous: Vec<Element>,
     /// The names of the nodes that did not answer about the present.
     pub unanswered: BTreeSet<String>,
@@ -79,8 +81,7 @@ impl EvaluateRule {
     pub const INSTANCES_NAMED_MAX: usize = 100;
 
     /// Returns a request for only the present.
-    pub(crate) fn new(
-        setting: &Setting<'_>,
+    pub fn present(
         rule: &Arc<CompiledRule>,
         instances: BTreeSet<String>,
         time: Timestamp,
@@ -92,10 +93,11 @@ impl EvaluateRule {
             past: None,
             is_active: true,
             is_takeover: false,
+            taken: time.whole_millis(),
             windows: Vec::new(),
             irrelevant: BTreeSet::new(),
             reach: Duration::ZERO,
-            has_unpolled: !setting.placement.unpolled.is_empty(),
+            has_unpolled: false,
             episodes: Vec::new(),
         }
     }

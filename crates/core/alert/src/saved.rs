@@ -32,7 +32,8 @@ pub(crate) struct NodeState {
     pub(crate) name: String,
     /// The time on which the nodes agreed.
     pub(crate) agreed_time: Option<Timestamp>,
-    /// The time by the node's own clock.
+    pub(crate) clock_offsets: crate::clock::Offsets,
+    /// The time by which the node's rules ran.
     pub(crate) time: Timestamp,
     pub(crate) drain: Drain,
 }

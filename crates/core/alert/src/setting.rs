@@ -15,6 +15,7 @@ static NO_NAMES: BTreeSet<&str> = BTreeSet::new();
 static NO_PLACEMENT: Placement = Placement {
     movable_sources: BTreeSet::new(),
     unpolled: BTreeSet::new(),
+    taken: BTreeSet::new(),
 };
 
 /// The circumstances of an evaluation.
@@ -36,6 +37,8 @@ pub(crate) struct Setting<'a> {
     pub(crate) is_past: bool,
     /// This node's uptime, if a member that has been gone for longer has had its alert since then.
     pub(crate) uptime: Option<Duration>,
+    /// When this node started.
+    pub(crate) started: peermon_model::Timestamp,
 }
 
 /// What the sources know about the placement of targets.
@@ -45,6 +48,8 @@ pub struct Placement {
     pub movable_sources: BTreeSet<String>,
     /// The instance and job of each target that exists, but that no running node may poll.
     pub unpolled: BTreeSet<(String, String)>,
+    /// The same for the targets that have moved to this node. Their first samples can be an interval away.
+    pub taken: BTreeSet<(String, String)>,
 }
 
 /// The positions of the members in one table, in order of name. It is sorted when it is first needed.
@@ -71,6 +76,7 @@ impl<'a> Setting<'a> {
             was_incomplete: false,
             is_past: false,
             uptime: None,
+            started: moment.wall,
         }
     }
 

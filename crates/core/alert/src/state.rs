@@ -61,6 +61,13 @@ impl Lifecycle {
         self.attempts = 0;
     }
 
+    /// Notes that the condition has not held since before the next reading.
+    pub(crate) fn recover_at(&mut self, time: Timestamp) {
+        if std::mem::take(&mut self.is_bad) {
+            self.changed = time;
+        }
+    }
+
     /// Skips the rest of `for`, because the alert is known to have fired already.
     pub(crate) fn resume(&mut self, now: Timestamp) {
         if self.state.is_none() {

@@ -1,6 +1,6 @@
 //! The targets for which this node evaluates one rule.
 //!
-//! A node takes a target when it gets its first series, whether it has started, joined or replaced another
+//! A node takes a target when it is assigned it or gets its first series, whether it has started, joined or replaced another
 //! node. It then reads the past once, and evaluates the rule by queries until its own samples give the same result.
 
 use crate::gaps::HOLD_MAX;
@@ -52,6 +52,8 @@ pub(crate) struct Targets {
     all: BTreeMap<Target, Progress>,
     /// Those that this node polls while only another has selected series. That may be their former poller.
     left_to_others: BTreeSet<Target>,
+    /// The jobs of each target that have moved to this node, and have not been polled yet.
+    awaited: BTreeMap<Target, BTreeSet<String>>,
     /// The series on the bus that the rule selects, or that tell of a poll.
     live: BTreeSet<SeriesId>,
     /// [`Sharing::version`] at the last review, or `None` after a change of the targets.
@@ -119,6 +121,7 @@ impl Targets {
         let can_move = can_move();
         let target = rule.target(&series.key.target, job);
         self.left_to_others.remove(&target);
+        self.stop_awaiting(&target, job);
         let progress = self.all.entry(target).or_default();
         progress.series = progress.series + usize::from(is_selected && !point.is_end())
             - usize::from(is_selected && has_ended);
@@ -144,6 +147,39 @@ impl Targets {
         progress.is_new = true;
         progress.can_move |= can_move;
         self.reviewed = None;
+    }
+
+    /// Takes a target whose `job` is about to be polled, or gives it up if that has not happened.
+    pub(crate) fn set_awaited(&mut self, target: Target, job: &str, is_awaited: bool) {
+        if is_awaited {
+            let progress = self.all.entry(target.clone()).or_default();
+            if progress.jobs.insert(job.into()) {
+                progress.has_left = false;
+                self.awaited
+                    .entry(target.clone())
+                    .or_default()
+                    .insert(job.into());
+                self.take(target, true);
+            }
+        } else if self.stop_awaiting(&target, job) {
+            self.left_to_others.remove(&target);
+            if let Some(progress) = self.all.get_mut(&target) {
+                progress.jobs.remove(job);
+            }
+            self.leave(&target);
+        }
+    }
+
+    /// Returns whether the job was awaited.
+    fn stop_awaiting(&mut self, target: &Target, job: &str) -> bool {
+        let Some(jobs) = self.awaited.get_mut(target) else {
+            return false;
+        };
+        let was_awaited = jobs.remove(job);
+        if jobs.is_empty() {
+            self.awaited.remove(target);
+        }
+        was_awaited
     }
 
     /// Has the past of all targets read again.
@@ -213,7 +249,10 @@ impl Targets {
             progress.update(setting, shared, is_own);
 
             let has_left = std::mem::take(&mut progress.has_left);
-            if progress.series == 0 && (has_left || (progress.is_shared && is_local && !is_own)) {
+            if progress.series == 0
+                && !self.awaited.contains_key(target)
+                && (has_left || (progress.is_shared && is_local && !is_own))
+            {
                 review.released.insert(target.clone());
                 let is_polled = !has_left && progress.can_move && !progress.jobs.is_empty();
                 self.left_to_others
@@ -293,10 +332,14 @@ impl Targets {
             .iter()
             .map(|(target, _)| target.instance.clone())
             .collect();
+        let waiting = due.iter().filter(|(_, progress)| progress.is_waiting());
+        let taken = waiting.filter_map(|(_, progress)| progress.taken()).min();
         Some(EvaluateRule {
             is_takeover,
+            taken: taken.unwrap_or(time),
             past: Steps::between(rule, start, time).filter(|_| !rule.is_recording()),
-            ..EvaluateRule::new(setting, rule, instances, time)
+            has_unpolled: !setting.placement.unpolled.is_empty(),
+            ..EvaluateRule::present(rule, instances, time)
         })
     }
 
@@ -320,8 +363,10 @@ impl Targets {
             .filter(|(_, progress)| progress.is_in_query)
         {
             progress.is_in_query = false;
-            progress.by_query &=
-                progress.is_shared || !progress.is_certain || !is_settled(target, progress);
+            progress.by_query &= progress.is_shared
+                || !progress.is_certain
+                || self.awaited.contains_key(target)
+                || !is_settled(target, progress);
             if completeness != Completeness::Failed {
                 progress.evaluated = request.time;
             }

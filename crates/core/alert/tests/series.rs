@@ -466,6 +466,29 @@ fn new_poller_computes_the_timers_from_the_past() {
 }
 
 #[test]
+fn moved_target_is_evaluated_before_its_first_sample_and_only_while_it_stays() {
+    let mut node = Node::with_rules("a = { when = 'x > 5', interval = '10s' }");
+    node.alerter.handle_placement(Placement {
+        taken: [("db".into(), "web".into())].into(),
+        ..Placement::default()
+    });
+    for is_takeover in [true, false] {
+        let request = node.next_query();
+        assert_eq!(request.instances, Some(["db".into()].into()));
+        assert_eq!(request.is_takeover, is_takeover);
+        node.answer(&request, RuleResult::default());
+    }
+
+    node.alerter.handle_placement(Placement::default());
+    assert!(
+        !node
+            .run(60)
+            .iter()
+            .any(|output| matches!(output, Output::Evaluate(_)))
+    );
+}
+
+#[test]
 fn episode_between_two_results_is_not_lost() {
     let mut node = Node::with_rules("a = { when = 'sum(x) > 0' }");
     let slow = node.next_query();

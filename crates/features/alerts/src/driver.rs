@@ -57,6 +57,7 @@ pub(crate) async fn run(service: Arc<Service>) {
         table_changed: true,
         is_revoked: false,
         unpolled: cx.unpolled_targets.subscribe(),
+        taken: cx.taken_targets.subscribe(),
         movable: cx.movable_sources.subscribe(),
     };
     driver.apply_settings();
@@ -117,6 +118,7 @@ struct Driver {
     next_report: Instant,
     table_changed: bool,
     unpolled: watch::Receiver<BTreeSet<(String, String)>>,
+    taken: watch::Receiver<BTreeSet<(String, String)>>,
     movable: watch::Receiver<BTreeSet<String>>,
     /// Whether the alerter has been told that this node is revoked.
     is_revoked: bool,
@@ -145,12 +147,17 @@ impl Driver {
 
     /// The rules must know of a new placement before they get the samples that follow from it.
     fn follow_placement(&mut self) {
-        if [self.unpolled.has_changed(), self.movable.has_changed()]
-            .into_iter()
-            .flatten()
-            .any(|has_changed| has_changed)
+        if [
+            self.unpolled.has_changed(),
+            self.taken.has_changed(),
+            self.movable.has_changed(),
+        ]
+        .into_iter()
+        .flatten()
+        .any(|has_changed| has_changed)
         {
             let placement = Placement {
+                taken: self.taken.borrow_and_update().clone(),
                 movable_sources: self.movable.borrow_and_update().clone(),
                 unpolled: self.unpolled.borrow_and_update().clone(),
             };
@@ -178,7 +185,7 @@ impl Driver {
     fn step(&mut self) {
         self.follow_placement();
         let cx = &self.service.cx;
-        self.service.recorder.lock().end_abandoned(cx);
+
         if self.is_revoked != cx.is_revoked() {
             self.is_revoked = !self.is_revoked;
             self.service.lock().handle_revoked(revoked_nodes(cx));

@@ -14,6 +14,7 @@ use peermon_model::{MatchOperator, Selector, Timestamp};
 use peermon_promql::Query;
 use peermon_runtime::{Context, is_live, now};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -81,12 +82,7 @@ pub(crate) async fn observe(
     request: &EvaluateRule,
     accept: impl Fn(&Window, &[WindowSeries]) + Sync,
 ) -> Result<RuleResult, Error> {
-    let mut queries = Queries {
-        cx,
-        request,
-        unanswered: BTreeSet::new(),
-        incomplete: Vec::new(),
-    };
+    let mut queries = Queries::new(cx, request);
     let rule = &request.rule;
     let mut result = RuleResult::default();
     result.present.when = outcome(
@@ -125,6 +121,23 @@ pub(crate) async fn observe(
     Ok(result)
 }
 
+/// Returns the present results of a recording rule for some `instances`, and the times of the last samples that any
+/// node has recorded of it, in Unix seconds.
+pub(crate) async fn follow_recorded(
+    cx: &Context,
+    rule: &Arc<CompiledRule>,
+    instances: BTreeSet<String>,
+) -> Result<[Vec<Element>; 2], Error> {
+    let request = EvaluateRule::present(rule, instances, now());
+    let mut queries = Queries::new(cx, &request);
+    let results = queries.condition(rule.when(), None, false).await?.holds;
+    let times = format!(
+        "timestamp({})",
+        queries.limit(&written_by(rule)?).to_promql()
+    );
+    Ok([results, queries.evaluate(times, None).await?].map(elements))
+}
+
 /// The queries for one request.
 struct Queries<'a> {
     cx: &'a Context,
@@ -133,7 +146,16 @@ struct Queries<'a> {
     incomplete: Vec<IncompleteRecord>,
 }
 
-impl Queries<'_> {
+impl<'a> Queries<'a> {
+    fn new(cx: &'a Context, request: &'a EvaluateRule) -> Self {
+        Queries {
+            cx,
+            request,
+            unanswered: BTreeSet::new(),
+            incomplete: Vec::new(),
+        }
+    }
+
     async fn condition(
         &mut self,
         condition: &Condition,
@@ -178,7 +200,12 @@ impl Queries<'_> {
         }
 
         let written = self.limit(&written_by(rule)?).to_promql();
-        result.previous = elements(self.evaluate(written.clone(), None).await?);
+        let taken = Steps {
+            start: self.request.taken,
+            step: rule.interval(),
+            count: 1,
+        };
+        result.previous = elements(self.evaluate(written.clone(), Some(taken)).await?);
         if past.is_some() && rule.memory().is_some() {
             result.past_alerts = self.evaluate(written, *past).await?;
         }
@@ -203,6 +230,10 @@ impl Queries<'_> {
             inputs.latest.push(self.evaluate(query, Some(steps)).await?);
         }
         inputs.copied = copied_nodes(self.cx, unanswered, steps.start).await?;
+        // After a crash, this node may remember only half of another's downtime.
+        let earliest = steps.start - steps.step * steps.count - self.request.reach;
+        inputs.partly_copied =
+            copied_nodes(self.cx, &(unanswered - &inputs.copied), earliest).await?;
         Ok(inputs)
     }
 

@@ -1,6 +1,8 @@
 //! Publishes the results of recording rules, and the `ALERTS` of alerting rules, on the bus.
 
+use crate::evaluate;
 use crate::metrics::INCOMPLETE;
+use parking_lot::Mutex;
 use peermon_alert::{ALERTS, AlertRule, Coverage, Element, Recording, Scope};
 use peermon_model::Principal;
 use peermon_model::names::{MISSING_LABEL, NAME_LABEL, RECORD_LABEL, RULES_INSTANCE};
@@ -9,7 +11,7 @@ use peermon_runtime::{Context, SeriesSpec, now};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::sleep;
 
 /// If its rule fails or is slow, a series ends after these intervals, but not before Prometheus
 /// would stop returning it.
@@ -27,23 +29,13 @@ const TICK: Duration = Duration::from_millis(1);
 pub(crate) struct Recorder {
     /// By the name and scope of the rule.
     rules: BTreeMap<(String, Scope), Published>,
-    handed_over: Vec<HandedOver>,
-}
-
-/// Series that this node has left to another, whose result may never have had them.
-///
-/// They get end markers once that node has had the time to write its own samples. Queries ignore the
-/// marker of a series that another node has continued.
-#[derive(Debug)]
-struct HandedOver {
-    series: Vec<Arc<Series>>,
-    end: Timestamp,
-    due: Instant,
 }
 
 #[derive(Debug, Default)]
 struct Published {
     results: BTreeMap<SeriesKey, Recorded>,
+    /// The results that this node has left to another and has not ended yet, and since when.
+    handed_over: BTreeMap<SeriesKey, (Arc<Series>, Timestamp)>,
     /// The series of [`INCOMPLETE`], while its results lack some nodes.
     incomplete: Option<Arc<Series>>,
 }
@@ -77,7 +69,11 @@ impl Recorder {
         if let Err(error) = published.note_missing(cx, recording, &missing) {
             problem = Some(error.to_string());
         }
-        let published = &mut published.results;
+        let Published {
+            results: published,
+            handed_over,
+            ..
+        } = published;
         end_inherited(cx, recording, |key| {
             results.contains_key(key) || published.contains_key(key)
         });
@@ -100,12 +96,14 @@ impl Recorder {
                 .iter()
                 .map(|series| marker(Arc::clone(series), now())),
         );
-        if recording.is_handover && !series.is_empty() {
-            self.handed_over.push(HandedOver {
-                series,
-                end: now() + recording.interval,
-                due: Instant::now() + 2 * recording.interval + QUERY_MARGIN,
-            });
+        handed_over.retain(|key, _| !results.contains_key(key));
+        // Queries end a series of `ALERTS` by themselves.
+        if recording.is_handover && recording.rule.is_recording() {
+            handed_over.extend(
+                series
+                    .into_iter()
+                    .map(|series| (series.key.clone(), (series, recording.time))),
+            );
         }
 
         // A series keeps its producer, so one that a listener has changed starts again, just
@@ -167,18 +165,38 @@ impl Recorder {
             .collect()
     }
 
-    /// Writes the end markers of [`HandedOver`] series that are due.
-    pub(crate) fn end_abandoned(&mut self, cx: &Context) {
-        for old in self
-            .handed_over
-            .extract_if(.., |old| old.due <= Instant::now())
-        {
-            cx.bus.end_foreign(
-                old.series
-                    .iter()
-                    .map(|series| (Series::clone(series), old.end)),
-            );
-        }
+    /// Returns the series of `handover` that have no end marker yet.
+    fn handed_over(&self, handover: &Recording) -> Vec<Arc<Series>> {
+        let published = self
+            .rules
+            .get(&(handover.rule.name().into(), handover.rule.scope()));
+        let all = published
+            .into_iter()
+            .flat_map(|published| published.handed_over.values());
+        all.filter(|(_, time)| *time == handover.time)
+            .map(|(series, _)| Arc::clone(series))
+            .collect()
+    }
+
+    /// Writes the end markers of the series of `handover` for which `end` gives a time.
+    fn end_handed_over(
+        &mut self,
+        cx: &Context,
+        handover: &Recording,
+        end: impl Fn(&SeriesKey) -> Option<Timestamp>,
+    ) {
+        let Some(published) = self
+            .rules
+            .get_mut(&(handover.rule.name().into(), handover.rule.scope()))
+        else {
+            return;
+        };
+        let ended = published.handed_over.extract_if(.., |key, (_, time)| {
+            *time == handover.time && end(key).is_some()
+        });
+        cx.bus.end_foreign(
+            ended.filter_map(|(key, (series, _))| Some((Series::clone(&series), end(&key)?))),
+        );
     }
 
     /// Ends the series of the rules that are gone, or record under another name.
@@ -241,6 +259,50 @@ impl Published {
         }
         Ok(())
     }
+}
+
+/// Ends each recorded series of a `handover` once another node has continued it, or the rule's result lacks it.
+///
+/// The next evaluator may never have seen the series. Queries ignore a marker beside that node's sample.
+pub(crate) async fn finish_handover(
+    cx: &Context,
+    recorder: &Mutex<Recorder>,
+    handover: &Recording,
+) {
+    let expiry = handover.time + TIME_TO_LIVE_MIN;
+    while now() < expiry {
+        sleep(handover.interval).await;
+        let series = recorder.lock().handed_over(handover);
+        if series.is_empty() {
+            return;
+        }
+        let instances = series
+            .iter()
+            .map(|series| series.key.target.clone())
+            .collect();
+        let Ok([results, times]) = evaluate::follow_recorded(cx, &handover.rule, instances).await
+        else {
+            continue;
+        };
+        let results = BTreeSet::from_iter(results.iter().map(|element| key(handover, element)));
+        let times = times.iter().map(|element| {
+            (
+                key(handover, element),
+                Timestamp::from_seconds(element.value),
+            )
+        });
+        let continued = BTreeMap::from_iter(times.filter(|(_, time)| *time > handover.time));
+        let end = |key: &SeriesKey| {
+            continued
+                .get(key)
+                .copied()
+                .or((!results.contains(key)).then_some(handover.time))
+        };
+        recorder.lock().end_handed_over(cx, handover, end);
+    }
+    recorder
+        .lock()
+        .end_handed_over(cx, handover, |_| Some(expiry));
 }
 
 /// Returns the name of the series that a rule writes.

@@ -111,6 +111,7 @@ impl Service {
     async fn save_finally(self: Arc<Self>) {
         self.is_stopping.store(true, Ordering::Relaxed);
         let _writing = self.next_write.lock().await;
+        self.lock().handle_stop();
         let save = self.lock().poll_save();
         if let Some(save) = save.filter(|_| !self.is_damaged.load(Ordering::Relaxed)) {
             self.write(save).await;
@@ -259,7 +260,17 @@ impl Service {
                 }
                 self.update(|alerter, _| alerter.handle_held(peer, request, result));
             }
-            Output::Publish(recording) => self.recorder.lock().publish(cx, &recording),
+            Output::Publish(recording) => {
+                self.recorder.lock().publish(cx, &recording);
+                if recording.is_handover && recording.rule.is_recording() {
+                    Box::pin(crate::recording::finish_handover(
+                        cx,
+                        &self.recorder,
+                        &recording,
+                    ))
+                    .await;
+                }
+            }
             Output::Run(action, alert, attempt) => {
                 let producer = alert.producer.clone();
                 let command = delivery::run_action(cx, &action, alert, attempt);
@@ -287,7 +298,14 @@ fn restore(cx: &Context) -> Alerter {
     // The keys of a hash map come from the system's random numbers.
     let run = Run(RandomState::new().hash_one(now()));
     let mut alerter = at_present(cx, |moment| {
-        Alerter::new(moment, run, settings::policy(cx), saved, &cx.memory)
+        let moment = &Moment {
+            wall: peermon_runtime::system_time(),
+            ..*moment
+        };
+        let mut alerter = Alerter::new(moment, run, settings::policy(cx), saved, &cx.memory);
+        // The first samples already need the right time.
+        peermon_platform::clock::set_agreed_boot_time(alerter.update_clock(moment));
+        alerter
     });
     alerter.handle_revoked(revoked_nodes(cx));
     alerter

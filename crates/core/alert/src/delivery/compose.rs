@@ -14,13 +14,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// What the log and the pacing need to know about a message.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 pub(super) struct Sent {
     /// Covers episodes, whose IDs are never reused, and the last message about each alert.
     pub(super) id: u64,
     pub(super) flush: Option<Flush>,
     pub(super) alerts: usize,
     pub(super) bytes: usize,
+    /// The alerts that it lists as still firing, although another side of a partition may have resolved them.
+    pub(super) doubtful: Vec<String>,
 }
 
 /// Returns the message for a batch, unless it has only ends that the receiver does not want.
@@ -60,12 +62,20 @@ pub(super) fn compose(
         .map(|notified| alert_size(&notified.alert))
         .sum();
     let mut unchanged = Vec::new();
-    for notice in others.iter().take(room.saturating_sub(alerts.len())) {
+    let mut doubtful = Vec::new();
+    // An origin that runs but cannot be asked has probably had the end sent by another node.
+    let certain = others
+        .iter()
+        .filter(|notice| !planner.links.is_failing(notice.episode.id.origin));
+    for notice in certain.take(room.saturating_sub(alerts.len())) {
         let alert = &notice.episode.alert;
         if bytes + alert_size(alert) > bytes_max {
             break;
         }
         bytes += alert_size(alert);
+        if !planner.is_observed(&notice.episode) || planner.view.minority_since.is_some() {
+            doubtful.push(alert.id.clone());
+        }
         let entry = planner.log.entry(planner.receiver, &alert.id);
         unchanged.push(notified(
             notice,
@@ -77,6 +87,7 @@ pub(super) fn compose(
     let unlisted = others.len() - unchanged.len();
     let sent = Sent {
         id,
+        doubtful,
         flush: route.group_interval.map(|_| Flush {
             group,
             time: planner.view.moment.wall,

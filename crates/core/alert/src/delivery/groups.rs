@@ -97,8 +97,7 @@ impl Change<'_> {
             return first_wait;
         };
 
-        let is_new = notice.is_firing() && !notice.is_announced;
-        if is_new && !self.was_muted && self.last_own >= Some(notice.time()) {
+        if !notice.is_announced && !self.was_muted && self.last_own >= Some(notice.episode.fired) {
             // It has waited for the end of its earlier episode to be sent.
             return GATHER;
         }

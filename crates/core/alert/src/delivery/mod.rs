@@ -282,9 +282,9 @@ impl Delivery {
             outputs,
         };
         for (name, notifier) in &mut self.notifiers {
-            let is_sender = is_ready && self.roles.position(name).is_some();
-            notifier.plan(view, is_sender, &changed, plans_all, &mut shared);
-            let senders = if is_sender {
+            let position = self.roles.position(name).filter(|_| is_ready);
+            notifier.plan(view, position, &changed, plans_all, &mut shared);
+            let senders = if position.is_some() {
                 self.roles.senders(name)
             } else {
                 &[]
@@ -545,6 +545,16 @@ impl Delivery {
         self.links.expire(view, &self.roles);
         self.links.follow_reinstalled(view, &self.roles, &self.log);
         self.opener.review(view, &mut self.log, outputs);
+        // Equal halves would refute each other, so the one with the receivers counts as the majority.
+        if view.minority_since.is_some()
+            && view.moment.is_half()
+            && self
+                .notifiers
+                .values()
+                .any(|notifier| notifier.is_receiver_down(view))
+        {
+            self.opener.drop_witnesses(view, &mut self.log);
+        }
         self.close_unobserved(view, rules, outputs);
         if retention::enforce_limits(view, &mut self.log, outputs) {
             self.opener.note_change();

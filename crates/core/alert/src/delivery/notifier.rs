@@ -116,6 +116,11 @@ impl Notifier {
         }
     }
 
+    /// Returns whether the receiver is in reach, but takes no messages.
+    pub(super) fn is_receiver_down(&self, view: &View<'_>) -> bool {
+        self.pace.is_failing() && self.path.is_open(view)
+    }
+
     pub(super) fn has_attempt(&self, attempt: AttemptId) -> bool {
         self.attempts.contains_key(&attempt)
     }
@@ -133,17 +138,18 @@ impl Notifier {
             .for_each(|attempt| leases.end(attempt));
     }
 
-    /// Brings the outbox up to date with the log: for the `changed` alerts, or else for all.
+    /// Brings the outbox up to date with the log: for the `changed` alerts, or else for all. `position` is
+    /// this node's among the senders.
     pub(super) fn plan(
         &mut self,
         view: &View<'_>,
-        is_sender: bool,
+        position: Option<usize>,
         changed: &BTreeSet<String>,
         is_round: bool,
         shared: &mut Shared<'_>,
     ) {
-        let was_sender = std::mem::replace(&mut self.is_sender, is_sender);
-        if !is_sender {
+        let was_sender = std::mem::replace(&mut self.is_sender, position.is_some());
+        if !self.is_sender {
             self.outbox = Outbox::default();
             self.muted.clear();
             return self.pace.handle_idle();
@@ -174,8 +180,12 @@ impl Notifier {
         );
 
         for (alert, plan) in &mut plans {
-            self.outbox
-                .update(&planner, alert, std::mem::take(&mut plan.notices));
+            self.outbox.update(
+                &planner,
+                alert,
+                std::mem::take(&mut plan.notices),
+                position > Some(0),
+            );
         }
 
         // An episode that needs no message may be in one that is on its way.
@@ -302,14 +312,21 @@ impl Notifier {
         for (alert, notices) in alerts {
             match outcome {
                 SendOutcome::Accepted => {
-                    self.record_delivery(view, alert, notices, attempt.message, shared.log);
+                    self.record_delivery(view, alert, notices, &attempt.message, shared.log);
                 }
                 SendOutcome::Unconfirmed => self.record_doubt(view, alert, &notices[0], shared.log),
                 _ => {}
             }
         }
 
-        let sent = attempt.message;
+        let sent = &attempt.message;
+        for alert in sent
+            .doubtful
+            .iter()
+            .filter(|_| outcome == SendOutcome::Accepted)
+        {
+            self.record_delivery(view, alert, &[], sent, shared.log);
+        }
         self.pace
             .handle_outcome(now, outcome, (sent.alerts > 1).then_some(sent.bytes));
         if view.minority_since.is_some()
@@ -321,7 +338,7 @@ impl Notifier {
         let ids = Vec::from_iter(alerts.iter().map(|(alert, _)| alert.as_str()));
         for alert in self.outbox.handle_outcome(now, &ids, sent.alerts, outcome) {
             let due = self.outbox.remove(alert).expect("it was refused");
-            self.record_delivery(view, alert, &due.notices[..1], attempt.message, shared.log);
+            self.record_delivery(view, alert, &due.notices[..1], &attempt.message, shared.log);
             let note = self.dropped(DropReason::Refused);
             shared.outputs.push(Output::Note(
                 Arc::clone(&due.notices[0].episode.alert),
@@ -470,7 +487,7 @@ impl Notifier {
     fn finish_without_message(&mut self, view: &View<'_>, id: AttemptId, shared: &mut Shared<'_>) {
         let attempt = self.end_attempt(id, shared).expect("it is in progress");
         for (alert, notices) in &attempt.batch.alerts {
-            self.record_delivery(view, alert, notices, attempt.message, shared.log);
+            self.record_delivery(view, alert, notices, &attempt.message, shared.log);
             self.outbox.remove(alert);
         }
     }
@@ -489,7 +506,7 @@ impl Notifier {
         view: &View<'_>,
         alert: &str,
         notices: &[Notice],
-        message: Sent,
+        message: &Sent,
         log: &mut Log,
     ) {
         let run = log.run();

@@ -291,6 +291,16 @@ impl Opener {
         }
     }
 
+    /// Lets the open episodes about members stand, whoever returns.
+    pub(super) fn drop_witnesses(&mut self, view: &View<'_>, log: &mut Log) {
+        let open = log
+            .episodes_from(view.me())
+            .filter(|episode| episode.is_open() && episode.kind == Kind::Member);
+        for id in Vec::from_iter(open.map(|episode| episode.id)) {
+            self.update(view, log, id, |episode| episode.witnesses.clear());
+        }
+    }
+
     /// Ends all episodes of a node that has been revoked.
     pub(super) fn close_all(&mut self, view: &View<'_>, log: &mut Log) {
         self.open.clear();

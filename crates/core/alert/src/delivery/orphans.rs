@@ -164,7 +164,8 @@ fn request(round: &Round<'_>, rule: &Arc<CompiledRule>, time: Timestamp) -> Eval
     EvaluateRule {
         reach: round.reach(rule) + keep.unwrap_or_default(),
         past: keep.and_then(|keep| Steps::between(rule, time - keep - 2 * rule.interval(), time)),
-        ..EvaluateRule::new(&round.setting(rule), rule, BTreeSet::new(), time)
+        has_unpolled: !round.placement.unpolled.is_empty(),
+        ..EvaluateRule::present(rule, BTreeSet::new(), time)
     }
 }
 

@@ -96,7 +96,13 @@ impl Outbox {
     }
 
     /// Replaces the next message about an alert. It keeps its place if it says the same.
-    pub(super) fn update(&mut self, planner: &Planner<'_, '_>, alert: &str, notices: Vec<Notice>) {
+    pub(super) fn update(
+        &mut self,
+        planner: &Planner<'_, '_>,
+        alert: &str,
+        notices: Vec<Notice>,
+        is_standby: bool,
+    ) {
         let Some(first) = notices.first() else {
             self.due.remove(alert);
             return;
@@ -109,12 +115,14 @@ impl Outbox {
             route.group_interval.is_none().then_some(is_firing),
         );
         let entry = planner.log.entry(planner.receiver, alert);
+        // Only the owner can know why an alert from before this node's start has not been sent.
+        let may_have_been_muted = is_standby && view.moment.wall.since(first.time()) > view.uptime;
         let ready_at = |seen: Instant| {
             let change = Change {
                 notice: first,
                 route,
                 seen: view.moment.wall - (now - seen),
-                was_muted: planner.muted.contains(alert),
+                was_muted: may_have_been_muted || planner.muted.contains(alert),
                 last_own: entry.and_then(|held| Some(held.value.flush?.time)),
             };
             seen + change.wait(|| planner.groups())

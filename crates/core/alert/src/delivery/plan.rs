@@ -387,13 +387,16 @@ impl<'a> Planner<'a, '_> {
             return false;
         };
         let now = self.view.moment.wall;
-        let is_time_wrong =
-            entry.time > now || (self.view.is_time_confirmed && !entry.is_time_confirmed);
-        let age = match is_time_wrong {
-            true => self.view.now() - *changed,
-            false => now.since(entry.time),
-        };
         let route = self.view.timing(self.destination, &episode.alert);
+        let known_for = self.view.now() - *changed;
+        let was_overdue = (now - known_for).since(entry.time) >= route.repeat_interval;
+        let is_time_wrong = entry.time > now
+            || (was_overdue && self.view.is_time_confirmed && !entry.is_time_confirmed);
+        let age = if is_time_wrong {
+            known_for
+        } else {
+            now.since(entry.time)
+        };
         let was_listed = || {
             let group = self.groups().get(route.group_id(&episode.alert));
             let listed = group
@@ -411,7 +414,7 @@ impl<'a> Planner<'a, '_> {
             .is_some_and(|held| self.view.now() - held.changed < HANDOVER_WAIT)
     }
 
-    fn is_observed(&self, episode: &Episode) -> bool {
+    pub(super) fn is_observed(&self, episode: &Episode) -> bool {
         episode.is_observed && self.view.is_up(episode.id.origin)
     }
 

@@ -379,6 +379,13 @@ impl Links {
         !self.is_current(view, node) && self.links.get(&origin).is_none_or(is_arriving)
     }
 
+    /// Returns whether the last request to a node has failed.
+    pub(super) fn is_failing(&self, node: NodeId) -> bool {
+        self.links
+            .get(&node)
+            .is_some_and(|link| link.pull.failing_since().is_some())
+    }
+
     /// Returns for how long requests to a node have failed, if it counts as unreachable.
     pub(super) fn unreachable_for(&self, view: &View<'_>, node: NodeId) -> Option<Duration> {
         let since = self.links.get(&node)?.pull.failing_since()?;

@@ -102,6 +102,9 @@ struct Tracked {
     /// Since when a gap or a failed query has kept the alert from being judged.
     #[serde(skip)]
     held_since: Option<Timestamp>,
+    /// Whether it is held because nobody polls its targets.
+    #[serde(skip)]
+    is_unpolled: bool,
     /// Whether `alert` describes an earlier version of the rule.
     #[serde(skip)]
     is_outdated: bool,
@@ -154,7 +157,18 @@ impl Tracker {
         (self.alerts.values()).filter_map(|tracked| tracked.alert.as_ref())
     }
 
-    /// Returns the same alerts, each with the labels of its series.
+    /// Returns those of them that belong in `ALERTS`.
+    pub(crate) fn recorded_alerts(&self) -> impl Iterator<Item = &Arc<Alert>> + Clone {
+        let is_known = |tracked: &&Tracked| {
+            !tracked.is_unpolled && (tracked.restored.is_none() || tracked.lifecycle.is_firing())
+        };
+        self.alerts
+            .values()
+            .filter(is_known)
+            .filter_map(|tracked| tracked.alert.as_ref())
+    }
+
+    /// Returns all alerts, each with the labels of its series.
     pub(crate) fn by_series(&self) -> impl Iterator<Item = (&LabelSet, &Arc<Alert>)> {
         self.alerts
             .iter()
@@ -224,7 +238,11 @@ impl Tracker {
             if tracked.awaits_data(setting, &verdict) {
                 return None;
             }
-            if tracked.restored.take().is_some() {
+            if let Some(time) = tracked.restored.take() {
+                // `keep_firing_for` includes the wait for data.
+                if matches!(verdict.reading, Reading::Good | Reading::Unknown) {
+                    tracked.lifecycle.recover_at(time);
+                }
                 tracked.resumed = tracked.lifecycle.is_firing().then_some(now);
             }
             // The first reason for the loss of the data remains the reason.
@@ -636,7 +654,14 @@ impl Tracked {
         let mut gaps = Vec::from_iter(results.gaps.iter().filter(|gap| gap.affects(labels)));
         self.old_gaps
             .retain(|name| gaps.iter().any(|gap| gap.name == *name));
-        if let Some(element) = results.when.get(labels) {
+        // Old values confirm nothing, and another side of a partition may be polling the targets.
+        let result = results
+            .when
+            .get(labels)
+            .filter(|_| !gaps.iter().any(|gap| gap.is_only_input));
+        self.is_unpolled =
+            result.is_none() && gaps.iter().any(|gap| gap.cause == GapCause::Unpolled);
+        if let Some(element) = result {
             let is_unproven = gaps.iter().any(|gap| gap.cause != GapCause::Down)
                 && rule.when().query.can_follow_from_missing_data();
             if is_unproven && !self.lifecycle.is_firing() && !element.was_firing {
@@ -669,11 +694,14 @@ impl Tracked {
         }
         let reading = self.read_absence(rule, labels, subject, results);
 
-        // A pending alert whose node is down starts again, as it does in Prometheus.
+        // A pending alert whose node is down starts again, as it does in Prometheus. So does one that the last
+        // values do not confirm.
         gaps.retain(|gap| {
             !self.old_gaps.contains(&gap.name)
                 && !rule.when().query.is_absence()
-                && (self.lifecycle.is_firing() || gap.cause != GapCause::Down)
+                && (self.lifecycle.is_firing()
+                    || gap.is_only_input
+                    || (gap.cause != GapCause::Down && !gap.has_last_values))
         });
         let may_wait = gaps.iter().any(|gap| {
             gap.cause == GapCause::Unpolled

@@ -11,7 +11,6 @@ mod silences;
 mod sizes;
 
 use crate::harness::{Sim, pass};
-use peermon_differences::{Difference, judge};
 
 /// Clock errors, in seconds.
 const HOUR: i64 = 3600;
@@ -29,14 +28,5 @@ async fn run_episode(sim: &Sim, host: usize, seconds: u64) {
     for is_faulty in [true, false] {
         sim.host(host).is_faulty = is_faulty;
         pass(seconds).await;
-    }
-}
-
-/// Asserts `holds`, unless `known.toml` lists `check` as failing in `test`. It must then fail.
-#[track_caller]
-fn check_or_report(test: &str, check: &str, holds: bool, detail: &str) {
-    let found = (!holds).then(|| Difference::new(check, [test], detail));
-    if let Err(mismatch) = judge("scripted", test, found.as_slice()) {
-        panic!("{mismatch}");
     }
 }

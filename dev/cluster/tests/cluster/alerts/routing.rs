@@ -1,6 +1,6 @@
 //! Group intervals and inhibition, while senders change.
 
-use super::{check_or_report, run_episode};
+use super::run_episode;
 use crate::harness::{ADMIN, OWNER, STANDBY, Sim, pass, run};
 use peermon_alerts::api::InhibitRule;
 use peermon_model::Matchers;
@@ -67,13 +67,7 @@ fn alert_that_ends_soon_after_its_inhibitor_is_never_sent() {
             if lasts {
                 check(&sim, &[(0, 1, 0)]);
             } else {
-                let messages = sim.messages();
-                check_or_report(
-                    "alert_that_ends_soon_after_its_inhibitor_is_never_sent",
-                    "sent-before-interval",
-                    messages.is_empty(),
-                    &format!("{messages:?}"),
-                );
+                check(&sim, &[]);
             }
         });
     }

@@ -1,0 +1,191 @@
+//! Evaluates a rule over the node's own samples, or over the cluster table.
+
+use super::{ActiveRule, EVALUATION_BYTES_MAX, EVALUATION_SAMPLES_MAX, Effects, Round, target_of};
+use crate::live::LiveSeries;
+use crate::members::{MemberSeries, is_absent};
+use crate::moment::Moment;
+use crate::observation::Observation;
+use crate::protocol::Output;
+use crate::rule::{IDLE_INTERVAL_MAX, Scope};
+use crate::setting::Setting;
+use crate::targets::{Coverage, Progress};
+use peermon_model::names::INSTANCE;
+use peermon_model::{Instant, Timestamp};
+use peermon_promql::{Error, FixedBudget};
+use std::time::Duration;
+
+/// A refused series is refused again with its next sample, which normally comes within this time.
+const OVERFLOW_LINGER: Duration = Duration::from_mins(2);
+
+const INCOMPLETE: &str = "it selects more series than fit in its memory, so its result is \
+                          incomplete and resolves no alerts; select fewer series or use a shorter \
+                          window";
+
+/// The time between updates of the alerts' timers, which bounds their cost while samples arrive fast.
+const TIMER_INTERVAL: Duration = Duration::from_millis(500);
+/// The least time between evaluations without new data, which only windows and `time()` need. A longer
+/// window changes more slowly.
+const IDLE_INTERVAL_MIN: Duration = Duration::from_secs(3);
+/// A rule pauses for this long per [`SAMPLES_PER_PAUSE`] that it read, which bounds its CPU use.
+const PAUSE: Duration = Duration::from_millis(100);
+const SAMPLES_PER_PAUSE: usize = 200_000;
+
+impl ActiveRule {
+    /// Evaluates the rule over the node's own samples or the table, or else advances its timers.
+    pub(super) fn evaluate_if_due(
+        &mut self,
+        round: &Round<'_>,
+        setting: &Setting<'_>,
+        effects: &mut Effects,
+    ) {
+        let Moment { now, wall, .. } = *round.moment;
+        let rule = setting.rule;
+        let schedule = &mut self.schedule;
+        let has_ticks =
+            rule.is_recording() || (rule.scope() == Scope::Local && rule.rule().interval.is_some());
+        let is_new_tick = schedule
+            .last
+            .is_none_or(|last| rule.tick(last) != rule.tick(wall));
+        let is_due = now >= schedule.due && (is_new_tick || !has_ticks);
+        let has_news = schedule.has_new_data && now >= schedule.earliest && !rule.is_recording();
+        let is_between_ticks = has_ticks && schedule.last == Some(rule.tick(wall));
+        let are_timers_due = now >= schedule.timers_due
+            && !is_between_ticks
+            && self.error.is_none()
+            && !self.tracker.is_empty();
+        if !is_due && !has_news && !are_timers_due {
+            return;
+        }
+        schedule.timers_due = now + TIMER_INTERVAL;
+        let time = if has_ticks && !has_news && schedule.last.is_some() {
+            rule.tick(wall)
+        } else {
+            wall
+        };
+
+        // While queries fail, the node's own instance stays, because its alerts must not depend on a disk.
+        let mut queried = self.targets.select(|progress| progress.by_query);
+        queried.retain(|target| self.query_error.is_none() || target.instance != round.moment.name);
+        let setting = Setting {
+            coverage: &Coverage::Except(queried),
+            ..*setting
+        };
+        if !is_due && !has_news {
+            return effects.add_changes(rule.scope(), self.tracker.advance(&setting));
+        }
+
+        let pause = self.evaluate(round, &setting, time, effects);
+        let idle = (rule.window() / 60).clamp(IDLE_INTERVAL_MIN, IDLE_INTERVAL_MAX);
+        self.schedule.last = Some(time);
+        self.schedule.has_new_data = false;
+        self.schedule.earliest = now + pause.max(rule.data_pause());
+        self.schedule.due = now + if has_ticks { pause } else { pause.max(idle) };
+        self.forget_idle_targets();
+    }
+
+    /// Returns the pause that the work has earned. An error is neither a fault nor a recovery, so it
+    /// leaves the alerts as they are.
+    fn evaluate(
+        &mut self,
+        round: &Round<'_>,
+        setting: &Setting<'_>,
+        time: Timestamp,
+        effects: &mut Effects,
+    ) -> Duration {
+        let rule = setting.rule;
+        let budget = FixedBudget::new(EVALUATION_BYTES_MAX, EVALUATION_SAMPLES_MAX);
+        let result = match &mut self.live {
+            Some(live) => live.observe(
+                rule,
+                time,
+                &budget,
+                self.tracker.is_active(),
+                !rule.is_recording() && self.tracker.is_trend_due(time),
+            ),
+            None => self.observe_members(round, time, &budget),
+        };
+        let is_incomplete = self.has_overflowed(round.moment.now);
+        self.error = is_incomplete.then(|| INCOMPLETE.into());
+
+        match result {
+            Err(error) => self.error = Some(error.to_string()),
+            Ok(_) if is_incomplete && rule.is_recording() => {}
+            Ok(observation) if rule.is_recording() => effects
+                .outputs
+                .push(Output::Publish(self.recording(setting, observation))),
+            // The series that fit must still alert, so that a flood cannot hide a fault.
+            Ok(observation) => {
+                let was_incomplete = std::mem::replace(&mut self.was_incomplete, is_incomplete);
+                let changes = self.apply(
+                    &Setting {
+                        is_incomplete,
+                        was_incomplete,
+                        ..*setting
+                    },
+                    &observation,
+                );
+                effects.add_changes(rule.scope(), changes);
+            }
+        }
+        PAUSE * ((EVALUATION_SAMPLES_MAX - budget.samples_left()) / SAMPLES_PER_PAUSE) as u32
+    }
+
+    fn forget_idle_targets(&mut self) {
+        let mut idle = self.targets.select(Progress::is_idle);
+        if idle.is_empty() {
+            return;
+        }
+        let with_samples = self
+            .live
+            .iter()
+            .flat_map(LiveSeries::series)
+            .map(|series| target_of(&self.rule, series));
+        for target in with_samples.chain(
+            self.tracker
+                .labels()
+                .map(|(labels, _)| self.rule.target_of(labels)),
+        ) {
+            idle.remove(&target);
+        }
+        self.targets.remove(&idle);
+    }
+
+    /// Returns whether series have recently been left out for lack of memory.
+    fn has_overflowed(&mut self, now: Instant) -> bool {
+        let dropped = self.live.as_ref().map_or(0, LiveSeries::dropped);
+        if dropped > self.overflow.map_or(0, |(known, _)| known) {
+            self.overflow = Some((dropped, now));
+        }
+        (self.overflow).is_some_and(|(_, time)| now - time < OVERFLOW_LINGER)
+    }
+
+    fn observe_members(
+        &self,
+        round: &Round<'_>,
+        time: Timestamp,
+        budget: &FixedBudget,
+    ) -> Result<Observation, Error> {
+        let moment = round.moment;
+        let is_active = self.tracker.is_active();
+        let by_name = moment.members_by_name();
+        let is_lost = |name: &str| by_name.get(name).is_some_and(|node| is_absent(node));
+        let mut nodes: Vec<_> = by_name.values().copied().collect();
+        if self.is_for_lost_members && !is_active {
+            nodes.retain(|node| is_lost(node.record.name.as_str()));
+        }
+        let storage = MemberSeries {
+            nodes,
+            host_targets: round.site.host_targets.clone(),
+            elapsed: moment.now - moment.table.taken,
+        };
+
+        let mut observation = Observation::of(&self.rule, time, [&storage; 2], budget, is_active)?;
+        if self.is_for_lost_members {
+            observation
+                .when
+                .holds
+                .retain(|element| element.labels.get(INSTANCE).is_some_and(is_lost));
+        }
+        Ok(observation)
+    }
+}

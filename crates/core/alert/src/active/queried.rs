@@ -1,0 +1,388 @@
+//! Applies the results of a rule's queries, and replays its past.
+
+use super::{
+    ActiveRule, Duty, EVALUATION_BYTES_MAX, EVALUATION_SAMPLES_MAX, Effects, MissedEpisode, Round,
+};
+use crate::checkpoint::Checkpoint;
+use crate::describe::{self};
+use crate::gaps::{GapCause, LOOKBACK};
+use crate::moment::is_live;
+use crate::observation::{Element, Observation};
+use crate::protocol::{Output, Recording};
+use crate::query::{EvaluateRule, RuleResult, Steps};
+use crate::replay;
+use crate::rule::Scope;
+use crate::setting::Setting;
+use crate::targets::{Completeness, Coverage, Progress, Target};
+use crate::tracker::Tracker;
+use peermon_model::{MemberState, Principal, Timestamp};
+use peermon_promql::FixedBudget;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+impl ActiveRule {
+    /// Takes the failure of [`Output::Evaluate`]. A rule with a window waits for one more attempt, and
+    /// then makes do with the node's own samples.
+    pub(crate) fn handle_failure(
+        &mut self,
+        round: &Round<'_>,
+        request: &EvaluateRule,
+        error: &peermon_api::Error,
+    ) {
+        let can_wait = !self.rule.window().is_zero();
+        self.targets.finish_query(
+            request,
+            round.moment.wall,
+            Completeness::Failed,
+            |_, progress| !(can_wait && progress.is_waiting()),
+        );
+        let coverage = &Coverage::Only(self.targets.select(|progress| progress.by_query));
+        self.tracker.handle_failure(&Setting {
+            coverage,
+            ..round.setting(&request.rule)
+        });
+        self.query_error = Some(error.to_string());
+        self.written.previous.get_or_insert_default();
+        self.schedule.has_new_data = true;
+    }
+
+    /// Takes the result of [`Output::Evaluate`].
+    pub(crate) fn handle_result(
+        &mut self,
+        round: &Round<'_>,
+        request: &EvaluateRule,
+        mut result: RuleResult,
+        effects: &mut Effects,
+    ) {
+        let rule = &*request.rule;
+        let asked = Coverage::Only(self.targets.select(Progress::is_in_query));
+        let coverage = &Coverage::Only(
+            self.targets
+                .select(|progress| progress.is_in_query() && progress.by_query),
+        );
+        let setting = Setting {
+            coverage,
+            ..round.setting(rule)
+        };
+        let was_hindered = self.query_error.is_some() && result.unanswered.is_empty();
+        result.find_gaps(&setting, request);
+        self.note_gaps(&setting, &result);
+        // A takeover is about only some of the targets.
+        self.irrelevant.retain(|_| !request.is_takeover);
+        result
+            .previous
+            .retain(|element| asked.includes(rule, &element.labels));
+        let differing = self.compare(&setting, &mut result.present);
+        let lacks_own_store = result.unanswered.contains(round.moment.name);
+        let lacks_present = result
+            .unanswered
+            .iter()
+            .any(|name| setting.member(name).is_some_and(is_live));
+        let mut is_partial = lacks_present || result.lacks_past;
+        // The node's own samples would have the same gaps, and not show them.
+        let lasting = Vec::from_iter(
+            result
+                .present
+                .gaps
+                .iter()
+                .filter(|gap| gap.cause == GapCause::Unpolled || gap.is_in_window)
+                .cloned(),
+        );
+        if rule.is_recording() {
+            let recording = self.record(&setting, result);
+            // Until it has recorded a result, the rules that read it have no evaluator either.
+            is_partial |= recording.is_none();
+            effects.outputs.extend(recording.map(Output::Publish));
+        } else {
+            if request.is_takeover {
+                for by_query in [false, true] {
+                    self.replay(round, request, &result, by_query, effects);
+                }
+                if self.duty == Duty::Owner {
+                    let waiting = self
+                        .targets
+                        .select(|progress| progress.is_in_query() && progress.is_waiting());
+                    let previous = std::mem::take(&mut result.previous);
+                    let recordings = self.written.inherit(
+                        request,
+                        Coverage::Only(waiting),
+                        previous,
+                        round.moment.wall,
+                    );
+                    effects
+                        .outputs
+                        .extend(recordings.into_iter().map(Output::Publish));
+                }
+                self.schedule.has_new_data = true;
+            }
+            self.catch_up(
+                &setting,
+                request.past.filter(|_| !result.lacks_past),
+                &result,
+                effects,
+            );
+        }
+
+        let completeness = if is_partial {
+            Completeness::Partial
+        } else {
+            Completeness::Complete
+        };
+        self.targets.finish_query(
+            request,
+            round.moment.wall,
+            completeness,
+            |target, progress| {
+                let is_filling = !rule.window().is_zero()
+                    && if request.is_takeover {
+                        is_partial
+                    } else {
+                        progress.is_taking()
+                    };
+                let is_as_good = match (differing.contains(target), lacks_present) {
+                    (false, _) => lacks_present || !is_filling,
+                    // A partial result is better only if it has more of the window.
+                    (true, true) => progress.has_series() && (lacks_own_store || !is_filling),
+                    (true, false) => false,
+                };
+                is_as_good && !lasting.iter().any(|gap| gap.is_about(&target.instance))
+            },
+        );
+
+        // The results that were incomplete may have hidden a recovery, after which `for` starts again.
+        if was_hindered
+            && !request.is_takeover
+            && rule.scope() == Scope::Cluster
+            && !rule.rule().hold.get().is_zero()
+            && self.tracker.is_active()
+        {
+            self.take_again(round.moment.wall, effects);
+        }
+    }
+
+    fn note_gaps(&mut self, setting: &Setting<'_>, result: &RuleResult) {
+        let names = BTreeSet::from_iter(result.present.gaps.iter().map(|gap| gap.name.as_str()));
+        let is_running = |name: &str| setting.member(name).is_some_and(is_live);
+        let silent = Vec::from_iter(names.iter().copied().filter(|name| is_running(name)));
+        self.query_error = (!silent.is_empty()).then(|| {
+            format!(
+                "the result lacks {}, which did not answer",
+                peermon_expr::nodeset::fold(silent).text
+            )
+        });
+
+        if result.inputs.is_some() {
+            self.irrelevant.clone_from(&result.unanswered);
+        }
+        self.irrelevant.retain(|name| {
+            result.unanswered.contains(name) && !is_running(name) && !names.contains(name.as_str())
+        });
+    }
+
+    /// Gives the results of a query the producers that the node's own samples show. Returns the targets for
+    /// which those give other results.
+    fn compare(&mut self, setting: &Setting<'_>, queried: &mut Observation) -> BTreeSet<Target> {
+        let budget = FixedBudget::new(EVALUATION_BYTES_MAX, EVALUATION_SAMPLES_MAX);
+        let own = self.live.as_mut().and_then(|live| {
+            live.observe(setting.rule, queried.time, &budget, false, false)
+                .ok()
+        });
+        let identify = |element: &Element| describe::series_identity(setting, &element.labels);
+        let mut own = BTreeMap::from_iter(
+            own.iter()
+                .flat_map(|own| &own.when.holds)
+                .map(|element| (identify(element), element)),
+        );
+
+        self.mark_foreign(queried);
+        let mut differing = BTreeSet::new();
+        for element in &mut queried.when.holds {
+            if let Some(own) = own.remove(&identify(element)) {
+                element.is_from_listener = own.is_from_listener;
+                element.producer.clone_from(&own.producer);
+            } else {
+                differing.insert(self.rule.target_of(&element.labels));
+            }
+        }
+        differing.extend(own.keys().map(|labels| self.rule.target_of(labels)));
+        differing
+    }
+
+    /// The producers of other nodes' series are not known, so these start no action, and cannot crowd out
+    /// the host's alerts.
+    fn mark_foreign(&self, observation: &mut Observation) {
+        for element in observation.elements_mut() {
+            let known = self
+                .targets
+                .get(&self.rule.target_of(&element.labels))
+                .and_then(|progress| progress.producer.clone());
+            element.producer = Some(
+                known
+                    .filter(|producer| !producer.is_built_in())
+                    .unwrap_or_else(|| Principal::Rule(self.rule.name().into())),
+            );
+            element.is_from_listener = true;
+        }
+    }
+
+    /// Returns what to record of a query. That is nothing while it has old values in place of missing ones.
+    fn record(&mut self, setting: &Setting<'_>, result: RuleResult) -> Option<Recording> {
+        let RuleResult {
+            mut present,
+            previous,
+            missing_in_records: mut missing,
+            ..
+        } = result;
+        // The other side has the whole window, and queries could not tell which of two results to believe.
+        if setting.moment.is_minority() {
+            let lacks_window = |element: &Element| {
+                present
+                    .gaps
+                    .iter()
+                    .any(|gap| gap.is_in_window && gap.affects(&element.labels))
+            };
+            present.when.holds.retain(|element| !lacks_window(element));
+        }
+        let has_old_values = present
+            .gaps
+            .iter()
+            .any(|gap| gap.cause != GapCause::Down && !gap.is_in_window);
+        // A member can be alive and never answer, as without history. A new rule does not wait for that.
+        let is_alive = |name: &str| {
+            setting
+                .member(name)
+                .is_some_and(|node| node.state == MemberState::Alive)
+        };
+        let can_wait = !previous.is_empty() || !present.gaps.iter().all(|gap| is_alive(&gap.name));
+        if !has_old_values || (self.last_current.is_none() && can_wait) {
+            self.last_current = Some(present.time);
+        }
+        self.written
+            .previous
+            .get_or_insert_default()
+            .extend(previous);
+        if has_old_values
+            && self
+                .last_current
+                .is_some_and(|time| present.time.since(time) < LOOKBACK)
+        {
+            // The rules that read it must not go on with its last result either.
+            let lacks_all = self.rule.scope() == Scope::Cluster
+                && present.gaps.iter().any(|gap| gap.is_only_input);
+            return lacks_all.then(|| Recording::handover(&self.rule, present.time, Coverage::ALL));
+        }
+
+        missing.extend(present.gaps.iter().map(|gap| gap.name.clone()));
+        Some(Recording {
+            missing: Some(missing),
+            ..self.recording(setting, present)
+        })
+    }
+
+    /// Returns the time up to which the targets that wait for the query have been evaluated.
+    fn evaluated(&self) -> Option<Timestamp> {
+        let targets = self
+            .targets
+            .select(|progress| progress.is_in_query() && progress.by_query);
+        targets
+            .iter()
+            .filter_map(|target| Some(self.targets.get(target)?.evaluated))
+            .max()
+    }
+
+    /// Computes the state that the alerts of new targets had when this node began to evaluate them.
+    fn replay(
+        &mut self,
+        round: &Round<'_>,
+        request: &EvaluateRule,
+        result: &RuleResult,
+        by_query: bool,
+        effects: &mut Effects,
+    ) {
+        let targets = self
+            .targets
+            .select(|progress| progress.is_in_query() && progress.by_query == by_query);
+        let Some(steps) = request
+            .past
+            .filter(|_| !targets.is_empty() && self.rule.memory().is_some())
+        else {
+            return;
+        };
+        let end = self
+            .evaluated()
+            .filter(|_| by_query)
+            .unwrap_or(request.time);
+        let setting = Setting {
+            coverage: &Coverage::Only(targets),
+            is_past: true,
+            ..round.setting(&request.rule)
+        };
+        let changed = round
+            .site
+            .rule_times
+            .get(self.rule.name())
+            .copied()
+            .unwrap_or_default();
+        let mut checkpoint = Checkpoint::new(&setting, result, steps.step, changed);
+
+        let mut tracker = Tracker::default();
+        for mut observation in
+            replay::observations(&result.past, steps.times().take_while(|time| *time <= end))
+        {
+            checkpoint.apply(&setting, &mut observation);
+            self.mark_foreign(&mut observation);
+            tracker.apply(&setting, &observation);
+            tracker.retain(|labels| checkpoint.allows(labels, observation.time));
+        }
+        effects.add_changes(self.rule.scope(), self.tracker.merge(tracker));
+    }
+
+    /// Applies the evaluations that were missed since the last result, and then the present one.
+    fn catch_up(
+        &mut self,
+        setting: &Setting<'_>,
+        past: Option<Steps>,
+        result: &RuleResult,
+        effects: &mut Effects,
+    ) {
+        let Some(evaluated) = self.evaluated() else {
+            return;
+        };
+        let times = past
+            .into_iter()
+            .flat_map(Steps::times)
+            .filter(|time| *time > evaluated);
+        let mut fired = BTreeMap::new();
+        for mut observation in
+            replay::observations(&result.past, times).chain([result.present.clone()])
+        {
+            let is_past = observation.time < result.present.time;
+            if is_past {
+                observation.gaps.clone_from(&result.present.gaps);
+                self.mark_foreign(&mut observation);
+            }
+            let changes = self.apply(
+                &Setting {
+                    is_past,
+                    ..*setting
+                },
+                &observation,
+            );
+            for alert in &changes {
+                if alert.state.is_firing() {
+                    fired
+                        .entry(alert.id.clone())
+                        .or_insert((Arc::clone(alert), observation.time));
+                } else if let Some((alert, fired)) = fired.remove(&alert.id) {
+                    effects.missed.push(MissedEpisode {
+                        rule: Arc::clone(&self.rule),
+                        alert,
+                        fired,
+                        ended: observation.time,
+                    });
+                }
+            }
+            effects.add_changes(self.rule.scope(), changes);
+        }
+    }
+}
