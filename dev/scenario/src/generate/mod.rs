@@ -6,8 +6,12 @@ mod rules;
 use crate::grammar::{Grammar, Kind, Metric};
 use crate::random::Random;
 use crate::{Function, Job, NODE_JOB, Receiver, Route, Scenario, Series};
+use std::collections::{BTreeMap, BTreeSet};
 
 const QUERIES: usize = 8;
+
+/// The seconds that a condensed scenario goes on after its last fault, besides the time for a message.
+const CONDENSED_END: u32 = 200;
 
 /// The time scale of a generated scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,6 +97,45 @@ impl Scenario {
         let grammar = grammar(&scenario, scale);
         scenario.queries = (0..QUERIES).map(|_| grammar.query(random).expr).collect();
         scenario
+    }
+
+    /// Returns the scenario without most of the time in which no fault begins or ends, unless some faults
+    /// would then be too close. It finds most of the same bugs in a third of the time.
+    #[must_use]
+    pub fn condensed(self) -> Scenario {
+        let edges = self.faults.iter().flat_map(|fault| [fault.at, fault.end()]);
+        let mut times = BTreeMap::from([(0, 0)]);
+        let (mut old, mut new) = (0, 0);
+        for edge in BTreeSet::from_iter(edges.filter(|edge| *edge < self.duration)) {
+            // The first pause lets alerts fire, and the remainders keep the phases varied.
+            let (least, spread) = if old == 0 { (350, 100) } else { (140, 20) };
+            new += if edge - old <= least + spread {
+                edge - old
+            } else {
+                least + edge % spread
+            };
+            old = edge;
+            times.insert(old, new);
+        }
+
+        let mut short = self.clone();
+        short.duration =
+            new + CONDENSED_END + 3 * self.interval + self.route.group_interval.min(60);
+        for fault in &mut short.faults {
+            let end = times.get(&fault.end());
+            fault.at = times[&fault.at];
+            fault.seconds = end.map_or(2 * short.duration, |end| end - fault.at);
+        }
+        for series in short.jobs.iter_mut().flat_map(|job| &mut job.series) {
+            series
+                .incidents
+                .retain(|incident| incident.at < short.duration);
+        }
+        if new > 0 && short.check_schedule().is_ok() {
+            short
+        } else {
+            self
+        }
     }
 }
 

@@ -76,6 +76,13 @@ pub(super) fn of(scenario: &Scenario, about: About<'_>, time: u32) -> BTreeSet<S
         ("node-out-of-reach", smallest_side < scenario.nodes),
         ("no-majority", 2 * smallest_side <= scenario.nodes),
         (
+            "lone-node-lost",
+            scenario
+                .faults
+                .iter()
+                .any(|fault| so_far.contains(&fault.at) && stops_lone_node(scenario, fault)),
+        ),
+        (
             "ever-failover",
             scenario
                 .faults_in(so_far.clone())
@@ -105,4 +112,25 @@ pub(super) fn of(scenario: &Scenario, about: About<'_>, time: u32) -> BTreeSet<S
         .iter()
         .map(|kind| kind.name().replace("join", "node-joins"));
     names.into_iter().map(String::from).chain(faults).collect()
+}
+
+/// Returns whether a node stops that could not reach any other, and is then erased or outlived by one. What only it
+/// has measured or sent is out of reach.
+fn stops_lone_node(scenario: &Scenario, fault: &crate::Fault) -> bool {
+    let (&[node], true) = (fault.kind.nodes(), fault.kind.stops_daemon()) else {
+        return false;
+    };
+    let hangs = |node, time| scenario.has_fault(node, NodeFault::HangingCalls, time);
+    let is_alone = |time| {
+        hangs(node, time)
+            || scenario
+                .side_of(node, time)
+                .iter()
+                .all(|other| *other == node || hangs(*other, time))
+    };
+    let last = fault.end().min(scenario.duration).saturating_sub(1);
+    (fault.at.saturating_sub(crate::oracle::FAILOVER)..fault.at).any(is_alone)
+        && scenario
+            .all_nodes()
+            .any(|other| scenario.is_running(other, last))
 }

@@ -19,6 +19,10 @@ pub(crate) struct Selection {
     /// Generate scenarios of 5 minutes, as for real daemons, instead of 65
     #[arg(long)]
     short: bool,
+
+    /// Shorten the quiet times between the faults of generated scenarios, to find bugs sooner
+    #[arg(long, conflicts_with = "short")]
+    condensed: bool,
     /// Save runs here and reuse them, to work on the oracle; empty it after changing the daemon
     #[arg(long, value_name = "DIRECTORY")]
     cache: Option<PathBuf>,
@@ -44,12 +48,23 @@ impl Case {
             scenario: Scenario::generate(seed, length),
         }
     }
+
+    fn condensed(self) -> Case {
+        Case {
+            name: format!("condensed {}", self.name),
+            arguments: format!("{} --condensed", self.arguments),
+            scenario: self.scenario.condensed(),
+        }
+    }
 }
 
 impl Selection {
     pub(crate) fn cases(&self) -> Result<Vec<Case>> {
         let seeds = self.seeds.iter().cloned().flatten();
         let mut cases = Vec::from_iter(seeds.map(|seed| Case::generated(seed, self.short)));
+        if self.condensed {
+            cases = cases.into_iter().map(Case::condensed).collect();
+        }
         for path in &self.files {
             let arguments = path.display().to_string();
             let text = std::fs::read_to_string(path)
