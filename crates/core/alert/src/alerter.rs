@@ -180,15 +180,14 @@ impl Alerter {
         let Circumstances {
             router,
             minority_since,
-            started,
             ..
         } = &mut self.circumstances;
 
         let is_minority = moment.is_minority();
         if let Some(since) = minority_since.filter(|_| !is_minority) {
             self.delivery.handle_rejoin();
-            // Only the others have the samples from the time in which this node was off.
-            if (since..moment.now).contains(&(*started + crate::active::WARM_UP)) {
+            // The others may have samples that the windows lack. A starting node's minority is too brief for that.
+            if moment.now - since >= crate::active::WARM_UP {
                 self.rules.iter_mut().for_each(ActiveRule::refill_windows);
             }
         }

@@ -21,8 +21,9 @@ pub(super) struct Sent {
     pub(super) flush: Option<Flush>,
     pub(super) alerts: usize,
     pub(super) bytes: usize,
-    /// The alerts that it lists as still firing, although another side of a partition may have resolved them.
-    pub(super) doubtful: Vec<String>,
+    /// The unchanged alerts whose entries must show it: because it leaves others out, and so is no reminder of the
+    /// whole group, or because another side of a partition may have resolved them.
+    pub(super) listed: Vec<String>,
 }
 
 /// Returns the message for a batch, unless it has only ends that the receiver does not want.
@@ -62,20 +63,17 @@ pub(super) fn compose(
         .map(|notified| alert_size(&notified.alert))
         .sum();
     let mut unchanged = Vec::new();
-    let mut doubtful = Vec::new();
-    // An origin that runs but cannot be asked has probably had the end sent by another node.
-    let certain = others
-        .iter()
-        .filter(|notice| !planner.links.is_failing(notice.episode.id.origin));
+    // Another node may already have sent the end of an alert whose evaluator is out of reach.
+    let is_certain = |notice: &&Notice| {
+        planner.is_observed(&notice.episode) && !planner.links.is_failing(notice.episode.id.origin)
+    };
+    let certain = others.iter().filter(is_certain);
     for notice in certain.take(room.saturating_sub(alerts.len())) {
         let alert = &notice.episode.alert;
         if bytes + alert_size(alert) > bytes_max {
             break;
         }
         bytes += alert_size(alert);
-        if !planner.is_observed(&notice.episode) || planner.view.minority_since.is_some() {
-            doubtful.push(alert.id.clone());
-        }
         let entry = planner.log.entry(planner.receiver, &alert.id);
         unchanged.push(notified(
             notice,
@@ -85,9 +83,12 @@ pub(super) fn compose(
     }
 
     let unlisted = others.len() - unchanged.len();
+    let must_record =
+        planner.view.minority_since.is_some() || !others.iter().all(|notice| is_certain(&notice));
+    let recorded = unchanged.iter().filter(|_| must_record);
     let sent = Sent {
         id,
-        doubtful,
+        listed: recorded.map(|listed| listed.alert.id.clone()).collect(),
         flush: route.group_interval.map(|_| Flush {
             group,
             time: planner.view.moment.wall,

@@ -321,7 +321,7 @@ impl Notifier {
 
         let sent = &attempt.message;
         for alert in sent
-            .doubtful
+            .listed
             .iter()
             .filter(|_| outcome == SendOutcome::Accepted)
         {

@@ -30,6 +30,8 @@ pub(super) struct Orphans {
 #[derive(Debug)]
 struct Orphan {
     since: Instant,
+    /// Whether a query has found it firing, which shows that its window can be read.
+    was_found: bool,
     /// The last scheduled evaluation that needs no query.
     tick: Timestamp,
     /// Since when a gap has held it open, and which.
@@ -51,6 +53,7 @@ impl Orphans {
             let tick = rule.tick(round.moment.wall);
             let mut orphan = previous.remove(&episode.id).unwrap_or(Orphan {
                 since: round.moment.now,
+                was_found: false,
                 tick,
                 held: None,
                 end: None,
@@ -120,6 +123,7 @@ impl Orphans {
             let held_since = orphan.held.take().map_or(now, |(since, _)| since);
             // The log can add a suffix to an ID.
             if firing.contains(episode.alert.id.split('-').next().unwrap_or_default()) {
+                orphan.was_found = true;
                 continue;
             }
 
@@ -135,7 +139,7 @@ impl Orphans {
                 .as_ref()
                 .is_some_and(|targets| !targets.contains(&rule.target_of(&labels)));
             // Without the past, the window has to fill again and `keep_firing_for` to run.
-            let wait = match (lacks_data, result.lacks_past) {
+            let wait = match (lacks_data && !orphan.was_found, result.lacks_past) {
                 (_, true) => rule.rule().keep_firing_for.get(),
                 (true, _) => rule.window().min(LOOKBACK),
                 _ => Default::default(),
