@@ -322,9 +322,14 @@ impl Targets {
         }
         self.is_querying = true;
 
-        // Two more intervals reach the evaluation at which the oldest timer began.
+        // Two more intervals reach the evaluation at which the oldest timer began. They also give an alert on another
+        // poller's last sample its real start, without which it would look like a new episode.
+        let reads_others = due
+            .iter()
+            .any(|(_, progress)| progress.by_query && progress.can_move);
         let memory = rule
             .memory()
+            .or(reads_others.then_some(std::time::Duration::ZERO))
             .filter(|_| is_takeover)
             .map(|memory| memory.saturating_add(2 * rule.interval()));
         let start = evaluated.max(now - HOLD_MAX) - memory.unwrap_or_default();

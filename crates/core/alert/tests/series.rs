@@ -489,6 +489,35 @@ fn moved_target_is_evaluated_before_its_first_sample_and_only_while_it_stays() {
 }
 
 #[test]
+fn alert_on_the_last_sample_of_another_poller_starts_before_the_takeover() {
+    let mut node = Node::with_rules("a = { when = 'x > 5', interval = '10s' }");
+    node.alerter.handle_placement(Placement {
+        taken: [("db".into(), "web".into())].into(),
+        ..Placement::default()
+    });
+    let request = node.next_query();
+    let past = request.past.expect("a replay");
+
+    let labels = [("instance", "db"), ("job", "web")];
+    let mut result = RuleResult::default();
+    result
+        .present
+        .when
+        .holds
+        .push(Element::new(labels.into(), Unit::None, 9.0));
+    result.past[0].holds.push(ResultSeries {
+        labels: labels
+            .map(|(name, value)| (name.to_string(), value.to_string()))
+            .into(),
+        unit: Unit::None,
+        points: past.times().map(|time| (time, 9.0)).collect(),
+    });
+    node.answer(&request, result);
+    node.run(1);
+    assert_eq!(node.firing()[0].since, past.start);
+}
+
+#[test]
 fn episode_between_two_results_is_not_lost() {
     let mut node = Node::with_rules("a = { when = 'sum(x) > 0' }");
     let slow = node.next_query();

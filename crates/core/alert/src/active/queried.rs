@@ -304,7 +304,7 @@ impl ActiveRule {
             .select(|progress| progress.is_in_query() && progress.by_query == by_query);
         let Some(steps) = request
             .past
-            .filter(|_| !targets.is_empty() && self.rule.memory().is_some())
+            .filter(|_| !targets.is_empty() && (by_query || self.rule.memory().is_some()))
         else {
             return;
         };
