@@ -2,6 +2,7 @@
 
 use crate::api::SourceState;
 use crate::discovery::{List, Mechanism, PINS_KEY};
+use crate::endings::RETENTION;
 use crate::env::Env;
 use crate::job::placement::{Access, Cluster, Hosts, Placement};
 use crate::job::{Job, Resolved, Target};
@@ -17,7 +18,7 @@ use peermon_targets::Summary;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
@@ -60,6 +61,8 @@ struct Scheduler {
     /// What the tasks were chosen from, or `None` after a change of `jobs`.
     cluster: Option<Cluster>,
     polls: BTreeMap<TargetId, Task<Arc<Runner>>>,
+    /// The scrape targets that have been removed, and until when rules and queries still see their last samples.
+    leaving: Vec<(Instant, Arc<Runner>)>,
     /// By the key of the mechanism.
     discoveries: BTreeMap<String, Task<Mechanism>>,
     /// The thread of all polls and discoveries.
@@ -108,6 +111,7 @@ impl Scheduler {
             added: None,
             cluster: None,
             polls: BTreeMap::new(),
+            leaving: Vec::new(),
             discoveries: BTreeMap::new(),
             pollers: Weak::new(),
             advertised: None,
@@ -132,6 +136,7 @@ impl Scheduler {
                 self.load().await;
             }
             self.assign().await;
+            self.leaving.retain(|(until, _)| Instant::now() < *until);
             self.report();
             sleep(PAUSE).await;
 
@@ -139,7 +144,9 @@ impl Scheduler {
                 .jobs
                 .values()
                 .any(|known| known.job.spec.nodes.is_some());
+            let next_end = self.leaving.iter().map(|(until, _)| *until).min();
             has_new_jobs = tokio::select! {
+                () = sleep_until(next_end.unwrap_or(self.started)), if next_end.is_some() => false,
                 Ok(()) = settings.changed() => true,
                 Ok(()) = config.changed() => true,
                 Ok(()) = lists.changed() => true,
@@ -251,16 +258,19 @@ impl Scheduler {
             (plan.polls.get(id)).is_none_or(|(_, new)| !new.is_same(old.env.spec()))
         };
         let mut stopped = self.stop(is_unwanted).await;
-        // The others end their series now, because a new target can have the same ones.
-        stopped.retain(|id, runner| {
-            if plan.elsewhere.contains(id) {
-                runner.env.buffer().hand_over();
-                self.removed.handle_handover(id.clone());
-            }
-            plan.polls.contains_key(id)
-        });
-
         plan.polls.retain(|id, _| !self.polls.contains_key(id));
+        for (id, runner) in stopped.extract_if(.., |id, _| !plan.polls.contains_key(id)) {
+            if plan.elsewhere.contains(&id) {
+                runner.env.buffer().hand_over();
+                self.removed.handle_handover(id);
+            } else if runner.env.spec().scrape.is_some() {
+                // As in Prometheus, every rule gets to evaluate the last scrape.
+                let until = Instant::now() + runner.env.spec().interval.min(RETENTION);
+                self.leaving.push((until, runner));
+            }
+        }
+        self.make_room(&plan);
+
         let is_joining = cx.host.table().nodes.iter().any(|node| node.awaited);
         let added = self.added.replace(BTreeSet::new()).unwrap_or_default();
         for ((id, (target, spec)), index) in plan.polls.into_iter().zip(0..) {
@@ -295,6 +305,19 @@ impl Scheduler {
                 .map(|task| instance_and_job(&task.subject.target))
                 .collect(),
         );
+    }
+
+    /// Ends the series of removed targets now, if one that is about to start can have the same ones.
+    fn make_room(&mut self, plan: &Plan) {
+        let starting = plan.polls.values();
+        let instances = BTreeSet::from_iter(starting.clone().map(|(target, _)| target.instance()));
+        let may_have_any = starting.clone().any(|(_, spec)| spec.may_scrape_others());
+        self.leaving.retain(|(_, old)| {
+            instances.is_empty()
+                || !(may_have_any
+                    || old.env.spec().may_scrape_others()
+                    || instances.contains(&old.target.instance()))
+        });
     }
 
     /// Places all targets, and ends those that were removed before this node could take them over.

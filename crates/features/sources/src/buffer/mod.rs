@@ -391,10 +391,18 @@ impl Buffer {
     pub(crate) fn withdraw(&mut self, bus: &Bus) {
         // The next poller may already have samples. Those must not be older than the end, which
         // therefore comes directly after this node's last sample.
-        let time = (!self.is_handed_over).then(|| peermon_runtime::now() - table::RESOLUTION);
+        let time = (!self.is_handed_over).then(|| self.end_time());
         self.series.withdraw(bus, time);
         self.reports.withdraw(bus, time);
         self.targets.clear();
+    }
+
+    /// Returns the present time, or that of the first scrape that was left out.
+    fn end_time(&self) -> Timestamp {
+        let now = peermon_runtime::now() - table::RESOLUTION;
+        let last = self.last_polls().map(|poll| poll.time).max();
+        last.filter(|_| self.spec.scrape.is_some())
+            .map_or(now, |last| now.min(last + self.spec.interval))
     }
 
     fn update_targets(&mut self, time: Timestamp, ttl: Duration, error: Option<&str>) {
