@@ -403,16 +403,15 @@ impl<'a> NodeStorage<'a> {
         let end = *need.times.end();
         let imported = imported::take(&mut recordings);
         let is_orphan = self.lost.is_orphan(recordings.keys());
-        for (recorder, data) in &mut recordings {
-            self.lost.end_partial_copy(recorder, data);
-        }
+        let lost_at = self.lost.recorder_lost_at(&recordings);
         let mut data = match recordings.is_empty() {
             true => TieredSeries::new(Arc::clone(&imported.as_ref()?.series)),
             false => runs::combine(recordings, targets),
         };
         if need.latest != Latest::Only {
-            data = self.lost.complete(up_to(data, end), &need.times, is_orphan);
             data = runs::end_abandoned_alerts(data, now().as_millis().min(end));
+            self.lost.end_partial_result(&mut data, lost_at);
+            data = self.lost.complete(up_to(data, end), &need.times, is_orphan);
         }
 
         let Some(imported) = imported else {

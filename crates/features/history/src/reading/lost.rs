@@ -1,13 +1,15 @@
 //! Shows a member that is down or stopped as Prometheus shows a target that it cannot scrape: its series end,
 //! and `up` is 0. The member could not record either itself.
 
-use super::runs::Recorder;
+use super::runs::{Recorder, Recordings};
 use super::series::{HOUR, MINUTE};
 use crate::recording::holdings::is_result;
 
 use peermon_model::float::STALE;
 use peermon_model::names::{JOB, NODE_JOB, UP, UP_INTERVAL};
-use peermon_model::{Kind, MemberState, Series, SeriesId, SeriesKey, Snapshot, Timestamp, Unit};
+use peermon_model::{
+    Kind, MemberState, NodeEntry, Series, SeriesId, SeriesKey, Snapshot, Timestamp, Unit,
+};
 use peermon_promql::{LOOKBACK, Millis};
 
 use peermon_storage::TieredSeries;
@@ -38,21 +40,23 @@ impl Lost {
     pub(super) fn new(table: Arc<Snapshot>, instances: &BTreeSet<String>, now: Timestamp) -> Lost {
         let nodes = table.nodes.iter();
         let nodes = nodes.filter(|node| instances.contains(node.record.name.as_str()));
-        let (down, others): (Vec<_>, Vec<_>) =
-            nodes.partition(|n| matches!(n.state, MemberState::Down | MemberState::Left));
+        // A reinstalled machine has the name of its former self, and replaces it.
+        let is_lost =
+            |node: &NodeEntry| matches!(node.state, MemberState::Down | MemberState::Left);
+        let mut nodes = Vec::from_iter(nodes);
+        nodes.sort_by_key(|node| (node.record.name.as_str(), is_lost(node), node.in_state));
+        nodes.dedup_by_key(|node| node.record.name.as_str());
 
         let mut since = BTreeMap::new();
         let mut without_up = BTreeSet::new();
-        for node in down {
+        for node in nodes.into_iter().filter(|node| is_lost(node)) {
             if node.is_retired() || node.awaited {
                 without_up.insert(node.record.name.to_string());
             }
-            let time = now - node.in_state;
-            since.insert(node.record.name.to_string(), time.as_millis());
-        }
-        // A reinstalled machine has the name of its former self.
-        for node in others {
-            since.remove(node.record.name.as_str());
+            since.insert(
+                node.record.name.to_string(),
+                (now - node.in_state).as_millis(),
+            );
         }
         Lost {
             since,
@@ -79,22 +83,37 @@ impl Lost {
         !self.since.is_empty() && nodes.all(|node| !node.state.is_live())
     }
 
-    /// Ends the result of a rule on a lost node where its copy does, if the node went on running. What follows is
-    /// unknown, so the last value must not stand for it.
-    pub(super) fn end_partial_copy(&self, recorder: &Recorder, data: &mut TieredSeries) {
-        let node = recorder.node().and_then(|id| self.table.node(id));
-        if let (Some(node), [.., (before, _), (last, value)]) = (node, &data.samples[..])
-            && !node.state.is_live()
-            && !value.is_nan()
-            && is_result(&data.series)
-        {
-            let next = last + (last - before);
+    /// Returns when the node with the latest of some `recordings` was lost, if it was.
+    pub(super) fn recorder_lost_at(&self, recordings: &Recordings) -> Option<Millis> {
+        let (recorder, _) = recordings
+            .iter()
+            .max_by_key(|(_, data)| data.samples.last().map(|(time, _)| *time))?;
+        let node = self.table.node(recorder.node()?)?;
+        (!node.state.is_live()).then(|| self.now - node.in_state.as_millis() as Millis)
+    }
+
+    /// Ends the result of a rule wherever it pauses, and if it stops long before its recorder was `lost_at`.
+    /// A lost node may have the results from then, so the last value must not stand for them.
+    pub(super) fn end_partial_result(&self, data: &mut TieredSeries, lost_at: Option<Millis>) {
+        if !is_result(&data.series) || self.table.nodes.iter().all(|node| node.state.is_live()) {
+            return;
+        }
+
+        let time = |index: usize| data.samples.get(index).map(|(time, _)| *time);
+        let mut ends = Vec::new();
+        for (index, &(last, value)) in data.samples.iter().enumerate().skip(1) {
+            let before = last - data.samples[index - 1].0;
+            let after = time(index + 2)
+                .zip(time(index + 1))
+                .map_or(0, |(b, a)| b - a);
             // A new evaluator's first two samples can be closer than the default interval of a rule.
-            if self.now - node.in_state.as_millis() as Millis > next.max(last + MINUTE) + OUTAGE_MIN
-            {
-                data.push(0, Bucket::sample(next, STALE));
+            let overdue = last + before.max(after).max(MINUTE) + OUTAGE_MIN;
+            if !value.is_nan() && time(index + 1).or(lost_at) > Some(overdue) {
+                ends.push((last + before, STALE));
             }
         }
+        data.samples.extend(ends);
+        data.samples.sort_by_key(|(time, _)| *time);
     }
 
     /// Adds what a member could not record about its own series while it was not running.
