@@ -902,6 +902,7 @@ export interface Alert {
     [k: string]: string;
   };
   evidence: AlertEvidence;
+  for?: number;
   id: string;
   labels: {
     [k: string]: string;

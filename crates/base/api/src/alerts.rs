@@ -57,6 +57,9 @@ pub struct Alert {
     pub producer: Option<peermon_model::Principal>,
     /// When the condition became true, in Unix seconds.
     pub since: Timestamp,
+    /// The rule's `for`, in seconds.
+    #[serde(default, rename = "for")]
+    pub hold: f64,
     /// What is wrong, in one line.
     pub message: String,
     /// What to check.
@@ -78,6 +81,11 @@ pub struct Alert {
 }
 
 impl Alert {
+    /// Returns the end of its `for`, which Prometheus gives to Alertmanager as `startsAt`.
+    pub fn starts_at(&self) -> Timestamp {
+        Timestamp::from_seconds(self.since.as_seconds() + self.hold)
+    }
+
     /// Returns the labels before external labels and relabelling, as Prometheus lists them.
     pub fn rule_labels(&self) -> BTreeMap<String, String> {
         let mut labels = self.labels.clone();

@@ -160,6 +160,7 @@ pub(crate) fn alert(setting: &Setting<'_>, occurrence: Occurrence<'_>) -> Alert 
         name: rule.alert_name().into(),
         node: instance.into(),
         severity: rule.rule().severity,
+        hold: rule.rule().hold.get().as_secs_f64(),
         labels: alert_labels(
             rule,
             &expander.series,

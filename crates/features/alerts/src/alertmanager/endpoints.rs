@@ -276,7 +276,7 @@ fn describe_alert(router: &Router, alert: &Alert) -> Value {
     json!({
         "labels": alert.labels,
         "annotations": annotations,
-        "startsAt": format_time(alert.since),
+        "startsAt": format_time(alert.starts_at().min(now())),
         "updatedAt": format_time(now()),
         "endsAt": format_time(now() + VALIDITY),
         "generatorURL": alert.link.as_deref().unwrap_or_default(),

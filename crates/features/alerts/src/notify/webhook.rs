@@ -106,7 +106,7 @@ fn alert_data(message: &Message, NotifiedAlert { alert, end, .. }: &NotifiedAler
     AlertData {
         labels: valid_names(&alert.labels),
         annotations,
-        start: alert.since.min(end.unwrap_or(message.time)),
+        start: alert.starts_at().min(end.unwrap_or(message.time)),
         end,
         generator_url: message.link(alert),
         fingerprint: alert.id.clone(),
