@@ -10,7 +10,7 @@ use peermon_api::query::ResultSeries;
 use peermon_model::names::{INSTANCE, JOB, NO_INSTANCE, NODE_JOB};
 use peermon_model::{LabelSet, NodeEntry, Selector, Timestamp};
 use peermon_targets::Holdings;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long a gap holds an alert open. A reboot takes less, and a node that is gone must not hide a recovery.
@@ -54,6 +54,8 @@ pub struct Inputs {
     pub copied: BTreeSet<String>,
     /// The others of which a copy reaches into the rule's window.
     pub partly_copied: BTreeSet<String>,
+    /// If some node has no copy, the time of the latest poll of each of the request's instances.
+    pub polls: BTreeMap<String, Timestamp>,
 }
 
 /// The series of one instance and job.
@@ -254,6 +256,13 @@ impl Search<'_> {
             && !self.setting.rule.is_per_instance()
         {
             gaps.extend(self.of_running(node).filter(|gap| gap.instance.is_none()));
+        }
+        if !has_copy && self.request.time.since(stopped) < LOOKBACK {
+            let named = self.request.instances.iter().flatten();
+            let unscraped = named.filter(|instance| {
+                held.may_contain(instance) && inputs.polls.get(*instance) < Some(&stopped)
+            });
+            gaps.extend(unscraped.map(|instance| Gap::new(name, instance, "", down)));
         }
         if !has_window && self.request.time.since(stopped) < self.request.reach {
             let named = self.request.instances.iter().flatten().map(String::as_str);

@@ -234,6 +234,19 @@ impl<'a> Queries<'a> {
         let earliest = steps.start - steps.step * steps.count - self.request.reach;
         inputs.partly_copied =
             copied_nodes(self.cx, &(unanswered - &inputs.copied), earliest).await?;
+
+        if inputs.copied != *unanswered && self.request.instances.is_some() {
+            let up = self.limit(&Selector::named(UP)).to_promql();
+            let polls = self
+                .evaluate(format!("max by (instance) (timestamp({up}))"), None)
+                .await?;
+            for poll in elements(polls) {
+                let instance = poll.labels.get(INSTANCE).unwrap_or_default();
+                inputs
+                    .polls
+                    .insert(instance.into(), Timestamp::from_seconds(poll.value));
+            }
+        }
         Ok(inputs)
     }
 
