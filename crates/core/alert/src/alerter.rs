@@ -279,11 +279,14 @@ impl Alerter {
         self.follow_name_and_clock(moment);
         let uptime = moment.now - self.circumstances.started;
         let round = self.rules.round(moment, uptime);
-        match request.episodes.is_empty() {
-            true => self.rules.handle_evaluation(&round, request, result),
-            false => self
-                .delivery
-                .handle_evaluation(&round, request, result.ok()),
+        if request.episodes.is_empty() {
+            return self.rules.handle_evaluation(&round, request, result);
+        }
+        let unclaimed = self
+            .delivery
+            .handle_evaluation(&round, request, result.ok());
+        if let Some(rule) = self.rules.find(&request.rule) {
+            rule.take_unclaimed(unclaimed);
         }
     }
 

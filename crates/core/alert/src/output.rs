@@ -141,9 +141,13 @@ impl WrittenAlerts {
         recording.coverage = coverage();
         recording.previous = self.take_previous(rule, &recording.coverage);
         self.previous = None;
-        let elements = alerts.map(|alert| alert_series(alert));
-        recording.elements = elements
-            .filter(|element| recording.coverage.includes(rule, &element.labels))
+        // The past can make a pending alert fire, but cannot change one that does.
+        recording.elements = alerts
+            .map(|alert| (alert.state.is_firing(), alert_series(alert)))
+            .filter(|(is_firing, element)| {
+                *is_firing || recording.coverage.includes(rule, &element.labels)
+            })
+            .map(|(_, element)| element)
             .collect();
         Some(recording)
     }

@@ -348,6 +348,15 @@ impl ActiveRule {
         }
     }
 
+    /// Takes targets that have alerts and no evaluator. Any node that begins to poll one replaces this one.
+    pub(crate) fn take_unclaimed(&mut self, targets: BTreeSet<Target>) {
+        for target in targets {
+            if self.targets.get(&target).is_none() {
+                self.targets.take(target, true);
+            }
+        }
+    }
+
     /// Computes afresh the state of the targets that can move, after a time in which this node could not follow them.
     pub(crate) fn take_again(&mut self, now: Timestamp, effects: &mut Effects) {
         let targets = self.targets.select(|progress| progress.can_move);

@@ -51,6 +51,7 @@ use crate::query::{EvaluateRule, RuleResult};
 use crate::routing::{Inhibitions, Router, receiver_of};
 use crate::rule::Scope;
 use crate::rules::Rules;
+use crate::targets::Target;
 use closing::{Closer, Evidence};
 use leases::Leases;
 use notifier::{Notifier, Shared};
@@ -157,16 +158,16 @@ impl Delivery {
         self.next_round = Instant::ZERO;
     }
 
-    /// Takes the result of a query for episodes without an evaluator.
+    /// Takes the result of a query for episodes without an evaluator. Returns the targets that this node is to take.
     pub(crate) fn handle_evaluation(
         &mut self,
         round: &Round<'_>,
         request: &EvaluateRule,
         result: Option<RuleResult>,
-    ) {
+    ) -> BTreeSet<Target> {
         self.closer
             .orphans
-            .handle_result(round, &self.log, request, result);
+            .handle_result(round, &self.log, request, result)
     }
 
     pub(crate) fn handle_receiver_change(&mut self, receiver: &str) {

@@ -3,6 +3,7 @@
 //! The state of an alert follows from its rule and the samples, so a sender need not find out which node
 //! has taken over. It runs the query itself, until that ends the episode or another node reports the alert.
 
+use crate::Scope;
 use crate::active::Round;
 use crate::describe::Cause;
 use crate::episode::{Episode, EpisodeId};
@@ -13,6 +14,7 @@ use crate::query::{EvaluateRule, RuleResult, Steps};
 use crate::replay;
 use crate::rule::CompiledRule;
 use crate::setting::Setting;
+use crate::targets::Target;
 use crate::tracker::Tracker;
 use peermon_model::names::NO_INSTANCE;
 use peermon_model::{Instant, LabelSet, Timestamp};
@@ -87,18 +89,20 @@ impl Orphans {
         self.all.get(id)?.held.as_ref().map(|(_, reason)| reason)
     }
 
-    /// Takes the result of a query, which is `None` on failure.
+    /// Takes the result of a query, which is `None` on failure. Returns the targets whose alerts go on firing
+    /// without an evaluator, as when a window outlasts a removed target.
     pub(super) fn handle_result(
         &mut self,
         round: &Round<'_>,
         log: &Log,
         request: &EvaluateRule,
         result: Option<RuleResult>,
-    ) {
+    ) -> BTreeSet<Target> {
         let rule = &*request.rule;
         self.busy.remove(rule.name());
+        let mut unclaimed = BTreeSet::new();
         let Some(mut result) = result else {
-            return;
+            return unclaimed;
         };
         let setting = Setting {
             is_past: true,
@@ -121,13 +125,19 @@ impl Orphans {
                 continue;
             };
             let held_since = orphan.held.take().map_or(now, |(since, _)| since);
+            let labels = LabelSet::from(episode.alert.rule_labels());
             // The log can add a suffix to an ID.
             if firing.contains(episode.alert.id.split('-').next().unwrap_or_default()) {
+                if orphan.was_found
+                    && rule.scope() == Scope::Local
+                    && result.present.gaps.is_empty()
+                {
+                    unclaimed.insert(rule.target_of(&labels));
+                }
                 orphan.was_found = true;
                 continue;
             }
 
-            let labels = LabelSet::from(episode.alert.rule_labels());
             let gaps = Vec::from_iter(
                 result
                     .present
@@ -160,6 +170,7 @@ impl Orphans {
                 orphan.end = Some((request.time, cause));
             }
         }
+        unclaimed
     }
 }
 

@@ -827,7 +827,7 @@ impl Tracked {
         }
     }
 
-    /// Returns whether the alert was restored, and its data may still arrive.
+    /// Returns whether the alert was restored while its condition held, and its data may still arrive.
     fn awaits_data(&self, setting: &Setting<'_>, verdict: &Verdict) -> bool {
         let grace = match (verdict.reading, setting.rule.scope()) {
             (Reading::Unknown, Scope::Members) => RESTORE_GRACE_MEMBER,
@@ -840,7 +840,8 @@ impl Tracked {
         };
         let now = setting.moment.wall;
         let grace_polled = RESTORE_GRACE_POLLED + setting.rule.window();
-        (self.restored).is_some_and(|time| now < time + grace)
+        self.lifecycle.holds_since().is_some()
+            && self.restored.is_some_and(|time| now < time + grace)
             && self.polled.is_none_or(|time| now < time + grace_polled)
     }
 
