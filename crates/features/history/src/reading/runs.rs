@@ -432,7 +432,7 @@ fn stretches(
             }
             last => {
                 let is_first_poll =
-                    (has_gap || last.is_none()) && width == 0 && finding == Finding::Success;
+                    (has_gap || last.is_none()) && width == 0 && finding != Finding::End;
                 if let Some(last) = last {
                     last.next = Some(bucket.first_time);
                 }
@@ -645,6 +645,12 @@ pub(super) mod tests {
                 Some(peermon_model::Principal::Rule("sum".into()));
         }
         assert_eq!(format(&combine(series, &Vec::from_iter(&runs))), "10=7");
+    }
+
+    #[test]
+    fn repeated_poll_of_a_dead_target_does_not_hide_the_regular_one() {
+        let up = ["22=0 30=0 40=0", "0=0 10=0 20=0"];
+        check(&up, &up, "0=0 10=0 20=0 30=0 40=0");
     }
 
     #[test]
