@@ -43,10 +43,11 @@ pub struct Ranges {
 }
 
 /// Returns the shortest time between the evaluations of an alerting rule, in whole seconds. A rule
-/// about a node's own series follows their samples, of which history has at most one per second.
+/// without an `interval` follows a node's own samples, of which history has at most one per second.
 pub fn interval(rule: &CompiledRule) -> Duration {
     let interval = match rule.scope() {
         Scope::Cluster => rule.interval(),
+        Scope::Local if rule.rule().interval.is_some() => rule.interval(),
         Scope::Local | Scope::Members => rule.data_pause(),
     };
     Duration::from_secs(interval.as_secs().max(1))
