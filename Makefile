@@ -159,7 +159,9 @@ part-packages part-recipes: PART_ENV = PACKAGED_BINARY="$(RELEASE_BINARY)"
 part-upgrade: PART_ENV = NEXT_PEERMON="$$(dev/xtask/next-version.sh)"
 part-soak: PART_ENV = SOAK_PEERMON="$(RELEASE_BINARY)" SOAK_DURATION="$(DURATION)" SOAK_SEED="$(SEED)" SOAK_NODES="$(or $(NODES),8)"
 part-fuzz: fuzz
+# These seeds have each shown a fault that is now fixed.
 part-scenarios: simulate
+	@"$(TARGET)/simulate/peermon-simulate" run --condensed --seeds 624,842,843,1015,1042,1098,1122,1208,1209,1218
 
 part-builds: check-rustdoc check-features $(RELEASE_BUILD) test-build
 	@PANIC_PEERMON="$(RELEASE_BINARY)" $(XTASK) test basic sources::panics

@@ -5,7 +5,7 @@ use crate::eval::Evaluator;
 use crate::parse::{parse, syntax_with_hint, whole_selector};
 use crate::{Answer, Budget, Error, Grid, Plan, Read, Storage, ValueType, plan, reads};
 use peermon_model::Selector;
-use peermon_model::names::{INSTANCE, JOB, aliases, resolve_alias};
+use peermon_model::names::{INSTANCE, aliases, resolve_alias};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::fmt;
@@ -108,9 +108,9 @@ impl Query {
         plan::is_per_label(&self.expr, INSTANCE)
     }
 
-    /// Returns the same as [`Query::is_per_instance`] for the label `job`.
-    pub fn is_per_job(&self) -> bool {
-        plan::is_per_label(&self.expr, JOB)
+    /// Returns the same as [`Query::is_per_instance`] for another label.
+    pub fn is_per_label(&self, label: &str) -> bool {
+        plan::is_per_label(&self.expr, label)
     }
 
     /// Returns whether each series of the result depends on only one selected series.

@@ -23,9 +23,8 @@ pub(crate) const LOOKBACK: Duration = Duration::from_millis(peermon_promql::LOOK
 pub struct Gap {
     /// The node that has it, or else the target.
     pub(crate) name: String,
-    /// The instance and the job of its series, if they are known.
-    instance: Option<String>,
-    job: Option<String>,
+    /// What is known of the labels of its series.
+    labels: LabelSet,
     pub(crate) cause: GapCause,
     /// Whether the result still has the last values of a node that is down.
     pub(crate) has_last_values: bool,
@@ -48,7 +47,8 @@ pub(crate) enum GapCause {
 /// What a rule has selected since some nodes stopped answering.
 #[derive(Clone, Debug, Default)]
 pub struct Inputs {
-    /// For each of the rule's selectors, the time of the latest sample by instance and job, at each step.
+    /// For each of the rule's selectors, the time of the latest sample at each step, by instance, job and the labels
+    /// that keep results apart.
     pub latest: Vec<Vec<ResultSeries>>,
     /// The names of the nodes that are down, and of whose history a copy can be read.
     pub copied: BTreeSet<String>,
@@ -58,8 +58,9 @@ pub struct Inputs {
     pub polls: BTreeMap<String, Timestamp>,
 }
 
-/// The series of one instance and job.
+/// The series of one instance, job and group of results.
 struct Input<'a> {
+    labels: &'a BTreeMap<String, String>,
     instance: &'a str,
     job: &'a str,
     last_sample: Timestamp,
@@ -75,25 +76,23 @@ impl Inputs {
 impl Gap {
     /// Returns whether a result with these labels can depend on the missing data.
     pub(crate) fn affects(&self, labels: &LabelSet) -> bool {
-        [(INSTANCE, &self.instance), (JOB, &self.job)]
+        self.labels
             .iter()
-            .all(|(name, own)| {
-                labels
-                    .get(name)
-                    .zip(own.as_deref())
-                    .is_none_or(|(value, own)| value == own)
-            })
+            .all(|(name, own)| labels.get(name).is_none_or(|value| value == own))
     }
 
     pub(crate) fn is_about(&self, instance: &str) -> bool {
-        self.instance.as_ref().is_none_or(|own| own == instance)
+        self.labels.get(INSTANCE).is_none_or(|own| own == instance)
     }
 
     fn new(name: &str, instance: &str, job: &str, cause: GapCause) -> Gap {
+        let known = [
+            (instance != NO_INSTANCE).then_some((INSTANCE, instance)),
+            (!job.is_empty()).then_some((JOB, job)),
+        ];
         Gap {
             name: name.into(),
-            instance: (instance != NO_INSTANCE).then(|| instance.into()),
-            job: (!job.is_empty()).then(|| job.into()),
+            labels: known.into_iter().flatten().collect(),
             cause,
             has_last_values: false,
             is_in_window: false,
@@ -157,6 +156,7 @@ impl<'a> Input<'a> {
     fn new(series: &'a ResultSeries) -> Option<Input<'a>> {
         let (step, seconds) = *series.points.last()?;
         Some(Input {
+            labels: &series.labels,
             instance: series
                 .labels
                 .get(INSTANCE)
@@ -255,12 +255,21 @@ impl Search<'_> {
             && self.request.time.since(stopped) < self.setting.rule.interval()
             && !self.setting.rule.is_per_instance()
         {
-            gaps.extend(self.of_running(node).filter(|gap| gap.instance.is_none()));
+            gaps.extend(
+                self.of_running(node)
+                    .filter(|gap| gap.labels.get(INSTANCE).is_none()),
+            );
         }
         if !has_copy && self.request.time.since(stopped) < LOOKBACK {
             let named = self.request.instances.iter().flatten();
             let unscraped = named.filter(|instance| {
-                held.may_contain(instance) && inputs.polls.get(*instance) < Some(&stopped)
+                *instance != NO_INSTANCE
+                    && held.may_contain(instance)
+                    && inputs.polls.get(*instance) < Some(&stopped)
+                    && !self
+                        .inputs
+                        .iter()
+                        .any(|input| input.instance == *instance && input.last_sample > stopped)
             });
             gaps.extend(unscraped.map(|instance| Gap::new(name, instance, "", down)));
         }
@@ -299,6 +308,7 @@ impl Search<'_> {
                 })
             };
             gaps.extend(cause.map(|cause| Gap {
+                labels: input.labels.into(),
                 has_last_values: has_value,
                 is_only_input: has_value
                     && !has_copy

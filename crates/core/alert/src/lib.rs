@@ -13,6 +13,7 @@ mod checkpoint;
 mod clock;
 mod config;
 mod delivery;
+mod dependence;
 mod describe;
 mod drain;
 mod episode;

@@ -5,7 +5,7 @@ use crate::observation::Condition;
 use crate::targets::Target;
 use crate::{members, template};
 use peermon_model::names::{self, INSTANCE, JOB, NO_INSTANCE, NODE_JOB, PUSHED_BY, UP};
-use peermon_model::{LabelSet, Selector, Timestamp};
+use peermon_model::{LabelSet, Selector};
 use peermon_promql::{Buffer, Query, ValueType};
 use std::fmt;
 use std::time::Duration;
@@ -117,7 +117,7 @@ impl CompiledRule {
             .selectors()
             .any(|selector| selector.name().is_none());
         compiled.keeps_names = keeps_names;
-        let is_per_job = compiled.queries().all(Query::is_per_job);
+        let is_per_job = compiled.is_per_label(JOB);
         compiled.is_per_job = is_per_job && !rule.labels.contains_key(JOB);
         let first = compiled.when.query.selectors();
         let is_per_series = compiled
@@ -207,6 +207,11 @@ impl CompiledRule {
         self.queries().all(Query::is_per_instance)
     }
 
+    /// Returns whether each result depends only on the series that have its value of `label`.
+    pub fn is_per_label(&self, label: &str) -> bool {
+        self.queries().all(|query| query.is_per_label(label))
+    }
+
     /// Returns whether each alert depends on only one series.
     pub(crate) fn is_per_series(&self) -> bool {
         self.is_per_series
@@ -269,11 +274,6 @@ impl CompiledRule {
             false => QUERY_INTERVAL.max(self.data_pause()),
         };
         self.rule.interval.map_or(default, crate::Seconds::get)
-    }
-
-    /// Returns the last scheduled evaluation up to `time`. It is the same on every node.
-    pub(crate) fn tick(&self, time: Timestamp) -> Timestamp {
-        crate::query::round_down(time, self.interval())
     }
 
     /// Returns the least time between evaluations that new samples cause, in whole seconds.

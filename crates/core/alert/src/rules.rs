@@ -75,6 +75,7 @@ pub(crate) struct Rules {
 struct Route {
     series: Arc<Series>,
     latest: Timestamp,
+    value: f64,
     /// The indices of the rules that select the series, or `None` after the rules changed.
     readers: Option<Box<[usize]>>,
 }
@@ -161,7 +162,9 @@ impl Rules {
             },
             host_targets: policy.host_targets.clone(),
             rule_times: policy.rule_times.clone(),
-            reaches: self.reaches(),
+            dependences: crate::dependence::of_rules(&Vec::from_iter(
+                self.rules.iter().map(|active| &**active.rule()),
+            )),
         });
         if has_new_targets {
             self.reroute();
@@ -206,14 +209,18 @@ impl Rules {
         since.map_or(node.in_state, |since| node.in_state.max(now - *since))
     }
 
-    /// Returns when each instance was last polled, as far as rules read that. Of several targets with
-    /// one instance, the earliest counts.
-    pub(crate) fn last_polls(&self) -> BTreeMap<&str, Timestamp> {
+    /// Returns when each instance was last polled and whether it was down, as far as rules read that. Of several
+    /// targets with one instance, the earliest time and any failure count.
+    pub(crate) fn last_polls(&self) -> BTreeMap<&str, (Timestamp, bool)> {
         let mut polls = BTreeMap::new();
-        for Route { series, latest, .. } in self.routes.values() {
-            if REACHABILITY.contains(&series.key.metric.as_str()) {
-                let time = polls.entry(series.key.target.as_str()).or_insert(*latest);
-                *time = (*time).min(*latest);
+        for route in self.routes.values() {
+            let key = &route.series.key;
+            if REACHABILITY.contains(&key.metric.as_str()) {
+                let (time, is_down) = polls
+                    .entry(key.target.as_str())
+                    .or_insert((route.latest, false));
+                *time = route.latest.min(*time);
+                *is_down |= route.value == 0.0;
             }
         }
         polls
@@ -260,6 +267,7 @@ impl Rules {
         let route = self.routes.entry(point.series.id).or_insert_with(|| Route {
             series: Arc::clone(&point.series),
             latest: point.time,
+            value: point.value,
             readers: None,
         });
         // A consumer that starts from the latest samples can then receive older, queued ones.
@@ -267,6 +275,7 @@ impl Rules {
             return false;
         }
         route.latest = point.time;
+        route.value = point.value;
 
         if let Some(readers) = &route.readers {
             for index in readers {
@@ -420,27 +429,6 @@ impl Rules {
             Scope::Members => is_holder,
             Scope::Cluster => ranked.first().is_none_or(|id| *id == me),
         });
-    }
-
-    /// Returns the longest window of each rule and of the recording rules that it depends on.
-    fn reaches(&self) -> BTreeMap<String, Duration> {
-        let rules = || self.rules.iter().map(ActiveRule::rule);
-        let mut reaches = BTreeMap::new();
-        // The longest windows come first, so each rule is visited once.
-        let mut pending = Vec::from_iter(rules().map(|rule| (rule, rule.window())));
-        pending.sort_by_key(|(_, window)| *window);
-        while let Some((rule, window)) = pending.pop() {
-            if reaches.contains_key(rule.name()) {
-                continue;
-            }
-            reaches.insert(rule.name().to_string(), window);
-            if let Some(metric) = &rule.rule().record {
-                let readers =
-                    rules().filter(|other| other.selectors().any(|one| one.matches_name(metric)));
-                pending.extend(readers.map(|reader| (reader, window)));
-            }
-        }
-        reaches
     }
 
     /// Makes the rules choose their series again.

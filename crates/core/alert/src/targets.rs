@@ -76,7 +76,7 @@ pub(crate) struct Progress {
     is_certain: bool,
     /// Whether queries evaluate it, and not the node's own samples.
     pub(crate) by_query: bool,
-    /// The time of the last result that a query has given, and that of the last query.
+    /// The time of the last result that a query has given, and the scheduled time that was due at the last query.
     pub(crate) evaluated: Timestamp,
     asked: Option<Timestamp>,
     is_in_query: bool,
@@ -274,6 +274,7 @@ impl Targets {
         &mut self,
         setting: &Setting<'_>,
         rule: &Arc<CompiledRule>,
+        tick: Timestamp,
     ) -> Option<EvaluateRule> {
         self.has_work = self.has_work
             && self
@@ -285,7 +286,7 @@ impl Targets {
         }
 
         let now = setting.moment.wall.whole_millis();
-        let tick = rule.tick(now);
+
         let is_takeover = self
             .all
             .values()
@@ -297,7 +298,7 @@ impl Targets {
                     && !progress.is_waiting()
                     && progress
                         .asked
-                        .map_or(progress.is_certain, |asked| rule.tick(asked) != tick)
+                        .map_or(progress.is_certain, |asked| asked != tick)
             }
         };
         let mut due = Vec::from_iter(self.all.iter_mut().filter(|(_, progress)| is_due(progress)));
@@ -314,11 +315,14 @@ impl Targets {
                 }
             })
             .min()?;
-        let is_scheduled = !is_takeover && due.iter().all(|(_, progress)| progress.asked.is_some());
+        let is_scheduled = !is_takeover
+            && due
+                .iter()
+                .all(|(_, progress)| progress.asked.is_some() && progress.evaluated < tick);
         let time = if is_scheduled { tick } else { now };
         for (_, progress) in &mut due {
             progress.is_in_query = true;
-            progress.asked = Some(time);
+            progress.asked = Some(tick);
         }
         self.is_querying = true;
 

@@ -2,6 +2,7 @@
 
 use crate::recording;
 use futures_util::StreamExt;
+use peermon_alert::Scope;
 use peermon_alert::replay::Ranges;
 use peermon_alert::{
     CompiledRule, Condition, Element, EvaluateRule, FillWindows, Inputs, Outcome, RuleResult,
@@ -111,7 +112,7 @@ pub(crate) async fn observe(
     });
 
     if let Some(steps) = request.input_steps(&table, &result) {
-        let inputs = queries.inputs(steps, &result.unanswered).await;
+        let inputs = queries.inputs(steps, &result).await;
         let inputs = inputs.inspect_err(
             |error| tracing::debug!(rule = rule.name(), %error, "cannot tell what a result lacks"),
         );
@@ -216,15 +217,13 @@ impl<'a> Queries<'a> {
         Ok(())
     }
 
-    async fn inputs(
-        &mut self,
-        steps: Steps,
-        unanswered: &BTreeSet<String>,
-    ) -> Result<Inputs, Error> {
+    async fn inputs(&mut self, steps: Steps, result: &RuleResult) -> Result<Inputs, Error> {
+        let unanswered = &result.unanswered;
+        let labels = input_labels(&self.request.rule, &result.present.when);
         let mut inputs = Inputs::default();
         for selector in Vec::from_iter(self.request.rule.selectors()) {
             let query = format!(
-                "max by (instance, job) (timestamp({}))",
+                "max by ({labels}) (timestamp({}))",
                 self.limit(selector).to_promql()
             );
             inputs.latest.push(self.evaluate(query, Some(steps)).await?);
@@ -338,6 +337,23 @@ pub(crate) async fn copied_nodes(
         .into_iter()
         .filter_map(|mut series| series.labels.remove(INSTANCE));
     Ok(names.filter(|name| down.contains(name.as_str())).collect())
+}
+
+/// Returns the labels that tell which results a missing series can affect, as a list for PromQL's `by`.
+fn input_labels(rule: &CompiledRule, outcome: &Outcome) -> String {
+    let elements = outcome.holds.iter().chain(outcome.subject.iter().flatten());
+    let mut names = BTreeSet::from_iter(
+        elements.flat_map(|element| element.labels.iter().map(|(name, _)| name)),
+    );
+    // A rule's own label replaces that of the series in its alerts.
+    names.retain(|name| {
+        rule.scope() == Scope::Cluster
+            && *name != NAME_LABEL
+            && rule.is_per_label(name)
+            && !rule.rule().labels.contains_key(*name)
+    });
+    names.extend([INSTANCE, JOB]);
+    Vec::from_iter(names.iter().map(|name| format!("{name:?}"))).join(", ")
 }
 
 /// Selects the series that a rule writes.

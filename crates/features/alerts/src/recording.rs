@@ -45,6 +45,8 @@ struct Recorded {
     series: Arc<Series>,
     /// The labels of the result, which the rule's can replace in its key.
     labels: LabelSet,
+    /// The time of its last sample.
+    time: Timestamp,
 }
 
 impl Recorder {
@@ -81,8 +83,8 @@ impl Recorder {
         let ended = published.extract_if(.., |key, old| {
             recording.coverage.includes(&recording.rule, &old.labels) && !results.contains_key(key)
         });
-        let series = Vec::from_iter(ended.map(|(_, old)| old.series));
-        for old in &series {
+        let series = Vec::from_iter(ended.map(|(_, old)| old));
+        for Recorded { series: old, .. } in &series {
             tracing::debug!(series = %old.key, instance = old.key.target, recording.is_handover, "a rule leaves a series");
         }
         let marker = if recording.is_handover {
@@ -94,7 +96,7 @@ impl Recorder {
             cx,
             series
                 .iter()
-                .map(|series| marker(Arc::clone(series), now())),
+                .map(|old| marker(Arc::clone(&old.series), recording.time.max(old.time + TICK))),
         );
         handed_over.retain(|key, _| !results.contains_key(key));
         // Queries end a series of `ALERTS` by themselves.
@@ -102,7 +104,7 @@ impl Recorder {
             handed_over.extend(
                 series
                     .into_iter()
-                    .map(|series| (series.key.clone(), (series, recording.time))),
+                    .map(|old| (old.series.key.clone(), (old.series, recording.time))),
             );
         }
 
@@ -131,6 +133,7 @@ impl Recorder {
                         Recorded {
                             series,
                             labels: element.labels.clone(),
+                            time: recording.time,
                         },
                     );
                 }

@@ -9,6 +9,30 @@ fn generated_scenario_shows_only_known_differences() -> Result<()> {
 }
 
 #[test]
+fn rules_see_the_last_scrape_of_a_removed_target() -> Result<()> {
+    run(&["scenarios/last-scrape.toml"]).map(drop)
+}
+
+#[test]
+fn alert_of_a_removed_target_outlasts_its_evaluator() -> Result<()> {
+    run(&["scenarios/window-outlasts-target.toml"]).map(drop)
+}
+
+#[test]
+fn rules_see_what_others_have_recorded_for_the_same_time() -> Result<()> {
+    run(&["scenarios/chained-rules.toml"]).map(drop)
+}
+
+#[test]
+fn past_restart_or_partition_does_not_delay_a_page_about_a_dead_target() -> Result<()> {
+    run(&[
+        "scenarios/down-after-restart.toml",
+        "scenarios/down-after-partition.toml",
+    ])
+    .map(drop)
+}
+
+#[test]
 fn scenario_replays_exactly() -> Result<()> {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/replay.toml");
     let output = run(&[file, file])?;
@@ -47,6 +71,7 @@ fn run(arguments: &[&str]) -> Result<String> {
     let output = command
         .args(["run", "--no-explain", "--jobs=1"])
         .args(arguments)
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
         .output()?;
     let text = String::from_utf8([output.stdout, output.stderr].concat())?;
     ensure!(output.status.success(), "{text}");

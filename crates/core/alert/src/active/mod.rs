@@ -3,6 +3,7 @@
 mod own;
 mod queried;
 
+use crate::dependence::Dependence;
 use crate::describe::{self, Cause};
 use crate::live::{LiveSeries, Window};
 use crate::moment::{Moment, is_live};
@@ -38,8 +39,8 @@ pub(crate) struct Site {
     pub(crate) context: template::Context,
     pub(crate) host_targets: HostTargets,
     pub(crate) rule_times: BTreeMap<String, Timestamp>,
-    /// See [`EvaluateRule::reach`], by the name of the rule.
-    pub(crate) reaches: BTreeMap<String, Duration>,
+    /// By the name of the rule.
+    pub(crate) dependences: BTreeMap<String, Dependence>,
 }
 
 /// What all rules need to know in one step.
@@ -66,12 +67,18 @@ impl Round<'_> {
         }
     }
 
-    pub(crate) fn reach(&self, rule: &CompiledRule) -> Duration {
+    pub(crate) fn dependence(&self, rule: &CompiledRule) -> Dependence {
         self.site
-            .reaches
+            .dependences
             .get(rule.name())
             .copied()
             .unwrap_or_default()
+    }
+
+    /// Returns the time of the rule's last scheduled evaluation that is due. It is the same on every node.
+    pub(crate) fn tick(&self, rule: &CompiledRule) -> Timestamp {
+        let delay = self.dependence(rule).delay(rule.interval());
+        crate::query::round_down(self.moment.wall - delay, rule.interval())
     }
 
     /// Returns whether it is too early for rules about all nodes. A node that rejoins a running cluster
@@ -167,6 +174,8 @@ struct Schedule {
     timers_due: Instant,
     /// The time of the last evaluation.
     last: Option<Timestamp>,
+    /// The [`Round::tick`] when that took place.
+    tick: Option<Timestamp>,
 }
 
 /// The state of the windows over the node's own series.
@@ -323,10 +332,15 @@ impl ActiveRule {
         if self.targets.push(&self.rule, point, is_selected, can_move) && is_poll && !can_move() {
             self.tracker.handle_poll(point);
         }
-        // As in Prometheus, polled samples wait for the rule's interval, and the results of rules do not.
+        // As in Prometheus, polled samples and the results of rules wait for the rule's interval.
         let waits = self.rule.rule().interval.is_some()
-            && !is_own
-            && matches!(producer, Some(Principal::Source(_)));
+            && match producer {
+                Some(Principal::Source(_)) => !is_own,
+                Some(Principal::Rule(_) | Principal::UntrustedRule(_)) => {
+                    key.metric != crate::output::ALERTS
+                }
+                _ => false,
+            };
         self.schedule.has_new_data |= is_selected && !waits;
         true
     }
@@ -439,10 +453,11 @@ impl ActiveRule {
         }
 
         if !round.is_joining()
-            && let Some(mut request) = self.targets.poll_query(&setting, &rule)
+            && let Some(mut request) = self.targets.poll_query(&setting, &rule, round.tick(&rule))
         {
-            request.is_active = self.tracker.is_active() || request.past.is_some();
-            request.reach = round.reach(&rule);
+            request.is_active =
+                self.tracker.is_active() || request.past.is_some() || self.query_error.is_some();
+            request.reach = round.dependence(&rule).reach;
             if request.is_takeover {
                 request.reach = request
                     .reach

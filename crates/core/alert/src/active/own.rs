@@ -43,12 +43,11 @@ impl ActiveRule {
         let schedule = &mut self.schedule;
         let has_ticks =
             rule.is_recording() || (rule.scope() == Scope::Local && rule.rule().interval.is_some());
-        let is_new_tick = schedule
-            .last
-            .is_none_or(|last| rule.tick(last) != rule.tick(wall));
+        let tick = round.tick(rule);
+        let is_new_tick = schedule.tick != Some(tick);
         let is_due = now >= schedule.due && (is_new_tick || !has_ticks);
         let has_news = schedule.has_new_data && now >= schedule.earliest && !rule.is_recording();
-        let is_between_ticks = has_ticks && schedule.last == Some(rule.tick(wall));
+        let is_between_ticks = has_ticks && schedule.last == Some(tick);
         let are_timers_due = now >= schedule.timers_due
             && !is_between_ticks
             && self.error.is_none()
@@ -57,8 +56,8 @@ impl ActiveRule {
             return;
         }
         schedule.timers_due = now + TIMER_INTERVAL;
-        let time = if has_ticks && !has_news && schedule.last.is_some() {
-            rule.tick(wall)
+        let time = if has_ticks && !has_news && schedule.last.is_some_and(|last| last < tick) {
+            tick
         } else {
             wall
         };
@@ -77,6 +76,7 @@ impl ActiveRule {
         let pause = self.evaluate(round, &setting, time, effects);
         let idle = (rule.window() / 60).clamp(IDLE_INTERVAL_MIN, IDLE_INTERVAL_MAX);
         self.schedule.last = Some(time);
+        self.schedule.tick = Some(tick);
         self.schedule.has_new_data = false;
         self.schedule.earliest = now + pause.max(rule.data_pause());
         self.schedule.due = now + if has_ticks { pause } else { pause.max(idle) };

@@ -166,7 +166,7 @@ impl ActiveRule {
         let silent = Vec::from_iter(names.iter().copied().filter(|name| is_running(name)));
         self.query_error = (!silent.is_empty()).then(|| {
             format!(
-                "the result lacks {}, which did not answer",
+                "the result lacks {}, which did not answer or has no history",
                 peermon_expr::nodeset::fold(silent).text
             )
         });

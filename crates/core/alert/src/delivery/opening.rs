@@ -5,6 +5,7 @@ use super::posted::Posted;
 use super::sync::Links;
 use super::view::View;
 use crate::active::MissedEpisode;
+use crate::alerter::WARM_UP;
 use crate::clock::{TOLERANCE, distance};
 use crate::describe::{CLOSED_BECAUSE, Cause, HELD_BECAUSE};
 use crate::episode::{Episode, EpisodeId, Kind, Sighting, UNREACHABLE};
@@ -57,6 +58,8 @@ struct Open {
     id: EpisodeId,
     /// The rule's alert from which the episode was last written.
     source: Option<Arc<Alert>>,
+    /// Whether that was in a minority, so that its value may lack data and is replaced at the first chance.
+    is_from_minority: bool,
     opened: Instant,
     muting: Option<String>,
     /// Since when it has not been muted, and the longest earlier time for which it was not.
@@ -75,7 +78,7 @@ struct Candidate<'a> {
     firing: Firing<'a>,
     rule: Option<&'a CompiledRule>,
     is_posted: bool,
-    /// Whether all polls that its rule reads began after this node was last in a minority.
+    /// Whether a failed poll, or else all that its rule reads, began after this node was last in a minority.
     has_new_polls: bool,
 }
 
@@ -211,7 +214,9 @@ impl Opener {
                 let may_open = is_holder || rule.scope() != Scope::Members;
                 let has_new_polls = rejoined.is_some_and(|rejoined| {
                     let last = last_polls.get(firing.alert.node.as_str());
-                    last.is_some_and(|last| *last - rule.window() > rejoined)
+                    last.is_some_and(|&(last, is_down)| {
+                        last > rejoined && (is_down || last - rule.window() > rejoined)
+                    })
                 });
                 self.follow(
                     view,
@@ -265,7 +270,8 @@ impl Opener {
         let now = view.now();
         self.ended_elsewhere
             .retain(|_, time| now - *time < 2 * SETTLE);
-        if view.minority_since.is_some() {
+        // A starting node has not heard from the others yet, which is no partition.
+        if view.minority_since.is_some() && view.uptime >= WARM_UP {
             self.last_minority = Some((now, view.witnesses(None)));
         }
         self.open.retain(|_, open| open.pass == self.pass);
@@ -456,6 +462,7 @@ impl Open {
             id: episode.id,
 
             source: None,
+            is_from_minority: view.minority_since.is_some(),
             opened: view.now(),
             muting: None,
             audible_since: view.muting(episode).is_none().then(|| view.now()),
@@ -498,6 +505,7 @@ impl Open {
             alert, is_observed, ..
         } = candidate.firing;
         let witnesses = self.review_witnesses(view, candidate, episode);
+        let resends = resends || (self.is_from_minority && view.minority_since.is_none());
         let is_new = self.source.as_ref().is_none_or(|source| {
             !Arc::ptr_eq(source, alert) && (resends || !differs_only_in_value(source, alert))
         });
@@ -527,6 +535,7 @@ impl Open {
             candidate.describe(view, &mut revised);
         }
         self.source = Some(Arc::clone(alert));
+        self.is_from_minority = view.minority_since.is_some();
         Some(revised)
     }
 

@@ -52,7 +52,7 @@ impl Orphans {
         let mut previous = std::mem::take(&mut self.all);
         let mut requests = BTreeMap::new();
         for (episode, rule) in episodes {
-            let tick = rule.tick(round.moment.wall);
+            let tick = round.tick(rule);
             let mut orphan = previous.remove(&episode.id).unwrap_or(Orphan {
                 since: round.moment.now,
                 was_found: false,
@@ -177,7 +177,7 @@ impl Orphans {
 fn request(round: &Round<'_>, rule: &Arc<CompiledRule>, time: Timestamp) -> EvaluateRule {
     let keep = Some(rule.rule().keep_firing_for.get()).filter(|keep| !keep.is_zero());
     EvaluateRule {
-        reach: round.reach(rule) + keep.unwrap_or_default(),
+        reach: round.dependence(rule).reach + keep.unwrap_or_default(),
         past: keep.and_then(|keep| Steps::between(rule, time - keep - 2 * rule.interval(), time)),
         has_unpolled: !round.placement.unpolled.is_empty(),
         ..EvaluateRule::present(rule, BTreeSet::new(), time)

@@ -174,6 +174,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn alert_starts_at_the_end_of_its_for() {
+        let mut message = crate::notify::message::tests::message("n1", "the disk is full");
+        message.time = peermon_model::Timestamp::from_seconds(400.0);
+        std::sync::Arc::make_mut(&mut message.notification.alerts[0].alert).hold = 300.0;
+
+        let data = alert_data(&message, &message.notification.alerts[0]);
+        assert_eq!(data.start.as_millis(), 300_000);
+    }
+
+    #[test]
     fn converted_label_names_stay_distinct() {
         let labels = ["a-b", "a.b", "a_b"].map(|name| (name.into(), name.into()));
         let valid = valid_names(&labels.into());

@@ -2,6 +2,7 @@
 
 use crate::harness::{OWNER, PLAIN, STANDBY, Sim, pass, run};
 use peermon_api::GetNode;
+use peermon_api::channels::{Push, PushSample};
 use peermon_model::Principal;
 use serde_json::json;
 use std::time::Duration;
@@ -124,4 +125,39 @@ async fn count_drained(sim: &Sim) -> usize {
         count += usize::from(sim.call(host, GetNode { node }).await.drained.is_some());
     }
     count
+}
+
+#[test]
+#[ignore = "system: slow simulation"]
+fn dead_node_holds_open_only_the_groups_that_it_had_series_of() {
+    run(3, async |sim| {
+        set_only_rule(&sim, "sum by (team) (queue) > 0").await;
+        sim.call(STANDBY, queue("a", 1.0)).await;
+        sim.call(OWNER, queue("b", 1.0)).await;
+        pass(40).await;
+        assert_eq!(sim.list(OWNER).await.alerts.len(), 2);
+
+        sim.crash(STANDBY);
+        pass(20).await;
+        sim.call(OWNER, queue("b", 0.0)).await;
+        pass(30).await;
+        let alerts = sim.list(OWNER).await.alerts;
+        assert_eq!(
+            Vec::from_iter(alerts.iter().map(|alert| &alert.labels["team"])),
+            ["a"]
+        );
+    });
+}
+
+fn queue(team: &str, value: f64) -> Push {
+    let sample = PushSample {
+        metric: "queue".into(),
+        value,
+        labels: [("team".into(), team.into())].into(),
+        ..PushSample::default()
+    };
+    Push {
+        samples: vec![sample],
+        ttl: None,
+    }
 }
