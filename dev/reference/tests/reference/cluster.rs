@@ -23,6 +23,13 @@ fn cluster_that_loses_a_node_agrees_with_prometheus() -> Result<()> {
 }
 
 #[test]
+#[ignore = "release/reference: takes six minutes"]
+fn partitioned_cluster_agrees_with_prometheus() -> Result<()> {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios/partitions.toml");
+    check(&[Case::read(&file)?])
+}
+
+#[test]
 #[ignore = "release/reference: takes six minutes for every two seeds"]
 fn reference_generated_scenarios_show_only_known_differences() -> Result<()> {
     let mut seeds = BTreeSet::from(SEEDS);
