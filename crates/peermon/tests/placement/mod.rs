@@ -80,6 +80,9 @@ fn sorted(text: &str) -> Vec<&str> {
 
 const ALL: [&str; 3] = ["node-1", "node-2", "node-3"];
 
+/// Hydra passes the end of its input to rank 0, and can die of SIGPIPE if that has already exited.
+const HYDRA_HOSTNAME: &str = r#"hostname; [ "$PMI_RANK" != 0 ] || cat"#;
+
 #[test]
 #[ignore = "system: needs OpenSSH and network namespaces"]
 fn mpi_and_parallel_accept_hostfiles() {
@@ -119,7 +122,9 @@ fn mpi_and_parallel_accept_hostfiles() {
             &mpich,
             "-n",
             "3",
-            "hostname",
+            "sh",
+            "-c",
+            HYDRA_HOSTNAME,
         ])?;
         assert_eq!(sorted(&output), ALL, "mpiexec (MPICH): {output}");
 
@@ -199,7 +204,9 @@ fn hydra_slurm_and_pdsh_accept_hostfiles() {
             &intel,
             "-n",
             "3",
-            "hostname",
+            "sh",
+            "-c",
+            HYDRA_HOSTNAME,
         ])?;
         assert_eq!(sorted(&output), ALL, "mpiexec.hydra: {output}");
 
