@@ -24,6 +24,8 @@ const CLONE_NOTICE: Duration = Duration::from_mins(10);
 pub(super) struct CloneCheck {
     /// The addresses in the state directory.
     stored: Vec<SocketAddr>,
+    /// Whether the node key was last used on other hardware.
+    has_moved: bool,
     /// The addresses that are being contacted, and when the check ends.
     running: Option<(Vec<SocketAddr>, Instant)>,
     /// The ID that another machine has, and that machine's addresses, until that is reported.
@@ -37,15 +39,21 @@ pub(super) struct CloneCheck {
 }
 
 impl CloneCheck {
-    pub(super) fn new(stored: Vec<SocketAddr>) -> Self {
+    pub(super) fn new(stored: Vec<SocketAddr>, has_moved: bool) -> Self {
         CloneCheck {
             stored,
+            has_moved,
             running: None,
             duplicate: None,
             clone: None,
             notice_end: None,
             identity_notice_end: None,
         }
+    }
+
+    /// Returns whether a new name would show that this machine is a clone.
+    pub(super) fn has_moved(&self) -> bool {
+        self.has_moved
     }
 
     /// Contacts the previous addresses that this node no longer has, if there are any.
@@ -84,6 +92,7 @@ impl CloneCheck {
     /// Ends the check, because the node has a key of its own.
     pub(super) fn handle_new_key(&mut self) {
         self.running = None;
+        self.has_moved = false;
     }
 
     /// Ends the check if its time is up, and returns the addresses that it contacted.

@@ -41,7 +41,7 @@ use crate::{clock, feed, realtime, self_metrics};
 use facts::HostFacts;
 use identity::PolicyChange;
 use network::Network;
-use peermon_model::{Instant, MemberState, Samples};
+use peermon_model::{Instant, MemberState, NodeName, Samples};
 use peermon_node::{Command, Event, Node};
 use seeds::Seeds;
 use shutdown::Shutdown;
@@ -297,6 +297,7 @@ impl EventLoop {
                 if self.identity.set_key(key) {
                     self.clone_check.handle_new_key();
                     self.restart_node(now);
+                    self.confirm_machine();
                 }
             }
             Message::Announce {
@@ -409,9 +410,7 @@ impl EventLoop {
         if let Some(name) = self.reloader.config().current_node_name(self.facts.get())
             && name != self.node.record().name
         {
-            self.node.handle_name(now, name);
-            // History moves to the new name before the next round ends the series of the old one.
-            self.publish_all(now);
+            self.rename(now, name);
         }
         if self.facts.poll_refresh(now) {
             self.collectors.thread().request_facts();
@@ -447,6 +446,23 @@ impl EventLoop {
             let alive = table.nodes.iter().filter(|n| n.state == MemberState::Alive);
             format!("{} of {} nodes alive", alive.count(), table.nodes.len())
         });
+    }
+
+    fn rename(&mut self, now: Instant, name: NodeName) {
+        // A clone must not rename its original, so it takes the name together with a new key.
+        if self.clone_check.has_moved() {
+            let sender = self.shared.sender.clone();
+            return self.identity.request_key(&[], &mut self.store, sender);
+        }
+        self.node.handle_name(now, name);
+        self.confirm_machine();
+        // History moves to the new name before the next round ends the series of the old one.
+        self.publish_all(now);
+    }
+
+    fn confirm_machine(&mut self) {
+        let name = self.node.record().name.to_string();
+        self.store.write(move |state| state.confirm_machine(name));
     }
 
     fn tick_clone_check(&mut self, now: Instant) {

@@ -23,7 +23,7 @@ use crate::peers::Membership;
 use crate::runtime::Runtime;
 use crate::shared::Shared;
 use crate::signals::Signals;
-use crate::state::{StateDir, StateError};
+use crate::state::{Machine, StateDir, StateError};
 use crate::systemd::SystemdNotifier;
 use crate::{clock, ebpf, self_metrics};
 use peermon_collector::Source;
@@ -84,6 +84,14 @@ pub(crate) fn start(
         &config.node.state_dir,
         config.node.cluster_key_file.as_deref(),
     )?;
+    // A simulated machine must not depend on the simulator's host.
+    let has_moved = if peermon_platform::simulated().is_none()
+        && let Some(machine) = Machine::read(&config.root(), config.node_name().as_str())
+    {
+        state.bind_to(machine, !config.node.join.is_empty())?
+    } else {
+        false
+    };
     let key = state.node_key()?;
     let cluster = state.cluster()?;
     let token = state.invitation()?;
@@ -111,7 +119,7 @@ pub(crate) fn start(
     let peers = state.peers();
     let mut roster = load_roster(&state, cluster.policy().cluster);
     roster.handle_members(&cluster.policy().members);
-    let clone_check = CloneCheck::new(state.own_addresses());
+    let clone_check = CloneCheck::new(state.own_addresses(), has_moved);
     let mut store = Store::start(state, shared.sender.clone())
         .map_err(system_error("start the state thread"))?;
     if let Some(error) = &stored.error {

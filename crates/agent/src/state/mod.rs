@@ -13,6 +13,8 @@
 //! | `faults` | Hardware faults, and the devices that the machine is expected to have |
 //! | `roster` | The last record of each member, which is shown while it is down |
 //! | `addresses` | The node's own addresses, at which a copy of the directory finds the original |
+//! | `machine` | The machine that the directory is on, by which a copy knows that it is one |
+//! | `original/` | What a copy has set aside |
 //! | `pid` | Process ID of the daemon using the directory |
 //!
 //! Files have mode 0600 and are replaced atomically, so a crash or a full disk cannot corrupt them.
@@ -20,10 +22,12 @@
 mod error;
 mod file;
 mod lock;
+mod machine;
 mod worker;
 
 pub use error::StateError;
 pub use lock::PID;
+pub(crate) use machine::Machine;
 pub(crate) use worker::{Job, StateWorker};
 
 use data_encoding::HEXLOWER;

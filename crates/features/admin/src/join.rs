@@ -211,7 +211,10 @@ async fn request_admission(
 ) -> Result<Enrolment, Error> {
     let (_, admitter) = admin.agent.call(address, &GetAdmitter {}).await?;
     let local = admin.agent.node_key().id();
-    let name = admin.agent.name();
+    // A former installation may still hold the name, so that this node is listed under another.
+    let table = admin.cx.host.table();
+    let claimed = table.node(&table.me).and_then(|me| me.claimed.as_ref());
+    let name = claimed.map_or_else(|| admin.agent.name(), ToString::to_string);
     let admission = admission_request(token.cluster, &token.key(), local, &name, admitter);
     let (_, enrolment) = admin
         .agent

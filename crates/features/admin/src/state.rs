@@ -91,6 +91,22 @@ impl State {
         State::with(replica, self.key_file.clone())
     }
 
+    /// Returns whether the node has founded its cluster, and nobody has joined or changed that.
+    pub fn is_unused(&self) -> bool {
+        let is_automatic = |body: &Body| match &body.statement {
+            Statement::Set { key, .. } => key.starts_with(ROSTER.as_str()),
+            statement => matches!(statement, Statement::Compact(_)),
+        };
+        self.lost.is_none()
+            && self.members.recorded.len() <= 1
+            && self.replica.bodies().all(is_automatic)
+    }
+
+    /// Returns whether this node holds the root secret of its cluster.
+    pub fn has_root_secret(&self) -> bool {
+        self.root().is_some()
+    }
+
     /// Returns what to record beside these settings.
     pub fn receipt(&self) -> Receipt {
         let trust = self.replica.trust();

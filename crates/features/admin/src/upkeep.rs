@@ -94,7 +94,8 @@ fn roster_statements(admin: &Admin) -> Vec<Statement> {
     excluded.extend(state.replica.trust().revoked().keys());
 
     let now = peermon_runtime::now();
-    let changes = roster_changes(&state.members, &table, &excluded).into_iter();
+    let successors = successors(&table, |id| admission_age(&state, id));
+    let changes = roster_changes(&state.members, &table, &excluded, &successors).into_iter();
     let statements = changes.map(|(id, entry)| {
         let is_replaced = entry.as_ref().is_some_and(|e| e.replaced_by.is_some());
         let expires = is_replaced.then_some(now + DEPARTURE_GRACE);
@@ -111,6 +112,7 @@ fn roster_changes(
     members: &Members,
     table: &Snapshot,
     excluded: &BTreeSet<NodeId>,
+    successors: &BTreeSet<NodeId>,
 ) -> BTreeMap<NodeId, Option<RosterEntry>> {
     let mut by_name = BTreeMap::<&str, Vec<&NodeEntry>>::new();
     for node in &table.nodes {
@@ -148,6 +150,7 @@ fn roster_changes(
             // Which of them is the machine's present installation is not known yet.
             _ if rivals.clone().any(|other| is_live(other) || !is_live(node)) => continue,
             (_, Some(recorded)) if !is_live(node) => entry = recorded.clone(),
+            (Some(name), _) if successors.contains(&id) => entry.name = name.to_string(),
             // Only its own signature shows that a new node without an admission has the root secret.
             (Some(name), None) if id == table.me && !is_up(name.as_str()) => {
                 entry.name = name.to_string();
@@ -196,6 +199,38 @@ fn roster_changes(
         }
     }
     changes
+}
+
+/// Returns the nodes that ask for the name of one which has been gone since before they joined.
+///
+/// These are reinstalled machines that were named late. They gain nothing that they would not have
+/// had by joining under that name. Of several that ask for one name, only one is returned.
+fn successors(
+    table: &Snapshot,
+    admission_age: impl Fn(NodeId) -> Option<Duration>,
+) -> BTreeSet<NodeId> {
+    let mut by_name = BTreeMap::new();
+    for node in table.nodes.iter().filter(|node| is_live(node)) {
+        if let Some(name) = &node.claimed
+            && let Some(age) = admission_age(node.record.id)
+        {
+            let mut holders = table.nodes.iter().filter(|n| n.record.name == *name);
+            if holders.all(|n| !is_live(n) && !n.awaited && n.in_state >= age) {
+                by_name.insert(name.as_str(), node.record.id);
+            }
+        }
+    }
+    by_name.into_values().collect()
+}
+
+/// Returns the time since `node` last used an invitation.
+fn admission_age(state: &State, node: NodeId) -> Option<Duration> {
+    let now = peermon_runtime::now();
+    let admissions = state.replica.bodies().filter(|body| {
+        matches!(&body.statement, Statement::Admit(admission) if admission.node == node)
+            && body.time <= now
+    });
+    admissions.map(|body| now.since(body.time)).min()
 }
 
 fn name_problem(table: &Snapshot) -> Option<String> {
@@ -335,7 +370,13 @@ mod tests {
             });
         }
 
-        let changes = roster_changes(&members, &table, &BTreeSet::new());
+        // Node 3 has joined since the others got their states, and node 4 before.
+        let successors = successors(&table, |id| match id.0[0] {
+            3 => Some(LASTING / 2),
+            4 => Some(LASTING * 2),
+            _ => None,
+        });
+        let changes = roster_changes(&members, &table, &BTreeSet::new(), &successors);
         let described = changes.iter().map(|(id, entry)| {
             let entry = entry.as_ref().expect("no node is removed");
             let left = if entry.left { " left" } else { "" };
@@ -351,6 +392,13 @@ mod tests {
         check(&["1 a down", "2 b down"], "2 b");
         check(&["1 a left"], "1 a left");
         check(&["1 b up", "2 a up"], "1 b, 2 a");
+    }
+
+    #[test]
+    fn node_that_is_named_late_replaces_one_that_was_gone_when_it_joined() {
+        check(&["1 a down", "3 image up a"], "1 a replaced, 3 a");
+        check(&["1 a down", "4 image up a"], "");
+        check(&["1 a up", "3 image up a"], "3 image");
     }
 
     #[test]
