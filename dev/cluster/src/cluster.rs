@@ -153,10 +153,8 @@ impl Cluster {
     /// Fails if either is not running or refuses.
     pub async fn join(&self, node: usize, via: usize, admin: bool) -> Result<()> {
         let invite = Invite {
-            ttl_seconds: None,
-            reusable: false,
             admin,
-            key: None,
+            ..Invite::default()
         };
         let token = self.call(via, invite).await?.token;
         self.call(

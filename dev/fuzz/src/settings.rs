@@ -44,6 +44,7 @@ pub(crate) const ENTRY: Target = Target {
             reusable: false,
             admin: true,
             issuer: root().cluster(),
+            labels: Default::default(),
             initial_key: *root().initial_key().secret(),
         };
         let set = Statement::Set {

@@ -1,6 +1,6 @@
 //! Keeps the host's facts, and decides when to collect them again.
 
-use peermon_model::{Facts, Instant};
+use peermon_model::{Facts, Instant, Labels, Value, limits};
 use std::time::Duration;
 
 /// Interval between refreshes. Facts rarely change, and some require hardware access.
@@ -40,11 +40,17 @@ impl HostFacts {
         &self.facts
     }
 
-    /// Returns the host's facts, overridden by `configured`.
-    pub(super) fn merged(&self, configured: &Facts) -> Facts {
+    /// Returns the host's facts, overridden by `configured`. The `invited` labels are added where
+    /// those have no value and leave room.
+    pub(super) fn merged(&self, configured: &Facts, invited: &Labels) -> Facts {
         let mut facts = self.facts.clone();
         let overrides = self.gpus.iter().chain(configured.iter());
         overrides.for_each(|f| facts.insert(f.clone()));
+        for (name, value) in invited {
+            if facts.label(name).is_none() && facts.labels().count() < limits::LABELS_MAX {
+                facts.put("label.{}", Some(name), Value::text(value));
+            }
+        }
         facts
     }
 

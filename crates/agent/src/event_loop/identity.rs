@@ -7,7 +7,7 @@ use crate::message::Message;
 use crate::peers::Membership;
 use crate::state;
 use peermon_admin::Policy;
-use peermon_model::{Incarnation, Instant, NodeId};
+use peermon_model::{Incarnation, Instant, Labels, NodeId};
 use peermon_node::{Command, Node};
 use peermon_trust::{Keyring, NodeKey};
 use std::net::SocketAddr;
@@ -53,6 +53,12 @@ impl Identity {
     /// Returns the members according to the policy that the node enforces.
     pub(super) fn members(&self) -> &Arc<peermon_model::Members> {
         &self.policy.members
+    }
+
+    /// Returns the labels that the node has from its invitation.
+    pub(super) fn labels(&self) -> Labels {
+        let labels = self.policy.labels.get(&self.membership.key().id());
+        labels.cloned().unwrap_or_default()
     }
 
     pub(super) fn incarnation(&self) -> Incarnation {

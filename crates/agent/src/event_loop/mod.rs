@@ -532,6 +532,7 @@ impl EventLoop {
     }
 
     fn enforce_policy(&mut self, now: Instant) {
+        let labels = self.identity.labels();
         let change = self.identity.enforce_policy(now, &mut self.node);
         if self
             .publisher
@@ -551,6 +552,9 @@ impl EventLoop {
                 self.restart_node(now);
             }
         }
+        if self.identity.labels() != labels {
+            self.publish_facts(now);
+        }
     }
 
     /// Replaces the node with a new incarnation, which rejoins with an empty member list.
@@ -558,6 +562,7 @@ impl EventLoop {
         self.identity.advance_incarnation(&mut self.store);
         let config = node_config(
             self.reloader.config(),
+            &self.identity,
             &self.facts,
             &self.network,
             &self.seeds,
@@ -586,7 +591,8 @@ impl EventLoop {
     }
 
     fn publish_facts(&mut self, now: Instant) {
-        let facts = self.facts.merged(&self.reloader.config().facts());
+        let configured = self.reloader.config().facts();
+        let facts = self.facts.merged(&configured, &self.identity.labels());
         self.node.handle_facts(now, facts);
         self.publisher.schedule(now);
     }
@@ -667,6 +673,7 @@ impl Drop for EventLoop {
 /// Builds the node's configuration from the daemon's.
 fn node_config(
     config: &Config,
+    identity: &identity::Identity,
     facts: &HostFacts,
     network: &Network,
     seeds: &Seeds,
@@ -686,7 +693,7 @@ fn node_config(
             .iter()
             .map(|v| v.published.clone())
             .collect(),
-        facts: facts.merged(&config.facts()),
+        facts: facts.merged(&config.facts(), &identity.labels()),
         notices: config.record.notice.clone(),
     }
 }

@@ -132,7 +132,10 @@ pub(crate) fn start(
     let facts = HostFacts::new(now, facts);
     let seeds = Seeds::start(config.node.join.clone(), peers, &shared, now);
     let mut event_loop = EventLoop {
-        node: identity.new_node(node_config(&config, &facts, &network, &seeds), now),
+        node: identity.new_node(
+            node_config(&config, &identity, &facts, &network, &seeds),
+            now,
+        ),
         identity,
         clone_check,
         notices: Notices::new(config.record.notice.clone()),

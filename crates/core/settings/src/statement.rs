@@ -1,7 +1,7 @@
 //! The statements that cluster settings and membership consist of.
 
 use data_encoding::HEXLOWER;
-use peermon_model::{NodeId, Timestamp};
+use peermon_model::{Labels, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -176,6 +176,9 @@ pub struct Invitation {
     pub issuer: NodeId,
     /// The gossip key before any rotation, which new members cannot derive themselves.
     pub initial_key: [u8; 32],
+    /// The labels of the nodes that it admits, unless their configuration has other values.
+    #[serde(default, skip_serializing_if = "Labels::is_empty")]
+    pub labels: Labels,
 }
 
 /// The use of an invitation.

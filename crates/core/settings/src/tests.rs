@@ -50,6 +50,7 @@ fn terms(token: u8, admin: bool) -> Invitation {
         reusable: false,
         admin,
         issuer: key(3).id(),
+        labels: Default::default(),
         initial_key: *root().initial_key().secret(),
     }
 }

@@ -3,7 +3,7 @@
 use crate::api::{ConfigValue, GossipKey};
 use async_trait::async_trait;
 use peermon_api::{Call, Error, Route, codec};
-use peermon_model::{Incarnation, Members, NodeId, NodeRefs};
+use peermon_model::{Incarnation, Labels, Members, NodeId, NodeRefs};
 use peermon_trust::{ClusterKey, NodeKey};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -99,6 +99,8 @@ pub struct Policy {
     pub overlap: Duration,
     /// The roster, and the members that joined with an invitation.
     pub members: std::sync::Arc<Members>,
+    /// The labels that members have from their invitations.
+    pub labels: BTreeMap<NodeId, Labels>,
     /// The highest refused incarnation of each forgotten node, or `u32::MAX` for a revoked node.
     pub blocked: BTreeMap<NodeId, Incarnation>,
 }

@@ -19,6 +19,9 @@ pub struct Invite {
     /// Whether the new node becomes an administrator.
     #[serde(default)]
     pub admin: bool,
+    /// Labels for the new nodes. Their own configuration takes precedence.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
     /// The public half of a key that the client generated for the token, so that the daemon never
     /// sees the token. By default, the daemon generates the key.
     #[schema(value_type = Option<String>)]
@@ -86,6 +89,9 @@ pub struct InvitationView {
     pub reusable: bool,
     /// Whether it admits administrators.
     pub admin: bool,
+    /// The labels that it gives to its nodes.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
     /// Who created it.
     pub author: String,
     /// The names of the current members that used it.

@@ -26,6 +26,10 @@ pub(crate) fn start(admin: &Admin) {
 }
 
 async fn invite(admin: Admin, caller: Caller, request: Invite) -> Result<NewInvitation, Error> {
+    let labels = request.labels.iter();
+    let options = labels.map(|(name, value)| (format!("labels.{name}"), value.clone()));
+    admin.agent.check_config(&options.collect())?;
+
     let state = admin.store.state();
     let token = Token {
         addresses: addresses(&admin, request.admin)?,
@@ -77,6 +81,7 @@ impl Edit for Invite {
             reusable: self.reusable,
             admin: self.admin,
             issuer: draft.terms().node,
+            labels: self.labels.clone(),
             initial_key: signed_key.unwrap_or(initial_key),
         };
         draft.push(Statement::Invite(terms.clone()));
@@ -290,6 +295,7 @@ fn view(invitation: &InvitationState) -> InvitationView {
         expires: invitation.terms.expires,
         reusable: invitation.terms.reusable,
         admin: invitation.terms.admin,
+        labels: invitation.terms.labels.clone(),
         author: invitation.author.clone(),
         members: invitation.members.values().cloned().collect(),
     }
@@ -320,6 +326,7 @@ mod tests {
                     reusable: true,
                     admin: false,
                     issuer: root.cluster(),
+                    labels: Default::default(),
                     initial_key: [0; 32],
                 }),
             };
@@ -345,6 +352,7 @@ mod tests {
                 reusable: true,
                 admin: false,
                 issuer: cluster,
+                labels: Default::default(),
                 initial_key: [0; 32],
             }),
             Statement::Admit(admission_request(cluster, &token, member, "n2", cluster)),

@@ -2,12 +2,12 @@
 
 use crate::agent::Policy;
 use peermon_api::statement::{FORGOTTEN, ROSTER};
-use peermon_model::{Incarnation, Members, NodeId};
+use peermon_model::{Incarnation, Labels, Members, NodeId};
 use peermon_runtime::{Setting, SettingsMap};
 use peermon_settings::{Body, NodeSetting, Replica, RootSecret, SignedEntry, Statement, Summary};
 use peermon_trust::{ClusterKey, NodeKey};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -185,8 +185,27 @@ impl State {
             key: self.replica.gossip_key(),
             overlap: self.overlap(),
             members: Arc::clone(&self.members),
+            labels: self.invited_labels(),
             blocked: forgotten.chain(revoked).collect(),
         }
+    }
+
+    /// If a member has used several invitations, the values of the newest take precedence.
+    fn invited_labels(&self) -> BTreeMap<NodeId, Labels> {
+        let mut invitations = Vec::from_iter(self.replica.trust().invitations());
+        invitations.retain(|invitation| !invitation.terms.labels.is_empty());
+        invitations.sort_by_key(|invitation| invitation.created);
+
+        let mut labels = BTreeMap::<_, Labels>::new();
+        for invitation in invitations {
+            for id in invitation.members.keys() {
+                labels
+                    .entry(*id)
+                    .or_default()
+                    .extend(invitation.terms.labels.clone());
+            }
+        }
+        labels
     }
 
     /// Encodes it for [`State::decode`].

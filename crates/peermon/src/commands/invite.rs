@@ -1,4 +1,5 @@
 use crate::Failure;
+use crate::cli::parse_pair;
 use crate::output::{Cell, Column, Output, Table, seconds};
 use peermon_admin::api::{
     InvitationView, Invite, ListInvitations, NewInvitation, RevokeInvitation,
@@ -22,6 +23,7 @@ use std::time::Duration;
 Examples:
   peermon invite | ssh root@node-2 peermon join -
   peermon invite --reusable --ttl 7d     # for provisioning many machines
+  peermon invite --label ephemeral=true  # for a machine that may be off
   peermon invite --admin
   peermon invite list"
 )]
@@ -46,6 +48,9 @@ struct AddArgs {
     /// Make the new node an administrator
     #[arg(long)]
     admin: bool,
+    /// Label for the new node (repeatable)
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
+    label: Vec<(String, String)>,
 }
 
 #[derive(clap::Subcommand, Debug)]
@@ -94,6 +99,7 @@ fn create(
         ttl_seconds: Some(args.ttl.as_secs_f64()),
         reusable: args.reusable,
         admin: args.admin,
+        labels: args.label.iter().cloned().collect(),
     })?;
     let addresses = invitation.addresses.iter();
     let token = Token {
@@ -140,9 +146,15 @@ fn print(
         Column::number("EXPIRES IN", 220),
         Column::number("MEMBERS", 210),
         Column::text("CREATED BY", 100),
+        Column::text("LABELS", 150),
     ]);
     for invitation in invitations {
         let remaining = invitation.expires.since(now()).as_secs_f64();
+        let labels = invitation
+            .labels
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"));
+        let labels = labels.reduce(|all, label| format!("{all},{label}"));
         table.row(vec![
             Cell::new(&invitation.id),
             Cell::new(&invitation.state),
@@ -151,6 +163,7 @@ fn print(
             Cell::optional((invitation.state == "open").then_some(remaining), seconds),
             Cell::new(invitation.members.len().to_string()),
             Cell::new(&invitation.author),
+            Cell::new(labels.as_deref().unwrap_or("-")),
         ]);
     }
     output.list(json, invitations, table, "No invitations.")

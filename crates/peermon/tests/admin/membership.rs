@@ -213,6 +213,59 @@ fn invitations_are_limited_and_work_without_the_administrator() -> Result<()> {
 }
 
 #[test]
+fn labels_of_an_invitation_last_until_they_are_overridden() -> Result<()> {
+    let dir = TestDir::new()?;
+    let admin = start(&dir, "admin")?;
+    admin.fails("invite --label a/b=c", "a/b")?;
+    let token = admin.run("invite --label room=north")?;
+    admin.shows("invite list", "room=north")?;
+
+    let mut member = start_invited(&dir, "member", &token)?;
+    let info = "status member --info --json";
+    ensure!(member.run(info)?.contains("north"));
+    admin.shows(info, "north")?;
+    member.stop()?;
+    member.restart()?;
+    member.shows(info, "north")?;
+
+    admin.run("config set labels.room south --nodes member")?;
+    admin.shows(info, "south")
+}
+
+#[test]
+fn clone_of_a_member_replaces_the_former_installation_of_its_machine() -> Result<()> {
+    let dir = TestDir::new()?;
+    let admin = start(&dir, "admin")?;
+    let token = admin.run("invite --reusable")?;
+    let install = |name: &str| -> Result<Daemon> {
+        let root = dir.path().join(format!("{name}-root"));
+        fs::create_dir_all(root.join("etc"))?;
+        fs::write(root.join("etc/machine-id"), name)?;
+        std::os::unix::fs::symlink("/proc", root.join("proc"))?;
+        std::os::unix::fs::symlink("/sys", root.join("sys"))?;
+        let mut daemon = start_with(&dir, name, |spec| {
+            spec.config
+                .insert_str(0, &format!("host_root = {root:?}\n"));
+        })?;
+        daemon.run(&format!("join {token}"))?;
+        admin.sees(&format!("admin {name}"))?;
+        daemon.stop()?;
+        admin.sees("admin")?;
+        Ok(daemon)
+    };
+    let mut worker = install("worker")?;
+    let template = install("template")?;
+
+    fs::remove_dir_all(worker.state_dir())?;
+    fs::rename(template.state_dir(), worker.state_dir())?;
+    worker.restart()?;
+    worker.shows("status", "run `peermon join`")?;
+    worker.run(&format!("join {token}"))?;
+    admin.sees("admin worker")?;
+    admin.shows("nodes --state left", "template")
+}
+
+#[test]
 fn listener_is_listed_and_can_be_revoked() -> Result<()> {
     let dir = TestDir::new()?;
     let admin = start(&dir, "admin")?;

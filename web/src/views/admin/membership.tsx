@@ -129,11 +129,14 @@ export function Invitations() {
       title="Invitations"
       list={{ ...list, items: open }}
       empty="No invitation is open. Create one to add a machine."
-      columns={["ID", "Role", "Use", "Expires in", "Actions"]}
-      row={({ id, admin, reusable, members, expires }) => [
+      columns={["ID", "Role", "Use", wideOnly("Labels"), "Expires in", "Actions"]}
+      row={({ id, admin, reusable, members, labels, expires }) => [
         <code>{id}</code>,
         admin ? "admin" : "member",
         reusable ? `reusable, ${members.length} joined` : "once",
+        Object.entries(labels ?? {})
+          .map((pair) => pair.join("="))
+          .join(", ") || DASH,
         distance(expires),
         <Action list={list} label="Revoke" run={() => control("invitations/revoke", { id })} />,
       ]}
@@ -141,9 +144,10 @@ export function Invitations() {
       <Form
         list={list}
         label="Create invitation"
-        submit={async ({ ttl, reusable, admin }) => {
+        submit={async ({ ttl, reusable, admin, ephemeral }) => {
           const request = { ttl_seconds: Number(ttl), reusable: !!reusable, admin: !!admin };
-          setCreated(await control("invite", request));
+          const labels: Record<string, string> = ephemeral ? { ephemeral: "true" } : {};
+          setCreated(await control("invite", { ...request, labels }));
         }}
       >
         <select name="ttl" aria-label="Invitation lifetime">
@@ -156,6 +160,9 @@ export function Invitations() {
         </label>
         <label>
           <input type="checkbox" name="admin" /> Administrator
+        </label>
+        <label>
+          <input type="checkbox" name="ephemeral" /> May be off (ephemeral)
         </label>
       </Form>
       {created && open?.some(({ id }) => id === created.id) && (

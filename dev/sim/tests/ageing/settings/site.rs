@@ -184,6 +184,7 @@ impl Site {
             reusable: false,
             admin: false,
             issuer: self.fleet.members[0].id(),
+            labels: Default::default(),
             initial_key: *replica.initial_key().secret(),
         };
         self.writer.sign(now, AUTHOR, Statement::Invite(invitation));
