@@ -11,9 +11,9 @@ use peermon_api::{
     Subscribe, codec,
 };
 use peermon_model::memory::{Ledger, Pool};
-use peermon_model::{NodeId, Timestamp};
+use peermon_model::{NodeId, Timestamp, rendezvous};
 use serde::de::DeserializeOwned;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -80,6 +80,8 @@ pub struct Context {
     file_server: FileServer,
     events: broadcast::Sender<Arc<JournalEvent>>,
     problems: watch::Sender<BTreeMap<String, String>>,
+    /// The components whose problems every member sees alike.
+    cluster_problems: Arc<Mutex<BTreeSet<String>>>,
     counters: watch::Sender<BTreeMap<&'static str, u64>>,
     retention: watch::Sender<Vec<RetentionView>>,
     copies: watch::Sender<Vec<CopiesView>>,
@@ -112,6 +114,7 @@ impl Context {
             file_server: FileServer::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
             problems: watch::Sender::default(),
+            cluster_problems: Arc::default(),
             counters: watch::Sender::default(),
             retention: watch::Sender::default(),
             copies: watch::Sender::default(),
@@ -219,6 +222,7 @@ impl Context {
     /// Sets or clears the problem that `peermon status` shows for a component, and logs when one
     /// begins or ends.
     pub fn set_problem(&self, component: &str, problem: Option<String>) {
+        self.cluster_problems.lock().remove(component);
         self.problems.send_modify(|problems| {
             match (problems.remove(component), &problem) {
                 (None, Some(problem)) => tracing::warn!(component, "{problem}"),
@@ -227,6 +231,40 @@ impl Context {
             }
             problems.extend(problem.map(|problem| (component.to_string(), problem)));
         });
+    }
+
+    /// Like [`Context::set_problem`], for a problem that every member sees alike. All show it in
+    /// their status, but only [one](Context::reports_for_cluster) raises an alert.
+    pub fn set_cluster_problem(&self, component: &str, problem: Option<String>) {
+        let marked = problem.is_some().then(|| component.to_string());
+        self.set_problem(component, problem);
+        self.cluster_problems.lock().extend(marked);
+    }
+
+    /// Returns whether this node has the duty to report the problems of the cluster. Where tables
+    /// only summarise other zones, each zone has such a node.
+    pub fn reports_for_cluster(&self) -> bool {
+        let table = self.host.table();
+        let has_all_zones = table.zones.iter().all(|zone| !zone.partial);
+        let zone = table.node(&table.me).map(|me| &me.record.zone);
+        let candidates = table.nodes.iter().filter(|node| {
+            // A node without a name of its own may not be admitted, and so lack the settings.
+            crate::is_live(node)
+                && !node.record.listen_only
+                && node.claimed.is_none()
+                && (has_all_zones || Some(&node.record.zone) == zone)
+        });
+        rendezvous::rank("problems", candidates.map(|node| node.record.id)).first()
+            == Some(&table.me)
+    }
+
+    /// Returns the components whose problems another member reports.
+    pub fn problems_reported_elsewhere(&self) -> BTreeSet<String> {
+        let mut components = self.cluster_problems.lock().clone();
+        if !components.is_empty() && self.reports_for_cluster() {
+            components.clear();
+        }
+        components
     }
 
     /// Returns the current problems by component, including recent restarts and the settings that
@@ -432,4 +470,25 @@ async fn receive_from_peer(
 async fn receive_stream<R: Subscribe>(reply: Reply) -> Result<Stream<R::Item>, Error> {
     let items = reply.await?;
     Ok(items.map(|bytes| codec::decode_item::<R>(&bytes?)).boxed())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::Cluster;
+
+    #[tokio::test]
+    async fn problem_of_the_cluster_is_shown_by_all_and_reported_by_one() {
+        let cluster = Cluster::new(3, &[]);
+        let mut reporters = 0;
+        for cx in (0..3).map(|index| cluster.node(index)) {
+            cx.set_cluster_problem("names", Some("taken".into()));
+            cx.set_problem("history", Some("full".into()));
+            assert_eq!(cx.problems().len(), 2);
+
+            let elsewhere = cx.problems_reported_elsewhere();
+            assert!(!elsewhere.contains("history"));
+            reporters += usize::from(!elsewhere.contains("names"));
+        }
+        assert_eq!(reporters, 1);
+    }
 }

@@ -71,6 +71,8 @@ pub(crate) struct DaemonState<'a> {
     pub(crate) status: &'a Status,
     pub(crate) event_loop: &'a DaemonStatus,
     pub(crate) registry: &'a Registry,
+    /// The components in the status whose series another member has.
+    pub(crate) reported_elsewhere: &'a BTreeSet<String>,
     /// The time since the collectors last finished a round.
     pub(crate) samples_age: Option<Duration>,
 }
@@ -115,6 +117,7 @@ impl DaemonPublisher {
             status,
             event_loop,
             registry,
+            reported_elsewhere,
             samples_age,
         } = *state;
         self.published = Some(now);
@@ -127,7 +130,10 @@ impl DaemonPublisher {
         if let Some(age) = samples_age {
             samples.push(Sample::new(&SAMPLES_AGE, age.as_secs_f64()));
         }
-        samples.extend(problems(&mut self.failing, &status.problems));
+        samples.push(Sample::new(&PROBLEMS, status.problems.len() as f64));
+        let mut reported = status.problems.clone();
+        reported.retain(|component, _| !reported_elsewhere.contains(component));
+        samples.extend(problems(&mut self.failing, &reported));
         samples.extend(memory(&status.memory));
         for sample in &samples {
             self.cache.add(sample, time);
@@ -194,7 +200,7 @@ fn problems(failing: &mut BTreeSet<String>, current: &BTreeMap<String, String>) 
     }
 
     let others = (failing.len() < current.len()).then_some(OTHER_COMPONENTS);
-    let mut samples = vec![Sample::new(&PROBLEMS, current.len() as f64)];
+    let mut samples = Vec::new();
     for component in failing.iter().map(String::as_str).chain(others) {
         samples.push(Sample::labelled(&PROBLEM, [component], 1.0));
     }

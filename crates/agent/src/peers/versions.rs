@@ -42,6 +42,6 @@ async fn report(cx: Context) {
             0 => first,
             others => format!("{first} ({others} more nodes are incompatible)"),
         });
-        cx.set_problem("versions", problem);
+        cx.set_cluster_problem("versions", problem);
     }
 }

@@ -22,6 +22,7 @@ pub(crate) fn publish_series(shared: &Shared, age_max: Duration) {
         status: &build(shared, &event_loop, now),
         event_loop: &event_loop,
         registry: &shared.registry,
+        reported_elsewhere: &cx.problems_reported_elsewhere(),
         samples_age: samples.map(|latest| now.since(latest.1)),
     };
     let refused = publisher.publish(now, &state);

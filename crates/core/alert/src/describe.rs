@@ -291,7 +291,13 @@ impl Expander {
         if setting.rule.rule().group.is_none() {
             variables.entry("node".into()).or_insert(instance.into());
         }
+        let problems = setting
+            .moment
+            .problems
+            .filter(|_| instance == setting.moment.name);
+        let problem = problems.and_then(|problems| problems.get(labels.get("component")?));
         let context = template::Context {
+            problem: problem.cloned().unwrap_or_default(),
             unit: Some(element.unit),
             unreachable: nodeset::fold(setting.isolated_from.iter().copied()).text,
             external_labels: setting.context.external_labels.clone(),

@@ -23,6 +23,8 @@ pub struct Moment<'a> {
     pub table: &'a Snapshot,
     /// The node's top processes.
     pub usage: Option<&'a Usage>,
+    /// The text of each problem in the node's status, by component.
+    pub problems: Option<&'a BTreeMap<String, String>>,
 }
 
 impl<'a> Moment<'a> {

@@ -259,5 +259,6 @@ pub(crate) fn moment(table: &Snapshot, wall: Timestamp) -> Moment<'_> {
         name: "",
         table,
         usage: None,
+        problems: None,
     }
 }

@@ -24,10 +24,11 @@ use std::sync::Arc;
 const BODY: &str = "\0";
 /// Follows the template. `gotmpl` accepts a missing `{{end}}`, which leaves this text in a block.
 const END: char = '\0';
-/// Declares the variables that Prometheus declares, and two of peermon's.
+/// Declares the variables that Prometheus declares, and three of peermon's.
 const PRELUDE: &str = "{{$labels := .Labels}}{{$externalLabels := .ExternalLabels}}\
                        {{$externalURL := .ExternalURL}}{{$value := .Value}}\
-                       {{$valueWithUnit := .ValueWithUnit}}{{$unreachable := .Unreachable}}";
+                       {{$valueWithUnit := .ValueWithUnit}}{{$unreachable := .Unreachable}}\
+                       {{$problem := .Problem}}";
 
 /// Why a template is invalid or cannot be expanded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -92,6 +93,8 @@ pub(crate) struct Context {
     pub(crate) unit: Option<Unit>,
     /// The nodes that this node is isolated from, as a node set.
     pub(crate) unreachable: String,
+    /// The text of this node's problem with the series' `component`.
+    pub(crate) problem: String,
 }
 
 pub(crate) fn expand_with(
@@ -115,6 +118,7 @@ pub(crate) fn expand_with(
             string(with_unit(value, context.unit)),
         ),
         ("Unreachable".into(), string(&context.unreachable)),
+        ("Problem".into(), string(&context.problem)),
     ]);
 
     execute(template, Run::new(&functions::RULES), &data)

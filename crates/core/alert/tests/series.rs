@@ -14,6 +14,7 @@ use peermon_model::{
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 const HOST: &str = "(host)";
@@ -211,12 +212,15 @@ fn one_result() -> RuleResult {
 }
 
 fn moment(table: &Snapshot, seconds: u64) -> Moment<'_> {
+    static PROBLEMS: LazyLock<BTreeMap<String, String>> =
+        LazyLock::new(|| [("alerts.receiver.ops".into(), "timed out".into())].into());
     Moment {
         now: Instant::ZERO + Duration::from_secs(seconds),
         wall: Timestamp::from_seconds(1.8e9) + Duration::from_secs(seconds),
         name: "n1",
         table,
         usage: None,
+        problems: Some(&PROBLEMS),
     }
 }
 
@@ -634,7 +638,7 @@ fn lasting_problem_is_one_alert_unless_it_has_its_own_rule() {
 
     publish(&mut node, 1.0);
     node.run(30);
-    let message = "peermon on n1 has a problem with alerts.receiver.ops";
+    let message = "peermon on n1 reports a problem with alerts.receiver.ops: timed out";
     assert_eq!(node.messages(), [message]);
     assert!(node.firing()[0].advice.contains("`peermon status n1`"));
 

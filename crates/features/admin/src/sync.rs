@@ -372,8 +372,10 @@ impl Replicator {
     fn report(&self, table: &Snapshot) {
         let cx = &self.admin.cx;
         cx.set_revoked(self.is_revoked(table));
-        cx.set_problem(PROBLEM, self.problem(table));
-        cx.set_problem("admission", self.admission_problem(table));
+        let problem = self.problem(table);
+        let refusal = self.admission_problem(table).filter(|_| problem.is_none());
+        cx.set_problem(PROBLEM, problem);
+        cx.set_problem("admission", refusal);
     }
 
     fn problem(&self, table: &Snapshot) -> Option<String> {

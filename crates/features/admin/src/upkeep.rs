@@ -40,7 +40,7 @@ async fn keep_roster(admin: Admin) {
         settings.mark_unchanged();
         tables.mark_unchanged();
         let table = admin.cx.host.table();
-        admin.cx.set_problem("names", name_problem(&table));
+        admin.cx.set_cluster_problem("names", name_problem(&table));
 
         if roster_statements(&admin).is_empty() {
             admin.cx.set_problem("roster", None);
@@ -254,7 +254,7 @@ async fn compact(admin: Admin) {
         let is_due = is_keeper(&admin, &state) && garbage(&admin, &state).is_worth_compacting();
         admin
             .cx
-            .set_problem("compaction", space_problem(&admin, &state));
+            .set_cluster_problem("compaction", space_problem(&admin, &state));
         if !is_due {
             timeout(EXPIRY_INTERVAL, changes.changed()).await.ok();
             sleep(SETTLING / 4).await;

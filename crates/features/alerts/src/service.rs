@@ -333,6 +333,7 @@ fn at_present<T>(cx: &Context, function: impl FnOnce(&Moment<'_>) -> T) -> T {
         now: cx.host.now(),
         wall: now(),
         name: &cx.host.name(),
+        problems: Some(&cx.problems()),
         usage: samples
             .as_ref()
             .and_then(|samples| samples.usage.as_deref()),

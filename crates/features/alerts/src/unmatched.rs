@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use peermon_alert::{AlertRule, CompiledRule, MEMBER_METRICS, default_rules};
 use peermon_api::query::{Evaluate, LabelList, LabelListing, ListLabels};
 use peermon_model::names::{NAME_LABEL, PUSHED_BY, Quoted};
-use peermon_model::{LabelSet, Matcher, Selector, Timestamp, rendezvous};
+use peermon_model::{LabelSet, Matcher, Selector, Timestamp};
 use peermon_promql::matches_series;
 use peermon_runtime::{Context, blocking, is_live, now};
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,19 +124,12 @@ impl Unmatched {
         loop {
             sleep(REPORT_INTERVAL).await;
             let mut problem = None;
-            if self.is_reporter() {
+            if self.cx.reports_for_cluster() {
                 self.refresh(REPORTED_AGE_MAX).await;
                 problem = summarise(&self.known());
             }
             self.cx.set_problem(PROBLEM, problem);
         }
-    }
-
-    fn is_reporter(&self) -> bool {
-        let table = self.cx.host.table();
-        let nodes = table.nodes.iter();
-        let live = nodes.filter(|node| is_live(node) && !node.record.listen_only);
-        rendezvous::rank(PROBLEM, live.map(|node| node.record.id)).first() == Some(&table.me)
     }
 
     fn known(&self) -> BTreeMap<String, String> {
