@@ -505,11 +505,11 @@ async function openWithNode(vitals, busy, facts = {}) {
   return tab;
 }
 
-await step("a node is starred unless it is saturated", async () => {
+await step("the best node is starred, with a warning if it is saturated", async () => {
   for (const busy of [false, true]) {
     const tab = await openWithNode({}, busy);
     await tab.getByText(busy ? "All nodes are busy" : "test reason").waitFor();
-    assert.equal(await tab.locator(".rows").getByText("★").count(), busy ? 0 : 1);
+    assert.equal(await tab.locator(".rows").getByText("★").count(), 1);
     await tab.close();
   }
 });
@@ -626,7 +626,7 @@ await step("an alert on the overview leads to the diagnosis of its node", async 
   assert.equal(await tab.getByText("not yet").count(), 0);
   const marked = tab.locator(".rows tr", { hasText: "here-2" });
   await marked.getByRole("img", { name: "critical" }).waitFor();
-  assert.doesNotMatch(await marked.innerText(), /[●★]/);
+  assert.doesNotMatch(await marked.innerText(), /●/);
   await problem.getByRole("link", { name: "here-2" }).click();
   await tab.getByRole("heading", { name: "here-2" }).waitFor();
   await tab.locator(".health summary", { hasText: "too hot" }).press("Enter");

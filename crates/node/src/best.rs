@@ -8,7 +8,7 @@ use peermon_placement::bidding::{self, Prediction};
 use peermon_placement::lsf::Lsf;
 use peermon_placement::{
     self as placement, Claims, GpuSummary, Headroom, Label, Order, OrderedNode, PlacementView,
-    RankedNode, Requirements,
+    RankedNode, Requirements, Tier, drawback,
 };
 use std::time::Duration;
 
@@ -131,7 +131,10 @@ pub(crate) fn choose(
     let view = PlacementView::new(snapshot, now).with_claims(&claims);
     let (best, left_out) = match &order {
         Some(order) => {
-            let ranked = view.rank_by(n, order, &filter, seed);
+            let mut ranked = view.rank_by(n, order, &filter, seed);
+            if let Some(n) = top_tier_size(query, &ranked.best, |node| node.tier) {
+                ranked = view.rank_by(n, order, &filter, seed);
+            }
             (
                 ranked
                     .best
@@ -142,7 +145,10 @@ pub(crate) fn choose(
             )
         }
         None => {
-            let ranked = view.rank(&ranking, &filter, seed);
+            let mut ranked = view.rank(&ranking, &filter, seed);
+            if let Some(n) = top_tier_size(query, &ranked.best, |node| node.tier) {
+                ranked = view.rank(&placement::Query { n, ..ranking }, &filter, seed);
+            }
             (
                 ranked
                     .best
@@ -191,6 +197,12 @@ pub(crate) fn choose(
         },
         has_alternatives,
     ))
+}
+
+/// Returns the size of the first tier, if `query` asks only for that and `best` has others.
+fn top_tier_size<T>(query: &BestQuery, best: &[T], tier: fn(&T) -> Tier) -> Option<usize> {
+    let first = tier(best.first().filter(|_| query.top_tier)?);
+    best.iter().position(|node| tier(node) != first)
 }
 
 /// Builds the requirements from all parameters except `where` and `select`.
@@ -295,7 +307,11 @@ fn best_node(
     details: Option<Vec<String>>,
     age: Duration,
 ) -> BestNode {
-    let mut reasons = vec![headroom.to_string()];
+    let drawback = drawback(&snapshot.nodes[index]);
+    let mut reasons = vec![match &drawback {
+        Some(drawback) => format!("{drawback}; {headroom}"),
+        None => headroom.to_string(),
+    }];
     reasons.extend(details.into_iter().flatten());
 
     let record = &snapshot.nodes[index].record;
@@ -308,6 +324,7 @@ fn best_node(
             .map_or(String::new(), |a| a.ip().to_string()),
         score,
         busy: headroom.is_busy(),
+        drawback,
         reasons,
         age_seconds: age.as_secs_f64(),
     }
@@ -319,10 +336,14 @@ fn excluded_node(
     reason: &placement::ExclusionReason,
 ) -> ExcludedNode {
     let record = &snapshot.nodes[index].record;
+    let is_eligible = matches!(reason, placement::ExclusionReason::Outranked { .. });
     ExcludedNode {
         name: record.name.to_string(),
         id: record.id.to_string(),
-        reason: reason.to_string(),
+        reason: match drawback(&snapshot.nodes[index]) {
+            Some(drawback) if is_eligible => format!("{reason}: {drawback}"),
+            _ => reason.to_string(),
+        },
     }
 }
 

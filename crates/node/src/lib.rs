@@ -56,6 +56,7 @@ pub use peermon_gossip::{
 pub use peermon_health::{
     DEPTH, History, ProbeId, ProbeOutcome, ProbeState, ProbeTarget, ProbeTiming,
 };
+pub use peermon_placement::SharedFaults;
 
 use claims::ClaimOperation;
 use peermon_api::HealthResponse;

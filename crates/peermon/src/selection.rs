@@ -164,6 +164,7 @@ impl SelectionArgs {
             select: self.select.clone(),
             explain: false,
             include_nodes: false,
+            top_tier: false,
         }
     }
 }
@@ -196,12 +197,28 @@ pub(crate) fn warn_if_too_few(
     }
 }
 
-/// Prints a hint if any of the `selected` nodes is busy.
+/// Prints a hint if any of the `selected` nodes is busy or has a drawback.
 pub(crate) fn warn_if_busy(
     query: &BestQuery,
     selected: &[BestNode],
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
+    let mut by_drawback = std::collections::BTreeMap::<_, Vec<_>>::new();
+    for node in selected {
+        if let Some(drawback) = &node.drawback {
+            by_drawback
+                .entry(drawback)
+                .or_default()
+                .push(node.name.as_str());
+        }
+    }
+    for (drawback, names) in by_drawback {
+        let names = peermon_expr::nodeset::fold(names).text;
+        output.hint(&crate::output::sanitise(&format!(
+            "Too few nodes are free, so this includes {names} ({drawback})."
+        )))?;
+    }
+
     let busy = selected.iter().filter(|node| node.busy).count();
     // Only the default ranking guarantees that busy nodes come last.
     let busy_last =

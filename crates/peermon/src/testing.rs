@@ -141,6 +141,7 @@ impl FakeService {
             address: "127.0.0.1".to_string(),
             score,
             busy: false,
+            drawback: None,
             reasons: reasons.iter().map(|r| (*r).to_string()).collect(),
             age_seconds: n.age_seconds.expect("selected nodes have metrics"),
         };

@@ -29,9 +29,12 @@ fn cluster(directory: &TestDir, n: u8, dns: &str) -> Result<Vec<Daemon>> {
     let port = free_address()?.port();
     let mut daemons = Vec::new();
     for i in 1..=n {
-        let spec = DaemonSpec::new(format!("node-{i}"), gossip(i, port))
+        let mut spec = DaemonSpec::new(format!("node-{i}"), gossip(i, port))
             .joining(daemons.first())
             .with_config(if i == 1 { dns } else { "" });
+        // With the metrics of this host, some nodes would be left out while they seem busy.
+        spec.flags
+            .extend(["--replay", "idle-desktop"].map(Into::into));
         daemons.push(Daemon::start(Path::new(BINARY), None, directory, spec)?);
     }
 

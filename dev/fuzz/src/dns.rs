@@ -75,6 +75,7 @@ impl Service for Table {
             address: String::new(),
             score: 1.0,
             busy: false,
+            drawback: None,
             reasons: Vec::new(),
             age_seconds: 0.0,
         });

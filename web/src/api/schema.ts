@@ -1036,6 +1036,7 @@ export interface BestNode {
   address: string;
   age_seconds: number;
   busy?: boolean;
+  drawback?: string | null;
   id: string;
   name: string;
   reasons: string[];

@@ -206,7 +206,7 @@ function checkConnection(): void {
 async function pollBest(): Promise<void> {
   if (connection.value.state !== "live" || document.hidden) return;
   try {
-    best.value = (await query("best", { n: BEST_COUNT })).best;
+    best.value = (await query("best", { n: BEST_COUNT, top_tier: true })).best;
   } catch {
     // The stream reports connection problems.
   }

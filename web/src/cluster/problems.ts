@@ -51,9 +51,8 @@ export function troubleOf(node: Node): Trouble | null {
   return !level || level === "info" ? null : level;
 }
 
-/** Returns whether a node gets a star. One that is saturated or in critical trouble never does. */
-export const isBest = (node: Node) =>
-  best.value.some(({ id, busy }) => id === node.view.id && !busy) && troubleOf(node) !== "critical";
+/** Returns whether a node gets a star. */
+export const isBest = (node: Node) => best.value.some(({ id }) => id === node.view.id);
 
 export function alertProblem(alert: Alert): Problem {
   const message = withoutName(alert.message, alert.node);

@@ -134,6 +134,7 @@ fn client_results_match_direct_service_calls() {
                 order: vec!["a".into(), "b".into()],
                 select: None,
                 include_nodes: true,
+                top_tier: true,
             },
             BestQuery {
                 by: RankBy::Mem,

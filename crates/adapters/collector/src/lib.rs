@@ -47,6 +47,7 @@ mod source;
 mod user_names;
 
 pub use addresses::interface_addresses;
+pub use collect::console::CONSOLE_IN_USE;
 pub use collect::custom::CustomMetric;
 pub use collect::processes::search::{local_user_id, user_processes};
 pub use collect::systemd::UNIT_STATE;

@@ -167,6 +167,8 @@ pub const BACKGROUND_WAIT: Duration = Duration::from_millis(50);
 pub const LOCAL_SERVICE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks for systemd units that have started or stopped.
 pub const UNITS_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval between checks of the console, which is about as long as a desktop takes to start.
+pub(crate) const CONSOLE_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between queries to systemd while no unit starts, stops or has failed.
 pub const UNITS_IDLE_INTERVAL: Duration = Duration::from_mins(2);
 /// Time for which systemd's last answer remains valid.

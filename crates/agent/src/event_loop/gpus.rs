@@ -2,7 +2,7 @@
 
 use crate::shared::Shared;
 use peermon_model::{Extension, Facts, Instant};
-use peermon_node::Node;
+use peermon_node::{Node, SharedFaults};
 
 /// Advertises the summary of the GPUs, and returns their facts.
 pub(super) fn publish(now: Instant, node: &Node, shared: &Shared) -> Facts {
@@ -28,5 +28,8 @@ fn obstacle(now: Instant, node: &Node, shared: &Shared) -> Option<String> {
     if let Some(reason) = reason(Extension::SCHEDULER) {
         return Some(format!("the node is reserved by {reason}"));
     }
-    (node.health_score(now) <= 0.0).then(|| "the node is unhealthy".into())
+    let has_own_fault = |entry| SharedFaults::new(&table).own_fault(entry).is_some();
+    let is_excluded =
+        node.health_score(now) <= 0.0 && table.node(&table.me).is_none_or(has_own_fault);
+    is_excluded.then(|| "the node is unhealthy".into())
 }

@@ -41,7 +41,8 @@ use crate::{clock, feed, realtime, self_metrics};
 use facts::HostFacts;
 use identity::PolicyChange;
 use network::Network;
-use peermon_model::{Instant, MemberState, NodeName, Samples};
+use peermon_collector::CONSOLE_IN_USE;
+use peermon_model::{Extension, Instant, MemberState, NodeName, Samples};
 use peermon_node::{Command, Event, Node};
 use seeds::Seeds;
 use shutdown::Shutdown;
@@ -253,6 +254,8 @@ impl EventLoop {
                 self.collectors
                     .enforce_cpu_budget(now, &node.record().facts, &samples);
                 self.process_samples(now, &mut samples, on_time);
+                let console = (samples.value(CONSOLE_IN_USE) == Some(1.0)).then(Vec::new);
+                self.shared.advertise(Extension::CONSOLE, console);
                 self.collectors.share(now, samples);
                 if !self.shared.gpus().is_empty() {
                     self.publish_extensions(now);

@@ -2,7 +2,7 @@
 //! record or a hostfile.
 
 use crate::BestNode;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 /// A published node stays while its score is within this fraction of the n-th best score.
 const RELATIVE_TOLERANCE: f64 = 0.25;
@@ -20,15 +20,33 @@ pub fn choose_stably(current: &[String], ranking: &[BestNode], n: usize) -> Vec<
 
     // The relative tolerance dominates for memory scores, and the absolute one for load scores.
     let threshold = last.score - (last.score.abs() * RELATIVE_TOLERANCE).max(ABSOLUTE_TOLERANCE);
-    let acceptable: BTreeSet<&str> = ranking
+    let acceptable: BTreeMap<&str, &BestNode> = ranking
         .iter()
         .filter(|node| node.score >= threshold && (!node.busy || last.busy))
-        .map(|node| &*node.id)
+        .map(|node| (&*node.id, node))
         .collect();
+
+    // A node with a drawback stays only in the place of one among the best that has the same.
+    let mut places = Vec::from_iter(
+        ranking
+            .iter()
+            .take(n)
+            .filter_map(|node| node.drawback.as_ref()),
+    );
+    let mut has_place = |node: &BestNode| {
+        node.drawback.as_ref().is_none_or(|drawback| {
+            let place = places.iter().position(|other| *other == drawback);
+            place.map(|index| places.swap_remove(index)).is_some()
+        })
+    };
 
     let mut chosen: Vec<String> = current
         .iter()
-        .filter(|m| acceptable.contains(&***m))
+        .filter(|id| {
+            acceptable
+                .get(id.as_str())
+                .is_some_and(|node| has_place(node))
+        })
         .take(n)
         .cloned()
         .collect();
@@ -54,6 +72,7 @@ mod tests {
             address: String::new(),
             score: *score,
             busy: *id == "busy",
+            drawback: id.starts_with("used").then(|| "console in use".into()),
             reasons: Vec::new(),
             age_seconds: 0.0,
         };
@@ -80,6 +99,10 @@ mod tests {
 
         // A busy node is replaced even if its score is high.
         check(&["busy"], &[("a", 2e9), ("busy", 9e9)], 1, &["a"]);
+
+        let lab = &[("a", 2e9), ("used1", 9e9), ("used2", 9e9)];
+        check(&["used1"], lab, 1, &["a"]);
+        check(&["used2", "used1"], lab, 2, &["used2", "a"]);
 
         // Negated load per core, as with `--by cpu`.
         let loads = &[("a", 0.0), ("b", -0.1), ("c", -0.2), ("d", -3.0)];

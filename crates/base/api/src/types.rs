@@ -267,6 +267,9 @@ pub struct BestQuery {
     pub select: Option<String>,
     /// Also return the full details of the selected nodes.
     pub include_nodes: bool,
+    /// Return fewer than `n` nodes rather than add ones that, unlike the first, are busy or have a
+    /// drawback. This suits a caller that treats all results alike, such as round-robin DNS.
+    pub top_tier: bool,
 }
 
 impl Call for BestQuery {
@@ -313,6 +316,7 @@ impl Default for BestQuery {
             order: Vec::new(),
             select: None,
             include_nodes: false,
+            top_tier: false,
         }
     }
 }
@@ -413,6 +417,10 @@ pub struct BestNode {
     /// busy nodes come last regardless of their score.
     #[serde(default)]
     pub busy: bool,
+    /// Why the node ranks after free nodes regardless of its score: its console is in use, it has
+    /// a critical alert, or it has a fault that most nodes share.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drawback: Option<String>,
     /// A summary of the node's spare capacity. With `explain`, the calculation of the rank follows.
     pub reasons: Vec<String>,
     /// Age of the underlying vitals in seconds.

@@ -84,6 +84,10 @@ impl Extension {
     pub const HOLDINGS: Extension = Extension(15);
     /// A digest of the node's lists of discovered targets.
     pub const DISCOVERY: Extension = Extension(16);
+    /// Present while somebody is working at the node's console.
+    pub const CONSOLE: Extension = Extension(20);
+    /// The name of a critical alert that fires for the node, in UTF-8.
+    pub const CRITICAL: Extension = Extension(21);
 }
 
 /// A node's signed description of itself: identity, addresses, facts and notices.

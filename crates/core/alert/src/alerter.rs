@@ -20,7 +20,7 @@ use crate::saved::{NodeState, Save, SavedState, Stored};
 use crate::setting::Placement;
 use crate::summary::{DrainState, Summary, clock_offset, clock_skew, reference_clock};
 use peermon_api::query::WindowSeries;
-use peermon_api::{Alert, AlertList, AlertState};
+use peermon_api::{Alert, AlertList, AlertSeverity, AlertState};
 use peermon_model::memory::Ledger;
 use peermon_model::{Extension, Instant, NodeEntry, NodeId, Point, Principal, SeriesId, Timestamp};
 use peermon_targets::{HeldJob, ListHeld};
@@ -32,6 +32,8 @@ use std::time::Duration;
 pub(crate) const WARM_UP: Duration = Duration::from_secs(3);
 /// How long the summary mentions pending alerts after the last one, to limit gossip.
 const PENDING_LINGER: Duration = Duration::from_mins(10);
+/// The part of an alert's name that is gossiped, because a record has little room.
+const CRITICAL_NAME_BYTES_MAX: usize = 48;
 /// `for` keeps counting across a restart that takes less than this. After a longer one, too little
 /// is known about the time in between.
 const RESTART_MAX: Duration = Duration::from_mins(3);
@@ -55,6 +57,8 @@ pub struct Alerter {
     /// Work that arose between steps.
     outputs: Vec<Output>,
     summary: Option<Summary>,
+    /// The advertised value of [`Extension::CRITICAL`].
+    critical: Option<Vec<u8>>,
     /// The [`clock_offset`] of the machine's own clock.
     clock_offset: Option<i64>,
 
@@ -115,6 +119,7 @@ impl Alerter {
             drain: node.drain,
             outputs: Vec::new(),
             summary: None,
+            critical: None,
             clock_offset: None,
             last_pending: None,
             imports: 0,
@@ -648,6 +653,22 @@ impl Alerter {
         };
         if self.summary.replace(summary) != Some(summary) {
             outputs.push(Output::Advertise(Extension::ALERTS, Some(summary.encode())));
+        }
+        self.advertise_critical(moment, outputs);
+    }
+
+    /// Tells placement of a critical alert on this node's own series. A silence does not repair the
+    /// node, so it makes no difference.
+    fn advertise_critical(&mut self, moment: &Moment<'_>, outputs: &mut Vec<Output>) {
+        let critical = (self.rules.iter())
+            .filter(|active| active.rule().scope() == Scope::Local)
+            .flat_map(|active| active.tracker().actionable_alerts())
+            .filter(|alert| alert.severity == AlertSeverity::Critical)
+            .find(|alert| alert.state.is_firing() && alert.node == moment.name)
+            .map(|alert| alert.name.bytes().take(CRITICAL_NAME_BYTES_MAX).collect());
+        if self.critical != critical {
+            self.critical.clone_from(&critical);
+            outputs.push(Output::Advertise(Extension::CRITICAL, critical));
         }
     }
 }

@@ -1,6 +1,6 @@
 use crate::node::{memory_total, vital};
 use crate::{Claimed, Headroom, PlacementView, RankBy, UnmetRequirement};
-use peermon_model::{MemberState, NodeEntry, Notice, PeerFault};
+use peermon_model::{MemberState, NodeEntry, PeerFault};
 use std::fmt;
 use std::time::Duration;
 
@@ -40,7 +40,8 @@ pub enum ExclusionReason {
         /// Maximum allowed age.
         limit: Duration,
     },
-    /// The node reports a health score of 0. Contains its explanation, which may be empty.
+    /// The node reports a health score of 0, for a fault that most nodes do not have. Contains its
+    /// explanation, which may be empty.
     Unhealthy(Box<str>),
     /// The node fails the local node's probes.
     Avoided(PeerFault),
@@ -163,14 +164,8 @@ impl PlacementView<'_> {
             return Err(ExclusionReason::TooOld { age, limit });
         }
 
-        if vital(node, "health") == Some(0.0) {
-            let notice = record
-                .notices
-                .iter()
-                .find(|n| n.topic.starts_with(Notice::HEALTH));
-            return Err(ExclusionReason::Unhealthy(
-                notice.map_or_else(Box::default, |n| n.text.clone()),
-            ));
+        if let Some(fault) = self.shared_faults.own_fault(node) {
+            return Err(ExclusionReason::Unhealthy(fault.into()));
         }
         if let Some(fault) = node.avoided {
             return Err(ExclusionReason::Avoided(fault));

@@ -36,7 +36,8 @@ pub struct Headroom {
     pub(crate) load: Option<f64>,
     /// Available memory in bytes.
     pub(crate) available: Option<f64>,
-    /// The node's health score, from 0 to 1.
+    /// The node's health score, by which its capacity is scaled. A score of 0 counts as 1 here,
+    /// because it decides the node's eligibility and tier instead.
     pub(crate) health: f64,
     /// Ratio of time lost to paging and memory reclaim.
     pub(crate) memory_stall: f64,
@@ -56,7 +57,9 @@ impl Headroom {
             cpus,
             load: current_load(&samples, vital(node, "load.1"), cpus, reservation),
             available,
-            health: vital(node, "health").unwrap_or(1.0),
+            health: vital(node, "health")
+                .filter(|score| *score > 0.0)
+                .unwrap_or(1.0),
             memory_stall: sustained_stall(&samples, |s| s.memory_pressure),
             io_stall: sustained_stall(&samples, |s| s.io_pressure)
                 .max(sustained_stall(&samples, |s| s.iowait)),

@@ -6,7 +6,9 @@
 //!
 //! - The load includes the new job ([`JOB_THREADS`]).
 //! - Memory is capped at a cluster-wide quantile ([`MEMORY_CAP_QUANTILE`]).
-//! - Busy nodes ([`Headroom::is_busy`]) rank after all others.
+//! - Busy nodes ([`Headroom::is_busy`]) rank after those that are not.
+//!
+//! Every ranking sorts by [`Tier`] first, so a node with a [`drawback`] is used after the free ones.
 //!
 //! The load is not the load average: [`Headroom`] derives it from current CPU usage, and stalls on
 //! memory, I/O or the hypervisor increase it.
@@ -40,6 +42,7 @@ pub mod bidding;
 mod claims;
 mod decay;
 mod eligible;
+mod faults;
 mod gpus;
 pub mod group;
 mod headroom;
@@ -52,10 +55,12 @@ mod reservation;
 mod rng;
 #[cfg(test)]
 mod tests;
+mod tier;
 mod view;
 
 pub use claims::Claims;
 pub use eligible::{AGE_MAX_PERIODS, ASSUMED_MEMORY_RATIO, ExclusionReason, SYSTEM_CPU_MAX};
+pub use faults::SharedFaults;
 pub use gpus::{GpuOffer, GpuRequirement, GpuSummary};
 pub use headroom::Headroom;
 pub use order::{Order, OrderedNode, OrderedNodes};
@@ -64,6 +69,7 @@ pub use rank::{
 };
 pub use requirements::{Label, NodeFilter, ParseLabelError, Requirements, UnmetRequirement};
 pub use reservation::Claimed;
+pub use tier::{Tier, drawback};
 pub use view::{JOB_SECONDS, PlacementView};
 
 #[cfg(doc)]

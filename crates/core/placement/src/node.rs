@@ -1,6 +1,11 @@
 //! Reads a node's reported values, treating invalid ones as unknown.
 
-use peermon_model::NodeEntry;
+use peermon_model::{MemberState, NodeEntry};
+
+/// Returns whether the node is alive and publishes its metrics.
+pub(crate) fn is_running(node: &NodeEntry) -> bool {
+    node.state == MemberState::Alive && !node.hidden && !node.record.listen_only
+}
 
 /// Returns a vital if it is present, finite and non-negative.
 pub(crate) fn vital(node: &NodeEntry, name: &str) -> Option<f64> {

@@ -1,7 +1,7 @@
 //! Ranks nodes by user-defined expressions.
 
 use crate::rng::Rng;
-use crate::{ExclusionReason, NodeFilter, PlacementView};
+use crate::{ExclusionReason, NodeFilter, PlacementView, Tier};
 use peermon_expr::{Dimension, Error, Expression, Measure, NodeKey, NodeSchema};
 use peermon_model::Snapshot;
 use peermon_model::units;
@@ -95,6 +95,8 @@ impl Order {
 pub struct OrderedNode {
     /// Index into [`Snapshot::nodes`].
     pub index: usize,
+    /// Takes precedence over the keys.
+    pub tier: Tier,
     /// The value of each sort key, in base units. Unknown values sort last.
     pub keys: Vec<Option<f64>>,
     /// Age of the node's metrics.
@@ -144,6 +146,7 @@ impl PlacementView<'_> {
             }
             rows.push(OrderedNode {
                 index,
+                tier: Tier::new(node, false),
                 keys,
                 age,
                 rank: 0,
@@ -153,11 +156,15 @@ impl PlacementView<'_> {
         }
 
         // Make the result independent of the snapshot's order.
-        rows.sort_by_key(|r| self.snapshot.nodes[r.index].record.id);
+        rows.sort_by_key(|r| (r.tier, self.snapshot.nodes[r.index].record.id));
         let tie_break = |r: &OrderedNode| {
             Rng::for_node(seed, &self.snapshot.nodes[r.index].record.id).next_u64()
         };
-        sort_and_group(&mut rows, 0, order, &tie_break, 0);
+        let mut better = 0;
+        for tier in rows.chunk_by_mut(|a, b| a.tier == b.tier) {
+            sort_and_group(tier, 0, order, &tie_break, better);
+            better += tier.len();
+        }
 
         let total = rows.len();
         let outranked = rows.split_off(n.min(total));

@@ -1,8 +1,8 @@
 use crate::eligible::Capacity;
 use crate::node::vital;
 use crate::rng::Rng;
-use crate::{Claimed, ExclusionReason, Headroom, NodeFilter, PlacementView, Query, RankBy};
-use peermon_model::{Instant, Snapshot, units};
+use crate::{Claimed, ExclusionReason, Headroom, NodeFilter, PlacementView, Query, RankBy, Tier};
+use peermon_model::{Instant, NodeEntry, Snapshot, units};
 use std::time::Duration;
 
 /// Number of threads assumed for the new job under [`RankBy::Both`].
@@ -28,6 +28,8 @@ const IDLE_CPUS_MIN: f64 = 0.25;
 pub struct RankedNode {
     /// Index into [`Snapshot::nodes`].
     pub index: usize,
+    /// Takes precedence over the score.
+    pub tier: Tier,
     /// The node's score; higher is better. It is the negated load per core for [`RankBy::Cpu`], and
     /// in bytes otherwise.
     pub score: f64,
@@ -165,12 +167,11 @@ struct Candidate {
 struct ScoreInputs {
     load_per_core: f64,
     available: f64,
-    /// Whether the node ranks after all nodes that are not busy, regardless of its score.
-    demoted: bool,
+    tier: Tier,
 }
 
 impl ScoreInputs {
-    fn new(capacity: &Capacity, by: RankBy, memory_cap: f64) -> ScoreInputs {
+    fn new(node: &NodeEntry, capacity: &Capacity, by: RankBy, memory_cap: f64) -> ScoreInputs {
         let headroom = &capacity.headroom;
         let (job_load, available) = match by {
             RankBy::Both => (
@@ -186,7 +187,7 @@ impl ScoreInputs {
         ScoreInputs {
             load_per_core: load + stall_load,
             available,
-            demoted: by == RankBy::Both && headroom.is_busy(),
+            tier: Tier::new(node, by == RankBy::Both && headroom.is_busy()),
         }
     }
 }
@@ -217,7 +218,7 @@ impl PlacementView<'_> {
                     .map_err(ExclusionReason::Unmet)
             }) {
                 Ok(capacity) => {
-                    let inputs = ScoreInputs::new(&capacity, query.by, memory_cap);
+                    let inputs = ScoreInputs::new(node, &capacity, query.by, memory_cap);
                     candidates.push(Candidate {
                         index,
                         capacity,
@@ -269,8 +270,8 @@ fn build_ranking(
     let id = |c: &Candidate| snapshot.nodes[c.index].record.id;
     candidates.sort_by(|a, b| {
         a.inputs
-            .demoted
-            .cmp(&b.inputs.demoted)
+            .tier
+            .cmp(&b.inputs.tier)
             .then(b.score.total_cmp(&a.score))
             .then(b.inputs.available.total_cmp(&a.inputs.available))
             .then_with(|| id(a).cmp(&id(b)))
@@ -315,6 +316,7 @@ fn build_ranking(
             } = c.inputs;
             best.push(RankedNode {
                 index: c.index,
+                tier: c.inputs.tier,
                 score: c.score,
                 load_per_core,
                 reported_load,
@@ -414,7 +416,7 @@ fn assign_groups(candidates: &mut [Candidate], query: &Query) -> Vec<usize> {
             if c.score < floor {
                 break;
             }
-            let is_tied = c.inputs.demoted == best.demoted
+            let is_tied = c.inputs.tier == best.tier
                 && (!query.by.uses_cpu()
                     || (c.inputs.load_per_core - best.load_per_core).abs() <= cpu_delta)
                 && (!query.by.uses_memory()

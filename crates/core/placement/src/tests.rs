@@ -9,6 +9,7 @@ use std::time::Duration;
 mod bidding;
 mod headroom;
 mod requirements;
+mod tiers;
 mod view;
 
 const GB: f64 = 1e9;

@@ -1,11 +1,11 @@
 //! Node metrics adjusted for placement: a below-average load moves towards the cluster mean as it
 //! ages, and claimed resources are subtracted.
 
-use crate::node::{cpu_count, vital};
+use crate::node::{cpu_count, is_running, vital};
 use crate::reservation::Reservation;
-use crate::{Claimed, Claims, GpuSummary, Headroom, NodeFilter, UnmetRequirement};
+use crate::{Claimed, Claims, GpuSummary, Headroom, NodeFilter, SharedFaults, UnmetRequirement};
 use peermon_expr::{NodeKey, NodeRow, Row};
-use peermon_model::{Instant, MemberState, NodeEntry, Snapshot, facts, vitals};
+use peermon_model::{Instant, NodeEntry, Snapshot, facts, vitals};
 use std::time::Duration;
 
 /// Mean job duration assumed when extrapolating a stale load, in seconds. It matches the time
@@ -13,13 +13,14 @@ use std::time::Duration;
 pub const JOB_SECONDS: f64 = 60.0;
 
 /// A snapshot at a given time, adjusted for claims and staleness.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct PlacementView<'a> {
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) now: Instant,
     claims: Option<&'a Claims>,
     /// Mean load per CPU over all active nodes.
     load_mean: f64,
+    pub(crate) shared_faults: SharedFaults<'a>,
     keys: MetricKeys,
 }
 
@@ -39,10 +40,8 @@ impl<'a> PlacementView<'a> {
     pub fn new(snapshot: &'a Snapshot, now: Instant) -> Self {
         let mut load = 0.0;
         let mut cores = 0.0;
-        for node in &snapshot.nodes {
-            let is_active =
-                node.state == MemberState::Alive && !node.hidden && !node.record.listen_only;
-            if let Some(l) = is_active.then(|| vital(node, "load.1")).flatten() {
+        for node in snapshot.nodes.iter().filter(|node| is_running(node)) {
+            if let Some(l) = vital(node, "load.1") {
                 load += l;
                 cores += cpu_count(node);
             }
@@ -54,6 +53,7 @@ impl<'a> PlacementView<'a> {
             now,
             claims: None,
             load_mean,
+            shared_faults: SharedFaults::new(snapshot),
             keys: MetricKeys::new(),
         }
     }
@@ -122,7 +122,7 @@ impl<'a> PlacementView<'a> {
         reported + (mean - reported).max(0.0) * staleness
     }
 
-    pub(crate) fn row(&self, node: &'a NodeEntry) -> AdjustedRow<'a> {
+    pub(crate) fn row(&self, node: &'a NodeEntry) -> AdjustedRow<'_> {
         let row = NodeRow {
             snapshot: self.snapshot,
             node,
@@ -130,7 +130,7 @@ impl<'a> PlacementView<'a> {
         };
         AdjustedRow {
             row,
-            view: *self,
+            view: self,
             reservation: self.reservation(node),
             adjust_for_age: true,
         }
@@ -155,7 +155,7 @@ impl MetricKeys {
 /// Exposes a node's adjusted CPU, memory and GPU metrics to expressions.
 pub(crate) struct AdjustedRow<'a> {
     row: NodeRow<'a>,
-    view: PlacementView<'a>,
+    view: &'a PlacementView<'a>,
     reservation: Reservation,
     /// Whether to apply [`PlacementView::estimate_load`].
     adjust_for_age: bool,

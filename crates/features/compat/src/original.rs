@@ -2,6 +2,7 @@
 
 use crate::listener::Port;
 use peermon_model::{Extension, MemberState, NodeEntry, Snapshot};
+use peermon_placement::SharedFaults;
 use peermon_runtime::NodeSelector;
 use std::net::SocketAddr;
 
@@ -16,17 +17,20 @@ const TTL_FRESH: f64 = 10.0;
 
 fn encode(table: &Snapshot) -> Vec<u8> {
     let nodes = NodeSelector::all().select(table).into_iter();
-    let records = nodes.filter(|node| accepts_jobs(node)).filter_map(record);
+    let shared = SharedFaults::new(table);
+    let records = nodes
+        .filter(|node| accepts_jobs(node, &shared))
+        .filter_map(record);
     let records: Vec<u8> = records.flatten().collect();
     [&(records.len() as i32).to_ne_bytes()[..], &records].concat()
 }
 
 /// Clients start jobs on any node in the list, which has no field for a state.
-fn accepts_jobs(node: &NodeEntry) -> bool {
+fn accepts_jobs(node: &NodeEntry, shared: &SharedFaults<'_>) -> bool {
     let has = |extension| node.record.extensions.contains_key(&extension);
     node.state == MemberState::Alive
         && node.avoided.is_none()
-        && node.record.vital(&node.vitals, "health") != Some(0.0)
+        && shared.own_fault(node).is_none()
         && !has(Extension::DRAINED)
         && !has(Extension::SCHEDULER)
 }

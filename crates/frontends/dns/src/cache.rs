@@ -209,6 +209,8 @@ impl NodeCache {
                 .best(&BestQuery {
                     n,
                     by,
+                    // Clients pick any address, whereas SRV records have an order.
+                    top_tier: kind != RankingKind::Srv,
                     ..BestQuery::default()
                 })?
                 .best,

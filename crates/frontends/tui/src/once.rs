@@ -33,8 +33,7 @@ pub enum ReportError {
 pub struct Report {
     /// Totals in base units. Resources are summed over the nodes that are up.
     pub totals: ReportTotals,
-    /// IDs of the best nodes for a new job, best first. Saturated nodes and those with a critical
-    /// alert are omitted.
+    /// IDs of the best nodes for a new job, best first.
     pub best: Vec<String>,
     /// The nodes that match the filter, in the requested order.
     pub nodes: Vec<NodeView>,
@@ -129,7 +128,7 @@ pub fn render_text(
 pub fn report(service: &dyn Api, options: &Options) -> Result<Report, ReportError> {
     let alerts = poller::fetch_alerts(service);
     let cluster = poller::fetch_cluster(service, &alerts).map_err(ReportError::Daemon)?;
-    let best = cluster.recommended().map(Into::into).collect();
+    let best = cluster.best.iter().map(|node| node.id.clone()).collect();
     let zones = cluster.zones.clone();
     let app = build_app(cluster, Vec::new(), options, 80)?;
     let Some(table) = &app.table else {

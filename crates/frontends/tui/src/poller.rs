@@ -339,7 +339,8 @@ pub(crate) fn fetch_cluster(
         .collect();
     let nodes = service.nodes(&NodesQuery::default())?;
     let best = service.best(&BestQuery {
-        n: BEST_COUNT + critical.len(),
+        n: BEST_COUNT,
+        top_tier: true,
         ..BestQuery::default()
     })?;
     let zones = service.zones()?;

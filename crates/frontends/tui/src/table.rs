@@ -23,20 +23,6 @@ pub struct ClusterState {
     pub critical: BTreeSet<String>,
 }
 
-impl ClusterState {
-    /// Returns the IDs of the best nodes that have spare capacity and no critical alert.
-    pub(crate) fn recommended(&self) -> impl Iterator<Item = &str> {
-        let idle = self.eligible().filter(|b| !b.busy);
-        idle.map(|b| b.id.as_str())
-    }
-
-    fn eligible(&self) -> impl Iterator<Item = &BestNode> {
-        let best = self.best.iter();
-        best.filter(|b| !self.critical.contains(&b.name))
-            .take(BEST_COUNT)
-    }
-}
-
 /// The facts that memory usage and load are divided by.
 const SCALE_FACTS: [&str; 2] = ["mem.total", "cpu.threads"];
 
@@ -106,8 +92,8 @@ pub(crate) struct Table {
 
 impl Table {
     pub(crate) fn new(cluster: ClusterState) -> Table {
-        let best: Vec<Id> = cluster.recommended().map(Id::new).collect();
-        let all_busy = best.is_empty() && cluster.eligible().next().is_some();
+        let best: Vec<Id> = cluster.best.iter().map(|node| Id::new(&node.id)).collect();
+        let all_busy = cluster.best.first().is_some_and(|node| node.busy);
         let mut nodes: Vec<Node> = cluster
             .nodes
             .into_iter()

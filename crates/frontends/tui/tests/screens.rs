@@ -659,8 +659,8 @@ fn remote_strings_cannot_inject_escape_sequences() {
 }
 
 #[test]
-fn busy_nodes_are_not_starred() {
-    for (busy, stars, warning) in [(0, 3, false), (2, 1, false), (3, 0, true)] {
+fn best_nodes_are_starred_with_a_warning_if_all_are_busy() {
+    for (busy, warning) in [(0, false), (3, true)] {
         let mut cluster = fixtures::cluster(12, 0);
         for node in cluster.best.iter_mut().rev().take(busy) {
             node.busy = true;
@@ -669,7 +669,7 @@ fn busy_nodes_are_not_starred() {
         ui.send(Input::Table(Box::new(cluster.into())));
 
         let screen = ui.screen();
-        assert_eq!(screen.matches('★').count(), stars, "{screen}");
+        assert_eq!(screen.matches('★').count(), 3, "{screen}");
         assert_eq!(screen.contains("all busy"), warning, "{screen}");
     }
 }
@@ -998,7 +998,7 @@ fn first_enter_opens_a_node() {
 }
 
 #[test]
-fn colour_and_stars_follow_trouble_but_not_load() {
+fn colour_and_markers_follow_trouble_but_not_load() {
     let options = Options {
         depth: ColourDepth::Ansi16,
         ..Options::default()
@@ -1029,5 +1029,5 @@ fn colour_and_stars_follow_trouble_but_not_load() {
     assert_eq!(show(&cluster).1, "99%");
     cluster.critical.insert(name.clone());
     let (screen, _) = show(&cluster);
-    assert!(screen.contains(&format!("| ▲ {name}")), "{screen}");
+    assert!(screen.contains(&format!("★▲ {name}")), "{screen}");
 }

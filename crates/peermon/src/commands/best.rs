@@ -11,8 +11,9 @@ use std::io::Write;
 /// List the best nodes for a job, best first
 ///
 /// Ranks nodes by the idle CPUs and memory that a new job would get now. Nodes that are saturated,
-/// thrashing or stalled on I/O are marked busy and listed last. Near ties are broken randomly to
-/// spread load. Use --explain to see the calculation.
+/// thrashing or stalled on I/O are marked busy and listed last. Nodes whose console is in use or
+/// that have a critical alert come after the free ones. Near ties are broken randomly to spread
+/// load. Use --explain to see the calculation.
 ///
 /// A node is excluded if it is not alive, if its metrics are missing or stale, or if system CPU
 /// time exceeded 95% in the last 3 minutes.
@@ -56,8 +57,8 @@ pub(crate) struct Args {
     /// Explain each node's rank and why other nodes were excluded
     #[arg(long)]
     explain: bool,
-    /// Print a JSON array, best first: name, id, address, score, busy, reasons, age_seconds. With
-    /// --explain, print an object with the arrays best and left_out
+    /// Print a JSON array, best first: name, id, address, score, busy, drawback (if any), reasons,
+    /// age_seconds. With --explain, print an object with the arrays best and left_out
     #[arg(long)]
     json: bool,
 }

@@ -264,9 +264,11 @@ fn update_once(
 }
 
 fn ranking(args: &Args, service: &dyn Api) -> Result<Vec<BestNode>, Failure> {
-    Ok(service
-        .best(&args.selection.query(Some(BestQuery::N_MAX)))?
-        .best)
+    let query = BestQuery {
+        top_tier: true,
+        ..args.selection.query(Some(BestQuery::N_MAX))
+    };
+    Ok(service.best(&query)?.best)
 }
 
 /// Performs the I/O of an [`Updater`].

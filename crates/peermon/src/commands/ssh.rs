@@ -335,6 +335,7 @@ mod tests {
             address: address.into(),
             score: 0.0,
             busy: false,
+            drawback: None,
             reasons: vec![],
             age_seconds: 0.0,
         };

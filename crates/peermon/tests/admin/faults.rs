@@ -52,7 +52,13 @@ fn faults_change_placement_until_an_administrator_acknowledges_them() -> Result<
 
     first.run("fault acknowledge sick mc0")?;
     shows("status sick --health", &["is degraded"])?;
+    shows("best -n 2 --explain", &["critical alert hardware-fault"])?;
     sick.run("fault acknowledge sick")?;
+    eventually("the end of the drawback", || {
+        let best = first.run("best -n 2 --explain")?;
+        ensure!(!best.contains("critical alert"), "{best}");
+        Ok(())
+    })?;
 
     sick.kill()?;
     sick.restart()?;

@@ -392,7 +392,25 @@ fn demo_suggests_commands_that_have_something_to_show() -> Result<()> {
             }
         })?;
     }
-    Ok(())
+
+    peermon_testbed::eventually("one ranking", || {
+        let best = demo.stdout(dir.path(), &["best", "-n", "5", "--explain"])?;
+        let console = best.find("console in use");
+        ensure!(
+            console.is_some() && console < best.find("critical alert hardware-fault"),
+            "{best}"
+        );
+
+        let first = &demo.json(dir.path(), &["best", "--json"])?[0];
+        let top = demo.json(dir.path(), &["top", "--once", "--json"])?;
+        let starred = top["best"].as_array().cloned().unwrap_or_default();
+        // Only the two nodes that measure this host can share the first tier.
+        ensure!(
+            starred.contains(&first["id"]) && starred.len() <= 2,
+            "{first}: {starred:?}"
+        );
+        Ok(())
+    })
 }
 
 #[test]

@@ -4,7 +4,7 @@ import { signal } from "@preact/signals";
 import { column as findColumn, MAP_COLUMNS } from "../../cluster/columns";
 import { pressure } from "../../cluster/levels";
 import { partial } from "../../cluster/live";
-import { isBest, problemsOf } from "../../cluster/problems";
+import { problemsOf } from "../../cluster/problems";
 import { add, best, byName, collator, type Node, table, tick } from "../../cluster/store";
 import { Spark } from "../../components";
 import { Card, RatioCard } from "../../components/card";
@@ -274,11 +274,6 @@ function StorageCard({ nodes }: { nodes: Node[] }) {
 }
 
 function BestNodes() {
-  void tick.value;
-  const recommended = best.value.filter(({ id, busy }) => {
-    const node = table.nodes.get(id);
-    return node ? isBest(node) : !busy;
-  });
   return (
     <section class="panel" aria-label="Best nodes">
       <div class="panel-head">
@@ -290,16 +285,17 @@ function BestNodes() {
         </h2>
         <a href="#/which">Set requirements…</a>
       </div>
+      {best.value[0]?.busy && (
+        <p class="warn">All nodes are busy. A new job would compete for resources.</p>
+      )}
       {best.value.length === 0 ? (
         <p class="dim">No eligible nodes.</p>
-      ) : recommended.length === 0 ? (
-        <p class="warn">All nodes are busy or in trouble. A new job would compete for resources.</p>
       ) : (
         <ol class="best-nodes">
-          {recommended.map((b) => (
+          {best.value.map((b) => (
             <li key={b.id}>
               <a href={nodeUrl(b.id)}>{b.name}</a>
-              <p class="dim">{b.reasons[0]}</p>
+              <p class={b.drawback ? "warn" : "dim"}>{b.reasons[0]}</p>
             </li>
           ))}
         </ol>

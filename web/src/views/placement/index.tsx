@@ -256,7 +256,7 @@ export function Placement() {
                       </span>
                     </div>
                     <details class="reasons">
-                      <summary class={b.busy ? "warn" : ""}>{b.reasons[0]}</summary>
+                      <summary class={b.busy || b.drawback ? "warn" : ""}>{b.reasons[0]}</summary>
                       <ul>
                         {b.reasons.slice(1).map((r) => (
                           <li key={r}>{r}</li>

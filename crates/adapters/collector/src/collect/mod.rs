@@ -322,6 +322,7 @@ collectors! {
     infiniband.with_interval(limits::INFINIBAND_INTERVAL),
     networks.with_interval(limits::NETWORKS_INTERVAL).self_scheduled(),
     workloads.fault_detector().with_interval(limits::WORKLOADS_INTERVAL).fast_for_jobs(),
+    console.published().with_interval(limits::CONSOLE_INTERVAL),
     systemd.fault_detector().with_interval(limits::UNITS_INTERVAL),
     clocks.with_interval(limits::CLOCKS_INTERVAL).self_scheduled(),
     power_supply.fault_detector().with_interval(limits::SENSORS_INTERVAL),

@@ -206,6 +206,7 @@ fn best(id: &str) -> BestNode {
         address: String::new(),
         score: 1.0,
         busy: false,
+        drawback: None,
         reasons: vec![],
         age_seconds: 0.0,
     }

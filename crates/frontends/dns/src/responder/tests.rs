@@ -105,6 +105,7 @@ impl Service for FakeService {
                 address: String::new(),
                 score: 1.0,
                 busy: false,
+                drawback: None,
                 reasons: vec![],
                 age_seconds: 0.5,
             }

@@ -203,6 +203,7 @@ impl Service for FakeService {
                 query.mem_delta
             },
             busy: false,
+            drawback: None,
             reasons: vec![format!("{query:?}")],
             age_seconds: 0.75,
         });

@@ -135,6 +135,7 @@ fn documented_parameters_are_accepted() {
         ("order", "age"),
         ("select", "span%5Bn%3D2%5D"),
         ("include_nodes", "true"),
+        ("top_tier", "true"),
     ];
     let series_params: &[(&str, &str)] = &[
         ("node", "alpha"),

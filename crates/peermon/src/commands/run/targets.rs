@@ -74,6 +74,7 @@ pub(in crate::commands) fn to_target(node: NodeView) -> BestNode {
         id: node.id,
         score: 0.0,
         busy: false,
+        drawback: None,
         reasons: Vec::new(),
     }
 }

@@ -29,17 +29,17 @@ const SKIPPED_MAX: usize = 1000;
 const AUTH_REPLY_BYTES_MAX: u64 = 256;
 
 /// A method of an object. All its arguments are strings.
-pub(super) struct Method<'a> {
-    pub(super) destination: &'a str,
-    pub(super) path: &'a str,
-    pub(super) interface: &'a str,
-    pub(super) name: &'a str,
+pub(crate) struct Method<'a> {
+    pub(crate) destination: &'a str,
+    pub(crate) path: &'a str,
+    pub(crate) interface: &'a str,
+    pub(crate) name: &'a str,
 }
 
 /// The body of a reply.
-pub(super) type Body = Data<'static, 'static>;
+pub(crate) type Body = Data<'static, 'static>;
 
-pub(super) struct Connection {
+pub(crate) struct Connection {
     stream: BufReader<UnixStream>,
     serial: u32,
 }
@@ -70,7 +70,7 @@ struct BodySignature(String);
 
 impl Connection {
     /// Connects and authenticates with the credentials of this process.
-    pub(super) fn open(socket: &Path) -> io::Result<Connection> {
+    pub(crate) fn open(socket: &Path) -> io::Result<Connection> {
         let mut stream = UnixStream::connect(socket)?;
         stream.set_read_timeout(Some(LOCAL_SERVICE_TIMEOUT))?;
         stream.set_write_timeout(Some(LOCAL_SERVICE_TIMEOUT))?;
@@ -91,7 +91,7 @@ impl Connection {
     }
 
     /// Joins the message bus at the other end, which must precede any other call to it.
-    pub(super) fn hello(&mut self) -> io::Result<()> {
+    pub(crate) fn hello(&mut self) -> io::Result<()> {
         let hello = Method {
             destination: "org.freedesktop.DBus",
             path: "/org/freedesktop/DBus",
@@ -106,7 +106,7 @@ impl Connection {
     /// # Errors
     ///
     /// After an error, the connection cannot be used again.
-    pub(super) fn call(
+    pub(crate) fn call(
         &mut self,
         method: &Method<'_>,
         arguments: &[&str],

@@ -1,6 +1,6 @@
 //! States and restarts of systemd's units.
 
-mod dbus;
+pub(super) mod dbus;
 mod manager;
 
 use super::{Collector, Round, Setup};
