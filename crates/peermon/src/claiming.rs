@@ -56,7 +56,7 @@ pub(crate) fn choose_request(
 }
 
 impl ClaimArgs {
-    /// Selects the best nodes and claims the first `max_nodes` of them.
+    /// Selects the best nodes and claims them.
     ///
     /// # Errors
     ///
@@ -66,20 +66,15 @@ impl ClaimArgs {
         &self,
         service: &dyn Api,
         query: &BestQuery,
-        max_nodes: Option<usize>,
         output: &mut Output<'_>,
     ) -> Result<BestResponse, Failure> {
-        let request = choose_request(query.clone(), self.claim, max_nodes);
+        let request = choose_request(query.clone(), self.claim, None);
         let response = self.try_claim(service, &request, output)?;
         if response.best.is_empty() {
             return Err(no_eligible_nodes(service, query)?);
         }
 
-        let used = response
-            .best
-            .len()
-            .min(request.max_nodes.unwrap_or(usize::MAX));
-        warn_if_busy(query, &response.best[..used], output)?;
+        warn_if_busy(query, &response.best, output)?;
         Ok(response)
     }
 

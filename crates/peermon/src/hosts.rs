@@ -25,6 +25,16 @@ pub(crate) fn connect_hosts(
     nodes: &[BestNode],
     use_addresses: bool,
 ) -> Result<Vec<String>, Failure> {
+    let hosts = host_of_each(api, nodes, use_addresses);
+    Ok(hosts.into_iter().collect::<Result<_, _>>()?)
+}
+
+/// Like [`connect_hosts`], with a result for each node.
+pub(crate) fn host_of_each(
+    api: &dyn Api,
+    nodes: &[BestNode],
+    use_addresses: bool,
+) -> Vec<Result<String, Error>> {
     let has_aliases = !use_addresses && ssh_has_aliases();
     let host = |node: &BestNode| {
         if use_addresses || !is_host_name(&node.name) {
@@ -32,16 +42,16 @@ pub(crate) fn connect_hosts(
         }
         name_or_address(api, node, &resolve(&node.name, has_aliases))
     };
-    let hosts = |nodes: &[BestNode]| nodes.iter().map(host).collect::<Result<Vec<_>, _>>();
+    let hosts = |nodes: &[BestNode]| nodes.iter().map(host).collect::<Vec<_>>();
 
     thread::scope(|scope| {
         let chunks = nodes.chunks(nodes.len().div_ceil(THREADS_MAX).max(1));
         let threads = Vec::from_iter(chunks.map(|nodes| scope.spawn(|| hosts(nodes))));
         let mut all = Vec::new();
         for thread in threads {
-            all.extend(thread.join().expect("the check does not panic")?);
+            all.extend(thread.join().expect("the check does not panic"));
         }
-        Ok(all)
+        all
     })
 }
 

@@ -28,6 +28,7 @@ mod secret;
 mod selection;
 mod signals;
 mod sort;
+mod ssh_log;
 mod stored;
 mod subscription;
 #[cfg(test)]

@@ -169,6 +169,20 @@ impl SelectionArgs {
     }
 }
 
+/// Returns a query for the best node of `query` that has none of these `names`.
+pub(crate) fn next_best<'a>(query: &BestQuery, names: impl Iterator<Item = &'a str>) -> BestQuery {
+    let quoted = Vec::from_iter(names.map(crate::group::quote));
+    let mut next = BestQuery {
+        n: 1,
+        ..query.clone()
+    };
+    if !quoted.is_empty() {
+        next.conditions
+            .push(format!("name not in ({})", quoted.join(", ")));
+    }
+    next
+}
+
 /// Returns the best nodes, or an error with the exclusion reasons if none is eligible.
 pub(crate) fn select_nodes(
     service: &dyn Service,

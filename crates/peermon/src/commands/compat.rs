@@ -4,6 +4,7 @@
 
 use super::{hostfile, ssh};
 use crate::Failure;
+use crate::claiming::ClaimArgs;
 use crate::cli::ConnectArgs;
 use crate::connect::connect;
 use crate::hosts::connect_hosts;
@@ -186,19 +187,26 @@ impl SmarterSsh {
     }
 
     fn run_with(&self, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
-        let response = select_nodes(
-            service,
-            &self
-                .common
-                .query(self.n.unwrap_or(1), BestQuery::default().mem_delta),
-        )?;
+        let query = self
+            .common
+            .query(self.n.unwrap_or(1), BestQuery::default().mem_delta);
         if self.info || self.n.is_some() || self.common.verbose {
-            return self.common.list(service, &response, output);
+            return self
+                .common
+                .list(service, &select_nodes(service, &query)?, output);
         }
 
-        let host = connect_hosts(service, &response.best[..1], self.common.addresses)?.remove(0);
-        output.line(&format!("sshing into {host}"))?;
-        ssh::exec_ssh(&host, &self.ssh_args, output)
+        let login = ssh::Login {
+            service,
+            query,
+            claiming: &ClaimArgs {
+                claim: None,
+                no_claim: true,
+            },
+            use_addresses: self.common.addresses,
+            prints_host: true,
+        };
+        login.ssh(&self.ssh_args, output)
     }
 }
 

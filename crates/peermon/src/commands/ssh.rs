@@ -1,20 +1,20 @@
 use crate::Failure;
 use crate::claiming::{ClaimArgs, choose_request, release, release_on_error};
 use crate::gpu_claims::{HeldClaim, shell_prefixes};
-use crate::hosts::{connect_hosts, verified_address};
-use crate::output::Output;
-use crate::selection::SelectionArgs;
+use crate::hosts::{host_of_each, verified_address};
+use crate::output::{Output, sanitise};
+use crate::selection::{SelectionArgs, next_best, no_eligible_nodes, warn_if_busy};
 use crate::signals;
-use peermon_api::{Api, BestNode, BestQuery, ClaimRequest, ClaimTerms, ConnectionExt};
-use rustix::process::{Pid, Signal, kill_process};
+use crate::ssh_log::{SSH_ERROR, SshLog, UNREACHABLE_MAX};
+use peermon_api::{Api, BestQuery, BestResponse};
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, waitpid};
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// Log in to the best node, or run a command on it
@@ -23,7 +23,10 @@ use std::time::Duration;
 /// reserved on the node for a minute. The requested --gpus are reserved until ssh exits, and named in
 /// CUDA_VISIBLE_DEVICES or ROCR_VISIBLE_DEVICES.
 ///
-/// To make `ssh best` work, use --proxy as a ProxyCommand in ssh_config (see docs/placement.md).
+/// If ssh cannot connect, the next best node is tried. After it has connected, no other node is
+/// tried, so a command never runs twice.
+///
+/// To make `ssh best` work, put `ProxyCommand peermon ssh --proxy %p` under `Host best` in ssh_config.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -52,75 +55,213 @@ pub(crate) struct Args {
     arguments: Vec<OsString>,
 }
 
-/// Number of nodes that `--proxy` tries, in case the best has no SSH server.
-const PROXY_CANDIDATES: usize = 3;
 /// Connection timeout per address.
 const PROXY_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a session with GPUs checks whether ssh has exited.
+/// How often ssh is checked for messages and for its exit.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The options of ssh that take a value.
 const OPTIONS_WITH_VALUES: &str = "BbcDEeFIiJLlmOoPpQRSWw";
 
 pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
-    if let Some(port) = args.proxy {
-        let query = args.selection.query(Some(PROXY_CANDIDATES));
-        let response = args.claiming.choose(service, &query, Some(1), output)?;
-        if query.gpu_count() > 0 {
+    let login = Login {
+        service,
+        query: args.selection.query(Some(1)),
+        claiming: &args.claiming,
+        use_addresses: args.addresses,
+        prints_host: false,
+    };
+    match args.proxy {
+        Some(port) => login.proxy(port, output),
+        None => login.ssh(&args.arguments, output),
+    }
+}
+
+/// A connection to the best node that accepts one.
+pub(super) struct Login<'a> {
+    pub(super) service: &'a dyn Api,
+    pub(super) query: BestQuery,
+    pub(super) claiming: &'a ClaimArgs,
+    pub(super) use_addresses: bool,
+    /// Whether to name each host on standard output, as `smarterssh` does.
+    pub(super) prints_host: bool,
+}
+
+/// The result of trying one node.
+enum Attempt<T> {
+    Connected(T),
+    /// Nothing has run on the node, for this reason.
+    Unreachable(String),
+}
+
+impl Login<'_> {
+    /// Runs ssh with `arguments`, and exits as it did. Returns only on error.
+    pub(super) fn ssh(
+        &self,
+        arguments: &[OsString],
+        output: &mut Output<'_>,
+    ) -> Result<(), Failure> {
+        let relay = SignalRelay::install()?;
+        let status = self.try_in_order(output, |chosen, output| {
+            self.ssh_to(chosen, arguments, &relay, output)
+        })?;
+        if let Some(signal) = status.and_then(WaitStatus::terminating_signal) {
+            signal_hook::low_level::emulate_default_handler(signal).ok();
+        }
+        std::process::exit(
+            status
+                .and_then(WaitStatus::exit_status)
+                .unwrap_or(SSH_ERROR),
+        )
+    }
+
+    fn proxy(&self, port: u16, output: &mut Output<'_>) -> Result<(), Failure> {
+        if self.query.gpu_count() > 0 {
             output
                 .hint("A proxy cannot limit the session to its GPUs; use `peermon ssh --gpus`.")?;
         }
-        let claimed = response.claims.first().map(|c| c.number);
+        let connected = self.try_in_order(output, |chosen, _| {
+            let address = verified_address(self.service, &chosen.best[0], Vec::new());
+            let stream = address.map_err(io::Error::other).and_then(|ip| {
+                TcpStream::connect_timeout(&SocketAddr::new(ip, port), PROXY_CONNECT_TIMEOUT)
+            });
+            Ok(match stream {
+                Ok(stream) => Attempt::Connected((stream, chosen.claims.first().map(|c| c.number))),
+                Err(error) => Attempt::Unreachable(format!("port {port}: {error}")),
+            })
+        })?;
 
-        let connected = connect(service, &response.best, port);
-        let number = match &connected {
-            // Move the claim to the node that accepted the connection.
-            Ok((_, rank)) if *rank > 0 => {
-                release(service, claimed);
-                claimed.and_then(|_| {
-                    claim_fallback(
-                        service,
-                        &args.claiming,
-                        &args.selection,
-                        &response.best[*rank].id,
-                    )
-                })
-            }
-            Ok(_) => claimed,
-            Err(_) => {
-                release(service, claimed);
-                None
-            }
+        let Some((stream, claim)) = connected else {
+            std::process::exit(SSH_ERROR)
         };
-
-        let result = connected.and_then(|(stream, _)| relay_stdio(stream));
-        release(service, number);
-        return result;
+        let result = relay_stdio(stream);
+        release(self.service, claim);
+        result
     }
 
-    let query = BestQuery {
-        n: 1,
-        ..args.selection.query(Some(1))
-    };
-    let response = args.claiming.choose(service, &query, None, output)?;
-    release_on_error(service, &response, || {
-        let hosts = connect_hosts(service, &response.best[..1], args.addresses)?;
-        let prefix = shell_prefixes(service, &query, &response)?.swap_remove(0);
-        if prefix.is_empty() {
-            return exec_ssh(&hosts[0], &args.arguments, output);
+    /// Claims and tries one node after another. If none is reachable, says so and returns `None`.
+    fn try_in_order<T>(
+        &self,
+        output: &mut Output<'_>,
+        attempt: impl Fn(&BestResponse, &mut Output<'_>) -> Result<Attempt<T>, Failure>,
+    ) -> Result<Option<T>, Failure> {
+        let mut tried = Vec::new();
+        while tried.len() < UNREACHABLE_MAX {
+            let query = next_best(&self.query, tried.iter().map(String::as_str));
+            let request = choose_request(query, self.claiming.claim, None);
+            let chosen = self.claiming.try_claim(self.service, &request, output)?;
+            let Some(node) = chosen.best.first() else {
+                break;
+            };
+            warn_if_busy(&self.query, &chosen.best, output)?;
+
+            match release_on_error(self.service, &chosen, || attempt(&chosen, output))? {
+                Attempt::Connected(result) => return Ok(Some(result)),
+                Attempt::Unreachable(reason) => {
+                    release(self.service, chosen.claims.iter().map(|c| c.number));
+                    output.hint(&sanitise(&format!("Skipping {}: {reason}.", node.name)))?;
+                    tried.push(node.name.clone());
+                }
+            }
         }
 
-        let arguments = with_prefix(&args.arguments, &prefix, io::stdin().is_terminal());
-        match response.claims.first() {
-            Some(claim) => hold_gpus(
-                service,
-                HeldClaim::new(claim),
-                &hosts[0],
-                &arguments,
-                output,
-            ),
-            None => exec_ssh(&hosts[0], &arguments, output),
+        if tried.is_empty() {
+            return Err(no_eligible_nodes(self.service, &self.query)?);
         }
-    })
+        output.hint(&format!(
+            "error: cannot connect to {}; check that an ssh server is running, or add -I if names \
+             do not resolve",
+            sanitise(&tried.join(", "))
+        ))?;
+        Ok(None)
+    }
+
+    /// Runs ssh to the chosen node, and keeps any GPUs claimed until it exits.
+    fn ssh_to(
+        &self,
+        chosen: &BestResponse,
+        arguments: &[OsString],
+        relay: &SignalRelay,
+        output: &mut Output<'_>,
+    ) -> Result<Attempt<WaitStatus>, Failure> {
+        let host = match host_of_each(self.service, &chosen.best, self.use_addresses).remove(0) {
+            Ok(host) => host,
+            Err(error) => return Ok(Attempt::Unreachable(error.to_string())),
+        };
+        if self.prints_host {
+            output.line(&format!("sshing into {host}"))?;
+            output.out.flush()?;
+        }
+
+        let prefix = shell_prefixes(self.service, &self.query, chosen)?.swap_remove(0);
+        let mut options = arguments.to_vec();
+        let mut gpus = None;
+        if !prefix.is_empty() {
+            options = with_prefix(arguments, &prefix, io::stdin().is_terminal());
+            gpus = chosen.claims.first().map(HeldClaim::new);
+        }
+        let command = options.split_off(count_options(&options));
+        let separator = options.pop_if(|last| last == "--");
+        let mut log = SshLog::new(&host, &mut options);
+
+        let mut ssh = Command::new("ssh");
+        ssh.arg(&host).args(options).args(separator).args(command);
+        let status = relay.run(&mut ssh, || {
+            output.hints.write_all(&log.read()).ok();
+            if let Some(claim) = &mut gpus {
+                claim.keep(self.service, output);
+            }
+        });
+        let status = status.map_err(|e| Failure::new(describe_spawn_error(&e)))?;
+
+        if status.exit_status() == Some(SSH_ERROR) && log.failed_to_connect() {
+            return Ok(Attempt::Unreachable("ssh cannot connect".into()));
+        }
+        if let Some(claim) = &mut gpus {
+            claim.release(self.service);
+        }
+        Ok(Attempt::Connected(status))
+    }
+}
+
+/// Passes termination signals to a child while one runs. At other times, they end this process.
+struct SignalRelay {
+    received: Arc<AtomicUsize>,
+    is_idle: Arc<AtomicBool>,
+}
+
+impl SignalRelay {
+    fn install() -> io::Result<Self> {
+        let received = Arc::new(AtomicUsize::new(0));
+        let is_idle = Arc::new(AtomicBool::new(true));
+        for signal in signals::termination_signals() {
+            signal_hook::flag::register_conditional_default(signal, is_idle.clone())?;
+            signal_hook::flag::register_usize(signal, received.clone(), signal as usize)?;
+        }
+        Ok(SignalRelay { received, is_idle })
+    }
+
+    /// Runs `command` to its end. Calls `tick` regularly, and once after that end.
+    fn run(&self, command: &mut Command, mut tick: impl FnMut()) -> io::Result<WaitStatus> {
+        self.is_idle.store(false, Ordering::SeqCst);
+        let child = Pid::from_child(&command.spawn()?);
+        loop {
+            let change = waitpid(Some(child), WaitOptions::NOHANG | WaitOptions::UNTRACED)?;
+            tick();
+            match change {
+                // The escape ~^Z stops only ssh, but the shell waits for this process.
+                Some((_, status)) if status.stopped() => kill_process(getpid(), Signal::TSTP)?,
+                Some((_, status)) => {
+                    self.is_idle.store(true, Ordering::SeqCst);
+                    return Ok(status);
+                }
+                None => std::thread::sleep(EXIT_POLL_INTERVAL),
+            }
+            let received = self.received.swap(0, Ordering::SeqCst);
+            if let Some(signal) = Signal::from_named_raw(received as i32) {
+                kill_process(child, signal).ok();
+            }
+        }
+    }
 }
 
 /// Puts `prefix` before the remote command in ssh's `arguments`, or before a login shell.
@@ -160,102 +301,12 @@ fn count_options(arguments: &[OsString]) -> usize {
     count.min(arguments.len())
 }
 
-/// Runs ssh, keeps the claim until it exits, and exits as it did. Returns only on error.
-fn hold_gpus(
-    service: &dyn Api,
-    mut claim: HeldClaim,
-    host: &str,
-    arguments: &[OsString],
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
-    let received = Arc::new(AtomicUsize::new(0));
-    for signal in signals::termination_signals() {
-        signal_hook::flag::register_usize(signal, received.clone(), signal as usize)?;
-    }
-    let spawned = Command::new("ssh").arg(host).args(arguments).spawn();
-    let mut ssh = spawned.map_err(|e| Failure::new(describe_spawn_error(&e)))?;
-
-    let status = loop {
-        if let Some(status) = ssh.try_wait()? {
-            break status;
-        }
-        if let Some(signal) = Signal::from_named_raw(received.swap(0, Ordering::Relaxed) as i32) {
-            kill_process(Pid::from_child(&ssh), signal).ok();
-        }
-        claim.keep(service, output);
-        std::thread::sleep(EXIT_POLL_INTERVAL);
-    };
-    claim.release(service);
-    let by_signal = || 128 + status.signal().unwrap_or_default();
-    std::process::exit(status.code().unwrap_or_else(by_signal))
-}
-
-/// Replaces this process with ssh. Returns only on error.
-pub(super) fn exec_ssh(
-    host: &str,
-    arguments: &[OsString],
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
-    output.out.flush()?;
-    let e = Command::new("ssh").arg(host).args(arguments).exec();
-    Err(Failure::new(describe_spawn_error(&e)))
-}
-
 /// Formats the error for a failure to start ssh.
 pub(super) fn describe_spawn_error(e: &io::Error) -> String {
     format!(
         "cannot run ssh: {e}; install an OpenSSH client, or use `peermon best` with another \
          program"
     )
-}
-
-/// Claims the node `id` and returns the claim number.
-fn claim_fallback(
-    service: &dyn Api,
-    claiming: &ClaimArgs,
-    selection: &SelectionArgs,
-    id: &str,
-) -> Option<u16> {
-    let request = choose_request(selection.query(Some(1)), claiming.claim, None);
-    let resources = request.amounts().ok()?;
-    let claim = ClaimTerms {
-        cpus: Some(resources.cpus),
-        mem: Some(resources.mem),
-        gpus: Some(resources.gpus),
-        seconds: request.claim.seconds,
-    };
-    // A failed claim must not prevent the login.
-    service
-        .call(&ClaimRequest {
-            node: Some(id.to_string()),
-            number: None,
-            claim,
-        })
-        .ok()
-        .map(|c| c.number)
-}
-
-/// Connects to the first reachable node. Returns the stream and the node's index in the ranking.
-fn connect(
-    service: &dyn Api,
-    nodes: &[BestNode],
-    port: u16,
-) -> Result<(TcpStream, usize), Failure> {
-    let mut errors = Vec::new();
-    for (index, node) in nodes.iter().enumerate() {
-        let address = verified_address(service, node, Vec::new()).map_err(io::Error::other);
-        match address.and_then(|ip| {
-            TcpStream::connect_timeout(&SocketAddr::new(ip, port), PROXY_CONNECT_TIMEOUT)
-        }) {
-            Ok(stream) => return Ok((stream, index)),
-            Err(error) => errors.push(format!("{} ({error})", node.name)),
-        }
-    }
-
-    Err(Failure::new(format!(
-        "cannot connect to port {port} on {}; check that an ssh server is running",
-        errors.join(", ")
-    )))
 }
 
 /// Shuts down `stream` on a termination signal.
@@ -311,8 +362,6 @@ fn relay_stdio(stream: TcpStream) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use peermon_api::BestResponse;
-    use std::net::TcpListener;
 
     #[test]
     fn prefix_goes_between_the_options_and_the_command() {
@@ -325,47 +374,5 @@ mod tests {
         check("-Xl ada -p22 -v ls -l", "-Xl ada -p22 -v set; ls -l");
         check("-lada -- ls", "-lada -- set; ls");
         check("-l ada", r#"-t -l ada set; exec "$SHELL" -l"#);
-    }
-
-    #[test]
-    fn proxy_falls_back_to_the_next_node() {
-        let node = |name: &str, address: &str| BestNode {
-            name: name.into(),
-            id: name.into(),
-            address: address.into(),
-            score: 0.0,
-            busy: false,
-            drawback: None,
-            reasons: vec![],
-            age_seconds: 0.0,
-        };
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let port = listener.local_addr().expect("an address").port();
-
-        // Nothing listens on 127.0.0.2.
-        let mut response = BestResponse {
-            best: vec![
-                node("a", ""),
-                node("b", "127.0.0.2"),
-                node("c", "127.0.0.1"),
-            ],
-            ..BestResponse::default()
-        };
-        let fake = crate::testing::FakeService::new(Vec::new(), response.clone());
-        assert_eq!(
-            connect(&fake, &response.best, port)
-                .expect("third node accepts")
-                .1,
-            2
-        );
-
-        response.best.truncate(2);
-        let error = connect(&fake, &response.best, port)
-            .expect_err("no reachable node")
-            .to_string();
-        assert!(
-            error.contains("a (no address), b (") && error.contains("ssh server"),
-            "{error}"
-        );
     }
 }

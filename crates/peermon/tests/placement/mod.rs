@@ -1,6 +1,7 @@
 //! Tests placement with real job launchers, ssh and ClusterShell. Each host is a network namespace
 //! with its own SSH server.
 
+mod fallback;
 mod gpus;
 mod ssh_env;
 

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use peermon_testbed::{Cluster, Host, Process, find_program, wait_for};
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::PathBuf;
@@ -72,6 +73,11 @@ impl SshEnv {
             env.start_sshd(host, daemon.name())?;
         }
         Ok(env)
+    }
+
+    /// Sends a signal to the SSH server of the host with this index.
+    pub(crate) fn signal_server(&self, index: usize, signal: Signal) -> Result<()> {
+        Ok(kill_process(Pid::from_child(&self.servers[index]), signal)?)
     }
 
     /// Returns the path of a file in the temporary directory.

@@ -207,7 +207,7 @@ fn select(
         // Claiming on each refresh would push the next selection to other nodes.
         select_sticky(service, &query, members)
     } else {
-        args.claiming.choose(service, &query, None, output)
+        args.claiming.choose(service, &query, output)
     }
 }
 

@@ -39,21 +39,23 @@ impl Accounting {
         let record = FinishRun {
             id: marker.id.clone(),
             name: marker.name.clone(),
-            nodes: nodeset::fold(nodes.iter().map(|node| node.name.as_str())).text,
             node_count: nodes.len() as u32,
             ..FinishRun::default()
         };
-        // Without this, the nodes only find the job later.
-        let request = StartRun {
-            nodes: record.nodes.clone(),
-        };
-        api.call(&request).ok();
-
-        Accounting {
+        let mut job = Accounting {
             marker,
             record,
             started: Instant::now(),
-        }
+        };
+        job.set_nodes(api, nodes);
+        job
+    }
+
+    /// Records the job's nodes, and tells them. Without that, they only find the job later.
+    pub(super) fn set_nodes(&mut self, api: &dyn Api, nodes: &[BestNode]) {
+        let nodes = nodeset::fold(nodes.iter().map(|node| node.name.as_str())).text;
+        self.record.nodes.clone_from(&nodes);
+        api.call(&StartRun { nodes }).ok();
     }
 
     pub(super) fn id(&self) -> &str {

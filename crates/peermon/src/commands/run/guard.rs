@@ -28,8 +28,8 @@ const FIRST_SAMPLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// What `run` tells its guard.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Note {
-    /// The claim on each node.
-    Claims(Vec<ClaimView>),
+    /// The claim on the node with this index.
+    Claim { index: usize, claim: ClaimView },
     /// The record of the job, to be completed when it ends.
     Job(FinishRun),
     /// ssh has been started for the node with this index.
@@ -87,7 +87,7 @@ pub(super) fn serve(api: &dyn Api, ssh_options: &[String]) {
     let lines = io::stdin().lines().map_while(Result::ok);
     for note in lines.filter_map(|line| serde_json::from_str(&line).ok()) {
         match note {
-            Note::Claims(all) => claims = all.iter().map(HeldClaim::new).enumerate().collect(),
+            Note::Claim { index, claim } => drop(claims.insert(index, HeldClaim::new(&claim))),
             Note::Job(record) => job = Some(record),
             Note::Started { index, pid, host } => {
                 sessions.insert(index, pid);

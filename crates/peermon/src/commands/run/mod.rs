@@ -9,13 +9,14 @@ pub(super) mod targets;
 use crate::Failure;
 use crate::claiming::ClaimArgs;
 use crate::gpu_claims::HeldClaim;
-use crate::hosts::connect_hosts;
+use crate::hosts::host_of_each;
 use crate::output::{Output, Progress, sanitise};
 use crate::selection::{CountArg, SelectionArgs, parse_count, warn_if_too_few};
 use crate::signals;
+use crate::ssh_log::{SSH_ERROR, SshLog, UNREACHABLE_MAX};
 use accounting::Accounting;
 use guard::{Guard, Note};
-use peermon_api::{Api, BestNode};
+use peermon_api::{Api, BestNode, Error};
 use peermon_expr::nodeset;
 use remote::RemoteJob;
 use rustix::process::{Pid, Signal, kill_process};
@@ -37,6 +38,7 @@ const SSH_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// The job starts in the current directory, if the node has it. ssh must be able to log in without
 /// a prompt. A single argument is run by the remote shell. Multiple arguments are passed as is.
+/// A chosen node to which ssh cannot connect is replaced by the next best.
 ///
 /// On one node, standard input, the terminal and the exit status pass through. On several, each
 /// output line is prefixed with the node name, and a failure gives a summary and the status 1.
@@ -181,8 +183,15 @@ pub(crate) fn run(args: &Args, api: &dyn Api, output: &mut Output<'_>) -> Result
     }
 
     let mut guard = Guard::spawn();
-    let claims = targets.claims.iter().map(HeldClaim::new).collect();
-    guard.tell(&Note::Claims(targets.claims));
+    let claims = targets
+        .claims
+        .iter()
+        .map(HeldClaim::new)
+        .enumerate()
+        .collect();
+    for (index, claim) in targets.claims.into_iter().enumerate() {
+        guard.tell(&Note::Claim { index, claim });
+    }
     let job = job_id.map(|id| Accounting::start(id, args, api, &targets.nodes));
     if let Some(job) = &job {
         guard.tell(&Note::Job(job.record().clone()));
@@ -205,6 +214,8 @@ pub(crate) fn run(args: &Args, api: &dyn Api, output: &mut Output<'_>) -> Result
         job,
         guard,
         sessions: BTreeMap::new(),
+        logs: BTreeMap::new(),
+        unreachable: Vec::new(),
     };
 
     let result = run.execute(&stop, output);
@@ -242,20 +253,28 @@ struct Run<'a> {
     /// Whether one node was asked for, so that its output and status need no name.
     is_single: bool,
     nodes: Vec<BestNode>,
-    claims: Vec<HeldClaim>,
+    claims: BTreeMap<usize, HeldClaim>,
     gpu_prefixes: Vec<String>,
     outcomes: Vec<Option<Outcome>>,
     job: Option<Accounting>,
     guard: Guard,
     /// The running ssh processes, by the index of their node.
     sessions: BTreeMap<usize, Pid>,
+    /// Their messages, if another node could take their place.
+    logs: BTreeMap<usize, SshLog>,
+    /// The names of the nodes that have been replaced.
+    unreachable: Vec<String>,
 }
 
 impl Run<'_> {
     /// Runs the command on all nodes and prints their output. Returns early on a signal.
     fn execute(&mut self, stop: &AtomicUsize, output: &mut Output<'_>) -> Result<(), Failure> {
         let count = self.nodes.len();
-        let hosts = connect_hosts(self.api, &self.nodes, self.args.addresses)?;
+        let mut hosts = Vec::new();
+        for host in host_of_each(self.api, &self.nodes, self.args.addresses) {
+            hosts
+                .push(host.or_else(|error: Error| self.replace(hosts.len(), output).ok_or(error))?);
+        }
         warn_if_too_few(self.args.count.n, count, output)?;
         let is_verbose = !self.args.quiet && !self.args.json;
         if let Some(job) = self.job.as_ref().filter(|_| is_verbose) {
@@ -282,7 +301,7 @@ impl Run<'_> {
                 self.start(started, &hosts[started], &sender);
                 started += 1;
             }
-            for claim in &mut self.claims {
+            for claim in self.claims.values_mut() {
                 claim.keep(self.api, output);
             }
 
@@ -301,14 +320,92 @@ impl Run<'_> {
                     }
                 }
                 Ok(SessionEvent::Exit { index, outcome }) => {
+                    progress.hide(output)?;
+                    self.print_logs(width, output)?;
+                    let log = self.logs.remove(&index);
+                    if outcome == Outcome::Exited(SSH_ERROR)
+                        && log.is_some_and(|log| log.failed_to_connect())
+                        && let Some(host) = self.replace(index, output)
+                    {
+                        self.start(index, &host, &sender);
+                        continue;
+                    }
                     done += 1;
                     self.handle_exit(index, outcome, output)?;
                 }
-                Err(_) => continue,
+                Err(_) => {
+                    self.print_logs(width, output)?;
+                    continue;
+                }
             }
             progress.show(done, count, "done", output)?;
         }
         progress.hide(output)
+    }
+
+    /// Puts the next best node in the place of one on which nothing has run, and returns its host.
+    fn replace(&mut self, index: usize, output: &mut Output<'_>) -> Option<String> {
+        while self.args.uses_placement() && self.unreachable.len() < UNREACHABLE_MAX {
+            let used = self
+                .nodes
+                .iter()
+                .map(|node| &node.name)
+                .chain(&self.unreachable);
+            let job = self.job_id().map(Into::into);
+            let next =
+                targets::select_another(self.args, self.api, job, used.map(String::as_str), output);
+            let mut next = next
+                .inspect_err(|e| drop(output.hint(&format!("warning: no other node: {e}"))))
+                .ok()?;
+            let old = std::mem::replace(&mut self.nodes[index], next.nodes.pop()?).name;
+            let hint = format!("Cannot connect to {old}; using {}.", self.nodes[index].name);
+            output.hint(&sanitise(&hint)).ok();
+            self.unreachable.push(old);
+
+            self.end_session(index, false);
+            self.gpu_prefixes[index] = next.gpu_prefixes.remove(0);
+            if let Some(claim) = next.claims.pop() {
+                self.claims.insert(index, HeldClaim::new(&claim));
+                self.guard.tell(&Note::Claim { index, claim });
+            }
+            if let Some(job) = &mut self.job {
+                job.set_nodes(self.api, &self.nodes);
+                self.guard.tell(&Note::Job(job.record().clone()));
+            }
+
+            let node = &self.nodes[index..=index];
+            if let Ok(host) = host_of_each(self.api, node, self.args.addresses).remove(0) {
+                return Some(host);
+            }
+        }
+        None
+    }
+
+    /// Forgets the ssh process of a node, and releases its claim unless the job is `detached` there.
+    fn end_session(&mut self, index: usize, detached: bool) {
+        self.sessions.remove(&index);
+        if !detached && let Some(mut claim) = self.claims.remove(&index) {
+            claim.release(self.api);
+        }
+        self.guard.tell(&Note::Exited { index, detached });
+    }
+
+    /// Prints the new messages of the ssh processes as their standard error.
+    fn print_logs(&mut self, width: usize, output: &mut Output<'_>) -> Result<(), Failure> {
+        let logs = self
+            .logs
+            .iter_mut()
+            .map(|(index, log)| (*index, log.read()));
+        for (index, messages) in Vec::from_iter(logs) {
+            if self.streams == Streams::Attached {
+                output.hints.write_all(&messages).ok();
+                continue;
+            }
+            for line in String::from_utf8_lossy(&messages).lines() {
+                self.print_line(index, true, line.as_bytes(), width, output)?;
+            }
+        }
+        Ok(())
     }
 
     fn job_id(&self) -> Option<&str> {
@@ -316,10 +413,14 @@ impl Run<'_> {
     }
 
     fn start(&mut self, index: usize, host: &str, events: &SyncSender<SessionEvent>) {
+        let mut options = self.args.ssh_option.clone();
+        if self.args.uses_placement() {
+            self.logs.insert(index, SshLog::new(host, &mut options));
+        }
         let session = Session {
             index,
             host,
-            options: &self.args.ssh_option,
+            options: &options,
             command: &self.remote_command(index),
             streams: self.streams,
         };
@@ -340,7 +441,7 @@ impl Run<'_> {
         };
 
         let name = &self.nodes[index].name;
-        let devices = self.claims.get(index).map_or(&[][..], HeldClaim::devices);
+        let devices = self.claims.get(&index).map_or(&[][..], HeldClaim::devices);
         let mut file = (self.args.output.clone()).unwrap_or(format!("peermon-{}.out", job.id()));
         if !self.is_single {
             // The nodes may share the directory.
@@ -392,15 +493,10 @@ impl Run<'_> {
         outcome: Outcome,
         output: &mut Output<'_>,
     ) -> Result<(), Failure> {
-        self.sessions.remove(&index);
         if outcome.is_from_command() {
             self.guard.tell(&Note::Completed { index });
         }
-        let detached = self.args.detach && outcome == Outcome::Success;
-        if let Some(claim) = self.claims.get_mut(index).filter(|_| !detached) {
-            claim.release(self.api);
-        }
-        self.guard.tell(&Note::Exited { index, detached });
+        self.end_session(index, self.args.detach && outcome == Outcome::Success);
 
         let reason = outcome.reason();
         self.outcomes[index] = Some(outcome);
@@ -427,6 +523,7 @@ impl Run<'_> {
 
     /// Ends what is still running, and records the job. After another signal, the guard does that.
     fn clean_up(&mut self, stop: &AtomicUsize, output: &mut Output<'_>) {
+        self.logs.clear();
         // Each node ends its part of the job when its connection closes.
         for pid in self.sessions.values() {
             kill_process(*pid, Signal::TERM).ok();
@@ -437,15 +534,12 @@ impl Run<'_> {
             std::thread::sleep(SIGNAL_POLL_INTERVAL / 10);
         }
 
-        for index in (0..self.nodes.len()).filter(|index| self.outcomes[*index].is_none()) {
+        let unfinished = (0..self.nodes.len()).filter(|index| self.outcomes[*index].is_none());
+        for index in Vec::from_iter(unfinished) {
             if stop.load(Ordering::Relaxed) != 0 {
                 return;
             }
-            if let Some(claim) = self.claims.get_mut(index) {
-                claim.release(self.api);
-            }
-            let detached = false;
-            self.guard.tell(&Note::Exited { index, detached });
+            self.end_session(index, false);
         }
         if let Some(job) = self.job.as_ref().filter(|_| !self.is_detached()) {
             job.finish(self.api, &self.outcomes, output);

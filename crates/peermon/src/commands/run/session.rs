@@ -2,6 +2,7 @@
 
 use super::remote::HEARTBEAT;
 use crate::commands::ssh::describe_spawn_error;
+use crate::ssh_log::SSH_ERROR;
 use rustix::process::{Pid, getpgrp};
 use std::io::{self, BufRead, BufReader, IsTerminal, Read};
 use std::os::unix::process::ExitStatusExt;
@@ -13,8 +14,6 @@ use std::thread;
 pub(in crate::commands) const EVENT_QUEUE_CAPACITY: usize = 256;
 /// Longer lines are split to bound memory use.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
-/// ssh exits with this after its own errors, and if a signal killed the remote shell.
-const SSH_ERROR: i32 = 255;
 
 /// A command to run on one host.
 pub(in crate::commands) struct Session<'a> {

@@ -6,7 +6,7 @@ use crate::claiming::{choose_request, release, release_on_error};
 use crate::gpu_claims::shell_prefixes;
 use crate::group;
 use crate::output::{Output, bytes, seconds};
-use crate::selection::{SelectionArgs, describe_exclusions, warn_if_busy};
+use crate::selection::{SelectionArgs, describe_exclusions, next_best, warn_if_busy};
 use peermon_api::{
     Api, BestNode, BestQuery, BestResponse, ChooseRequest, ClaimView, Error, FactValue, NodeView,
     NodesQuery, State,
@@ -52,7 +52,29 @@ pub(super) fn select(
         Some(timeout) => placement.wait(timeout, stop, output)?,
         None => placement.choose_now(output)?,
     };
-    let query = &placement.request.query;
+    to_targets(api, &placement.request.query, response, output)
+}
+
+/// Claims the best node for `job` that has none of the `used` names, if there is one.
+pub(super) fn select_another<'a>(
+    args: &Args,
+    api: &dyn Api,
+    job: Option<String>,
+    used: impl Iterator<Item = &'a str>,
+    output: &mut Output<'_>,
+) -> Result<Targets, Failure> {
+    let mut request = Placement::new(args, api, job)?.request;
+    request.query = next_best(&request.query, used);
+    let response = args.claiming.try_claim(api, &request, output)?;
+    to_targets(api, &request.query, response, output)
+}
+
+fn to_targets(
+    api: &dyn Api,
+    query: &BestQuery,
+    response: BestResponse,
+    output: &mut Output<'_>,
+) -> Result<Targets, Failure> {
     let prepare = || {
         warn_if_busy(query, &response.best, output)?;
         shell_prefixes(api, query, &response)
