@@ -57,6 +57,7 @@ stage() { # PREFIX ZSH_DIRECTORY
     local share=$1/share
     install -D -m 755 "$binary" "$1/bin/peermon"
     install -D -m 644 -t "$1/lib/systemd/system" "$here"/*.service
+    install -D -m 755 "$here/network-manager-pre-down" "$1/lib/NetworkManager/dispatcher.d/pre-down.d/peermon"
     install -D -m 644 "$here/peermon.sysusers" "$1/lib/sysusers.d/peermon.conf"
     install -D -m 644 -t "$share/doc/peermon" "$here"/../{README.md,CHANGELOG.md,LICENSE-*}
     [ -z "$licences" ] || install -m 644 "$licences" "$share/doc/peermon/third-party-licences.md"

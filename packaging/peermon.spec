@@ -47,6 +47,7 @@ fi
 %dir /etc/peermon
 %config(noreplace) /etc/peermon/peermon.toml
 /usr/bin/peermon
+/usr/lib/NetworkManager/dispatcher.d/pre-down.d/peermon
 /usr/lib/systemd/system/*.service
 /usr/lib/sysusers.d/peermon.conf
 /usr/share/bash-completion/completions/peermon

@@ -81,6 +81,7 @@ if [ "$level" = test ] || [ "$level" = long ] || [ "$level" = comparisons ]; the
     need podman "podman crun"
     need busybox busybox-static
     need dbus-daemon dbus
+    [ -e /usr/share/pam-configs/systemd ] || missing+=(libpam-systemd)
     need snmpd snmpd
     need snmptrap snmp
     need gmond ganglia-monitor

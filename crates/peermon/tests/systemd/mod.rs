@@ -5,6 +5,7 @@ mod fleet;
 mod packages;
 mod recipes;
 mod workloads;
+mod workstation;
 
 use anyhow::{Context, Result, ensure};
 use peermon_settings::Token;
@@ -50,7 +51,7 @@ rm -rf etc/systemd/system/* usr/sbin/policy-rc.d usr/bin/peermon {etc,var/lib}/p
 rm -f root/.{bashrc,bash_profile,profile} etc/profile.d/*
 printf '[Unit]\nWants=sysinit.target\n' > etc/systemd/system/only.target
 if [ -n "$program" ]; then
-    cp "$packaging/peermon.service" etc/systemd/system
+    cp "$packaging"/peermon{,-sleep}.service etc/systemd/system
     cp "$program" usr/bin/peermon
     systemd-sysusers --root=. "$packaging/peermon.sysusers"
     echo Wants=peermon.service >> etc/systemd/system/only.target
