@@ -14,7 +14,7 @@ const RETRANSMIT_AFTER: [Duration; 2] = [Duration::from_millis(300), Duration::f
 /// Interval between round-robin probes, as in CoDeeN.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// A longer gap between polls means that the local process was stalled.
-const STALL_THRESHOLD: Duration = Duration::from_millis(1_500);
+pub(crate) const STALL_THRESHOLD: Duration = Duration::from_millis(1_500);
 /// Maximum number of failing peers probed per round, in addition to the round-robin target.
 const RECHECKS_MAX: usize = 4;
 /// A peer is avoided if this many of the last 32 probes failed, as in CoDeeN.

@@ -1,6 +1,7 @@
 //! Decides when a self-probe runs, and which of its runs are reported.
 
 use crate::RECOVERY_STREAK;
+use crate::peers::STALL_THRESHOLD;
 use peermon_model::{Instant, Outcome};
 use std::time::Duration;
 
@@ -46,6 +47,8 @@ pub(crate) struct ProbeTimer {
     has_succeeded: bool,
     /// Whether the last report was a timeout, which a run without a result withdraws.
     timeout_reported: bool,
+    /// Whether the process was paused during the run, which makes its result meaningless.
+    was_paused: bool,
 }
 
 impl ProbeTimer {
@@ -58,6 +61,7 @@ impl ProbeTimer {
             recovery_runs: 0,
             has_succeeded: false,
             timeout_reported: false,
+            was_paused: false,
         }
     }
 
@@ -71,8 +75,22 @@ impl ProbeTimer {
         self.deadline
     }
 
+    /// Times the run from `now` if the caller has missed the deadline, as when the machine slept. This
+    /// happens once in a run, so a hung run is still reported.
+    fn detect_pause(&mut self, now: Instant) {
+        if let Some((started, Outcome::Good)) = &mut self.run
+            && now.since(self.deadline) > STALL_THRESHOLD
+            && !self.was_paused
+        {
+            *started = now;
+            self.deadline = now + self.timing.late_after;
+            self.was_paused = true;
+        }
+    }
+
     /// Starts a due run, or reports an overdue one.
     pub(crate) fn poll(&mut self, now: Instant) -> Option<ProbeAction> {
+        self.detect_pause(now);
         if now < self.deadline {
             return None;
         }
@@ -104,7 +122,12 @@ impl ProbeTimer {
         now: Instant,
         result: Option<Outcome>,
     ) -> Option<ProbeAction> {
+        self.detect_pause(now);
         let (started, reported) = self.run.take()?;
+        if std::mem::take(&mut self.was_paused) {
+            self.deadline = now;
+            return None;
+        }
         let speed = match now - started {
             waited if waited >= self.timing.timeout => Outcome::Failed,
             waited if waited >= self.timing.late_after => Outcome::Late,
@@ -190,6 +213,17 @@ mod tests {
         assert_eq!(timer.handle_done(at(16), Some(Good)), None);
         assert_eq!(run(&mut timer, None), (Some(Withdraw), secs(10)));
         assert_eq!(run(&mut timer, None), (None, secs(10)));
+    }
+
+    #[test]
+    fn run_that_spans_a_sleep_is_repeated_unless_it_hangs() {
+        let mut timer = timer(false);
+        assert_eq!(timer.poll(at(0)), Some(Run));
+        assert_eq!(timer.handle_done(at(600), Some(Failed)), None);
+
+        assert_eq!(timer.poll(at(600)), Some(Run));
+        assert_eq!(timer.poll(at(1200)), None);
+        assert_eq!(timer.poll(at(1205)), Some(ReportSlow(Failed, secs(5))));
     }
 
     #[test]
