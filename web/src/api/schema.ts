@@ -259,6 +259,9 @@ export interface Responses {
       author: string;
       expires: number;
       id: string;
+      labels?: {
+        [k: string]: string;
+      };
       members: string[];
       reusable: boolean;
       state: string;
@@ -631,6 +634,9 @@ export interface Responses {
       author: string;
       expires: number;
       id: string;
+      labels?: {
+        [k: string]: string;
+      };
       members: string[];
       reusable: boolean;
       state: string;
