@@ -4,6 +4,7 @@
 //! run, reports overdue runs as late or failed, and turns the results into a health score.
 
 mod cpu;
+mod expected;
 mod fork;
 mod http;
 mod kinds;

@@ -1,5 +1,5 @@
-//! Checks that network file systems respond. A dead server blocks every process that uses its
-//! mounts, which no kernel counter reveals.
+//! Checks that network file systems are mounted and respond. A dead server blocks every process
+//! that uses its mounts, which no kernel counter reveals.
 
 use crate::probe::{Kind, Probe, ProbeContext, TargetSpec, scaled_interval};
 use peermon_health::ProbeOutcome;
@@ -7,6 +7,7 @@ use peermon_host::mounts::{VisibleMounts, interleave, is_automounted, server, un
 use peermon_model::Severity;
 use rustix::fs::{AtFlags, CWD, StatxFlags};
 use rustix::io::Errno;
+use std::borrow::Cow;
 use std::collections::HashSet;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -19,8 +20,25 @@ const TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// File system types that depend on a server or a user-space daemon.
 const REMOTE_TYPES: &[&str] = &[
-    "9p", "afs", "beegfs", "ceph", "cifs", "fhgfs", "fuse", "gfs2", "gpfs", "lustre", "ncpfs",
-    "nfs", "nfs4", "ocfs2", "orangefs", "pvfs2", "smb3", "virtiofs",
+    "9p",
+    "afs",
+    "beegfs",
+    "ceph",
+    "cifs",
+    "fhgfs",
+    "fuse",
+    "gfs2",
+    "glusterfs",
+    "gpfs",
+    "lustre",
+    "ncpfs",
+    "nfs",
+    "nfs4",
+    "ocfs2",
+    "orangefs",
+    "pvfs2",
+    "smb3",
+    "virtiofs",
 ];
 /// Desktop and container FUSE helpers, which often deny access to other users.
 const IGNORED_TYPES: &[&str] = &[
@@ -56,7 +74,73 @@ fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
             })
         }),
     };
-    select_mounts(&text).into_iter().map(spec).collect()
+    let mut specs = Vec::from_iter(select_mounts(&text).into_iter().map(spec));
+
+    let fstab = std::fs::read(context.root.path("etc/fstab")).unwrap_or_default();
+    for mountpoint in missing_mounts(&fstab, &text) {
+        let message = format!("file system {} is not mounted", mountpoint.display());
+        specs.push(TargetSpec {
+            timeout_message: message.clone(),
+            make: Box::new(move || Box::new(Missing(message.clone()))),
+            ..spec((mountpoint, String::new()))
+        });
+    }
+    specs
+}
+
+/// Returns the network file systems that `fstab` mounts at boot, and that are not in `mounts`.
+fn missing_mounts(fstab: &[u8], mounts: &[u8]) -> Vec<PathBuf> {
+    let mut wanted = Vec::from_iter(entries(fstab).filter(|entry| {
+        let is_manual = entry
+            .options
+            .split(|b| *b == b',')
+            .any(|option| option == b"noauto");
+        entry.is_needed_remote() && !is_manual
+    }));
+    // The table is empty only if it cannot be read.
+    if wanted.is_empty() || mounts.is_empty() {
+        return Vec::new();
+    }
+
+    for mounted in entries(mounts) {
+        // The kernel lists a mount point with its symbolic links resolved.
+        wanted.retain(|entry| {
+            entry.mountpoint != mounted.mountpoint
+                && entry.device.trim_end_matches('/') != mounted.device.trim_end_matches('/')
+        });
+    }
+    wanted.into_iter().map(|entry| entry.mountpoint).collect()
+}
+
+/// A line of `/proc/mounts` or `/etc/fstab`.
+struct Entry<'a> {
+    device: Cow<'a, str>,
+    mountpoint: PathBuf,
+    fs_type: Cow<'a, str>,
+    options: &'a [u8],
+}
+
+impl Entry<'_> {
+    /// Jobs can run without `peermon mount`, so its failure must not affect placement.
+    fn is_needed_remote(&self) -> bool {
+        is_remote(&self.fs_type) && self.device != "peermon"
+    }
+}
+
+fn entries(table: &[u8]) -> impl Iterator<Item = Entry<'_>> {
+    table.split(|b| *b == b'\n').filter_map(|line| {
+        let mut fields = line
+            .split(|b| matches!(b, b' ' | b'\t'))
+            .filter(|field| !field.is_empty());
+        Some(Entry {
+            device: String::from_utf8_lossy(
+                fields.next().filter(|first| !first.starts_with(b"#"))?,
+            ),
+            mountpoint: OsString::from_vec(unescape(fields.next()?)).into(),
+            fs_type: String::from_utf8_lossy(fields.next()?),
+            options: fields.next().unwrap_or_default(),
+        })
+    })
 }
 
 /// Returns the mount points to probe and their servers, starting with one of each server.
@@ -77,23 +161,13 @@ fn select_mounts(mounts: &[u8]) -> Vec<(PathBuf, String)> {
 fn parse_remote_mounts(mounts: &[u8]) -> (Vec<(PathBuf, String)>, HashSet<PathBuf>) {
     let mut remote = VisibleMounts::default();
     let mut autofs_dirs = HashSet::new();
-    for line in mounts.split(|b| *b == b'\n') {
-        let mut fields = line.split(|b| *b == b' ');
-        let (Some(device), Some(mountpoint), Some(fs_type)) =
-            (fields.next(), fields.next(), fields.next())
-        else {
-            continue;
-        };
-        let fs_type = String::from_utf8_lossy(fs_type);
-        let mountpoint = PathBuf::from(OsString::from_vec(unescape(mountpoint)));
-        remote.hide(&mountpoint);
-        if fs_type == "autofs" {
-            autofs_dirs.insert(mountpoint);
-        } else if is_remote(&fs_type) && device != b"peermon" {
-            // Jobs can run without `peermon mount`, so its failure must not affect placement.
-            let device = String::from_utf8_lossy(device);
-            let server = server(&device).unwrap_or(&device).to_string();
-            remote.push(mountpoint.clone(), (mountpoint, server));
+    for entry in entries(mounts) {
+        remote.hide(&entry.mountpoint);
+        if entry.fs_type == "autofs" {
+            autofs_dirs.insert(entry.mountpoint);
+        } else if entry.is_needed_remote() {
+            let server = server(&entry.device).unwrap_or(&entry.device).to_string();
+            remote.push(entry.mountpoint.clone(), (entry.mountpoint, server));
         }
     }
     (remote.into_vec(), autofs_dirs)
@@ -102,21 +176,28 @@ fn parse_remote_mounts(mounts: &[u8]) -> (Vec<(PathBuf, String)>, HashSet<PathBu
 /// Returns every mount point, and whether accessing it can contact a server or trigger an
 /// automount.
 pub(crate) fn classify_mounts(mounts: &[u8]) -> Vec<(PathBuf, bool)> {
-    let classified = mounts.split(|b| *b == b'\n').filter_map(|line| {
-        let mut fields = line.split(|b| *b == b' ').skip(1);
-        let mountpoint = fields.next()?;
-        let fs_type = String::from_utf8_lossy(fields.next()?);
-        Some((
-            PathBuf::from(OsString::from_vec(unescape(mountpoint))),
-            fs_type == "autofs" || is_remote(&fs_type),
-        ))
-    });
-    classified.collect()
+    entries(mounts)
+        .map(|entry| {
+            (
+                entry.mountpoint,
+                entry.fs_type == "autofs" || is_remote(&entry.fs_type),
+            )
+        })
+        .collect()
 }
 
 fn is_remote(fs_type: &str) -> bool {
     (REMOTE_TYPES.contains(&fs_type) || fs_type.starts_with("fuse."))
         && !IGNORED_TYPES.contains(&fs_type)
+}
+
+/// Fails with this message, until discovery finds the file system mounted.
+struct Missing(String);
+
+impl Probe for Missing {
+    fn run(&mut self, _: &ProbeContext) -> Option<ProbeOutcome> {
+        ProbeOutcome::failed(Severity::Avoid, &self.0)
+    }
 }
 
 struct Mount {
@@ -199,6 +280,25 @@ mod tests {
         #[test]
         fn parser_accepts_any_input(text in proptest::collection::vec(any::<u8>(), 0..200)) {
             select_mounts(&text);
+        }
+    }
+
+    #[test]
+    fn network_file_system_in_fstab_must_be_mounted() {
+        let mounts = b"s:/home /var/home nfs4 rw 0 0\nsystemd-1 /sw autofs rw 0 0\n";
+        for (line, expected) in [
+            ("s:/data\t/data   nfs defaults,nofail 0 0", 1),
+            ("#s:/data /data nfs defaults", 0),
+            ("s:/data /data nfs user,noauto", 0),
+            ("s:/home/ /home nfs defaults", 0),
+            ("s:/sw /sw/ nfs x-systemd.automount", 0),
+            ("/dev/sdb /usb ext4 nofail", 0),
+        ] {
+            assert_eq!(
+                missing_mounts(line.as_bytes(), mounts).len(),
+                expected,
+                "{line}"
+            );
         }
     }
 }

@@ -19,6 +19,8 @@ pub struct ProbeContext {
     pub members: usize,
     /// Directories in which the write probe creates files.
     pub write_dirs: Vec<PathBuf>,
+    /// Where probes record which services the host has.
+    pub state_dir: Option<PathBuf>,
 }
 
 /// A type of probe.
@@ -43,7 +45,7 @@ pub(crate) struct TargetSpec {
     pub(crate) timeout_message: String,
     pub(crate) severity: Severity,
     /// Whether to suppress results until the first success, because the host may not have this
-    /// service at all.
+    /// service at all. See [`crate::expected`].
     pub(crate) optional: bool,
     /// Constructs the probe for a newly discovered target.
     pub(crate) make: Box<dyn Fn() -> Box<dyn Probe>>,

@@ -3,6 +3,7 @@
 //! Nodes need not have DNS names, so NXDOMAIN is normally a success. A response counts as a
 //! mismatch only if the name previously resolved to an address that the peer still has.
 
+use crate::expected;
 use crate::probe::{Kind, Probe, ProbeContext, TargetSpec, scaled_interval};
 use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType, getaddrinfo};
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
@@ -53,12 +54,14 @@ fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
         interval,
         late_after: LATE_AFTER,
         timeout: TIMEOUT,
-        timeout_message: with_domain("DNS lookups are slow", config.domain.as_deref()),
+        timeout_message: with_domain("DNS lookups are slow or time out", config.domain.as_deref()),
         severity: Severity::Avoid,
-        optional: true,
+        // Without a name server for the peers' names, a correct system also returns errors.
+        optional: !expected::was_found(context, KIND.name),
         make: Box::new(|| Box::new(DnsProbe::new(System))),
     }];
 
+    let uses_dns = uses_dns(&std::fs::read_to_string("/etc/nsswitch.conf").unwrap_or_default());
     // With several servers, the failure of one only delays lookups.
     let severity = if config.servers.len() == 1 {
         Severity::Avoid
@@ -75,7 +78,7 @@ fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
             timeout: TIMEOUT,
             timeout_message: with_domain(&format!("name server {ip} is slow"), domain.as_deref()),
             severity,
-            optional: true,
+            optional: !uses_dns,
             make: Box::new(move || {
                 Box::new(DnsProbe::new(Server {
                     ip,
@@ -86,6 +89,17 @@ fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
         }
     }));
     specs
+}
+
+/// Returns whether an `nsswitch.conf` looks up hosts in DNS, which is the default.
+fn uses_dns(nsswitch: &str) -> bool {
+    let mut lines = nsswitch.lines().filter_map(|line| line.split('#').next());
+    let sources = lines.find_map(|line| line.trim_start().strip_prefix("hosts:"));
+    sources.is_none_or(|sources| {
+        sources
+            .split_whitespace()
+            .any(|source| matches!(source, "dns" | "resolve"))
+    })
 }
 
 /// Appends the search domain to a timeout message, so that a new domain creates a new target.
@@ -143,6 +157,9 @@ enum LookupResult {
 }
 
 trait Resolver: Send {
+    /// Whether it asks one name server, and never answers from `/etc/hosts`.
+    const IS_SERVER: bool = false;
+
     fn resolve(&self, name: &str, ipv4: bool) -> LookupResult;
     fn severity(&self) -> Severity;
     /// Returns the message to report when this resolver returns incorrect addresses.
@@ -162,7 +179,8 @@ struct DnsProbe<L> {
     /// A mismatched name to retry during the grace period, and the start of that period.
     pending_recheck: Option<(String, Instant)>,
     grace_period: Duration,
-    has_succeeded: bool,
+    /// Whether the results for peers count towards the health of the node.
+    is_reported: bool,
 }
 
 impl<L: Resolver> DnsProbe<L> {
@@ -175,24 +193,34 @@ impl<L: Resolver> DnsProbe<L> {
             last_verified: None,
             pending_recheck: None,
             grace_period: GRACE_PERIOD,
-            has_succeeded: false,
+            is_reported: false,
         }
     }
 }
 
 impl<L: Resolver> Probe for DnsProbe<L> {
     fn run(&mut self, context: &ProbeContext) -> Option<ProbeOutcome> {
+        if context.peers.is_empty() && L::IS_SERVER {
+            // An outage does not end when the last peer is switched off.
+            return match self.resolver.resolve(&context.root.host_name()?, true) {
+                LookupResult::Addresses(_) => ProbeOutcome::good(),
+                LookupResult::Failure(message) => {
+                    ProbeOutcome::failed(self.resolver.severity(), message)
+                }
+                LookupResult::Skipped => self.is_reported.then(ProbeOutcome::good)?,
+            };
+        }
         if context.peers.is_empty() {
             // Without peers an earlier failure could never clear, so report success.
-            return if self.has_succeeded {
-                ProbeOutcome::good()
-            } else {
-                None
-            };
+            return self.is_reported.then(ProbeOutcome::good)?;
         }
 
         let result = self.check_next_peer(context);
-        self.has_succeeded |= result.as_ref().is_some_and(|t| t.outcome == Outcome::Good);
+        let is_good = result.as_ref().is_some_and(|t| t.outcome == Outcome::Good);
+        if is_good && !L::IS_SERVER {
+            expected::set_found(context, KIND.name);
+        }
+        self.is_reported |= is_good || L::IS_SERVER || expected::was_found(context, KIND.name);
         result
     }
 }
@@ -308,6 +336,8 @@ struct Server {
 }
 
 impl Resolver for Server {
+    const IS_SERVER: bool = true;
+
     fn resolve(&self, name: &str, ipv4: bool) -> LookupResult {
         let fqdn = match &self.domain {
             Some(domain) if !name.contains('.') => format!("{name}.{domain}."),
@@ -316,14 +346,26 @@ impl Resolver for Server {
             }
             _ => format!("{name}."),
         };
-        match self.query(
-            &fqdn,
-            if ipv4 {
-                RecordType::A
-            } else {
-                RecordType::AAAA
-            },
-        ) {
+        // The name of a node need not be valid in DNS.
+        let Ok(fqdn) = Name::from_ascii(fqdn) else {
+            return LookupResult::Skipped;
+        };
+        let kind = if ipv4 {
+            RecordType::A
+        } else {
+            RecordType::AAAA
+        };
+        let is_single_label = self.domain.is_none() && !name.contains('.');
+        let found = self
+            .query(fqdn, kind)
+            .and_then(|response| match parse_addresses(&response) {
+                // Some working servers reject the single-label names that they do not know.
+                Err(_) if is_single_label => {
+                    parse_addresses(&self.query(Name::root(), RecordType::NS)?)
+                }
+                found => found,
+            });
+        match found {
             Ok(found) => LookupResult::Addresses(found),
             Err(reason) => LookupResult::Failure(format!("name server {} {reason}", self.ip)),
         }
@@ -339,13 +381,11 @@ impl Resolver for Server {
 }
 
 impl Server {
-    fn query(&self, name: &str, kind: RecordType) -> Result<Vec<IpAddr>, String> {
+    fn query(&self, name: Name, kind: RecordType) -> Result<Message, String> {
         let id = random_id();
-        let name =
-            Name::from_ascii(name).map_err(|_| "was not queried: invalid peer name".to_string())?;
         let mut message = Message::new(id, MessageType::Query, OpCode::Query);
         message.metadata.recursion_desired = true;
-        message.add_query(Query::query(name.clone(), kind));
+        message.add_query(Query::query(name, kind));
         let request = message
             .to_vec()
             .map_err(|_| "was not queried: invalid peer name".to_string())?;
@@ -391,7 +431,7 @@ impl Server {
                 if response.metadata.id == id
                     && response.metadata.message_type == MessageType::Response
                 {
-                    return parse_addresses(&response);
+                    return Ok(response);
                 }
             }
         }
@@ -624,5 +664,11 @@ mod tests {
         let actual = ["10.0.0.1", "10.0.0.2", "10.0.0.1"]
             .map(|a| probe.run(&peer_at(a)).expect("a peer").outcome);
         assert_eq!(actual, [Outcome::Good, Outcome::Good, Outcome::Failed]);
+    }
+
+    #[test]
+    fn name_servers_count_only_if_the_host_uses_dns() {
+        assert!(uses_dns("") && uses_dns("passwd: files\nhosts:\tfiles dns"));
+        assert!(!uses_dns("#hosts: dns\nhosts: files # dns"));
     }
 }

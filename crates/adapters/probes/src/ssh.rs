@@ -1,5 +1,6 @@
 //! Checks that the local SSH server sends its banner, since jobs are often started over SSH.
 
+use crate::expected;
 use crate::probe::{Kind, Probe, ProbeContext, TargetSpec};
 use peermon_health::ProbeOutcome;
 use peermon_model::Severity;
@@ -11,6 +12,7 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_mins(1);
 const TIMEOUT: Duration = Duration::from_secs(2);
 const DEFAULT_PORT: u16 = 22;
+const UNITS: [&str; 4] = ["ssh.service", "ssh.socket", "sshd.service", "sshd.socket"];
 const BANNER_PREFIX: &[u8] = b"SSH-";
 
 pub(crate) const KIND: Kind = Kind {
@@ -37,6 +39,25 @@ fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
         .flat_map(|t| parse_listen_addresses(t))
         .collect();
 
+    // An enabled server that listens where the probe does not look is not broken.
+    let has_socket_override = ["ssh", "sshd"].iter().any(|name| {
+        context
+            .root
+            .path(&format!("etc/systemd/system/{name}.socket.d"))
+            .exists()
+    });
+    let mut listen = configs
+        .iter()
+        .flat_map(|text| values(text, "listenaddress"));
+    let is_address_known = configs.len() == files.len()
+        && !has_socket_override
+        && listen.all(|text| text.parse::<IpAddr>().is_ok());
+    let is_expected = match expected::is_enabled(&context.root, &UNITS) {
+        Some(false) => false,
+        Some(true) if is_address_known => true,
+        _ => expected::was_found(context, KIND.name),
+    };
+
     // Including the address in the message makes a changed address a new target.
     let address_suffix = addresses
         .first()
@@ -48,46 +69,44 @@ fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
         timeout: Duration::from_secs(5),
         timeout_message: format!("SSH server on port {port}{address_suffix} is not responding"),
         severity: Severity::Avoid,
-        optional: true,
+        optional: !is_expected,
         make: Box::new(move || Box::new(Ssh(port, addresses.clone()))),
     }]
 }
 
 /// Returns the first `Port` in an sshd configuration.
 fn parse_port(config: &str) -> Option<u16> {
-    let lines = config.lines().map(|l| l.split_whitespace());
-    lines
-        .filter_map(|mut fields| {
-            fields
-                .next()?
-                .eq_ignore_ascii_case("port")
-                .then(|| fields.next()?.parse().ok())?
-        })
-        .next()
+    values(config, "port").find_map(|port| port.parse().ok())
+}
+
+/// Lists the values of a keyword in an sshd configuration.
+fn values<'a>(config: &'a str, keyword: &'a str) -> impl Iterator<Item = &'a str> {
+    config.lines().filter_map(move |line| {
+        let mut fields = line.split_whitespace();
+        fields
+            .next()
+            .filter(|first| first.eq_ignore_ascii_case(keyword))?;
+        fields.next()
+    })
 }
 
 /// Returns the `ListenAddress` entries of an sshd configuration, excluding wildcards.
 fn parse_listen_addresses(config: &str) -> impl Iterator<Item = IpAddr> {
-    let lines = config.lines().map(|l| l.split_whitespace());
-    let named = lines.filter_map(|mut fields| {
-        fields
-            .next()?
-            .eq_ignore_ascii_case("listenaddress")
-            .then(|| fields.next())?
-    });
     let ip = |text: &str| {
         text.parse()
             .or_else(|_| text.parse::<SocketAddr>().map(|a| a.ip()))
             .ok()
     };
-    named.filter_map(ip).filter(|ip| !ip.is_unspecified())
+    values(config, "listenaddress")
+        .filter_map(ip)
+        .filter(|ip| !ip.is_unspecified())
 }
 
 /// The server's port and listen addresses. If there are no addresses, loopback is probed.
 struct Ssh(u16, Vec<IpAddr>);
 
 impl Probe for Ssh {
-    fn run(&mut self, _: &ProbeContext) -> Option<ProbeOutcome> {
+    fn run(&mut self, context: &ProbeContext) -> Option<ProbeOutcome> {
         let loopback = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
         let addresses = if self.1.is_empty() {
             &loopback[..]
@@ -96,7 +115,7 @@ impl Probe for Ssh {
         };
         let mut error = None;
         let succeeded = addresses.iter().any(|ip| {
-            check_banner(&SocketAddr::new(*ip, self.0))
+            check_banner(context, &SocketAddr::new(*ip, self.0))
                 .map_err(|e| error.get_or_insert(e))
                 .is_ok()
         });
@@ -110,9 +129,10 @@ impl Probe for Ssh {
     }
 }
 
-fn check_banner(address: &SocketAddr) -> Result<(), &'static str> {
+fn check_banner(context: &ProbeContext, address: &SocketAddr) -> Result<(), &'static str> {
     let mut stream =
         TcpStream::connect_timeout(address, TIMEOUT).map_err(|_| "is not accepting connections")?;
+    expected::set_found(context, KIND.name);
     stream
         .set_read_timeout(Some(TIMEOUT))
         .map_err(|_| "is not responding")?;

@@ -29,6 +29,7 @@ impl SelfProbes {
         let context = ProbeContext {
             root: config.root(),
             write_dirs: config.probes.write.clone(),
+            state_dir: Some(config.node.state_dir.clone()),
             ..ProbeContext::default()
         };
 
