@@ -4,6 +4,7 @@ use crate::clock;
 use crate::peers::Membership;
 use crate::shared::Shared;
 use peermon_api::gpus::GpuAllocation;
+use peermon_api::hardware::FaultView;
 use peermon_api::{Error, Reply, Route};
 use peermon_model::Principal;
 use peermon_model::{Extension, Instant, NodeId, Notice, ProcessPrivacy, Samples, Snapshot};
@@ -64,6 +65,10 @@ impl Host for DaemonHost {
     fn allocate_gpus(&self, author: NodeId, allocations: &[GpuAllocation], lease: Duration) {
         let expiry = clock::now() + lease;
         (self.shared.gpus()).handle_allocations(author, allocations, expiry);
+    }
+
+    fn hardware_faults(&self) -> Vec<FaultView> {
+        self.shared.faults.list(&self.name())
     }
 
     fn samples(&self) -> Option<Arc<Samples>> {

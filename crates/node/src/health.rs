@@ -5,7 +5,7 @@ use crate::record::RecordSpec;
 use peermon_gossip::{Engine, Event};
 use peermon_health::{BlackHoles, LocalHealth, PeerStatus, Peers, ProbeReport, Problem};
 use peermon_model::{
-    Instant, NodeId, Notice, Outcome, PeerFault, ProbeResult, Severity, Snapshot, limits,
+    Finding, Instant, NodeId, Notice, Outcome, PeerFault, ProbeResult, Severity, Snapshot, limits,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -330,18 +330,21 @@ impl Health {
         });
         let health_notices = self
             .local
-            .problems()
+            .main_problems(limits::FINDINGS_MAX)
             .into_iter()
-            .take(limits::FINDINGS_MAX)
             .map(|r| {
                 let at = clock
                     .saturating_sub(now.since(r.since).as_secs().min(u64::from(u32::MAX)) as u32)
                     .max(1);
                 let text = sanitise(&r.message, limits::NOTICE_TEXT_BYTES_MAX);
+                let finding = Finding {
+                    probe: r.probe,
+                    is_slow: r.is_slow,
+                    text: &text,
+                };
                 let notice = Notice {
-                    topic: format!("{}{}", Notice::HEALTH, r.probe).into(),
-                    text: text.into(),
                     since: at,
+                    ..finding.to_notice()
                 };
                 Notice {
                     since: since(&notice, at),

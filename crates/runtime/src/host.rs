@@ -1,6 +1,7 @@
 //! What the agent provides to features.
 
 use peermon_api::gpus::GpuAllocation;
+use peermon_api::hardware::FaultView;
 use peermon_api::{Reply, Route};
 use peermon_model::Principal;
 use peermon_model::{Extension, Instant, NodeId, ProcessPrivacy, Samples, Snapshot};
@@ -47,6 +48,9 @@ pub trait Host: Send + Sync {
     /// Returns the latest collection round, which includes the top processes, without making
     /// collectors run more often.
     fn samples(&self) -> Option<Arc<Samples>>;
+
+    /// Returns the hardware faults of this node, most severe first.
+    fn hardware_faults(&self) -> Vec<FaultView>;
 
     /// Returns the factor, at least 1, by which the CPU budget lengthens the interval of sampling
     /// that needs `load` of one CPU at its full rate.

@@ -4,6 +4,7 @@ use crate::{Context, EditFn, Feature, Host, Setting, Settings, SettingsMap};
 use async_trait::async_trait;
 use futures_util::StreamExt;
 use peermon_api::gpus::GpuAllocation;
+use peermon_api::hardware::FaultView;
 use peermon_api::{Caller, Dispatch, Error, Reply, Role, Route};
 use peermon_model::Principal;
 use peermon_model::{
@@ -365,6 +366,10 @@ impl Host for MemoryHost {
                 .extensions
                 .extend(value.map(|value| (extension, value)));
         });
+    }
+
+    fn hardware_faults(&self) -> Vec<FaultView> {
+        Vec::new()
     }
 
     fn samples(&self) -> Option<Arc<Samples>> {

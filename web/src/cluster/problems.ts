@@ -102,10 +102,9 @@ function probeProblems(node: Node, alerts: Alert[]): Problem[] {
   const health = node.vital("health");
   const level = troubleAt(1 - (health ?? 1), THRESHOLDS.healthLoss) ?? "warning";
   return (node.view.notices ?? []).flatMap(({ topic, text, seconds }) => {
-    const probe = topic.replace(PROBE_TOPIC, "");
+    const probe = topic.split(".")[1];
     const isAbout = ({ labels = {} }: Alert) =>
       labels.probe === probe ||
-      (!!labels.reason && text.includes(labels.reason)) ||
       (probe === "hardware" && !!labels.effect) ||
       (probe === "space" && text.split(/,? /).includes(labels.mountpoint ?? " "));
     if (!PROBE_TOPIC.test(topic) || alerts.some(isAbout)) return [];

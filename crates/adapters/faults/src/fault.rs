@@ -10,7 +10,7 @@ pub struct Fault {
     pub kind: &'static Kind,
     /// The device's name or PCI address.
     pub device: String,
-    /// What is wrong. It is a label of an alert, so it should not contain a number that changes.
+    /// What is wrong. It is gossiped, so it should not contain a number that changes.
     pub reason: String,
     /// The reading or message that shows it, and where that comes from.
     pub(crate) evidence: String,
@@ -37,9 +37,5 @@ impl Fault {
 
     pub(crate) fn is_same(&self, other: &Fault) -> bool {
         std::ptr::eq(self.kind, other.kind) && self.device == other.device
-    }
-
-    pub(crate) fn has_same_labels(&self, other: &Fault) -> bool {
-        self.is_same(other) && self.reason == other.reason
     }
 }

@@ -1,7 +1,7 @@
 //! Passes hardware faults to the health score and the samples.
 
 use crate::shared::Shared;
-use peermon_api::hardware::FaultEffect;
+use peermon_api::hardware::{FaultEffect, FaultView};
 use peermon_collector::OMITTED;
 use peermon_model::{Instant, Outcome, ProbeResult, Sample, Samples, Severity};
 use peermon_node::Node;
@@ -15,9 +15,11 @@ const PROBLEMS_MAX: usize = 8;
 /// Adds the series of the faults to a round, and makes them the problems of the `hardware` probe.
 pub(super) fn handle_samples(now: Instant, shared: &Shared, node: &mut Node, round: &mut Samples) {
     let samples = shared.faults.samples(now);
-    let results: Vec<_> = samples
-        .iter()
-        .filter(|sample| sample.value > 0.0)
+    let results: Vec<_> = shared
+        .faults
+        .list("")
+        .into_iter()
+        .filter(|fault| fault.acknowledged_by.is_none())
         .filter_map(problem)
         .take(PROBLEMS_MAX)
         .collect();
@@ -43,18 +45,18 @@ pub(super) fn handle_samples(now: Instant, shared: &Shared, node: &mut Node, rou
 }
 
 /// Returns the problem that a fault is for the whole node, if it is one.
-fn problem(fault: &Sample) -> Option<ProbeResult> {
-    let severity = match fault.label("effect")? {
-        effect if effect == FaultEffect::Avoid.name() => Severity::Avoid,
-        effect if effect == FaultEffect::Degraded.name() => Severity::Degraded,
+fn problem(fault: FaultView) -> Option<ProbeResult> {
+    let severity = match fault.effect {
+        FaultEffect::Avoid => Severity::Avoid,
+        FaultEffect::Degraded => Severity::Degraded,
         _ => return None,
     };
     Some(ProbeResult {
         probe: PROBE,
-        instance: Some(format!("{} {}", fault.label("device")?, fault.label("kind")?).into()),
+        instance: Some(format!("{} {}", fault.device, fault.kind).into()),
         outcome: Outcome::Failed,
         severity,
         elapsed: Duration::ZERO,
-        message: fault.label("reason")?.into(),
+        message: fault.reason.into(),
     })
 }

@@ -69,7 +69,7 @@ pub use prefix::{AllowList, IpPrefix, ParsePrefixError};
 pub use principal::Principal;
 pub use probe::{Outcome, PeerFault, ProbeResult, Severity};
 pub use quantity::Quantiser;
-pub use record::{CustomVital, Extension, Notice, Record, Sequence};
+pub use record::{CustomVital, Extension, Finding, Notice, Record, Sequence};
 pub use registry::Registry;
 pub use roster::{Members, RosterEntry};
 pub use sample::{CollectorReport, LabelValues, Sample, Samples};

@@ -47,6 +47,38 @@ impl Notice {
     }
 }
 
+/// A problem that a self-probe has found. Its notice has the topic `health.PROBE` or `health.PROBE.slow`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Finding<'a> {
+    /// The name of the probe.
+    pub probe: &'a str,
+    /// Whether the probe is only late, which load alone can cause.
+    pub is_slow: bool,
+    /// A description for people. It can change while the problem lasts, so it identifies nothing.
+    pub text: &'a str,
+}
+
+impl<'a> Finding<'a> {
+    const SLOW: &'static str = ".slow";
+
+    /// Returns the finding in a notice, if it is one.
+    pub fn parse(topic: &'a str, text: &'a str) -> Option<Self> {
+        let name = topic.strip_prefix(Notice::HEALTH)?;
+        let slow = name.strip_suffix(Self::SLOW);
+        Some(Finding {
+            probe: slow.unwrap_or(name),
+            is_slow: slow.is_some(),
+            text,
+        })
+    }
+
+    /// Returns the notice that publishes it.
+    pub fn to_notice(self) -> Notice {
+        let suffix = if self.is_slow { Self::SLOW } else { "" };
+        Notice::new([Notice::HEALTH, self.probe, suffix].concat(), self.text)
+    }
+}
+
 /// The type of an optional part of a record. Nodes forward types that they do not know.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Extension(pub u8);
@@ -132,6 +164,13 @@ pub struct Record {
 }
 
 impl Record {
+    /// Lists what the node's self-probes have found, most severe first.
+    pub fn findings(&self) -> impl Iterator<Item = Finding<'_>> {
+        self.notices
+            .iter()
+            .filter_map(|notice| Finding::parse(&notice.topic, &notice.text))
+    }
+
     /// Returns the labels that queries attach to the node's series: its own, and `zone` unless it is
     /// in the default zone.
     pub fn target_labels(&self) -> LabelSet {

@@ -1,6 +1,7 @@
 //! The labels, message and evidence of an alert.
 
 use crate::observation::Element;
+use crate::probes::{self, PROBE_LABEL};
 use crate::rule::{CompiledRule, Scope};
 use crate::setting::Setting;
 use crate::template;
@@ -291,13 +292,10 @@ impl Expander {
         if setting.rule.rule().group.is_none() {
             variables.entry("node".into()).or_insert(instance.into());
         }
-        let problems = setting
-            .moment
-            .problems
-            .filter(|_| instance == setting.moment.name);
-        let problem = problems.and_then(|problems| problems.get(labels.get("component")?));
+        let (problem, next_step) = explain(setting, labels).unwrap_or_default();
         let context = template::Context {
-            problem: problem.cloned().unwrap_or_default(),
+            problem,
+            next_step,
             unit: Some(element.unit),
             unreachable: nodeset::fold(setting.isolated_from.iter().copied()).text,
             external_labels: setting.context.external_labels.clone(),
@@ -321,6 +319,32 @@ impl Expander {
         }
         expanded
     }
+}
+
+/// Returns `$problem` and `$nextStep`, the texts for the codes in the labels of a series.
+fn explain(setting: &Setting<'_>, labels: &LabelSet) -> Option<(String, String)> {
+    let moment = setting.moment;
+    let instance = labels.get(INSTANCE);
+    if let Some(probe) = labels.get(PROBE_LABEL) {
+        let node = match instance {
+            Some(name) => Some(setting.member(name)?),
+            None => None,
+        };
+        return Some((probes::describe(moment, node, probe), String::new()));
+    }
+
+    let component = labels
+        .get("component")
+        .filter(|_| instance == Some(moment.name))?;
+    let fault = moment.faults.iter().find(|fault| {
+        fault.component == component
+            && labels.get("kind") == Some(&*fault.kind)
+            && labels.get("device").unwrap_or_default() == fault.device
+    });
+    Some(match fault {
+        Some(fault) => (fault.reason.clone(), fault.next_step.clone()),
+        None => (moment.problems?.get(component)?.clone(), String::new()),
+    })
 }
 
 /// Returns a text such as `errors > 0 on node7, job=web`.

@@ -1,6 +1,7 @@
 //! The time and the cluster table at one step.
 
 use crate::members::is_lost;
+use peermon_api::hardware::FaultView;
 use peermon_model::{
     Instant, MemberState, NodeEntry, NodeId, Snapshot, Timestamp, Usage, rendezvous,
 };
@@ -25,6 +26,8 @@ pub struct Moment<'a> {
     pub usage: Option<&'a Usage>,
     /// The text of each problem in the node's status, by component.
     pub problems: Option<&'a BTreeMap<String, String>>,
+    /// The node's hardware faults.
+    pub faults: &'a [FaultView],
 }
 
 impl<'a> Moment<'a> {

@@ -259,6 +259,7 @@ pub(crate) fn moment(table: &Snapshot, wall: Timestamp) -> Moment<'_> {
         name: "",
         table,
         usage: None,
+        faults: &[],
         problems: None,
     }
 }

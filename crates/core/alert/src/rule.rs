@@ -2,6 +2,7 @@
 
 use crate::config::AlertRule;
 use crate::observation::Condition;
+use crate::probes::PROBE_FAILING;
 use crate::targets::Target;
 use crate::{members, template};
 use peermon_model::names::{self, INSTANCE, JOB, NO_INSTANCE, NODE_JOB, PUSHED_BY, UP};
@@ -296,12 +297,23 @@ impl CompiledRule {
         self.is_per_series && self.window.is_zero() && !self.is_recording()
     }
 
-    /// Returns the part of a local rule that is about members that are down, if it selects their
-    /// `up`. Such a member cannot evaluate the rule itself.
-    pub(crate) fn for_lost_members(&self) -> Option<CompiledRule> {
+    /// Returns whether the rule selects only the latest values of [`PROBE_FAILING`].
+    pub(crate) fn is_about_probes(&self) -> bool {
+        self.is_threshold()
+            && self
+                .selectors()
+                .any(|selector| selector.name() == Some(&*PROBE_FAILING.name))
+    }
+
+    /// Returns the part of a local rule that is evaluated over the cluster table, because no running node
+    /// has its series: `up` of members that are down, and probes that most nodes fail.
+    pub(crate) fn table_part(&self) -> Option<CompiledRule> {
         let selects_up = (self.when.query.selectors().into_iter())
             .any(|selector| selector.name() == Some(UP) && selector.matches_label(JOB, NODE_JOB));
-        (self.scope == Scope::Local && self.rule.record.is_none() && selects_up).then(|| {
+        (self.scope == Scope::Local
+            && self.rule.record.is_none()
+            && (selects_up || self.is_about_probes()))
+        .then(|| {
             let mut twin = self.clone();
             twin.scope = Scope::Members;
             twin.rule.action = crate::AlertAction::default();

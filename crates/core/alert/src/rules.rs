@@ -130,7 +130,7 @@ impl Rules {
                     continue;
                 }
             };
-            let twin = rule.for_lost_members();
+            let twin = rule.table_part();
             let twin = twin.map(|twin| ActiveRule::new(twin, true, &self.ledger));
             for mut new in std::iter::once(ActiveRule::new(rule, false, &self.ledger)).chain(twin) {
                 if let Some(old) = previous.remove(&new.key()) {

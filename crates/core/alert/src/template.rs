@@ -24,11 +24,11 @@ use std::sync::Arc;
 const BODY: &str = "\0";
 /// Follows the template. `gotmpl` accepts a missing `{{end}}`, which leaves this text in a block.
 const END: char = '\0';
-/// Declares the variables that Prometheus declares, and three of peermon's.
+/// Declares the variables that Prometheus declares, and peermon's own.
 const PRELUDE: &str = "{{$labels := .Labels}}{{$externalLabels := .ExternalLabels}}\
                        {{$externalURL := .ExternalURL}}{{$value := .Value}}\
                        {{$valueWithUnit := .ValueWithUnit}}{{$unreachable := .Unreachable}}\
-                       {{$problem := .Problem}}";
+                       {{$problem := .Problem}}{{$nextStep := .NextStep}}";
 
 /// Why a template is invalid or cannot be expanded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -93,8 +93,10 @@ pub(crate) struct Context {
     pub(crate) unit: Option<Unit>,
     /// The nodes that this node is isolated from, as a node set.
     pub(crate) unreachable: String,
-    /// The text of this node's problem with the series' `component`.
+    /// The description of the problem, failing probe or hardware fault that the series is about.
     pub(crate) problem: String,
+    /// What to do about a hardware fault.
+    pub(crate) next_step: String,
 }
 
 pub(crate) fn expand_with(
@@ -118,6 +120,7 @@ pub(crate) fn expand_with(
             string(with_unit(value, context.unit)),
         ),
         ("Unreachable".into(), string(&context.unreachable)),
+        ("NextStep".into(), string(&context.next_step)),
         ("Problem".into(), string(&context.problem)),
     ]);
 

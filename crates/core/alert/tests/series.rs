@@ -220,6 +220,7 @@ fn moment(table: &Snapshot, seconds: u64) -> Moment<'_> {
         name: "n1",
         table,
         usage: None,
+        faults: &[],
         problems: Some(&PROBLEMS),
     }
 }

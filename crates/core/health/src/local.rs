@@ -2,7 +2,7 @@
 
 use crate::{History, RECOVERY_STREAK};
 use peermon_model::{Instant, Outcome, ProbeResult, Severity};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,6 +42,8 @@ pub struct Problem {
     pub instance: Option<Arc<str>>,
     /// Effect on the health score.
     pub severity: Severity,
+    /// Whether the probe has only been late, since the problem began or in all of its [`History`].
+    pub is_slow: bool,
     /// Time of first detection.
     pub since: Instant,
     /// Human-readable description.
@@ -150,6 +152,16 @@ impl LocalHealth {
         problems
     }
 
+    /// Returns at most `limit` of the [problems](Self::problems), with as many failing probes as possible.
+    pub fn main_problems(&self, limit: usize) -> Vec<&Problem> {
+        let mut seen = BTreeSet::new();
+        let mut problems = Vec::from_iter(self.problems().into_iter().enumerate());
+        problems.sort_by_cached_key(|(_, problem)| problem.is_slow || !seen.insert(problem.probe));
+        problems.truncate(limit);
+        problems.sort_by_key(|(position, _)| *position);
+        problems.into_iter().map(|(_, problem)| problem).collect()
+    }
+
     /// Iterates over the probes as `(name, instance, state)`.
     pub fn probes(&self) -> impl Iterator<Item = (&'static str, Option<&Arc<str>>, &ProbeState)> {
         self.probes
@@ -182,12 +194,21 @@ impl ProbeState {
             .problem
             .as_ref()
             .map_or(severity, |r| r.severity.max(severity));
+        let was_slow = self.problem.as_ref().is_none_or(|old| old.is_slow);
+        let is_late = result.outcome == Outcome::Late;
+        // A run that times out is late first, which says nothing new after a failure.
+        let follows_failure = self.history.iter().nth(1) == Some(Outcome::Failed);
+        let message = match &self.problem {
+            Some(old) if is_late && follows_failure => old.message.clone(),
+            _ => result.message.clone(),
+        };
         let problem = Problem {
             probe: result.probe,
             instance: result.instance.clone(),
             severity,
+            is_slow: is_late && (was_slow || self.history.failed() == 0),
             since,
-            message: result.message.clone(),
+            message,
         };
         let changed = self.problem.as_ref() != Some(&problem);
         self.problem = Some(problem);
@@ -311,5 +332,44 @@ mod tests {
             health.record(Instant::ZERO, &r);
         }
         assert_eq!(health.probes().count(), PROBES_MAX);
+    }
+
+    #[test]
+    fn repeated_timeouts_are_one_unchanging_failure() {
+        let late = ProbeResult {
+            message: "slow".into(),
+            ..result("resolver", Late, Severity::Avoid)
+        };
+        let failed = result("resolver", Failed, Severity::Avoid);
+        let mut health = LocalHealth::default();
+        health.record(Instant::ZERO, &late);
+        assert!(health.problems()[0].is_slow);
+
+        health.record(Instant::ZERO, &failed);
+        for result in [&late, &failed].repeat(40) {
+            assert!(!health.record(Instant::ZERO, result));
+            assert!(!health.problems()[0].is_slow);
+        }
+
+        for _ in 0..crate::DEPTH {
+            health.record(Instant::ZERO, &late);
+        }
+        assert!(health.problems()[0].is_slow);
+    }
+
+    #[test]
+    fn many_targets_of_one_probe_do_not_hide_another() {
+        let mut health = LocalHealth::default();
+        for path in ["/a", "/b", "/c"] {
+            let mount = ProbeResult {
+                instance: Some(path.into()),
+                ..result("mount", Failed, Severity::Avoid)
+            };
+            health.record(Instant::ZERO, &mount);
+        }
+        health.record(Instant::ZERO, &result("time", Failed, Severity::Degraded));
+
+        let probes = Vec::from_iter(health.main_problems(3).iter().map(|problem| problem.probe));
+        assert_eq!(probes, ["mount", "mount", "time"]);
     }
 }

@@ -1,13 +1,13 @@
 //! Distinguishes the fault of a node from a fault of the site, such as a DNS outage.
 
 use crate::node::{is_running, vital};
-use peermon_model::{NodeEntry, Notice, Snapshot};
+use peermon_model::{NodeEntry, Snapshot};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The probes that fail on most running nodes. Excluding those would leave few or none.
 #[derive(Clone, Debug)]
 pub struct SharedFaults<'a> {
-    topics: BTreeSet<&'a str>,
+    probes: BTreeSet<&'a str>,
 }
 
 impl<'a> SharedFaults<'a> {
@@ -17,14 +17,14 @@ impl<'a> SharedFaults<'a> {
         let mut failing = BTreeMap::<&str, usize>::new();
         for node in snapshot.nodes.iter().filter(|node| is_running(node)) {
             running += 1;
-            for topic in BTreeSet::from_iter(faults(node).map(|fault| &*fault.topic)) {
-                *failing.entry(topic).or_default() += usize::from(is_unhealthy(node));
+            for probe in BTreeSet::from_iter(node.record.findings().map(|fault| fault.probe)) {
+                *failing.entry(probe).or_default() += usize::from(is_unhealthy(node));
             }
         }
 
         failing.retain(|_, count| *count >= 2 && *count * 2 > running);
         SharedFaults {
-            topics: failing.into_keys().collect(),
+            probes: failing.into_keys().collect(),
         }
     }
 
@@ -34,9 +34,13 @@ impl<'a> SharedFaults<'a> {
         if !is_unhealthy(node) {
             return None;
         }
-        match faults(node).find(|fault| !self.topics.contains(&*fault.topic)) {
-            Some(fault) => Some(&fault.text),
-            None => faults(node).next().is_none().then_some(""),
+        match node
+            .record
+            .findings()
+            .find(|fault| !self.probes.contains(fault.probe))
+        {
+            Some(fault) => Some(fault.text),
+            None => node.record.findings().next().is_none().then_some(""),
         }
     }
 }
@@ -47,10 +51,5 @@ pub(crate) fn is_unhealthy(node: &NodeEntry) -> bool {
 
 /// Returns the text of the node's most severe fault.
 pub(crate) fn describe_fault(node: &NodeEntry) -> &str {
-    faults(node).next().map_or("", |fault| &fault.text)
-}
-
-fn faults(node: &NodeEntry) -> impl Iterator<Item = &Notice> {
-    let notices = node.record.notices.iter();
-    notices.filter(|notice| notice.topic.starts_with(Notice::HEALTH))
+    node.record.findings().next().map_or("", |fault| fault.text)
 }

@@ -1,9 +1,9 @@
 //! Series that describe alerts, and those that the default rules need and no collector produces.
 
-use peermon_alert::{Alerter, Moment};
+use peermon_alert::{Alerter, Moment, PROBE_FAILING, own_failures};
 use peermon_model::Principal;
 use peermon_model::names::{MISSING_LABEL, RECORD_LABEL, RULE_INCOMPLETE};
-use peermon_model::{Metric, Notice, Point, Unit};
+use peermon_model::{Metric, Point, Unit};
 use peermon_runtime::{Context, SeriesSpec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,9 +36,9 @@ static OVERDUE: Metric = Metric::gauge(
 static PROBLEM: Metric = Metric::gauge(
     "peermon_health_problem",
     Unit::Count,
-    "1 while a self-probe reports this problem.",
+    "1 while a self-probe reports a problem. The code is `failed`, or `slow` if the probe is only late.",
 )
-.with_labels(&["probe", "problem"]);
+.with_labels(&["probe", "code"]);
 static SKEW: Metric = Metric::gauge(
     "peermon_clock_skew_seconds",
     Unit::Seconds,
@@ -53,13 +53,14 @@ pub(crate) static INCOMPLETE: Metric = Metric::gauge(
 .with_labels(&[RECORD_LABEL, MISSING_LABEL, "evaluator"]);
 
 /// The metrics of this feature, some of which have series only at times.
-pub static ALL: [&Metric; 8] = [
+pub static ALL: [&Metric; 9] = [
     &INCOMPLETE,
     &FIRING,
     &RULES,
     &OWED,
     &OVERDUE,
     &PROBLEM,
+    &PROBE_FAILING,
     &SKEW,
     &peermon_alert::ISOLATED,
 ];
@@ -73,6 +74,8 @@ pub(crate) struct Metrics {
     /// The counts that were above zero when last published.
     firing: Counts,
     problems: Counts,
+    /// The bits of the values of [`PROBE_FAILING`], so that NaN equals itself.
+    failures: BTreeMap<String, u64>,
 }
 
 impl Metrics {
@@ -112,6 +115,18 @@ impl Metrics {
                 samples.push((spec(metric, &[first, second]), count as f64));
             }
         }
+        let ended = previous
+            .failures
+            .keys()
+            .filter(|probe| !self.failures.contains_key(*probe));
+        for probe in self.failures.keys().chain(ended) {
+            let value = self
+                .failures
+                .get(probe)
+                .copied()
+                .map_or(0.0, f64::from_bits);
+            samples.push((spec(&PROBE_FAILING, &[probe]), value));
+        }
 
         let producer = Principal::Daemon;
         let mut points = Vec::new();
@@ -143,11 +158,14 @@ impl Metrics {
         metrics.rules = names.len();
 
         let me = moment.table.node(&moment.table.me);
-        for notice in me.iter().flat_map(|me| &me.record.notices) {
-            if let Some(probe) = notice.topic.strip_prefix(Notice::HEALTH) {
-                let labels = [probe, &notice.text];
-                metrics.problems.insert(labels.map(Into::into), 1);
-            }
+        for finding in me.iter().flat_map(|me| me.record.findings()) {
+            let code = if finding.is_slow { "slow" } else { "failed" };
+            metrics
+                .problems
+                .insert([finding.probe, code].map(Into::into), 1);
+        }
+        for (probe, value) in own_failures(moment) {
+            metrics.failures.insert(probe.into(), value.to_bits());
         }
         metrics
     }

@@ -333,6 +333,7 @@ fn at_present<T>(cx: &Context, function: impl FnOnce(&Moment<'_>) -> T) -> T {
         now: cx.host.now(),
         wall: now(),
         name: &cx.host.name(),
+        faults: &cx.host.hardware_faults(),
         problems: Some(&cx.problems()),
         usage: samples
             .as_ref()

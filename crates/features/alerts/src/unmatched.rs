@@ -37,7 +37,7 @@ const RULES_SHOWN: usize = 3;
 const VALUES_SHOWN: usize = 5;
 
 /// Metrics that have series only while something happens. Their absence is normal.
-const INTERMITTENT: [&str; 10] = [
+const INTERMITTENT: [&str; 11] = [
     "ALERTS",
     "ALERTS_FOR_STATE",
     "peermon_alerts_firing",
@@ -45,6 +45,7 @@ const INTERMITTENT: [&str; 10] = [
     "peermon_gpu_unusable",
     "peermon_hardware_fault",
     "peermon_health_problem",
+    "peermon_probe_failing_nodes",
     "peermon_problem",
     "peermon_raid_sync_ratio",
     "peermon_workload_gpu_errors_total",

@@ -16,7 +16,7 @@ async fn failing_probe_is_an_alert_unless_load_explains_it() {
     cluster.edit_record(1, |record| {
         record.notices = vec![
             Notice::new("health.cpu", "system CPU usage is high"),
-            Notice::new("health.fork", "starting a process is slow"),
+            Notice::new("health.fork.slow", "starting a process is slow"),
             Notice::new("health.ssh", "no banner"),
         ];
     });

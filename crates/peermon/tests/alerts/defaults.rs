@@ -2,7 +2,7 @@
 
 use super::fixture::{BINARY, Lab};
 use anyhow::{Context, Result, ensure};
-use peermon_testbed::{Testbed, contains, eventually};
+use peermon_testbed::{Testbed, WITHOUT_PROBES, contains, eventually};
 use serde_json::Value;
 
 /// Starts a daemon with a small file system that other tests cannot see, and returns its PID.
@@ -35,6 +35,39 @@ fn full_file_system_fires() -> Result<()> {
         &lab.messages("filesystem-full")[0].to_string(),
         &format!("{disk} on n0 is 100 % full"),
     )
+}
+
+#[test]
+fn mount_that_all_nodes_lack_from_boot_is_one_alert() -> Result<()> {
+    let mut lab = Lab::start(0)?;
+    write_host(&lab, 0)?;
+    lab.write("host/etc/fstab", "nas:/home /home nfs defaults 0 0")?;
+    let config = format!(
+        "host_root = {:?}\nprobes.without = ['resolver', 'ssh', 'time', 'write']",
+        lab.path("host")
+    );
+    for _ in 0..2 {
+        let mut spec = lab.spec()?.with_config(&config);
+        spec.config = spec.config.replace(WITHOUT_PROBES, "");
+        lab.launch(BINARY.as_ref(), spec)?;
+    }
+    lab.converge()?;
+
+    let message = "on most running nodes: file system /home is not mounted";
+    for node in 0..2 {
+        lab.expect(node, "alert list", message)?;
+    }
+    lab.expect(0, "nodes", "mount")?;
+    lab.add_webhook("--group-wait 0 --match probe=mount")?;
+    lab.shell(0, "alert rule add probe-failing --for 1s")?;
+    eventually("the message", || {
+        let messages = lab.messages("probe-failing");
+        let [sent] = &messages[..] else {
+            anyhow::bail!("{messages:?}")
+        };
+        ensure!(sent["alerts"].as_array().map(Vec::len) == Some(1), "{sent}");
+        contains(&sent.to_string(), message)
+    })
 }
 
 /// Writes the kernel's files for a machine that is hot and busy, and broken if `faults` is not 0.

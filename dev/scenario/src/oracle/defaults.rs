@@ -46,6 +46,16 @@ pub(super) fn about_nodes(scenario: &Scenario) -> Vec<(Labels, Expected<'_>)> {
             all.push((labels.into(), expect(scenario, rule, &condition)));
         }
     }
+
+    let shared = rule(PROBE_FAILING, scenario.duration, false);
+    let mut anywhere = cut_off(scenario, 1);
+    for node in scenario.all_nodes() {
+        anywhere.may = anywhere.may.or(&cut_off(scenario, node).may);
+    }
+    all.push((
+        [("alertname".into(), shared.name.clone())].into(),
+        expect(scenario, shared, &anywhere),
+    ));
     all
 }
 

@@ -34,14 +34,7 @@ pub static FAULT: Metric = Metric::gauge(
     Unit::None,
     "1 while a hardware fault is active and not acknowledged, and then 0 for two minutes.",
 )
-.with_labels(&[
-    "component",
-    "device",
-    "kind",
-    "effect",
-    "reason",
-    "next_step",
-]);
+.with_labels(&["component", "device", "kind", "effect"]);
 
 /// The hardware faults of a node. Clones share them. No method blocks or does I/O.
 #[derive(Clone, Default, Debug)]
@@ -260,7 +253,7 @@ impl State {
         let mut series: Vec<_> = self.in_effect().cloned().map(Series::new).collect();
         for mut old in previous {
             let ended = *old.ended.get_or_insert(now);
-            let is_in_effect = self.in_effect().any(|f| f.has_same_labels(&old.fault));
+            let is_in_effect = self.in_effect().any(|f| f.is_same(&old.fault));
             if !is_in_effect && now.since(ended) < RECOVERY_HOLD {
                 series.push(old);
             }
@@ -370,8 +363,6 @@ impl Series {
             self.fault.device.as_str(),
             kind.name,
             kind.effect.name(),
-            self.fault.reason.as_str(),
-            kind.next_step,
         ];
         let value = if self.ended.is_some() { 0.0 } else { 1.0 };
         Sample::labelled(&FAULT, labels, value)

@@ -139,8 +139,8 @@ impl Effects {
 #[derive(Debug)]
 pub struct ActiveRule {
     rule: Arc<CompiledRule>,
-    /// Whether this is the part of a local rule that is about members that are down.
-    is_for_lost_members: bool,
+    /// Whether this is the [`CompiledRule::table_part`] of a local rule.
+    is_table_part: bool,
     tracker: Tracker,
     /// The samples of a local rule.
     live: Option<LiveSeries>,
@@ -188,15 +188,11 @@ enum Phase {
 }
 
 impl ActiveRule {
-    pub(crate) fn new(
-        rule: CompiledRule,
-        is_for_lost_members: bool,
-        ledger: &Ledger,
-    ) -> ActiveRule {
+    pub(crate) fn new(rule: CompiledRule, is_table_part: bool, ledger: &Ledger) -> ActiveRule {
         let live = (rule.scope() == Scope::Local).then(|| LiveSeries::new(&rule, ledger));
         let mut active = ActiveRule {
             rule: Arc::new(rule),
-            is_for_lost_members,
+            is_table_part,
             tracker: Tracker::default(),
             live,
             targets: Targets::default(),

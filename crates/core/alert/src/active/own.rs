@@ -5,6 +5,7 @@ use crate::live::LiveSeries;
 use crate::members::{MemberSeries, is_absent};
 use crate::moment::Moment;
 use crate::observation::Observation;
+use crate::probes::{PROBE_LABEL, SharedFailures};
 use crate::protocol::Output;
 use crate::rule::{IDLE_INTERVAL_MAX, Scope};
 use crate::setting::Setting;
@@ -167,10 +168,20 @@ impl ActiveRule {
     ) -> Result<Observation, Error> {
         let moment = round.moment;
         let is_active = self.tracker.is_active();
+        if self.rule.is_about_probes() {
+            let alerting = self
+                .tracker
+                .labels()
+                .filter_map(|(labels, _)| labels.get(PROBE_LABEL))
+                .collect();
+            let storage = SharedFailures { moment, alerting };
+            return Observation::of(&self.rule, time, [&storage; 2], budget, is_active);
+        }
+
         let by_name = moment.members_by_name();
         let is_lost = |name: &str| by_name.get(name).is_some_and(|node| is_absent(node));
         let mut nodes: Vec<_> = by_name.values().copied().collect();
-        if self.is_for_lost_members && !is_active {
+        if self.is_table_part && !is_active {
             nodes.retain(|node| is_lost(node.record.name.as_str()));
         }
         let storage = MemberSeries {
@@ -180,7 +191,7 @@ impl ActiveRule {
         };
 
         let mut observation = Observation::of(&self.rule, time, [&storage; 2], budget, is_active)?;
-        if self.is_for_lost_members {
+        if self.is_table_part {
             observation
                 .when
                 .holds

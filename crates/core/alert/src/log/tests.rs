@@ -74,6 +74,7 @@ fn copy(from: &Log, to: &mut Log, is_sender: bool, revoked: &[u8]) -> Rejected {
         name: "n",
         table: &Snapshot::empty(to.me),
         usage: None,
+        faults: &[],
         problems: None,
     };
     let json = serde_json::to_vec(&from.delta(0, None, usize::MAX).changes).expect("it encodes");

@@ -34,10 +34,7 @@ pub(super) fn section<'a>(app: &'a App, n: &'a Node) -> Section<'a> {
         let since = notice.seconds.map_or(String::new(), |s| {
             format!(", for {}", units::age(s + app.table_age()))
         });
-        let probe = notice
-            .topic
-            .split_once('.')
-            .map_or("probe", |(_, probe)| probe);
+        let probe = notice.topic.split('.').nth(1).unwrap_or("probe");
         section.items.push(Item::Entry(
             probe.into(),
             format!("{}{since}", notice.text),

@@ -177,6 +177,16 @@ impl Sim {
         }
     }
 
+    /// Sets whether the tables that alerts see have a finding about `hosts`. Simulated daemons run no resolver probe.
+    pub(crate) fn set_resolver_failing(&self, hosts: Range<usize>, is_failing: bool) {
+        for id in hosts.map(|host| self.id(host)) {
+            match is_failing {
+                true => TAP.lock().without_resolver.insert(id),
+                false => TAP.lock().without_resolver.remove(&id),
+            };
+        }
+    }
+
     /// Removes `member` from the table that the alerts of `host` see.
     pub(crate) async fn make_unaware(&self, host: usize, member: usize) {
         TAP.lock().unlisted.insert(self.id(host), self.id(member));

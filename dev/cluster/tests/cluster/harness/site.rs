@@ -54,6 +54,8 @@ pub(crate) enum Path {
 pub(crate) struct Receiver {
     /// Whether it answers every request with an error.
     pub(crate) is_down: bool,
+    /// A URL that it answers with 404.
+    pub(crate) missing_url: Option<String>,
     /// The time between taking a message and answering.
     pub(crate) delay: Duration,
     /// The size above which it refuses a body.
@@ -123,6 +125,9 @@ impl ScriptedSite {
     /// Returns the HTTP status.
     fn answer(&self, sender: usize, request: &HttpRequest) -> u16 {
         let mut receiver = self.receiver.lock();
+        if receiver.missing_url.as_ref() == Some(&request.url) {
+            return 404;
+        }
         // The daemon probes the front page.
         if request.url != WEBHOOK {
             return if receiver.is_down { 503 } else { 200 };

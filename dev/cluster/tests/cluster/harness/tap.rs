@@ -4,8 +4,11 @@ use futures_util::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use peermon_alert::SyncLog;
 use peermon_api::gpus::GpuAllocation;
+use peermon_api::hardware::FaultView;
 use peermon_api::{Call, Reply, Route};
-use peermon_model::{Extension, Instant, NodeId, Principal, ProcessPrivacy, Samples, Snapshot};
+use peermon_model::{
+    Extension, Finding, Instant, NodeId, Principal, ProcessPrivacy, Samples, Snapshot,
+};
 use peermon_runtime::{Context, Feature, Host};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +30,8 @@ pub(crate) static TAP: LazyLock<Mutex<Tap>> = LazyLock::new(Mutex::default);
 pub(crate) struct Tap {
     /// The member that is missing from the table of each node.
     pub(super) unlisted: BTreeMap<NodeId, NodeId>,
+    /// The members that fail their resolver probe in all tables.
+    pub(super) without_resolver: BTreeSet<NodeId>,
     /// The episodes that are added to the responses of each node.
     pub(crate) forged: BTreeMap<NodeId, Vec<Value>>,
     /// The bytes of the largest request or response between nodes.
@@ -73,6 +78,19 @@ impl Host for TappedHost {
             Arc::make_mut(&mut table)
                 .nodes
                 .retain(|node| node.record.id != *unlisted);
+        }
+        for id in &TAP.lock().without_resolver {
+            let finding = Finding {
+                probe: "resolver",
+                is_slow: false,
+                text: "no answer",
+            };
+            let nodes = &mut Arc::make_mut(&mut table).nodes;
+            if let Some(node) = nodes.iter_mut().find(|node| node.record.id == *id) {
+                Arc::make_mut(&mut node.record)
+                    .notices
+                    .push(finding.to_notice());
+            }
         }
         table
     }
@@ -131,6 +149,10 @@ impl Host for TappedHost {
 
     fn samples(&self) -> Option<Arc<Samples>> {
         self.0.samples()
+    }
+
+    fn hardware_faults(&self) -> Vec<FaultView> {
+        self.0.hardware_faults()
     }
 
     fn slowdown(&self, load: f64) -> u32 {

@@ -289,6 +289,7 @@ fn moment<'a>(table: &'a Snapshot, name: &'a str) -> Moment<'a> {
         name,
         table,
         usage: None,
+        faults: &[],
         problems: None,
     }
 }
