@@ -4,7 +4,7 @@
 //! still hears from another member, which would pass on the rows of the failed one if it had any.
 
 use peermon_api::JournalEvent;
-use peermon_model::{Instant, MemberState, NodeEntry, NodeId, Notice, Record, Snapshot};
+use peermon_model::{Instant, MemberState, NodeEntry, NodeId, Record, Snapshot};
 use peermon_runtime::{Context, is_live, live_peers};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -157,6 +157,10 @@ fn emit_health(cx: &Context, before: &Record, after: &Record) {
             &format!("fails the {probe} probe: {text}"),
         );
     }
+    // A daemon that has just started has no results yet.
+    if before.salt != after.salt {
+        return;
+    }
     for (probe, _) in findings_only_in(before, after) {
         emit(
             cx,
@@ -167,16 +171,15 @@ fn emit_health(cx: &Context, before: &Record, after: &Record) {
     }
 }
 
-/// Returns the name and message of each probe that fails in `record` but not in `other`.
-fn findings_only_in<'a>(
-    record: &'a Record,
-    other: &Record,
-) -> impl Iterator<Item = (&'a str, &'a str)> {
-    record
-        .notices
-        .iter()
-        .filter(|notice| other.notices.iter().all(|n| n.topic != notice.topic))
-        .filter_map(|notice| Some((notice.topic.strip_prefix(Notice::HEALTH)?, &*notice.text)))
+/// Returns the name and first message of each probe that fails in `record` but not in `other`.
+fn findings_only_in<'a>(record: &'a Record, other: &Record) -> BTreeMap<&'a str, &'a str> {
+    let mut probes = BTreeMap::new();
+    for finding in record.findings() {
+        if other.findings().all(|known| known.probe != finding.probe) {
+            probes.entry(finding.probe).or_insert(finding.text);
+        }
+    }
+    probes
 }
 
 fn emit(cx: &Context, record: &Record, kind: &str, text: &str) {
@@ -192,6 +195,7 @@ fn emit(cx: &Context, record: &Record, kind: &str, text: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use peermon_model::Notice;
     use peermon_runtime::testing::Cluster;
 
     /// Returns the events of n0 in the next ten seconds.
@@ -247,5 +251,27 @@ mod tests {
         cluster.crash(3);
         cluster.partition(&[]);
         assert_eq!(events_of(&cx).await, ["member.down n3"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn probe_fails_and_recovers_once_and_not_by_restarting() {
+        let (cluster, cx) = start(2).await;
+        let steps: [(&[&str], u8, &[&str]); 5] = [
+            (&["health.mount.slow"; 2], 0, &["health.failing n1"]),
+            (&["health.mount"; 3], 0, &[]),
+            (&[], 0, &["health.recovered n1"]),
+            (&["health.mount"], 0, &["health.failing n1"]),
+            (&[], 1, &["member.restarted n1"]),
+        ];
+        for (topics, restarts, expected) in steps {
+            cluster.edit_record(1, |record| {
+                record.notices = topics
+                    .iter()
+                    .map(|topic| Notice::new(*topic, "hangs"))
+                    .collect();
+                record.salt[0] ^= restarts;
+            });
+            assert_eq!(events_of(&cx).await, expected);
+        }
     }
 }
