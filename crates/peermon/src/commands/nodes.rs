@@ -8,6 +8,7 @@ use clap::ValueEnum;
 use owo_colors::Style;
 use peermon_api::{Api, FactValue, NodeView, NodesQuery, State};
 use peermon_expr::nodeset;
+use peermon_model::Finding;
 use peermon_model::units::vital_rate;
 use peermon_tui::thresholds::CAPACITY;
 use std::collections::BTreeSet;
@@ -18,7 +19,8 @@ use std::io::Write;
 /// AGE is the age of the node's metrics, LOAD the 1-minute load average, CPUS the number of logical
 /// CPUs and CPU their usage. AVAILABLE and MEMORY are available and total memory. FS is the usage
 /// of the fullest file system, by space or inodes, and IO the busy time of the busiest disk. RX and
-/// TX are network traffic. "-" marks an unknown value.
+/// TX are network traffic. HEALTH names the probes that report a problem, or else is "ok" or the health
+/// score. A terminal shows it only if a node is unhealthy. "-" marks an unknown value.
 ///
 /// Narrow terminals hide the less important columns. Piped output has all columns and no spaces
 /// within a value.
@@ -250,6 +252,10 @@ pub(crate) fn print(
     if show_source {
         columns.push(Column::text("SOURCE", 220).shrinks_to(8));
     }
+    let show_health = !screen.terminal || nodes.iter().any(is_unhealthy);
+    if show_health {
+        columns.push(Column::text("HEALTH", 245).shrinks_to(8));
+    }
 
     let mut table = Table::new(&columns);
     for node in nodes {
@@ -289,6 +295,14 @@ pub(crate) fn print(
         if show_source {
             row.push(Cell::new(source(node).unwrap_or("measured")));
         }
+        if show_health {
+            let style = if is_unhealthy(node) {
+                Style::new().yellow()
+            } else {
+                Style::new()
+            };
+            row.push(Cell::optional(health(node), |text| text).styled(style));
+        }
         table.row(row);
     }
 
@@ -301,6 +315,34 @@ pub(crate) fn print(
         )?;
     }
     Ok(())
+}
+
+/// The HEALTH of a node without problems.
+const HEALTHY: &str = "ok";
+
+/// Returns the HEALTH of a running node, if it is known.
+fn health(node: &NodeView) -> Option<String> {
+    if !matches!(node.state, State::Alive | State::Suspect) {
+        return None;
+    }
+    let findings = node
+        .notices
+        .iter()
+        .filter_map(|notice| Finding::parse(&notice.topic, &notice.text));
+    let probes = BTreeSet::from_iter(findings.map(|finding| finding.probe));
+    if !probes.is_empty() {
+        return Some(Vec::from_iter(probes).join(","));
+    }
+    let score = *node.vitals.get("health")?;
+    Some(if score < 1.0 {
+        percent(score)
+    } else {
+        HEALTHY.into()
+    })
+}
+
+fn is_unhealthy(node: &NodeView) -> bool {
+    health(node).is_some_and(|text| text != HEALTHY)
 }
 
 /// Returns the origin of a node's metrics if they are not measured, such as a replayed trace.
@@ -516,5 +558,30 @@ mod tests {
             )
         });
         assert_eq!(out, "[]\n");
+    }
+
+    #[test]
+    fn narrow_terminal_names_the_failing_probes() {
+        let service: &dyn Api = &FakeService::alone();
+        let mut nodes = service.nodes(&NodesQuery::default()).expect("nodes");
+        for topic in [
+            "health.ssh",
+            "health.mount",
+            "health.mount.slow",
+            "maintenance",
+        ] {
+            let notice = serde_json::json!({"topic": topic, "text": "text"});
+            nodes[0]
+                .notices
+                .push(serde_json::from_value(notice).expect("a notice"));
+        }
+
+        let (out, ..) = capture(terminal(60), |output| {
+            print(&nodes, output.out, output.screen)
+        });
+        assert!(
+            out.contains("HEALTH") && out.contains(" mount,ssh\n"),
+            "{out}"
+        );
     }
 }
