@@ -1,10 +1,12 @@
 //! Scripted tests of alerts, with crashes, partitions and an unreliable receiver.
 
 mod closing;
+mod defaults;
 mod delivery;
 mod episodes;
 mod hostile;
 mod members;
+mod probes;
 mod routing;
 mod rules;
 mod silences;
