@@ -136,7 +136,7 @@ test-count: test-build ## Print the number of tests in each command
 	@$(XTASK) count
 
 # The parts that `#[ignore = "release/PART: reason"]` can name. The test runner reads this line.
-TEST_PARTS := simulation ageing daemons network hardware packages recipes upgrade reference old-data soak
+TEST_PARTS := simulation ageing daemons network hardware packages recipes upgrade reference old-data soak lab
 PARTS := $(TEST_PARTS) builds fuzz scenarios current-system current-reference current-old-data
 RELEASE_BUILD := $(if $(PEERMON),,build)
 RELEASE_BINARY := $(abspath $(or $(PEERMON),$(TARGET)/release/peermon))
@@ -146,7 +146,7 @@ test-release: ## Run the long tests, or some parts of them (root, quiet machine)
 	$(if $(filter-out $(PARTS),$(PART)),$(error PART must be one of: $(PARTS)))
 	@$(MAKE) --no-print-directory --keep-going $(addprefix part-,$(or $(PART),$(PARTS)))
 
-$(addprefix part-,$(TEST_PARTS)): part-%:
+$(addprefix part-,$(filter-out lab,$(TEST_PARTS))): part-%:
 	@$(MAKE) --no-print-directory test-build
 	@$(if $(PEERMON),PEERMON="$(RELEASE_BINARY)") $(PART_ENV) $(XTASK) test release/$* $(ONLY)
 
@@ -162,6 +162,10 @@ part-fuzz: fuzz
 # These seeds have each shown a fault that is now fixed.
 part-scenarios: simulate
 	@"$(TARGET)/simulate/peermon-simulate" run --condensed --seeds 624,842,843,1015,1042,1098,1122,1208,1209,1218
+
+# 50 daemons need the optimised build. LAB_DAY and LAB_NIGHT give the lengths in seconds.
+part-lab:
+	$(CARGO) test --locked --profile simulate --workspace --test simulated -- --ignored lab::fifty
 
 part-builds: check-rustdoc check-features $(RELEASE_BUILD) test-build
 	@PANIC_PEERMON="$(RELEASE_BINARY)" $(XTASK) test basic sources::panics

@@ -110,7 +110,7 @@ impl Runner {
 
     async fn set_up(&self) -> Result<()> {
         let scenario = &self.site.scenario;
-        self.cluster.start(1, &[]).await?;
+        self.start(1).await?;
         for node in
             (2..=scenario.nodes).filter(|node| !scenario.has_fault(*node, NodeFault::Join, 0))
         {
@@ -143,7 +143,7 @@ impl Runner {
             Action::ShutDown(node) => cluster.shut_down(node).await,
             Action::Kill(node) => cluster.kill(node),
             Action::CutPower(node) => cluster.cut_power(node),
-            Action::Start(node) => cluster.start(node, &[]).await?,
+            Action::Start(node) => self.start(node).await?,
             Action::Install { node, via } => self.install(node, via).await?,
             Action::Forget { node, via } => drop(
                 cluster
@@ -195,10 +195,20 @@ impl Runner {
         Ok(())
     }
 
+    async fn start(&self, node: usize) -> Result<()> {
+        let label = self
+            .site
+            .scenario
+            .ephemeral
+            .contains(&node)
+            .then_some(("labels", "ephemeral=true"));
+        self.cluster.start(node, label.as_slice()).await
+    }
+
     async fn install(&self, node: usize, via: usize) -> Result<()> {
         // A new machine has no directory yet.
         std::fs::remove_dir_all(self.cluster.state_dir(node)).ok();
-        self.cluster.start(node, &[]).await?;
+        self.start(node).await?;
         self.cluster
             .join(
                 node,

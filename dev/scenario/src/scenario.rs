@@ -20,6 +20,9 @@ pub struct Scenario {
     pub nodes: usize,
     /// This many of the first nodes may change settings. The others are plain members.
     pub administrators: usize,
+    /// The nodes with the label `ephemeral=true`.
+    #[serde(default)]
+    pub ephemeral: Vec<usize>,
     /// The time between scrapes, and between evaluations of rules.
     pub interval: u32,
     /// The length of the run.
@@ -187,7 +190,7 @@ impl Scenario {
         let pollers = self.jobs.iter().flat_map(|job| &job.pollers);
         let senders = self.receivers.iter().flat_map(|receiver| &receiver.senders);
         let named = self.faults.iter().flat_map(|fault| fault.kind.nodes());
-        for node in pollers.chain(senders).chain(named) {
+        for node in pollers.chain(senders).chain(named).chain(&self.ephemeral) {
             ensure!(self.all_nodes().contains(node), "there is no node {node}");
         }
         let local = self.job(NODE_JOB).map_or(0, |job| job.targets);

@@ -103,6 +103,9 @@ impl<'a> Daemons<'a> {
                 self.directory.path()
             ))
             .with_flags(["--realtime=off".into()]);
+        if self.scenario.ephemeral.contains(&node) {
+            spec = spec.with_config("labels.ephemeral = \"true\"");
+        }
         spec.creates_key = true;
         let environment = wrong_clock(self.scenario.clock_error(node, 0))?;
         let daemon =

@@ -82,6 +82,7 @@ impl Scenario {
             administrators: *random.pick(&[1, nodes.min(2), nodes]),
             interval: *random.pick(scale.intervals),
             duration: scale.duration,
+            ephemeral: Vec::new(),
             queries: Vec::new(),
             route: route(scale, random),
             faults: Vec::new(),
@@ -96,6 +97,9 @@ impl Scenario {
 
         let grammar = grammar(&scenario, scale);
         scenario.queries = (0..QUERIES).map(|_| grammar.query(random).expr).collect();
+        if length == Length::Full && random.chance(0.3) {
+            scenario.ephemeral = ephemeral(&scenario, random);
+        }
         scenario
     }
 
@@ -198,6 +202,22 @@ fn jobs(nodes: usize, random: &mut Random) -> Vec<Job> {
             series: Vec::new(),
         },
     ]
+}
+
+/// Returns all nodes, or some that always have a peer. One that has lost the nodes that stay on and is alone takes
+/// itself for a laptop on another network, and Prometheus is no reference for that.
+fn ephemeral(scenario: &Scenario, random: &mut Random) -> Vec<usize> {
+    let mut nodes = some_of(
+        scenario.nodes,
+        random.integer(1..=scenario.nodes as u32) as usize,
+        random,
+    );
+    if nodes.len() < scenario.nodes {
+        nodes.retain(|node| {
+            (0..scenario.duration).all(|time| scenario.side_of(*node, time) != [*node])
+        });
+    }
+    nodes
 }
 
 /// Usually returns no restriction, as is the default, and otherwise two nodes.

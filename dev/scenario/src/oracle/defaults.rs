@@ -22,7 +22,8 @@ pub(super) fn about_nodes(scenario: &Scenario) -> Vec<(Labels, Expected<'_>)> {
     for node in scenario.all_nodes() {
         let conditions = [
             (rule("node-down", 15, true), down(scenario, node)),
-            (rule("node-stopped", 180, true), stopped(scenario, node)),
+            (rule("node-stopped", 180, false), stopped(scenario, node)),
+            (rule("node-overdue", 600, true), stopped(scenario, node)),
             (rule("node-isolated", 15, true), isolated(scenario, node)),
             (rule("clock-skew", 300, false), skewed(scenario, node)),
             (
@@ -39,6 +40,9 @@ pub(super) fn about_nodes(scenario: &Scenario) -> Vec<(Labels, Expected<'_>)> {
             ),
         ];
         for (rule, condition) in conditions {
+            if scenario.ephemeral.contains(&node) && rule.name.starts_with("node-") {
+                continue;
+            }
             let labels = [
                 ("alertname".into(), rule.name.clone()),
                 ("instance".into(), node_name(node)),

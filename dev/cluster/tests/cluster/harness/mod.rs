@@ -13,7 +13,7 @@ pub(crate) use tap::TAP;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use parking_lot::{MappedMutexGuard, MutexGuard};
-use peermon_admin::api::{Forget, Revoke};
+use peermon_admin::api::{Forget, Revoke, SetConfig};
 use peermon_alert::default_rules;
 use peermon_alerts::api::{
     AlertSettingKind, ApplyAlerts, CreateSilence, ListAlertReceivers, RemoveAlertSetting,
@@ -132,7 +132,13 @@ impl Sim {
     /// Starts a daemon, and first kills it if it is running.
     pub(crate) async fn restart(&self, host: usize) {
         let name = self.name(host);
-        let started = Box::pin(self.cluster.start(self.node(host), &[("name", &name)])).await;
+        let mut options = vec![("name", name.as_str())];
+        options.extend(
+            self.host(host)
+                .is_ephemeral
+                .then_some(("labels", "ephemeral=true")),
+        );
+        let started = Box::pin(self.cluster.start(self.node(host), &options)).await;
         started.expect("the daemon starts");
     }
 
@@ -233,6 +239,13 @@ impl Sim {
             duration: duration.into(),
             ..CreateSilence::default()
         };
+        self.administer(request).await;
+    }
+
+    /// Sets an option on all hosts.
+    pub(crate) async fn set_option(&self, key: &str, value: &str) {
+        let request: SetConfig =
+            serde_json::from_value(json!({"key": key, "value": value})).expect("a valid request");
         self.administer(request).await;
     }
 
@@ -398,6 +411,8 @@ impl Sim {
                 is_faulty: false,
                 units: 0..1,
                 path_to_receiver: Path::Open,
+                reaches_targets: true,
+                is_ephemeral: false,
             });
             self.restart(host).await;
             let id = self.context(host).await.host.id();

@@ -39,6 +39,10 @@ pub(crate) struct Host {
     /// The label `unit` of those series. Unit 0 has no label.
     pub(crate) units: Range<usize>,
     pub(crate) path_to_receiver: Path,
+    /// Whether it reaches any address besides the receiver's.
+    pub(crate) reaches_targets: bool,
+    /// Whether its daemon starts with the label `ephemeral=true`.
+    pub(crate) is_ephemeral: bool,
 }
 
 /// What happens to a connection.
@@ -93,6 +97,9 @@ impl Site for ScriptedSite {
             .position(|host| host.node == node)
             .expect("a known node");
         let (delay, status) = match hosts[sender].path_to_receiver {
+            _ if !hosts[sender].reaches_targets && request.url.ends_with("/metrics") => {
+                (CONNECT_TIMEOUT, Err(io::ErrorKind::TimedOut))
+            }
             Path::Open => (self.receiver.lock().delay, Ok(())),
             Path::Refused => (Duration::ZERO, Err(io::ErrorKind::ConnectionRefused)),
             Path::Dropped => (CONNECT_TIMEOUT, Err(io::ErrorKind::TimedOut)),
