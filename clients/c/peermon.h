@@ -27,7 +27,7 @@
 #define PEERMON_SYSTEM_TABLE "/run/peermon/peermon.sock.table"
 #define PEERMON_NODES_MAX 16384
 
-enum peermon_state { PEERMON_ALIVE, PEERMON_SUSPECT, PEERMON_DOWN, PEERMON_LEFT, PEERMON_STALE };
+enum peermon_state { PEERMON_ALIVE, PEERMON_SUSPECT, PEERMON_DOWN, PEERMON_LEFT, PEERMON_STALE, PEERMON_OFF };
 
 /* One node. Unknown values are NaN. A node that is not alive keeps its last values. */
 struct peermon_node {

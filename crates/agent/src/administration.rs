@@ -168,4 +168,8 @@ impl Agent for Administration {
     async fn config(&self) -> Result<Vec<ConfigValue>, Error> {
         self.request(AdminRequest::GetConfig).await
     }
+
+    async fn forget_after(&self) -> Result<std::time::Duration, Error> {
+        self.request(AdminRequest::GetForgetAfter).await
+    }
 }

@@ -81,17 +81,20 @@ impl Failures {
         before: &NodeEntry,
         after: &NodeEntry,
     ) -> Option<(&'static str, &'static str)> {
-        use MemberState::{Alive, Down, Left, Stale, Suspect};
+        use MemberState::{Alive, Down, Left, Off, Stale, Suspect};
 
         let id = after.record.id;
-        let was_unconfirmed = after.state != Down && self.pending.remove(&id).is_some();
+        let was_unconfirmed = !is_silent(after) && self.pending.remove(&id).is_some();
         let recorded = if was_unconfirmed { Alive } else { before.state };
         let restarted = before.record.salt != after.record.salt;
         match (recorded, after.state) {
             (Alive | Suspect, Alive | Suspect) => restarted.then_some((RESTARTED, "restarted")),
-            (Down, Down) | (Left, Left) | (Stale, Stale) => None,
+            (Down, Down) | (Left, Left) | (Stale, Stale) | (Off, Off) => None,
             (_, Alive | Suspect) => Some(("member.alive", "is alive again")),
-            (_, Down) => {
+            (_, Off) if after.record.left => {
+                Some(("member.off", "is off: it was shut down or suspended"))
+            }
+            (_, Down | Off) => {
                 self.pending.insert(id, now);
                 None
             }
@@ -102,13 +105,18 @@ impl Failures {
 
     /// Records the failures that are now certain, or that this node is isolated.
     fn confirm(&mut self, cx: &Context, table: &Snapshot) {
-        let is_down = |node: &NodeEntry| node.state == MemberState::Down && !node.awaited;
+        let is_down = |node: &NodeEntry| is_silent(node) && !node.awaited;
         (self.pending).retain(|id, _| table.node(id).is_some_and(is_down));
         let is_alone = live_peers(table).next().is_none();
         self.is_isolated &= is_alone;
 
         let has_settled = |since: &Instant| table.taken - *since >= CONFIRMATION;
-        if is_alone && self.pending.len() > 1 {
+        let has_failure = self
+            .pending
+            .keys()
+            .filter_map(|id| table.node(id))
+            .any(|node| !node.is_off());
+        if is_alone && has_failure && (self.pending.len() > 1 || table.is_away()) {
             if !self.is_isolated && self.pending.values().all(has_settled) {
                 self.is_isolated = true;
                 if let Some(me) = table.node(&table.me) {
@@ -124,6 +132,15 @@ impl Failures {
             has_settled(since) && (is_alone || has_witness(table, *since))
         });
         for node in confirmed.filter_map(|(id, _)| table.node(&id)) {
+            if node.is_off() {
+                emit(
+                    cx,
+                    &node.record,
+                    "member.off",
+                    "is off: it no longer responds",
+                );
+                continue;
+            }
             let text = if is_alone {
                 format!("is down, or cut off from {}", cx.host.name())
             } else {
@@ -137,6 +154,11 @@ impl Failures {
     fn is_waiting(&self, table: &Snapshot) -> bool {
         !self.pending.is_empty() && (!self.is_isolated || live_peers(table).next().is_some())
     }
+}
+
+/// Returns whether a member has gone without announcing it.
+fn is_silent(node: &NodeEntry) -> bool {
+    node.state == MemberState::Down || (node.is_off() && !node.record.left)
 }
 
 /// Returns whether another member has sent a row well after `since`. One that has only just come

@@ -72,6 +72,7 @@ pub(crate) enum AdminRequest {
     Store(Job),
     SetConfig(ConfigOverrides, oneshot::Sender<()>),
     GetConfig(oneshot::Sender<Vec<ConfigValue>>),
+    GetForgetAfter(oneshot::Sender<std::time::Duration>),
 }
 
 impl std::fmt::Debug for AdminRequest {

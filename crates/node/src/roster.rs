@@ -43,7 +43,7 @@ pub struct Roster {
     observed: Option<(u64, Instant)>,
     /// What was added to the last snapshot.
     absent: Arc<[NodeEntry]>,
-    grace_end: Instant,
+    started: Instant,
     next_save: Instant,
     /// The [`Roster::digest`] of what was last saved, or `None` if that failed.
     saved: Option<u64>,
@@ -100,7 +100,7 @@ impl Roster {
             members,
             observed: None,
             absent: Arc::default(),
-            grace_end: now + BOOT_GRACE,
+            started: now,
             next_save: now,
             saved: None,
         };
@@ -125,7 +125,7 @@ impl Roster {
 
     /// Gives gossip time to find the members again, after the node was replaced.
     pub fn handle_restart(&mut self, now: Instant) {
-        self.grace_end = now + BOOT_GRACE;
+        self.started = now;
     }
 
     /// Drops all members, because the node has moved to another cluster.
@@ -135,7 +135,7 @@ impl Roster {
 
     /// Learns from a snapshot that `node` has just refreshed, and adds the members that it lacks.
     ///
-    /// They are added as down, or as having left, and are [awaited](NodeEntry::awaited) for a minute
+    /// They are added as down, left or off, and are [awaited](NodeEntry::awaited) for a minute
     /// after the start. A remembered member is never hidden, whether it died or was stopped.
     pub fn apply(&mut self, node: &Node, snapshot: &mut Snapshot) {
         let now = snapshot.taken;
@@ -159,6 +159,7 @@ impl Roster {
 
         for entry in snapshot.nodes.iter_mut().filter(|e| !e.state.is_live()) {
             let id = entry.record.id;
+            entry.state = entry.state.listed_for(&entry.record);
             if is_replaced(&self.settings, id) {
                 entry.hidden = true;
             } else if self.members.contains_key(&id) {
@@ -211,7 +212,7 @@ impl Roster {
             let Some(signed) = node.engine().signed_record_of(&id) else {
                 continue;
             };
-            let is_gone = matches!(entry.state, MemberState::Down | MemberState::Left);
+            let is_gone = entry.state.is_gone();
             let member = Member {
                 signed: Arc::clone(signed),
                 gone_for: is_gone.then_some(entry.in_state),
@@ -226,7 +227,6 @@ impl Roster {
         self.members.retain(|_, member| {
             let record = member.record();
             (has_all_zones || record.zone == node.record().zone)
-                && !record.is_ephemeral()
                 && !node.engine().is_blocked(record)
         });
         let settings = &self.settings;
@@ -271,12 +271,14 @@ impl Roster {
         for member in self.members.values().filter(|member| !member.is_listed) {
             if !node.engine().is_blocked(member.record()) {
                 let record = self.current_record(member);
-                missing.push(absent(record, member.downtime(now), now < self.grace_end));
+                let awaited = self.is_awaited(&record, now);
+                missing.push(absent(record, member.downtime(now), awaited));
             }
         }
         let is_alone = snapshot.nodes.iter().all(|e| e.record.id == node.id());
         for (record, since) in self.unseen.values() {
-            let awaited = now.since(*since) < GOSSIP_GRACE || (is_alone && now < self.grace_end);
+            let awaited =
+                now.since(*since) < GOSSIP_GRACE || (is_alone && self.is_awaited(record, now));
             missing.push(absent(Arc::clone(record), now.since(*since), awaited));
         }
         missing.retain(|entry| snapshot.node(&entry.record.id).is_none());
@@ -298,6 +300,16 @@ impl Roster {
             snapshot.nodes.sort_by_key(|entry| entry.record.id);
         }
         added
+    }
+
+    /// An ephemeral member is not expected to boot with this node, so it gets only the time that news of it takes.
+    fn is_awaited(&self, record: &Record, now: Instant) -> bool {
+        now < self.started
+            + if record.is_ephemeral() {
+                GOSSIP_GRACE
+            } else {
+                BOOT_GRACE
+            }
     }
 
     /// Returns the last record of a member, with what this node may have missed.

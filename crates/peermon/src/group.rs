@@ -2,7 +2,7 @@
 
 use crate::Failure;
 use crate::output::sanitise;
-use peermon_api::{FactValue, NodeView, NodesQuery, Service, State};
+use peermon_api::{FactValue, NodeView, NodesQuery, Service};
 use peermon_expr::nodeset;
 use std::collections::BTreeSet;
 
@@ -148,7 +148,7 @@ fn group_members(group: &str, service: &dyn Service) -> Result<Vec<String>, Fail
 }
 
 fn is_live(node: &NodeView) -> bool {
-    !matches!(node.state, State::Down | State::Left)
+    !node.state.is_gone()
 }
 
 /// Returns a live non-member that has the same name as a member.
@@ -175,7 +175,7 @@ mod tests {
             find_name_conflict(&all, &members).map(|n| &n.id),
             Some(&all[1].id)
         );
-        all[1].state = State::Down;
+        all[1].state = peermon_api::State::Down;
         assert_eq!(
             find_name_conflict(&all, &members),
             None,

@@ -5,9 +5,6 @@ use crate::cli::{NodesArg, variant};
 use crate::output::{Output, sanitise};
 use peermon_api::history::{HistorySource, UnansweredNode};
 
-/// Nodes that get a warning of their own. The others share one.
-const WARNINGS_MAX: usize = 8;
-
 // The nodes and stores to read.
 #[derive(clap::Args, Debug, Default)]
 pub(crate) struct ScopeArgs {
@@ -43,25 +40,8 @@ pub(crate) fn warn_unanswered(
     nodes: &[UnansweredNode],
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let (first, others) = nodes.split_at(nodes.len().min(WARNINGS_MAX));
-    for UnansweredNode {
-        node,
-        error,
-        covered_by,
-    } in first
-    {
-        let mut warning = format!("warning: {node} did not answer ({error})");
-        if !covered_by.is_empty() {
-            warning += &format!("; using the copy on {}", covered_by.join(", "));
-        }
-        output.hint(&sanitise(&warning))?;
-    }
-    if !others.is_empty() {
-        let names: Vec<_> = others.iter().map(|node| sanitise(&node.node)).collect();
-        output.hint(&format!(
-            "warning: these did not answer either: {}",
-            names.join(", ")
-        ))?;
+    for warning in peermon_history::warnings(nodes) {
+        output.hint(&sanitise(&format!("warning: {warning}")))?;
     }
     Ok(())
 }

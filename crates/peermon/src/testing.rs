@@ -349,6 +349,7 @@ impl Service for FakeService {
             problems: Default::default(),
             omitted: BTreeMap::new(),
             copies: Vec::new(),
+            notes: Vec::new(),
             retention: Vec::new(),
             memory: Default::default(),
             clock_locked: true,

@@ -263,7 +263,7 @@ fn dead_node_is_readable_until_5_seconds_before_its_death() -> Result<()> {
     wait_for_output(
         &survivor,
         "history",
-        "n3 did not answer (state: down); using the copy on n1, n2",
+        "n3 did not answer (state: down), so the result has what n1, n2 had about it",
     )?;
 
     for line in [

@@ -42,6 +42,17 @@ impl NodeSelector {
         NodeSelector::holders(&self.names(table), table)
     }
 
+    /// Returns the nodes that a request about the present leaves out: those that are off, unless it names them.
+    pub fn skipped<'a>(&self, table: &'a Snapshot) -> Vec<&'a NodeEntry> {
+        if !table.nodes.iter().any(NodeEntry::is_off) {
+            return Vec::new();
+        }
+        let named = self.literal_names().unwrap_or_default();
+        let mut nodes = self.select(table);
+        nodes.retain(|node| node.is_off() && !named.contains(node.record.name.as_str()));
+        nodes
+    }
+
     /// Like [`NodeSelector::select`], for a selector that a setting has stored with `refs`.
     pub fn select_through<'a>(&self, refs: &NodeRefs, table: &'a Snapshot) -> Vec<&'a NodeEntry> {
         let names = self.names(table);

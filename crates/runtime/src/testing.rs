@@ -325,7 +325,8 @@ impl Host for MemoryHost {
                 true => MemberState::Alive,
                 false if member.record.left => MemberState::Left,
                 false => MemberState::Down,
-            },
+            }
+            .listed_for(&member.record),
             in_state: member.changed.elapsed(),
             ..NodeEntry::new(Arc::clone(&member.record), Default::default())
         };

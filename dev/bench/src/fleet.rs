@@ -238,7 +238,7 @@ impl Fleet {
                     match state {
                         State::Suspect => suspected[i].get_or_insert(seconds),
                         State::Down => down[i].get_or_insert(seconds),
-                        State::Alive | State::Left | State::Stale => continue,
+                        State::Alive | State::Left | State::Off | State::Stale => continue,
                     };
                 }
             }

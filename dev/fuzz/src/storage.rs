@@ -45,7 +45,7 @@ fn pages() -> Result<Vec<Vec<u8>>, peermon_storage::Error> {
     let mut link = Link::new(false, u64::MAX / 2);
     let mut pieces = Vec::new();
     while pieces.is_empty()
-        && let Some((plan, shipment)) = store.ship(author, &link, true)?
+        && let Some((plan, shipment)) = store.ship(author, &link)?
     {
         let wanted = (0..shipment.offers.len() as u32).collect();
         link.handle_receipt(

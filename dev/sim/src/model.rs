@@ -387,6 +387,7 @@ impl Model {
         }
 
         match state {
+            MemberState::Off => panic!("only the roster lists a node as off"),
             MemberState::Left => {
                 let did_leave = self.left.contains(&(member, incarnation));
                 assert!(

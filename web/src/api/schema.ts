@@ -308,7 +308,7 @@ export interface Responses {
       invitation?: string | null;
       name: string;
       role: "root" | "admin" | "member" | "unadmitted" | "revoked";
-      state?: ("alive" | "suspect" | "down" | "left" | "stale") | null;
+      state?: ("alive" | "suspect" | "down" | "left" | "stale" | "off") | null;
       synchronised?: boolean | null;
       this: boolean;
     }[];
@@ -842,7 +842,7 @@ export interface Responses {
           id: string;
           incarnation: number;
           name: string;
-          state: "alive" | "suspect" | "down" | "left" | "stale";
+          state: "alive" | "suspect" | "down" | "left" | "stale" | "off";
           time_ms: number;
         }
       | {
@@ -863,7 +863,7 @@ export interface Responses {
     };
     "files/members": {
       nodes?: {
-        [k: string]: "alive" | "suspect" | "down" | "left" | "stale";
+        [k: string]: "alive" | "suspect" | "down" | "left" | "stale" | "off";
       } | null;
     };
     live: LiveUpdate;
@@ -1086,7 +1086,7 @@ export interface NodeView {
   name: string;
   notices?: NoticeView[];
   period_seconds: number;
-  state: "alive" | "suspect" | "down" | "left" | "stale";
+  state: "alive" | "suspect" | "down" | "left" | "stale" | "off";
   state_seconds: number;
   this?: boolean;
   vitals: {
@@ -1159,6 +1159,7 @@ export interface Omission {
 }
 export interface UnansweredNode {
   covered_by: string[];
+  unknown?: number[][];
   error: string;
   node: string;
 }
@@ -1455,6 +1456,7 @@ export interface HistoryForecast {
   value: number;
 }
 export interface CopiesView {
+  stand_ins?: string[];
   bytes: number;
   holders: string[];
   id: string;

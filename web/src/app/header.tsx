@@ -185,7 +185,7 @@ function Totals() {
   const t = table.totals();
   const s = t.states;
   const bound = partial.value ? "≥ " : "";
-  const others = (["suspect", "stale", "down", "left"] as const).filter((k) => s[k] > 0);
+  const others = (["suspect", "stale", "down", "left", "off"] as const).filter((k) => s[k] > 0);
   return (
     <div class="totals" role="group" aria-label="Cluster totals">
       <span>

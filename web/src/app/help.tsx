@@ -11,6 +11,7 @@ const STATES: [State, string][] = [
   ["stale", "In an unreachable zone; the last known values are shown"],
   ["down", "Missed two gossip periods and does not respond to probes"],
   ["left", "Left the cluster"],
+  ["off", "Is ephemeral, and is shut down, asleep or on another network"],
 ];
 const KEYS: [string, string][] = [
   ["/", "Find a node, or filter the table"],

@@ -92,7 +92,7 @@ function stateProblems(node: Node): Problem[] {
     return [{ kind: "down", tag: "down", message: `down for ${since}`, level: "critical" }];
   if (state === "suspect") return warning("suspect", "late", "suspect: missed its last update");
   if (state === "stale") return warning("unreachable", "zone", `zone unreachable for ${since}`);
-  if (state === "left") return [];
+  if (state === "left" || state === "off") return [];
   if (avoided) return warning("avoided", "avoid", `avoided by the local node: ${avoided}`);
   return node.staleness() === 2 ? warning("no recent data", "late") : [];
 }

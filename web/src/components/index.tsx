@@ -16,6 +16,7 @@ export const STATE_SYMBOLS: Record<State, string> = {
   stale: "◌",
   down: "✖",
   left: "○",
+  off: "○",
 };
 
 export function StateMark({ state, showLabel = true }: { state: State; showLabel?: boolean }) {
@@ -145,7 +146,8 @@ export function Unanswered(props: {
   const names = nodes.map((one) => {
     if (typeof one === "string") return one;
     const [holder] = one.covered_by;
-    return holder ? `${one.node} (using the copy on ${holder})` : one.node;
+    const copy = one.unknown ? "a partial copy" : "the copy";
+    return holder ? `${one.node} (using ${copy} on ${holder})` : one.node;
   });
   if (names.length === 0) return null;
   if (names.length <= UNANSWERED_NAMES_MAX)

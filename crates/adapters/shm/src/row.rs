@@ -16,12 +16,13 @@ const _: () = assert!(
 );
 
 /// States by their code in the file.
-const STATES: [MemberState; 5] = [
+const STATES: [MemberState; 6] = [
     MemberState::Alive,
     MemberState::Suspect,
     MemberState::Down,
     MemberState::Left,
     MemberState::Stale,
+    MemberState::Off,
 ];
 
 /// A consistent copy of one node's record.

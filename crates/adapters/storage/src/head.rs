@@ -11,9 +11,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// The part with the host's series that holders get every two seconds.
-const MAIN: &str = "main";
+pub(crate) const MAIN: &str = "main";
 /// The parts with the other series of the host and the daemon, and with those of small producers.
-const HOST: &str = "host";
+pub(crate) const HOST: &str = "host";
 const OTHERS: &str = "others";
 /// A producer with this many series gets its own part, so that it cannot shorten others' history.
 const LARGE_PRODUCER_SERIES: usize = 1000;

@@ -114,6 +114,7 @@ impl Encoder {
             created: seconds.start.into(),
             rows: 0,
             bytes: 0,
+            follows: 0,
         };
         Encoder {
             millis: i64::from(seconds.start) * 1000..i64::from(seconds.end) * 1000,

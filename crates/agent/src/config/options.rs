@@ -170,6 +170,12 @@ options! {
         #[serde(with = "List::<Parsed<Seed>, 64>")]
         join: Vec<Seed> = Vec::new(), Reload;
 
+        /// Time after which a node with the label ephemeral=true that stays off is removed from
+        /// the cluster (10s to 3650d). Administrator nodes apply it. The default outlasts a
+        /// summer holiday.
+        #[serde(with = "Time::<{ 10 * SECOND }, { 3650 * DAY }>")]
+        forget_after: Duration = Duration::from_hours(120 * 24), Cluster;
+
         /// File with the cluster's root secret: 64 hexadecimal digits, mode 0600. Nodes that
         /// share it form a cluster and are all administrators. The default is cluster.keys in
         /// the state directory, created on first start.

@@ -355,6 +355,9 @@ impl EventLoop {
                 reply.send(()).ok();
             }
             AdminRequest::GetConfig(reply) => drop(reply.send(self.reloader.values())),
+            AdminRequest::GetForgetAfter(reply) => {
+                reply.send(self.reloader.config().node.forget_after).ok();
+            }
         }
     }
 

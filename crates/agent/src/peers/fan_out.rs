@@ -26,12 +26,14 @@ impl<'a> FanOut<'a> {
     pub(super) fn new(cx: &'a Context, nodes: Option<&str>) -> Result<Self, Error> {
         let selector = nodes.map_or(Ok(NodeSelector::all()), str::parse)?;
         let table = cx.host.table();
-        let pending = selector
+        let mut pending: BTreeMap<_, _> = selector
             .require(&table)?
             .into_iter()
-            .filter(|node| nodes.is_some() || !node.is_retired())
             .map(|node| (node.record.id, node.record.name.to_string()))
             .collect();
+        for node in selector.skipped(&table) {
+            pending.remove(&node.record.id);
+        }
 
         let mut absent = selector.names(&table);
         for node in &table.nodes {

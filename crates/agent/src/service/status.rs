@@ -2,7 +2,9 @@ use crate::clock;
 use crate::daemon_status::DaemonStatus;
 use crate::feed::daemon::DaemonState;
 use crate::shared::Shared;
+use peermon_api::CopiesView;
 use peermon_api::{BudgetView, CollectorView, LinkView, PaceView, State, Status};
+use peermon_model::Snapshot;
 use peermon_model::{Instant, MemberState};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -99,7 +101,12 @@ pub(crate) fn build(shared: &Shared, status: &DaemonStatus, now: Instant) -> Sta
     let mut problems = BTreeMap::from_iter(cx.iter().flat_map(peermon_runtime::Context::problems));
     problems.extend(collectors.iter().filter_map(collector_problem));
 
+    let copies = Vec::from_iter(cx.iter().flat_map(peermon_runtime::Context::copies));
     Status {
+        notes: note(&snapshot, &copies)
+            .into_iter()
+            .map(String::from)
+            .collect(),
         name: status.name.clone(),
         id: status.id.to_string(),
         version: env!("CARGO_PKG_VERSION").to_string(),
@@ -146,12 +153,42 @@ pub(crate) fn build(shared: &Shared, status: &DaemonStatus, now: Instant) -> Sta
             .iter()
             .flat_map(peermon_runtime::Context::retention)
             .collect(),
-        copies: cx
-            .iter()
-            .flat_map(peermon_runtime::Context::copies)
-            .collect(),
+        copies,
         memory: shared.bus.memory().into(),
         problems,
+    }
+}
+
+/// Says whether history or alerts depend on machines that may all be off.
+fn note(table: &Snapshot, copies: &[CopiesView]) -> Option<&'static str> {
+    let me = table
+        .node(&table.me)
+        .filter(|me| me.record.is_ephemeral())?;
+    let mut servers = table
+        .nodes
+        .iter()
+        .filter(|node| node.state.is_live() && !node.record.is_ephemeral());
+    let own = copies
+        .iter()
+        .filter(|view| view.name == me.record.name.as_str());
+    let holders = Vec::from_iter(own.flat_map(|view| view.holders.iter().chain(&view.incomplete)));
+
+    if table.is_away() {
+        Some(
+            "this ephemeral node reaches no other, so it raises no alerts and polls no shared targets until it does",
+        )
+    } else if servers.clone().next().is_none() {
+        Some(
+            "history and alerts depend on ephemeral machines, which may all be off; add a node that stays on",
+        )
+    } else if !holders.is_empty()
+        && !servers.any(|node| holders.contains(&&node.record.name.to_string()))
+    {
+        Some(
+            "its history is only on ephemeral machines, which may all be off; add a node that stays on",
+        )
+    } else {
+        None
     }
 }
 

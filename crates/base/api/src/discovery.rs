@@ -16,7 +16,7 @@ pub struct ListScrapeTargets {
     pub address: Option<String>,
     /// Include only nodes in this state.
     pub state: Option<State>,
-    /// Also include hidden nodes: those that were replaced, and ephemeral ones that are long gone.
+    /// Also include hidden nodes: those that were replaced by a new installation.
     pub all: bool,
     /// Include only nodes that meet all of these conditions, such as `mem.available > 4GiB`.
     #[serde(rename = "where")]
@@ -54,11 +54,11 @@ pub struct ScrapeTarget {
 /// Returns targets that are scraped through `address`.
 ///
 /// Nodes that are down or were shut down stay in the list, so that Prometheus reports them as
-/// `up == 0`. Only an ephemeral node leaves it by shutting down.
+/// `up == 0`. Only a node that is off leaves it.
 pub fn scrape_targets(nodes: &[NodeView], address: &str) -> Vec<ScrapeTarget> {
     // A reinstalled machine has an old entry with the same name.
     let mut by_name = BTreeMap::new();
-    for node in nodes.iter().filter(|node| !is_retired(node)) {
+    for node in nodes.iter().filter(|node| node.state != State::Off) {
         let listed = by_name.entry(&node.name).or_insert(node);
         if node.state.is_live() && listed.state != State::Alive {
             *listed = node;
@@ -70,12 +70,6 @@ pub fn scrape_targets(nodes: &[NodeView], address: &str) -> Vec<ScrapeTarget> {
         labels: labels(node),
     };
     by_name.into_values().map(target).collect()
-}
-
-/// See [`peermon_model::NodeEntry::is_retired`].
-fn is_retired(node: &NodeView) -> bool {
-    let label = node.facts.get("label.ephemeral");
-    node.state == State::Left && matches!(label, Some(FactValue::Text(text)) if text == "true")
 }
 
 fn labels(node: &NodeView) -> BTreeMap<String, String> {
@@ -141,7 +135,7 @@ mod tests {
         let table = Snapshot::empty(NodeId([0; 32]));
         let nodes = [
             (1, "dead", MemberState::Down),
-            (2, "ephemeral", MemberState::Left),
+            (2, "ephemeral", MemberState::Off),
             (3, "reinstalled", MemberState::Left),
             (4, "reinstalled", MemberState::Suspect),
             (5, "stopped", MemberState::Left),

@@ -170,6 +170,10 @@ pub struct UnansweredNode {
     pub error: String,
     /// The replicas (or `archive`) that supplied data instead.
     pub covered_by: Vec<String>,
+    /// The start and end of each period of the query for which no running node knows what this one did, in Unix seconds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<Vec<f64>>)]
+    pub unknown: Vec<[Timestamp; 2]>,
 }
 
 /// Returns stored events. An event that several nodes observed is listed once.

@@ -21,9 +21,16 @@ pub enum State {
     Left,
     /// The node's zone is unreachable. Its values are the last ones received.
     Stale,
+    /// The node is ephemeral, and is shut down, asleep or on another network.
+    Off,
 }
 
 impl State {
+    /// Returns whether the node is down, has left or is off.
+    pub fn is_gone(self) -> bool {
+        peermon_model::MemberState::from(self).is_gone()
+    }
+
     /// Returns whether the node is alive or merely suspected.
     pub const fn is_live(self) -> bool {
         matches!(self, State::Alive | State::Suspect)
@@ -37,7 +44,7 @@ pub struct NodesQuery {
     /// Include only nodes in this state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<State>,
-    /// Also include hidden nodes: those that were replaced, and ephemeral ones that are long gone.
+    /// Also include hidden nodes: those that were replaced by a new installation.
     #[serde(default)]
     pub all: bool,
     /// Include only nodes that meet all of these conditions, such as `mem.available > 4GiB`.
@@ -493,6 +500,9 @@ pub struct Status {
     /// The history that the node has, of itself and of others, and where its copies are.
     #[serde(default)]
     pub copies: Vec<CopiesView>,
+    /// What is limited because ephemeral nodes may be off. That is not a problem, and raises no alert.
+    #[serde(default)]
+    pub notes: Vec<String>,
     /// The memory ledger.
     #[serde(default)]
     pub memory: LedgerView,
@@ -575,6 +585,9 @@ pub struct CopiesView {
     pub holders: Vec<String>,
     /// The nodes that must have a copy, and do not have all of it yet.
     pub incomplete: Vec<String>,
+    /// Those of them that get only recent data, in place of holders that are expected back.
+    #[serde(default)]
+    pub stand_ins: Vec<String>,
 }
 
 /// A gossip link to a peer.

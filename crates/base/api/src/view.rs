@@ -44,7 +44,7 @@ pub fn find_node<'a>(snapshot: &'a Snapshot, text: &str) -> Result<&'a NodeEntry
     // A reinstalled machine gets a new ID while its old entry remains for a day. Prefer the live
     // one.
     if found.len() > 1 && found.iter().all(|n| n.record.name.as_str() == text) {
-        let is_present = |n: &&NodeEntry| !matches!(n.state, MemberState::Down | MemberState::Left);
+        let is_present = |n: &&NodeEntry| !n.state.is_gone();
         let present: Vec<_> = found.iter().copied().filter(is_present).collect();
         if present.len() == 1 {
             found = present;
@@ -214,6 +214,7 @@ impl From<MemberState> for State {
             MemberState::Suspect => State::Suspect,
             MemberState::Down => State::Down,
             MemberState::Left => State::Left,
+            MemberState::Off => State::Off,
             MemberState::Stale => State::Stale,
         }
     }
@@ -226,6 +227,7 @@ impl From<State> for MemberState {
             State::Suspect => MemberState::Suspect,
             State::Down => MemberState::Down,
             State::Left => MemberState::Left,
+            State::Off => MemberState::Off,
             State::Stale => MemberState::Stale,
         }
     }
@@ -233,12 +235,13 @@ impl From<State> for MemberState {
 
 impl State {
     /// All states.
-    pub const ALL: [State; 5] = [
+    pub const ALL: [State; 6] = [
         State::Alive,
         State::Suspect,
         State::Stale,
         State::Down,
         State::Left,
+        State::Off,
     ];
 
     /// Returns the lowercase name used in JSON and user interfaces.
@@ -248,6 +251,7 @@ impl State {
             State::Suspect => MemberState::Suspect.name(),
             State::Down => MemberState::Down.name(),
             State::Left => MemberState::Left.name(),
+            State::Off => MemberState::Off.name(),
             State::Stale => MemberState::Stale.name(),
         }
     }

@@ -14,6 +14,7 @@ const STATES: &[&str] = &[
     MemberState::Down.name(),
     MemberState::Left.name(),
     MemberState::Stale.name(),
+    MemberState::Off.name(),
 ];
 
 /// A name resolved by [`NodeSchema`].

@@ -19,6 +19,7 @@ mod bucket;
 mod claim;
 pub mod columns;
 mod contention;
+pub mod duty;
 pub mod escaping;
 pub mod facts;
 pub mod float;

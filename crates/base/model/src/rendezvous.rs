@@ -12,19 +12,7 @@ pub fn rank(key: &str, candidates: impl IntoIterator<Item = NodeId>) -> Vec<Node
     ranked
 }
 
-/// Returns whether `node` would [`rank`] before all other `candidates`. On average, it looks at a
-/// number of them that is the logarithm of their count.
-pub fn is_first<'a>(
-    key: &str,
-    node: NodeId,
-    mut candidates: impl Iterator<Item = &'a NodeId>,
-) -> bool {
-    let seed = hash(key);
-    let own = order(seed, &node);
-    candidates.all(|id| own <= order(seed, id))
-}
-
-fn order(seed: u64, id: &NodeId) -> (u64, NodeId) {
+pub(crate) fn order(seed: u64, id: &NodeId) -> (u64, NodeId) {
     (mix(seed ^ id.nid()), *id)
 }
 
@@ -52,8 +40,6 @@ mod tests {
         for key in (0..1000).map(|i| format!("switch{i}")) {
             let ranked = rank(&key, nodes.clone());
             owned[usize::from(ranked[0].0[0])] += 1;
-            assert!(is_first(&key, ranked[0], ranked.iter()));
-            assert!(!is_first(&key, ranked[1], ranked.iter()));
             let others = nodes.clone().filter(|id| *id != ranked[0]);
             assert_eq!(rank(&key, others), ranked[1..]);
         }

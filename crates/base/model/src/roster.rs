@@ -76,7 +76,7 @@ impl RosterEntry {
 }
 
 impl Record {
-    /// Returns whether the node comes and goes, so that no roster remembers it.
+    /// Returns whether the node has the label `ephemeral=true`, which allows it to be off.
     pub fn is_ephemeral(&self) -> bool {
         self.facts.label("ephemeral") == Some("true")
     }

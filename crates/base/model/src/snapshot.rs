@@ -17,9 +17,29 @@ pub enum MemberState {
     Left,
     /// The node's zone is unreachable, so its values are the last ones received.
     Stale,
+    /// The node is ephemeral, and is shut down, asleep or on another network. That is no fault.
+    Off,
 }
 
 impl MemberState {
+    /// Returns whether the node is down, has left or is off.
+    pub const fn is_gone(self) -> bool {
+        matches!(
+            self,
+            MemberState::Down | MemberState::Left | MemberState::Off
+        )
+    }
+
+    /// Returns the state in which the node with this `record` is listed, given what gossip says.
+    #[must_use]
+    pub fn listed_for(self, record: &Record) -> MemberState {
+        if !self.is_live() && record.is_ephemeral() {
+            MemberState::Off
+        } else {
+            self
+        }
+    }
+
     /// Returns whether the node is alive or merely suspected.
     pub const fn is_live(self) -> bool {
         matches!(self, MemberState::Alive | MemberState::Suspect)
@@ -33,6 +53,7 @@ impl MemberState {
             MemberState::Down => "down",
             MemberState::Left => "left",
             MemberState::Stale => "stale",
+            MemberState::Off => "off",
         }
     }
 }
@@ -73,10 +94,9 @@ pub struct NodeEntry {
 }
 
 impl NodeEntry {
-    /// Returns whether the node has the label `ephemeral=true` and was shut down. Unlike other nodes
-    /// that are not running, it is not expected back, so it does not count as missing.
-    pub fn is_retired(&self) -> bool {
-        self.state == MemberState::Left && self.record.is_ephemeral()
+    /// Returns whether the node is [off](MemberState::Off), and so does not count as missing.
+    pub fn is_off(&self) -> bool {
+        self.state == MemberState::Off
     }
 
     /// Creates the entry of a live node whose row has just arrived.
@@ -141,8 +161,7 @@ impl ZoneSummary {
                 }
                 // The former installation of a machine that is up is not missing.
                 _ if live_names.contains(&node.record.name) => {}
-                MemberState::Down => summary.down += 1,
-                MemberState::Left if !node.is_retired() => summary.down += 1,
+                state if state.is_gone() && !node.record.is_ephemeral() => summary.down += 1,
                 _ => {}
             }
         }
@@ -222,6 +241,19 @@ impl Snapshot {
             .binary_search_by(|n| n.record.id.cmp(id))
             .ok()
             .map(|i| &self.nodes[i])
+    }
+
+    /// Returns whether the local node is ephemeral, alone, and has lost a node that stays on. It is then probably on
+    /// another network, and the cluster lists it as off. So it takes no duties and raises no alerts.
+    pub fn is_away(&self) -> bool {
+        let mut others = self
+            .nodes
+            .iter()
+            .filter(|node| node.record.id != self.me && !node.hidden);
+        self.node(&self.me)
+            .is_some_and(|me| me.record.is_ephemeral())
+            && others.clone().all(|node| node.state != MemberState::Alive)
+            && others.any(|node| !node.record.is_ephemeral() && node.state != MemberState::Left)
     }
 
     /// Returns the age of a node's row at `now`.

@@ -66,9 +66,6 @@ pub(crate) struct Episode {
     /// The member that the alert is about.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) subject: Option<Sighting>,
-    /// Whether that member can leave without being forgotten.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_ephemeral: bool,
     /// When `for` had passed.
     pub(crate) fired: Timestamp,
     /// Whether the origin has a current reading.

@@ -9,12 +9,13 @@ use std::time::Duration;
 /// The samples of `up` in a window.
 const WINDOW_SAMPLES: i64 = 60;
 const STATE_LABEL: &str = "state";
-const STATES: [MemberState; 5] = [
+const STATES: [MemberState; 6] = [
     MemberState::Alive,
     MemberState::Suspect,
     MemberState::Down,
     MemberState::Left,
     MemberState::Stale,
+    MemberState::Off,
 ];
 
 static STATE: Metric = Metric::gauge(
@@ -42,14 +43,9 @@ pub(crate) fn is_selected(selector: &Selector) -> bool {
     (MEMBER_METRICS.iter()).any(|metric| selector.name() == Some(&*metric.name))
 }
 
-/// Returns whether the member has failed or cannot be reached. One that has left is not lost.
+/// Returns whether the member has failed or cannot be reached. One that has left or is off is not lost.
 pub(crate) fn is_lost(node: &NodeEntry) -> bool {
     matches!(node.state, MemberState::Down | MemberState::Stale)
-}
-
-/// Returns whether the member's `up` is 0, as it is for a target that Prometheus cannot scrape.
-pub(crate) fn is_absent(node: &NodeEntry) -> bool {
-    !node.state.is_live() && !node.is_retired()
 }
 
 /// Returns whether the selector's series change only with the state of their member.
@@ -59,8 +55,7 @@ pub(crate) fn follows_state(selector: &Selector) -> bool {
         .is_some_and(|name| name == STATE.name || name == UP)
 }
 
-/// Serves [`MEMBER_METRICS`] and `up`. An ephemeral member that has left has no `up`, like a target
-/// that was removed from Prometheus's configuration.
+/// Serves [`MEMBER_METRICS`] and `up`.
 pub(crate) struct MemberSeries<'a> {
     /// One member for each name.
     pub(crate) nodes: Vec<&'a NodeEntry>,
@@ -116,8 +111,8 @@ impl MemberSeries<'_> {
             Some(state) => Some(f64::from(node.state == state)),
             None if name == STATE_AGE.name => Some(seconds(node.in_state)),
             None if name == AGE.name => node.age.map(seconds),
-            None if node.is_retired() => None,
-            None if read.detail == Detail::Latest => Some(f64::from(!is_absent(node))),
+
+            None if read.detail == Detail::Latest => Some(f64::from(node.state.is_live())),
             None => return up_window(read, node),
         };
         let time = read.end;
@@ -131,7 +126,8 @@ fn up_window(read: &Read, node: &NodeEntry) -> Vec<Sample> {
     let step = ((read.end - read.start) / WINDOW_SAMPLES).max(1);
     let samples = (0..=WINDOW_SAMPLES).rev().map(|index| {
         let before = index * step;
-        let was_lost = is_absent(node) && Duration::from_millis(before.unsigned_abs()) <= lost_for;
+        let was_lost =
+            !node.state.is_live() && Duration::from_millis(before.unsigned_abs()) <= lost_for;
         Sample {
             time: read.end - before,
             value: f64::from(!was_lost),

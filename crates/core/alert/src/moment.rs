@@ -2,9 +2,7 @@
 
 use crate::members::is_lost;
 use peermon_api::hardware::FaultView;
-use peermon_model::{
-    Instant, MemberState, NodeEntry, NodeId, Snapshot, Timestamp, Usage, rendezvous,
-};
+use peermon_model::{Instant, MemberState, NodeEntry, NodeId, Snapshot, Timestamp, Usage, duty};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -39,6 +37,24 @@ impl<'a> Moment<'a> {
             .filter(|node| !node.record.listen_only && !node.awaited)
     }
 
+    /// Chooses up to `count` of `nodes` for alerting work: the owner, and then its standbys.
+    pub(crate) fn assign<'n>(
+        &self,
+        count: usize,
+        nodes: impl IntoIterator<Item = &'n NodeEntry>,
+    ) -> Vec<NodeId> {
+        if self.table.is_away() {
+            return Vec::new();
+        }
+        let live = nodes
+            .into_iter()
+            .filter(|node| is_live(node) && !node.record.listen_only);
+        let chosen = duty::assign(duty::Duty::Alert, count, live, |node| {
+            duty::Candidate::of(node)
+        });
+        chosen.iter().map(|node| node.record.id).collect()
+    }
+
     /// Returns one member per name. A reinstalled machine replaces its former identity.
     pub(crate) fn members_by_name(&self) -> BTreeMap<&'a str, &'a NodeEntry> {
         let mut by_name = BTreeMap::new();
@@ -60,7 +76,7 @@ impl<'a> Moment<'a> {
             .iter()
             .filter(|node| !node.record.listen_only);
         let live = nodes.clone().filter(|node| is_live(node));
-        let lost = nodes.filter(|node| is_lost(node) && !node.record.is_ephemeral());
+        let lost = nodes.filter(|node| is_lost(node));
         if lost.clone().count() < live.clone().count().max(1) {
             return false;
         }
@@ -78,11 +94,11 @@ impl<'a> Moment<'a> {
     }
 
     /// Returns the names of the nodes that this node lost together, if it is now alone. Its own
-    /// network is then the likely cause. The loss of a single node does not count.
+    /// network is then the likely cause. The loss of a single node, or only of ephemeral ones, does not count.
     pub(crate) fn isolated_from(&self) -> BTreeSet<&'a str> {
-        let others = self
-            .members()
-            .filter(|node| node.record.id != self.table.me && node.state != MemberState::Left);
+        let others = self.members().filter(|node| {
+            node.record.id != self.table.me && node.state != MemberState::Left && !node.record.left
+        });
         if others.clone().any(|node| node.state == MemberState::Alive) {
             return BTreeSet::new();
         }
@@ -92,11 +108,10 @@ impl<'a> Moment<'a> {
             .map(|node| node.in_state)
             .min()
             .unwrap_or_default();
-        let lost: BTreeSet<_> = others
-            .filter(|node| node.in_state <= latest + SAME_CAUSE)
-            .map(|node| node.record.name.as_str())
-            .collect();
-        if lost.len() > 1 {
+        let lost = others.filter(|node| node.in_state <= latest + SAME_CAUSE);
+        let has_failure = lost.clone().any(|node| !node.record.is_ephemeral());
+        let lost = BTreeSet::from_iter(lost.map(|node| node.record.name.as_str()));
+        if has_failure && lost.len() > 1 {
             lost
         } else {
             BTreeSet::new()
@@ -106,9 +121,4 @@ impl<'a> Moment<'a> {
 
 pub(crate) fn is_live(node: &NodeEntry) -> bool {
     node.state.is_live()
-}
-
-/// Orders nodes for alerting work. All receivers use one order, so that few nodes fetch reports.
-pub(crate) fn rank(nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
-    rendezvous::rank("alerts", nodes)
 }

@@ -4,7 +4,7 @@ use crate::active::{ActiveRule, Duty, Effects, Round, Site};
 use crate::clock::ClockStep;
 use crate::config::{AlertRule, Policy};
 use crate::describe::Cause;
-use crate::moment::{Moment, is_live, rank};
+use crate::moment::{Moment, is_live};
 use crate::query::{EvaluateRule, RuleResult};
 use crate::rule::{CompiledRule, REACHABILITY, Scope};
 use crate::setting::{MemberIndex, Placement};
@@ -62,6 +62,8 @@ pub(crate) struct Rules {
     imports: u64,
     /// No rule is evaluated before this time.
     paused_until: Instant,
+    /// Nor is any while the node [is away](peermon_model::Snapshot::is_away).
+    is_away: bool,
     /// Whether this node has lost all its peers at once since it started.
     was_isolated: bool,
     /// The last value of [`ISOLATED`], and when the next is due.
@@ -309,6 +311,7 @@ impl Rules {
 
     pub(crate) fn handle_table_change(&mut self, moment: &Moment<'_>) {
         self.sharing.handle_table_change(moment);
+        self.evaluators = evaluators(moment);
         let members = moment.members().map(|node| (node.record.id, node.state));
         if !members.clone().eq(self.members.iter().copied()) {
             self.members = members.collect();
@@ -318,8 +321,7 @@ impl Rules {
                 (node.record.id, known.unwrap_or(moment.now))
             });
             self.live_since = since.collect();
-            self.evaluators = ranked_members(moment);
-            self.evaluators.truncate(2);
+
             self.sharing.handle_member_change();
             for rule in &mut self.rules {
                 rule.handle_table_change();
@@ -396,10 +398,13 @@ impl Rules {
 
     /// Evaluates the rules that are due.
     pub(crate) fn step(&mut self, moment: &Moment<'_>, uptime: Duration) -> Effects {
+        if std::mem::replace(&mut self.is_away, moment.table.is_away()) && !self.is_away {
+            self.handle_resume(moment, moment.now + crate::alerter::WARM_UP);
+        }
         let round = self.round(moment, uptime);
         self.was_isolated |= !round.isolated_from.is_empty();
         self.push_isolation(moment, !round.isolated_from.is_empty());
-        if moment.now >= self.paused_until {
+        if moment.now >= self.paused_until && !self.is_away {
             for rule in &mut self.rules {
                 rule.step(&round, &mut self.sharing, &mut self.effects);
             }
@@ -422,7 +427,7 @@ impl Rules {
             return;
         }
         let me = moment.table.me;
-        let ranked = ranked_members(moment);
+        let ranked = evaluators(moment);
         changes.retain(|(scope, alert)| match scope {
             Scope::Local => true,
             Scope::Members if alert.node == moment.name => ranked.iter().all(|id| *id == me),
@@ -475,7 +480,7 @@ impl Rules {
     }
 }
 
-fn ranked_members(moment: &Moment<'_>) -> Vec<NodeId> {
-    let live = moment.members().filter(|node| is_live(node));
-    rank(live.map(|node| node.record.id))
+/// Returns the owner and the standby of the rules that span nodes.
+fn evaluators(moment: &Moment<'_>) -> Vec<NodeId> {
+    moment.assign(2, moment.members())
 }

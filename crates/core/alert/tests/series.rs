@@ -652,7 +652,7 @@ fn lasting_problem_is_one_alert_unless_it_has_its_own_rule() {
 }
 
 #[test]
-fn stopped_node_is_an_alert_even_if_it_is_drained_but_not_if_it_is_ephemeral() {
+fn stopped_node_is_an_alert_even_if_it_is_drained_and_one_that_is_off_has_only_up_0() {
     let mut rules = default_rules();
     rules.extend(toml::from_str::<BTreeMap<_, _>>("up = { when = 'up == 0' }").expect("a rule"));
     let mut node = Node::new(rules);
@@ -666,14 +666,19 @@ fn stopped_node_is_an_alert_even_if_it_is_drained_but_not_if_it_is_ephemeral() {
                 .put("label.{}", Some(name), Value::text("true"));
         }
         node.table.nodes.push(NodeEntry {
-            state: MemberState::Left,
+            state: MemberState::Left.listed_for(&record),
             ..NodeEntry::new(Arc::new(record), Vitals::default())
         });
     }
     node.run(180);
     let alerts = node.firing().into_iter();
     let states = alerts.map(|alert| (alert.name, alert.node, alert.suppressed));
-    let expected = ["node-stopped", "up"].map(|name| (name.into(), "drained".into(), None));
+    let expected = [
+        ("node-stopped", "drained"),
+        ("up", "drained"),
+        ("up", "ephemeral"),
+    ]
+    .map(|(name, node)| (name.into(), node.into(), None));
     assert_eq!(Vec::from_iter(states), expected);
 }
 

@@ -9,6 +9,7 @@
 //! it lacks. That one loop replicates a running node, passes on the log of a dead one, and repairs
 //! a store. `docs/internals/storage.md` follows a sample through it.
 
+mod coverage;
 mod import;
 mod link;
 mod log;
@@ -18,10 +19,11 @@ mod page;
 mod retention;
 mod ring;
 
+pub use coverage::{Coverage, without};
 pub use import::ImportId;
 pub use link::{Link, OFFERS_MAX, Piece, Plan, Receipt};
 pub use log::{Choice, Log, PageId};
 pub use numbers::{Epoch, Number, Numbers};
 pub use page::{Content, Level, PageInfo, Tier};
 pub use retention::{Cutoffs, Reach, largest_log};
-pub use ring::{COPIES, Duty, Member, Ring};
+pub use ring::{COPIES, Duty, LOGS_PER_HOLDER, Member, Ring};

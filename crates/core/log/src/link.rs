@@ -11,9 +11,6 @@ use std::ops::Range;
 
 /// The offers of one request.
 pub const OFFERS_MAX: usize = 256;
-/// Old pages beyond this size wait until the caller allows a backlog. Most new holders stand in
-/// for one that is only restarting.
-const BACKLOG_BYTES_FREE: u64 = 32 << 20;
 
 /// The state of the sender.
 #[derive(Clone, Debug)]
@@ -27,7 +24,8 @@ pub struct Link {
     wanted: BTreeSet<Wanted>,
     /// The page of which some pieces have been sent, and their size.
     upload: Option<(Wanted, u64)>,
-    sent_bytes: u64,
+    /// For a stand-in, the Unix millisecond before which it needs no data.
+    since: Option<i64>,
     is_caught_up: bool,
 }
 
@@ -84,8 +82,18 @@ impl Link {
             offered: PageId::default(),
             wanted: BTreeSet::new(),
             upload: None,
-            sent_bytes: 0,
+            since: None,
             is_caught_up: false,
+        }
+    }
+
+    /// Leaves out rollups, and the pages that ended more than an hour before the Unix second `now`. What remains fills
+    /// the windows of nearly all rules.
+    #[must_use]
+    pub fn for_stand_in(self, now: i64) -> Link {
+        Link {
+            since: Some((now - Level::Block.span()) * 1000),
+            ..self
         }
     }
 
@@ -111,15 +119,12 @@ impl Link {
     }
 
     /// Returns whether there is something to send besides pages after [`Link::offered`].
-    pub fn has_work(&self, allows_backlog: bool) -> bool {
-        let next = self.wanted.first();
-        self.generation.is_none()
-            || self.upload.is_some()
-            || next.is_some_and(|wanted| self.may_send(wanted, allows_backlog))
+    pub fn has_work(&self) -> bool {
+        self.generation.is_none() || self.has_wanted()
     }
 
     /// Returns the next request. An empty one only asks for the receiver's generation.
-    pub fn plan<P: AsRef<PageInfo> + Clone>(&self, log: &Log<P>, allows_backlog: bool) -> Plan {
+    pub fn plan<P: AsRef<PageInfo> + Clone>(&self, log: &Log<P>) -> Plan {
         let mut plan = Plan {
             offers: Vec::new(),
             pieces: Vec::new(),
@@ -133,6 +138,12 @@ impl Link {
 
         for (id, page) in log.after(self.offered) {
             let info = page.as_ref();
+            if self
+                .since
+                .is_some_and(|since| info.last < since || info.level > Level::Block)
+            {
+                continue;
+            }
             let is_expected =
                 self.is_only_source && self.is_caught_up && info.level <= Level::Recent;
             if is_expected && info.bytes <= room {
@@ -154,8 +165,7 @@ impl Link {
         }
 
         let started = self.upload.map(|(wanted, _)| wanted);
-        let waiting = (self.wanted.iter())
-            .filter(|wanted| Some(**wanted) != started && self.may_send(wanted, allows_backlog));
+        let waiting = (self.wanted.iter()).filter(|wanted| Some(**wanted) != started);
         for (wanted, start) in self.upload.into_iter().chain(waiting.map(|w| (*w, 0))) {
             if let Some(page) = log.get(wanted.id) {
                 let size = page.as_ref().bytes;
@@ -178,7 +188,10 @@ impl Link {
     pub fn handle_receipt(&mut self, plan: &Plan, receipt: &Receipt) {
         let known = self.generation.replace(receipt.generation);
         if known.is_some_and(|known| known != receipt.generation) {
-            *self = Link::new(self.is_only_source, self.bytes_max);
+            *self = Link {
+                since: self.since,
+                ..Link::new(self.is_only_source, self.bytes_max)
+            };
             return;
         }
 
@@ -189,8 +202,6 @@ impl Link {
         }
         let wanted = receipt.wanted.iter();
         (self.wanted).extend(wanted.filter_map(|index| plan.queue.get(*index as usize)));
-        let sizes = plan.pieces.iter().map(|p| p.bytes.end - p.bytes.start);
-        self.sent_bytes += sizes.sum::<u64>();
         self.is_caught_up |= plan.has_all_offers && self.wanted.is_empty();
     }
 
@@ -198,10 +209,6 @@ impl Link {
     pub fn handle_failure(&mut self) {
         self.upload = None;
         self.is_caught_up = false;
-    }
-
-    fn may_send(&self, wanted: &Wanted, allows_backlog: bool) -> bool {
-        allows_backlog || !wanted.is_backlog || self.sent_bytes < BACKLOG_BYTES_FREE
     }
 }
 

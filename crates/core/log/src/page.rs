@@ -28,6 +28,9 @@ pub struct PageInfo {
     pub rows: u64,
     /// The size of the data.
     pub bytes: u64,
+    /// The Unix millisecond of the author's last heartbeat before this page, or 0 in a new log. It tells a time in which
+    /// the author was off from one that a copy lacks.
+    pub follows: i64,
 }
 
 /// The kinds of data.

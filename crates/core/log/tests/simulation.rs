@@ -121,6 +121,8 @@ impl Simulation {
             id: NodeId([self.authors.len() as u8; 32]),
             name: format!("n{index}"),
             zone: (index % 2).to_string(),
+            stays_on: index > 1,
+            is_running: true,
         };
         self.authors.insert(member.id, member.clone());
         member
@@ -254,7 +256,7 @@ impl Simulation {
                 let (mut link, mut keeps) = previous.remove(&(author, target)).unwrap_or_else(new);
                 for _ in 0..if is_lossy { 1 + self.below(4) } else { 40 } {
                     keeps = self.send(index, author, target, &mut link, is_lossy);
-                    if !link.has_work(true) {
+                    if !link.has_work() {
                         break;
                     }
                 }
@@ -285,7 +287,7 @@ impl Simulation {
         is_lossy: bool,
     ) -> bool {
         let log = &self.nodes[index].logs[&author];
-        let plan = link.plan(log, true);
+        let plan = link.plan(log);
         let page = |id: PageId| log.get(id).expect("a planned page").clone();
         let offers = Vec::from_iter(plan.offers.iter().map(|id| page(*id)));
         let pieces = Vec::from_iter(
@@ -383,6 +385,7 @@ impl Node {
             created: now,
             rows: 0,
             bytes: 0,
+            follows: 0,
         };
         let page = page(
             info,

@@ -80,6 +80,7 @@ impl fmt::Display for ExclusionReason {
                     MemberState::Down => "down: not responding",
                     MemberState::Stale => "stale: its zone is unreachable",
                     MemberState::Left => "left: shut down cleanly",
+                    MemberState::Off => "off: shut down, asleep or away",
                 };
                 write!(f, "{description} (for {:.0} s)", duration.as_secs_f64())
             }

@@ -62,6 +62,9 @@ pub trait Agent: Send + Sync {
 
     /// Returns the current values of the options that can be changed at run time.
     async fn config(&self) -> Result<Vec<ConfigValue>, Error>;
+
+    /// Returns the time after which an ephemeral node that is off is forgotten.
+    async fn forget_after(&self) -> Result<Duration, Error>;
 }
 
 impl dyn Agent {

@@ -8,7 +8,7 @@ use crate::state::State;
 use crate::{Admin, sync};
 use peermon_api::statement::{FORGOTTEN, ROSTER};
 use peermon_api::{Caller, Error};
-use peermon_model::{MemberState, Members, NodeId};
+use peermon_model::{Members, NodeId};
 use peermon_runtime::{is_live, now};
 use peermon_settings::{
     Admission, Authority, DEPARTURE_GRACE, Draft, Edit, Replica, Revocation, Statement, Trust,
@@ -318,7 +318,7 @@ pub(crate) fn closed_invitations(before: &Trust, after: &Trust) -> Vec<String> {
 async fn forget(admin: Admin, caller: Caller, request: Forget) -> Result<Vec<String>, Error> {
     let table = admin.cx.host.table();
     let mut nodes = table.matching(&request.node);
-    nodes.retain(|node| matches!(node.state, MemberState::Down | MemberState::Left));
+    nodes.retain(|node| node.state.is_gone());
     if nodes.is_empty() {
         // This changes nothing, but tells a caller without authority not to stop the node in vain.
         admin.cx.edit(&caller, &request, &Vec::new()).await?;

@@ -517,7 +517,7 @@ fn down_addresses(table: &Snapshot) -> impl Iterator<Item = SocketAddr> {
     let down = table
         .nodes
         .iter()
-        .filter(|node| node.state == MemberState::Down);
+        .filter(|node| node.state == MemberState::Down || (node.is_off() && !node.record.left));
     down.filter_map(|node| node.record.addresses.first().copied())
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Any of them may do so, and the results merge. They take turns only to avoid duplicate work.
 
+use crate::api::Forget;
 use crate::{Admin, State, invitations, random, sync};
 use peermon_api::statement::{FORGOTTEN, ROSTER};
 use peermon_model::{MemberState, Members, NodeEntry, NodeId, RosterEntry, Snapshot};
@@ -28,6 +29,7 @@ const LASTING: Duration = Duration::from_secs(40);
 
 pub(crate) fn start(admin: &Admin) {
     admin.cx.supervise("roster", admin, keep_roster);
+    admin.cx.supervise("absent nodes", admin, forget_absent);
     admin.cx.supervise("settings compaction", admin, compact);
 }
 
@@ -60,6 +62,46 @@ async fn keep_roster(admin: Admin) {
             _ = settings.changed() => {}
             _ = tables.changed() => {}
             () = sleep(LASTING / 4), if has_timer => {}
+        }
+    }
+}
+
+/// Removes the ephemeral nodes that have been off for longer than `forget_after`.
+async fn forget_absent(admin: Admin) {
+    loop {
+        sleep(LASTING).await;
+        let table = admin.cx.host.table();
+        let state = admin.store.state();
+        let off = Vec::from_iter(
+            table
+                .nodes
+                .iter()
+                .filter(|node| node.is_off() && !node.hidden),
+        );
+        if off.is_empty() || !is_keeper(&admin, &state) {
+            continue;
+        }
+
+        // A node that is often off itself may only have missed the others.
+        let stays_on = table
+            .node(&table.me)
+            .is_some_and(|me| !me.record.is_ephemeral());
+        if (stays_on || invitations::agrees_with_most_members(&state, &table))
+            && let Ok(limit) = admin.agent.forget_after().await
+        {
+            for node in off.into_iter().filter(|node| node.in_state >= limit) {
+                let name = node.record.name.as_str();
+                match admin
+                    .cx
+                    .call(&Forget {
+                        node: node.record.id.to_string(),
+                    })
+                    .await
+                {
+                    Ok(_) => tracing::info!(name, "forgot an ephemeral node that has stayed off"),
+                    Err(error) => tracing::warn!(name, %error, "cannot forget an ephemeral node"),
+                }
+            }
         }
     }
 }
@@ -143,10 +185,6 @@ fn roster_changes(
             .filter(|other| other.record.id != id);
 
         match (&node.claimed, recorded) {
-            _ if node.record.is_ephemeral() => {
-                changes.extend(recorded.map(|_| (id, None)));
-                continue;
-            }
             // Which of them is the machine's present installation is not known yet.
             _ if rivals.clone().any(|other| is_live(other) || !is_live(node)) => continue,
             (_, Some(recorded)) if !is_live(node) => entry = recorded.clone(),

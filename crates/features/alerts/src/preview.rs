@@ -324,6 +324,7 @@ impl Reader<'_> {
                 let state = match event.kind.as_str() {
                     "member.down" => MemberState::Down,
                     "member.left" => MemberState::Left,
+                    "member.off" => MemberState::Off,
                     "member.stale" => MemberState::Stale,
                     "member.alive" | "member.joined" => MemberState::Alive,
                     _ => return None,

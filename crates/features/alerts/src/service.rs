@@ -321,8 +321,7 @@ pub(crate) fn revoked_nodes(cx: &Context) -> BTreeSet<NodeId> {
 fn at_present<T>(cx: &Context, function: impl FnOnce(&Moment<'_>) -> T) -> T {
     let samples = cx.host.samples();
     let mut table = cx.host.table();
-    let is_replaced =
-        |node: &NodeEntry| node.hidden && !node.state.is_live() && !node.record.is_ephemeral();
+    let is_replaced = |node: &NodeEntry| node.hidden && !node.state.is_live();
     if table.nodes.iter().any(is_replaced) {
         Arc::make_mut(&mut table)
             .nodes

@@ -158,11 +158,15 @@ impl Shared {
     ) -> Result<(), Error> {
         let table = self.cx.host.table();
         let local_name = self.cx.host.name();
-        let names = self.nodes.names(&table);
+        let mut names = self.nodes.names(&table);
         let nodes = self.nodes.select(&table).into_iter();
         let mut selected: BTreeMap<_, _> = nodes
             .map(|node| (node.record.id, (node.record.name.as_str(), is_live(node))))
             .collect();
+        for node in self.nodes.skipped(&table) {
+            names.remove(node.record.name.as_str());
+            selected.remove(&node.record.id);
+        }
         if names.contains(&local_name) {
             // A listen-only node is absent from its own table.
             selected.insert(table.me, (&local_name, true));
@@ -182,7 +186,7 @@ impl Shared {
             // A node that fails leaves groups such as `up`, but its gap must still be reported.
             if let Some(node) = table
                 .node(id)
-                .filter(|node| link.includes_node && !is_live(node))
+                .filter(|node| link.includes_node && !is_live(node) && !node.is_off())
             {
                 selected
                     .entry(*id)

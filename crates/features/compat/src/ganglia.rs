@@ -61,7 +61,7 @@ fn write_cluster(
         // Make Ganglia agree with the membership state, whatever the gossip period is.
         let age = match is_live(node) {
             true => age.min(TMAX),
-            false if node.is_retired() => continue,
+            false if node.is_off() => continue,
             false => age.max(4 * TMAX + 1),
         };
         write_host(xml, node, age, time)?;

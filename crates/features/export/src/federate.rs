@@ -5,7 +5,7 @@ use peermon_api::history::QUERY_TIMEOUT;
 use peermon_api::select::{Select, deserialize_selectors};
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_model::names::{INSTANCE, NAME_LABEL, UP};
-use peermon_model::{Escaping, LabelSet, MemberState, Selector, SeriesKey, Timestamp};
+use peermon_model::{Escaping, LabelSet, Selector, SeriesKey, Timestamp};
 use peermon_promql::{matches_series, series_labels};
 use peermon_runtime::{Context, NodeSelector, blocking, now};
 use serde::{Deserialize, Serialize};
@@ -92,9 +92,7 @@ fn add_lost_members(
     for node in NodeSelector::all().select(&cx.host.table()) {
         let labels = node.record.target_labels();
         let key = SeriesKey::new(node.record.name.as_str(), UP);
-        let is_lost = matches!(node.state, MemberState::Down | MemberState::Left)
-            && !node.is_retired()
-            && !node.awaited;
+        let is_lost = node.state.is_gone() && !node.awaited;
         let selects =
             |one: &Selector| matches_series(one, &key, &labels) && !host_targets.hides(one, &key);
         if is_lost && selectors.iter().any(selects) {

@@ -2,7 +2,7 @@
 
 use peermon_api::{Error, find_node};
 use peermon_collector::Root;
-use peermon_model::{MemberState, NodeId};
+use peermon_model::NodeId;
 use peermon_runtime::Context;
 use std::fs::File;
 use std::io::{self, Read};
@@ -56,7 +56,7 @@ impl Reader {
 pub(crate) fn find_live_node(cx: &Context, name: &str) -> Result<NodeId, Error> {
     let table = cx.host.table();
     let node = find_node(&table, name)?;
-    if matches!(node.state, MemberState::Down | MemberState::Left) {
+    if node.state.is_gone() {
         return Err(Error::Unavailable(format!(
             "the state of {} is {}; check its daemon",
             node.record.name, node.state

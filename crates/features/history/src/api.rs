@@ -143,8 +143,12 @@ pub struct NodeUtilisation {
     pub node: String,
     /// The part of the period since the node's history began, in seconds.
     pub observed_seconds: f64,
-    /// The share of that time in which its daemon was running.
-    pub availability: f64,
+    /// The part of that time in which its daemon is known to have run, in seconds.
+    pub running_seconds: f64,
+    /// The part for which no running node has its history, in seconds. The other figures leave it out.
+    pub unknown_seconds: f64,
+    /// The share of the observed time in which its daemon was running, or null if more than 1% is unknown.
+    pub availability: Option<f64>,
     /// Mean CPU utilisation.
     pub cpu_mean: Option<f64>,
     /// Peak CPU utilisation.
@@ -207,6 +211,9 @@ pub struct Explanation {
     pub summary: Vec<String>,
     /// The period without data that includes the requested time, if the node had stopped.
     pub outage: Option<Period>,
+    /// Whether no running node has its history for the examined time. It may then have stopped earlier.
+    #[serde(default)]
+    pub is_unknown: bool,
     /// The resources that have data. Saturated ones come first, starting with the likeliest cause.
     pub resources: Vec<ResourceReport>,
     /// Nearby events and alerts, oldest first.

@@ -15,6 +15,8 @@ mod recording;
 mod replication;
 mod store;
 
+pub use reading::scope::warnings;
+
 use config::Config;
 use peermon_model::names::{self, JOB, NAME_LABEL, NODE_JOB, PUSHED_BY};
 use peermon_model::{Extension, MatchOperator, Selector, Timestamp};
@@ -45,11 +47,12 @@ fn start(cx: &Context) {
     let held = Held::start(cx, &worker);
     import::register(cx, &config, &worker, &held);
     replication::export::register(cx, &worker);
-    analyses::register(reading::register(cx, &worker, &held));
+    let present_since = recorder::PresentSince::new(peermon_runtime::now().into());
+    analyses::register(reading::register(cx, &worker, &held, present_since.clone()));
 
     if config.enabled {
         renames::start(cx, &worker);
-        recorder::start(cx, &worker);
+        recorder::start(cx, &worker, present_since);
         recording::resumed::start(cx, &worker);
         replication::start(cx, &worker, &held, config.replicate);
     }

@@ -8,9 +8,11 @@ use crate::api::{JobList, ListJobs};
 use crate::record::Record;
 use crate::report::{live_nodes, node_name};
 use futures_util::{StreamExt, stream};
+use peermon_api::history::StoredEventsQuery;
 use peermon_api::history::{JOB_EVENTS, ScanEvents, UnansweredNode};
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_job::{JobOrder, Ledger, Ranking};
+use peermon_model::NodeEntry;
 use peermon_model::Principal;
 use peermon_model::{NodeId, Snapshot, Timestamp};
 use peermon_runtime::requester;
@@ -104,6 +106,32 @@ async fn serve(jobs: Jobs, caller: Caller, query: ListJobs) -> Result<JobList, E
         let (exact, failed) = cluster.rank(&request).await?;
         ranking.jobs = exact.jobs;
         unanswered.extend(failed);
+    }
+    if table.nodes.iter().any(NodeEntry::is_off) {
+        // Jobs are stored as events, and history knows whether the copies of a node that is off have all of those.
+        let events = StoredEventsQuery {
+            nodes: query.nodes,
+            from: Some(request.from),
+            to: request.to,
+            kind: "member.off".into(),
+            limit: Some(1),
+            ..StoredEventsQuery::default()
+        };
+        let partial = jobs.cx.call_as(caller, &events).await?.unanswered;
+        for name in table
+            .nodes
+            .iter()
+            .filter(|node| node.is_off() && !node.hidden)
+            .map(|node| node.record.name.as_str())
+        {
+            unanswered.remove(name);
+            unanswered.extend(
+                partial
+                    .iter()
+                    .find(|one| one.node == name)
+                    .map(|one| (name.into(), one.clone())),
+            );
+        }
     }
     ranking.cut(query.order, limit as usize);
     Ok(JobList {
@@ -200,6 +228,7 @@ fn unanswered_node(node: &str, error: String, holder: Option<String>) -> Unanswe
         node: node.into(),
         error,
         covered_by: holder.into_iter().collect(),
+        unknown: Vec::new(),
     }
 }
 

@@ -239,6 +239,7 @@ impl Found {
                     node,
                     error: error.to_string(),
                     covered_by: Vec::new(),
+                    unknown: Vec::new(),
                 }),
             }
         }

@@ -326,7 +326,7 @@ fn assigned_peers(table: &Snapshot, schedules: &BTreeMap<String, MeshSchedule>) 
             continue;
         };
         let mut members = selector.select(table);
-        members.retain(|node| node.state != peermon_model::MemberState::Left);
+        members.retain(|node| node.state != peermon_model::MemberState::Left && !node.is_off());
         if schedule.zones {
             members = one_per_zone(table, name, &members);
         }

@@ -9,7 +9,7 @@ use crate::job::placement::{self, Cluster, Hosts, Placement};
 use crate::manager::{Manager, WithTargets};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use peermon_api::{Call, Error, Route};
-use peermon_model::{MemberState, NodeId, Snapshot, rendezvous};
+use peermon_model::{MemberState, NodeId, Snapshot, duty};
 use peermon_runtime::{NodeSelector, blocking};
 use peermon_targets::Summary;
 use serde::{Deserialize, Serialize};
@@ -19,8 +19,9 @@ use std::time::Duration;
 
 /// The time between comparisons of the loads.
 const INTERVAL: Duration = Duration::from_secs(30);
-/// A node that has stopped is expected back for this long, and no other target moves meanwhile.
-const RETURN_WAIT: Duration = Duration::from_mins(10);
+/// The load from which a node that stays on leaves targets to ephemeral ones. With [`RATIO_MAX`], it is still below
+/// the series that a node takes by default.
+const CAPACITY: u64 = 100_000;
 /// A node may have this many times the load of another, because each move splits a target's history.
 const RATIO_MAX: f64 = 1.2;
 /// A smaller difference between two nodes is not worth a move.
@@ -98,7 +99,7 @@ async fn balance(manager: &Manager) -> Result<(), Error> {
     let old = manager.discovery.pins();
     let mut pins = Pins::clone(&old);
     pins.retain(|key, node| candidates.contains_key(key) && table.node(node).is_some());
-    let moves = blocking(move || choose_moves(units)).await?;
+    let moves = blocking(move || choose_moves(units, base_loads(&table))).await?;
     if !moves.is_empty() {
         tracing::info!(
             count = moves.len(),
@@ -114,12 +115,29 @@ async fn balance(manager: &Manager) -> Result<(), Error> {
 
 /// Returns whether this node ranks first in a majority in which no node is about to return.
 fn is_responsible(table: &Snapshot) -> bool {
-    let members = NodeSelector::all().select(table);
+    let members = NodeSelector::all()
+        .select(table)
+        .into_iter()
+        .filter(|node| !node.is_off());
     let (alive, others): (Vec<&_>, Vec<&_>) =
-        (members.into_iter()).partition(|node| node.state == MemberState::Alive);
+        members.partition(|node| node.state == MemberState::Alive);
+    let first = duty::assign(duty::Duty::Poll(PINS_KEY), 1, &alive, |node| {
+        duty::Candidate::of(node)
+    });
     alive.len() > others.len().max(1)
-        && (others.iter()).all(|node| !node.awaited && node.in_state >= RETURN_WAIT)
-        && rendezvous::is_first(PINS_KEY, table.me, alive.iter().map(|node| &node.record.id))
+        && !others.into_iter().any(duty::is_expected)
+        && first[0].record.id == table.me
+}
+
+/// Returns the load that each node counts as having besides its targets, which makes those that stay on fill first.
+fn base_loads(table: &Snapshot) -> BTreeMap<NodeId, u64> {
+    let live = table.nodes.iter().filter(|node| node.state.is_live());
+    let (ephemeral, others): (Vec<&_>, Vec<&_>) = live.partition(|node| node.record.is_ephemeral());
+    let load = if others.is_empty() { 0 } else { CAPACITY };
+    ephemeral
+        .iter()
+        .map(|node| (node.record.id, load))
+        .collect()
 }
 
 fn find_candidates(jobs: &[WithTargets], cluster: &Cluster) -> Candidates {
@@ -188,8 +206,7 @@ async fn find_units(
 /// Moves units, the largest first, from nodes with too much load to the candidate with the least.
 ///
 /// Each move lowers the higher of the two loads, so repeated calls come to an end.
-fn choose_moves(mut units: Vec<Unit>) -> Pins {
-    let mut loads = BTreeMap::<NodeId, u64>::new();
+fn choose_moves(mut units: Vec<Unit>, mut loads: BTreeMap<NodeId, u64>) -> Pins {
     for unit in &units {
         *loads.entry(unit.poller).or_default() += unit.load;
     }
@@ -227,7 +244,7 @@ mod tests {
         for (number, load) in sizes.enumerate() {
             let key = format!("host{number}:9100");
             units.push(Unit {
-                poller: rendezvous::rank(&key, candidates.iter().copied())[0],
+                poller: peermon_model::rendezvous::rank(&key, candidates.iter().copied())[0],
                 candidates: Arc::clone(&candidates),
                 key,
                 load,
@@ -237,7 +254,7 @@ mod tests {
         let before = imbalance(&units);
         let mut count = 0;
         loop {
-            let moves = choose_moves(units.clone());
+            let moves = choose_moves(units.clone(), BTreeMap::new());
             if moves.is_empty() {
                 return (before, imbalance(&units), count);
             }
@@ -262,6 +279,23 @@ mod tests {
         let (before, after, moves) = balanced(sizes);
         assert!(before > 1.3 && after <= RATIO_MAX, "{before} {after}");
         assert!(moves < 30, "{moves}");
+    }
+
+    #[test]
+    fn workstation_gets_targets_only_from_a_full_server() {
+        let [server, workstation] = [1, 2].map(|number| NodeId([number; 32]));
+        for (targets, moves) in [(10, 0), (15, 2)] {
+            let units = (0..targets).map(|number| Unit {
+                key: format!("host{number}"),
+                load: 10_000,
+                poller: server,
+                candidates: [server, workstation].into(),
+            });
+            assert_eq!(
+                choose_moves(units.collect(), [(workstation, CAPACITY)].into()).len(),
+                moves
+            );
+        }
     }
 
     #[test]

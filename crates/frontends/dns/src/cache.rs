@@ -65,7 +65,7 @@ impl Entry {
 
     /// Returns whether the node's addresses may appear in responses.
     pub(crate) fn is_up(&self) -> bool {
-        !matches!(self.state, State::Down | State::Left)
+        !self.state.is_gone()
     }
 }
 

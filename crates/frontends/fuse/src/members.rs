@@ -60,6 +60,7 @@ impl Members {
         let problem = match self.states.lock().get(node) {
             Some(State::Alive | State::Suspect) => return Ok(()),
             Some(State::Down) => "is down",
+            Some(State::Off) => "is off",
             Some(State::Stale) => "is in an unreachable zone",
             Some(State::Left) | None => "has left the cluster",
         };

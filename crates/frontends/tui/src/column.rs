@@ -492,7 +492,7 @@ pub(crate) fn sort(order: &mut [usize], nodes: &[Node], by: ColumnIndex, reverse
 /// Ranks a node's state. Higher values need attention more urgently.
 fn severity(n: &Node) -> u8 {
     match n.view.state {
-        State::Left => 0,
+        State::Left | State::Off => 0,
         State::Alive => 1,
         State::Stale => 2,
         State::Suspect => 3,

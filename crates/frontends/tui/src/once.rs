@@ -54,6 +54,8 @@ pub struct ReportTotals {
     pub down: usize,
     /// Nodes that left the cluster.
     pub left: usize,
+    /// Ephemeral nodes that are off.
+    pub off: usize,
     /// Hardware threads.
     pub threads: f64,
     /// CPU utilisation, from 0 to 1.
@@ -146,6 +148,7 @@ pub fn report(service: &dyn Api, options: &Options) -> Result<Report, ReportErro
             stale: t.stale,
             down: t.down,
             left: t.left,
+            off: t.off,
             threads: t.threads,
             cpu_busy: t.cpu(),
             mem_total: t.mem_total,

@@ -227,6 +227,7 @@ pub(crate) struct Totals {
     pub(crate) stale: usize,
     pub(crate) down: usize,
     pub(crate) left: usize,
+    pub(crate) off: usize,
     pub(crate) threads: f64,
     /// Threads of the nodes that report CPU utilisation.
     pub(crate) measured_threads: f64,
@@ -291,6 +292,7 @@ impl Totals {
             State::Stale => self.stale += 1,
             State::Down => self.down += 1,
             State::Left => self.left += 1,
+            State::Off => self.off += 1,
         }
         if !n.view.state.is_live() {
             return;
@@ -319,7 +321,7 @@ impl Totals {
 
     /// Returns the number of nodes in any state.
     pub(crate) fn nodes(&self) -> usize {
-        self.up + self.suspect + self.stale + self.down + self.left
+        self.up + self.suspect + self.stale + self.down + self.left + self.off
     }
 
     /// Returns CPU utilisation, from 0 to 1.

@@ -221,7 +221,7 @@ impl Palette {
             State::Alive => Role::Good,
             State::Suspect | State::Stale => Role::Warn,
             State::Down => Role::Bad,
-            State::Left => Role::Dim,
+            State::Left | State::Off => Role::Dim,
         })
     }
 

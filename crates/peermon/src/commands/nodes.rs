@@ -62,7 +62,7 @@ struct ListArgs {
     /// Filter by state; down and left imply --all
     #[arg(long, value_enum, value_name = "STATE")]
     state: Option<StateFilter>,
-    /// Include nodes that were replaced, and ephemeral ones that are long gone
+    /// Include nodes that were replaced by a new installation
     #[arg(long, short)]
     all: bool,
     /// Filter by group: up, down, idle, gpufree, or a label as KEY or KEY=VALUE
@@ -105,6 +105,7 @@ enum StateFilter {
     Stale,
     Down,
     Left,
+    Off,
 }
 
 #[derive(serde::Serialize)]
@@ -135,6 +136,7 @@ fn list(args: &ListArgs, service: &dyn Api, output: &mut Output<'_>) -> Result<(
         StateFilter::Stale => State::Stale,
         StateFilter::Down => State::Down,
         StateFilter::Left => State::Left,
+        StateFilter::Off => State::Off,
     });
     let mut conditions = args.conditions.clone();
     if let Some(name) = &args.group {
@@ -365,14 +367,7 @@ fn duplicate_names(nodes: &[NodeView]) -> BTreeSet<&str> {
 
 fn summary(nodes: &[NodeView]) -> String {
     let count = |s| nodes.iter().filter(|n| n.state == s).count();
-    let states = [
-        State::Alive,
-        State::Suspect,
-        State::Stale,
-        State::Down,
-        State::Left,
-    ];
-    let parts: Vec<_> = states
+    let parts: Vec<_> = State::ALL
         .into_iter()
         .filter(|s| count(*s) > 0)
         .map(|s| format!("{} {}", count(s), s.name()))
@@ -392,7 +387,7 @@ pub(crate) fn state_style(state: State) -> Style {
         State::Suspect => Style::new().yellow(),
         State::Down => Style::new().red(),
         State::Stale => Style::new().yellow().dimmed(),
-        State::Left => Style::new().dimmed(),
+        State::Left | State::Off => Style::new().dimmed(),
     }
 }
 

@@ -77,6 +77,9 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
             format_time(report.to)
         ))?;
         node_table(&report.nodes).print(output.out, output.screen)?;
+        if report.nodes.iter().any(|node| node.availability.is_none()) {
+            output.hint("note: where AVAILABLE is unknown, no running node has all of the history, and the other figures cover only a part")?;
+        }
         if !report.users.is_empty() {
             output.line("")?;
             user_table(&report.users).print(output.out, output.screen)?;
@@ -146,7 +149,10 @@ fn node_table(nodes: &[NodeUtilisation]) -> Table {
         let mut cells = vec![
             Cell::new(&node.node),
             Cell::new(seconds(node.observed_seconds)),
-            Cell::new(format!("{:.2} %", node.availability * 100.0)),
+            Cell::new(
+                node.availability
+                    .map_or("unknown".into(), |share| format!("{:.2} %", share * 100.0)),
+            ),
         ];
         let ratios = [
             node.cpu_mean,

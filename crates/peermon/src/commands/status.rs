@@ -123,6 +123,9 @@ fn print_overview(
     for (component, problem) in &status.problems {
         output.entry("problem", &format!("{component}: {problem}"))?;
     }
+    for note in &status.notes {
+        output.entry("note", note)?;
+    }
     for (collector, count) in &status.omitted {
         let text = format!("{collector}: {count} beyond the limit, not reported individually");
         output.entry("omitted", &text)?;
@@ -187,7 +190,7 @@ fn print_summary(status: &Status, output: &mut Output<'_>) -> Result<(), Failure
         }
     };
     // List states in lifecycle order.
-    let known = ["alive", "suspect", "stale", "down", "left"];
+    let known = peermon_api::State::ALL.map(peermon_api::State::name);
     let others = status
         .nodes
         .keys()
@@ -334,6 +337,9 @@ fn print_copies(status: &Status, output: &mut Output<'_>) -> Result<(), Failure>
         let name = &view.name;
         let text = match (view.is_running, view.incomplete.is_empty()) {
             (true, true) => format!("{name}: {}", describe_reach(view)),
+            (true, false) if !view.stand_ins.is_empty() => {
+                format!("{name}: {}, while a holder is away", describe_reach(view))
+            }
             (true, false) => format!("{name}: {}, still copying", describe_reach(view)),
             (false, _) => {
                 let id = view.id.get(..8).unwrap_or_default();
@@ -360,16 +366,22 @@ fn describe_reach(view: &CopiesView) -> String {
 }
 
 fn describe_holders(view: &CopiesView) -> String {
-    let (full, incomplete) = (&view.holders, &view.incomplete);
-    let count = format!("{} of {}", full.len(), full.len() + incomplete.len());
-    match (full.join(", "), incomplete.join(", ")) {
-        (full, incomplete) if full.is_empty() && incomplete.is_empty() => {
-            "none; no other node keeps history".into()
-        }
-        (full, incomplete) if incomplete.is_empty() => format!("{count}, on {full}"),
-        (full, incomplete) if full.is_empty() => format!("{count}; copying to {incomplete}"),
-        (full, incomplete) => format!("{count}, on {full}; copying to {incomplete}"),
+    let mut copying = view.incomplete.clone();
+    copying.retain(|name| !view.stand_ins.contains(name));
+    let groups = [
+        (", on", &view.holders),
+        ("; copying to", &copying),
+        ("; only recent data on", &view.stand_ins),
+    ];
+    let total: usize = groups.iter().map(|(_, names)| names.len()).sum();
+    if total == 0 {
+        return "none; no other node keeps history".into();
     }
+    let mut text = format!("{} of {total}", view.holders.len());
+    for (words, names) in groups.iter().filter(|(_, names)| !names.is_empty()) {
+        text += &format!("{words} {}", names.join(", "));
+    }
+    text
 }
 
 fn describe_tier(view: &RetentionView) -> String {

@@ -82,6 +82,17 @@ fn home_lab_is_watched() -> Result<()> {
 
 #[test]
 #[ignore = "release/recipes: slow"]
+fn teaching_lab_is_imaged_and_used() -> Result<()> {
+    follow(&Guide {
+        path: "recipes/teaching-lab",
+        nodes: &["server", "ws1", "ws2", "ws3"],
+        programs: &[("dig", "bind9-dnsutils"), ("mpirun.openmpi", "openmpi-bin")],
+        formats: &["deb"],
+    })
+}
+
+#[test]
+#[ignore = "release/recipes: slow"]
 fn postgresql_and_nginx_are_monitored() -> Result<()> {
     follow(&Guide {
         path: "recipes/postgresql-nginx",

@@ -80,7 +80,7 @@ impl World {
                 MemberState::Alive | MemberState::Stale => {}
                 MemberState::Suspect => n[0] += 1,
                 MemberState::Down => n[1] += 1,
-                MemberState::Left => n[2] += 1,
+                MemberState::Left | MemberState::Off => n[2] += 1,
             }
             n
         })

@@ -267,9 +267,9 @@ impl Site {
                 is_author_known: true,
                 now,
             };
-            while let Some((plan, shipment)) = store.ship(peer.id(), &link, true)? {
+            while let Some((plan, shipment)) = store.ship(peer.id(), &link)? {
                 link.handle_receipt(&plan, &self.store.receive(shipment, delivery)?);
-                if !link.has_work(true) {
+                if !link.has_work() {
                     break;
                 }
             }

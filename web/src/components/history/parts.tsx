@@ -84,11 +84,12 @@ export function Notices({ data, error }: { data: History | undefined; error: str
   const explained = data.unanswered.length <= EXPLAINED_MAX ? data.unanswered : [];
   return (
     <>
-      {explained.map(({ node, error, covered_by }) => (
+      {explained.map(({ node, error, covered_by, unknown }) => (
         <p key={node} class="warn history-notice">
           {node} did not answer (<Prose text={error} />
           ).
           {covered_by.length > 0 && ` Showing the copy on ${covered_by.join(", ")}.`}
+          {unknown && " No running node has all of its history for this period."}
         </p>
       ))}
       {explained.length === 0 && <Unanswered nodes={data.unanswered} />}

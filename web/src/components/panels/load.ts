@@ -176,7 +176,8 @@ async function load(panel: Panel, scope: Scope, period: Period, signal: AbortSig
 function warningsOf(results: Result[]): string[] {
   const unanswered = results.flatMap((result) => result.unanswered ?? []);
   // A query that matches nothing names no copy, even if there is one.
-  const copied = new Set(unanswered.filter((u) => u.covered_by.length).map(({ node }) => node));
+  const whole = unanswered.filter((u) => u.covered_by.length && !u.unknown);
+  const copied = new Set(whole.map(({ node }) => node));
   const ofNodes = unanswered.map(({ node, error }) => {
     const effect = copied.has(node) ? "Showing a copy of its history" : "Series may be missing";
     return `${node} did not answer (${error}). ${effect}.`;
@@ -188,7 +189,7 @@ function warningsOf(results: Result[]): string[] {
     ...new Set([
       ...summary,
       ...ofNodes,
-      ...others.filter((text) => !names.has(text.split(" ")[0]!)),
+      ...others.filter((text) => !text.includes(" did not answer (")),
     ]),
   ];
 }

@@ -23,6 +23,7 @@ const KINDS = [
   { kind: "health.failing", label: "unhealthy", colour: "--warm" },
   { kind: "member.restarted", label: "restart", colour: "--muted" },
   { kind: "member.left", label: "left", colour: "--muted" },
+  { kind: "member.off", label: "off", colour: "--muted" },
   { kind: "member.alive", label: "up", colour: "--muted" },
   { kind: "alert.resolved", label: "resolved", colour: "--muted" },
 ];

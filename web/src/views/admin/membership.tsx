@@ -43,7 +43,7 @@ export function Members() {
                 question={`Exclude ${member.name} from the cluster? This cannot be undone.`}
                 run={() => revoke(member.id)}
               />
-              {(member.state === "down" || member.state === "left") && (
+              {["down", "left", "off"].includes(member.state ?? "") && (
                 <Action
                   list={list}
                   label="Forget"

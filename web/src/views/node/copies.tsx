@@ -24,6 +24,8 @@ export function HistoryCopies({ node }: { node: Node }) {
 
 function Copies({ log, isFormer }: { log: CopiesView; isFormer: boolean }) {
   const wanted = log.holders.length + log.incomplete.length;
+  const standIns = log.stand_ins ?? [];
+  const copying = log.incomplete.filter((name) => !standIns.includes(name));
   return (
     <p>
       {isFormer && <b>Former installation {log.id.slice(0, 8)}: </b>}
@@ -36,7 +38,8 @@ function Copies({ log, isFormer }: { log: CopiesView; isFormer: boolean }) {
         <span class={log.incomplete.length > 0 ? "warn" : "dim"}>
           {log.holders.length} of {wanted} copies
           {log.holders.length > 0 && `, on ${log.holders.join(", ")}`}
-          {log.incomplete.length > 0 && `; copying to ${log.incomplete.join(", ")}`}
+          {copying.length > 0 && `; copying to ${copying.join(", ")}`}
+          {standIns.length > 0 && `; only recent data on ${standIns.join(", ")}`}
         </span>
       )}
     </p>

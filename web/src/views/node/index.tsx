@@ -84,8 +84,8 @@ export function NodePage() {
     return (
       <Empty title="Node not found">
         <p>
-          No node has the name or ID prefix <code>{nameOrId.slice(0, 80)}</code>. Ephemeral nodes
-          that are long gone are hidden; <code>peermon nodes --all</code> lists them.
+          No node has the name or ID prefix <code>{nameOrId.slice(0, 80)}</code>. It may have been
+          removed from the cluster.
         </p>
         <a href="#/nodes">Show all nodes</a>
       </Empty>

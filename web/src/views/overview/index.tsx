@@ -187,7 +187,7 @@ function Cards() {
         }
       >
         <p class="dim">
-          {(["suspect", "stale", "down", "left"] as const)
+          {(["suspect", "stale", "down", "left", "off"] as const)
             .filter((s) => t.states[s] > 0)
             .map((s) => `${t.states[s]} ${s}`)
             .join(", ") || "all up"}

@@ -21,7 +21,7 @@ const SPONSORS_MAX: usize = 16;
 const PARTS_MAX: usize = 64;
 const PAGES_MAX: usize = 32_768;
 /// The pages that can be partly received. A further one replaces the one that has waited longest.
-const UPLOADS_MAX: usize = 8;
+const UPLOADS_MAX: usize = peermon_log::LOGS_PER_HOLDER;
 /// A page may take this fraction of the store.
 const PAGE_DIVISOR: u64 = 4;
 
@@ -70,10 +70,10 @@ pub(super) fn ship(
     author: NodeId,
     log: &StoredLog,
     link: &Link,
-    allows_backlog: bool,
+
     generation: u64,
 ) -> Result<(Plan, Shipment)> {
-    let plan = link.plan(&log.pages, allows_backlog);
+    let plan = link.plan(&log.pages);
     let page = |id: PageId| log.pages.get(id).expect("a plan has only pages of its log");
 
     let mut pieces = Vec::new();

@@ -1,7 +1,9 @@
 //! The logs of a store, and the files of their pages.
 
 use crate::error::Result;
+use crate::head::{HOST, MAIN};
 use crate::page::{Appender, Author, Files, Page, Unreadable};
+use peermon_log::Coverage;
 use peermon_log::{Level, Log, PageId, PageInfo};
 use peermon_model::NodeId;
 use std::collections::BTreeMap;
@@ -52,6 +54,21 @@ impl StoredLog {
     pub(super) fn memory_bytes(&self) -> usize {
         let small = self.pages.at_levels(Level::Live..=Level::Saved);
         small.map(Page::memory_bytes).sum()
+    }
+
+    /// A full store deletes the bulk of the host's series first, so the copy counts from where those begin.
+    pub(super) fn coverage(&self) -> Coverage {
+        let pages = |part| {
+            self.pages
+                .pages()
+                .map(Page::info)
+                .filter(move |info| info.part == part)
+        };
+        let start = pages(HOST)
+            .min_by_key(|info| info.first)
+            .filter(|info| info.level > Level::Recent);
+        let start = start.map_or(0, |info| info.follows);
+        Coverage::of(pages(MAIN).filter(|info| info.last > start))
     }
 
     pub(super) fn summary(&self, author: NodeId) -> LogSummary {

@@ -26,6 +26,7 @@ use logs::{Logs, StoredLog};
 use maintenance::Maintenance;
 use peermon_api::archive::ReadLog;
 use peermon_api::{JournalEvent, RetentionView};
+use peermon_log::Coverage;
 use peermon_log::{Epoch, ImportId, Level, Link, PageId, Plan, Receipt};
 use peermon_model::{NodeId, Point, Series, Timestamp};
 use peermon_platform::clock::instant;
@@ -68,7 +69,7 @@ impl Store {
         let own = &logs.own().pages;
         let epoch = Epoch::after(own.last_number(), now, random as u32);
         Ok(Store {
-            recorder: Recorder::new(epoch, &author.name),
+            recorder: Recorder::new(epoch, &author.name, own),
             maintenance: Maintenance::new(&logs, limits, now),
             uploads: Uploads::default(),
             cache: Cache::new(),
@@ -320,6 +321,15 @@ impl Store {
         summaries
     }
 
+    /// Returns the times that the copies of the nodes with this name cover.
+    pub fn coverage(&self, name: &str) -> Coverage {
+        let mut coverage = Coverage::default();
+        for log in self.logs.all.values().filter(|log| log.name == name) {
+            coverage.merge(log.coverage());
+        }
+        coverage
+    }
+
     /// Returns the last page to arrive in each log.
     pub fn arrivals(&self) -> impl Iterator<Item = (NodeId, PageId)> {
         self.logs.arrivals()
@@ -373,16 +383,11 @@ impl Store {
     }
 
     /// Returns the next request of a link, or `None` if the store no longer has the log.
-    pub fn ship(
-        &self,
-        author: NodeId,
-        link: &Link,
-        allows_backlog: bool,
-    ) -> Result<Option<(Plan, Shipment)>> {
+    pub fn ship(&self, author: NodeId, link: &Link) -> Result<Option<(Plan, Shipment)>> {
         let Some(log) = self.logs.all.get(&author) else {
             return Ok(None);
         };
-        copies::ship(author, log, link, allows_backlog, self.generation()).map(Some)
+        copies::ship(author, log, link, self.generation()).map(Some)
     }
 
     /// Stores the pieces of a request, and says which of its offers are wanted.

@@ -1,6 +1,6 @@
 //! Numbers what the node records, and makes the smallest pages of it.
 
-use crate::head::{Head, Naming};
+use crate::head::{Head, MAIN, Naming};
 use crate::page::{Author, Page, PageWriter, Record};
 use crate::read::ProcessList;
 use parking_lot::Mutex;
@@ -38,6 +38,9 @@ pub(super) struct Recorder {
     /// The first number that is in no saved page, and the first that is in no page at all.
     unsaved: Number,
     unsent: Number,
+    /// The time of the last main sample before each of those, in Unix milliseconds.
+    saved_until: i64,
+    sent_until: i64,
     /// The end of each part's last saved page. The next one starts there, so that the numbers of
     /// a part stay one range even if it is often empty.
     part_ends: BTreeMap<String, Number>,
@@ -48,7 +51,9 @@ pub(super) struct Recorder {
 }
 
 impl Recorder {
-    pub(super) fn new(epoch: Epoch, name: &str) -> Recorder {
+    pub(super) fn new(epoch: Epoch, name: &str, own: &Log<Page>) -> Recorder {
+        let main = own.pages().map(Page::info).filter(|info| info.part == MAIN);
+        let until = main.map(|info| info.last).max().unwrap_or(0);
         let start = epoch.numbers().start;
         Recorder {
             naming: Naming {
@@ -65,6 +70,8 @@ impl Recorder {
             head_created: None,
             unsaved: start,
             unsent: start,
+            saved_until: until,
+            sent_until: until,
             part_ends: BTreeMap::new(),
             events: BTreeMap::new(),
             lists: Vec::new(),
@@ -185,6 +192,12 @@ impl Recorder {
             .into_iter()
             .filter_map(|w| w.finish_in_memory(author));
         let pages = Vec::from_iter(pages);
+        if let Some(main) = pages.iter().map(Page::info).find(|info| info.part == MAIN) {
+            self.sent_until = main.last;
+            if is_save {
+                self.saved_until = main.last;
+            }
+        }
         for page in pages
             .iter()
             .filter(|page| page.info().level == Level::Saved)
@@ -261,9 +274,9 @@ impl Recorder {
 
     fn describe(&self, part: &str, content: Content, level: Level, created: i64) -> PageInfo {
         let saved = self.part_ends.get(part).copied();
-        let start = match level {
-            Level::Live => self.unsent,
-            _ => saved.unwrap_or(self.epoch().start),
+        let (start, follows) = match level {
+            Level::Live => (self.unsent, self.sent_until),
+            _ => (saved.unwrap_or(self.epoch().start), self.saved_until),
         };
         PageInfo {
             part: part.into(),
@@ -275,6 +288,7 @@ impl Recorder {
             created,
             rows: 0,
             bytes: 0,
+            follows,
         }
     }
 }

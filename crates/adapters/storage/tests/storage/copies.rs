@@ -179,7 +179,7 @@ impl Node {
         };
         loop {
             let was_caught_up = link.is_caught_up();
-            let (plan, mut shipment) = self.store.ship(id(author), &link, true)?.expect("the log");
+            let (plan, mut shipment) = self.store.ship(id(author), &link)?.expect("the log");
             change(&mut shipment);
             bytes += shipment
                 .pieces

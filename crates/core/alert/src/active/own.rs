@@ -2,7 +2,7 @@
 
 use super::{ActiveRule, EVALUATION_BYTES_MAX, EVALUATION_SAMPLES_MAX, Effects, Round, target_of};
 use crate::live::LiveSeries;
-use crate::members::{MemberSeries, is_absent};
+use crate::members::MemberSeries;
 use crate::moment::Moment;
 use crate::observation::Observation;
 use crate::probes::{PROBE_LABEL, SharedFailures};
@@ -179,7 +179,7 @@ impl ActiveRule {
         }
 
         let by_name = moment.members_by_name();
-        let is_lost = |name: &str| by_name.get(name).is_some_and(|node| is_absent(node));
+        let is_lost = |name: &str| by_name.get(name).is_some_and(|node| !node.state.is_live());
         let mut nodes: Vec<_> = by_name.values().copied().collect();
         if self.is_table_part && !is_active {
             nodes.retain(|node| is_lost(node.record.name.as_str()));

@@ -30,8 +30,6 @@ const TABLE_LAG: Duration = Duration::from_secs(3);
 const SETTINGS_LAG: Duration = Duration::from_secs(45);
 /// How long a minority waits before it closes an alert that counts members.
 const MINORITY_WAIT: Duration = Duration::from_mins(15);
-/// How long the alerts of an ephemeral node outlast its entry in the table.
-const EPHEMERAL_WAIT: Duration = Duration::from_mins(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Closer {
@@ -136,16 +134,11 @@ impl Closer {
         let is_rule_removed = !evidence.has_rule(episode)
             && (self.removed_rules.contains(&episode.alert.name)
                 || now - absence.since >= SETTINGS_LAG);
-        let unlisted_max = if episode.is_ephemeral {
-            EPHEMERAL_WAIT
-        } else {
-            RETENTION
-        };
         if is_rule_removed {
             return Some((view.moment.wall, Some(Cause::RuleRemoved)));
         } else if absence
             .unlisted_since
-            .is_some_and(|since| now - since >= unlisted_max)
+            .is_some_and(|since| now - since >= RETENTION)
         {
             return Some((view.moment.wall, Some(Cause::NodeUnlisted)));
         }
@@ -307,7 +300,7 @@ impl Evidence<'_, '_> {
             MemberState::Alive => node.in_state >= TABLE_LAG,
             MemberState::Left => incarnation >= subject.incarnation,
             MemberState::Suspect => false,
-            MemberState::Down | MemberState::Stale => {
+            MemberState::Down | MemberState::Stale | MemberState::Off => {
                 subject.incarnation != 0 && incarnation > subject.incarnation
             }
         };

@@ -152,6 +152,7 @@ fn absence(view: &View<'_>, episode: &Episode) -> Option<String> {
     }
     let reason = match view.node(origin).map(|node| node.state) {
         Some(MemberState::Left) => "node is stopped",
+        Some(MemberState::Off) => "node is off",
         Some(_) => "node is down",
         None => "node is not listed",
     };
@@ -168,5 +169,5 @@ fn has_unknown_alerts(delivery: &Delivery, view: &View<'_>, node: &NodeEntry) ->
         let holder_of_name = view.member_named(node.record.name.as_str());
         delivery.log.knows_of(id) || holder_of_name.is_some_and(|other| other.record.id != id)
     };
-    has_alerts && !is_known
+    has_alerts && !is_known && !node.is_off()
 }

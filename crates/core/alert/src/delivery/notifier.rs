@@ -16,7 +16,7 @@ use crate::attempt::{AttemptId, SendOutcome};
 use crate::episode::Kind;
 use crate::log::{Certainty, Entry, Log};
 use crate::messages::{ClaimAlerts, ClaimReply, Claimed, Intent};
-use crate::moment::rank;
+
 use crate::protocol::{DropReason, Note, Output};
 use crate::routing::{Inhibitions, receiver_of};
 use peermon_model::{Instant, NodeId};
@@ -254,7 +254,7 @@ impl Notifier {
             .iter()
             .map(|c| c.alert.as_str())
             .collect();
-        let is_peer_ranked_first = rank([me, peer])[0] == peer;
+        let is_peer_ranked_first = peermon_model::rendezvous::rank("alerts", [me, peer])[0] == peer;
         let mut refused = BTreeSet::new();
         for attempt in self.attempts.values_mut() {
             let is_peer_first = (claim.waited, is_peer_ranked_first) > (attempt.waited(), false);

@@ -405,7 +405,7 @@ impl Opener {
             rule: String::new(),
             kind: Kind::Own,
             subject: None,
-            is_ephemeral: false,
+
             fired: view.moment.wall,
             is_observed: true,
             witnesses: Vec::new(),
@@ -586,7 +586,6 @@ impl Candidate<'_> {
 
     /// Sets what tells other nodes how to follow the episode.
     fn describe(&self, view: &View<'_>, episode: &mut Episode) {
-        let me = view.node(view.me());
         let can_move = self.firing.can_move;
         episode.rule = self
             .rule
@@ -602,12 +601,6 @@ impl Candidate<'_> {
         };
         let subject = self.firing.member.and_then(|id| view.node(id));
         episode.subject = subject.map(Sighting::of);
-        let depends_on = if episode.kind == Kind::Own {
-            me
-        } else {
-            subject
-        };
-        episode.is_ephemeral = depends_on.is_some_and(|node| node.record.is_ephemeral());
     }
 
     /// Returns whether the alert would also fire if this node were merely cut off.
@@ -630,7 +623,6 @@ impl Candidate<'_> {
 fn has_lost_sight(view: &View<'_>, episode: &Episode) -> bool {
     episode.kind == Kind::Member
         && episode.subject.is_some()
-        && !episode.is_ephemeral
         && view.member_named(&episode.alert.node).is_none()
 }
 

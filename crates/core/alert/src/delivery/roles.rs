@@ -1,6 +1,6 @@
 //! Which nodes send to each receiver, and which keep the episodes of all nodes.
 
-use crate::moment::{Moment, is_live, rank};
+use crate::moment::Moment;
 use peermon_model::{Instant, NodeEntry, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -64,9 +64,11 @@ impl Roles {
         moment: &Moment<'_>,
         eligible: BTreeMap<String, Vec<&NodeEntry>>,
     ) {
-        let keepers = choose(moment.members());
+        let keepers = moment.assign(SENDERS, moment.members());
         let senders = eligible.into_iter();
-        let senders: BTreeMap<_, _> = senders.map(|(name, nodes)| (name, choose(nodes))).collect();
+        let senders: BTreeMap<_, _> = senders
+            .map(|(name, nodes)| (name, moment.assign(SENDERS, nodes)))
+            .collect();
         if senders == self.senders && keepers == self.keepers {
             return;
         }
@@ -158,12 +160,4 @@ impl Roles {
             .filter(|(_, nodes)| nodes.contains(&node));
         senders.map(|(receiver, _)| receiver.clone()).collect()
     }
-}
-
-fn choose<'a>(nodes: impl IntoIterator<Item = &'a NodeEntry>) -> Vec<NodeId> {
-    let nodes = nodes.into_iter();
-    let live = nodes.filter(|node| is_live(node) && !node.record.listen_only);
-    let mut chosen = rank(live.map(|node| node.record.id));
-    chosen.truncate(SENDERS);
-    chosen
 }

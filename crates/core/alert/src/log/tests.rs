@@ -28,7 +28,7 @@ pub(crate) fn episode(origin: u8, number: u32) -> Episode {
         rule: String::new(),
         kind: Kind::Own,
         subject: None,
-        is_ephemeral: false,
+
         fired: NOW,
         is_observed: true,
         witnesses: Vec::new(),

@@ -4,7 +4,7 @@
 use crate::api::StoredMetricsQuery;
 use crate::reading::choice::NodeLabels;
 use crate::reading::probes::{PROBE_TIMEOUT, Probes};
-use crate::reading::scope::{Scope, duration, time_range, warning};
+use crate::reading::scope::{Scope, duration, time_range, warnings};
 use crate::reading::select::{POINT_BYTES, select};
 use crate::reading::window::Window;
 use crate::reading::{Queries, promql};
@@ -313,7 +313,7 @@ fn add_evaluation(
     }
     response.series.append(&mut added);
 
-    let repeated: Vec<_> = evaluation.unanswered.iter().map(warning).collect();
+    let repeated = warnings(&evaluation.unanswered);
     for warning in evaluation.warnings {
         if !repeated.contains(&warning) && !response.warnings.contains(&warning) {
             response.warnings.push(warning);

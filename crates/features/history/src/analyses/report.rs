@@ -16,9 +16,12 @@ use peermon_runtime::now;
 use peermon_timeseries::Bucket;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::time::Duration;
 
 /// Seconds by which the newest heartbeat of a running node can lag.
 const HEARTBEAT_LAG: i64 = 5;
+/// The share of the time that can be unknown without making an availability misleading.
+const UNKNOWN_MAX: f64 = 0.01;
 
 pub(super) async fn serve(
     queries: Queries,
@@ -73,13 +76,20 @@ pub(super) async fn serve(
     let names: BTreeSet<_> = keys
         .filter(|key| key.metric == HEARTBEAT.name)
         .map(|key| &key.target)
+        .chain(
+            during
+                .unanswered
+                .iter()
+                .filter(|entry| !entry.unknown.is_empty())
+                .map(|entry| &entry.node),
+        )
         .collect();
     let nodes = names.into_iter().map(|name| {
         utilisation(
             &during,
             name,
             &range,
-            summary(&before, name, &HEARTBEAT.name).is_some(),
+            summary(&before, name, &HEARTBEAT.name).is_some() || !before.unknown(name).is_empty(),
         )
     });
     Ok(UsageReport {
@@ -123,13 +133,26 @@ fn utilisation(found: &Selected, node: &str, range: &Range<i64>, existed: bool) 
         }
     }
 
+    let periods = found
+        .unknown(node)
+        .iter()
+        .map(|[start, end]| end.since(*start));
+    let unknown = periods
+        .sum::<Duration>()
+        .as_secs_f64()
+        .min(end - start - running)
+        .max(0.0);
+
     let cpu = summary(found, node, "cpu.busy");
     let total = summary(found, node, MEMORY_TOTAL).map(|total| total.mean().max(1.0));
     let memory = summary(found, node, "mem.available").zip(total);
     NodeUtilisation {
         node: node.into(),
         observed_seconds: end - start,
-        availability: (running / (end - start)).min(1.0),
+        running_seconds: running,
+        unknown_seconds: unknown,
+        availability: (unknown <= UNKNOWN_MAX * (end - start))
+            .then(|| (running / (end - start)).min(1.0)),
         cpu_mean: cpu.map(|cpu| cpu.mean()),
         cpu_max: cpu.map(|cpu| cpu.max),
         memory_mean: memory.map(|(available, total)| 1.0 - available.mean() / total),

@@ -1,23 +1,28 @@
 //! Gives each instance of a query exactly one evaluator, and combines the results.
 
+use super::absence::Absences;
 use super::archive;
 use super::budget::{api_error, before};
 use super::choice::{Choice, NodeLabels};
+use super::copies::PROBE_TIMEOUT;
 use super::need::{self, Latest, Need};
 use super::outcome::{Combination, Origin};
+use super::probes::Probes;
 use super::scope::{Scope, unanswered};
 use super::series::HOUR;
 use super::task::{Assignment, Holder, Task, Work};
 use super::window::SECONDS_MAX;
 use crate::replication::ring;
 use peermon_api::Error;
-use peermon_api::history::HistorySource;
+use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_model::{MemberState, NodeId, Snapshot, Timestamp};
 use peermon_promql as promql;
 use peermon_runtime::is_live;
 use peermon_storage::{RangeQuery, SeriesFilter};
 use peermon_targets::Holdings;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -47,7 +52,7 @@ pub(super) async fn distribute(
         with_series: BTreeSet::new(),
         failed: BTreeMap::new(),
         done: BTreeSet::new(),
-        task,
+        task: task.clone(),
         scope,
         needs,
         deadline,
@@ -62,6 +67,7 @@ pub(super) async fn distribute(
         let surveyed = distribution.survey_replicas(&BTreeSet::new()).await?;
         distribution.evaluate_at_holders().await?;
         distribution.survey_replicas(&surveyed).await?;
+        distribution.find_absences().await;
     }
     if distribution
         .needs
@@ -110,7 +116,7 @@ enum Share {
 
 /// The state of one query on the asking node.
 struct Distribution<'a> {
-    task: &'a Task,
+    task: Task,
     scope: &'a Scope,
     needs: Vec<Need>,
     deadline: Instant,
@@ -194,6 +200,56 @@ impl Distribution<'_> {
         self.evaluate(assignments).await
     }
 
+    /// Finds out what is known about the missing nodes. Reading their copies then does not wait for the same holders.
+    async fn find_absences(&mut self) {
+        let missing = self.missing();
+        if missing.is_empty() {
+            return;
+        }
+        let mut scope = self.scope.clone();
+        self.task.probes = Some(
+            scope
+                .probes
+                .get_or_insert(Probes::new(PROBE_TIMEOUT))
+                .clone(),
+        );
+        let start = missing
+            .iter()
+            .map(|entry| self.times_of(&entry.node).start)
+            .min()
+            .unwrap_or(0);
+        let others = missing
+            .iter()
+            .flat_map(|entry| self.holders_of(&entry.node))
+            .map(|holder| holder.node)
+            .collect();
+        self.task.absences = Arc::new(Absences::find(&scope, &missing, start, others).await);
+    }
+
+    /// Returns the times at which the log of a member that is not running matters. Its own series end with it, but the
+    /// last samples of its targets remain their values.
+    fn times_of(&self, name: &str) -> Range<promql::Millis> {
+        let mut nodes = self
+            .scope
+            .table
+            .nodes
+            .iter()
+            .filter(|node| node.record.name.as_str() == name);
+        let is_poller = nodes.any(|node| !Holdings::since(node, peermon_runtime::now()).is_empty());
+        let starts = self.needs.iter().map(|need| {
+            if is_poller {
+                *need.times.start()
+            } else {
+                need.first
+            }
+        });
+        let ends = self
+            .needs
+            .iter()
+            .map(|need| need.times.end().saturating_add(1));
+        starts.min().unwrap_or(0)..ends.max().unwrap_or(0)
+    }
+
     /// Guesses how much of the query's samples of an instance a node has.
     fn share_of(&self, node: NodeId, instance: &str) -> Share {
         let Some(holdings) = self.scope.table.node(&node).and_then(Holdings::of) else {
@@ -245,7 +301,14 @@ impl Distribution<'_> {
         let table = &self.scope.table;
         let mut nodes = BTreeSet::new();
         if self.task.source != HistorySource::Archive {
-            nodes.extend(ring::holders(table, instances));
+            let mut recorded = instances.to_vec();
+            recorded.retain(|name| {
+                !self
+                    .task
+                    .absences
+                    .is_off_since(name, self.times_of(name).start)
+            });
+            nodes.extend(ring::holders(table, &recorded));
             let known = instances.iter().flat_map(|name| self.holders_of(name));
             nodes.extend(known.map(|holder| holder.node));
             nodes.retain(|node| !self.failed.contains_key(node));
@@ -385,8 +448,8 @@ impl Distribution<'_> {
         working.copied().collect()
     }
 
-    /// Completes the list of the nodes that did not answer.
-    fn finish(mut self) -> Combination {
+    /// Lists the nodes that the query needs, and that are not running or have failed.
+    fn missing(&self) -> Vec<UnansweredNode> {
         let mut missing = Vec::new();
         if self.task.source != HistorySource::Archive {
             missing.clone_from(&self.choice.down);
@@ -404,6 +467,17 @@ impl Distribution<'_> {
             }
         }
 
+        missing
+    }
+
+    /// Completes the list of the nodes that did not answer.
+    fn finish(mut self) -> Combination {
+        let mut missing = self.missing();
+        missing.retain_mut(|entry| {
+            let times = self.times_of(&entry.node);
+            self.task.absences.explain(entry, &times)
+        });
+
         // A name that only a matcher has is not a mistake if it has no series.
         let report = &mut self.total.report;
         for name in &self.scope.unknown {
@@ -418,6 +492,10 @@ impl Distribution<'_> {
         }
         for entry in &mut report.unanswered {
             let holders = report.covered.remove(&entry.node).unwrap_or_default();
+            // The external store does not say what it lacks.
+            if holders.contains(archive::NAME) {
+                entry.unknown.clear();
+            }
             entry.covered_by = holders.into_iter().collect();
         }
         self.total

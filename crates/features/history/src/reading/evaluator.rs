@@ -1,6 +1,7 @@
 //! What all reads on one node share.
 
 use crate::recording::holdings::Held;
+use crate::recording::recorder::PresentSince;
 use crate::recording::renames::first_heartbeat;
 use crate::store::worker::Worker;
 use parking_lot::Mutex;
@@ -32,6 +33,7 @@ pub(super) struct Evaluator {
     pub(super) cx: Context,
     pub(super) worker: Worker,
     pub(super) held: Held,
+    pub(super) present_since: PresentSince,
     pub(super) evaluations: Slots,
     pub(super) scans: Slots,
     pub(super) relays: Slots,
@@ -42,12 +44,18 @@ pub(super) struct Evaluator {
 }
 
 impl Evaluator {
-    pub(super) fn new(cx: &Context, worker: &Worker, held: &Held) -> Evaluator {
+    pub(super) fn new(
+        cx: &Context,
+        worker: &Worker,
+        held: &Held,
+        present_since: PresentSince,
+    ) -> Evaluator {
         Evaluator {
             cx: cx.clone(),
             worker: worker.clone(),
             evaluations: Slots::new(EVALUATIONS_MAX, EVALUATIONS_PER_CALLER_MAX),
             held: held.clone(),
+            present_since,
             scans: Slots::new(SCANS_MAX, SCANS_PER_CALLER_MAX),
             relays: Slots::new(RELAYS_MAX, RELAYS_PER_PEER_MAX),
             retries: Slots::new(EVALUATIONS_MAX, 1),

@@ -1,5 +1,6 @@
 //! Event queries.
 
+use super::absence;
 use super::scope::{Scope, mark_covered, time_range, unanswered};
 use super::{Queries, archive};
 use crate::api::{COPY_FROM, REPORTED_BY};
@@ -21,12 +22,13 @@ use std::time::Duration;
 pub(crate) const EVENTS_MAX: u32 = 50_000;
 const DEFAULT_LIMIT: u32 = 1000;
 /// Kinds that every node records about every other node.
-const OBSERVED_KINDS: [&str; 7] = [
+const OBSERVED_KINDS: [&str; 8] = [
     "health.",
     "member.alive",
     "member.down",
     JOINED,
     "member.left",
+    "member.off",
     "member.restarted",
     "member.stale",
 ];
@@ -108,6 +110,7 @@ struct Collector {
 impl Collector {
     async fn read_embedded(&mut self, scope: &Scope, mut filter: EventFilter) {
         self.result.unanswered = scope.down.clone();
+        absence::explain_all(scope, &mut self.result.unanswered, filter.range.clone()).await;
         let mut nodes = ring::live_nodes(&scope.table).into_iter();
         let mut observers = 0;
         while observers < OBSERVERS_MAX && nodes.len() > 0 {

@@ -60,10 +60,12 @@ pub(super) async fn serve(
 /// Combines what several nodes say about one log. A copy is full only if none doubts it.
 fn combine(views: Vec<CopiesView>) -> Option<CopiesView> {
     let incomplete = BTreeSet::from_iter(views.iter().flat_map(|view| view.incomplete.clone()));
+    let stand_ins = BTreeSet::from_iter(views.iter().flat_map(|view| view.stand_ins.clone()));
     let holders = BTreeSet::from_iter(views.iter().flat_map(|view| view.holders.clone()));
     Some(CopiesView {
         holders: holders.difference(&incomplete).cloned().collect(),
         incomplete: incomplete.into_iter().collect(),
+        stand_ins: stand_ins.into_iter().collect(),
         since: views.iter().filter_map(|view| view.since).min(),
         ..views.into_iter().max_by_key(|view| view.bytes)?
     })

@@ -1,12 +1,13 @@
 //! Lists series, labels and metrics from the stores of the nodes, without reading samples.
 
 use super::Queries;
+use super::absence;
 use super::budget::api_error;
 use super::choice::{Choice, NodeLabels};
 use super::copies::PROBE_TIMEOUT;
 use super::evaluator::Evaluator;
 use super::probes::Probes;
-use super::scope::{Scope, unanswered, warning};
+use super::scope::{Scope, unanswered, warnings};
 use crate::replication::ring;
 use crate::store::worker::READ_TIMEOUT;
 use futures_util::StreamExt;
@@ -99,6 +100,7 @@ pub(super) async fn serve(
         ask(&scope, holders, &request, &mut entries).await?;
     }
 
+    absence::explain_all(&scope, &mut missing, request.from..peermon_runtime::now()).await;
     missing.sort_by(|a, b| a.node.cmp(&b.node));
     blocking(move || entries.into_list(&missing)).await
 }
@@ -342,7 +344,7 @@ impl Entries {
 
     fn into_list(self, missing: &[UnansweredNode]) -> LabelList {
         let mut list = LabelList {
-            warnings: missing.iter().map(warning).collect(),
+            warnings: warnings(missing),
             ..LabelList::default()
         };
         if self.all.len() > self.limit {

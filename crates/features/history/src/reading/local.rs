@@ -108,7 +108,7 @@ impl<'a> NodeStorage<'a> {
         NodeStorage {
             is_holder: others.remove(&own).is_some(),
             fetcher: RefCell::new(Fetcher::new(task, others)),
-            lost: Lost::new(table, &instances, now()),
+            lost: Lost::new(table, &instances, Arc::clone(&task.absences), now()),
             wanted: Arc::new(Wanted { instances, labels }),
             damage: task.evaluator.worker.damage(),
             metrics: RefCell::default(),
@@ -344,7 +344,16 @@ impl<'a> NodeStorage<'a> {
             .up_series()
             .filter(|_| need.latest != Latest::Only);
         let mut lost_up = Vec::from_iter(lost_up.filter(|series| is_wanted(&series.key)));
-
+        // The read may begin in an outage of this node.
+        let own_up = super::lost::up_series(&own_name);
+        let mut own_start = None;
+        if self.has_store(need) && !need.is_present() && is_wanted(&own_up.key) {
+            own_start = Some(
+                self.budget
+                    .wait(async { Ok(evaluator.recorded_since().await) })?,
+            );
+            lost_up.push(own_up);
+        }
         let me = Recorder::Node(self.assignment.node);
         let mut emit = |key: &SeriesKey, own: Option<TieredSeries>, mut recordings: Recordings| {
             let point = latest.remove(key);
@@ -360,7 +369,7 @@ impl<'a> NodeStorage<'a> {
             lost_up.retain(|series| series.key != *key);
 
             let is_live = point.is_some();
-            let data = self.combine(need, recordings, &runs.of(key));
+            let data = self.combine(need, recordings, &runs.of(key), own_start);
             data.map_or(Ok(()), |data| visit(Found { data, is_live }))
         };
         if self.has_store(need) {
@@ -387,7 +396,10 @@ impl<'a> NodeStorage<'a> {
         lost_up.into_iter().try_for_each(|series| {
             let data = self
                 .lost
-                .complete(TieredSeries::new(series), &need.times, true);
+                .complete(TieredSeries::new(series), &need.times, true, own_start);
+            if data.is_empty() {
+                return Ok(());
+            }
             let is_live = false;
             visit(Found { data, is_live })
         })
@@ -399,6 +411,7 @@ impl<'a> NodeStorage<'a> {
         need: &Need,
         mut recordings: Recordings,
         targets: &[&runs::Runs],
+        own_start: Option<Millis>,
     ) -> Option<TieredSeries> {
         let end = *need.times.end();
         let imported = imported::take(&mut recordings);
@@ -411,7 +424,9 @@ impl<'a> NodeStorage<'a> {
         if need.latest != Latest::Only {
             data = runs::end_abandoned_alerts(data, now().as_millis().min(end));
             self.lost.end_partial_result(&mut data, lost_at);
-            data = self.lost.complete(up_to(data, end), &need.times, is_orphan);
+            data = self
+                .lost
+                .complete(up_to(data, end), &need.times, is_orphan, own_start);
         }
 
         let Some(imported) = imported else {

@@ -1,15 +1,15 @@
-//! Shows a member that is down or stopped as Prometheus shows a target that it cannot scrape: its series end,
-//! and `up` is 0. The member could not record either itself.
+//! Shows a member that is not running as Prometheus shows a target that it cannot scrape: its series end,
+//! and `up` is 0. The member could not record either itself. For a time that is unknown, it has no series at all.
 
+use super::absence::{self, Absences};
 use super::runs::{Recorder, Recordings};
 use super::series::{HOUR, MINUTE};
 use crate::recording::holdings::is_result;
 
+use peermon_log::without;
 use peermon_model::float::STALE;
 use peermon_model::names::{JOB, NODE_JOB, UP, UP_INTERVAL};
-use peermon_model::{
-    Kind, MemberState, NodeEntry, Series, SeriesId, SeriesKey, Snapshot, Timestamp, Unit,
-};
+use peermon_model::{Kind, Series, SeriesId, SeriesKey, Snapshot, Timestamp, Unit};
 use peermon_promql::{LOOKBACK, Millis};
 
 use peermon_storage::TieredSeries;
@@ -28,41 +28,35 @@ const OUTAGE_MIN: Millis = 3 * INTERVAL;
 /// The members that are not running, and since when.
 pub(super) struct Lost {
     since: BTreeMap<String, Millis>,
-    /// Those that are retired, or may still be booting. Like a removed target, they have no `up`.
+    /// Those that may still be booting, which have no `up` yet.
     without_up: BTreeSet<String>,
+    absences: Arc<Absences>,
     table: Arc<Snapshot>,
-
     now: Millis,
 }
 
 impl Lost {
     /// Finds the lost members among `instances`.
-    pub(super) fn new(table: Arc<Snapshot>, instances: &BTreeSet<String>, now: Timestamp) -> Lost {
-        let nodes = table.nodes.iter();
-        let nodes = nodes.filter(|node| instances.contains(node.record.name.as_str()));
-        // A reinstalled machine has the name of its former self, and replaces it.
-        let is_lost =
-            |node: &NodeEntry| matches!(node.state, MemberState::Down | MemberState::Left);
-        let mut nodes = Vec::from_iter(nodes);
-        nodes.sort_by_key(|node| (node.record.name.as_str(), is_lost(node), node.in_state));
-        nodes.dedup_by_key(|node| node.record.name.as_str());
-
+    pub(super) fn new(
+        table: Arc<Snapshot>,
+        instances: &BTreeSet<String>,
+        absences: Arc<Absences>,
+        now: Timestamp,
+    ) -> Lost {
         let mut since = BTreeMap::new();
         let mut without_up = BTreeSet::new();
-        for node in nodes.into_iter().filter(|node| is_lost(node)) {
-            if node.is_retired() || node.awaited {
-                without_up.insert(node.record.name.to_string());
-            }
-            since.insert(
-                node.record.name.to_string(),
-                (now - node.in_state).as_millis(),
-            );
+        for (name, node) in absence::gone(&table, instances) {
+            without_up.extend(node.awaited.then(|| name.clone()));
+            let time = absences
+                .get(&name)
+                .map_or((now - node.in_state).as_millis(), |one| one.since);
+            since.insert(name, time);
         }
         Lost {
             since,
             without_up,
+            absences,
             table,
-
             now: now.as_millis(),
         }
     }
@@ -116,12 +110,14 @@ impl Lost {
         data.samples.sort_by_key(|(time, _)| *time);
     }
 
-    /// Adds what a member could not record about its own series while it was not running.
+    /// Adds what a member could not record about its own series while it was not running. This node's own history
+    /// begins at `own_start`, if that is known.
     pub(super) fn complete(
         &self,
         mut data: TieredSeries,
         times: &RangeInclusive<Millis>,
         is_orphan: bool,
+        own_start: Option<Millis>,
     ) -> TieredSeries {
         let series = Arc::clone(&data.series);
         let key = &series.key;
@@ -136,11 +132,13 @@ impl Lost {
         let Some(&since) = self.since.get(&key.target) else {
             let me = self.table.node(&self.table.me);
             if is_up && me.is_some_and(|me| me.record.name.as_str() == key.target) {
-                return fill_outages(&data, &times);
+                return fill_outages(&data, &times, own_start, &[]);
             }
             return data;
         };
 
+        let absence = self.absences.get(&key.target);
+        let unknown = absence.map_or(&[][..], |one| &one.unknown);
         let last = data.buckets().next_back().map(|(_, last)| last.time);
         if !is_up || self.without_up.contains(&key.target) {
             let time = since.max(last.map_or(since, |last| last + 1));
@@ -151,23 +149,31 @@ impl Lost {
             {
                 data.push(0, Bucket::sample(time, STALE));
             }
-            return data;
+            return end_before(data, unknown);
         }
+
         // The member failed some time before that was noticed.
         let next = last.map(|last| (last + INTERVAL).min(since).max(last + 1));
         let start = next.filter(|next| since - next < LOOKBACK).unwrap_or(since);
-        let mut data = fill_outages(&data, &(times.start..start.min(times.end)));
+        let mut data = fill_outages(
+            &data,
+            &(times.start..start.min(times.end)),
+            absence.and_then(|one| one.first),
+            unknown,
+        );
         let start = start.max(
             data.buckets()
                 .next_back()
                 .map_or(start, |(_, b)| b.time + 1),
         );
-        push_zeros(&mut data, start..times.end, &times);
-        data
+        for outage in without(start..times.end, unknown) {
+            push_zeros(&mut data, outage, &times);
+        }
+        end_before(data, unknown)
     }
 }
 
-fn up_series(name: &str) -> Arc<Series> {
+pub(super) fn up_series(name: &str) -> Arc<Series> {
     Arc::new(Series {
         id: SeriesId(0),
         key: SeriesKey::new(name, UP),
@@ -178,14 +184,47 @@ fn up_series(name: &str) -> Arc<Series> {
     })
 }
 
-/// Adds zeros to a member's `up` wherever it recorded nothing.
-fn fill_outages(up: &TieredSeries, times: &Range<Millis>) -> TieredSeries {
+/// Ends a series where an `unknown` period begins, unless some store has its samples from then after all.
+fn end_before(data: TieredSeries, unknown: &[Range<Millis>]) -> TieredSeries {
+    if unknown.is_empty() {
+        return data;
+    }
+    let mut buckets = Vec::from_iter(data.buckets());
+    for period in unknown {
+        let index = buckets.partition_point(|(_, bucket)| bucket.time <= period.start);
+        let has_value = buckets[..index]
+            .last()
+            .is_some_and(|(_, last)| !last.is_end());
+        if has_value
+            && buckets
+                .get(index)
+                .is_none_or(|(_, next)| next.first_time >= period.end)
+        {
+            buckets.insert(index, (0, Bucket::sample(period.start + 1, STALE)));
+        }
+    }
+    TieredSeries::from_buckets(data.series, buckets)
+}
+
+/// Adds zeros to a member's `up` wherever it is known to have recorded nothing since its history `began`.
+fn fill_outages(
+    up: &TieredSeries,
+    times: &Range<Millis>,
+    began: Option<Millis>,
+    unknown: &[Range<Millis>],
+) -> TieredSeries {
     let mut filled = TieredSeries::new(Arc::clone(&up.series));
     let mut buckets = up.buckets().peekable();
     let first = buckets
         .peek()
-        .map_or(times.start, |(_, first)| first.first_time);
-    let times = times.start.max(first)..times.end;
+        .map_or(times.end, |(_, first)| first.first_time);
+    let times = times.start.max(began.unwrap_or(first).min(first))..times.end;
+    if began.is_some_and(|began| began < times.start) && first - times.start > OUTAGE_MIN {
+        let start = times.start + (-times.start).rem_euclid(INTERVAL);
+        for outage in without(start..first, unknown) {
+            push_zeros(&mut filled, outage, &times);
+        }
+    }
     while let Some((width, bucket)) = buckets.next() {
         // Stopping ends the series, but `up` is 0 from then on.
         if !bucket.is_end() {
@@ -198,7 +237,9 @@ fn fill_outages(up: &TieredSeries, times: &Range<Millis>) -> TieredSeries {
         if !bucket.is_end() && next - bucket.time <= OUTAGE_MIN {
             continue;
         }
-        push_zeros(&mut filled, start..next, &times);
+        for outage in without(start..next, unknown) {
+            push_zeros(&mut filled, outage, &times);
+        }
     }
     filled
 }
@@ -255,12 +296,13 @@ mod tests {
             without_up: BTreeSet::new(),
             table: Cluster::new(1, &[]).node(0).host.table(),
 
+            absences: Arc::default(),
             now: 27_000,
         };
         let added = |key: SeriesKey, is_orphan| {
             let mut data = ones("", [10]);
             Arc::make_mut(&mut data.series).key = key;
-            let data = lost.complete(data, &(0..=60_000), is_orphan);
+            let data = lost.complete(data, &(0..=60_000), is_orphan, None);
             format!("{:?}", &data.samples[1..])
         };
 
@@ -280,7 +322,7 @@ mod tests {
         for quarter in [30, 3600, 200_000] {
             let running = (0..quarter).chain(3 * quarter..4 * quarter);
             let up = ones("n0", running.step_by(5));
-            let filled = fill_outages(&up, &(0..4000 * quarter));
+            let filled = fill_outages(&up, &(0..4000 * quarter), None, &[]);
             assert_eq!(mean(&filled), 0.5, "{quarter}");
         }
     }

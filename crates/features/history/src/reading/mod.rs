@@ -1,5 +1,6 @@
 //! The read path: finds the data of a query in the cluster. `docs/internals/queries.md` describes how.
 
+mod absence;
 mod archive;
 mod budget;
 
@@ -30,6 +31,7 @@ mod task;
 pub(crate) mod window;
 
 use crate::recording::holdings::Held;
+use crate::recording::recorder::PresentSince;
 use crate::store::worker::Worker;
 use evaluator::Evaluator;
 use peermon_api::history::HistorySource;
@@ -44,13 +46,18 @@ const QUERIES_PER_CALLER_MAX: usize = 6;
 const COMPARISONS_MAX: usize = 4;
 const COMPARISONS_PER_CALLER_MAX: usize = 2;
 
-pub(crate) fn register(cx: &Context, worker: &Worker, held: &Held) -> Queries {
+pub(crate) fn register(
+    cx: &Context,
+    worker: &Worker,
+    held: &Held,
+    present_since: PresentSince,
+) -> Queries {
     peer::register(cx, worker);
     let queries = Queries {
         cx: cx.clone(),
         slots: Slots::new(QUERIES_MAX, QUERIES_PER_CALLER_MAX),
         comparisons: Slots::new(COMPARISONS_MAX, COMPARISONS_PER_CALLER_MAX),
-        evaluator: Evaluator::new(cx, worker, held),
+        evaluator: Evaluator::new(cx, worker, held, present_since),
     };
     promql::register(&queries);
     cx.router.call(&queries, select::serve);
@@ -58,6 +65,7 @@ pub(crate) fn register(cx: &Context, worker: &Worker, held: &Held) -> Queries {
     cx.router.call(&queries, processes::serve);
     cx.router.call(&queries, holders::serve);
     cx.router.peer_call(cx, holders::serve_node);
+    cx.router.peer_call(&queries.evaluator, absence::serve_node);
     queries
 }
 

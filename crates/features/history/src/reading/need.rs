@@ -18,6 +18,8 @@ pub(super) struct Need {
     /// A series must match one of these, with the labels of its node.
     pub(super) selectors: Vec<Selector>,
     pub(super) times: RangeInclusive<Millis>,
+    /// A series that has ended by this time does not affect the result.
+    pub(super) first: Millis,
     /// The width of the widest rollups that give the same result as the samples, or zero.
     pub(super) resolution: Millis,
     /// The same for the external store, which can summarise any period.
@@ -51,6 +53,11 @@ impl Need {
         Need {
             selectors: vec![read.selector.clone()],
             times: read.start..=read.end,
+            first: if is_instant {
+                (read.start + LOOKBACK).min(read.end)
+            } else {
+                read.start
+            },
             resolution: 0,
             archive_resolution: 0,
             lookback: if is_instant {
@@ -75,6 +82,7 @@ impl Need {
         Need {
             selectors: read.selectors.clone(),
             times: window.map_or(present..=present, Window::times_to_read),
+            first: window.map_or(present, |window| window.range.start.as_millis()),
             resolution,
             // A wider summary could not be combined with what the nodes have.
             archive_resolution: if step <= HOUR { step } else { resolution },

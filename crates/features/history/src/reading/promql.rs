@@ -7,7 +7,7 @@ use super::evaluator::TIMEOUT_MAX;
 use super::incomplete::{self, Check};
 use super::outcome::{Combination, Report};
 use super::rest::Rest;
-use super::scope::{Scope, duration, warning};
+use super::scope::{Scope, duration, warnings};
 use super::task::{Task, Work};
 use super::{Queries, labels, read, task};
 use peermon_api::prometheus::{self, EvaluateAsPrometheus};
@@ -254,7 +254,7 @@ impl Prepared {
         if series.is_empty() {
             infos.extend(self.misspelling(cx, &report));
         }
-        let warnings = report.unanswered.iter().map(warning);
+        let warnings = warnings(&report.unanswered).into_iter();
         let warnings = warnings.chain(self.incomplete.iter().map(incomplete::warning));
         Ok(Evaluation {
             result_type,

@@ -6,10 +6,11 @@ use super::window::SECONDS_MAX;
 use futures_util::{Stream, StreamExt, stream};
 use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_api::{Call, Error};
+use peermon_expr::nodeset;
 use peermon_model::names::INSTANCE;
 use peermon_model::{NodeId, Principal, Selector, Snapshot, Timestamp};
 use peermon_runtime::{Context, NodeSelector, Reservation, Slot, is_live, now};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +20,8 @@ const CONCURRENT_CALLS_MAX: usize = 16;
 /// The memory of a selected name besides its text, and the copies that a query makes of it.
 const NAME_BYTES: usize = 48;
 const NAME_COPIES: usize = 6;
+/// Up to this many nodes that did not answer each get a warning of their own.
+const SEPARATE_WARNINGS_MAX: usize = 2;
 
 /// Resolves the `from`, `to` and `last` parameters.
 pub(crate) fn time_range(
@@ -224,14 +227,47 @@ impl Scope {
     }
 }
 
-/// Describes a node that did not answer.
-pub(crate) fn warning(entry: &UnansweredNode) -> String {
-    let consequence = match entry.covered_by.as_slice() {
-        [] => "the result may be incomplete".into(),
-        holders => format!("the result has what {} had about it", holders.join(", ")),
+/// Describes the nodes that did not answer. Those with the same consequence share a line, unless they are few.
+pub fn warnings(entries: &[UnansweredNode]) -> Vec<String> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for entry in entries {
+        let is_partial = entry.covered_by.is_empty() || !entry.unknown.is_empty();
+        let own_line = (entries.len() <= SEPARATE_WARNINGS_MAX).then_some(&entry.node);
+        groups
+            .entry((own_line, is_partial))
+            .or_default()
+            .push(entry);
+    }
+    groups.values().map(|group| warning(group)).collect()
+}
+
+fn warning(group: &[&UnansweredNode]) -> String {
+    let nodes = nodeset::fold(group.iter().map(|entry| entry.node.as_str())).text;
+    let errors = BTreeSet::from_iter(group.iter().map(|entry| entry.error.as_str()));
+    let more = if errors.len() > SEPARATE_WARNINGS_MAX {
+        "; ..."
+    } else {
+        ""
     };
-    let UnansweredNode { node, error, .. } = entry;
-    format!("{node} did not answer ({error}), so {consequence}")
+    let errors = Vec::from_iter(errors.into_iter().take(SEPARATE_WARNINGS_MAX)).join("; ");
+
+    let consequence = match group {
+        _ if group
+            .iter()
+            .any(|one| !one.covered_by.is_empty() && !one.unknown.is_empty()) =>
+        {
+            "the result may be incomplete: the copies lack part of this period".into()
+        }
+        _ if group.iter().any(|one| one.covered_by.is_empty()) => {
+            "the result may be incomplete".into()
+        }
+        [one] => format!(
+            "the result has what {} had about it",
+            one.covered_by.join(", ")
+        ),
+        _ => "the result has what other nodes had about them".into(),
+    };
+    format!("{nodes} did not answer ({errors}{more}), so {consequence}")
 }
 
 pub(crate) fn unanswered(node: &str, error: String) -> UnansweredNode {
@@ -239,6 +275,7 @@ pub(crate) fn unanswered(node: &str, error: String) -> UnansweredNode {
         node: node.into(),
         error,
         covered_by: Vec::new(),
+        unknown: Vec::new(),
     }
 }
 

@@ -91,6 +91,12 @@ pub(crate) async fn select(
 }
 
 impl Selected {
+    /// Returns the start and end of each period of the read for which no running node knows what `node` did.
+    pub(crate) fn unknown(&self, node: &str) -> &[[peermon_model::Timestamp; 2]] {
+        let entry = self.unanswered.iter().find(|entry| entry.node == node);
+        entry.map_or(&[], |entry| &entry.unknown)
+    }
+
     fn into_response(self) -> Selection {
         let series = self.series.into_iter().map(|(key, data)| SelectedSeries {
             node: key.target,

@@ -1,5 +1,6 @@
 //! Has nodes carry out their assignments, directly or through a node of their zone.
 
+use super::absence::Absences;
 use super::budget::{QueryBudget, api_error, before};
 use super::evaluator::{Evaluator, TIMEOUT_MAX};
 use super::need::Need;
@@ -125,6 +126,8 @@ pub(super) struct Task {
     pub(super) has_nodes: bool,
     /// If set, peers are probed before they are asked.
     pub(super) probes: Option<Probes>,
+    /// The members that are not running. Only the asking node evaluates them.
+    pub(super) absences: Arc<Absences>,
     /// Takes the series of [`Work::Samples`].
     pub(super) output: Option<mpsc::Sender<TieredSeries>>,
 }
@@ -168,6 +171,7 @@ impl Task {
             source: scope.source,
             has_nodes: scope.has_nodes,
             probes: scope.probes.clone(),
+            absences: Arc::default(),
             output: None,
         }
     }
@@ -339,6 +343,7 @@ pub(super) async fn serve(
         source: request.source,
         has_nodes: request.has_nodes,
         probes: None,
+        absences: Arc::default(),
         output: Some(output),
     };
     let work = Box::pin(async move {
@@ -376,6 +381,7 @@ fn clock_warning(node: String, sent: Timestamp, received: Timestamp) -> Option<U
             difference.as_secs()
         ),
         covered_by: Vec::new(),
+        unknown: Vec::new(),
     })
 }
 

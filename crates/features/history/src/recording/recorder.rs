@@ -71,8 +71,11 @@ pub(crate) fn main_metrics() -> BTreeSet<String> {
     names.map(|name| long_name(name).into()).collect()
 }
 
-/// Starts recording.
-pub(crate) fn start(cx: &Context, worker: &Worker) {
+/// Since when this node has run without being asleep or away.
+pub(crate) type PresentSince = Arc<parking_lot::Mutex<peermon_model::Timestamp>>;
+
+/// Starts recording, which also keeps `present_since` up to date.
+pub(crate) fn start(cx: &Context, worker: &Worker, present_since: PresentSince) {
     let batches = stream::unfold(cx.bus.subscribe(), |mut batches| async {
         Some((batches.recv().await, batches))
     });
@@ -118,6 +121,7 @@ pub(crate) fn start(cx: &Context, worker: &Worker) {
             cx,
             producer: Principal::Daemon,
             previous: 0,
+            present_since: Arc::clone(&present_since),
         };
         sampler.run(worker, Arc::clone(&warned))
     });
@@ -208,6 +212,7 @@ struct Sampler {
     producer: Principal,
     /// The time of the previous tick.
     previous: i64,
+    present_since: PresentSince,
 }
 
 impl Sampler {
@@ -240,6 +245,10 @@ impl Sampler {
         } else {
             time
         };
+        if first != previous + 1 || self.cx.host.table().is_away() {
+            *self.present_since.lock() = timestamp(time);
+        }
+
         let mut points = Vec::new();
         for second in first..=time {
             points.extend(self.point(&HEARTBEAT, &[], second, second as f64));

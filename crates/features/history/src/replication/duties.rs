@@ -5,9 +5,9 @@ use super::{ring, sender};
 use crate::recording::holdings::Held;
 use crate::store::worker::{Arrivals, Worker};
 use peermon_api::{CopiesView, Error};
-use peermon_log::{Duty, Member, Ring};
+use peermon_log::{Duty, Level, Member, Ring};
 use peermon_model::{Incarnation, NodeId, Snapshot, Timestamp};
-use peermon_runtime::{Context, is_live};
+use peermon_runtime::{Context, is_live, now};
 use peermon_storage::{LogSummary, Store};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -64,7 +64,7 @@ async fn send_last_pages(shared: &Replication) {
 struct Duties {
     shared: Replication,
     held: Held,
-    senders: BTreeMap<(Transfer, Incarnation), AbortOnDropHandle<()>>,
+    senders: BTreeMap<(Transfer, Target), AbortOnDropHandle<()>>,
     /// Since when each copy has not been this node's duty.
     unneeded: BTreeMap<NodeId, Instant>,
     /// From when the own log may be sent, once that is known.
@@ -72,6 +72,13 @@ struct Duties {
     started: Instant,
     /// Whether the last review could not write the pages of another node.
     is_write_failing: bool,
+}
+
+/// The receiver of a transfer. If this changes, it is offered all pages again.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Target {
+    incarnation: Incarnation,
+    is_stand_in: bool,
 }
 
 /// What the store says in a review.
@@ -203,7 +210,7 @@ impl Duties {
     /// Returns whether no holder can still have pages that this node lost before its start.
     fn is_restored(&self, table: &Snapshot, entries: &[Entry], state: &State) -> bool {
         let own = entries.iter().filter(|entry| entry.log.author == table.me);
-        let mut holders = own.flat_map(|entry| &entry.duty.holders);
+        let mut holders = own.flat_map(|entry| &entry.duty.targets);
         let has_reported = |holder: &NodeId| state.incoming.contains_key(&(table.me, *holder));
         let is_awaiting = self.shared.is_enabled && table.nodes.iter().any(|node| node.awaited);
         let knows_holders = !is_awaiting && holders.all(has_reported);
@@ -223,9 +230,13 @@ impl Duties {
             .filter(|entry| may_send_own || entry.log.author != table.me)
         {
             let targets = entry.duty.targets.iter().filter_map(|id| table.node(id));
-            wanted.extend(
-                targets.map(|node| ((entry.log.author, node.record.id), node.record.incarnation)),
-            );
+            for node in targets {
+                let target = Target {
+                    incarnation: node.record.incarnation,
+                    is_stand_in: entry.duty.stand_ins.contains(&node.record.id),
+                };
+                wanted.insert(((entry.log.author, node.record.id), target));
+            }
         }
 
         self.log_changes(table, &wanted);
@@ -242,7 +253,7 @@ impl Duties {
         });
         drop(ended);
 
-        let own = |(transfer, _): &&(Transfer, Incarnation)| transfer.0 == table.me;
+        let own = |(transfer, _): &&(Transfer, Target)| transfer.0 == table.me;
         self.shared
             .worker
             .set_has_holders(wanted.iter().any(|key| own(&key)));
@@ -251,8 +262,8 @@ impl Duties {
             // A new holder then has everything at once.
             self.shared.worker.save().await.ok();
         }
-        for key @ (transfer, _) in wanted {
-            let run = move |shared| sender::run(shared, transfer);
+        for key @ (transfer, target) in wanted {
+            let run = move |shared| sender::run(shared, transfer, target.is_stand_in);
             let task = self
                 .shared
                 .cx
@@ -262,7 +273,7 @@ impl Duties {
     }
 
     /// Logs the holders that `wanted` adds and drops. One that has only restarted is no change.
-    fn log_changes(&self, table: &Snapshot, wanted: &BTreeSet<(Transfer, Incarnation)>) {
+    fn log_changes(&self, table: &Snapshot, wanted: &BTreeSet<(Transfer, Target)>) {
         let before = to_holders(self.senders.keys());
         let after = to_holders(wanted.iter());
         for &(author, holder) in after.difference(&before) {
@@ -314,9 +325,7 @@ impl Duties {
 }
 
 /// Returns the transfers of these senders, except those that return pages to their author.
-fn to_holders<'a>(
-    senders: impl Iterator<Item = &'a (Transfer, Incarnation)>,
-) -> BTreeSet<Transfer> {
+fn to_holders<'a>(senders: impl Iterator<Item = &'a (Transfer, Target)>) -> BTreeSet<Transfer> {
     let transfers = senders.map(|(transfer, _)| *transfer);
     transfers
         .filter(|(author, target)| author != target)
@@ -351,6 +360,8 @@ impl Entry {
             id: log.author,
             name: log.name.clone(),
             zone: String::new(),
+            stays_on: false,
+            is_running: false,
         };
         Entry {
             is_running: node.is_some_and(is_live) || log.author == table.me,
@@ -391,6 +402,14 @@ impl Entry {
             .filter(|(target, _)| *target != author);
         holders.extend(others.map(|(target, sent)| (target, sent.is_caught_up)));
 
+        // The hour that a stand-in gets is all of a new log.
+        let age = now().since(self.log.since.map_or(now(), Timestamp::from_millis));
+        let is_new = age.as_secs() < Level::Block.span().unsigned_abs();
+        let mut stand_ins = Vec::new();
+        for id in self.duty.stand_ins.iter().filter(|_| !is_new) {
+            holders.insert(*id, false);
+            stand_ins.push(name(table, *id));
+        }
         let names = |is_complete: bool| {
             let ids = holders
                 .iter()
@@ -407,6 +426,7 @@ impl Entry {
             bytes: self.log.bytes,
             holders: names(true),
             incomplete: names(false),
+            stand_ins,
         }
     }
 }

@@ -1,15 +1,15 @@
 //! Applies the [`Ring`] to the cluster table.
 
 use peermon_log::{Member, Ring};
-use peermon_model::{Extension, NodeEntry, NodeId, Snapshot};
+use peermon_model::{Extension, NodeEntry, NodeId, Snapshot, duty};
 use peermon_runtime::is_live;
 use std::collections::BTreeSet;
 
-/// Returns the ring of the running nodes that hold copies.
+/// Returns the ring of the nodes that hold copies.
 pub(super) fn of(table: &Snapshot) -> Ring {
     let holds_copies = |node: &&NodeEntry| {
         let record = &node.record;
-        is_live(node)
+        duty::is_expected(node)
             && !record.listen_only
             && !record.extensions.contains_key(&Extension::NO_REPLICAS)
     };
@@ -21,6 +21,8 @@ pub(super) fn member(node: &NodeEntry) -> Member {
         id: node.record.id,
         name: node.record.name.to_string(),
         zone: node.record.zone.to_string(),
+        stays_on: !node.record.is_ephemeral(),
+        is_running: is_live(node),
     }
 }
 

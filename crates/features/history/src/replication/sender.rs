@@ -12,8 +12,7 @@ use tokio::time::{Instant, sleep};
 /// jobs, and let new pages pass between its pieces.
 const REQUEST_BYTES: u64 = 256 << 10;
 const BACKLOG_PAUSE: Duration = Duration::from_millis(20);
-/// A large backlog waits for this long, in which a holder that is only restarting has returned.
-const BACKLOG_DELAY: Duration = Duration::from_mins(2);
+
 /// The time between requests without news, which find out whether the receiver has lost pages.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(15));
@@ -23,7 +22,7 @@ struct Sender {
     transfer: Transfer,
     link: Link,
     status: Outgoing,
-    started: Instant,
+
     /// What the log last said about the holder, so that each change appears once.
     logged: Option<Progress>,
 }
@@ -35,14 +34,17 @@ enum Progress {
 }
 
 /// Sends until the future is dropped.
-pub(super) async fn run(shared: Replication, transfer: Transfer) {
-    let is_author = transfer.0 == shared.cx.host.id();
+pub(super) async fn run(shared: Replication, transfer: Transfer, is_stand_in: bool) {
+    let mut link = Link::new(transfer.0 == shared.cx.host.id(), REQUEST_BYTES);
+    if is_stand_in {
+        link = link.for_stand_in(crate::seconds(peermon_runtime::now()));
+    }
     let mut sender = Sender {
         shared,
         transfer,
-        link: Link::new(is_author, REQUEST_BYTES),
+        link,
         status: Outgoing::default(),
-        started: Instant::now(),
+
         logged: None,
     };
     let mut backoff = RETRY;
@@ -70,8 +72,8 @@ impl Sender {
     /// Makes one request, and returns whether the receiver keeps the log.
     async fn send(&mut self) -> Result<bool, Error> {
         let (author, receiver) = self.transfer;
-        let (link, allows_backlog) = (self.link.clone(), self.allows_backlog());
-        let next = (self.shared.worker).run(move |store| store.ship(author, &link, allows_backlog));
+        let link = self.link.clone();
+        let next = (self.shared.worker).run(move |store| store.ship(author, &link));
         let deleted = || Error::NotFound("the log has been deleted".into());
         let (plan, shipment) = next.await?.ok_or_else(deleted)?;
 
@@ -86,11 +88,6 @@ impl Sender {
             .count("history.replica.sent_bytes", bytes as u64);
         self.link.handle_receipt(&plan, &answer.receipt);
         Ok(answer.keeps)
-    }
-
-    fn allows_backlog(&self) -> bool {
-        let (author, receiver) = self.transfer;
-        author == receiver || self.started.elapsed() >= BACKLOG_DELAY
     }
 
     fn handle_success(&mut self, keeps: bool) {
@@ -156,7 +153,7 @@ impl Sender {
 
     /// Waits for something to send, or for the receiver's `generation` to change.
     async fn wait_for_work(&self, generation: Option<u64>) {
-        if self.link.has_work(self.allows_backlog()) {
+        if self.link.has_work() {
             return sleep(BACKLOG_PAUSE).await;
         }
         // What a holder gets while the author runs comes from the author.

@@ -97,7 +97,7 @@ async fn report_counts_downtime_since_the_first_heartbeat() -> TestResult {
             })
             .await?;
         assert!(
-            (report.nodes[0].availability - availability).abs() < 0.03,
+            (report.nodes[0].availability.expect("it is known") - availability).abs() < 0.03,
             "{report:?}"
         );
     }

@@ -7,7 +7,7 @@
 use super::{Job, Target};
 use crate::discovery::Pins;
 use crate::spec::{SETTINGS_PREFIX, Spec, is_loopback};
-use peermon_model::{MemberState, NodeEntry, NodeId, Snapshot, Value, rendezvous};
+use peermon_model::{MemberState, NodeEntry, NodeId, Snapshot, Value, duty};
 use peermon_runtime::NodeSelector;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -30,6 +30,7 @@ struct Member {
     /// A suspected node counts as dead, so that its targets move at once. If it is in fact running,
     /// two nodes poll until it refutes the suspicion.
     is_alive: bool,
+    candidate: duty::Candidate,
     gossip_addresses: Vec<IpAddr>,
     /// The name and the addresses of its host.
     aliases: Vec<String>,
@@ -73,7 +74,8 @@ pub(crate) enum Access {
 impl Cluster {
     pub(crate) fn new<'a>(table: &Snapshot, jobs: impl Iterator<Item = &'a Job>) -> Cluster {
         let nodes = NodeSelector::all().select(table);
-        let mut members = Vec::from_iter(nodes.into_iter().map(Member::new));
+        let is_away = table.is_away();
+        let mut members = Vec::from_iter(nodes.into_iter().map(|node| Member::new(node, is_away)));
         members.sort_by_key(|member| member.id);
         let position =
             |node: &&NodeEntry| members.binary_search_by_key(&node.record.id, |m| m.id).ok();
@@ -118,7 +120,7 @@ impl Cluster {
 }
 
 impl Member {
-    fn new(node: &NodeEntry) -> Member {
+    fn new(node: &NodeEntry, is_away: bool) -> Member {
         let record = &node.record;
         let mut aliases = Vec::new();
         for fact in ["host.name", "host.addresses"] {
@@ -129,7 +131,8 @@ impl Member {
         Member {
             id: record.id,
             name: record.name.to_string(),
-            is_alive: node.state == MemberState::Alive,
+            is_alive: node.state == MemberState::Alive && !is_away,
+            candidate: duty::Candidate::of(node),
             gossip_addresses: record
                 .addresses
                 .iter()
@@ -350,6 +353,6 @@ pub(crate) fn key(spec: &Spec, target: &Target) -> String {
 }
 
 fn is_first(key: &str, node: NodeId, nodes: &[&Member]) -> bool {
-    let mut ids = nodes.iter().map(|member| &member.id);
-    rendezvous::is_first(key, node, ids.clone()) && ids.any(|id| *id == node)
+    let first = duty::assign(duty::Duty::Poll(key), 1, nodes, |member| member.candidate);
+    first.iter().any(|member| member.id == node)
 }

@@ -327,6 +327,7 @@ impl Service for FakeService {
             ]),
             omitted: Default::default(),
             copies: Vec::new(),
+            notes: Vec::new(),
             retention: Vec::new(),
             memory: Default::default(),
             collectors: vec![CollectorView {

@@ -25,7 +25,7 @@ pub(super) const fn state_symbol(state: State) -> &'static str {
         State::Suspect => "◐",
         State::Stale => "◌",
         State::Down => "✖",
-        State::Left => "○",
+        State::Left | State::Off => "○",
     }
 }
 
@@ -41,6 +41,7 @@ pub(super) fn state_counts(
         (State::Stale, totals.stale, "stale"),
         (State::Down, totals.down, "down"),
         (State::Left, totals.left, "left"),
+        (State::Off, totals.off, "off"),
     ];
     let shown = counts
         .into_iter()

@@ -323,6 +323,11 @@ fn identity(i: usize) -> (String, Option<&'static str>, Site) {
 /// Returns a node's configuration file, which keeps the demo isolated from the local network.
 fn configuration(trace: Option<&str>, Site(zone, latitude, longitude): Site) -> String {
     let values = if trace.is_some() { "replayed" } else { "real" };
+    let ephemeral = if trace == Some("idle-desktop") {
+        "ephemeral = \"true\""
+    } else {
+        ""
+    };
     format!(
         r#"zone = "{zone}"
 discovery.enabled = false
@@ -331,6 +336,7 @@ discovery.enabled = false
 values = "{values}"
 latitude = "{latitude}"
 longitude = "{longitude}"
+{ephemeral}
 "#
     )
 }

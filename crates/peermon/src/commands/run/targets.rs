@@ -9,7 +9,7 @@ use crate::output::{Output, bytes, seconds};
 use crate::selection::{SelectionArgs, describe_exclusions, next_best, warn_if_busy};
 use peermon_api::{
     Api, BestNode, BestQuery, BestResponse, ChooseRequest, ClaimView, Error, FactValue, NodeView,
-    NodesQuery, State,
+    NodesQuery,
 };
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -307,7 +307,7 @@ fn named_nodes(args: &Args, service: &dyn Api) -> Result<Vec<NodeView>, Failure>
     }
 
     let mut found = service.nodes(&query)?;
-    let is_gone = |n: &NodeView| matches!(n.state, State::Down | State::Left);
+    let is_gone = |n: &NodeView| n.state.is_gone();
     if let Some(set) = &args.nodes {
         crate::group::retain_nodeset(&mut found, set, service)?;
         // A reinstalled machine leaves a dead entry with the same name. Do not run there twice.

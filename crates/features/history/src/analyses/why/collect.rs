@@ -120,7 +120,7 @@ async fn explain(
         unanswered: found.unanswered.clone(),
         ..Explanation::default()
     };
-    let heartbeats = with_earlier_heartbeat(scope, found, at).await?;
+    let (heartbeats, unknown) = with_earlier_heartbeat(scope, name, found, at).await?;
     let newest = heartbeats.last().map(bucket_time).map(seconds);
     let facts = match member {
         Ok(node) => Some(&node.record.facts),
@@ -147,12 +147,26 @@ async fn explain(
         }
     }
     explanation.outage = outage.filter(|o| o.until.is_none_or(|until| seconds(until) > at));
+    let last = heartbeats
+        .iter()
+        .rfind(|bucket| bucket.min <= at as f64)
+        .map_or(0, |bucket| bucket.max as i64);
+    if let Some(end) = unknown.filter(|end| last + STEP < seconds(*end).min(at)) {
+        // The heartbeats end with the copy, and the node may have run for longer.
+        explanation.is_unknown = true;
+        explanation.outage = (seconds(end) <= at).then_some(Period {
+            since: end,
+            until: outage.and_then(|outage| outage.until),
+        });
+    }
     let time = explanation.outage.map_or(at, |o| seconds(o.since));
     explanation.time = timestamp(time);
 
     let metrics = read_metrics(scope, time).await?;
     let capacity = capacity(facts, &metrics);
-    explanation.resources = assess(&metrics, capacity, time);
+    if !explanation.is_unknown {
+        explanation.resources = assess(&metrics, capacity, time);
+    }
     add_consumers(scope, name, &mut explanation.resources, time).await;
     let stored = read_events(scope, &explanation).await?;
     add_events(&mut explanation, stored.events);
@@ -187,19 +201,27 @@ async fn read(
 }
 
 /// Returns the heartbeats in `found`. If none is from before `at`, the last earlier one is added.
+/// It also returns the end of the last unknown period that began by then.
 async fn with_earlier_heartbeat(
     scope: &Scope,
+    name: &str,
     found: Selected,
     at: i64,
-) -> Result<Vec<Bucket>, Error> {
+) -> Result<(Vec<Bucket>, Option<Timestamp>), Error> {
+    let mut unknown = found.unknown(name).to_vec();
     let buckets = |found: Selected| found.series.into_values().flat_map(|data| data.buckets);
     let mut heartbeats: Vec<_> = buckets(found).collect();
     if heartbeats.first().is_none_or(|first| first.min > at as f64) {
         let earlier = read(scope, &[&HEARTBEAT.name], 0..at - HOUR, SECONDS_MAX + HOUR).await?;
+        unknown.extend(earlier.unknown(name));
         heartbeats.extend(buckets(earlier));
     }
     heartbeats.sort_by_key(|bucket| bucket.time);
-    Ok(heartbeats)
+    let ends = unknown
+        .iter()
+        .filter(|[start, _]| seconds(*start) <= at)
+        .map(|[_, end]| *end);
+    Ok((heartbeats, ends.max()))
 }
 
 async fn read_metrics(scope: &Scope, time: i64) -> Result<Metrics, Error> {

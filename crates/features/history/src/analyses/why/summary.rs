@@ -31,6 +31,9 @@ impl Question {
 /// Returns one line each for an outage, the main saturation, its cause, how the node differs from
 /// similar ones, and what else is relevant.
 pub(crate) fn summarise(found: &Explanation, question: &Question) -> Vec<String> {
+    if found.is_unknown {
+        return unknown(found, question);
+    }
     let mut saturated = found.resources.iter().filter(|r| r.saturated.is_some());
     let stop = found.outage.map(|outage| stop(found, outage, question));
     let node = &found.node;
@@ -90,10 +93,23 @@ pub(crate) fn summarise(found: &Explanation, question: &Question) -> Vec<String>
     lines
 }
 
+fn unknown(found: &Explanation, question: &Question) -> Vec<String> {
+    let node = &found.node;
+    let reason = "is unknown, because no running node has that part of its history. Ask again when it is back.";
+    match found.outage {
+        Some(outage) => vec![
+            format!("{node} had stopped by {}.", question.ago(outage.since)),
+            format!("What it did before that {reason}"),
+        ],
+        None => vec![format!("What {node} did at that time {reason}")],
+    }
+}
+
 fn stop(found: &Explanation, outage: Period, question: &Question) -> String {
     let mut events = found.events.iter().filter(|e| e.time >= outage.since);
     let manner = events.find_map(|event| match event.kind.as_str() {
         "member.left" => Some(", when its daemon was shut down"),
+        "member.off" => Some(", when it went off"),
         "member.down" => Some(" without shutting down"),
         "member.stale" => Some(", when its zone became unreachable"),
         _ => None,
