@@ -11,7 +11,7 @@ use peermon_api::{
     Subscribe, codec,
 };
 use peermon_model::memory::{Ledger, Pool};
-use peermon_model::{NodeId, Timestamp, rendezvous};
+use peermon_model::{NodeId, Timestamp, duty};
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -254,8 +254,10 @@ impl Context {
                 && node.claimed.is_none()
                 && (has_all_zones || Some(&node.record.zone) == zone)
         });
-        rendezvous::rank("problems", candidates.map(|node| node.record.id)).first()
-            == Some(&table.me)
+        let first = duty::assign(duty::Duty::Alert, 1, candidates, |node| {
+            duty::Candidate::of(node)
+        });
+        first.iter().any(|node| node.record.id == table.me)
     }
 
     /// Returns the components whose problems another member reports.

@@ -33,7 +33,7 @@ pub fn own_failures<'a>(moment: &Moment<'a>) -> BTreeMap<&'a str, f64> {
     for probe in failed_probes(me) {
         let tally = Tally::of(moment, probe);
         // A laptop on another network is not expected to reach the site's servers.
-        let is_away = me.record.is_ephemeral() && tally.running == 1 && moment.is_minority();
+        let is_away = moment.table.is_away();
         values.insert(
             probe,
             if tally.is_shared() || is_away {

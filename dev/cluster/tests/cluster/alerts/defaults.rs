@@ -31,6 +31,26 @@ macro_rules! cases {
 cases! {
     node_down: in_cluster(async |sim| sim.crash(STANDBY));
     node_stopped: in_cluster(async |sim| sim.stop(STANDBY).await);
+    #[ignore = "system: slow simulation"]
+    node_overdue: in_cluster(async |sim| sim.stop(STANDBY).await);
+    #[ignore = "system: slow simulation"]
+    node_absent: in_cluster(async |sim| {
+        sim.host(STANDBY).is_ephemeral = true;
+        sim.restart(STANDBY).await;
+        pass(5).await;
+        sim.stop(STANDBY).await;
+        pass(5).await;
+        // The week passes quickly while all daemons are frozen.
+        for (is_suspended, seconds) in [(true, 7 * 86_400), (false, 0)] {
+            for host in sim.hosts() {
+                sim.set_conditions(host, |conditions| {
+                    conditions.is_suspended = is_suspended;
+                    conditions.disk_hangs = is_suspended;
+                });
+            }
+            pass(seconds).await;
+        }
+    });
     node_isolated: in_cluster(async |sim| sim.partition(&[STANDBY]));
     clock_skew: in_cluster(async |sim| sim.set_clock_error(STANDBY, 30));
     probe_failing: in_cluster(async |sim| sim.set_resolver_failing(0..1, true));
