@@ -402,7 +402,7 @@ fn demo_suggests_commands_that_have_something_to_show() -> Result<()> {
         );
 
         let first = &demo.json(dir.path(), &["best", "--json"])?[0];
-        let top = demo.json(dir.path(), &["top", "--once", "--json"])?;
+        let top = demo.json(dir.path(), &["top", "--json"])?;
         let starred = top["best"].as_array().cloned().unwrap_or_default();
         // Only the two nodes that measure this host can share the first tier.
         ensure!(

@@ -77,7 +77,7 @@ fn cluster_learns_of_sleep_and_of_a_user_at_the_console() -> Result<()> {
     container.shell(LOG_IN)?;
     wait(best, "console in use")?;
     container.shell(SET_IDLE)?;
-    wait("peermon query 'peermon_console_in_use == 0'", "node")?;
+    wait(&format!("best=$({best}) && [[ $best != *console* ]]"), "")?;
 
     // Waking does not start a daemon that was stopped.
     container.shell("systemctl stop peermon; systemctl suspend; echo > /run/wake")?;
