@@ -30,6 +30,7 @@ pub struct PageInfo {
     pub bytes: u64,
     /// The Unix millisecond of the author's last heartbeat before this page, or 0 in a new log. It tells a time in which
     /// the author was off from one that a copy lacks.
+    #[serde(default)]
     pub follows: i64,
 }
 
