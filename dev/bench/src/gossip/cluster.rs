@@ -154,7 +154,7 @@ impl Cluster for World {
         let peer_state = |state| match state {
             MemberState::Alive | MemberState::Stale => PeerState::Up,
             MemberState::Suspect => PeerState::Suspect,
-            MemberState::Down | MemberState::Left => PeerState::Down,
+            MemberState::Down | MemberState::Left | MemberState::Off => PeerState::Down,
         };
         self.hosts[i]
             .transitions()
