@@ -93,6 +93,9 @@ impl CloneCheck {
     pub(super) fn handle_new_key(&mut self) {
         self.running = None;
         self.has_moved = false;
+        // A copy of the former key no longer concerns this node.
+        self.clone = None;
+        self.notice_end = Some(Instant::ZERO);
     }
 
     /// Ends the check if its time is up, and returns the addresses that it contacted.
