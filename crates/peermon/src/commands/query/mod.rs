@@ -175,10 +175,12 @@ fn node_labels(
         return Ok(BTreeMap::new());
     }
 
-    let nodes = client.call(&NodesQuery {
+    let mut nodes = client.call(&NodesQuery {
         all: true,
         ..NodesQuery::default()
     })?;
+    // The labels of a running node replace those of its former installations.
+    nodes.sort_by_key(|node| node.state == peermon_api::State::Alive);
     let entries = nodes
         .iter()
         .map(|node| (node.name.clone(), labels_of(node)));
