@@ -34,6 +34,8 @@ pub(crate) struct Health {
     next_publish: Instant,
     /// Whether there are unpublished changes to the notices.
     dirty: bool,
+    /// Whether the score in the last row was 0.
+    row_is_unhealthy: bool,
     /// Cluster time minus local time, in seconds, when the timestamps were last checked.
     clock_offset: i64,
     /// Notices from the configuration and the API.
@@ -50,6 +52,7 @@ impl Health {
             membership_changed: true,
             next_publish: now,
             dirty,
+            row_is_unhealthy: false,
             clock_offset: 0,
             notices,
         }
@@ -70,6 +73,13 @@ impl Health {
 
     pub(crate) fn local(&self) -> &LocalHealth {
         &self.local
+    }
+
+    /// Returns the score for a row that is about to be published.
+    pub(crate) fn score_for_row(&mut self, now: Instant) -> f64 {
+        let score = self.local.score(now);
+        self.row_is_unhealthy = score <= 0.0;
+        score
     }
 
     pub(crate) fn peers(&self) -> &Peers {
@@ -197,9 +207,12 @@ impl Health {
             self.probe_peers(engine, now);
         }
         if self.dirty && self.next_publish <= now {
-            self.dirty = false;
+            // Placement needs the reason for a score of 0, so a recovery waits for the next row.
+            self.dirty = self.row_is_unhealthy && self.local.score(now) > 0.0;
             self.next_publish = now + PUBLISH_INTERVAL;
-            self.publish_notices(engine, spec, now);
+            if !self.dirty {
+                self.publish_notices(engine, spec, now);
+            }
         }
     }
 

@@ -231,7 +231,7 @@ impl Node {
             self.engine.record(),
             &self.spec.custom,
             samples,
-            self.health.local().score(now),
+            self.health.score_for_row(now),
         );
         self.handle_row(now, &row);
     }

@@ -49,7 +49,7 @@ pub(crate) fn is_unhealthy(node: &NodeEntry) -> bool {
     vital(node, "health") == Some(0.0)
 }
 
-/// Returns the text of the node's most severe fault.
-pub(crate) fn describe_fault(node: &NodeEntry) -> &str {
+/// Returns the probe that reports the node's most severe fault.
+pub(crate) fn failing_probe(node: &NodeEntry) -> &str {
     node.record.findings().next().map_or("", |fault| fault.text)
 }

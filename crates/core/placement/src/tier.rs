@@ -1,6 +1,6 @@
 //! Decides which eligible nodes are used only after others, whatever their scores.
 
-use crate::faults::{describe_fault, is_unhealthy};
+use crate::faults::{failing_probe, is_unhealthy};
 use peermon_model::{Extension, NodeEntry};
 
 /// The first sort key of every ranking; lower is better. The fields are in order of importance.
@@ -30,7 +30,7 @@ impl Tier {
 pub fn drawback(node: &NodeEntry) -> Option<String> {
     let extensions = &node.record.extensions;
     if is_unhealthy(node) {
-        Some(format!("fault on most nodes: {}", describe_fault(node)))
+        Some(format!("{} probe fails on most nodes", failing_probe(node)))
     } else if let Some(rule) = extensions.get(&Extension::CRITICAL) {
         let rule = String::from_utf8_lossy(rule).replace(char::is_control, " ");
         Some(format!("critical alert {rule}"))

@@ -76,7 +76,7 @@ fn drawback_is_named() {
         ("busy", None),
         ("console", Some("console in use")),
         ("console critical", Some("critical alert disk-full")),
-        ("dns", Some("fault on most nodes: no response")),
+        ("dns", Some("dns probe fails on most nodes")),
     ] {
         assert_eq!(drawback(&node(0, words)).as_deref(), expected);
     }
