@@ -16,8 +16,12 @@ mkdir /etc/systemd/system/systemd-suspend.service.d
 printf '[Service]\nExecStart=\nExecStart=cat /run/wake\n' \
     > /etc/systemd/system/systemd-suspend.service.d/test.conf
 printf '[Login]\nInhibitDelayMaxSec=60\n' > /etc/systemd/logind.conf
+# The container cannot reach the host's name server.
+mkdir -p /etc/peermon
+echo 'probes.without = ["resolver"]' > /etc/peermon/peermon.toml
 systemctl enable peermon
-systemctl start dbus systemd-logind peermon
+systemctl start dbus systemd-logind
+systemctl restart peermon
 
 systemd-run -p Type=notify peermon daemon --name observer --listen 127.0.0.1:20000 --http off \
     --state-dir /tmp/observer --socket /run/observer.sock --replay idle-desktop
