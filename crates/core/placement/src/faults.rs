@@ -51,5 +51,8 @@ pub(crate) fn is_unhealthy(node: &NodeEntry) -> bool {
 
 /// Returns the probe that reports the node's most severe fault.
 pub(crate) fn failing_probe(node: &NodeEntry) -> &str {
-    node.record.findings().next().map_or("", |fault| fault.text)
+    node.record
+        .findings()
+        .next()
+        .map_or("", |fault| fault.probe)
 }
