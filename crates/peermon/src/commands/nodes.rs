@@ -337,7 +337,7 @@ fn health(node: &NodeView) -> Option<String> {
     }
     let score = *node.vitals.get("health")?;
     Some(if score < 1.0 {
-        percent(score)
+        format!("{:.0}%", 100.0 * score)
     } else {
         HEALTHY.into()
     })
