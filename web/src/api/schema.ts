@@ -488,6 +488,7 @@ export interface Responses {
     why: {
       differences?: ComparisonFinding[] | null;
       events: JournalEvent[];
+      is_unknown?: boolean;
       kernel_warnings?: JournalEvent[];
       node: string;
       outage?: Period | null;
@@ -1159,9 +1160,9 @@ export interface Omission {
 }
 export interface UnansweredNode {
   covered_by: string[];
-  unknown?: number[][];
   error: string;
   node: string;
+  unknown?: number[][];
 }
 export interface ConfigValue {
   error?: string | null;
@@ -1456,7 +1457,6 @@ export interface HistoryForecast {
   value: number;
 }
 export interface CopiesView {
-  stand_ins?: string[];
   bytes: number;
   holders: string[];
   id: string;
@@ -1464,6 +1464,7 @@ export interface CopiesView {
   is_running: boolean;
   name: string;
   since?: number | null;
+  stand_ins?: string[];
 }
 export interface JournalEvent {
   data?: unknown;
@@ -1519,7 +1520,7 @@ export interface GpuUserTotals {
   user: string;
 }
 export interface NodeUtilisation {
-  availability: number;
+  availability?: number | null;
   cpu_max?: number | null;
   cpu_mean?: number | null;
   gpu_mean?: number | null;
@@ -1527,6 +1528,8 @@ export interface NodeUtilisation {
   memory_mean?: number | null;
   node: string;
   observed_seconds: number;
+  running_seconds: number;
+  unknown_seconds: number;
 }
 export interface UserTotals {
   cpu_seconds: number;
@@ -1650,6 +1653,7 @@ export interface Status {
   nodes: {
     [k: string]: number;
   };
+  notes?: string[];
   omitted?: {
     [k: string]: number;
   };

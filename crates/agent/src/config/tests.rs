@@ -604,7 +604,7 @@ fn cluster_overrides_replace_local_values() {
 fn only_reviewed_options_can_be_set_by_the_cluster() {
     assert_eq!(
         cluster_keys().join(" "),
-        "without_collectors cpu_budget collector_periods.NAME probes.without probes.cpu_window \
+        "forget_after without_collectors cpu_budget collector_periods.NAME probes.without probes.cpu_window \
          log.level labels.NAME"
     );
 }
