@@ -64,43 +64,43 @@ cases! {
         sim.administer(AddSource { source, replace: false }).await;
     });
 
-    filesystem_full: on_host("filesystems", |host| host.mount("rw", host.pick(500, 10)));
-    filesystem_filling: on_host("filesystems", |host| host.mount("rw", 190 - host.minutes / 4));
-    filesystem_read_only: on_host("filesystems", |host| host.mount(host.pick("rw", "ro"), 500));
-    oom_kill: on_host("memory", |host| {
+    filesystem_full: on_host(&["filesystems"], |host| host.mount("rw", host.pick(500, 10)));
+    filesystem_filling: on_host(&["filesystems"], |host| host.mount("rw", 190 - host.minutes / 4));
+    filesystem_read_only: on_host(&["filesystems"], |host| host.mount(host.pick("rw", "ro"), 500));
+    oom_kill: on_host(&["memory"], |host| {
         host.write("proc/meminfo", "MemTotal: 900 kB\nMemFree: 1 kB\nMemAvailable: 1 kB");
         host.write("proc/vmstat", host.pick("oom_kill 7", "oom_kill 8"));
     });
-    memory_pressure: on_host("pressure", |host| {
+    memory_pressure: on_host(&["pressure"], |host| {
         let stall = format!("avg10=0.00 avg60=0.00 avg300=0.00 total={}", host.minutes * 30_000_000);
         host.write("proc/pressure/memory", format!("some {stall}\nfull {stall}"));
     });
-    raid_degraded: on_host("raid", |host| {
+    raid_degraded: on_host(&["raid"], |host| {
         let disks = host.pick("[2/2] [UU]", "[2/1] [U_]");
         host.write("proc/mdstat", format!("md0 : active raid1 sda1[0]\n  1024 blocks {disks}"));
     });
-    ecc_corrected: on_host("edac", |host| host.count_memory_errors(host.minutes, 0));
-    hardware_fault: on_host("edac", |host| host.count_memory_errors(0, host.pick(0, 1)));
-    hardware_warning: on_host("edac", |host| {
+    ecc_corrected: on_host(&["edac"], |host| host.count_memory_errors(host.minutes, 0));
+    hardware_fault: on_host(&["edac"], |host| host.count_memory_errors(0, host.pick(0, 1)));
+    hardware_warning: on_host(&["edac"], |host| {
         let worn = Fault::new(&kinds::DRIVE_WORN, "sda", "drive sda is worn", "");
         host.setup.faults.observe(&[worn.kind], host.pick(vec![], vec![worn]), |_| false);
     });
-    overheating: on_host("temperature", |host| {
+    overheating: on_host(&["temperature", "sensors"], |host| {
         host.write("sys/class/hwmon/hwmon0/name", "chip");
         host.write("sys/class/hwmon/hwmon0/temp1_crit", 85_000);
         host.write("sys/class/hwmon/hwmon0/temp1_input", host.pick(80_000, 86_000));
     });
-    nic_errors: on_host("net", |host| {
+    nic_errors: on_host(&["net"], |host| {
         let errors = host.minutes * 100;
         host.write("proc/net/dev", format!("a\nb\n eth0: 1 1 {errors} 0 0 0 0 0 1 1 0 0 0 0 0 0"));
     });
-    container_unhealthy: on_host("workloads", |host| {
+    container_unhealthy: on_host(&["workloads"], |host| {
         host.run_container(host.pick("healthy", "unhealthy"));
     });
-    unit_failed: on_host("systemd", |host| {
+    unit_failed: on_host(&["systemd"], |host| {
         host.report("node_systemd_unit_state", &["a.service", "failed", "simple"], host.pick(0, 1));
     });
-    restart_loop: on_host("systemd", |host| {
+    restart_loop: on_host(&["systemd"], |host| {
         host.report("node_systemd_service_restart_total", &["a.service"], host.minutes);
     });
 }
@@ -130,15 +130,14 @@ fn in_cluster(rule: &str, inject: impl AsyncFnOnce(&Sim) + Send) {
     });
 }
 
-/// Checks a rule against what a collector reads from the files that `update` writes every minute.
-fn on_host(rule: &str, collector: &str, update: fn(&mut Host)) {
+/// Checks a rule against what the named collectors read from the files that `update` writes every minute.
+fn on_host(rule: &str, names: &[&str], update: fn(&mut Host)) {
     let mut host = Host::new();
     update(&mut host);
-    let entry = COLLECTORS
+    let entries = COLLECTORS
         .iter()
-        .find(|entry| entry.name == collector)
-        .expect("a collector");
-    let mut collector = (entry.make)(&host.setup);
+        .filter(|entry| names.contains(&entry.name));
+    let mut collectors = Vec::from_iter(entries.map(|entry| (entry.make)(&host.setup)));
 
     let mut series = BTreeMap::<LabelSet, Vec<Option<f64>>>::new();
     let mut now = Instant::ZERO;
@@ -149,9 +148,12 @@ fn on_host(rule: &str, collector: &str, update: fn(&mut Host)) {
             now += Duration::from_mins(1);
             host.samples = host.setup.faults.samples(now);
             update(&mut host);
-            let result = collector.collect(&Round::new(now, &host.setup), &mut host.samples);
+            let round = Round::new(now, &host.setup);
+            let result = collectors
+                .iter_mut()
+                .try_for_each(|collector| collector.collect(&round, &mut host.samples));
             let has_size = |sample: &Sample| sample.metric.name == "node_filesystem_size_bytes";
-            if entry.name != "filesystems" || host.samples.iter().any(has_size) {
+            if !names.contains(&"filesystems") || host.samples.iter().any(has_size) {
                 result.expect("valid files");
                 break;
             }
