@@ -71,13 +71,22 @@ pub(crate) fn verified_address(
 
 /// `resolved` are the addresses of the node's name. Without any, it leads to no other machine either.
 fn name_or_address(api: &dyn Api, node: &BestNode, resolved: &[IpAddr]) -> Result<String, Error> {
-    if resolved.is_empty() {
+    if resolved.is_empty() && !lacks_dns(api, node) {
         return Ok(node.name.clone());
     }
     let address = verified_address(api, node, resolved.to_vec())?;
     Ok(match resolved.contains(&address) {
         true => node.name.clone(),
         false => address.to_string(),
+    })
+}
+
+/// A name that does not resolve may still work through a jump host, but not while the site's name server is down.
+fn lacks_dns(api: &dyn Api, node: &BestNode) -> bool {
+    api.node(&node.id).is_ok_and(|node| {
+        node.notices
+            .iter()
+            .any(|notice| notice.topic == "health.resolver")
     })
 }
 

@@ -318,6 +318,12 @@ fn named_nodes(args: &Args, service: &dyn Api) -> Result<Vec<NodeView>, Failure>
             .map(|n| n.name);
         let live_names: BTreeSet<String> = live_names.collect();
         found.retain(|n| !is_gone(n) || !live_names.contains(&n.name));
+        // A node that is off is left out, unless it is named.
+        let named = set
+            .parse::<peermon_runtime::NodeSelector>()?
+            .literal_names()
+            .unwrap_or_default();
+        found.retain(|n| n.state != peermon_api::State::Off || named.contains(&n.name));
     } else {
         // Label groups also match dead nodes.
         found.retain(|n| !is_gone(n));
