@@ -247,7 +247,7 @@ impl Search<'_> {
         };
 
         let mut gaps = Vec::new();
-        if !has_copy && self.may_select(name, NODE_JOB) {
+        if !has_copy && !node.is_off() && self.may_select(name, NODE_JOB) {
             gaps.push(Gap::new(name, name, NODE_JOB, down));
         }
         // Nothing shows which series its targets have, until their next pollers have scraped them.
@@ -295,7 +295,8 @@ impl Search<'_> {
             let has_value = input.until > self.request.time;
             let has_ended = !has_value && input.until < input.last_sample + LOOKBACK;
             let cause = if input.instance == name {
-                (!has_ended || [NODE_JOB, ""].contains(&input.job)).then_some(down)
+                (!node.is_off() && (!has_ended || [NODE_JOB, ""].contains(&input.job)))
+                    .then_some(down)
             } else {
                 (!has_ended
                     && !self.is_current(input)

@@ -113,6 +113,12 @@ fn without_poller(job: &Job, cluster: &Cluster) -> Option<String> {
         .nodes
         .as_ref()
         .filter(|nodes| !cluster.has_alive(nodes))?;
+    if cluster.is_away {
+        return Some(
+            "this ephemeral node polls nothing for the cluster until it reaches another node"
+                .into(),
+        );
+    }
     Some(format!(
         "no node in {nodes} is up; start one or change `nodes`"
     ))

@@ -148,7 +148,9 @@ fn node_table(nodes: &[NodeUtilisation]) -> Table {
     for node in nodes {
         let mut cells = vec![
             Cell::new(&node.node),
-            Cell::new(seconds(node.observed_seconds)),
+            Cell::new(seconds(
+                (node.observed_seconds - node.unknown_seconds).max(0.0),
+            )),
             Cell::new(
                 node.availability
                     .map_or("unknown".into(), |share| format!("{:.2} %", share * 100.0)),

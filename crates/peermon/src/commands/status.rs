@@ -375,7 +375,7 @@ fn describe_holders(view: &CopiesView) -> String {
     ];
     let total: usize = groups.iter().map(|(_, names)| names.len()).sum();
     if total == 0 {
-        return "none; no other node keeps history".into();
+        return "none; no other running node keeps history".into();
     }
     let mut text = format!("{} of {total}", view.holders.len());
     for (words, names) in groups.iter().filter(|(_, names)| !names.is_empty()) {

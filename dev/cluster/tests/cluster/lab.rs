@@ -57,6 +57,19 @@ fn time_after_the_end_of_a_copy_is_unknown() {
 }
 
 #[test]
+fn series_that_a_workstation_scrapes_itself_end_when_it_falls_asleep() {
+    run(2, async |sim| {
+        let mut lab = Lab::open(sim, 1..2).await;
+        add_source(&lab.sim, json!({"name": "own", "kind": "prometheus", "target": "http://localhost/metrics", "each": true})).await;
+        pass(20).await;
+        lab.check_count(1, "up{job='own'}", now(), 2).await;
+        lab.suspend(0);
+        pass(20).await;
+        lab.check_count(1, "up{job='own'}", now(), 1).await;
+    });
+}
+
+#[test]
 fn node_that_stays_off_is_forgotten_after_the_configured_time() {
     run(2, async |sim| {
         let sim = Lab::open(sim, 1..2).await.sim;
@@ -145,9 +158,7 @@ impl Lab {
         sim.set_rule("any-fault", "sum(fault) > 0").await;
         let source =
             json!({"name": "printer", "kind": "prometheus", "target": "http://10.0.1.1/metrics"});
-        let sources: ApplySources =
-            serde_json::from_value(json!({"sources": [source]})).expect("a valid request");
-        sim.administer(sources).await;
+        add_source(&sim, source).await;
 
         // A report starts at a whole minute.
         pass(60 - now().as_seconds() as u64 % 60).await;
@@ -374,6 +385,12 @@ impl Lab {
             )
             .await
     }
+}
+
+async fn add_source(sim: &Sim, source: serde_json::Value) {
+    let request: ApplySources =
+        serde_json::from_value(json!({"sources": [source]})).expect("a valid request");
+    sim.administer(request).await;
 }
 
 fn now() -> Timestamp {

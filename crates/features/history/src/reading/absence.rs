@@ -32,7 +32,7 @@ pub(super) struct Absence {
     pub(super) first: Option<Millis>,
     /// The earlier periods that no copy covers, in order.
     pub(super) unknown: Vec<Range<Millis>>,
-    is_off: bool,
+    pub(super) is_off: bool,
 }
 
 /// Asks a node what it knows about the members with these names.

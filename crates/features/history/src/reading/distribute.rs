@@ -19,7 +19,7 @@ use peermon_model::{MemberState, NodeId, Snapshot, Timestamp};
 use peermon_promql as promql;
 use peermon_runtime::is_live;
 use peermon_storage::{RangeQuery, SeriesFilter};
-use peermon_targets::Holdings;
+use peermon_targets::{Holdings, Summary};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
@@ -229,13 +229,7 @@ impl Distribution<'_> {
     /// Returns the times at which the log of a member that is not running matters. Its own series end with it, but the
     /// last samples of its targets remain their values.
     fn times_of(&self, name: &str) -> Range<promql::Millis> {
-        let mut nodes = self
-            .scope
-            .table
-            .nodes
-            .iter()
-            .filter(|node| node.record.name.as_str() == name);
-        let is_poller = nodes.any(|node| !Holdings::since(node, peermon_runtime::now()).is_empty());
+        let is_poller = !self.last_targets(name).is_empty();
         let starts = self.needs.iter().map(|need| {
             if is_poller {
                 *need.times.start()
@@ -248,6 +242,46 @@ impl Distribution<'_> {
             .iter()
             .map(|need| need.times.end().saturating_add(1));
         starts.min().unwrap_or(0)..ends.max().unwrap_or(0)
+    }
+
+    /// Returns the instances that a member was recording when it stopped, unless the query cannot select their series.
+    fn last_targets(&self, name: &str) -> Summary {
+        let cx = &self.scope.cx;
+        let mut metrics = self
+            .needs
+            .iter()
+            .flat_map(|need| &need.selectors)
+            .map(|selector| selector.name());
+        let is_about_hosts = cx.movable_sources.borrow().is_empty()
+            && metrics
+                .all(|metric| metric.is_some_and(|metric| cx.bus.builtin().find(metric).is_some()));
+        let mut targets = Summary::default();
+        for node in self
+            .scope
+            .table
+            .nodes
+            .iter()
+            .filter(|node| !is_about_hosts && node.record.name.as_str() == name)
+        {
+            targets.merge(&Holdings::since(node, peermon_runtime::now()));
+        }
+        targets
+    }
+
+    /// Returns whether a missing node is worth a warning, and adds what is unknown of it. One that is off is, as long as its
+    /// last samples stand for targets that no other node has taken over.
+    fn explain(&self, entry: &mut UnansweredNode) -> bool {
+        let times = self.times_of(&entry.node);
+        let targets = self.last_targets(&entry.node);
+        let has_unpolled = self
+            .scope
+            .cx
+            .unpolled_targets
+            .borrow()
+            .iter()
+            .any(|(instance, _)| targets.may_contain(instance));
+        self.task.absences.explain(entry, &times)
+            || (has_unpolled && !self.task.absences.is_off_since(&entry.node, times.start))
     }
 
     /// Guesses how much of the query's samples of an instance a node has.
@@ -473,10 +507,7 @@ impl Distribution<'_> {
     /// Completes the list of the nodes that did not answer.
     fn finish(mut self) -> Combination {
         let mut missing = self.missing();
-        missing.retain_mut(|entry| {
-            let times = self.times_of(&entry.node);
-            self.task.absences.explain(entry, &times)
-        });
+        missing.retain_mut(|entry| self.explain(entry));
 
         // A name that only a matcher has is not a mistake if it has no series.
         let report = &mut self.total.report;

@@ -125,7 +125,11 @@ impl Lost {
         // With further labels, it is the `up` of a target. Only the results of rules have no job.
         let is_of_target =
             ![NODE_JOB, ""].contains(&key.label(JOB)) || (is_up && !key.labels.is_empty());
-        if !(is_up || is_orphan) || is_of_target {
+        // No other node continues what a machine that is off has polled about itself.
+        let absence = self.absences.get(&key.target);
+        let ends_with_node = is_orphan && (!is_of_target || absence.is_some_and(|one| one.is_off));
+        let is_up = is_up && !is_of_target;
+        if !(is_up || ends_with_node) {
             return data;
         }
         let times = *times.start()..self.now.min(*times.end()) + 1;
@@ -137,7 +141,6 @@ impl Lost {
             return data;
         };
 
-        let absence = self.absences.get(&key.target);
         let unknown = absence.map_or(&[][..], |one| &one.unknown);
         let last = data.buckets().next_back().map(|(_, last)| last.time);
         if !is_up || self.without_up.contains(&key.target) {

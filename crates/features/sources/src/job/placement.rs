@@ -17,6 +17,8 @@ use std::sync::Arc;
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Cluster {
     me: NodeId,
+    /// See [`Snapshot::is_away`].
+    pub(crate) is_away: bool,
     members: Vec<Member>,
     /// The members that each selector chooses, as positions in `members`.
     selections: BTreeMap<NodeSelector, Vec<usize>>,
@@ -91,6 +93,7 @@ impl Cluster {
         }
         Cluster {
             me: table.me,
+            is_away,
             members,
             selections,
             pins: Arc::default(),
