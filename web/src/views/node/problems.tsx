@@ -38,7 +38,7 @@ export function NodeProblems({ node }: { node: Node }) {
     <section class="panel health" aria-label="Health">
       {lines.length === 0 && (
         <p class={node.up ? "ok" : "dim"}>
-          {node.up ? "✓ No problems" : "The node was shut down, or its daemon was stopped."}
+          {node.up ? "✓ No problems" : "The node is off, or its daemon was stopped."}
         </p>
       )}
       <ul>
