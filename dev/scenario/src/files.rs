@@ -16,7 +16,11 @@ impl Scenario {
             };
             if !self.faults_at(time).any(|kind| *kind == removal) {
                 let path = format!("/{}/{target}", job.name);
-                let labels = json!({"instance": job.instance(target), "__metrics_path__": path});
+                let mut labels =
+                    json!({"instance": job.instance(target), "__metrics_path__": path});
+                if let Some((name, value)) = self.node_label(job, target) {
+                    labels[name] = value.into();
+                }
                 targets.push(json!({"targets": [address], "labels": labels}));
             }
         }

@@ -230,6 +230,11 @@ impl Scenario {
         self.jobs.iter().filter(|job| job.name != NODE_JOB)
     }
 
+    /// Returns the label that the series of a target get from its node, if it is one.
+    pub(crate) fn node_label(&self, job: &Job, target: usize) -> Option<(&str, &str)> {
+        (job.name == NODE_JOB && self.ephemeral.contains(&target)).then_some(("ephemeral", "true"))
+    }
+
     fn check_jobs(&self) -> Result<()> {
         for (index, job) in self.jobs.iter().enumerate() {
             let name = &job.name;

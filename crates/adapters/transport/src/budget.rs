@@ -225,9 +225,21 @@ pub(crate) fn take_counts() -> BTreeMap<&'static str, u64> {
 /// Returns the accounts of the process, which [`crate::call_once`] shares with the transport.
 #[cfg(not(test))]
 fn accounts() -> Arc<Mutex<Accounts>> {
-    static ACCOUNTS: std::sync::LazyLock<Arc<Mutex<Accounts>>> =
-        std::sync::LazyLock::new(Arc::default);
-    Arc::clone(&ACCOUNTS)
+    type Process = (
+        Option<Arc<dyn peermon_platform::Machine>>,
+        Arc<Mutex<Accounts>>,
+    );
+    // Each daemon of a simulation counts as a process. Keeping its machine keeps the address unique.
+    static PROCESSES: Mutex<BTreeMap<Option<usize>, Process>> = Mutex::new(BTreeMap::new());
+    let machine = peermon_platform::simulated();
+    let address = machine.as_ref().map(|one| Arc::as_ptr(one).addr());
+    Arc::clone(
+        &PROCESSES
+            .lock()
+            .entry(address)
+            .or_insert_with(|| (machine, Arc::default()))
+            .1,
+    )
 }
 
 /// Returns the accounts of the current test.

@@ -76,7 +76,7 @@ impl Store {
         let instance = job.instance(target);
         for ((metric, label), points) in &series {
             let own = label.iter().map(|(name, text)| (*name, text.as_str()));
-            let labels = own.chain([
+            let labels = own.chain(scenario.node_label(job, target)).chain([
                 ("__name__", *metric),
                 ("job", &job.name),
                 ("instance", &instance),
