@@ -52,6 +52,7 @@ pub(super) fn list(
     episodes.sort_by_key(|episode| {
         (
             episode.is_observed && view.is_up(episode.id.origin),
+            view.is_up(episode.id.origin),
             episode.alert.since,
         )
     });
