@@ -163,7 +163,7 @@ impl<'a> Scrapes<'a> {
                 scrapes.entry(time).or_insert(Scrape::Removed);
             }
         }
-        store.add_scrapes(self.job, self.target, scrapes);
+        store.add_scrapes(self.job, self.target, None, scrapes);
     }
 }
 

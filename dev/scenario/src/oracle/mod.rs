@@ -136,6 +136,7 @@ impl Server {
                 server.store.add_scrapes(
                     job,
                     target,
+                    scenario.node_label(job, target),
                     scrapes(scenario, job, target, phase, number % 2 == 1),
                 );
             }

@@ -43,6 +43,7 @@ impl Store {
         &mut self,
         job: &Job,
         target: usize,
+        node_label: Option<(&str, &str)>,
         scrapes: BTreeMap<i64, Scrape<'_>>,
     ) {
         let times = Vec::from_iter(scrapes.keys().copied());
@@ -76,7 +77,7 @@ impl Store {
         let instance = job.instance(target);
         for ((metric, label), points) in &series {
             let own = label.iter().map(|(name, text)| (*name, text.as_str()));
-            let labels = own.chain(scenario.node_label(job, target)).chain([
+            let labels = own.chain(node_label).chain([
                 ("__name__", *metric),
                 ("job", &job.name),
                 ("instance", &instance),
