@@ -112,7 +112,7 @@ fn faults_are_detected_explained_and_cleared() {
             // The hosts share a file system, so each probes only its own directory.
             let mut config = format!("probes.write = [\"{}\"]\n", dir.display());
             if i == HUNG_MOUNT {
-                config = "probes.write = []\n".into();
+                config = "probes.write = []\nprobes.without = [\"resolver\"]\n".into();
             } else {
                 config += "probes.without = [\"mount\"]\n";
             }
