@@ -285,12 +285,12 @@ mod tests {
 
     #[test]
     fn network_file_system_in_fstab_must_be_mounted() {
-        let mounts = b"s:/home /var/home nfs4 rw 0 0\nsystemd-1 /sw autofs rw 0 0\n";
+        let mounts = b"s:/users /var/users nfs4 rw 0 0\nsystemd-1 /sw autofs rw 0 0\n";
         for (line, expected) in [
             ("s:/data\t/data   nfs defaults,nofail 0 0", 1),
             ("#s:/data /data nfs defaults", 0),
             ("s:/data /data nfs user,noauto", 0),
-            ("s:/home/ /home nfs defaults", 0),
+            ("s:/users/ /users nfs defaults", 0),
             ("s:/sw /sw/ nfs x-systemd.automount", 0),
             ("/dev/sdb /usb ext4 nofail", 0),
         ] {
