@@ -38,8 +38,9 @@ export function setToken(value: string | null) {
   store(value);
 }
 
+/** Without a token, the header shows the daemon that no other site has caused the request. */
 export function authorization(value = token.peek()): Record<string, string> {
-  return value ? { authorization: `Bearer ${value}` } : {};
+  return value ? { authorization: `Bearer ${value}` } : { "x-requested-with": "peermon" };
 }
 
 /** Opens the sign-in dialog. Resolves to false if the user cancels it. */

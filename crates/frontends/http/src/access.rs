@@ -100,12 +100,28 @@ impl Access {
         transport: Transport,
     ) -> Result<(Caller, Credential), ApiError> {
         origin::check_fetch_metadata(&request.method, request.uri.path(), &request.headers)?;
+        let (caller, credential) = self.identify(request, transport).await?;
+
+        // A page cannot send a token or key of its own, but a proxy may pass on a browser's `Origin`.
+        // The browser itself supplies every other credential, including its address.
+        let is_explicit = matches!(credential, Credential::Token(_) | Credential::Key(_));
+        let path = request.uri.path();
+        let is_page = origin::is_safe(&request.method) && (path == "/" || is_public(path));
+        if !is_explicit && !is_page {
+            origin::check_origin(&request.headers)?;
+        }
+        Ok((caller, credential))
+    }
+
+    async fn identify(
+        &self,
+        request: &Parts,
+        transport: Transport,
+    ) -> Result<(Caller, Credential), ApiError> {
         let path = request.uri.path();
         let proof = authorization(&request.headers, RequestProof::SCHEME);
-        // The login page is part of the web UI, whose files say nothing about the cluster.
-        let is_public = PUBLIC_PATHS.contains(&path) || (path != "/" && assets::exists(path));
         let is_key_login = path == origin::LOGIN_PATH && proof.is_some();
-        if self.needs_token(transport) && is_public && !is_key_login {
+        if self.needs_token(transport) && is_public(path) && !is_key_login {
             return Ok((ANONYMOUS, Credential::None));
         }
 
@@ -128,8 +144,6 @@ impl Access {
         }
 
         if let Some(caller) = proxy::caller(self.proxy_secret.as_deref(), &request.headers)? {
-            // The proxy's login is a cookie or similar, which browsers attach automatically.
-            origin::check_write_origin(&request.method, &request.headers)?;
             return Ok((caller, Credential::Proxy));
         }
 
@@ -233,6 +247,11 @@ impl Access {
     }
 }
 
+/// The login page is part of the web UI, whose files say nothing about the cluster.
+fn is_public(path: &str) -> bool {
+    PUBLIC_PATHS.contains(&path) || (path != "/" && assets::exists(path))
+}
+
 /// Returns the credentials for one scheme. Others, such as Basic, are meant for a reverse proxy.
 fn authorization<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
     let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
@@ -301,8 +320,10 @@ fn is_local_host(authority: &str, local: SocketAddr) -> bool {
         return false;
     };
     match name.parse::<IpAddr>() {
-        // Browsers send no `Sec-Fetch-*` headers to an IPv4-mapped address, so it must not match.
-        Ok(ip) => ip.is_loopback() || ip == local.ip().to_canonical(),
+        // Rebinding needs a name, so a listener on all addresses accepts any address.
+        Ok(ip) => {
+            ip.is_loopback() || local.ip().is_unspecified() || ip == local.ip().to_canonical()
+        }
         Err(_) => name.eq_ignore_ascii_case("localhost") || name.eq_ignore_ascii_case("localhost."),
     }
 }
@@ -340,6 +361,8 @@ mod tests {
         ] {
             assert_eq!(is_local_host(host, local), expected, "{host}");
         }
+        let any = "0.0.0.0:1".parse().expect("an address");
+        assert!(is_local_host("10.0.0.1:1", any) && !is_local_host("example.org:1", any));
         assert!(is_local_host(
             "[fd00::7]:1",
             "[fd00::7]:1".parse().expect("an address")

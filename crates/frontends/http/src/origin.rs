@@ -1,5 +1,7 @@
-//! Cross-site request forgery (CSRF) protection, based on the `Sec-Fetch-*` and `Origin` headers
-//! that browsers send.
+//! Cross-site request forgery (CSRF) protection.
+//!
+//! Browsers omit `Sec-Fetch-*` over plain HTTP, and a page can make them omit `Origin` and `Referer`.
+//! So a browser's request is refused unless something shows that it is from this origin.
 
 use crate::error::ApiError;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
@@ -8,6 +10,10 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 const SITE: &str = "sec-fetch-site";
 const MODE: &str = "sec-fetch-mode";
 const DESTINATION: &str = "sec-fetch-dest";
+/// The web UI sends it. Another origin would need a CORS preflight, which the server never grants.
+const REQUESTED_WITH: &str = "x-requested-with";
+/// Starts the `User-Agent` of every browser. A page cannot change that without a preflight either.
+const BROWSER: &[u8] = b"Mozilla/";
 /// Path of the login page.
 pub(crate) const LOGIN_PATH: &str = "/login";
 /// The pages that another site may link to. They do no work on behalf of the request.
@@ -28,55 +34,54 @@ pub(crate) fn check_fetch_metadata(
         && LINKABLE_PATHS.contains(&path)
         && header_is(MODE, "navigate")
         && header_is(DESTINATION, "document");
-    if is_link { Ok(()) } else { check_site(headers) }
-}
-
-fn check_site(headers: &HeaderMap) -> Result<(), ApiError> {
     match headers.get(SITE).map(HeaderValue::as_bytes) {
         None | Some(b"same-origin" | b"none") => Ok(()),
+        _ if is_link => Ok(()),
         _ => Err(forbidden("cross-origin requests are not allowed")),
     }
 }
 
-/// Requires a cookie-authenticated write to prove that it is same-origin.
+/// Requires a write with a cookie to say where it is from, whatever its client is.
 pub(crate) fn check_cookie_request(method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
     match is_safe(method) || headers.contains_key(SITE) || headers.contains_key(header::ORIGIN) {
-        true => check_write_origin(method, headers),
+        true => Ok(()),
         false => Err(forbidden(
             "cookie-authenticated writes require an Origin header",
         )),
     }
 }
 
-/// Rejects cross-origin writes. Requests without origin headers come from non-browser clients and
-/// are allowed.
-pub(crate) fn check_write_origin(method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
-    if is_safe(method) {
-        return Ok(());
-    }
-
-    check_site(headers)?;
-    // The browser has already compared the origins, which also works if a proxy rewrites `Host`.
-    if headers.contains_key(SITE) {
-        return Ok(());
-    }
-
-    let Some(origin) = headers.get(header::ORIGIN) else {
-        return Ok(());
+/// Rejects a request without a token or key that another site may have caused. It must have passed
+/// [`check_fetch_metadata`].
+pub(crate) fn check_origin(headers: &HeaderMap) -> Result<(), ApiError> {
+    let is_own = |url: &HeaderValue| {
+        // The scheme is `https` behind a TLS-terminating proxy.
+        let authority = url.as_bytes().split(|byte| *byte == b'/').nth(2);
+        let both = authority.zip(headers.get(header::HOST));
+        both.is_some_and(|(authority, host)| authority.eq_ignore_ascii_case(host.as_bytes()))
     };
-    // The scheme is `https` behind a TLS-terminating proxy.
-    let origin = origin.to_str().unwrap_or_default();
-    let authority = origin
-        .strip_prefix("http://")
-        .or_else(|| origin.strip_prefix("https://"));
-    let host = headers.get(header::HOST).and_then(|h| h.to_str().ok());
-    match authority.zip(host) {
-        Some((a, h)) if a.eq_ignore_ascii_case(h) => Ok(()),
-        _ => Err(forbidden("cross-origin requests are not allowed")),
+    let agent = headers.get(header::USER_AGENT);
+    let is_allowed = match (headers.get(header::ORIGIN), headers.get(header::REFERER)) {
+        // The browser has compared the origins, which also works if a proxy rewrites `Host`.
+        _ if headers.contains_key(SITE) => true,
+        (Some(origin), _) => is_own(origin),
+        // Android's WebView adds this header to all requests, with the name of the app.
+        _ if headers
+            .get(REQUESTED_WITH)
+            .is_some_and(|value| value == "peermon") =>
+        {
+            true
+        }
+        (None, Some(page)) => is_own(page),
+        (None, None) => !agent.is_some_and(|agent| agent.as_bytes().starts_with(BROWSER)),
+    };
+    match is_allowed {
+        true => Ok(()),
+        false => Err(forbidden("another web site may have caused this request")),
     }
 }
 
-fn is_safe(method: &Method) -> bool {
+pub(crate) fn is_safe(method: &Method) -> bool {
     [Method::GET, Method::HEAD, Method::OPTIONS].contains(method)
 }
 
@@ -172,15 +177,44 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                check_cookie_request(&method, &headers(input)).is_ok(),
+                check_fetch_metadata(&method, "/api", &headers(input))
+                    .and(check_origin(&headers(input)))
+                    .and(check_cookie_request(&method, &headers(input)))
+                    .is_ok(),
                 allowed,
                 "{method} {input}"
             );
         }
-        assert!(
-            check_write_origin(&Method::POST, &headers("")).is_ok(),
-            "non-browser clients should be allowed"
-        );
-        assert!(check_write_origin(&Method::POST, &headers("host: a; origin: null")).is_err());
+    }
+
+    #[test]
+    fn browser_must_show_that_a_request_is_from_this_origin() {
+        for (input, allowed) in [
+            ("", true),
+            ("user-agent: Grafana/12.0", true),
+            ("host: a; origin: null", false),
+            ("host: a; referer: http://b/", false),
+            ("user-agent: Mozilla/5.0", false),
+            ("user-agent: Mozilla/5.0; sec-fetch-site: none", true),
+            ("user-agent: Mozilla/5.0; x-requested-with: peermon", true),
+            (
+                "user-agent: Mozilla/5.0; x-requested-with: org.example",
+                false,
+            ),
+            (
+                "user-agent: Mozilla/5.0; host: a; referer: http://a/b",
+                true,
+            ),
+            (
+                "user-agent: Mozilla/5.0; host: a; referer: http://a:81/",
+                false,
+            ),
+            (
+                "user-agent: Mozilla/5.0; host: a; referer: http://b/a",
+                false,
+            ),
+        ] {
+            assert_eq!(check_origin(&headers(input)).is_ok(), allowed, "{input}");
+        }
     }
 }

@@ -159,8 +159,7 @@ async fn login_form(scope: Scope, headers: HeaderMap) -> Response {
         (status = 401, description = "Incorrect token or signature", body = ErrorBody)
     )
 )]
-async fn log_in(scope: Scope, method: Method, headers: HeaderMap, body: Body) -> ApiResult {
-    origin::check_write_origin(&method, &headers)?;
+async fn log_in(scope: Scope, body: Body) -> ApiResult {
     let bytes = scope.read_body(body, limits::SMALL_BODY_BYTES_MAX).await?;
     login::log_in(
         &scope.app.access,

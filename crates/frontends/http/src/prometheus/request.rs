@@ -2,10 +2,9 @@
 
 use super::Answer;
 use super::parameters::Parameters;
-use crate::access::Credential;
 use crate::app::Scope;
 use crate::error::ApiError;
-use crate::{limits, origin};
+use crate::limits;
 use axum::body::Body;
 use axum::extract::{FromRequestParts, RawPathParams};
 use axum::http::request::Parts;
@@ -36,10 +35,6 @@ impl Request {
     ) -> Result<(Request, Arc<OwnedSemaphorePermit>), ApiError> {
         let arrival = Instant::now();
         let (mut head, body) = request.into_parts();
-        // A web page cannot send a token of its own, but a proxy may pass on a browser's `Origin`.
-        if !matches!(scope.credential, Credential::Token(_)) {
-            origin::check_write_origin(&head.method, &head.headers)?;
-        }
 
         // The body is read afterwards, so that waiting requests take no memory.
         let turn = scope.quota.queries.clone().acquire_owned();

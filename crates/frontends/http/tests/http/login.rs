@@ -168,6 +168,8 @@ fn anonymous_viewers_only_read_and_only_from_their_networks() {
     assert_eq!(status("10.0.0.0/8", read), "401");
     let write = "POST /api/v1/echo HTTP/1.1\r\nHost: 127.0.0.1";
     assert_eq!(status("127.0.0.0/8", write), "401");
+    let image = format!("{read}\r\nUser-Agent: Mozilla/5.0");
+    assert_eq!(status("127.0.0.0/8", &image), "403");
     let rebound = "GET /api/v1/nodes HTTP/1.1\r\nHost: evil.example.org";
     assert_eq!(status("127.0.0.0/8", rebound), "401");
 }
