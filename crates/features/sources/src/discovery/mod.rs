@@ -65,7 +65,8 @@ pub(crate) struct Group {
     pub(crate) origin: String,
     pub(crate) targets: Vec<String>,
     pub(crate) labels: Labels,
-    /// Whether only an administrator can have written it.
+    /// Whether only an administrator can have written it. The store clears this in the lists of
+    /// other nodes, unless they are administrator nodes.
     pub(crate) is_trusted: bool,
 }
 

@@ -50,6 +50,9 @@ pub(crate) struct List {
     pub(crate) error: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pins: Arc<Pins>,
+    /// Shows that the author holds the root secret, if a group depends on that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    root_proof: Option<Vec<u8>>,
 }
 
 /// A list, and the form in which it is stored and sent.
@@ -100,8 +103,15 @@ impl List {
 }
 
 impl Held {
-    fn parse(signed: Signed) -> Option<Held> {
-        let list = peermon_api::codec::from_stored_json(signed.json.as_bytes()).ok()?;
+    fn parse(cx: &Context, signed: Signed) -> Option<Held> {
+        let mut list: List = peermon_api::codec::from_stored_json(signed.json.as_bytes()).ok()?;
+        let proof = list.root_proof.as_deref();
+        if list.author != cx.host.id() && !cx.settings.is_administrator_node(list.author, proof) {
+            list.groups
+                .iter_mut()
+                .for_each(|group| group.is_trusted = false);
+        }
+        let list = Arc::new(list);
         Some(Held { list, signed })
     }
 }
@@ -111,7 +121,7 @@ impl Store {
     pub(crate) fn start(cx: &Context) -> Arc<Store> {
         let saved = std::fs::read(path(cx)).unwrap_or_default();
         let saved = serde_json::from_slice::<Vec<Signed>>(&saved).unwrap_or_default();
-        let saved = saved.into_iter().filter_map(Held::parse);
+        let saved = saved.into_iter().filter_map(|one| Held::parse(cx, one));
         let store = Arc::new(Store {
             cx: cx.clone(),
             lists: watch::Sender::new(
@@ -205,7 +215,9 @@ impl Store {
         error: Option<String>,
         pins: Pins,
     ) {
+        let needs_proof = groups.iter().any(|group| group.is_trusted);
         let list = List {
+            root_proof: self.cx.settings.root_proof().filter(|_| needs_proof),
             key: key.into(),
             author: self.cx.host.id(),
             time,
@@ -275,7 +287,7 @@ impl Store {
     fn accept(&self, signed: Signed) -> bool {
         let host = &self.cx.host;
         let fits = signed.json.len() <= 2 * LIST_BYTES_MAX;
-        let Some(held) = fits.then(|| Held::parse(signed)).flatten() else {
+        let Some(held) = fits.then(|| Held::parse(&self.cx, signed)).flatten() else {
             return false;
         };
         let Held { list, signed } = &held;
@@ -426,6 +438,21 @@ mod tests {
         let valid = signed_by(0);
         assert!(stores[2].accept(valid.clone()));
         assert!(!stores[2].accept(valid));
+    }
+
+    #[tokio::test]
+    async fn plain_member_cannot_vouch_for_its_targets() {
+        let cluster = Cluster::new(2, &[]);
+        let [author, other] = [0, 1].map(|index| Store::start(&cluster.node(index)));
+        other.set_wanted(&[("a".into(), Some(NodeSelector::all()))].into());
+        let group = Group {
+            is_trusted: true,
+            ..Group::default()
+        };
+        author.publish("a", None, vec![group], None);
+
+        assert!(other.accept(author.lists().borrow()["a"].signed.clone()));
+        assert!(!other.get("a").unwrap().groups[0].is_trusted);
     }
 
     #[tokio::test]
