@@ -65,6 +65,8 @@ pub struct Context {
     pub taken_targets: watch::Sender<std::collections::BTreeSet<(String, String)>>,
     /// The instance and job of each target that no running node may poll. The sources set them.
     pub unpolled_targets: watch::Sender<std::collections::BTreeSet<(String, String)>>,
+    /// The nodes that may poll each target. The sources set them.
+    pub polled_targets: watch::Sender<Arc<peermon_model::PolledTargets>>,
     /// The names of the sources whose targets can move between nodes. The sources set them.
     pub movable_sources: watch::Sender<std::collections::BTreeSet<String>>,
     /// The host metrics that are measured more often while something reads them, and their interval
@@ -107,6 +109,7 @@ impl Context {
             unpolled_targets: watch::Sender::default(),
             taken_targets: watch::Sender::default(),
             idle_intervals: watch::Sender::default(),
+            polled_targets: watch::Sender::default(),
             movable_sources: watch::Sender::default(),
             history_imports: watch::Sender::default(),
             rounds: crate::Rounds::default(),

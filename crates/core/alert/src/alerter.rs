@@ -4,7 +4,7 @@ use crate::active::ActiveRule;
 use crate::attempt::{AttemptId, SendOutcome};
 use crate::clock::{AgreedClock, ClockStep};
 use crate::config::Policy;
-use crate::delivery::{Delivery, PostError, PostedAlert, ReceiverStatus, View};
+use crate::delivery::{Credibility, Delivery, PostError, PostedAlert, ReceiverStatus, View};
 use crate::drain::Drain;
 use crate::episode::Run;
 use crate::fairness::{Claim, interleave};
@@ -22,7 +22,9 @@ use crate::summary::{DrainState, Summary, clock_offset, clock_skew, reference_cl
 use peermon_api::query::WindowSeries;
 use peermon_api::{Alert, AlertList, AlertSeverity, AlertState};
 use peermon_model::memory::Ledger;
-use peermon_model::{Extension, Instant, NodeEntry, NodeId, Point, Principal, SeriesId, Timestamp};
+use peermon_model::{
+    Extension, Instant, NodeEntry, NodeId, Point, PolledTargets, Principal, SeriesId, Timestamp,
+};
 use peermon_targets::{HeldJob, ListHeld};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -79,6 +81,7 @@ struct Circumstances {
     clock: AgreedClock,
     policy: Policy,
     router: Router,
+    credibility: Credibility,
     revoked: BTreeSet<NodeId>,
     minority_since: Option<Instant>,
 }
@@ -110,6 +113,7 @@ impl Alerter {
                 clock,
                 policy: Policy::default(),
                 router: Router::default(),
+                credibility: Credibility::default(),
                 revoked: BTreeSet::new(),
                 minority_since: None,
             },
@@ -165,7 +169,8 @@ impl Alerter {
     /// If this node is among them, it closes its own alerts and sends nothing else.
     pub fn handle_revoked(&mut self, revoked: BTreeSet<NodeId>) {
         if revoked != self.circumstances.revoked {
-            self.delivery.handle_revoked(self.seen_at.0, &revoked);
+            self.delivery
+                .handle_revoked(self.seen_at.0, &revoked, &mut self.outputs);
             self.circumstances.revoked = revoked;
         }
     }
@@ -204,6 +209,19 @@ impl Alerter {
                 .map(|name| (name.clone(), eligible(receiver_of(name))))
                 .collect(),
         );
+        self.circumstances
+            .credibility
+            .follow(&self.rules, self.delivery.roles());
+    }
+
+    /// Takes the news that `node` is an administrator node, all of whose alerts can inhibit others.
+    pub fn handle_administrator(&mut self, node: NodeId) {
+        self.circumstances.credibility.administrators.insert(node);
+    }
+
+    /// Takes the nodes that may poll each target, and whose alerts about it can therefore inhibit others.
+    pub fn handle_polled_targets(&mut self, targets: Arc<PolledTargets>) {
+        self.circumstances.credibility.targets = targets;
     }
 
     /// Takes the news that the process has not run for several seconds, as after `SIGSTOP`. Its
@@ -682,6 +700,7 @@ impl Circumstances {
             uptime: moment.now - self.started,
             policy: &self.policy,
             router: &self.router,
+            credibility: &self.credibility,
             revoked: &self.revoked,
             minority_since: self.minority_since,
 

@@ -127,6 +127,11 @@ impl Episode {
         self.end.is_none()
     }
 
+    /// Returns whether it may rest on the word of a node that is neither its origin nor a sender.
+    pub(crate) fn is_hearsay(&self) -> bool {
+        self.version == 0 && !self.is_observed
+    }
+
     /// Returns whether a witness is back without having restarted. The origin was then cut off, and
     /// the record of the other side stands.
     pub(crate) fn is_refuted(&self, table: &Snapshot) -> bool {

@@ -142,6 +142,8 @@ impl Driver {
         let policy = settings::policy(cx);
         self.service.recorder.lock().retain(cx, &policy.rules);
         self.service.lock().handle_policy(policy);
+        self.service
+            .check_administrator(cx.host.id(), cx.settings.root_proof().as_deref());
         self.movable.mark_changed();
     }
 
@@ -212,6 +214,7 @@ impl Driver {
                     }
                 });
             }
+            alerter.handle_polled_targets(Arc::clone(&cx.polled_targets.borrow()));
             if alerter.take_needs_samples() {
                 alerter.handle_points(&cx.bus.select(&[Selector::named(SOURCE_UP)]));
                 let demands = demands(alerter);

@@ -189,7 +189,9 @@ fn node_name(cx: &Context, id: NodeId) -> String {
 }
 
 async fn sync(service: Arc<Service>, from: NodeId, request: SyncLog) -> Result<SyncLog, Error> {
-    Ok(service.update(|alerter, moment| alerter.handle_sync(moment, from, &request)))
+    let mut reply = service.update(|alerter, moment| alerter.handle_sync(moment, from, &request));
+    reply.root_proof = service.cx.settings.root_proof();
+    Ok(reply)
 }
 
 async fn claim(

@@ -121,6 +121,10 @@ pub(crate) fn policy(cx: &Context) -> Policy {
         rules: rules(cx),
         rule_times: rule_times(cx),
         receivers: routings(receivers(cx)),
+        named_senders: receivers(cx)
+            .into_values()
+            .map(|receiver| receiver.node_ids)
+            .collect(),
         routing: routing(cx),
         silences: silences(cx),
         drain_limit: cx.settings.watch().borrow().get(DRAIN_LIMIT, ""),

@@ -11,7 +11,7 @@ use crate::removed::Removed;
 use crate::runner::{Pool, Runner};
 use crate::spec::Spec;
 use peermon_model::names::{INSTANCE, JOB};
-use peermon_model::{Extension, HostTargets};
+use peermon_model::{Extension, HostTargets, PolledTargets};
 use peermon_platform::Executor;
 use peermon_runtime::NodeSelector;
 use peermon_targets::Summary;
@@ -96,6 +96,7 @@ struct Plan {
     /// The instance and job of each target that no running node may poll.
     unpolled: BTreeSet<(String, String)>,
     host_targets: HostTargets,
+    polled: Arc<PolledTargets>,
 }
 
 impl Scheduler {
@@ -249,6 +250,7 @@ impl Scheduler {
         let mut problem = self.assign_discoveries(&cluster).err();
         let mut plan = self.plan(cluster.clone()).await;
         self.cluster = Some(cluster);
+        cx.polled_targets.send_replace(Arc::clone(&plan.polled));
         cx.unpolled_targets
             .send_replace(std::mem::take(&mut plan.unpolled));
         cx.host_targets
@@ -514,8 +516,10 @@ impl Plan {
     ) -> Plan {
         let mut plan = Plan::default();
         let mut host_targets = Vec::new();
+        let mut polled = Vec::new();
         for (name, Known { job, resolved, .. }) in jobs {
             let placement = Placement::new(job, &resolved.targets, hosts);
+            polled.extend(placement.allowed_pollers(&resolved.targets));
             for target in &resolved.targets {
                 let member = placement.host_of(target);
                 host_targets.extend(member.map(|member| (member.into(), target.labels.clone())));
@@ -533,6 +537,7 @@ impl Plan {
                 }
             }
         }
+        plan.polled = Arc::new(PolledTargets::new(polled));
         plan.host_targets = host_targets.into_iter().collect();
         plan
     }

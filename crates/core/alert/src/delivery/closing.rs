@@ -134,7 +134,12 @@ impl Closer {
         let is_rule_removed = !evidence.has_rule(episode)
             && (self.removed_rules.contains(&episode.alert.name)
                 || now - absence.since >= SETTINGS_LAG);
-        if is_rule_removed {
+        // A query decides the alerts of a revoked node that another one may continue.
+        let can_continue = matches!(episode.kind, Kind::Target | Kind::Cluster)
+            && evidence.rule_of(episode).is_some();
+        if view.revoked.contains(&episode.id.origin) && !can_continue {
+            return Some((view.moment.wall, Some(Cause::NodeRevoked)));
+        } else if is_rule_removed {
             return Some((view.moment.wall, Some(Cause::RuleRemoved)));
         } else if absence
             .unlisted_since
@@ -314,7 +319,7 @@ impl Evidence<'_, '_> {
         }
         let same = self
             .others(episode)
-            .filter(|other| episode.is_same_event(other) && other.witnesses.is_empty());
+            .filter(|other| self.view.may_end(other, episode));
         let ends = same.filter_map(|other| other.end.as_ref());
         let causes = [None, Some(Cause::MissingData), Some(Cause::MissingNode)];
         ends.filter(|end| end.time > episode.fired).find_map(|end| {

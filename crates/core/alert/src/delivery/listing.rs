@@ -10,7 +10,7 @@ use crate::rule::Scope;
 use crate::rules::Rules;
 use crate::summary::Summary;
 use peermon_api::{Alert, AlertList, AlertState};
-use peermon_model::{MemberState, NodeEntry};
+use peermon_model::{MemberState, NodeEntry, NodeId};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,9 +26,9 @@ pub(super) fn list(
     is_local: bool,
 ) -> AlertList {
     let mut alerts = BTreeMap::<String, Alert>::new();
-    let inhibitions = view.inhibitions(&delivery.log);
-    let mut add = |alert: &Alert, muting: Option<String>| {
-        let source = inhibitions.source_of(&view.policy.routing.inhibit_rules, alert);
+    let inhibitions = view.inhibitions(&delivery.log, &mut delivery.credited.clone());
+    let mut add = |alert: &Alert, origin: NodeId, muting: Option<String>| {
+        let source = inhibitions.source_of(&view.policy.routing.inhibit_rules, alert, origin);
         let muting = muting.or_else(|| Some(format!("inhibited by {}", source?)));
         let mut alert = Alert {
             suppressed: alert.suppressed.clone().or(muting),
@@ -70,6 +70,7 @@ pub(super) fn list(
                 .extend(reason.map(|reason| (HELD_BECAUSE.into(), reason.clone())));
             add(
                 &alert,
+                episode.id.origin,
                 absence(view, episode).or_else(|| view.silence_of(episode)),
             );
         }
@@ -84,13 +85,13 @@ pub(super) fn list(
             .filter(|alert| alert.state == AlertState::Pending);
         for alert in firing.map(|firing| firing.alert).chain(pending) {
             let alert = &view.outgoing(alert);
-            add(alert, view.silence(alert, origin, None));
+            add(alert, view.me(), view.silence(alert, origin, None));
         }
     }
     if !is_local {
         for alert in delivery.opener.unreachable() {
             let alert = &view.outgoing(alert);
-            add(alert, view.silence(alert, None, None));
+            add(alert, view.me(), view.silence(alert, None, None));
         }
         for (origin, alert) in delivery
             .links
@@ -98,7 +99,7 @@ pub(super) fn list(
             .filter(|(origin, _)| view.is_up(*origin))
         {
             let alert = &view.outgoing(alert);
-            add(alert, view.silence(alert, Some(origin), None));
+            add(alert, origin, view.silence(alert, Some(origin), None));
         }
     }
 

@@ -6,6 +6,7 @@
 //! | `posted` | Which alerts of other programs fire |
 //! | `sync` | What is copied between nodes |
 //! | `closing`, `orphans` | When an episode ends whose origin cannot say so |
+//! | `credibility` | Whether an episode may affect those of other nodes |
 //! | `plan` | What a receiver is owed about one alert |
 //! | `groups`, `outbox`, `pace` | When that is sent, and with which other alerts |
 //! | `compose` | What the message says |
@@ -16,6 +17,7 @@
 
 mod closing;
 mod compose;
+mod credibility;
 mod groups;
 mod leases;
 mod listing;
@@ -32,6 +34,7 @@ mod roles;
 mod sync;
 mod view;
 
+pub(crate) use credibility::Credibility;
 pub(crate) use leases::SavedLease;
 pub use notifier::ReceiverStatus;
 pub use posted::{PostError, PostedAlert};
@@ -80,6 +83,7 @@ pub(crate) struct Delivery {
     posted: Posted,
     closer: Closer,
     inhibitions: Inhibitions,
+    credited: view::Credited,
     roles: Roles,
     links: Links,
     leases: Leases,
@@ -110,6 +114,7 @@ impl Delivery {
             posted: Posted::default(),
             closer: Closer::default(),
             inhibitions: Inhibitions::default(),
+            credited: view::Credited::new(),
             roles: Roles::new(me),
             links: Links::new(run),
             notifiers: BTreeMap::new(),
@@ -184,7 +189,13 @@ impl Delivery {
         self.posted.add((moment.now, moment.wall), sender, alert)
     }
 
-    pub(crate) fn handle_revoked(&mut self, now: Instant, revoked: &BTreeSet<NodeId>) {
+    pub(crate) fn handle_revoked(
+        &mut self,
+        now: Instant,
+        revoked: &BTreeSet<NodeId>,
+        outputs: &mut Vec<Output>,
+    ) {
+        self.discard_floods(revoked, outputs);
         self.log.withdraw(now, revoked);
         self.links.restart();
         self.next_round = Instant::ZERO;
@@ -271,7 +282,7 @@ impl Delivery {
         let mut changed = self.log.take_changed();
         let mut plans_all = is_round;
         if is_round || !changed.is_empty() {
-            let inhibitions = view.inhibitions(&self.log);
+            let inhibitions = view.inhibitions(&self.log, &mut self.credited);
             plans_all |= inhibitions != self.inhibitions;
             self.inhibitions = inhibitions;
         }
@@ -556,6 +567,8 @@ impl Delivery {
         {
             self.opener.drop_witnesses(view, &mut self.log);
         }
+        // A node that has not heard of a revocation yet may have sent more.
+        self.discard_floods(view.revoked, outputs);
         self.close_unobserved(view, rules, outputs);
         if retention::enforce_limits(view, &mut self.log, outputs) {
             self.opener.note_change();
@@ -569,6 +582,13 @@ impl Delivery {
             self.expired = (now, self.log.serial());
             self.log.expire(now, &|id| view.node(id).is_some());
             self.drop_handed_over(view);
+        }
+    }
+
+    fn discard_floods(&mut self, revoked: &BTreeSet<NodeId>, outputs: &mut Vec<Output>) {
+        if let Some((alert, count)) = self.log.discard_floods(revoked) {
+            let reason = format!("its node was revoked; {count} such alerts end without a message");
+            outputs.push(Output::Note(alert, Note::Closed(reason)));
         }
     }
 

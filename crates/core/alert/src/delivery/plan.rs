@@ -76,7 +76,13 @@ impl<'a> Planner<'a, '_> {
         let now = self.view.moment.wall;
         (plan.notices).retain(|notice| !self.is_route_muted(&notice.episode, now));
         plan.is_muted = match records.open.first() {
-            Some(episode) => records.announced.is_none() && self.is_held_back(episode),
+            Some(_) => {
+                records.announced.is_none()
+                    && records
+                        .open
+                        .iter()
+                        .all(|episode| self.is_held_back(episode))
+            }
             None => !records.ended.is_empty() && self.muted.contains(alert),
         };
 
@@ -128,7 +134,9 @@ impl<'a> Planner<'a, '_> {
 
     fn is_inhibited(&self, episode: &Episode) -> bool {
         let rules = &self.view.policy.routing.inhibit_rules;
-        self.inhibitions.source_of(rules, &episode.alert).is_some()
+        self.inhibitions
+            .source_of(rules, &episode.alert, episode.id.origin)
+            .is_some()
     }
 
     /// Returns whether it is muted in a way that its origin does not account for. With a group
@@ -167,7 +175,9 @@ impl<'a> Planner<'a, '_> {
         Records {
             entry,
             announced,
-            open: open.filter(|episode| !self.is_refuted(episode)).collect(),
+            open: open
+                .filter(|episode| !self.is_refuted(episode) && !self.is_disguise(episode))
+                .collect(),
             ended,
         }
     }
@@ -249,9 +259,12 @@ impl<'a> Planner<'a, '_> {
             .all(|copy| self.view.revoked.contains(&copy.id.origin))
         {
             Err(Some(DropReason::Revoked))
-        } else if self.view.silence_of(copies[0]).is_some() {
+        } else if copies
+            .iter()
+            .all(|copy| self.view.silence_of(copy).is_some())
+        {
             Err(Some(DropReason::Silenced))
-        } else if self.was_muted(copies[0]) {
+        } else if copies.iter().all(|copy| self.was_muted(copy)) {
             Err(Some(DropReason::Muted))
         } else {
             Ok(())
@@ -307,9 +320,13 @@ impl<'a> Planner<'a, '_> {
         let current = records.announced.filter(|announced| {
             let episode = self.log.episode(&announced.id);
             // The majority's record replaces one with a false start.
-            let is_replaced = |episode: &Episode| candidate.is_some() && self.is_refuted(episode);
+            let is_replaced = |episode: &Episode| {
+                candidate.is_some() && (self.is_refuted(episode) || self.is_disguise(announced))
+            };
             episode.is_some_and(|episode| {
-                !episode.settled.contains(self.receiver) && !is_replaced(episode)
+                episode.alert.id == announced.alert.id
+                    && !episode.settled.contains(self.receiver)
+                    && !is_replaced(episode)
             })
         });
 
@@ -364,7 +381,9 @@ impl<'a> Planner<'a, '_> {
                         && self.was_just_resolved(records)
                 }
                 false => {
-                    is_resolved || episode.kind == Kind::Member || records.has_recovered(episode)
+                    is_resolved
+                        || episode.kind == Kind::Member
+                        || records.has_recovered(self.view, episode)
                 }
             }
         };
@@ -423,6 +442,25 @@ impl<'a> Planner<'a, '_> {
         end.is_some_and(|end| end.owed.contains(self.receiver)) && self.route(episode).is_some()
     }
 
+    /// Returns whether an episode has the ID of another node's credible alert, but says something else.
+    fn is_disguise(&self, episode: &Episode) -> bool {
+        let view = self.view;
+        self.log
+            .episodes_of(&episode.alert.id)
+            .any(|Held { value: other, .. }| {
+                // The log keeps apart the alerts of different nodes, except for this node's later ones.
+                let contradicts_own =
+                    other.id.origin == view.me() && other.alert.node != episode.alert.node;
+                other.id.origin != episode.id.origin
+                    && other.is_open()
+                    && other.alert.labels != episode.alert.labels
+                    && (contradicts_own
+                        || (self.is_observed(other)
+                            && view.is_credible(other)
+                            && !view.is_credible(episode)))
+            })
+    }
+
     fn is_refuted(&self, episode: &Episode) -> bool {
         episode.is_refuted(self.view.moment.table)
     }
@@ -436,12 +474,12 @@ impl Records<'_> {
     }
 
     /// Returns whether another evaluator has seen the end of an episode, which is then about to be closed.
-    fn has_recovered(&self, episode: &Episode) -> bool {
+    fn has_recovered(&self, view: &View<'_>, episode: &Episode) -> bool {
         let others = self
             .ended
             .iter()
             .map(|held| &held.value)
-            .filter(|other| episode.is_same_event(other) && other.witnesses.is_empty());
+            .filter(|other| view.may_end(other, episode));
         others
             .filter_map(|other| other.end.as_ref())
             .any(|end| end.reason.is_none() && end.time > episode.fired)

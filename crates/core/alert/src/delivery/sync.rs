@@ -610,6 +610,7 @@ impl Link {
             attempts: own.attempts.clone(),
             wants_pending: false,
             pending: None,
+            root_proof: None,
         }
     }
 

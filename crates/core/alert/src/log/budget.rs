@@ -82,11 +82,23 @@ impl Budget {
         self.total + bytes <= self.limit
     }
 
-    /// Returns whether a share can grow. That of this host always can.
+    /// Like [`Budget::has_room`] for the records that any node can send, which may fill half of the log.
+    pub(super) fn has_spare_room(&self, bytes: usize) -> bool {
+        self.has_room(self.total + bytes)
+    }
+
+    /// Returns whether a share can grow. That of this host always can. Another node gets at most half
+    /// of the room for episodes.
     pub(super) fn admits(&self, share: &Share, bytes: usize) -> bool {
         let is_small = self.held_by(share) + bytes <= self.soft_limit() / SMALL_SHARE;
+        let of_peer = match *share {
+            Share::Own(_) => 0,
+            Share::PeerHost(node) | Share::Peer(node) => {
+                self.held_by(&Share::PeerHost(node)) + self.held_by(&Share::Peer(node)) + bytes
+            }
+        };
         *share == Share::Own(None)
-            || self.episodes + bytes <= self.soft_limit()
+            || (self.episodes + bytes <= self.soft_limit() && of_peer <= self.soft_limit() / 2)
             || (is_small && self.has_room(bytes))
     }
 

@@ -144,7 +144,8 @@ impl Entry {
         let since = episode.alert.since;
         let until = episode.end.as_ref().map(|end| end.time);
         self.past.iter().any(|(start, end)| {
-            let overlaps = since < *end && until.is_none_or(|until| *start < until);
+            // An origin can give an end in the future, which must not cover later episodes.
+            let overlaps = since < self.time.min(*end) && until.is_none_or(|until| *start < until);
             // A wrong clock can make two episodes of one node overlap.
             let is_same = *start == since && until.is_some_and(|until| until <= *end);
             is_same || (overlaps && episode.kind != Kind::Own)
@@ -156,7 +157,7 @@ impl Entry {
         self.past
             .iter()
             .map(|(_, end)| *end)
-            .filter(|end| *end > time)
+            .filter(|end| self.time.min(*end) > time)
             .min()
     }
 
@@ -208,7 +209,10 @@ impl Entry {
                 Certainty::InDoubt => Certainty::InDoubt,
                 _ => Certainty::Unverified,
             },
-            firing: own.firing.clone().or(merged.firing),
+            firing: own
+                .firing
+                .clone()
+                .or(merged.firing.as_ref().map(hearsay_of)),
             past: own.past.clone(),
             flush: own.flush,
             sequence: own.sequence,
@@ -276,6 +280,14 @@ pub(super) fn copy_of(episode: &Episode) -> Episode {
         settled: [].into(),
         via: Vec::new(),
         ..episode.clone()
+    }
+}
+
+/// Returns what is kept of an episode that a third node reports. See [`Episode::is_hearsay`].
+pub(super) fn hearsay_of(episode: &Episode) -> Episode {
+    Episode {
+        is_observed: false,
+        ..copy_of(episode)
     }
 }
 

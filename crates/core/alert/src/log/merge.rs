@@ -4,13 +4,16 @@
 //! about what a receiver was told. Each recipient adds the peer to a record's `via`, so a node can
 //! name false relays but cannot omit itself, and no signatures are needed.
 
-use super::entry::{PAST_MAX, SEEN_MAX, copy_of};
+use super::budget::Share;
+use super::entry::{PAST_MAX, SEEN_MAX, copy_of, hearsay_of};
 use super::finished::Finished;
 use super::{Certainty, Changes, ENTRY_BASE_BYTES, Entry, Log, RETENTION, RUNS_MAX, Stream};
-use crate::episode::{Episode, Kind};
+use crate::describe::Cause;
+use crate::episode::{End, Episode, Kind};
 use crate::moment::{Moment, is_live};
+use peermon_api::Alert;
 use peermon_model::{Instant, NodeId, Timestamp};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +25,8 @@ const ID_BYTES_MAX: usize = 64;
 const VIA_MAX: usize = 16;
 /// A node that returns with an entry older than this may have missed its resolution.
 const STALE_ENTRY: Duration = Duration::from_hours(1);
+/// The alerts of a revoked node whose ends receivers are told. More are probably forged.
+const REVOKED_ALERTS_MAX: usize = 100;
 /// The end of the year 9999, which is the last time that receivers can be told.
 const TIME_MAX: Timestamp = Timestamp(253_402_300_799_000_000);
 
@@ -76,7 +81,7 @@ impl Log {
             if !is_valid(episode) {
                 rejected.invalid += 1;
             } else if let Some(episode) = self.believe(moment, trust, episode) {
-                self.merge_episode(moment, trust.stream, episode, &mut rejected);
+                self.merge_episode(moment, trust, episode, &mut rejected);
             }
         }
         for entry in changes
@@ -114,7 +119,16 @@ impl Log {
             }
         }
         for id in episodes {
-            let episode = copy_of(&self.episodes[&id].value);
+            let held = &self.episodes[&id].value;
+            let end = held.is_hearsay().then(|| End {
+                time: held.fired,
+                reason: Some(Cause::NodeRevoked.reason().into()),
+                owed: BTreeSet::new(),
+            });
+            let episode = Episode {
+                end,
+                ..copy_of(held)
+            };
             self.remove_episode(&id);
             // An announced episode must stay, so that it is closed if its origin does not return.
             let mut entries = self
@@ -125,6 +139,58 @@ impl Log {
                 self.put_episode(now, episode, None);
             }
         }
+    }
+
+    /// Removes all but [`REVOKED_ALERTS_MAX`] alerts of each revoked node, so that they cause no more
+    /// messages. Returns one of them, and the number of episodes.
+    pub(crate) fn discard_floods(
+        &mut self,
+        revoked: &BTreeSet<NodeId>,
+    ) -> Option<(Arc<Alert>, usize)> {
+        let me = self.me;
+        let author = |episode: &Episode, via: &[NodeId]| {
+            let relays = via.iter().filter(|_| episode.is_hearsay());
+            let mut nodes = relays.chain([&episode.id.origin]).copied();
+            nodes.find(|node| *node != me && revoked.contains(node))
+        };
+        let mut counts = BTreeMap::<NodeId, usize>::new();
+        let mut is_excess = |node: NodeId| {
+            let count = counts.entry(node).or_default();
+            *count += 1;
+            *count > REVOKED_ALERTS_MAX
+        };
+
+        let episodes = self
+            .episodes()
+            .filter(|episode| author(episode, &episode.via).is_some_and(&mut is_excess));
+        let episodes = Vec::from_iter(episodes.map(|episode| episode.id));
+        let first = episodes
+            .first()
+            .map(|id| Arc::clone(&self.episodes[id].value.alert));
+        for id in &episodes {
+            self.remove_episode(id);
+        }
+
+        let mut entries = Vec::new();
+        for entry in self
+            .entries
+            .values()
+            .flat_map(BTreeMap::values)
+            .map(|held| &held.value)
+        {
+            if let Some(firing) = &entry.firing
+                && let Some(node) = author(firing, &entry.via)
+                && self.episode(&firing.id).is_none()
+                && is_excess(node)
+            {
+                entries.push((entry.receiver.clone(), entry.alert.clone()));
+            }
+        }
+        self.has_removals |= !(episodes.is_empty() && entries.is_empty());
+        for (receiver, alert) in entries {
+            self.remove_entry(&receiver, &alert);
+        }
+        first.map(|alert| (alert, episodes.len()))
     }
 
     /// Returns as much of a peer's episode as that peer is believed about.
@@ -155,7 +221,8 @@ impl Log {
             if !is_gone || !episode.is_open() || self.episode(&episode.id).is_some() {
                 return None;
             }
-            episode = copy_of(&episode);
+            episode = Some(hearsay_of(&episode))
+                .filter(|copy| self.budget.has_spare_room(copy.size()))?;
         }
         trust.add_relay(&mut episode.via).then_some(episode)
     }
@@ -163,13 +230,14 @@ impl Log {
     fn merge_episode(
         &mut self,
         moment: &Moment<'_>,
-        from: Stream,
+        trust: &Trust<'_>,
         mut new: Episode,
         rejected: &mut Rejected,
     ) {
         if self.is_finished(&new.id) {
             return;
         }
+        let from = trust.stream;
         self.keep_alerts_apart(moment, &mut new);
         let Some(old) = self.episode(&new.id) else {
             if new.id.origin == self.me && new.id.run == self.run {
@@ -186,9 +254,11 @@ impl Log {
         if merged == *old {
             return;
         }
-        // An end must always fit, because it leads to freeing the episode.
+        // An end and its settlements must always fit, because they lead to freeing the episode.
         let growth = merged.size().saturating_sub(old.size());
-        if merged.version > old.version && growth > 0 && !self.budget.has_room(growth) {
+        let is_ending = (trust.is_sender() && merged.version == old.version)
+            || (old.is_open() && !merged.is_open() && growth <= old.size());
+        if growth > 0 && !is_ending && !self.budget.admits(&Share::of(&merged, self.me), growth) {
             rejected.over_limit += 1;
             return;
         }
@@ -212,16 +282,21 @@ impl Log {
 
         let is_host_alert = |e: &Episode| e.kind == Kind::Own && e.alert.producer.is_none();
         let needs_suffix = match self.episode(&episode.id) {
-            Some(old) => old.alert.id.ends_with(&suffix),
-            None => {
+            // A new version is checked again if it has become another alert.
+            Some(old) if old.alert.id.ends_with(&suffix) => true,
+            Some(old) if old.alert.id == alert.id && old.alert.node == alert.node => false,
+            _ => {
                 let differs = |other: &Episode| {
                     other.id.origin != origin
                         && (other.alert.name != alert.name
                             || other.alert.node != alert.node
+                            || (other.kind == Kind::Posted) != (episode.kind == Kind::Posted)
                             || is_host_alert(other) != is_host_alert(episode))
                 };
                 let is_impostor = is_host_alert(episode) && speaks_for_another(moment, episode);
-                is_impostor || self.episodes_of(&alert.id).any(|held| differs(&held.value))
+                is_impostor
+                    || alert.id.contains('-')
+                    || self.episodes_of(&alert.id).any(|held| differs(&held.value))
             }
         };
         if needs_suffix {
@@ -263,7 +338,10 @@ impl Log {
         }
         let growth = merged.size().saturating_sub(old.map_or(0, Finished::size));
         // A small record must always fit, because it is what frees the episodes.
-        let fits = growth == 0 || merged.size() < ENTRY_BASE_BYTES || self.budget.has_room(growth);
+        let fits = growth == 0
+            || merged.size() < ENTRY_BASE_BYTES
+            || self.budget.has_spare_room(growth)
+            || (trust.is_sender() && self.budget.has_room(growth));
         let has_too_many_runs = old.is_none() && self.runs_of(new.origin).count() >= 2 * RUNS_MAX;
         if !fits || has_too_many_runs || merged.size() > RECORD_BYTES_MAX {
             rejected.over_limit += 1;
@@ -320,8 +398,7 @@ impl Log {
         let is_growing = merged.firing.is_some() || old.is_none();
         let is_admitted = match is_believed {
             true => self.budget.has_room(size),
-            // Any node can send these, so they may fill only half of the log.
-            false => self.budget.has_room(self.budget.total() + size),
+            false => self.budget.has_spare_room(size),
         };
         if is_growing && !is_admitted {
             rejected.over_limit += 1;
@@ -341,7 +418,7 @@ impl Log {
         if let Some(firing) = missing.filter(|_| is_believed) {
             let mut episode = copy_of(firing);
             episode.via.clone_from(&merged.via);
-            self.merge_episode(moment, trust.stream, episode, rejected);
+            self.merge_episode(moment, trust, episode, rejected);
         }
         self.put_entry(moment.now, merged, is_copy.then_some(trust.stream));
     }

@@ -12,7 +12,7 @@ const SENDER: u8 = 3;
 
 pub(crate) fn episode(origin: u8, number: u32) -> Episode {
     let alert = Alert {
-        id: format!("{origin}-{number}"),
+        id: format!("{origin}.{number}"),
         state: AlertState::Firing,
         since: NOW,
         ..Alert::default()
@@ -98,7 +98,7 @@ fn finished_episodes_take_no_room_and_do_not_return() {
     copy(&stale, &mut origin, true, &[]);
     copy(&origin, &mut stale, false, &[]);
     for log in [origin, stale] {
-        assert_eq!(Vec::from_iter(log.alerts()), ["1-7"]);
+        assert_eq!(Vec::from_iter(log.alerts()), ["1.7"]);
     }
 }
 
@@ -165,7 +165,7 @@ fn flood_from_one_node_leaves_room_for_the_others() {
 #[test]
 fn entries_of_past_alerts_are_bounded_and_those_of_open_ones_stay() {
     let mut log = with_episodes(ORIGIN, 1);
-    log.update_entry(Instant::ZERO, "ops", "1-0", |entry| {
+    log.update_entry(Instant::ZERO, "ops", "1.0", |entry| {
         entry.set_firing(&episode(ORIGIN, 0));
     });
     for number in 0..2 * PAST_ENTRIES_MAX {
@@ -181,4 +181,33 @@ fn entries_of_past_alerts_are_bounded_and_those_of_open_ones_stay() {
         log.expire(Instant::ZERO + age, &|_| true);
         assert_eq!(log.entries["ops"].len(), expected);
     }
+}
+
+#[test]
+fn episodes_cannot_grow_beyond_the_share_of_their_origin() {
+    let mut log = empty(SENDER, &Ledger::new(4 << 20));
+    let mut liar = with_episodes(LIAR, 100);
+    copy(&liar, &mut log, false, &[]);
+    for number in 0..100 {
+        liar.update_episode(Instant::ZERO, &episode(LIAR, number).id, |episode| {
+            episode.settled.insert("x".repeat(20_000));
+        });
+    }
+    assert!(copy(&liar, &mut log, false, &[]).over_limit > 50);
+    let rejected = copy(&with_episodes(ORIGIN, 200), &mut log, false, &[]);
+    assert_eq!(rejected, Rejected::default());
+}
+
+#[test]
+fn new_version_cannot_take_the_id_of_another_alert() {
+    let mut log = with_episodes(SENDER, 1);
+    let mut liar = with_episodes(LIAR, 1);
+    copy(&liar, &mut log, false, &[]);
+    liar.update_episode(Instant::ZERO, &episode(LIAR, 0).id, |forged| {
+        forged.version += 1;
+        forged.alert = episode(SENDER, 0).alert;
+        Arc::make_mut(&mut forged.alert).name = "harmless".into();
+    });
+    copy(&liar, &mut log, false, &[]);
+    assert_eq!(log.episodes_of("3.0").count(), 1);
 }

@@ -1,7 +1,7 @@
 //! Alerts that keep others from being sent.
 
 use peermon_api::Alert;
-use peermon_model::Matchers;
+use peermon_model::{Matchers, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -20,9 +20,10 @@ pub struct InhibitRule {
     pub equal: Vec<String>,
 }
 
-/// The names of the alerts that inhibit, by their rule's position and a hash of its equal labels.
+/// The names of the alerts that inhibit, by their rule's position, the values of its equal labels, and
+/// the node to whose alerts they are confined, if they are.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Inhibitions(BTreeMap<(usize, u64), Sources>);
+pub(crate) struct Inhibitions(BTreeMap<(usize, Vec<String>, Option<NodeId>), Sources>);
 
 #[derive(Debug, PartialEq)]
 struct Sources {
@@ -32,14 +33,17 @@ struct Sources {
 }
 
 impl Inhibitions {
-    pub(crate) fn new<'a>(rules: &[InhibitRule], firing: impl Iterator<Item = &'a Alert>) -> Self {
+    pub(crate) fn new<'a>(
+        rules: &[InhibitRule],
+        firing: impl Iterator<Item = (&'a Alert, Option<NodeId>)>,
+    ) -> Self {
         let mut found = BTreeMap::new();
-        for alert in firing.take_while(|_| !rules.is_empty()) {
+        for (alert, only) in firing {
             let all = rules.iter().enumerate();
             for (index, rule) in all.filter(|(_, rule)| rule.source_matchers.matches(&alert.labels))
             {
                 let sources = found
-                    .entry((index, rule.hash(alert)))
+                    .entry((index, rule.values(alert), only))
                     .or_insert_with(|| Sources {
                         any: alert.name.clone(),
                         one_sided: None,
@@ -54,22 +58,30 @@ impl Inhibitions {
 
     /// Returns the name of an alert that inhibits this one. Alerts that match both sides of a rule do
     /// not inhibit each other, or themselves.
-    pub(crate) fn source_of(&self, rules: &[InhibitRule], alert: &Alert) -> Option<&str> {
+    pub(crate) fn source_of(
+        &self,
+        rules: &[InhibitRule],
+        alert: &Alert,
+        origin: NodeId,
+    ) -> Option<&str> {
         let all = rules.iter().enumerate().take_while(|_| !self.0.is_empty());
         let mut applying = all.filter(|(_, rule)| rule.target_matchers.matches(&alert.labels));
         applying.find_map(|(index, rule)| {
-            let sources = self.0.get(&(index, rule.hash(alert)))?;
-            match rule.source_matchers.matches(&alert.labels) {
-                true => sources.one_sided.as_deref(),
-                false => Some(sources.any.as_str()),
-            }
+            let found =
+                [None, Some(origin)].map(|only| self.0.get(&(index, rule.values(alert), only)));
+            found.into_iter().flatten().find_map(|sources| {
+                match rule.source_matchers.matches(&alert.labels) {
+                    true => sources.one_sided.as_deref(),
+                    false => Some(sources.any.as_str()),
+                }
+            })
         })
     }
 }
 
 impl InhibitRule {
-    fn hash(&self, alert: &Alert) -> u64 {
-        let value = |name| alert.labels.get(name).map_or("", String::as_str);
-        crate::stable_hash(self.equal.iter().map(value))
+    fn values(&self, alert: &Alert) -> Vec<String> {
+        let value = |name| alert.labels.get(name).cloned().unwrap_or_default();
+        self.equal.iter().map(value).collect()
     }
 }

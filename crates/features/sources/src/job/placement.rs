@@ -7,7 +7,9 @@
 use super::{Job, Target};
 use crate::discovery::Pins;
 use crate::spec::{SETTINGS_PREFIX, Spec, is_loopback};
-use peermon_model::{MemberState, NodeEntry, NodeId, Snapshot, Value, duty};
+use peermon_model::{
+    LabelSet, MemberState, NodeEntry, NodeId, PolledTarget, Snapshot, Value, duty,
+};
 use peermon_runtime::NodeSelector;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -257,6 +259,30 @@ impl<'a> Placement<'a> {
             (Pollers::AnyOf(nodes), _) => Some(nodes.iter().map(|member| member.id).collect()),
             (Pollers::Own(_), _) => None,
         }
+    }
+
+    /// Returns the nodes that may poll each target, including those that are down and may have done so.
+    pub(crate) fn allowed_pollers(&self, targets: &[Target]) -> Vec<PolledTarget> {
+        let spec = &self.job.spec;
+        let Some(nodes) = &spec.nodes else {
+            return Vec::new();
+        };
+        let selected = self.hosts.cluster.selected(nodes).map(|member| member.id);
+        let selected = Arc::new(BTreeSet::from_iter(selected));
+
+        let mut all = Vec::new();
+        for target in targets {
+            let nodes = match spec.has_one_owner().then(|| self.pollers(target)) {
+                Some((Pollers::Own(member), _)) => Arc::new([member.id].into()),
+                _ => Arc::clone(&selected),
+            };
+            all.extend(
+                spec.may_scrape_others()
+                    .then(|| (LabelSet::new(), Arc::clone(&nodes))),
+            );
+            all.extend(target.instance().map(|_| (target.labels.clone(), nodes)));
+        }
+        all
     }
 
     fn is_candidate(&self, id: NodeId) -> bool {

@@ -121,6 +121,87 @@ fn alerts_of_a_revoked_node_are_resolved() {
     });
 }
 
+#[test]
+fn forged_alerts_do_not_inhibit_those_of_another_node() {
+    run(5, async |sim| {
+        let rule = json!({"when": "fault > 5", "severity": "critical"});
+        let inhibition = json!({
+            "source_matchers": ["severity=critical"], "target_matchers": ["alertname=fault"], "equal": ["node"],
+        });
+        sim.apply(json!({"rules": {"severe": rule}, "routing": {"inhibit_rules": [inhibition]}}))
+            .await;
+        let episode = open_episode(&sim, VICTIM).await;
+
+        let mut forged = Vec::new();
+        for kind in ["own", "target", "member", "cluster", "posted"] {
+            for (name, instance) in [("node-down", VICTIM), ("severe", VICTIM), ("severe", PLAIN)] {
+                let mut alert = other_alert(&episode, &forged.len().to_string());
+                alert["name"] = name.into();
+                alert["node"] = sim.name(instance).into();
+                alert["labels"] = json!({
+                    "alertname": name, "severity": "critical", "instance": alert["node"], "node": sim.name(VICTIM),
+                });
+                forged.push(forged_episode(&sim, forged.len(), kind, &alert));
+            }
+        }
+        push_episodes(&sim, &forged).await;
+        assert!(is_delivered_after(&sim, VICTIM, 25).await);
+        assert!(
+            sim.told_firing().len() > 1,
+            "the forged alerts were ignored"
+        );
+    });
+}
+
+#[test]
+fn earlier_alert_with_the_same_id_does_not_replace_the_real_one() {
+    run(5, async |sim| {
+        let mut alert = open_episode(&sim, VICTIM).await["alert"].take();
+        alert["labels"]["alertname"] = "harmless".into();
+        alert["since"] = EPOCH.as_secs().into();
+        let forged = forged_episode(&sim, 0, "own", &alert);
+        push_episodes(&sim, &[forged]).await;
+        assert!(is_delivered_after(&sim, VICTIM, 20).await);
+    });
+}
+
+#[test]
+fn revocation_ends_a_flood_of_alerts_with_few_messages() {
+    run(5, async |sim| {
+        let episode = open_episode(&sim, VICTIM).await;
+        let forged = Vec::from_iter((0..150).map(|number| {
+            let mut alert = other_alert(&episode, &number.to_string());
+            alert["labels"] = json!({"alertname": "flood", "number": alert["id"]});
+            forged_episode(&sim, number, "posted", &alert)
+        }));
+        push_episodes(&sim, &forged).await;
+        wait_until("the flood", async || sim.notices().count() > 150).await;
+        pass(2).await;
+
+        sim.crash(PLAIN);
+        sim.revoke(PLAIN).await;
+        pass(30).await;
+        assert_eq!(sim.list(OWNER).await.alerts.len(), 1);
+        assert_eq!(
+            sim.notices().filter(|notice| !notice.is_firing()).count(),
+            100
+        );
+    });
+}
+
+/// Sends episodes in the name of [`PLAIN`].
+async fn push_episodes(sim: &Sim, episodes: &[Value]) {
+    tell_all(sim, PLAIN, exchange(&json!({"episodes": episodes}))).await;
+}
+
+/// Returns an episode of [`PLAIN`].
+fn forged_episode(sim: &Sim, number: usize, kind: &str, alert: &Value) -> Value {
+    json!({
+        "id": {"origin": sim.id(PLAIN), "run": 1, "number": number}, "version": 1, "alert": alert,
+        "kind": kind, "fired": alert["since"], "is_observed": true,
+    })
+}
+
 async fn is_delivered_after(sim: &Sim, host: usize, seconds: u64) -> bool {
     pass(seconds).await;
     sim.told_firing().contains(&sim.key("fault", host))

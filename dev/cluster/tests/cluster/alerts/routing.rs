@@ -1,9 +1,10 @@
 //! Group intervals and inhibition, while senders change.
 
 use super::run_episode;
-use crate::harness::{ADMIN, OWNER, STANDBY, Sim, pass, run};
+use crate::harness::{ADMIN, OWNER, PLAIN, STANDBY, Sim, pass, run, wait_until};
 use peermon_alerts::api::InhibitRule;
 use peermon_model::Matchers;
+use peermon_sources::api::AddSource;
 use serde_json::{Value, json};
 
 #[test]
@@ -71,6 +72,68 @@ fn alert_that_ends_soon_after_its_inhibitor_is_never_sent() {
             }
         });
     }
+}
+
+#[test]
+fn alert_about_a_target_inhibits_other_nodes_while_its_poller_changes() {
+    run(5, async |sim| {
+        let url = "http://switch:9100/metrics";
+        sim.receiver().missing_url = Some(url.into());
+        let pollers = [PLAIN, PLAIN + 1];
+        let nodes = pollers.map(|host| sim.name(host)).join(",");
+        let source = json!({"name": "switch", "kind": "prometheus", "target": url, "nodes": nodes});
+        let source = serde_json::from_value(source).expect("a source");
+        sim.administer(AddSource {
+            source,
+            replace: false,
+        })
+        .await;
+        check_inhibition(&sim, "up{job='switch'} == 0", &pollers).await;
+    });
+}
+
+#[test]
+fn rule_that_spans_nodes_inhibits_while_its_owner_changes() {
+    run(4, async |sim| {
+        sim.host(PLAIN).is_faulty = true;
+        check_inhibition(&sim, "sum(fault) > 0", &[OWNER]).await;
+    });
+}
+
+#[test]
+fn alert_about_a_members_own_host_inhibits_other_nodes() {
+    run(4, async |sim| {
+        sim.host(PLAIN).is_faulty = true;
+        let query = format!("fault{{instance={:?}}} > 0", sim.name(PLAIN));
+        check_inhibition(&sim, &query, &[]).await;
+    });
+}
+
+/// Checks that a firing `query` inhibits an alert of [`ADMIN`], while each of `failing` is down in turn.
+async fn check_inhibition(sim: &Sim, query: &str, failing: &[usize]) {
+    let inhibition =
+        json!({"source_matchers": ["alertname=cause"], "target_matchers": ["alertname=fault"]});
+    sim.apply(
+        json!({"rules": {"cause": {"when": query}}, "routing": {"inhibit_rules": [inhibition]}}),
+    )
+    .await;
+    pass(20).await;
+    sim.host(ADMIN).is_faulty = true;
+    pass(15).await;
+    for host in failing {
+        sim.crash(*host);
+        pass(30).await;
+        sim.restart(*host).await;
+        pass(15).await;
+    }
+    let key = sim.key("fault", ADMIN);
+    assert!(sim.notices().all(|notice| notice.key != key));
+
+    sim.set_rule("cause", "fault > 5").await;
+    wait_until("the inhibited alert", async || {
+        sim.told_firing().contains(&key)
+    })
+    .await;
 }
 
 fn routing() -> Value {
