@@ -1,12 +1,13 @@
 //! Removes secrets from configuration, settings and free text.
 //!
 //! A bug report gets only an outline of options and settings, with what is known to be safe, so a new
-//! field is hidden whatever its name. A [`Redactor`] also remembers the values that look secret by
-//! their form or their field's name, and removes those from free text, along with whatever has the
-//! form of a credential. In doubt it hides too much.
+//! field is hidden whatever its name. Scripts and servers can repeat a secret, so a [`Redactor`] also
+//! removes those that the node knows from free text, along with whatever has the form of a credential.
+//! In doubt it hides too much.
 
 use peermon_model::{Captures, Pattern};
 use peermon_outbound::secret;
+use peermon_runtime::secrets::{STORED, Secrets, is_public_parameter};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -16,27 +17,10 @@ use url::Url;
 /// Takes the place of a secret.
 pub(crate) const HIDDEN: &str = "(hidden)";
 
-/// A field is secret if a word of its name ends with one of these.
-const SECRET_WORDS: [&str; 19] = [
-    "auth",
-    "authorization",
-    "body",
-    "community",
-    "cookie",
-    "credential",
-    "credentials",
-    "env",
-    "header",
-    "headers",
-    "key",
-    "params",
-    "pass",
-    "passphrase",
-    "passwd",
-    "password",
-    "secret",
-    "send",
-    "token",
+/// The fields of a local source or export that hold no secret, except in a URL or in arguments.
+const PLAIN_FIELDS: [&str; 12] = [
+    "allow", "drop", "instance", "job", "keep", "kind", "labels", "metrics", "name", "nodes",
+    "target", "targets",
 ];
 /// A shorter secret is not looked for in free text, where it would match by chance.
 const SECRET_BYTES_MIN: usize = 4;
@@ -91,14 +75,9 @@ enum Content {
 
 impl Content {
     fn of(field: &str) -> Content {
-        let field = field.to_ascii_lowercase();
-        let mut words = field.split(|c: char| !c.is_ascii_alphanumeric());
-        let is_secret = words.any(|word| SECRET_WORDS.iter().any(|end| word.ends_with(end)));
         match field.rsplit('.').next().unwrap_or_default() {
-            "secrets" => Content::SecretFile,
-            name if is_secret && name.ends_with("_file") => Content::SecretFile,
-            _ if is_secret => Content::Secret,
-            "command" | "commands" | "args" => Content::Command,
+            name if name == "secrets" || name.ends_with("_file") => Content::SecretFile,
+            "command" | "commands" => Content::Command,
             _ => Content::Plain,
         }
     }
@@ -120,13 +99,16 @@ impl Redactor {
         toml::Value::try_from(json).unwrap_or_else(|_| HIDDEN.into())
     }
 
-    /// Keeps only what is known to be safe of the value of a cluster setting.
-    pub(crate) fn outline_setting(&mut self, value: &mut Value) {
-        // Settings must not make this node read a file.
-        let files = std::mem::take(&mut self.files);
-        self.hide("", value, Content::Plain);
-        self.files = files;
-        outline(value);
+    /// Learns the secrets of a cluster setting.
+    pub(crate) fn learn_setting(&mut self, secrets: &Secrets) {
+        for (pointer, secret) in secrets {
+            let text = secret.expose();
+            // The templates of a receiver are mostly ordinary words, such as `critical`.
+            if !pointer.starts_with("/options/") {
+                self.learn_secret(text.strip_prefix(STORED).unwrap_or(text));
+            }
+            self.learn_keys(text);
+        }
     }
 
     /// Learns the secrets in the files that the options have named.
@@ -134,8 +116,7 @@ impl Redactor {
         for path in std::mem::take(&mut self.files) {
             // What the daemon cannot read, it cannot have logged.
             if let Ok(text) = secret::read(&path).await {
-                self.learn(&text);
-                self.hide_url(&text);
+                self.learn_secret(text.expose());
             }
         }
     }
@@ -185,6 +166,17 @@ impl Redactor {
                             self.learn_arguments(text);
                             *text = HIDDEN.into();
                         }
+                        Value::Object(fields) if matches!(field, "export" | "source") => {
+                            for (field, value) in fields {
+                                let is_known = PLAIN_FIELDS.contains(&field.as_str())
+                                    || Content::of(field) != Content::Plain;
+                                self.hide(
+                                    field,
+                                    value,
+                                    if is_known { content } else { Content::Secret },
+                                );
+                            }
+                        }
                         _ => self.hide(field, item, content),
                     }
                 }
@@ -204,14 +196,11 @@ impl Redactor {
                 self.files.insert(text.into());
                 return text.into();
             }
+            _ if text.is_empty() || QUANTITY.is_match(text) => return text.into(),
             Content::Secret | Content::SecretFile => {
                 self.files
                     .extend(text.strip_prefix("file:").map(Into::into));
-                self.learn(text);
-                // The value of a header can start with a scheme.
-                self.learn(text.rsplit(' ').next().unwrap_or_default());
-                self.hide_url(text);
-                return HIDDEN.into();
+                return self.learn_secret(text);
             }
             Content::Plain if PUBLIC_FIELDS.contains(&field) => {}
             Content::Plain | Content::Command => self.learn_keys(text),
@@ -235,6 +224,16 @@ impl Redactor {
         }
     }
 
+    /// Learns a secret, and returns what may be shown in its place.
+    fn learn_secret(&mut self, text: &str) -> String {
+        self.hide_url(text).unwrap_or_else(|| {
+            self.learn(text);
+            // The value of a header can start with a scheme.
+            self.learn(text.rsplit(' ').next().unwrap_or_default());
+            HIDDEN.into()
+        })
+    }
+
     /// If `text` is a URL, learns the parts that can be secret, and returns the rest.
     fn hide_url(&mut self, text: &str) -> Option<String> {
         let Some(url) = Url::parse(text).ok().filter(Url::has_host) else {
@@ -253,7 +252,7 @@ impl Redactor {
             }
         }
         for (name, value) in url.query_pairs() {
-            if value.len() >= URL_KEY_BYTES_MIN || Content::of(&name) == Content::Secret {
+            if !is_public_parameter(&name) {
                 self.learn(&value);
             }
         }
@@ -303,7 +302,7 @@ impl Redactor {
 }
 
 /// Hides all of an option or setting but the names of its outermost fields and their safe values.
-fn outline(value: &mut Value) {
+pub(crate) fn outline(value: &mut Value) {
     match value {
         // An option that is only a number is a limit. A number in a table can be a password.
         Value::Number(_) => {}
@@ -382,7 +381,7 @@ mod tests {
                 { otlp = 'https://h/XXsegment?key=XXquery', command = ['curl', '-u', 'ann:XXcurl'] },
             ]
             source = [
-                { target = 'check_db -pXXshort --password=XXlong', community = 'XXsnmp' },
+                { target = 'check_db -pXXshort --password=XXlong', any_name = 'XXsnmp' },
                 { target = 'https:host/XXunusual', headers = { A = 'Token XXheader' } },
                 { password = 'XX"quote', auth_password = 987654, env = { A_FILE = '/XXenv' } },
             ]
@@ -433,7 +432,8 @@ mod tests {
         assert_eq!(json!(shown), json!([expected]));
 
         let mut redactor = Redactor::default();
-        redactor.outline_setting(&mut setting);
+        redactor.learn_setting(&[("/target".into(), key.into())].into());
+        outline(&mut setting);
         assert_eq!(setting, expected);
         assert_eq!(
             redactor.redact(&format!("refused {key}")),
@@ -479,7 +479,7 @@ mod tests {
         });
         let mut redactor = Redactor::default();
         redactor.hide_option("secret_file", &local.into());
-        redactor.outline_setting(&mut json!({ "secret_file": other }));
+        redactor.learn_setting(&[("/token".into(), format!("file:{other}").into())].into());
         redactor.read_files().await;
         assert_eq!(
             redactor.redact("local-value other-value"),

@@ -20,6 +20,7 @@ mod nodes;
 mod offload;
 pub mod panic;
 mod pull;
+mod readers;
 mod requester;
 mod router;
 #[cfg(feature = "samples")]
@@ -44,8 +45,9 @@ pub use local_names::{LocalName, LocalTable, missing_local_names, serve_local_na
 pub use nodes::{NodeSelector, Selection, is_live, live_peers};
 pub use peermon_localfile::{rename_durably, write_durably, write_durably_with};
 pub use peermon_model::memory::Reservation;
-pub use peermon_settings::{Authority, Draft, Edit, SilencePlace};
+pub use peermon_settings::{Authority, Draft, Edit, SilencePlace, secrets};
 pub use pull::{Pulled, Puller, Source as PullSource};
+pub use readers::Readers;
 pub use requester::requester;
 pub use router::Router;
 pub use settings::{Change, EditFn, Setting, Settings, SettingsMap};

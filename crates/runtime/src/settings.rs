@@ -1,11 +1,12 @@
 //! Access to cluster settings.
 
-use crate::{Context, decode_tolerantly};
+use crate::{Context, Readers, decode_tolerantly};
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use peermon_api::statement::SettingKey;
 use peermon_api::{Caller, Error, codec};
 use peermon_model::{NodeId, Timestamp};
+use peermon_settings::secrets::{DataKeys, Envelope, Secrets, reveal};
 use peermon_settings::{Draft, Edit};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ use tokio::sync::watch;
 /// Settings that `peermon status` names. An upgrade can add a field to thousands.
 const PROBLEMS_MAX: usize = 20;
 
-/// The replicated map of entries signed by an administrator. Every member can read all of it.
+/// The replicated map of entries signed by an administrator. Every member can read all but its secrets.
 #[async_trait]
 pub trait Settings: Send + Sync {
     /// Returns the current entries and notifications of changes.
@@ -84,16 +85,21 @@ impl Context {
 /// A key such as `alert/rule/disk-full` and its new value, or `None` to delete it.
 pub type Change = (String, Option<serde_json::Value>);
 
-/// Cluster settings by key.
+/// Cluster settings by key. Their values have placeholders for secrets. Decoding a value puts in
+/// those that this node can read.
 #[derive(Clone, Default, Debug)]
-pub struct SettingsMap(pub BTreeMap<String, Setting>, Arc<Mutex<Problems>>);
+pub struct SettingsMap(
+    pub BTreeMap<String, Setting>,
+    Arc<Mutex<Problems>>,
+    BTreeMap<String, (Envelope, Option<Secrets>)>,
+);
 
 /// What readers have found wrong, by key. A problem applies only while the setting is unchanged.
 type Problems = BTreeMap<String, (Setting, String)>;
 
 impl PartialEq for SettingsMap {
     fn eq(&self, other: &Self) -> bool {
-        self.0 == other.0
+        self.0 == other.0 && self.2 == other.2
     }
 }
 
@@ -109,6 +115,46 @@ pub struct Setting {
 }
 
 impl SettingsMap {
+    /// Adds or replaces a stored setting, and decrypts its secrets if `keys` can.
+    pub fn insert(&mut self, key: String, mut setting: Setting, keys: &DataKeys) {
+        self.remove(&key);
+        if let Some(envelope) = Envelope::take(&mut setting.value) {
+            let secrets = keys.decrypt(&envelope);
+            self.2.insert(key.clone(), (envelope, secrets));
+        }
+        self.0.insert(key, setting);
+    }
+
+    pub(crate) fn remove(&mut self, key: &str) {
+        self.0.remove(key);
+        self.2.remove(key);
+    }
+
+    /// Iterates over the settings that have secrets.
+    pub fn envelopes(&self) -> impl Iterator<Item = (&str, &Envelope)> {
+        self.2
+            .iter()
+            .map(|(key, (envelope, _))| (key.as_str(), envelope))
+    }
+
+    /// Returns the encrypted secrets of a setting, if it has any.
+    pub fn envelope(&self, key: &str) -> Option<&Envelope> {
+        Some(&self.2.get(key)?.0)
+    }
+
+    /// Returns the secrets of a setting, if this node can read them.
+    pub fn secrets(&self, key: &str) -> Option<&Secrets> {
+        self.2.get(key)?.1.as_ref()
+    }
+
+    /// Returns the nodes that can use a setting, or `None` if it has no secrets.
+    pub fn readers(&self, key: &str) -> Option<Readers> {
+        Some(Readers {
+            lock: self.envelope(key)?.lock.clone(),
+            includes_local: self.secrets(key).is_some(),
+        })
+    }
+
     /// Returns the values whose keys start with `prefix`, by the rest of the key.
     ///
     /// Unknown fields are ignored, and values that this version cannot decode are skipped.
@@ -131,7 +177,11 @@ impl SettingsMap {
     }
 
     fn decode<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
-        match decode_tolerantly(&self.0.get(key)?.value) {
+        let mut value = std::borrow::Cow::Borrowed(&self.0.get(key)?.value);
+        if let Some(secrets) = self.secrets(key) {
+            reveal(value.to_mut(), secrets);
+        }
+        match decode_tolerantly(&value) {
             Ok((value, ignored)) => {
                 self.report_ignored(key, &ignored);
                 Some(value)
@@ -154,7 +204,7 @@ impl SettingsMap {
         }
     }
 
-    /// Reports that a setting has no effect. `cause` is only logged, because it can quote a secret.
+    /// Reports that a setting has no effect. `cause` is logged, unless it can quote a secret.
     pub fn report_skipped(&self, key: &str, cause: &str) {
         let problem = "skipped, because this version cannot use it; see the daemon's log, and \
                        upgrade this node or correct the setting";
@@ -182,6 +232,7 @@ impl SettingsMap {
         };
         let entry = (setting.clone(), problem);
         if self.1.lock().insert(key.into(), entry.clone()).as_ref() != Some(&entry) {
+            let cause = self.secrets(key).is_none().then_some(cause);
             tracing::warn!(key, cause, "cannot fully apply a cluster setting");
         }
     }

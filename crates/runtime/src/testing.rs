@@ -10,6 +10,7 @@ use peermon_model::Principal;
 use peermon_model::{
     Extension, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Samples, Snapshot,
 };
+use peermon_settings::secrets::{DataKeys, Envelope};
 use peermon_settings::{Authority, Draft, Replica, RootSecret, SignedEntry, Statement, Terms};
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -194,6 +195,7 @@ pub async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>
 pub struct MemorySettings {
     map: watch::Sender<SettingsMap>,
     root: RootSecret,
+    keys: parking_lot::Mutex<DataKeys>,
     /// The first node's, which dates the changes.
     replica: parking_lot::Mutex<Replica>,
 }
@@ -203,7 +205,7 @@ impl Default for MemorySettings {
         let root = RootSecret::new(&[0; 32]);
         MemorySettings {
             map: watch::Sender::default(),
-
+            keys: Default::default(),
             replica: Replica::new(root.cluster(), root.initial_key()).into(),
             root,
         }
@@ -232,7 +234,8 @@ impl Settings for MemorySettings {
             time: crate::now(),
             seed,
         };
-        let mut draft = Draft::new(&replica, &terms);
+        let mut keys = self.keys.lock();
+        let mut draft = Draft::new(&replica, &terms).with_keys(keys.clone());
         edit(&mut draft)?;
         let bodies = draft.finish()?;
 
@@ -245,9 +248,12 @@ impl Settings for MemorySettings {
                     author: caller.principal.to_string(),
                     time: body.time,
                 });
+                if let Some(envelope) = setting.as_ref().and_then(|one| Envelope::of(&one.value)) {
+                    keys.learn(&envelope, self.root.key());
+                }
                 self.map.send_modify(|map| match setting {
-                    Some(setting) => drop(map.0.insert(key, setting)),
-                    None => drop(map.0.remove(&key)),
+                    Some(setting) => map.insert(key, setting, &keys),
+                    None => map.remove(&key),
                 });
             }
         }

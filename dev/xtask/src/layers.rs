@@ -59,6 +59,8 @@ const DIRECTORIES: &[(&str, Layer)] = &[
 /// Libraries that sans-IO crates may use. Any library that needs no I/O, clock or ambient
 /// randomness can be added.
 const SANS_IO_LIBRARIES: &[&str] = &[
+    "crypto_box",
+    "curve25519-dalek",
     "data-encoding",
     "futures-core",
     "gotmpl",
@@ -75,6 +77,7 @@ const SANS_IO_LIBRARIES: &[&str] = &[
     "regex-syntax",
     "ring",
     "rmp-serde",
+    "secrecy",
     "serde",
     "serde-saphyr",
     "serde_html_form",

@@ -36,7 +36,8 @@ impl Endpoint {
             return Ok(self.url.password().map(decode));
         };
         let secret = secret::read(path).await;
-        (secret.map(Some)).map_err(|error| Error::Unavailable(error.to_string()))
+        (secret.map(|secret| Some(secret.expose().into())))
+            .map_err(|error| Error::Unavailable(error.to_string()))
     }
 
     /// Describes a failed request. Every viewer can read the result in `peermon status`.

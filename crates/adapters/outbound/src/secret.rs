@@ -1,6 +1,7 @@
 //! Reads credentials, and keeps them out of what viewers see.
 
 use peermon_localfile::Access;
+use peermon_model::Secret;
 use std::io;
 use std::path::{Path, PathBuf};
 use url::Url;
@@ -21,12 +22,12 @@ pub struct Error {
 /// # Errors
 ///
 /// Fails unless it is a regular file with up to 64 KiB of UTF-8 that [`Access::Configured`] allows.
-pub async fn read(path: &Path) -> Result<String, Error> {
+pub async fn read(path: &Path) -> Result<Secret, Error> {
     let owned = path.to_path_buf();
     let read = move || {
         let bytes = peermon_localfile::read(&owned, Access::Configured, SECRET_BYTES_MAX)?;
         let text = String::from_utf8(bytes).map_err(|_| io::Error::other("it is not UTF-8"))?;
-        Ok(text.trim().to_string())
+        Ok(text.trim().into())
     };
 
     let result = peermon_platform::spawn_blocking(read).await;

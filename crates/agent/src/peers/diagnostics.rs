@@ -2,7 +2,7 @@
 //! knows those of its configuration.
 
 use super::locate;
-use crate::redact::{HIDDEN, Redactor};
+use crate::redact::{HIDDEN, Redactor, outline};
 use crate::shared::Shared;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
@@ -199,7 +199,10 @@ fn redacted_settings(cx: &Context, redactor: &mut Redactor) -> Value {
             false => setting.value.clone(),
         };
         if !is_in(&PUBLIC_SETTINGS) {
-            redactor.outline_setting(&mut value);
+            outline(&mut value);
+        }
+        if let Some(secrets) = settings.secrets(key) {
+            redactor.learn_setting(secrets);
         }
         let view = json!({"value": value, "author": setting.author, "time": setting.time});
         all.insert(key.clone(), view);

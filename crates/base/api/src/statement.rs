@@ -17,6 +17,10 @@ pub const UNDRAIN: SettingKey<Timestamp> = SettingKey::new("undrain/");
 pub const ROSTER: SettingKey<peermon_model::RosterEntry> = SettingKey::new("member/");
 /// The start of the keys of the silences that administrators create.
 pub const SILENCE_PREFIX: &str = "alert/silence/";
+/// The start of the keys of receivers, which can have secrets.
+pub const RECEIVER_PREFIX: &str = "alert/receiver/";
+/// The start of the keys of sources, which can have secrets.
+pub const SOURCE_PREFIX: &str = "source/";
 /// The start of the keys of API tokens, which end with the administrator who wrote them.
 pub const TOKEN_PREFIX: &str = "token/";
 

@@ -44,6 +44,7 @@ mod registry;
 pub mod rendezvous;
 mod roster;
 mod sample;
+mod secret;
 mod selector;
 mod series;
 mod snapshot;
@@ -76,6 +77,7 @@ pub use record::{CustomVital, Extension, Finding, Notice, Record, Sequence};
 pub use registry::Registry;
 pub use roster::{Members, RosterEntry};
 pub use sample::{CollectorReport, LabelValues, Sample, Samples};
+pub use secret::Secret;
 pub use selector::{
     MatchOperator, Matcher, Matchers, ParseMatcherError, ParseSelectorError, Selector, glob,
 };

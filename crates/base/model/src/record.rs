@@ -120,6 +120,8 @@ impl Extension {
     pub const CONSOLE: Extension = Extension(20);
     /// The name of a critical alert that fires for the node, in UTF-8.
     pub const CRITICAL: Extension = Extension(21);
+    /// The keys for secrets in the settings that the node does not have.
+    pub const MISSING_KEYS: Extension = Extension(24);
 }
 
 /// A node's signed description of itself: identity, addresses, facts and notices.

@@ -1,6 +1,7 @@
 //! Keys, datagram encryption and replay protection.
 //!
-//! This crate performs no I/O, and callers supply all randomness. The primitives come from `ring`.
+//! This crate performs no I/O, and callers supply all randomness. The primitives come from `ring`
+//! and `crypto_box`.
 //!
 //! - [`NodeKey`] is the Ed25519 key that signs a node's record. Its public key is the node ID.
 //! - [`ClusterKey`] is the shared secret that encrypts gossip. A [`Keyring`] holds up to four
@@ -9,6 +10,7 @@
 //!   whenever either node restarts, so a counter is a safe nonce and datagrams cannot be replayed
 //!   in another session.
 //! - [`HelloKey`] encrypts the handshake, using random nonces.
+//! - [`DataKey`] encrypts the secrets in cluster settings.
 //! - [`ReplayWindow`] rejects duplicate datagrams.
 //! - [`CookieKey`] validates source addresses.
 //!
@@ -27,12 +29,14 @@
 
 mod cluster;
 mod cookie;
+mod data_key;
 mod node_key;
 mod replay;
 mod seal;
 
 pub use cluster::{ClusterKey, Keyring, KeyringError};
 pub use cookie::{COOKIE_BYTES, CookieKey};
+pub use data_key::DataKey;
 pub use node_key::{NodeKey, SIGNATURE_BYTES, verify};
 pub use replay::ReplayWindow;
 pub use seal::{HelloKey, NONCE_BYTES, PairKeys, SessionIdentity, TAG_BYTES};

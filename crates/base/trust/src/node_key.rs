@@ -10,6 +10,8 @@ pub const SIGNATURE_BYTES: usize = 64;
 #[derive(Clone)]
 pub struct NodeKey {
     pair: Arc<Ed25519KeyPair>,
+    /// The same key, for decryption.
+    pub(crate) x25519: Arc<crypto_box::SecretKey>,
     id: NodeId,
 }
 
@@ -20,7 +22,10 @@ impl NodeKey {
             .expect("any 32 bytes are a valid Ed25519 seed");
         let mut id = [0; 32];
         id.copy_from_slice(pair.public_key().as_ref());
+        let hash = ring::digest::digest(&ring::digest::SHA512, seed);
+        let scalar = *hash.as_ref().first_chunk().expect("SHA-512 has 64 bytes");
         NodeKey {
+            x25519: Arc::new(crypto_box::SecretKey::from_bytes(scalar)),
             pair: Arc::new(pair),
             id: NodeId(id),
         }

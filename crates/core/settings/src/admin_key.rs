@@ -92,6 +92,7 @@ impl AdminKey {
 
         let mut draft = Draft::in_client(&replica, &terms);
         editor.edit(request, &basis.facts, &mut draft)?;
+        draft.encrypt(&mut |key, _| basis.readers.get(key).cloned())?;
         let bodies = Vec::from_iter(draft.finish()?.iter().map(Body::to_json));
         if bodies != proposed {
             return Err(differs());

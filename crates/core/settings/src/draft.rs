@@ -1,5 +1,6 @@
 //! One change of the settings, before it is signed.
 
+use crate::secrets::{DataKeys, Divided};
 use crate::{Body, InvitationState, NodeSetting, Replica, Revocation, Statement, Trust};
 use peermon_api::Error;
 use peermon_api::statement::SettingKey;
@@ -52,6 +53,10 @@ pub struct Terms {
     pub seed: [u8; 32],
 }
 
+/// Returns the first readers of a setting, given its key and its node set, or `None` to leave the
+/// setting as it is.
+type ChooseReaders<'a> = &'a mut dyn FnMut(&str, Option<&str>) -> Option<BTreeSet<NodeId>>;
+
 /// Statements that take effect together or not at all.
 #[derive(Debug)]
 pub struct Draft<'a> {
@@ -59,6 +64,9 @@ pub struct Draft<'a> {
     terms: &'a Terms,
     is_in_client: bool,
     statements: Vec<Statement>,
+    /// The settings with secrets and their ends, until they are encrypted.
+    unencrypted: Vec<(String, Divided, Option<Timestamp>)>,
+    keys: DataKeys,
     /// The action and detail for the audit log, if the keys do not describe the change.
     description: Option<(&'static str, String)>,
     draws: u64,
@@ -74,10 +82,17 @@ impl<'a> Draft<'a> {
             terms,
             is_in_client: false,
             statements: Vec::new(),
+            unencrypted: Vec::new(),
+            keys: DataKeys::default(),
             description: None,
             draws: 0,
             holders: Default::default(),
         }
+    }
+
+    /// Lets the change read the secrets that have these keys, to tell whether they differ.
+    pub fn with_keys(self, keys: DataKeys) -> Draft<'a> {
+        Draft { keys, ..self }
     }
 
     pub(crate) fn in_client(replica: &'a Replica, terms: &'a Terms) -> Draft<'a> {
@@ -188,16 +203,20 @@ impl<'a> Draft<'a> {
         known.collect()
     }
 
+    /// Returns the value of a setting. One whose secrets cannot be read here equals no new value.
+    pub fn value(&self, key: &str) -> Option<Value> {
+        Some(self.keys.open(self.replica.value(key)?.parse().ok()?))
+    }
+
     /// Returns the value of `name` below `prefix`, unless this version cannot decode it.
     pub fn get<T: DeserializeOwned>(&self, prefix: SettingKey<T>, name: &str) -> Option<T> {
-        serde_json::from_str(self.replica.value(&format!("{prefix}{name}"))?).ok()
+        serde_json::from_value(self.value(&format!("{prefix}{name}"))?).ok()
     }
 
     /// Returns the values below `prefix` that this version can decode, by the rest of their keys.
     pub fn list<T: DeserializeOwned>(&self, prefix: SettingKey<T>) -> BTreeMap<String, T> {
         let values = self.replica.values(prefix.as_str());
-        let decode =
-            |(name, text): (&str, &str)| Some((name.into(), serde_json::from_str(text).ok()?));
+        let decode = |(name, _): (&str, &str)| Some((name.into(), self.get(prefix, name)?));
         values.filter_map(decode).collect()
     }
 
@@ -234,7 +253,7 @@ impl<'a> Draft<'a> {
         self.write(key, None, None)
     }
 
-    /// Writes a setting, or deletes it if `value` is `None`.
+    /// Writes a setting, or deletes it if `value` is `None`. Its secrets will be encrypted.
     ///
     /// # Errors
     ///
@@ -249,6 +268,13 @@ impl<'a> Draft<'a> {
         if !self.is_administrator() && !is_own {
             return Err(not_an_administrator());
         }
+        let value = match value.map(|value| Divided::new(&key, value)) {
+            Some(divided) if !divided.secrets.is_empty() => {
+                self.unencrypted.push((key, divided, expires));
+                return Ok(());
+            }
+            divided => divided.map(|divided| divided.public),
+        };
         if value.is_some() || self.replica.value(&key).is_some() {
             let mut statement = self.replica.set(key, value, expires, self.terms.time)?;
             // A node's own setting must be small, and replicas would not trust this part of it.
@@ -258,6 +284,29 @@ impl<'a> Draft<'a> {
             self.push(statement);
         }
         Ok(())
+    }
+
+    /// Encrypts the secrets that were written, to the root key and the readers that `choose` returns.
+    /// Returns those readers by setting.
+    ///
+    /// # Errors
+    ///
+    /// See [`Draft::set`].
+    pub fn encrypt(
+        &mut self,
+        choose: ChooseReaders<'_>,
+    ) -> Result<BTreeMap<String, BTreeSet<NodeId>>, Error> {
+        let mut chosen = BTreeMap::new();
+        let mut sealed = BTreeMap::new();
+        for (key, divided, expires) in std::mem::take(&mut self.unencrypted) {
+            if let Some(readers) = choose(&key, divided.nodes()) {
+                let recipients = readers.iter().copied().chain([self.replica.cluster()]);
+                let value = divided.encrypt(&self.terms.seed, recipients, &mut sealed);
+                self.write(key.clone(), Some(value), expires)?;
+                chosen.insert(key, readers);
+            }
+        }
+        Ok(chosen)
     }
 
     /// Adds a statement about membership. The caller must have checked its authority.
@@ -320,6 +369,7 @@ impl<'a> Draft<'a> {
     ///
     /// Fails if an administrator has made further changes on this node impossible.
     pub fn finish(mut self) -> Result<Vec<Body>, Error> {
+        self.encrypt(&mut |_, _| Some(BTreeSet::new()))?;
         if self.statements.is_empty() {
             return Ok(Vec::new());
         }

@@ -6,6 +6,7 @@ use peermon_api::hardware::{AcknowledgeFaults, Acknowledgement};
 use peermon_api::{Call, Error, Message, codec};
 use peermon_model::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A request whose effect on the settings is a function of the request itself.
@@ -66,6 +67,10 @@ pub struct Basis {
     pub entries: Vec<SignedEntry>,
     /// The [`Edit::Facts`], as JSON.
     pub facts: String,
+    /// The first readers of each setting with secrets that changes. Only the node can tell whether
+    /// one does. It has seen those secrets in the request, so it gains nothing by choosing readers.
+    #[serde(default)]
+    pub readers: BTreeMap<String, BTreeSet<NodeId>>,
     /// The node's ID.
     pub node: NodeId,
     /// See [`crate::Terms::run`].

@@ -17,6 +17,7 @@ mod entry;
 mod people;
 mod replica;
 mod root;
+pub mod secrets;
 mod silences;
 mod statement;
 #[cfg(test)]

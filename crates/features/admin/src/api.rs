@@ -491,11 +491,37 @@ impl ConfigValue {
 /// Lists all cluster settings.
 #[derive(Clone, Default, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ListSettings {}
+pub struct ListSettings {
+    /// Include the secrets that this node can read, and the others in encrypted form. Without this,
+    /// the values have placeholders.
+    #[serde(default)]
+    pub export: bool,
+}
 
 impl Call for ListSettings {
     type Response = Vec<SettingView>;
     const ROUTE: Route = Route::query("settings").role(Role::Admin);
+}
+
+/// Lists the settings that have secrets, grouped by the nodes that may read them.
+#[derive(Clone, Default, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListSecrets {}
+
+impl Call for ListSecrets {
+    type Response = Vec<SecretsView>;
+    const ROUTE: Route = Route::query("settings/secrets").role(Role::Admin);
+}
+
+/// Settings whose secrets have the same readers.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct SecretsView {
+    /// Their keys, such as `alert/receiver/ops`.
+    pub settings: BTreeSet<String>,
+    /// The nodes that may read the secrets, including the holders of the root secret.
+    pub readers: BTreeSet<String>,
+    /// The nodes that could otherwise poll or send for these settings.
+    pub excluded: BTreeSet<String>,
 }
 
 /// A cluster setting.

@@ -13,6 +13,7 @@ mod invitations;
 mod join;
 mod members;
 mod people;
+mod secrets;
 mod settings;
 mod signing;
 mod state;
@@ -66,6 +67,7 @@ pub fn start(cx: &Context, store: Arc<Store>, token: Option<Token>) {
         &(Arc::clone(&store), cx.clone()),
         |(store, cx)| store.keep_saved(cx),
     );
+    store.host.get_or_init(|| Arc::downgrade(&cx.host));
     let admin = Admin {
         cx: cx.clone(),
         agent: store.agent(),
@@ -78,6 +80,7 @@ pub fn start(cx: &Context, store: Arc<Store>, token: Option<Token>) {
     join::start(&admin, token);
     members::start(&admin);
     people::start(&admin);
+    secrets::start(&admin);
     settings::start(&admin);
     signing::start(&admin);
     sync::start(&admin);

@@ -121,6 +121,19 @@ async fn revoke(admin: Admin, caller: Caller, request: Revoke) -> Result<Revoked
     let before = admin.store.state();
     let mut revoked = admin.cx.edit(&caller, &request, &facts).await?;
 
+    let entitlement = crate::secrets::Entitlement::new(&before, &table);
+    let is_administrator = before.replica.trust().is_administrator(member.id);
+    let entered_there = format!("@{}", member.name);
+    revoked.warnings.extend(crate::secrets::to_change(
+        &admin,
+        &member.name,
+        |setting, envelope| {
+            is_administrator
+                || setting.author.ends_with(&entered_there)
+                || entitlement.may_have_read(member.id, envelope)
+        },
+    ));
+
     let after = admin.store.state();
     revoked
         .warnings

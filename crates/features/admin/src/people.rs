@@ -108,6 +108,11 @@ async fn revoke(
         before.replica.trust(),
         after.replica.trust(),
     ));
+    revoked
+        .warnings
+        .extend(crate::secrets::to_change(&admin, &request.name, |_, _| {
+            true
+        }));
     Ok(revoked)
 }
 

@@ -8,6 +8,7 @@ use peermon_api::statement::{FORGOTTEN, ROSTER, TOKEN_PREFIX};
 use peermon_api::{Caller, Error};
 use peermon_model::Principal;
 use peermon_model::Timestamp;
+use peermon_settings::secrets::Envelope;
 use peermon_settings::{Admission, Draft, Edit, NodeSetting, Statement};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -31,9 +32,17 @@ pub(crate) fn start(admin: &Admin) {
     });
 }
 
-async fn list(admin: Admin, _: Caller, _: ListSettings) -> Result<Vec<SettingView>, Error> {
-    let settings = admin.store.complete_state()?.settings().0.into_iter();
+async fn list(admin: Admin, _: Caller, request: ListSettings) -> Result<Vec<SettingView>, Error> {
+    let state = admin.store.complete_state()?;
+    let mut settings = admin.cx.settings.watch().borrow().0.clone();
+    let keys = admin.store.data_keys();
+    for (key, setting) in settings.iter_mut().filter(|_| request.export) {
+        if let Some(Ok(stored)) = state.replica.value(key).map(str::parse) {
+            setting.value = keys.open(stored);
+        }
+    }
     Ok(settings
+        .into_iter()
         .filter(|(key, _)| !is_membership(key))
         .map(|(key, setting)| SettingView {
             key,
@@ -72,9 +81,16 @@ impl Edit for ImportSettings {
 
         let mut changes = Vec::new();
         for (key, value) in wanted {
-            let stored = replica
-                .value(key)
-                .and_then(|text| text.parse::<Value>().ok());
+            let stored = match value.and_then(Envelope::of) {
+                Some(envelope) if !envelope.recipients.contains_key(&replica.cluster()) => {
+                    return Err(Error::BadRequest(format!(
+                        "the secrets of {key} are encrypted for another cluster; export on a node \
+                         that can read them, or remove the setting from the file"
+                    )));
+                }
+                Some(_) => replica.value(key).and_then(|text| text.parse().ok()),
+                None => draft.value(key),
+            };
             let effect = match (&stored, value) {
                 (stored, value) if stored.as_ref() == value => continue,
                 (None, _) => "added",

@@ -4,6 +4,7 @@ use crate::agent::Policy;
 use peermon_api::statement::{FORGOTTEN, ROSTER};
 use peermon_model::{Incarnation, Labels, Members, NodeId};
 use peermon_runtime::{Setting, SettingsMap};
+use peermon_settings::secrets::{DataKeys, Envelope};
 use peermon_settings::{Body, NodeSetting, Replica, RootSecret, SignedEntry, Statement, Summary};
 use peermon_trust::{ClusterKey, NodeKey};
 use serde::{Deserialize, Serialize};
@@ -191,7 +192,7 @@ impl State {
     }
 
     /// If a member has used several invitations, the values of the newest take precedence.
-    fn invited_labels(&self) -> BTreeMap<NodeId, Labels> {
+    pub(crate) fn invited_labels(&self) -> BTreeMap<NodeId, Labels> {
         let mut invitations = Vec::from_iter(self.replica.trust().invitations());
         invitations.retain(|invitation| !invitation.terms.labels.is_empty());
         invitations.sort_by_key(|invitation| invitation.created);
@@ -224,7 +225,9 @@ impl State {
     }
 
     /// Returns the settings that features read, which do not include the roster.
-    pub(crate) fn settings(&self) -> SettingsMap {
+    ///
+    /// `keys` gains those that the settings have for this node, and loses those that none uses.
+    pub(crate) fn settings(&self, node_key: &NodeKey, keys: &mut DataKeys) -> SettingsMap {
         let mut settings = SettingsMap::default();
         for (signer, body) in self.replica.signed_bodies() {
             if let Statement::Set {
@@ -235,14 +238,19 @@ impl State {
                 && !key.starts_with(ROSTER.as_str())
                 && let Ok(value) = value.parse()
             {
+                if let Some(envelope) = Envelope::of(&value) {
+                    keys.learn(&envelope, self.root().map_or(node_key, RootSecret::key));
+                }
                 let setting = Setting {
                     value,
                     author: self.author(signer, body),
                     time: body.time,
                 };
-                settings.0.insert(key.clone(), setting);
+                settings.insert(key.clone(), setting, keys);
             }
         }
+        let used = BTreeSet::from_iter(settings.envelopes().map(|(_, one)| one.lock.key.as_str()));
+        keys.retain(|key| self.lost.is_some() || used.contains(key));
         settings
     }
 

@@ -1,19 +1,22 @@
 //! Signs, stores and publishes changes to the node's [`State`].
 
 use crate::agent::Agent;
+use crate::secrets::{Entitlement, SealedKeys};
 use crate::signing::ClientSigner;
 use crate::state::State;
 use async_trait::async_trait;
 use peermon_api::{Caller, Error, JournalEvent, Role};
 use peermon_model::NodeId;
 use peermon_model::Principal;
-use peermon_runtime::{Context, EditFn, Settings, SettingsMap, now};
+use peermon_runtime::{Context, EditFn, Host, Settings, SettingsMap, now};
+use peermon_settings::secrets::DataKeys;
 use peermon_settings::{
     Authority, Basis, Body, Draft, Person, Replica, SignedEntry, Statement, Summary, Terms,
     is_root_proof,
 };
 use peermon_trust::NodeKey;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Mutex, broadcast, watch};
 use tokio::time::{Instant, sleep};
@@ -30,8 +33,11 @@ const EVENTS_MAX: usize = 16;
 
 /// The daemon's implementation of [`Settings`].
 pub struct Store {
-    /// Dates the entries, once the feature has started.
-
+    /// Provides the table, once the feature has started.
+    pub(crate) host: OnceLock<Weak<dyn Host>>,
+    keys: parking_lot::Mutex<DataKeys>,
+    /// Those of `keys` that came from peers, as they are stored.
+    received: parking_lot::Mutex<SealedKeys>,
     /// Stands for this run of the daemon in the positions of changes.
     pub(crate) run: NodeId,
     agent: Arc<dyn Agent>,
@@ -52,11 +58,15 @@ enum Signer {
 impl Store {
     /// Creates a store. The agent must already enforce the policy of `state`.
     pub fn new(agent: Arc<dyn Agent>, state: State) -> Arc<Store> {
+        let mut keys = DataKeys::default();
+        let settings = state.settings(&agent.node_key(), &mut keys);
         Arc::new(Store {
             agent,
-
+            host: OnceLock::new(),
+            keys: keys.into(),
+            received: Default::default(),
             run: NodeId(crate::random()),
-            settings: watch::Sender::new(state.settings()),
+            settings: watch::Sender::new(settings),
             events: broadcast::Sender::new(EVENTS_MAX),
             saved: Mutex::new(state.replica.digest()),
             state: watch::Sender::new(Arc::new(state)),
@@ -86,6 +96,51 @@ impl Store {
 
     pub(crate) fn events(&self) -> broadcast::Receiver<JournalEvent> {
         self.events.subscribe()
+    }
+
+    pub(crate) fn data_keys(&self) -> DataKeys {
+        self.keys.lock().clone()
+    }
+
+    pub(crate) fn received_keys(&self) -> SealedKeys {
+        self.received.lock().clone()
+    }
+
+    /// Adds data keys that are encrypted to this node, and returns whether any was new.
+    pub(crate) fn add_keys(&self, mut sealed: SealedKeys) -> bool {
+        let node_key = self.agent.node_key();
+        sealed.retain(|key, sealed| {
+            let mut keys = self.keys.lock();
+            !keys.contains(key) && keys.unseal(key, sealed, &node_key)
+        });
+        if sealed.is_empty() {
+            return false;
+        }
+        self.received.lock().extend(sealed);
+        self.publish_settings();
+        true
+    }
+
+    /// Encrypts the secrets of a change, and returns the first readers of each setting.
+    fn encrypt(
+        &self,
+        draft: &mut Draft<'_>,
+        state: &State,
+    ) -> Result<BTreeMap<String, BTreeSet<NodeId>>, Error> {
+        let host = self.host.get().and_then(Weak::upgrade);
+        let table = host
+            .ok_or_else(|| Error::Unavailable("the daemon is not running".into()))?
+            .table();
+        let mut chosen = BTreeMap::new();
+        draft.encrypt(&mut |_, nodes| {
+            let choose = || Entitlement::new(state, &table).first_readers(nodes);
+            Some(
+                chosen
+                    .entry(nodes.map(String::from))
+                    .or_insert_with(choose)
+                    .clone(),
+            )
+        })
     }
 
     /// Decides who signs a change by `principal`, and what it may do.
@@ -157,11 +212,13 @@ impl Store {
         client: &ClientSigner,
         (terms, state): (&Terms, &State),
         facts: String,
+        readers: BTreeMap<String, BTreeSet<NodeId>>,
         bodies: &[Body],
     ) -> Result<Vec<SignedEntry>, Error> {
         let basis = client.seed.map(|_| Basis {
             entries: state.replica.missing_from(&Summary::default()),
             facts,
+            readers,
             node: terms.node,
             run: terms.run,
             node_name: terms.node_name.to_string(),
@@ -274,10 +331,14 @@ impl Store {
     }
 
     fn publish(&self) {
-        let state = self.state();
-        self.agent.enforce(state.policy());
+        self.agent.enforce(self.state().policy());
+        self.publish_settings();
+    }
 
-        let settings = state.settings();
+    fn publish_settings(&self) {
+        let mut keys = self.keys.lock();
+        let settings = self.state().settings(&self.agent.node_key(), &mut keys);
+        self.received.lock().retain(|key, _| keys.contains(key));
         if *self.settings.borrow() != settings {
             self.settings.send_replace(settings);
         }
@@ -295,8 +356,9 @@ impl Settings for Store {
         let mut saved = self.saved.lock().await;
         let state = self.complete_state()?;
         let (terms, signer) = self.terms(&caller.principal, &state)?;
-        let mut draft = Draft::new(&state.replica, &terms);
+        let mut draft = Draft::new(&state.replica, &terms).with_keys(self.data_keys());
         edit(&mut draft)?;
+        let readers = self.encrypt(&mut draft, &state)?;
         let (action, detail) = draft.description();
         let bodies = draft.finish()?;
         if bodies.is_empty() {
@@ -311,7 +373,7 @@ impl Settings for Store {
             Signer::Client(client) => {
                 // A slow client must not delay the storing of other changes.
                 drop(saved);
-                let signed = self.sign_in_client(client, (&terms, &state), facts, &bodies);
+                let signed = self.sign_in_client(client, (&terms, &state), facts, readers, &bodies);
                 let entries = signed.await?;
                 saved = self.saved.lock().await;
                 entries

@@ -138,7 +138,15 @@ fn roster_statements(admin: &Admin) -> Vec<Statement> {
     let now = peermon_runtime::now();
     let successors = successors(&table, |id| admission_age(&state, id));
     let changes = roster_changes(&state.members, &table, &excluded, &successors).into_iter();
-    let statements = changes.map(|(id, entry)| {
+    let statements = changes.map(|(id, mut entry)| {
+        // What a forgotten node once reported is lost, so it must not gain secrets by returning.
+        if let Some(entry) = &mut entry
+            && !state.members.recorded.contains_key(&id)
+            && state.replica.value(&format!("{FORGOTTEN}{id}")).is_some()
+        {
+            entry.first_labels = Some(BTreeMap::new());
+            entry.was_ephemeral = true;
+        }
         let is_replaced = entry.as_ref().is_some_and(|e| e.replaced_by.is_some());
         let expires = is_replaced.then_some(now + DEPARTURE_GRACE);
         let value = entry.map(|entry| serde_json::json!(entry));
@@ -195,6 +203,12 @@ fn roster_changes(
             }
             (Some(name), None) if !is_up(name.as_str()) || node.in_state < LASTING => continue,
             _ => {}
+        }
+        if let Some(recorded) = recorded {
+            entry.remember(recorded);
+        }
+        if successors.contains(&id) {
+            entry.first_name = None;
         }
         entry.left = match node.state {
             MemberState::Left => entry.left || node.in_state >= LASTING,

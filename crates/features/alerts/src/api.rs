@@ -7,6 +7,7 @@ pub use peermon_alert::{AlertAction, AlertRule, Routing, Seconds, Silence, TimeO
 
 use peermon_api::AlertSeverity;
 use peermon_api::{Call, Role, Route};
+use peermon_model::Secret;
 use peermon_model::Timestamp;
 use peermon_model::{Matchers, NodeRefs};
 use serde::{Deserialize, Serialize};
@@ -150,7 +151,9 @@ pub struct AlertReceiver {
     pub kind: ReceiverKind,
     /// A URL, the key of PagerDuty or Telegram, `secret:NAME` for either in a local file, or the name
     /// of a command. Responses show only the scheme, host and port of a URL, and no key.
-    pub target: String,
+    #[serde(serialize_with = "Secret::reveal")]
+    #[schema(value_type = String)]
+    pub target: Secret,
     /// The recipients of mail.
     #[serde(default)]
     pub to: Vec<String>,
@@ -188,7 +191,7 @@ impl AlertReceiver {
     pub fn new(kind: ReceiverKind, target: String) -> AlertReceiver {
         AlertReceiver {
             kind,
-            target,
+            target: target.into(),
             to: Vec::new(),
             from: None,
             options: BTreeMap::new(),

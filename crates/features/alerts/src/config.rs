@@ -53,7 +53,7 @@ pub(crate) fn is_sender(cx: &Context, token: &str) -> bool {
 }
 
 /// Reads a secret. It is not cached, so the file can be replaced at any time.
-pub(crate) async fn secret(cx: &Context, name: &str) -> Result<String, String> {
+pub(crate) async fn secret(cx: &Context, name: &str) -> Result<peermon_model::Secret, String> {
     let path = cx
         .config::<Config>(KEY)
         .secrets

@@ -13,9 +13,7 @@ use std::sync::Arc;
 /// Makes one attempt to deliver a notification.
 pub(crate) async fn send(cx: &Context, notification: &Notification) -> Result<Delivery, Error> {
     let name = notification.receiver.clone();
-    let receiver = settings::receivers(cx)
-        .remove(&name)
-        .ok_or("the receiver does not exist".to_string())?;
+    let receiver = settings::usable_receiver(cx, &name)?;
     let message = message(cx, notification.clone(), Some(&receiver));
 
     let result = tokio::time::timeout(SEND_TIMEOUT, attempt(cx, receiver, &message)).await;
@@ -44,7 +42,7 @@ pub(crate) async fn send(cx: &Context, notification: &Notification) -> Result<De
 
 /// Finds out whether a receiver can be reached. If its address is unusable, an attempt will say why.
 pub(crate) async fn probe(cx: &Context, name: &str) -> SendOutcome {
-    let receiver = settings::receivers(cx).remove(name);
+    let receiver = settings::usable_receiver(cx, name).ok();
     let Some(receiver) = receiver.filter(|receiver| !receiver.record_only) else {
         return SendOutcome::Accepted;
     };
@@ -127,7 +125,7 @@ async fn attempt(
     message: &Message,
 ) -> Result<Delivery, Error> {
     if receiver.kind == ReceiverKind::Command {
-        let argv = config::command(cx, &receiver.target)?;
+        let argv = config::command(cx, receiver.target.expose())?;
         command::run(&argv, message, SEND_TIMEOUT).await?;
         return Ok(Delivery::default());
     }
@@ -136,7 +134,7 @@ async fn attempt(
 
 async fn integration(cx: &Context, receiver: &AlertReceiver) -> Result<Integration, String> {
     let mut integration = receiver.integration();
-    if let Some(name) = receiver.target.strip_prefix(settings::SECRET) {
+    if let Some(name) = receiver.target.expose().strip_prefix(settings::SECRET) {
         integration.target = config::secret(cx, name).await?;
     }
     Ok(integration)

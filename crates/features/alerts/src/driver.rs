@@ -205,13 +205,18 @@ impl Driver {
             if std::mem::take(&mut self.table_changed) {
                 alerter.handle_table_change(moment, |name| {
                     let receiver = self.receivers.get(name);
-                    match receiver.and_then(|r| Some((r.nodes.as_ref()?, &r.node_ids))) {
-                        Some((nodes, refs)) => nodes
-                            .parse::<NodeSelector>()
-                            .map(|nodes| nodes.select_through(refs, moment.table))
-                            .unwrap_or_default(),
-                        None => moment.table.nodes.iter().collect(),
+                    let mut nodes =
+                        match receiver.and_then(|r| Some((r.nodes.as_ref()?, &r.node_ids))) {
+                            Some((nodes, refs)) => nodes
+                                .parse::<NodeSelector>()
+                                .map(|nodes| nodes.select_through(refs, moment.table))
+                                .unwrap_or_default(),
+                            None => moment.table.nodes.iter().collect(),
+                        };
+                    if let Some(readers) = settings::readers(cx, name) {
+                        nodes.retain(|node| readers.includes(node, moment.table.me));
                     }
+                    nodes
                 });
             }
             alerter.handle_polled_targets(Arc::clone(&cx.polled_targets.borrow()));

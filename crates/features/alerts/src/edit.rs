@@ -97,7 +97,7 @@ impl Edit for ApplyAlerts {
     ) -> Result<Self::Outcome, Error> {
         let defaults = default_rules();
         for (name, expected) in &self.expected {
-            let stored = stored(draft, &format!("{RULES}{name}"));
+            let stored = draft.value(&format!("{RULES}{name}"));
             let stored =
                 stored.and_then(|value| Some(decode_tolerantly::<AlertRule>(&value).ok()?.0));
             if stored.as_ref().or(defaults.get(name)) != Some(expected) {
@@ -121,7 +121,7 @@ impl Edit for ApplyAlerts {
                 .values(prefix)
                 .map(|(name, _)| format!("{prefix}{name}"));
             let is_imported =
-                |key: &String| stored(draft, key).is_some_and(|old| old["imported"] == true);
+                |key: &String| draft.value(key).is_some_and(|old| old["imported"] == true);
             changes.extend(
                 keys.filter(|key| prunes && is_imported(key))
                     .map(|key| (key, None)),
@@ -152,7 +152,7 @@ impl Edit for ApplyAlerts {
         );
 
         check_limits(draft, &changes)?;
-        changes.retain(|key, value| stored(draft, key) != *value);
+        changes.retain(|key, value| draft.value(key) != *value);
         let mut differences = Vec::from_iter(
             (changes.iter())
                 .filter_map(|(key, value)| difference(draft, &defaults, key, value.as_ref())),
@@ -203,10 +203,6 @@ fn senders(receiver: &AlertReceiver) -> BTreeSet<String> {
         .unwrap_or_default()
 }
 
-fn stored(draft: &Draft<'_>, key: &str) -> Option<Value> {
-    draft.replica().value(key)?.parse().ok()
-}
-
 /// Describes the writing of one setting, unless that has no effect. It names fields without their
 /// values, because a receiver's URL can be secret.
 fn difference(
@@ -223,7 +219,7 @@ fn difference(
         _ => ("setting", "drain_limit"),
     };
     let default = rule.and_then(|name| Some(json!(defaults.get(name)?)));
-    let stored = stored(draft, key);
+    let stored = draft.value(key);
 
     let before = stored.as_ref().or(default.as_ref());
     let after = value.or(default.as_ref());
@@ -278,7 +274,7 @@ impl Edit for RemoveAlertSetting {
         let default = default_rules()
             .remove(name)
             .filter(|_| *kind == AlertSettingKind::Rule);
-        if default.is_none() && (*reset || stored(draft, &key).is_none()) {
+        if default.is_none() && (*reset || draft.value(&key).is_none()) {
             let problem = if *reset {
                 "is not a default rule"
             } else {

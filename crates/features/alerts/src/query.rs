@@ -136,10 +136,12 @@ async fn receivers(
 
 /// Removes the credentials, path and query of a URL. Any of them can be a secret.
 fn redact(mut receiver: AlertReceiver) -> AlertReceiver {
-    if receiver.kind != ReceiverKind::Command && !receiver.target.starts_with(settings::SECRET) {
+    if receiver.kind != ReceiverKind::Command
+        && !receiver.target.expose().starts_with(settings::SECRET)
+    {
         receiver.target = match receiver.kind.has_key() {
             true => crate::notify::Connection::HIDDEN.into(),
-            false => peermon_outbound::secret::redact_url(&receiver.target),
+            false => peermon_outbound::secret::redact_url(receiver.target.expose()).into(),
         };
     }
     receiver.connection.redact();
@@ -158,7 +160,15 @@ async fn test_receiver(
 ) -> Result<Vec<AlertTrial>, Error> {
     let cx = &service.cx;
     let name = request.name;
-    let Some(receiver) = settings::receivers(cx).remove(&name) else {
+    let key = format!("{}{name}", settings::RECEIVERS);
+    let Some(written) = cx
+        .settings
+        .watch()
+        .borrow()
+        .0
+        .get(&key)
+        .map(|setting| setting.time.0)
+    else {
         return Err(Error::NotFound(format!(
             "there is no receiver {name:?}; see `peermon alert receiver list`"
         )));
@@ -173,7 +183,7 @@ async fn test_receiver(
         notifiers.truncate(1);
     }
 
-    let results = cx.fan_out(notifiers, &SendTrial { name, receiver }).await;
+    let results = cx.fan_out(notifiers, &SendTrial { name, written }).await;
     let trials = results.into_iter().map(|(id, result)| AlertTrial {
         node: node_name(cx, id),
         error: result.err().map(|error| error.to_string()),
@@ -246,7 +256,8 @@ async fn delivery_errors(
 #[derive(Serialize, Deserialize)]
 struct SendTrial {
     name: String,
-    receiver: AlertReceiver,
+    /// The exact time of its setting. The receiver itself has secrets, which the node may not be entitled to.
+    written: i64,
 }
 
 impl Call for SendTrial {
@@ -257,8 +268,14 @@ impl Call for SendTrial {
 async fn send_trial(service: Arc<Service>, _: NodeId, request: SendTrial) -> Result<(), Error> {
     let cx = &service.cx;
     let mut watch = cx.settings.watch();
+    let key = format!("{}{}", settings::RECEIVERS, request.name);
     let replicated = watch.wait_for(|map| {
-        map.list(settings::RECEIVERS).get(&request.name) == Some(&request.receiver)
+        map.0
+            .get(&key)
+            .is_some_and(|setting| setting.time.0 == request.written)
+            && map
+                .readers(&key)
+                .is_none_or(|readers| readers.includes_local)
     });
     if tokio::time::timeout(REPLICATION_WAIT, replicated)
         .await

@@ -3,14 +3,16 @@
 use crate::api::{AlertReceiver, ApplyAlerts, ReceiverKind};
 use peermon_alert::routing::{Router, RoutingConfig};
 use peermon_alert::{AlertRule, Policy, Routing, Silence, default_rules};
-use peermon_api::statement::{FORGOTTEN, NodeSetting, ROSTER, SILENCE_PREFIX, SettingKey, UNDRAIN};
+use peermon_api::statement::{
+    FORGOTTEN, NodeSetting, RECEIVER_PREFIX, ROSTER, SILENCE_PREFIX, SettingKey, UNDRAIN,
+};
 use peermon_relabel::{SITE_LABELS, SiteLabels};
 use peermon_runtime::Context;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 
 pub(crate) const RULES: SettingKey<AlertRule> = SettingKey::new("alert/rule/");
-pub(crate) const RECEIVERS: SettingKey<AlertReceiver> = SettingKey::new("alert/receiver/");
+pub(crate) const RECEIVERS: SettingKey<AlertReceiver> = SettingKey::new(RECEIVER_PREFIX);
 pub(crate) const SILENCES: SettingKey<Silence> = SettingKey::new(SILENCE_PREFIX);
 /// The silences that members wrote for themselves.
 pub(crate) const OWN_SILENCES: SettingKey<Silence> = SettingKey::new(NodeSetting::SILENCE_PREFIX);
@@ -48,6 +50,25 @@ pub(crate) fn rules_after(cx: &Context, request: &ApplyAlerts) -> BTreeMap<Strin
 
 pub(crate) fn receivers(cx: &Context) -> BTreeMap<String, AlertReceiver> {
     list(cx, RECEIVERS)
+}
+
+/// Returns the nodes that can read the secrets of a receiver, if it has any.
+pub(crate) fn readers(cx: &Context, name: &str) -> Option<peermon_runtime::Readers> {
+    cx.settings
+        .watch()
+        .borrow()
+        .readers(&format!("{RECEIVERS}{name}"))
+}
+
+/// Returns a receiver with its secrets.
+pub(crate) fn usable_receiver(cx: &Context, name: &str) -> Result<AlertReceiver, String> {
+    if readers(cx, name).is_some_and(|readers| !readers.includes_local) {
+        return Err(
+            "this node cannot read its secrets; see `peermon config list --secrets`".into(),
+        );
+    }
+    let receiver = cx.settings.watch().borrow().get(RECEIVERS, name);
+    receiver.ok_or_else(|| "the receiver does not exist".into())
 }
 
 /// Returns all silences by key, including those that members wrote for themselves.

@@ -245,8 +245,8 @@ pub(crate) fn receiver(
 pub fn check_receiver(name: &str, receiver: &AlertReceiver) -> Result<(), String> {
     check_name(name)?;
     let local_name = match receiver.kind {
-        ReceiverKind::Command => Some(receiver.target.as_str()),
-        _ => receiver.target.strip_prefix(SECRET),
+        ReceiverKind::Command => Some(receiver.target.expose()),
+        _ => receiver.target.expose().strip_prefix(SECRET),
     };
     match local_name {
         Some(local_name) if check_name(local_name).is_err() => {
@@ -258,7 +258,7 @@ pub fn check_receiver(name: &str, receiver: &AlertReceiver) -> Result<(), String
             ));
         }
         Some(_) => {}
-        None if receiver.target == crate::notify::Connection::HIDDEN => {
+        None if receiver.target.expose() == crate::notify::Connection::HIDDEN => {
             return Err("give the key again; it is never shown".into());
         }
         None => drop(receiver.integration().url()?),

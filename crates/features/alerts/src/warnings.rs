@@ -76,8 +76,11 @@ async fn of_actions(cx: &Context, rules: &BTreeMap<String, AlertRule>) -> Vec<St
 
 async fn of_target(cx: &Context, name: &str, receiver: &AlertReceiver) -> Option<String> {
     let (table, target) = match receiver.kind {
-        ReceiverKind::Command => (LocalTable::Commands, receiver.target.as_str()),
-        _ => (LocalTable::Secrets, receiver.target.strip_prefix(SECRET)?),
+        ReceiverKind::Command => (LocalTable::Commands, receiver.target.expose()),
+        _ => (
+            LocalTable::Secrets,
+            receiver.target.expose().strip_prefix(SECRET)?,
+        ),
     };
     let senders = receiver.nodes.as_ref()?.parse().ok()?;
     let missing = missing_local_names(cx, Some(&senders), [local_name(table, target)].into()).await;

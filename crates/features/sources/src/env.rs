@@ -149,12 +149,13 @@ impl Env {
 
     /// Returns the value of a credential. A file is read on each call, so it can be replaced.
     pub(crate) async fn secret(&self, secret: &Secret) -> Result<String, String> {
-        let path = match secret.0.strip_prefix(Secret::NAMED) {
+        let text = secret.0.expose();
+        let path = match text.strip_prefix(Secret::NAMED) {
             Some(name) => {
                 let path = self.permissions().secrets.remove(name);
                 Some(path.ok_or_else(|| self.not_allowed(name, "secrets"))?)
             }
-            None => secret.0.strip_prefix(Secret::FILE).map(PathBuf::from),
+            None => text.strip_prefix(Secret::FILE).map(PathBuf::from),
         };
         // A file that all users can read is no less secret for a server outside the site.
         if let Some(path) = &path
@@ -172,12 +173,12 @@ impl Env {
             ));
         }
         let value = match path {
-            Some(path) => secret::read(&path).await.map_err(|e| e.to_string())?,
-            None => secret
-                .0
-                .strip_prefix(Secret::STORED)
-                .unwrap_or(&secret.0)
-                .into(),
+            Some(path) => secret::read(&path)
+                .await
+                .map_err(|e| e.to_string())?
+                .expose()
+                .to_string(),
+            None => text.strip_prefix(Secret::STORED).unwrap_or(text).into(),
         };
 
         self.hide(&value);

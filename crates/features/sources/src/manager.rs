@@ -56,11 +56,16 @@ impl Manager {
         let checked = &mut *self.checked.lock();
         let mut previous = std::mem::take(checked);
         for (name, definition) in settings.list(SETTINGS_PREFIX) {
-            let job = match previous.remove(&name) {
-                Some((old, job)) if old == definition => job,
-                _ => Job::stored(definition.clone()).map(Arc::new),
-            };
             let key = format!("{SETTINGS_PREFIX}{name}");
+            let readers = settings.readers(&key);
+            let job = match previous.remove(&name) {
+                Some((old, job))
+                    if old == definition && job.iter().all(|job| job.readers == readers) =>
+                {
+                    job
+                }
+                _ => Job::stored(definition.clone(), readers).map(Arc::new),
+            };
             match &job {
                 Ok(job) => {
                     let ignored = job.spec.ignored.iter().flat_map(|set| set.lock().clone());

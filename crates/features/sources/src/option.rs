@@ -13,16 +13,18 @@ pub(crate) fn text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String,
 }
 
 /// A credential: its text, `file:PATH` or `secret:NAME`. `Env::secret` returns its value.
-#[derive(Clone, PartialEq, Eq, serde::Serialize)]
-pub(crate) struct Secret(pub(crate) String);
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+pub(crate) struct Secret(
+    #[serde(serialize_with = "peermon_model::Secret::reveal")] pub(crate) peermon_model::Secret,
+);
 
 impl Secret {
     /// Starts a reference to an entry of `[sources.secrets]`.
     pub(crate) const NAMED: &str = "secret:";
     /// Starts a path.
     pub(crate) const FILE: &str = "file:";
-    /// Starts a value that its author lets every member store.
-    pub(crate) const STORED: &str = "stored:";
+    /// Starts a value that is kept in the cluster settings, which encrypt it.
+    pub(crate) const STORED: &str = peermon_runtime::secrets::STORED;
 
     /// Returns the credential that the field `name` or the field `name_file` gives.
     pub(crate) fn either(
@@ -37,13 +39,7 @@ impl Secret {
     }
 
     pub(crate) fn in_file(path: &std::path::Path) -> Secret {
-        Secret(format!("{}{}", Secret::FILE, path.display()))
-    }
-}
-
-impl std::fmt::Debug for Secret {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Secret")
+        Secret(format!("{}{}", Secret::FILE, path.display()).into())
     }
 }
 
@@ -51,9 +47,11 @@ impl<'de> Deserialize<'de> for Secret {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Secret, D::Error> {
         // The standard error for a wrong type would quote the value.
         match serde_json::Value::deserialize(deserializer)? {
-            serde_json::Value::String(text) => Ok(Secret(text)),
-            serde_json::Value::Number(number) => Ok(Secret(number.to_string())),
-            _ => Err(serde::de::Error::custom("expected a string")),
+            serde_json::Value::String(text) => Ok(Secret(text.into())),
+            serde_json::Value::Number(number) => Ok(Secret(number.to_string().into())),
+            _ => Err(serde::de::Error::custom(
+                "expected a credential, as a string",
+            )),
         }
     }
 }

@@ -107,17 +107,23 @@ fn describe_unassigned(manager: &Manager, job: &Job, cluster: &Cluster) -> Sourc
     }
 }
 
+const UNREADABLE: &str =
+    "no running node that may run it can read its secrets; see `peermon config list --secrets`";
+
 fn without_poller(job: &Job, cluster: &Cluster) -> Option<String> {
     let nodes = job
         .spec
         .nodes
         .as_ref()
-        .filter(|nodes| !cluster.has_alive(nodes))?;
+        .filter(|nodes| !cluster.has_alive(nodes, job.readers.as_ref()))?;
     if cluster.is_away {
         return Some(
             "this ephemeral node polls nothing for the cluster until it reaches another node"
                 .into(),
         );
+    }
+    if cluster.has_alive(nodes, None) {
+        return Some(UNREADABLE.into());
     }
     Some(format!(
         "no node in {nodes} is up; start one or change `nodes`"
@@ -134,8 +140,9 @@ fn describe_discoveries(manager: &Manager, job: &Job, cluster: &Cluster) -> Vec<
         let error = match mechanism
             .nodes
             .as_ref()
-            .filter(|nodes| !cluster.has_alive(nodes))
+            .filter(|nodes| !cluster.has_alive(nodes, job.readers_for(mechanism)))
         {
+            Some(nodes) if cluster.has_alive(nodes, None) => Some(UNREADABLE.into()),
             Some(nodes) => Some(format!("only {nodes} can run it, and is not up")),
             None => list.and_then(|list| list.error.clone()),
         };

@@ -358,7 +358,7 @@ impl Scheduler {
             let own = job
                 .mechanisms
                 .iter()
-                .filter(|one| cluster.is_mine(&one.key, one.nodes.as_ref()));
+                .filter(|one| cluster.is_mine(&one.key, one.nodes.as_ref(), job.readers_for(one)));
             wanted.extend(own.map(|one| (one.key.clone(), (one.clone(), Arc::clone(&job.spec)))));
         }
         (self.discoveries)
@@ -503,6 +503,7 @@ impl Known {
     fn is_for(&self, job: &Job, lists: &[Option<Arc<List>>]) -> bool {
         let address = |list: &Option<Arc<List>>| list.as_ref().map(Arc::as_ptr);
         (&self.job.definition, self.job.spec.origin) == (&job.definition, job.spec.origin)
+            && self.job.readers == job.readers
             && self.lists.iter().map(address).eq(lists.iter().map(address))
     }
 }
@@ -532,7 +533,7 @@ impl Plan {
                 if running.contains(&id) && job.spec.has_one_owner() {
                     plan.elsewhere.insert(id);
                 }
-                if placement.lacks_poller() {
+                if placement.lacks_poller(target) {
                     plan.unpolled.insert(instance_and_job(target));
                 }
             }

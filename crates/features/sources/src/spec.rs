@@ -5,7 +5,7 @@ use crate::filter::Filter;
 use crate::job::config::{Period, ScrapeConfig};
 use crate::option::Secret;
 use parking_lot::Mutex;
-use peermon_api::statement::SettingKey;
+use peermon_api::statement::{SOURCE_PREFIX, SettingKey};
 use peermon_model::input::{InputError, LabelNames};
 use peermon_model::limits::NAME_BYTES_MAX;
 use peermon_model::names::{INSTANCE, JOB};
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Starts the key of each source in the cluster settings.
-pub(crate) const SETTINGS_PREFIX: SettingKey<SourceDefinition> = SettingKey::new("source/");
+pub(crate) const SETTINGS_PREFIX: SettingKey<SourceDefinition> = SettingKey::new(SOURCE_PREFIX);
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(30);
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -482,7 +482,7 @@ pub(crate) fn check_url(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Refuses a credential in the cluster settings. `secrets` has the paths of those in `options`.
+/// Refuses a credential that the settings would not encrypt. `secrets` has the paths of those in `options`.
 pub(crate) fn check_credentials(
     options: &serde_json::Value,
     secrets: &[&str],
@@ -497,8 +497,8 @@ pub(crate) fn check_credentials(
                 .is_some_and(|v| v.starts_with(Secret::NAMED) || v.starts_with(Secret::STORED))
         {
             return Err(format!(
-                "every member can read cluster settings, so {} must be secret:NAME; put the value \
-                 in a file and name it under [sources.secrets] on the polling nodes",
+                "{} must be secret:NAME, for a file under [sources.secrets] on the polling nodes, or \
+                 stored:VALUE, to keep it encrypted in the cluster settings",
                 path.replace('/', ".")
             ));
         }

@@ -39,6 +39,9 @@ enum Action {
         /// List all cluster settings as they are stored, including drains, rules and sources
         #[arg(long, conflicts_with = "key")]
         raw: bool,
+        /// List the settings that have secrets, and the nodes that can read them
+        #[arg(long, conflicts_with_all = ["key", "raw"])]
+        secrets: bool,
     },
     /// Validate and set a value, then wait for the nodes to apply it
     #[command(after_help = "Example:\n  peermon config set without_collectors fans,workloads")]
@@ -57,7 +60,7 @@ enum Action {
     /// Print all cluster settings as a JSON object of values by key
     ///
     /// They include drains, alert rules and sources, but not membership. Use it for backups, and to
-    /// carry settings over to a new root secret.
+    /// carry settings over to a new root secret. The secrets that this node can read are in clear text.
     #[command(after_help = "Example:\n  peermon config export > settings.json")]
     Export,
     /// Write the cluster settings in a file from `export`
@@ -89,7 +92,11 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let (key, value) = match &args.action {
         None => return get(args, None, daemon, output),
-        Some(Action::List { key, raw: false }) => return get(args, key.clone(), daemon, output),
+        Some(Action::List {
+            key,
+            raw: false,
+            secrets: false,
+        }) => return get(args, key.clone(), daemon, output),
         Some(Action::List { .. } | Action::Export | Action::Import { .. })
             if args.nodes.is_some() =>
         {
@@ -97,8 +104,11 @@ pub(crate) fn run(
                 "the stored settings are the same on all nodes; omit --nodes",
             ));
         }
+        Some(Action::List { secrets: true, .. }) => {
+            return settings::list_secrets(args.json, daemon, output);
+        }
         Some(Action::List { .. }) => return settings::list(args.json, daemon, output),
-        Some(Action::Export) => return settings::list(true, daemon, output),
+        Some(Action::Export) => return settings::export(daemon, output),
         Some(Action::Import {
             file,
             prune,

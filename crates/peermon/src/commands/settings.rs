@@ -2,9 +2,10 @@
 
 use crate::Failure;
 use crate::output::{Cell, Column, Output, Table, sanitise};
-use peermon_admin::api::{ImportSettings, ListSettings};
+use peermon_admin::api::{ImportSettings, ListSecrets, ListSettings, SecretsView};
 use peermon_api::{Connection, ConnectionExt};
-use std::collections::BTreeMap;
+use peermon_settings::secrets::Envelope;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 pub(super) fn read(path: &Path) -> Result<BTreeMap<String, serde_json::Value>, Failure> {
@@ -49,7 +50,7 @@ pub(super) fn list(
     daemon: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let settings = daemon.call(&ListSettings {})?.into_iter();
+    let settings = daemon.call(&ListSettings::default())?.into_iter();
     if json {
         return output.json(&serde_json::Map::from_iter(
             settings.map(|setting| (setting.key, setting.value)),
@@ -69,4 +70,56 @@ pub(super) fn list(
         ]);
     }
     table.print(output.out, output.screen)
+}
+
+pub(super) fn export(daemon: &dyn Connection, output: &mut Output<'_>) -> Result<(), Failure> {
+    let settings = daemon.call(&ListSettings { export: true })?.into_iter();
+    let settings = serde_json::Map::from_iter(settings.map(|setting| (setting.key, setting.value)));
+    output.json(&settings)?;
+
+    match settings.values().filter_map(Envelope::of).count() {
+        0 => Ok(()),
+        count => output.hint(&format!(
+            "warning: this node cannot read the secrets of {count} setting(s), so only a cluster \
+             with the same root secret can import them; see `peermon config list --secrets`"
+        )),
+    }
+}
+
+pub(super) fn list_secrets(
+    json: bool,
+    daemon: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let views = daemon.call(&ListSecrets {})?;
+    if json {
+        return output.json(&views);
+    }
+    if views.is_empty() {
+        return output.line("No cluster setting has a secret.");
+    }
+    views
+        .iter()
+        .try_for_each(|view| output.paragraph(&describe_readers(view)))
+}
+
+/// Says who can read the secrets of some settings.
+pub(super) fn describe_readers(view: &SecretsView) -> String {
+    let fold = |names: &BTreeSet<String>| {
+        peermon_expr::nodeset::fold(names.iter().map(String::as_str)).text
+    };
+    let readers = match view.readers.is_empty() {
+        true => "no node".into(),
+        false => fold(&view.readers),
+    };
+    let settings = Vec::from_iter(view.settings.iter().map(String::as_str)).join(", ");
+    let mut text = format!("{readers} can read the secrets of {settings}.");
+    if !view.excluded.is_empty() {
+        text += &format!(
+            " Left out, and so unable to poll or send for them: {}. To change that, name the nodes \
+             in --nodes, or give --nodes @all.",
+            fold(&view.excluded)
+        );
+    }
+    sanitise(&text)
 }

@@ -4,6 +4,7 @@ mod faults;
 pub(crate) mod fixture;
 mod membership;
 mod people;
+mod secrets;
 mod settings;
 mod strangers;
 mod web;

@@ -86,7 +86,7 @@ export function ReceiverForm(props: {
       </label>
       <label class="half">
         {TARGET_NAMES[kind] ?? "URL"}
-        {old && !isTargetKnown && " (enter it again; it is kept secret)"}
+        {old && !isTargetKnown && " (enter it again; it is stored encrypted)"}
         <input
           name="target"
           defaultValue={isTargetKnown ? old?.target : ""}

@@ -54,6 +54,7 @@ fn sign_deletion(entries: Vec<SignedEntry>, proposed: &[String], now: Timestamp)
     let basis = Basis {
         entries,
         facts: "null".into(),
+        readers: Default::default(),
         node: key(1).id(),
         run: NodeId(SEED),
         node_name: "n".into(),

@@ -319,7 +319,7 @@ receivers:
             ["ops.email", "pager.webhook"]
         );
         assert_eq!(
-            file.receivers["ops.email"].target,
+            file.receivers["ops.email"].target.expose(),
             "smtp://u:p%40ss@mail:25?tls=required"
         );
     }

@@ -195,8 +195,9 @@ impl<'a> Reader<'a, '_> {
             }
             _ => ("url", self.secret("url")),
         };
-        receiver.target =
-            target.or_else(|| self.fields.node.fail(format!("it has no usable `{name}`")))?;
+        receiver.target = target
+            .or_else(|| self.fields.node.fail(format!("it has no usable `{name}`")))?
+            .into();
         Some(receiver)
     }
 
@@ -276,27 +277,25 @@ impl<'a> Reader<'a, '_> {
         let global = self.global;
         connection.authorization = global
             .secret(&mut fields, "bearer_token")
-            .map(|token| format!("Bearer {token}"));
+            .map(|token| format!("Bearer {token}").into());
         if let Some(mut login) = fields.take("basic_auth").map(|node| node.fields()) {
             let mut part = |name| global.secret(&mut login, name).unwrap_or_default();
             let pair = format!("{}:{}", part("username"), part("password"));
-            connection.authorization = Some(format!(
-                "Basic {}",
-                data_encoding::BASE64.encode(pair.as_bytes())
-            ));
+            connection.authorization =
+                Some(format!("Basic {}", data_encoding::BASE64.encode(pair.as_bytes())).into());
             login.finish();
         }
         if let Some(mut login) = fields.take("authorization").map(|node| node.fields()) {
             let scheme = login.text("type").unwrap_or("Bearer".into());
             connection.authorization = global
                 .secret(&mut login, "credentials")
-                .map(|text| format!("{scheme} {text}"));
+                .map(|text| format!("{scheme} {text}").into());
             login.finish();
         }
         if let Some(node) = fields.take("tls_config") {
             self.read_tls(&node, connection);
         }
-        connection.proxy_url = fields.text("proxy_url");
+        connection.proxy_url = fields.text("proxy_url").map(Into::into);
         // A redirect is reported as a failure, because following it would turn the POST into a GET.
         fields.flag("follow_redirects");
         fields.flag("enable_http2");
@@ -308,7 +307,7 @@ impl<'a> Reader<'a, '_> {
         let mut secret = |name| self.global.secret(&mut fields, name);
         connection.ca = secret("ca");
         connection.identity = match (secret("cert"), secret("key")) {
-            (Some(certificate), Some(key)) => Some(format!("{certificate}\n{key}")),
+            (Some(certificate), Some(key)) => Some(format!("{certificate}\n{key}").into()),
             (None, None) => None,
             _ => node.fail("it needs both cert_file and key_file, or neither"),
         };

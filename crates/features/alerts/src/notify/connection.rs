@@ -1,6 +1,7 @@
 //! Authentication, TLS and the proxy of a receiver.
 
 use lettre::transport::smtp::client::{Certificate, CertificateStore, Identity, TlsParameters};
+use peermon_model::Secret;
 use peermon_outbound::{describe, http};
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{Client, Proxy};
@@ -14,23 +15,35 @@ use std::sync::Arc;
 
 /// How to connect to a receiver. Responses show `<secret>` for what is set of the first three fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
-#[serde(default, deny_unknown_fields)]
+#[serde(deny_unknown_fields)]
 #[schema(as = ReceiverConnection)]
 pub struct Connection {
     /// The value of the HTTP header `Authorization`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub authorization: Option<String>,
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        serialize_with = "Secret::reveal_option"
+    )]
+    #[schema(value_type = Option<String>)]
+    pub authorization: Option<Secret>,
     /// The URL of an HTTP proxy.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub proxy_url: Option<String>,
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        serialize_with = "Secret::reveal_option"
+    )]
+    #[schema(value_type = Option<String>)]
+    pub proxy_url: Option<Secret>,
     /// The client's certificates and key, in PEM.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub identity: Option<String>,
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        serialize_with = "Secret::reveal_option"
+    )]
+    #[schema(value_type = Option<String>)]
+    pub identity: Option<Secret>,
     /// The authorities to trust in place of the system's, in PEM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca: Option<String>,
     /// Whether to accept any certificate.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub insecure_skip_verify: bool,
 }
 
@@ -54,7 +67,7 @@ impl Connection {
     pub(crate) fn check(&self) -> Result<(), String> {
         match &self.authorization {
             _ if *self == Connection::default() => Ok(()),
-            Some(text) if text == Self::HIDDEN => {
+            Some(text) if text.expose() == Self::HIDDEN => {
                 Err("give the authorization again; it is never shown".into())
             }
             _ => self.client().map(drop),
@@ -64,13 +77,13 @@ impl Connection {
     pub(crate) fn client(&self) -> Result<Client, String> {
         let mut headers = HeaderMap::new();
         if let Some(text) = &self.authorization {
-            let value = HeaderValue::try_from(text);
+            let value = HeaderValue::try_from(text.expose());
             let mut value = value.map_err(|_| "the authorization must be one line of text")?;
             value.set_sensitive(true);
             headers.insert(AUTHORIZATION, value);
         }
         let mut builder = http::builder(self.tls_config()?).default_headers(headers);
-        if let Some(url) = &self.proxy_url {
+        if let Some(url) = self.proxy_url.as_ref().map(Secret::expose) {
             let proxy = Proxy::all(url).ok().filter(|_| url.contains("://"));
             builder =
                 builder.proxy(proxy.ok_or("proxy_url must be a URL such as http://proxy:3128")?);
@@ -94,14 +107,14 @@ impl Connection {
                 .certificate_store(CertificateStore::None)
                 .add_root_certificate(authority);
         }
-        if let Some(pem) = self.identity.as_deref().map(str::as_bytes) {
+        if let Some(pem) = self.identity.as_ref().map(|pem| pem.expose().as_bytes()) {
             builder = builder.identify_with(Identity::from_pem(pem, pem).map_err(failed)?);
         }
         builder.build_rustls().map(Some).map_err(failed)
     }
 
     fn tls_config(&self) -> Result<ClientConfig, String> {
-        let certificates = |pem: &String| {
+        let certificates = |pem: &str| {
             Vec::from_iter(CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok))
         };
         let mut roots = http::system_roots();
@@ -120,7 +133,7 @@ impl Connection {
         let builder = builder
             .expect("the provider has the default versions")
             .with_root_certificates(roots);
-        let mut config = match &self.identity {
+        let mut config = match self.identity.as_ref().map(Secret::expose) {
             Some(pem) => PrivateKeyDer::from_pem_slice(pem.as_bytes())
                 .ok()
                 .and_then(|key| builder.with_client_auth_cert(certificates(pem), key).ok())

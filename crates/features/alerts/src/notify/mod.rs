@@ -39,7 +39,7 @@ pub(crate) struct Integration {
     /// The protocol.
     pub(crate) kind: ReceiverKind,
     /// The URL, or the key of PagerDuty or Telegram.
-    pub(crate) target: String,
+    pub(crate) target: peermon_model::Secret,
     /// The recipients of mail. Each is a template for a list of addresses.
     pub(crate) to: Vec<String>,
     /// The sender of mail. The default is the first recipient.
@@ -106,7 +106,7 @@ impl Integration {
         match self.kind {
             ReceiverKind::Pagerduty => self.kind.parse_url(pagerduty::url(self)?),
             ReceiverKind::Telegram => self.kind.parse_url(&telegram::url(self)?),
-            _ => self.kind.parse_url(&self.target),
+            _ => self.kind.parse_url(self.target.expose()),
         }
     }
 

@@ -25,7 +25,7 @@ const DETAILS: [(&str, &str); 4] = [
 ];
 
 pub(crate) fn url(integration: &Integration) -> Result<&str, String> {
-    if integration.target.is_empty() || integration.target.contains("://") {
+    if integration.target.expose().is_empty() || integration.target.expose().contains("://") {
         return Err(
             "expected PagerDuty's integration key; for another URL, add --option url=URL".into(),
         );
@@ -43,7 +43,7 @@ pub(crate) fn event(fields: &Fields<'_>) -> Value {
     let message = fields.message;
     let is_firing = message.is_firing() || message.notification.unlisted > 0;
     let action = if is_firing { "trigger" } else { "resolve" };
-    let key = fields.expand(&fields.integration.target, Markup::Text);
+    let key = fields.expand(fields.integration.target.expose(), Markup::Text);
     let hash = ring::digest::digest(
         &ring::digest::SHA256,
         message.notification.group_key.as_bytes(),

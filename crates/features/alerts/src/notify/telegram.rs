@@ -10,7 +10,7 @@ const TEXT_CHARACTERS_MAX: usize = 4_096;
 const DEFAULT_TEMPLATE: &str = "telegram.default.message";
 
 pub(crate) fn url(integration: &Integration) -> Result<String, String> {
-    let token = &integration.target;
+    let token = integration.target.expose();
     if token.is_empty() || token.contains(['/', '?', '#', ' ']) {
         return Err("expected the token of a Telegram bot, such as 123456:ABC".into());
     }

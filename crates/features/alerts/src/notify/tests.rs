@@ -74,7 +74,7 @@ fn mail_server() -> (SocketAddr, mpsc::Receiver<String>) {
 fn integration(kind: ReceiverKind, target: String) -> Integration {
     Integration {
         kind,
-        target,
+        target: target.into(),
         to: Vec::new(),
         from: None,
         options: [].into(),

@@ -116,11 +116,15 @@ impl Mechanism {
                 }
                 (Origin::Settings, _) => ("shared", spec.nodes.clone()),
             };
-            let key = format!(
+            let mut key = format!(
                 "{scope}/{}/{name}/{:016x}",
                 spec.name,
                 rendezvous::hash(&subject)
             );
+            // Two URLs can differ only in their secrets.
+            while matches!(method, Method::Http(_)) && all.iter().any(|other| other.key == key) {
+                key.push('+');
+            }
             if all.iter().all(|other| other.key != key) {
                 all.push(Mechanism { key, method, nodes });
             }
@@ -181,7 +185,8 @@ impl Method {
                 check_url(&config.url)?;
                 let fields = serde_json::to_value(config).map_err(|error| error.to_string())?;
                 check_credentials(&fields, CLIENT_SECRETS, spec.origin)?;
-                Server::new(&config.url, config.client(), TIMEOUT).map(|_| config.url.clone())
+                Server::new(&config.url, config.client(), TIMEOUT)?;
+                public_url(config)
             }
         }
     }
@@ -276,13 +281,20 @@ async fn fetch(config: &HttpConfig, interval: Duration, env: &Env) -> Result<Vec
         .await
         .map_err(|error| error.to_string())?;
 
-    let mut url = url::Url::parse(&config.url).map_err(|error| error.to_string())?;
-    url.set_username("").ok();
-    url.set_query(None);
+    let url = public_url(config)?;
     let groups = parse_json(&body)?.into_iter();
     Ok(groups
         .map(|one| Group::new(one, "__meta_url", url.as_str()))
         .collect())
+}
+
+/// Returns the part of the URL that every node knows.
+fn public_url(config: &HttpConfig) -> Result<String, String> {
+    let mut url = url::Url::parse(&config.url).map_err(|error| error.to_string())?;
+    url.set_username("").ok();
+    url.set_query(None);
+    url.set_fragment(None);
+    Ok(url.into())
 }
 
 /// The error does not quote the text, which may be something else than a list of targets.

@@ -204,6 +204,7 @@ pub(crate) const CLIENT_SECRETS: &[&str] = &[
     "basic_auth/password",
     "authorization/credentials",
     "oauth2/client_secret",
+    "oauth2/tls_config/key",
     "tls_config/key",
 ];
 

@@ -66,7 +66,7 @@ pub struct Additions {
     pub textfile_directory: Option<std::path::PathBuf>,
     /// Patterns for the discovered hosts that may get credentials, unless a job has its own.
     pub credential_hosts: Vec<String>,
-    /// Which credentials every member stores, so that any can poll.
+    /// Which credentials are stored, so that other nodes can poll.
     pub stored_secrets: StoredSecrets,
 }
 

@@ -19,7 +19,7 @@ use crate::spec::{Ignored, Origin, Spec, check_credentials, check_url};
 use config::{Lists, ScrapeConfig, TARGETS_MAX, refuse_discovery};
 use peermon_expr::nodeset;
 use peermon_relabel::Rule;
-use peermon_runtime::NodeSelector;
+use peermon_runtime::{NodeSelector, Readers};
 use serde_json::Value;
 use std::ops::Range;
 use std::sync::Arc;
@@ -46,6 +46,8 @@ pub(crate) struct Job {
     /// The nodes that have the job's files, and whose loopback addresses it means.
     pub(crate) home: Option<NodeSelector>,
     pub(crate) mechanisms: Vec<Mechanism>,
+    /// The nodes that can read its secrets, if it has any in the settings.
+    pub(crate) readers: Option<Readers>,
     /// The addresses in `target` and `targets`, with node sets expanded.
     written: Vec<String>,
     static_groups: Vec<Group>,
@@ -79,8 +81,12 @@ impl Job {
 
     /// Like [`Job::new`] for a definition in the cluster settings, whose unknown options may be those
     /// of a newer version. They are collected in [`Spec::ignored`].
-    pub(crate) fn stored(definition: SourceDefinition) -> Result<Job, String> {
-        Job::validate(definition, Origin::Settings, Some(Ignored::default()))
+    pub(crate) fn stored(
+        definition: SourceDefinition,
+        readers: Option<Readers>,
+    ) -> Result<Job, String> {
+        let job = Job::validate(definition, Origin::Settings, Some(Ignored::default()))?;
+        Ok(Job { readers, ..job })
     }
 
     fn validate(
@@ -139,6 +145,7 @@ impl Job {
                 .is_some_and(|all| all.keys().any(|name| may_be_secret(name)))
                 || secrets.any(|s| is_given(format!("/{s}")) || is_given(format!("/{s}_file"))),
             mechanisms: Mechanism::of(&spec, &lists, home.as_ref())?,
+            readers: None,
             static_groups: static_groups(&lists)?,
             scrape: spec.scrape.is_some().then(|| spec.options()).transpose()?,
             definition,
@@ -158,6 +165,13 @@ impl Job {
     /// Returns whether the targets that are members give their host metrics in place of a scrape.
     pub(crate) fn is_from_members(&self) -> bool {
         (self.scrape.as_ref()).is_some_and(|scrape| scrape.from_members == Some(true))
+    }
+
+    /// Like [`Job::readers`], for the secrets that one of its discoveries can need.
+    pub(crate) fn readers_for(&self, mechanism: &Mechanism) -> Option<&Readers> {
+        self.readers
+            .as_ref()
+            .filter(|_| matches!(mechanism.method, Method::Http(_)))
     }
 
     /// Describes a job that has not run yet.

@@ -10,7 +10,7 @@ use crate::spec::{SETTINGS_PREFIX, Spec, is_loopback};
 use peermon_model::{
     LabelSet, MemberState, NodeEntry, NodeId, PolledTarget, Snapshot, Value, duty,
 };
-use peermon_runtime::NodeSelector;
+use peermon_runtime::{NodeSelector, Readers};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -24,6 +24,8 @@ pub(crate) struct Cluster {
     members: Vec<Member>,
     /// The members that each selector chooses, as positions in `members`.
     selections: BTreeMap<NodeSelector, Vec<usize>>,
+    /// The members that lack each data key.
+    without_key: BTreeMap<Readers, BTreeSet<NodeId>>,
     pins: Arc<Pins>,
 }
 
@@ -51,7 +53,7 @@ pub(crate) struct Hosts<'a> {
 pub(crate) struct Placement<'a> {
     job: &'a Job,
     hosts: &'a Hosts<'a>,
-    /// The nodes that may poll, and are alive.
+    /// The nodes that may poll, are alive, and can read the job's secrets.
     candidates: Vec<&'a Member>,
     home: Vec<&'a Member>,
     /// The members whose short name several hosts of the job have.
@@ -85,7 +87,21 @@ impl Cluster {
             |node: &&NodeEntry| members.binary_search_by_key(&node.record.id, |m| m.id).ok();
 
         let mut selections = BTreeMap::new();
-        for selector in jobs.flat_map(|job| job.spec.nodes.iter().chain(&job.home)) {
+        let jobs = Vec::from_iter(jobs);
+        let mut without_key = BTreeMap::new();
+        for readers in jobs.iter().flat_map(|job| &job.readers) {
+            without_key.entry(readers.clone()).or_insert_with(|| {
+                let others = table
+                    .nodes
+                    .iter()
+                    .filter(|node| !readers.includes(node, table.me));
+                others.map(|node| node.record.id).collect()
+            });
+        }
+        for selector in jobs
+            .iter()
+            .flat_map(|job| job.spec.nodes.iter().chain(&job.home))
+        {
             if !selections.contains_key(selector) {
                 let selected = selector.select(table);
                 let mut positions = Vec::from_iter(selected.iter().filter_map(position));
@@ -98,6 +114,7 @@ impl Cluster {
             is_away,
             members,
             selections,
+            without_key,
             pins: Arc::default(),
         }
     }
@@ -108,14 +125,28 @@ impl Cluster {
 
     /// Returns whether this node does the work named `key`, which one of `nodes` must do. Without
     /// them, the work is local.
-    pub(crate) fn is_mine(&self, key: &str, nodes: Option<&NodeSelector>) -> bool {
-        let alive = |nodes| self.selected(nodes).filter(|member| member.is_alive);
+    pub(crate) fn is_mine(
+        &self,
+        key: &str,
+        nodes: Option<&NodeSelector>,
+        readers: Option<&Readers>,
+    ) -> bool {
+        let alive = |nodes| {
+            self.selected(nodes)
+                .filter(|member| self.is_able(member, readers))
+        };
         nodes.is_none_or(|nodes| is_first(key, self.me, &Vec::from_iter(alive(nodes))))
     }
 
-    /// Returns whether one of `nodes` is alive.
-    pub(crate) fn has_alive(&self, nodes: &NodeSelector) -> bool {
-        self.selected(nodes).any(|member| member.is_alive)
+    /// Returns whether one of `nodes` is alive, and is among `readers`.
+    pub(crate) fn has_alive(&self, nodes: &NodeSelector, readers: Option<&Readers>) -> bool {
+        self.selected(nodes)
+            .any(|member| self.is_able(member, readers))
+    }
+
+    fn is_able(&self, member: &Member, readers: Option<&Readers>) -> bool {
+        let others = readers.and_then(|readers| self.without_key.get(readers));
+        member.is_alive && others.is_none_or(|others| !others.contains(&member.id))
     }
 
     fn selected(&self, nodes: &NodeSelector) -> impl Iterator<Item = &Member> + use<'_> {
@@ -214,7 +245,7 @@ impl<'a> Placement<'a> {
         }
         Placement {
             candidates: selected(&job.spec.nodes)
-                .filter(|member| member.is_alive)
+                .filter(|member| hosts.cluster.is_able(member, job.readers.as_ref()))
                 .collect(),
             home: selected(&job.home).collect(),
             job,
@@ -228,6 +259,9 @@ impl<'a> Placement<'a> {
         let spec = &self.job.spec;
         if spec.nodes.is_none() {
             return (node == self.hosts.cluster.me).then_some(Access::Direct);
+        }
+        if let Some(member) = self.running_host(target) {
+            return (member.id == node).then_some(Access::OwnHost);
         }
         if !spec.has_one_owner() || !self.is_candidate(node) {
             return self.is_candidate(node).then_some(Access::Direct);
@@ -292,19 +326,14 @@ impl<'a> Placement<'a> {
     fn pollers(&self, target: &Target) -> (Pollers<'a>, Access) {
         let spec = &self.job.spec;
         let is_on_home = self.is_on_home(target);
-        let is_from_member = self.job.is_from_members();
+        if let Some(member) = self.running_host(target) {
+            return (Pollers::Own(member), Access::OwnHost);
+        }
         let member = self
             .member(target)
             .filter(|member| self.is_candidate(member.id));
-        if let Some(member) =
-            member.filter(|_| spec.scrape.is_some() && (is_from_member || !is_on_home))
-        {
-            let access = if is_from_member {
-                Access::OwnHost
-            } else {
-                Access::Direct
-            };
-            return (Pollers::Own(member), access);
+        if let Some(member) = member.filter(|_| spec.scrape.is_some() && !is_on_home) {
+            return (Pollers::Own(member), Access::Direct);
         }
 
         // A check of a member must cross the network, and a node does not list itself as a target.
@@ -330,7 +359,7 @@ impl<'a> Placement<'a> {
     /// Returns whether `node` records the end of a removed target: the one that would poll it, or
     /// else any one that is running.
     pub(crate) fn is_ended_by(&self, target: &Target, node: NodeId) -> bool {
-        if !self.lacks_poller() {
+        if !self.lacks_poller(target) {
             return self.access(target, node).is_some();
         }
         let members = self.hosts.cluster.members.iter();
@@ -338,19 +367,28 @@ impl<'a> Placement<'a> {
         is_first(self.job.name(), node, &alive)
     }
 
-    /// Returns whether none of the nodes that may poll the job's targets is running.
-    pub(crate) fn lacks_poller(&self) -> bool {
-        self.job.spec.has_one_owner() && self.candidates.is_empty()
+    /// Returns whether none of the nodes that may poll `target` is running.
+    pub(crate) fn lacks_poller(&self, target: &Target) -> bool {
+        self.job.spec.has_one_owner()
+            && self.candidates.is_empty()
+            && self.running_host(target).is_none()
     }
 
     /// Returns the name of the member whose host metrics `target` stands for.
     pub(crate) fn host_of(&self, target: &Target) -> Option<&'a str> {
+        Some(&self.host(target)?.name)
+    }
+
+    /// Returns the member that reads its own host metrics for `target`, which needs no secret.
+    fn running_host(&self, target: &Target) -> Option<&'a Member> {
+        self.host(target).filter(|member| member.is_alive)
+    }
+
+    fn host(&self, target: &Target) -> Option<&'a Member> {
         let member = self.member(target).filter(|_| self.job.is_from_members())?;
         let mut selected =
             (self.job.spec.nodes.iter()).flat_map(|nodes| self.hosts.cluster.selected(nodes));
-        selected
-            .any(|one| one.id == member.id)
-            .then_some(&member.name)
+        selected.any(|one| one.id == member.id).then_some(member)
     }
 
     fn member(&self, target: &Target) -> Option<&'a Member> {

@@ -6,6 +6,7 @@ use crate::discovery::Group;
 use crate::spec::Spec;
 use peermon_model::names::{INSTANCE, JOB, PUSHED_BY};
 use peermon_model::{LabelSet, Labels, glob};
+use peermon_runtime::secrets::is_public_parameter;
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 use url::Url;
@@ -352,6 +353,9 @@ impl Job {
             } else if (is_part_of_url
                 && candidate.is_private
                 && !["/", "/metrics"].contains(&value.as_str()))
+                || name
+                    .strip_prefix(PARAMETER)
+                    .is_some_and(|name| !is_public_parameter(name))
                 || (name.starts_with("__") && may_be_secret(name))
             {
                 *value = HIDDEN.into();
@@ -408,7 +412,11 @@ fn scrape_address(
     for (name, values) in &parameters {
         for value in values {
             url.query_pairs_mut().append_pair(name, value);
-            let shown = if may_be_secret(name) { "hidden" } else { value };
+            let shown = if is_public_parameter(name) {
+                value
+            } else {
+                "hidden"
+            };
             public.query_pairs_mut().append_pair(name, shown);
         }
     }

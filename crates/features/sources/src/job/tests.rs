@@ -167,7 +167,7 @@ fn mistake_in_a_file_has_its_line_and_field() {
         ),
         (
             "bearer_token: hunter2",
-            "3: scrape_configs[1]: every member can read",
+            "3: scrape_configs[1]: bearer_token must be secret:NAME",
         ),
     ] {
         let text = format!("scrape_configs:\n  - job_name: a\n  - job_name: b\n    {rest}\n");
@@ -357,5 +357,20 @@ fn listed_target_that_would_not_be_polled_is_refused() {
         fields["name"] = "web".into();
         let error = job(fields).err().unwrap();
         assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn no_credential_gets_into_the_settings_unless_it_will_be_encrypted() {
+    let definitions = crate::fuzzing::with_each_credential("hunter2");
+    assert!(definitions.len() >= 25, "{definitions:?}");
+    for definition in definitions {
+        let text = definition.to_string();
+        let error = job(definition).err().unwrap_or_default();
+        // A certificate is read like its key, but is public.
+        assert!(
+            error.contains("stored:VALUE") || text.contains(r#""cert""#),
+            "{text}: {error}"
+        );
     }
 }

@@ -53,3 +53,55 @@ pub async fn read(definition: SourceDefinition, input: &[u8]) -> SourceTest {
 pub fn is_target_list(input: &[u8]) -> bool {
     crate::discovery::fuzz(input)
 }
+
+/// Returns a definition for each credential that any kind has, with `text` as its value.
+///
+/// It finds the fields and their types in the errors for wrong values, so it needs no list.
+pub fn with_each_credential(text: &str) -> Vec<serde_json::Value> {
+    use serde_json::{Value, json};
+
+    let mut found = Vec::new();
+    for kind in super::KINDS {
+        let target = match kind.name {
+            "http" | "prometheus" => "http://127.0.0.1:9/",
+            "ldap" => "ldap://127.0.0.1:9/",
+            _ if kind.mode == crate::spec::Mode::Poll => "127.0.0.1:9",
+            _ => "",
+        };
+        let define = |path: &[String], value: Value| {
+            let mut all = path
+                .iter()
+                .rfold(value, |mut value, field| match field.as_str() {
+                    "http_sd_configs" if value.is_array() => {
+                        value[0]["url"] = target.into();
+                        json!({ field: value })
+                    }
+                    "0" => json!([value]),
+                    _ => json!({ field: value }),
+                });
+            all["kind"] = kind.name.into();
+            all["target"] = target.into();
+            all
+        };
+
+        let mut paths = vec![Vec::new()];
+        while let Some(path) = paths.pop() {
+            let definition = serde_json::from_value(define(&path, json!({"?": 0}))).ok();
+            let error = definition
+                .and_then(|one| crate::job::Job::new(one, crate::spec::Origin::File).err());
+            let error = error.unwrap_or_default();
+            if error.contains("expected a credential")
+                && path.last().is_some_and(|last| last != "0")
+            {
+                found.push(define(&path, text.into()));
+            } else if let Some((_, fields)) = error.split_once("unknown field `?`") {
+                for field in fields.split('`').skip(1).step_by(2) {
+                    let inner = [&path[..], &[field.into()]].concat();
+                    paths.push([&inner[..], &["0".into()]].concat());
+                    paths.push(inner);
+                }
+            }
+        }
+    }
+    found
+}

@@ -55,8 +55,8 @@ enum Command {
 
 /// Add a receiver, with a route of its own
 ///
-/// Every member stores the URL. To keep it on a few nodes, write secret:NAME instead, name its file
-/// under `alerts.secrets` in their configuration, and select them with --nodes.
+/// The URL or key is encrypted to the nodes in --nodes, or else to those that are not ephemeral. To keep
+/// it in a file on those nodes, write secret:NAME, and name the file under `alerts.secrets`.
 #[derive(clap::Args, Debug)]
 #[command(group = clap::ArgGroup::new("kind").required(true), after_help = "\
 Examples:
@@ -222,8 +222,18 @@ fn add(args: AddArgs, client: &dyn Api, output: &mut Output<'_>) -> Result<(), F
     }
 
     request.dry_run = false;
+    let mut change = client.call(&request)?;
+    let key = format!("{}{name}", peermon_api::statement::RECEIVER_PREFIX);
+    for mut view in client.call(&peermon_admin::api::ListSecrets {})? {
+        view.settings.retain(|other| *other == key);
+        if !view.settings.is_empty() && !view.excluded.is_empty() {
+            change
+                .warnings
+                .push(crate::commands::settings::describe_readers(&view));
+        }
+    }
     print_change(
-        &client.call(&request)?,
+        &change,
         args.json,
         &format!("Saved receiver {name}. To try it: peermon alert receiver test {name}"),
         output,
@@ -274,7 +284,7 @@ fn list(json: bool, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Fai
         table.row(vec![
             Cell::new(&view.name),
             Cell::new(view.receiver.kind.name()),
-            Cell::new(&view.receiver.target),
+            Cell::new(view.receiver.target.expose()),
             text_cell(&describe_routing(view)),
             text_cell(view.owner.as_deref().unwrap_or_default()),
             text_cell(&view.standbys.join(",")),

@@ -4,6 +4,7 @@ use super::{Args, overlap};
 use crate::Failure;
 use crate::commands::alert::files::{Diagnostic, Format, Source, locate};
 use crate::commands::alert::shared::{count, describe_difference, print_notes};
+use crate::commands::settings::describe_readers;
 use crate::commands::source::local_node;
 use crate::output::{Output, sanitise};
 use peermon_alert::prometheus::{FileRule, assign_keys};
@@ -37,13 +38,14 @@ pub(super) struct Options {
     /// Directory of node_exporter's textfile collector, whose files those members then read
     #[arg(long, value_name = "DIR", requires = "from_members")]
     textfile_directory: Option<PathBuf>,
-    /// Node name, node set or group that may poll the jobs and send messages [default: all]
+    /// Node name, node set or group that may poll the jobs, send messages and read their secrets
+    /// [default: all, but ephemeral nodes get no secrets]
     #[arg(long, short = 'w', value_name = "SET")]
     nodes: Option<String>,
     /// Pattern for the discovered hosts that may get a job's credentials, such as '*.example.org'
     #[arg(long, value_name = "PATTERN")]
     credential_hosts: Vec<String>,
-    /// Let jobs read their secret files at each scrape [default: every member stores the secrets]
+    /// Let jobs read their secret files at each scrape [default: store the secrets, encrypted]
     #[arg(long)]
     keep_secret_files: bool,
     /// Also replace what was not imported and has the same name, or drop an earlier option
@@ -88,6 +90,8 @@ pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Res
     let is_refused = !site.problems.is_empty() && !options.partial;
     if !is_refused && !args.dry_run {
         report = site.apply(client, false)?;
+        let secrets = client.call(&peermon_admin::api::ListSecrets {})?;
+        report.notes.extend(secrets.iter().map(describe_readers));
     }
     report.overlaps = overlap::find(&stored, &site.alerts.rules);
     report.problems = std::mem::take(&mut site.problems);

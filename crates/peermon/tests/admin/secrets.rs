@@ -1,0 +1,210 @@
+//! Secrets in the settings: where they may appear, and which nodes use them.
+
+use super::fixture::{start, start_invited, start_with};
+use anyhow::{Context, Result, ensure};
+use peermon_testbed::{
+    Daemon, TestDir, Webhook, combined_output, contains, eventually, free_address,
+};
+use serde_json::{Value, json};
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+
+/// Every secret has this text.
+const MARK: &str = "PLANTED";
+
+/// Returns settings with the marker in every credential of every kind of source, in every text that
+/// the API's schema gives to a receiver's connection, and in URLs.
+fn marked_settings(document: &Value) -> Result<Value> {
+    let url = format!("http://{MARK}-user@127.0.0.1:9/{MARK}-path?a={MARK}-query");
+    let mut settings = json!({
+        "source/url": {"kind": "http", "name": "url", "target": url},
+        "source/params": {"kind": "prometheus", "name": "params", "params": {"a": [MARK]}, "static_configs": [{"targets": ["127.0.0.1:9"]}]},
+    });
+    let sources = peermon_sources::fuzzing::with_each_credential(&format!("stored:{MARK}"));
+    for (index, mut source) in sources.into_iter().enumerate() {
+        source["name"] = format!("s{index}").into();
+        if source["target"] == "" {
+            source["target"] = free_address()?.to_string().into();
+        }
+        settings[format!("source/s{index}")] = source;
+    }
+
+    let schemas = &document["components"]["schemas"];
+    for kind in schemas["ReceiverKind"]["enum"]
+        .as_array()
+        .context("no kinds")?
+    {
+        let kind = kind.as_str().context("no name")?;
+        let options = json!({"url": url, "api_url": url, "headers": {"a": MARK}});
+        let target = match kind {
+            "command" => continue,
+            "pagerduty" | "telegram" => MARK.into(),
+            "smtp" => format!("smtp://ann:{MARK}@127.0.0.1:9"),
+            _ => url.clone(),
+        };
+        settings[format!("alert/receiver/{kind}")] =
+            json!({"kind": kind, "target": target, "options": options, "to": ["a@example.org"]});
+    }
+    for (field, schema) in schemas["ReceiverConnection"]["properties"]
+        .as_object()
+        .context("no fields")?
+    {
+        if field != "ca" && schema["type"].to_string().contains("string") {
+            settings[format!("alert/receiver/{field}")] =
+                json!({"kind": "webhook", "target": url, "connection": {field: MARK}});
+        }
+    }
+    Ok(settings)
+}
+
+/// Returns the body of a response to an administrator.
+fn get(daemon: &Daemon, path: &str) -> Result<String> {
+    let mut stream = UnixStream::connect(daemon.socket())?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes())?;
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response)?;
+    let response = String::from_utf8_lossy(&response);
+    Ok(response
+        .split_once("\r\n\r\n")
+        .context("no response")?
+        .1
+        .into())
+}
+
+fn check_text(place: &str, text: &str) -> Result<()> {
+    ensure!(!text.contains(MARK), "{place} has a secret: {text}");
+    Ok(())
+}
+
+fn check_files(path: &Path) -> Result<()> {
+    for entry in std::fs::read_dir(path).into_iter().flatten() {
+        check_files(&entry?.path())?;
+    }
+    let bytes = std::fs::read(path).unwrap_or_default();
+    check_text(
+        &path.display().to_string(),
+        &String::from_utf8_lossy(&bytes),
+    )
+}
+
+#[test]
+fn no_output_has_a_secret() -> Result<()> {
+    let dir = TestDir::new()?;
+    let server = start(&dir, "server")?;
+    let desk = start_invited(&dir, "desk", &server.run("invite --label ephemeral=true")?)?;
+    let document: Value = serde_json::from_str(&get(&server, "/api/v1/openapi.json")?)?;
+    let settings = marked_settings(&document)?;
+    let file = dir.path().join("settings.json");
+    std::fs::write(&file, settings.to_string())?;
+    let import = format!("config import {}", file.display());
+    check_text("the import", &server.run(&import)?)?;
+    contains(&server.run(&import)?, "Changed 0 ")?;
+
+    desk.shows("source list", "refused")?;
+    let keys = settings.as_object().context("no settings")?.keys();
+    for name in keys.filter_map(|key| key.strip_prefix("alert/receiver/")) {
+        check_text(
+            name,
+            &format!("{:?}", desk.output(&format!("alert receiver test {name}"))?),
+        )?;
+    }
+    contains(&server.run("config export")?, MARK)?;
+    check_text("the workstation's export", &desk.run("config export")?)?;
+
+    let bundle = dir.path().join("bundle.tar.gz");
+    server.run(&format!("status --nodes all --bundle {}", bundle.display()))?;
+    let archive = flate2::read::GzDecoder::new(std::fs::File::open(bundle)?);
+    check_text("the bundle", &std::io::read_to_string(archive)?)?;
+    for daemon in [&server, &desk] {
+        for (path, item) in document["paths"].as_object().context("no paths")? {
+            if item
+                .get("get")
+                .is_some_and(|get| !get.to_string().contains("event-stream"))
+            {
+                let parts = path.split('/').map(|part| {
+                    if part.starts_with('{') {
+                        "server"
+                    } else {
+                        part
+                    }
+                });
+                check_text(path, &get(daemon, &Vec::from_iter(parts).join("/"))?)?;
+            }
+        }
+        for command in [
+            "alert receiver list",
+            "config list --raw",
+            "config list --secrets",
+            "events --audit",
+            "source targets",
+            "status",
+        ] {
+            check_text(command, &daemon.run(&format!("{command} --json"))?)?;
+        }
+        check_text("the log", &daemon.log())?;
+        check_files(&daemon.state_dir())?;
+    }
+    Ok(())
+}
+
+#[test]
+fn keys_and_duties_pass_to_new_servers_but_not_to_workstations() -> Result<()> {
+    let dir = TestDir::new()?;
+    let hook = Webhook::start()?;
+    let mut root = start(&dir, "root")?;
+    let key = dir.path().join("ada.key");
+    std::fs::write(&key, root.run("admin add ada")?)?;
+    std::fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
+    let signed = |command: &str| format!("{command} --admin-key {}", key.display());
+    let mut old = start_invited(&dir, "old", &root.run("invite")?)?;
+    let mut desk = start_with(&dir, "desk", |spec| {
+        *spec = spec.clone().with_config("labels.ephemeral = 'true'");
+    })?;
+    desk.run(&format!("join {}", root.run("invite")?))?;
+    eventually("the roster", || {
+        let stored = std::fs::read(old.state_dir().join("settings"))?;
+        contains(&String::from_utf8_lossy(&stored), "was_ephemeral")
+    })?;
+
+    // No administrator node runs from here on, and the workstation drops its label.
+    root.stop()?;
+    desk.stop()?;
+    desk.configure("period = '500ms'")?;
+    desk.restart()?;
+    let add = signed(&format!(
+        "alert receiver add hook --webhook {}?{MARK}",
+        hook.url("")
+    ));
+    contains(&combined_output(&mut old.command(&add))?, "desk")?;
+    old.run(&add)?;
+    old.run(&signed(&format!(
+        "source add http {}?{MARK} --name web --interval 1s",
+        hook.url("")
+    )))?;
+    old.run(&signed(
+        "alert receiver add own --nodes old --webhook http://127.0.0.1:9/NARROW",
+    ))?;
+
+    let mut new = start_invited(&dir, "new", &old.run(&signed("invite"))?)?;
+    eventually("the stored keys", || {
+        Ok(std::fs::metadata(new.state_dir().join("data-keys.json"))?)
+    })?;
+    ensure!(!new.run("config export")?.contains("NARROW"));
+    desk.shows("source list", "web")?;
+    old.stop()?;
+    new.stop()?;
+    desk.shows("status --json", "no running node can read the secrets")?;
+
+    new.restart()?;
+    desk.shows("alert receiver test hook", "new")?;
+    desk.shows("source list", " new ")?;
+    check_text("the workstation's export", &desk.run("config export")?)?;
+    let revoke = |name| new.run(&signed(&format!("nodes remove {name} --revoke --json")));
+    contains(
+        &revoke("old")?,
+        "alert/receiver/hook, alert/receiver/own, source/web",
+    )?;
+    ensure!(!revoke("desk")?.contains("secrets"));
+    Ok(())
+}
