@@ -32,7 +32,8 @@
 //! | `state` | Reads and writes the [`state`] directory |
 //! | `reload` | Reads the configuration during a reload |
 //! | `resolve` | Resolves seeds that are host names |
-//! | `runtime` | Runs peer connections, features and frontends on tokio |
+//! | `runtime` | Runs peer connections and features on tokio, and delivers alerts |
+//! | `api`, `dns`, `subscriptions` | Do the work of clients |
 //! | `worker` | Runs their blocking work |
 //! | `fetch` | Probes peers over HTTP |
 //! | `peermon-ebpf` | Reads eBPF maps, if enabled |
@@ -67,6 +68,7 @@ mod realtime;
 mod redact;
 mod round_times;
 mod runtime;
+mod safe_mode;
 mod self_metrics;
 mod service;
 mod shared;
@@ -86,5 +88,6 @@ pub use event_loop::{StartError, metric_lists};
 pub use log::{LogGuard, init as init_log};
 pub use message::ReloadError;
 pub use net::SocketError;
+pub use safe_mode::SAFE_MODE_DURATION;
 pub use snapshot_service::SnapshotService;
 pub use state::{PID, StateError, store_invitation};

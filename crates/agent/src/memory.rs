@@ -2,6 +2,7 @@
 
 use peermon_model::Instant;
 use peermon_model::memory::{Ledger, Pool};
+use peermon_platform::heap::HEAP;
 use peermon_runtime::Context;
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,35 +18,69 @@ const REPORTED_BY_HOLDERS: [Pool; 2] = [Pool::Series, Pool::Alerts];
 /// Shows the pools that have refused something recently as problems.
 #[derive(Default)]
 pub(crate) struct FullPools {
-    /// The count of each pool's refusals, and when that last rose.
-    refusals: BTreeMap<Pool, (u64, Instant)>,
+    /// The count of the refusals of each pool and of the process, and when that last rose.
+    refusals: BTreeMap<&'static str, (u64, Instant)>,
 }
 
 impl FullPools {
-    /// Sets or clears the problem of each pool.
+    /// Sets or clears the problem of each pool, and that of the process.
     pub(crate) fn report(&mut self, cx: &Context, now: Instant) {
-        for pool in Pool::ALL {
-            let usage = cx.memory.usage(pool);
-            let Some(principal) = usage.last_refused else {
+        let pools = Pool::ALL
+            .into_iter()
+            .filter(|pool| !REPORTED_BY_HOLDERS.contains(pool));
+        let usages = pools.map(|pool| cx.memory.usage(pool));
+        let pools = usages.map(|usage| {
+            (
+                usage.pool.name(),
+                "the pool",
+                usage.refused,
+                usage.last_refused,
+            )
+        });
+        let process = cx.memory.process();
+        let process = (
+            "limit",
+            "the daemon was near its limit, and",
+            process.refused,
+            process.last_refused,
+        );
+
+        for (name, subject, refused, principal) in pools.chain([process]) {
+            let Some(principal) = principal else {
                 continue;
             };
-            if REPORTED_BY_HOLDERS.contains(&pool) {
-                continue;
-            }
-            let (count, time) = self.refusals.entry(pool).or_insert((0, now));
-            if std::mem::replace(count, usage.refused) != usage.refused {
+            let (count, time) = self.refusals.entry(name).or_insert((0, now));
+            if std::mem::replace(count, refused) != refused {
                 *time = now;
             }
             let problem = (now.since(*time) < FULL_FOR).then(|| {
                 format!(
-                    "the pool had no room for {}; reduce that load, or raise the daemon's memory \
+                    "{subject} had no room for {}; reduce that load, or raise the daemon's memory \
                      limit",
                     principal.describe()
                 )
             });
-            cx.set_problem(&format!("memory.{}", pool.name()), problem);
+            cx.set_problem(&format!("memory.{name}"), problem);
         }
     }
+}
+
+/// Tells the ledger what the process uses besides its heap. Free memory is first returned to the kernel if that `is_due`, or if
+/// it could make the ledger refuse work.
+pub(crate) fn measure_process(ledger: &Ledger, is_due: bool) {
+    let process = ledger.process();
+    if is_due || process.used > process.limit / 2 {
+        crate::allocator::trim();
+    }
+    HEAP.set_resident(private_bytes().unwrap_or(0));
+}
+
+/// Returns the resident memory that no file backs, which the kernel therefore cannot reclaim.
+fn private_bytes() -> Option<usize> {
+    let statm = fs::read_to_string("/proc/self/statm").ok()?;
+    let mut pages = statm.split(' ').skip(1).flat_map(str::parse::<usize>);
+    let [resident, shared] = [pages.next()?, pages.next()?];
+    Some(resident.saturating_sub(shared) * rustix::param::page_size())
 }
 
 /// Returns a ledger whose total suits this process.
@@ -58,7 +93,7 @@ pub(crate) fn ledger() -> Ledger {
     let system = rustix::system::sysinfo();
     let machine = (system.totalram as usize).saturating_mul(system.mem_unit as usize);
 
-    let ledger = Ledger::within(limit, machine);
+    let ledger = Ledger::within(limit, machine, &HEAP);
     tracing::debug!(?limit, total = ledger.total(), "created the memory ledger");
     ledger
 }

@@ -5,6 +5,7 @@ use crate::config::Config;
 use crate::host::DaemonHost;
 use crate::message::Message;
 use crate::peers::{self, Membership, PeerDirectory};
+use crate::safe_mode::Run;
 use crate::shared::Shared;
 use crate::{clock, feed, journal, panics};
 use peermon_admin::{State, Store};
@@ -46,6 +47,7 @@ pub(crate) struct Runtime {
     pub(crate) context: Context,
     shared: Arc<Shared>,
     running: Option<(oneshot::Sender<()>, Thread)>,
+    run: Option<Run>,
 }
 
 impl Runtime {
@@ -60,11 +62,15 @@ impl Runtime {
             raise_open_file_limit();
             crate::allocator::configure();
         }
+        let run = config
+            .owns_process
+            .then(|| Run::start(&config.node.state_dir, clock::now()));
         // All simulated machines share the simulator's runtime.
         if peermon_platform::simulated().is_some() {
             return Ok(Runtime {
                 handle: shared.features.runtime.get_or_init(Handle::current).clone(),
-                context: wire(config, shared, membership, cluster),
+                context: wire(config, shared, membership, cluster, run.as_ref()),
+                run,
                 shared: Arc::clone(shared),
                 running: None,
             });
@@ -84,7 +90,8 @@ impl Runtime {
         let _entered = handle.enter();
         let mut started = Runtime {
             handle: handle.clone(),
-            context: wire(config, shared, membership, cluster),
+            context: wire(config, shared, membership, cluster, run.as_ref()),
+            run,
             shared: Arc::clone(shared),
             running: None,
         };
@@ -117,6 +124,11 @@ impl Drop for Runtime {
             drop(stop);
             thread.join();
         }
+        if let Some(run) = &self.run
+            && !self.shared.failed.load(Ordering::Acquire)
+        {
+            run.stop();
+        }
         // The context refers to `shared`, so this breaks a cycle.
         self.shared.features.context.store(None);
     }
@@ -128,6 +140,7 @@ fn wire(
     shared: &Arc<Shared>,
     membership: &Arc<Membership>,
     (state, token): (State, Option<Token>),
+    run: Option<&Run>,
 ) -> Context {
     let router = Arc::new(Router::new(shared.bus.memory().clone()));
     peermon_transport::draw_on(shared.bus.memory());
@@ -149,6 +162,9 @@ fn wire(
 
     let mut cx = Context::new(host, store.clone(), Arc::clone(&shared.bus));
     cx.router = router;
+    if let Some(run) = run {
+        run.apply(&mut cx);
+    }
     shared.features.context.store(Some(Arc::new(cx.clone())));
     shared
         .features
@@ -171,13 +187,14 @@ fn wire(
     }
     cx.supervise("member events", &cx, journal::run);
     let shared = Arc::clone(shared);
+    let owns_process = config.owns_process;
     cx.supervise("maintenance", &cx, move |cx| {
-        maintain(cx, Arc::clone(&shared), transport.clone())
+        maintain(cx, Arc::clone(&shared), transport.clone(), owns_process)
     });
     cx
 }
 
-async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport) {
+async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport, owns_process: bool) {
     let mut ticker = cx.rounds.ticker(MAINTENANCE_INTERVAL);
     let mut trimmed = clock::now();
     let mut pinged = None;
@@ -185,9 +202,13 @@ async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport) {
     let mut vitals = cx.memory.reservation(Pool::Vitals, Principal::Daemon);
     let mut rounds_awake = ROUNDS_BEFORE_EXPIRY;
     loop {
-        if clock::now().since(trimmed) >= TRIM_INTERVAL && peermon_platform::simulated().is_none() {
-            crate::allocator::trim();
-            trimmed = clock::now();
+        shared.features.has_run.store(true, Ordering::Relaxed);
+        if owns_process {
+            let is_due = clock::now().since(trimmed) >= TRIM_INTERVAL;
+            crate::memory::measure_process(&cx.memory, is_due);
+            if is_due {
+                trimmed = clock::now();
+            }
         }
         if pinged.is_none_or(|at| clock::now().since(at) >= WORKER_PING_INTERVAL) {
             keep_one_worker();

@@ -93,6 +93,8 @@ pub(crate) struct Shared {
 #[derive(Debug, Default)]
 pub(crate) struct FeatureState {
     pub(crate) runtime: OnceLock<tokio::runtime::Handle>,
+    /// Set by the runtime every second, and cleared by each ping of the watchdog.
+    pub(crate) has_run: AtomicBool,
     /// Set while the runtime runs.
     pub(crate) context: ArcSwapOption<Context>,
     /// Notified after a snapshot in which a member's state or record has changed.

@@ -5,6 +5,7 @@ use sd_notify::NotifyState;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Reports the daemon's state to systemd. Does nothing if disabled or not running under systemd.
@@ -55,10 +56,16 @@ impl SystemdNotifier {
         ]);
     }
 
-    /// Sends a watchdog ping and a status line if one is due.
-    pub(crate) fn ping_watchdog(&mut self, now: Instant, status: impl FnOnce() -> String) {
+    /// Sends a watchdog ping and a status line if one is due, and if the runtime thread `has_run` since the last one.
+    /// A daemon that gossips but cannot deliver alerts must be restarted too.
+    pub(crate) fn ping_watchdog(
+        &mut self,
+        now: Instant,
+        has_run: &AtomicBool,
+        status: impl FnOnce() -> String,
+    ) {
         match self.watchdog {
-            Some(interval) if now >= self.next_ping => {
+            Some(interval) if now >= self.next_ping && has_run.swap(false, Ordering::Relaxed) => {
                 self.next_ping = now + interval;
                 log_failure(notify_nonblocking(&format!(
                     "{}\n{}",

@@ -20,7 +20,6 @@ pub(crate) fn starter(daemon: &Daemon, options: Dns) -> StartDns {
     };
     let service = daemon.service();
     let services = service_lookup(daemon);
-    let runtime = daemon.runtime();
 
     let counters = Arc::<OnceLock<Arc<peermon_dns::Counters>>>::default();
     let shown = Arc::clone(&counters);
@@ -31,7 +30,12 @@ pub(crate) fn starter(daemon: &Daemon, options: Dns) -> StartDns {
 
     Box::new(move || {
         let services = Some(Arc::clone(&services));
-        let started = peermon_dns::Server::start(&config, service.clone(), services, &runtime);
+        let thread = peermon_platform::Executor::start("dns").map_err(|error| StartError {
+            is_port_in_use: false,
+            cause: Box::new(error),
+        })?;
+        let started =
+            peermon_dns::Server::start(&config, service.clone(), services, thread.handle());
         let server = started.map_err(|error| StartError {
             is_port_in_use: error.is_port_in_use(),
             cause: Box::new(error),
@@ -42,7 +46,7 @@ pub(crate) fn starter(daemon: &Daemon, options: Dns) -> StartDns {
             urls: addresses
                 .map(|address| format!("dns://{address}"))
                 .collect(),
-            _server: Box::new(server),
+            _server: Box::new((server, thread)),
         })
     })
 }

@@ -40,6 +40,9 @@ compile_error!("the daemon restarts a part that panics, so build it with panic =
 use failure::Failure;
 use std::process::ExitCode;
 
+#[global_allocator]
+static ALLOCATOR: peermon_platform::heap::Counting = peermon_platform::heap::Counting;
+
 fn main() -> ExitCode {
     invocation::main()
 }

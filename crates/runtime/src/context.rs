@@ -12,6 +12,7 @@ use peermon_api::{
 };
 use peermon_model::memory::{Ledger, Pool};
 use peermon_model::{NodeId, Timestamp, duty};
+use peermon_platform::Executor;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -79,6 +80,10 @@ pub struct Context {
     pub rounds: crate::Rounds,
     /// The sources announce here each target that this node has taken.
     pub first_polls: broadcast::Sender<Arc<FirstPoll>>,
+    /// Whether the daemon has died repeatedly. A feature must then neither load nor delete input that could be the cause.
+    pub is_in_safe_mode: bool,
+    /// Where tasks run, if not on the runtime thread.
+    thread: Option<Arc<Executor>>,
     file_server: FileServer,
     events: broadcast::Sender<Arc<JournalEvent>>,
     problems: watch::Sender<BTreeMap<String, String>>,
@@ -114,6 +119,8 @@ impl Context {
             history_imports: watch::Sender::default(),
             rounds: crate::Rounds::default(),
             first_polls: broadcast::Sender::new(FIRST_POLLS_MAX),
+            is_in_safe_mode: false,
+            thread: None,
             file_server: FileServer::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
             problems: watch::Sender::default(),
@@ -126,6 +133,14 @@ impl Context {
             stopping: CancellationToken::new(),
             stopped: CancellationToken::new(),
             cleanups: TaskTracker::new(),
+        }
+    }
+
+    /// Returns a handle whose tasks run on `thread`, and keep it alive. See [`Executor::adopt`].
+    pub fn on_thread(&self, thread: Arc<Executor>) -> Context {
+        Context {
+            thread: Some(thread),
+            ..self.clone()
         }
     }
 
@@ -390,13 +405,19 @@ impl Context {
     // Not generic, so that tokio's task code is compiled once.
     fn spawn_boxed(&self, task: BoxFuture<'static, ()>) -> JoinHandle<()> {
         let stopped = self.stopped.clone();
-        peermon_platform::spawn(async move {
+        let thread = self.thread.clone();
+        let task = async move {
+            let _thread = thread;
             tokio::select! {
                 biased;
                 () = stopped.cancelled() => {}
                 () = task => {}
             }
-        })
+        };
+        match &self.thread {
+            Some(thread) => thread.adopt(task),
+            None => peermon_platform::spawn(task),
+        }
     }
 
     fn supervise_boxed(

@@ -288,7 +288,8 @@ impl Dispatch for Router {
         let mut reply = scope(principal.clone(), handle.instrument(span)).boxed();
         if is_costly {
             let offload = self.offload.clone();
-            reply = async move { offload.run(&principal, reply).await }.boxed();
+            let ledger = self.memory.clone();
+            reply = async move { offload.run(&principal, &ledger, reply).await }.boxed();
         }
         let reply = async move {
             tokio::time::timeout(timeout, reply).await.map_err(|_| {

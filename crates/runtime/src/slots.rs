@@ -2,25 +2,33 @@
 
 use futures_util::stream::{BoxStream, Stream, StreamExt};
 use parking_lot::Mutex;
-use peermon_model::Principal;
+use peermon_model::{NodeId, Principal};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// A fixed number of slots, of which each caller may hold a few. Clones share the slots.
 ///
-/// A caller first waits for one of its own, so its backlog never delays another caller.
+/// A caller first waits for one of its own, so its backlog never delays another caller. A member can invent
+/// clients, so they also have one share together.
 #[derive(Clone, Debug)]
 pub struct Slots {
     total: Arc<Semaphore>,
     per_caller: usize,
-    callers: Arc<Mutex<HashMap<Principal, Weak<Semaphore>>>>,
+    per_member: usize,
+    shares: Arc<Mutex<HashMap<Share, Weak<Semaphore>>>>,
+}
+
+#[derive(PartialEq, Eq, Hash, Debug)]
+enum Share {
+    Caller(Principal),
+    ClientsOf(NodeId),
 }
 
 /// One of [`Slots`]. Dropping it frees the slot.
 #[derive(Debug)]
 pub struct Slot {
-    _permits: [OwnedSemaphorePermit; 2],
+    _permits: [Option<OwnedSemaphorePermit>; 3],
 }
 
 impl Slot {
@@ -44,27 +52,41 @@ impl Slots {
         Slots {
             total: Arc::new(Semaphore::new(total)),
             per_caller,
-            callers: Arc::default(),
+            // Two busy clients leave a slot to a third, and together with their member they leave one to other nodes.
+            per_member: (2 * per_caller + 1).min(total - per_caller - 1).max(1),
+            shares: Arc::default(),
         }
     }
 
     /// Waits for a slot. Callers are served in order of arrival.
     pub async fn acquire(&self, caller: &Principal) -> Slot {
-        let own = self.share_of(caller).acquire_owned().await;
-        let shared = Arc::clone(&self.total).acquire_owned().await;
+        let own = self
+            .share(Share::Caller(caller.clone()), self.per_caller)
+            .acquire_owned()
+            .await
+            .ok();
+        let of_member = match caller {
+            Principal::Remote(node, _) => self
+                .share(Share::ClientsOf(*node), self.per_member)
+                .acquire_owned()
+                .await
+                .ok(),
+            _ => None,
+        };
+        let shared = Arc::clone(&self.total).acquire_owned().await.ok();
         Slot {
-            _permits: [own, shared].map(|permit| permit.expect("the semaphores stay open")),
+            _permits: [own, of_member, shared],
         }
     }
 
-    fn share_of(&self, caller: &Principal) -> Arc<Semaphore> {
-        let mut callers = self.callers.lock();
-        if let Some(share) = callers.get(caller).and_then(Weak::upgrade) {
+    fn share(&self, key: Share, size: usize) -> Arc<Semaphore> {
+        let mut shares = self.shares.lock();
+        if let Some(share) = shares.get(&key).and_then(Weak::upgrade) {
             return share;
         }
-        let share = Arc::new(Semaphore::new(self.per_caller));
-        callers.retain(|_, share| share.strong_count() > 0);
-        callers.insert(caller.clone(), Arc::downgrade(&share));
+        let share = Arc::new(Semaphore::new(size));
+        shares.retain(|_, share| share.strong_count() > 0);
+        shares.insert(key, Arc::downgrade(&share));
         share
     }
 }
@@ -73,6 +95,23 @@ impl Slots {
 mod tests {
     use super::*;
     use futures_util::FutureExt;
+
+    #[test]
+    fn member_gains_no_slots_by_inventing_clients() {
+        let slots = Slots::new(16, 2);
+        let member = NodeId([1; 32]);
+        let clients = (0..60)
+            .map(|index| Principal::through(member, Some(index.to_string().as_str().into())));
+        let held =
+            Vec::from_iter(clients.filter_map(|client| slots.acquire(&client).now_or_never()));
+        assert_eq!(held.len(), 5);
+        assert!(
+            slots
+                .acquire(&Principal::Peer(member))
+                .now_or_never()
+                .is_some()
+        );
+    }
 
     #[test]
     fn backlog_of_one_caller_does_not_delay_another() {

@@ -6,6 +6,7 @@
 
 pub mod clock;
 pub mod disk;
+pub mod heap;
 mod machine;
 mod task;
 pub mod thread;

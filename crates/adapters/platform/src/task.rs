@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+use tokio_util::context::TokioContext;
 
 /// Like [`tokio::spawn`].
 pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
@@ -63,6 +64,17 @@ impl Executor {
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         let _entered = self.runtime.enter();
         spawn(task)
+    }
+
+    /// Like [`Executor::spawn`], but only the task's own work moves to the thread. Its timers, its sockets and the tasks
+    /// that it starts belong to the caller's runtime, so that a peer connection does not depend on whoever opened it.
+    pub fn adopt(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        self.spawn(TokioContext::new(task, Handle::current()))
+    }
+
+    /// Returns the thread's runtime.
+    pub fn handle(&self) -> &Handle {
+        &self.runtime
     }
 }
 

@@ -448,10 +448,11 @@ impl EventLoop {
         let submit = |probe| self.http_prober.submit(probe, &self.shared.sender);
         self.node.poll_http_probe(now, &table, submit);
         self.publish_status(now);
-        self.systemd.ping_watchdog(now, || {
-            let alive = table.nodes.iter().filter(|n| n.state == MemberState::Alive);
-            format!("{} of {} nodes alive", alive.count(), table.nodes.len())
-        });
+        self.systemd
+            .ping_watchdog(now, &self.shared.features.has_run, || {
+                let alive = table.nodes.iter().filter(|n| n.state == MemberState::Alive);
+                format!("{} of {} nodes alive", alive.count(), table.nodes.len())
+            });
     }
 
     fn rename(&mut self, now: Instant, name: NodeName) {

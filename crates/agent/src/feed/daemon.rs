@@ -55,6 +55,8 @@ metrics! {
     HTTP_REFUSED = Metric::counter("peermon_http_refused_total", Count, "HTTP requests and connections refused, by reason.")
         .with_labels(&["reason"]);
     MEMORY_TOTAL = Metric::gauge("peermon_memory_total_bytes", Bytes, "Memory that all pools of the daemon together may hold.");
+    HEAP = Metric::gauge("peermon_memory_heap_bytes", Bytes, "Memory that the daemon has allocated on its heap.");
+    MEMORY_REFUSED = Metric::counter("peermon_memory_refused_total", Count, "Times that the daemon refused or cancelled work near its memory limit.");
     POOL_USED = Metric::gauge("peermon_memory_pool_used_bytes", Bytes, "Memory that a pool of the daemon holds.")
         .with_labels(&["pool"]);
     POOL_LIMIT = Metric::gauge("peermon_memory_pool_limit_bytes", Bytes, "Memory that a pool of the daemon could hold now.")
@@ -277,7 +279,11 @@ fn replayed_identity(facts: &Facts, registry: &Registry) -> Vec<Sample> {
 }
 
 fn memory(ledger: &peermon_api::LedgerView) -> Vec<Sample> {
-    let mut samples = vec![Sample::new(&MEMORY_TOTAL, ledger.total_bytes as f64)];
+    let mut samples = vec![
+        Sample::new(&MEMORY_TOTAL, ledger.total_bytes as f64),
+        Sample::new(&HEAP, ledger.heap_bytes as f64),
+        Sample::new(&MEMORY_REFUSED, ledger.refused as f64),
+    ];
     for pool in &ledger.pools {
         for (metric, value) in [
             (&POOL_USED, pool.used_bytes),

@@ -104,7 +104,7 @@ fn copy_owner(file: &File, reference: &Path) -> io::Result<()> {
 }
 
 /// Replaces a file atomically and durably.
-pub(super) fn write(path: &Path, text: &str) -> Result<(), StateError> {
+pub(crate) fn write(path: &Path, text: &str) -> Result<(), StateError> {
     write_bytes(path, text.as_bytes())
 }
 

@@ -26,6 +26,7 @@ mod machine;
 mod worker;
 
 pub use error::StateError;
+pub(crate) use file::write as write_file;
 pub use lock::PID;
 pub(crate) use machine::Machine;
 pub(crate) use worker::{Job, StateWorker};

@@ -133,7 +133,7 @@ pub struct ChangeWatch {
 
 impl Call for ChangeWatch {
     type Response = Watch;
-    const ROUTE: Route = Route::control("watch/change", Role::Viewer);
+    const ROUTE: Route = Route::control("watch/change", Role::Viewer).costly();
 }
 
 /// Streams the state of a condition that is evaluated on the selected nodes.

@@ -64,10 +64,13 @@ impl Error {
 
 impl From<OutOfMemory> for Error {
     fn from(error: OutOfMemory) -> Error {
+        let OutOfMemory::Share { share, .. } = error else {
+            return Error::TooMany(format!("{error}; ask for less, or try again later"));
+        };
         Error::TooMany(format!(
             "your queries and subscriptions need more than their memory limit of {}; select fewer \
              series or nodes, a shorter range or a longer step",
-            units::bytes(error.share as f64)
+            units::bytes(share as f64)
         ))
     }
 }

@@ -513,11 +513,22 @@ pub struct Status {
 
 /// The memory that the daemon counts, in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(default)]
 pub struct LedgerView {
     /// What all pools together may hold. It follows the memory limit of the daemon's cgroup.
     pub total_bytes: u64,
     /// The pools.
     pub pools: Vec<PoolView>,
+    /// What is really allocated on the heap.
+    pub heap_bytes: u64,
+    /// That, and the process's other private memory.
+    pub process_bytes: u64,
+    /// The limit near which the daemon refuses work, whatever the pools hold.
+    pub process_limit_bytes: u64,
+    /// The most by which the heap has exceeded all pools together since the start.
+    pub uncounted_peak_bytes: u64,
+    /// How often the daemon has refused or cancelled work near its limit.
+    pub refused: u64,
 }
 
 /// One use of memory.
@@ -548,7 +559,13 @@ impl From<&Ledger> for LedgerView {
             refused: usage.refused,
             last_refused: usage.last_refused,
         });
+        let process = ledger.process();
         LedgerView {
+            heap_bytes: process.heap as u64,
+            process_bytes: process.used as u64,
+            process_limit_bytes: process.limit as u64,
+            uncounted_peak_bytes: process.uncounted_peak as u64,
+            refused: process.refused,
             total_bytes: ledger.total() as u64,
             pools: pools.collect(),
         }

@@ -8,8 +8,16 @@
 //! The ledger only counts. A holder either asks before it allocates ([`Reservation::grow`]), or
 //! reports what it has ([`Reservation::set`]) and drops data or connections until that is within
 //! [`Reservation::limit`].
+//!
+//! Holders can forget to count something, so the ledger also looks at the real [`Heap`]. As that nears
+//! the limit of the process, work is refused in order of trust, whatever the accounts say.
+
+mod heap;
+
+pub use heap::Heap;
 
 use crate::{NodeId, Principal, units};
+use heap::{Backstop, Trust};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -89,6 +97,18 @@ impl Pool {
         }
     }
 
+    /// Returns when the pool gives up what exceeds its guarantee. Those of the host, of alerts and of history never do.
+    fn trust(self) -> Option<Trust> {
+        match self {
+            Pool::Responses => Some(Trust::Guest),
+            Pool::Connections => Some(Trust::User),
+            Pool::Series | Pool::Modules | Pool::Requests => Some(Trust::Administrator),
+            Pool::HostSeries | Pool::Alerts | Pool::Episodes | Pool::Recording | Pool::Vitals => {
+                None
+            }
+        }
+    }
+
     fn terms(self) -> Terms {
         let (guaranteed_percent, ceiling_percent, is_capped) = match self {
             Pool::HostSeries => (5, 50, false),
@@ -112,7 +132,11 @@ impl Pool {
 
 /// The accounts of one daemon, in bytes. Clones refer to the same ledger.
 #[derive(Clone, Debug)]
-pub struct Ledger(Arc<Mutex<Books>>);
+pub struct Ledger {
+    books: Arc<Mutex<Books>>,
+    /// The same as in the books, so that [`Ledger::admit`] needs no lock.
+    backstop: Option<Backstop>,
+}
 
 /// The state of one pool, in bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -131,25 +155,58 @@ pub struct PoolUsage {
     pub last_refused: Option<Principal>,
 }
 
-/// A reservation could not grow.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error(
-    "{} needs more than its memory limit of {} for {}",
-    principal.describe(), units::bytes(*share as f64), pool.name()
-)]
-pub struct OutOfMemory {
-    /// The pool that is short.
-    pub pool: Pool,
-    /// Who asked.
-    pub principal: Principal,
-    /// What that principal may hold now, in bytes.
-    pub share: usize,
+/// The real memory of the process, in bytes.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct ProcessUsage {
+    /// What is allocated on the heap.
+    pub heap: usize,
+    /// That, and the process's other private memory.
+    pub used: usize,
+    /// What the process may use, or 0 if the ledger does not watch it.
+    pub limit: usize,
+    /// The most by which the heap has ever exceeded all pools together.
+    pub uncounted_peak: usize,
+    /// How often work was refused or cancelled near the limit.
+    pub refused: u64,
+    /// The principal on which that fell most recently.
+    pub last_refused: Option<Principal>,
 }
 
-#[derive(Debug)]
+/// There is no memory for some work.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum OutOfMemory {
+    /// A principal would exceed its share of a pool.
+    #[error(
+        "{} needs more than its memory limit of {} for {}",
+        principal.describe(), units::bytes(*share as f64), pool.name()
+    )]
+    Share {
+        /// The pool that is short.
+        pool: Pool,
+        /// Who asked.
+        principal: Principal,
+        /// What that principal may hold now, in bytes.
+        share: usize,
+    },
+    /// The process is too near its limit for the work of this principal.
+    #[error(
+        "the daemon is near its memory limit of {}, and has no room for the work of {}",
+        units::bytes(*limit as f64), principal.describe()
+    )]
+    Process {
+        /// Who asked.
+        principal: Principal,
+        /// The limit of the process, in bytes.
+        limit: usize,
+    },
+}
+
+#[derive(Debug, Default)]
 struct Books {
     total: usize,
     accounts: [Account; Pool::ALL.len()],
+    backstop: Option<Backstop>,
+    process: ProcessUsage,
 }
 
 #[derive(Debug, Default)]
@@ -164,20 +221,67 @@ struct Account {
 impl Ledger {
     /// Creates a ledger with a total of `total` bytes.
     pub fn new(total: usize) -> Ledger {
-        let accounts = Default::default();
-        Ledger(Arc::new(Mutex::new(Books { total, accounts })))
+        Ledger::with_backstop(total, None)
     }
 
     /// Creates the ledger of a daemon whose cgroup allows it `limit` bytes, if there is a limit, on
-    /// a machine with `machine` bytes of memory.
-    pub fn within(limit: Option<usize>, machine: usize) -> Ledger {
-        Ledger::new(match limit.filter(|limit| *limit < machine) {
+    /// a machine with `machine` bytes of memory. Its allocator counts in `heap`.
+    pub fn within(limit: Option<usize>, machine: usize, heap: &'static Heap) -> Ledger {
+        let limit = limit.filter(|limit| *limit < machine);
+        let total = match limit {
             Some(limit) => {
                 let uncounted = UNCOUNTED_BYTES.max(limit / 4);
                 limit.saturating_sub(uncounted).max(limit / 4)
             }
             None => (machine / 8).clamp(DEFAULT_TOTAL, UNLIMITED_TOTAL_MAX),
+        };
+        let limit = limit.unwrap_or((2 * total).min(machine));
+        Ledger::with_backstop(total, Some(Backstop { heap, limit }))
+    }
+
+    fn with_backstop(total: usize, backstop: Option<Backstop>) -> Ledger {
+        let books = Arc::new(Mutex::new(Books {
+            total,
+            backstop,
+            ..Books::default()
+        }));
+        Ledger { books, backstop }
+    }
+
+    /// Checks that work of `principal` may start or go on. It is cheap enough to call for each step.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`OutOfMemory::Process`]. The caller must then drop the work and what it holds.
+    pub fn admit(&self, principal: &Principal) -> Result<(), OutOfMemory> {
+        let Some((backstop, trust)) = self.backstop.zip(Trust::of(principal)) else {
+            return Ok(());
+        };
+        if backstop.limit_for(trust, 0) > 0 {
+            return Ok(());
+        }
+        let process = &mut self.books().process;
+        process.refused += 1;
+        process.last_refused = Some(principal.clone());
+        Err(OutOfMemory::Process {
+            principal: principal.clone(),
+            limit: backstop.limit,
         })
+    }
+
+    /// Returns the real memory of the process.
+    pub fn process(&self) -> ProcessUsage {
+        let Some(Backstop { heap, limit }) = self.backstop else {
+            return ProcessUsage::default();
+        };
+        let mut books = self.books();
+        books.compare_with_heap(0);
+        ProcessUsage {
+            heap: heap.allocated(),
+            used: heap.used(),
+            limit,
+            ..books.process.clone()
+        }
     }
 
     /// Returns an empty reservation.
@@ -216,7 +320,7 @@ impl Ledger {
 
     /// Every change leaves the books consistent, so a panic elsewhere does not matter.
     fn books(&self) -> MutexGuard<'_, Books> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.books.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -247,15 +351,20 @@ impl Reservation {
     ///
     /// # Errors
     ///
-    /// Fails, and changes nothing, if the principal would exceed its share of the pool.
+    /// Fails, and changes nothing, if the principal would exceed its share of the pool, or if the
+    /// process is too near its limit.
     pub fn grow(&mut self, bytes: usize) -> Result<(), OutOfMemory> {
+        if bytes > 0 && self.pool.trust().is_some() {
+            self.ledger.admit(&self.principal)?;
+        }
         let mut books = self.ledger.books();
+        books.compare_with_heap(0);
         let limit = books.limit(self.pool);
         let account = &mut books.accounts[self.pool as usize];
         let free = limit.saturating_sub(account.used);
         if bytes > 0 && !account.has_room(&self.principal, bytes, free) {
             account.note_refusal(&self.principal);
-            return Err(OutOfMemory {
+            return Err(OutOfMemory::Share {
                 pool: self.pool,
                 principal: self.principal.clone(),
                 share: (free + account.held_by(&self.principal)) / 2,
@@ -287,7 +396,9 @@ impl Reservation {
     /// Records `bytes` that are already in use, whether or not they fit.
     pub fn set(&mut self, bytes: usize) {
         if bytes != self.bytes {
-            let account = &mut self.ledger.books().accounts[self.pool as usize];
+            let mut books = self.ledger.books();
+            books.compare_with_heap(bytes.saturating_sub(self.bytes));
+            let account = &mut books.accounts[self.pool as usize];
             account.change(&self.principal, self.bytes, bytes);
             self.bytes = bytes;
         }
@@ -322,7 +433,20 @@ impl Books {
         let others = Pool::ALL.into_iter().filter(|other| *other != pool);
         let taken: usize = others.map(|other| self.taken_by(other)).sum();
         let ceiling = self.part(pool, pool.terms().ceiling_percent);
-        (self.total.saturating_sub(taken)).clamp(self.guaranteed(pool), ceiling)
+        let mut limit = self.total.saturating_sub(taken);
+        if let Some((backstop, trust)) = self.backstop.zip(pool.trust()) {
+            limit = limit.min(backstop.limit_for(trust, self.accounts[pool as usize].used));
+        }
+        limit.clamp(self.guaranteed(pool), ceiling)
+    }
+
+    /// Compares the accounts with the heap's peak since they last changed. `reported` bytes are about to be added.
+    fn compare_with_heap(&mut self, reported: usize) {
+        if let Some(backstop) = self.backstop {
+            let counted: usize = self.accounts.iter().map(|account| account.used).sum();
+            let uncounted = backstop.heap.take_peak().saturating_sub(counted + reported);
+            self.process.uncounted_peak = self.process.uncounted_peak.max(uncounted);
+        }
     }
 
     fn taken_by(&self, pool: Pool) -> usize {
@@ -437,9 +561,47 @@ mod tests {
     }
 
     #[test]
+    fn uncounted_memory_stops_the_least_trusted_work_first() {
+        static HEAP: Heap = Heap::new();
+        let ledger = Ledger::within(Some(100 * MIB), usize::MAX, &HEAP);
+        let alerts_limit = ledger.usage(Pool::Alerts).limit;
+        let principals =
+            ["(anonymous)", "ann", "source:web", "rule:disk", "(host)"].map(Principal::from);
+        for (used, refused) in [(70, 0), (78, 1), (85, 2), (99, 3), (70, 0)] {
+            HEAP.set_resident(used * MIB);
+            for (index, principal) in principals.iter().enumerate() {
+                assert_eq!(
+                    ledger.for_request(principal).grow(1).is_err(),
+                    index < refused,
+                    "{principal} at {used}"
+                );
+            }
+            let series = ledger.usage(Pool::Series);
+            assert_eq!(series.limit == series.guaranteed, refused == 3);
+            assert_eq!(ledger.usage(Pool::Alerts).limit, alerts_limit);
+        }
+        assert_eq!(ledger.process().refused, 6);
+    }
+
+    #[test]
+    fn brief_allocation_is_compared_with_what_was_charged_at_the_time() -> Result<(), OutOfMemory> {
+        static HEAP: Heap = Heap::new();
+        let ledger = Ledger::within(Some(256 * MIB), usize::MAX, &HEAP);
+        for (charged, allocated) in [(20, 21), (2, 9), (30, 0)] {
+            let mut memory = ledger.for_request(&Principal::ANONYMOUS);
+            memory.grow(charged * MIB)?;
+            HEAP.add(allocated * MIB);
+            HEAP.remove(allocated * MIB);
+        }
+        assert_eq!(ledger.process().uncounted_peak, 7 * MIB);
+        Ok(())
+    }
+
+    #[test]
     fn total_follows_the_limit_of_the_cgroup() {
+        static HEAP: Heap = Heap::new();
         let total = |limit: Option<usize>, machine: usize| {
-            Ledger::within(limit.map(|limit| limit * MIB), machine * MIB).total() / MIB
+            Ledger::within(limit.map(|limit| limit * MIB), machine * MIB, &HEAP).total() / MIB
         };
         assert_eq!(total(Some(256), 8192), DEFAULT_TOTAL / MIB);
         assert_eq!(total(Some(64), 8192), 16);

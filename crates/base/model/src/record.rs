@@ -116,6 +116,8 @@ impl Extension {
     pub const HOLDINGS: Extension = Extension(15);
     /// A digest of the node's lists of discovered targets.
     pub const DISCOVERY: Extension = Extension(16);
+    /// Present while the daemon is in safe mode, in which it polls no targets.
+    pub const SAFE_MODE: Extension = Extension(30);
     /// Present while somebody is working at the node's console.
     pub const CONSOLE: Extension = Extension(20);
     /// The name of a critical alert that fires for the node, in UTF-8.

@@ -104,6 +104,11 @@ impl RosterEntry {
 }
 
 impl Record {
+    /// Returns whether the daemon has died repeatedly, and runs without history and sources.
+    pub fn is_in_safe_mode(&self) -> bool {
+        self.extensions.contains_key(&crate::Extension::SAFE_MODE)
+    }
+
     /// Returns whether the node has the label `ephemeral=true`, which allows it to be off.
     pub fn is_ephemeral(&self) -> bool {
         self.facts.label("ephemeral") == Some("true")

@@ -134,9 +134,10 @@ impl Clients {
     }
 
     /// Replaces the definitions of the named channels, and updates their subscribers.
-    pub(crate) fn set_channels(&self, channels: BTreeMap<String, Watch>) {
+    /// It reads them under its lock, so that the last of two updates has the newest.
+    pub(crate) fn set_channels(&self, read: impl FnOnce() -> BTreeMap<String, Watch>) {
         let mut state = self.state.lock();
-        state.channels = channels;
+        state.channels = read();
         let followers = state
             .clients
             .iter()

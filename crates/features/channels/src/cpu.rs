@@ -1,4 +1,4 @@
-//! Shares the runtime thread, which also delivers alerts, between subscriptions and other tasks.
+//! Gives subscriptions a thread, so that they cannot delay alerts, and shares it between their owners.
 //!
 //! Work is done in pieces. A piece waits until its owner, its peer and all subscriptions together
 //! are within their shares, and is then charged the thread's CPU time, so that a busy machine
@@ -8,9 +8,11 @@ use parking_lot::Mutex;
 use peermon_api::Error;
 use peermon_model::NodeId;
 use peermon_model::Principal;
+use peermon_platform::Executor;
+use peermon_runtime::Context;
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -26,7 +28,7 @@ const PEER: Limit = Limit {
     percent: 35,
     burst: Duration::from_secs(2),
 };
-/// Leaves half of the thread to other tasks, even over short periods.
+/// Leaves half of the thread to deliveries and renewals, even over short periods.
 const TOTAL: Limit = Limit {
     percent: 50,
     burst: Duration::from_millis(50),
@@ -43,17 +45,46 @@ pub(crate) struct CpuBudget {
     evaluations: Arc<Turns>,
     /// For passing samples to clients, which may use any time that other tasks leave.
     pub(crate) deliveries: Turns,
+    /// Runs while there are subscriptions. Tests in virtual time have none.
+    thread: Option<Mutex<Weak<Executor>>>,
+}
+
+/// How time passes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Time {
+    Real,
+    Virtual,
 }
 
 impl CpuBudget {
-    pub(crate) fn new(clock: CpuClock) -> Arc<CpuBudget> {
+    pub(crate) fn new(time: Time) -> Arc<CpuBudget> {
+        let clock: CpuClock = match time {
+            Time::Real => peermon_platform::clock::thread_time,
+            Time::Virtual => || Duration::ZERO,
+        };
         Arc::new(CpuBudget {
+            thread: (time == Time::Real).then(Mutex::default),
             owners: Mutex::default(),
             peers: Mutex::default(),
             total: Share::new(TOTAL),
             evaluations: Arc::new(Turns::new(clock)),
             deliveries: Turns::new(clock),
         })
+    }
+
+    /// Returns a handle whose tasks run on the thread of subscriptions.
+    pub(crate) fn context(&self, cx: &Context) -> Result<Context, Error> {
+        let Some(mut known) = self.thread.as_ref().map(Mutex::lock) else {
+            return Ok(cx.clone());
+        };
+        let thread = match known.upgrade() {
+            Some(thread) => thread,
+            None => Arc::new(Executor::start("subscriptions").map_err(|error| {
+                Error::Unavailable(format!("cannot start a thread for subscriptions: {error}"))
+            })?),
+        };
+        *known = Arc::downgrade(&thread);
+        Ok(cx.on_thread(thread))
     }
 
     pub(crate) fn account(&self, owner: &Principal) -> Account {
@@ -157,7 +188,7 @@ impl Turns {
 }
 
 /// Returns the CPU time that the calling thread has used.
-pub(crate) type CpuClock = fn() -> Duration;
+type CpuClock = fn() -> Duration;
 
 #[derive(Clone, Copy)]
 struct Limit {
@@ -266,7 +297,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lasting_excess_fails_only_its_owner_until_it_is_repaid() {
-        let budget = CpuBudget::new(peermon_platform::clock::thread_time);
+        let budget = CpuBudget::new(Time::Virtual);
         let ann = owner(None, "ann");
         spend(&budget.account(&ann), 20).await;
         assert!(budget.account(&ann).check().is_ok(), "only delayed");
@@ -286,7 +317,7 @@ mod tests {
     async fn invented_users_count_against_their_peer_and_the_total() {
         let peer = Some(Cluster::new(1, &[]).node(0).host.id());
         for (peer, limit) in [(peer, PEER), (None, TOTAL)] {
-            let budget = CpuBudget::new(peermon_platform::clock::thread_time);
+            let budget = CpuBudget::new(Time::Virtual);
             let started = Instant::now();
             for user in 0..200 {
                 spend(&budget.account(&owner(peer, &user.to_string())), 1).await;
@@ -301,7 +332,7 @@ mod tests {
     async fn excess_ends_the_subscriptions_of_its_owner_only() -> Result<(), Error> {
         let cluster = Cluster::new(1, &[]);
         let cx = cluster.node(0);
-        let budget = CpuBudget::new(peermon_platform::clock::thread_time);
+        let budget = CpuBudget::new(Time::Virtual);
         crate::streams::start(&cx, &Clients::new(&cx, &budget));
         Server::start(&cx, &budget);
         let ann = peermon_api::Caller {

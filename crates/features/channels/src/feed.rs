@@ -69,6 +69,7 @@ impl Feed {
         owner: Principal,
     ) -> Result<Feed, Error> {
         let (plan, nodes) = catalogue::validate(&cx.bus, definition)?;
+        let cx = &cpu.context(cx)?;
         let combination = Combination::new(&plan);
         let period = combination.as_ref().map(Combination::period);
         let shared = Arc::new(Shared {
@@ -113,7 +114,11 @@ impl Feed {
 impl Shared {
     /// Does work within the owner's share of CPU time. A failure ends the subscriptions.
     async fn evaluate(&self, work: impl FnOnce() -> Result<(), Error>) {
-        let checked = || self.account.check().and_then(|()| work());
+        let checked = || {
+            self.cx.memory.admit(&self.owner)?;
+            self.account.check()?;
+            work()
+        };
         if let Err(error) = self.account.run(checked).await {
             self.fanout.lock().close(&error);
         }

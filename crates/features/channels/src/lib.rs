@@ -28,20 +28,20 @@ use peermon_runtime::{Context, Feature};
 pub const FEATURE: Feature = Feature {
     name: "channels",
     options: &[],
-    start: |cx| start(cx, peermon_platform::clock::thread_time),
+    start: |cx| start(cx, cpu::Time::Real),
 };
 
 /// [`FEATURE`] for tests in virtual time. Work counts as free, so that the time at which an update
 /// arrives does not depend on the speed of the machine.
 pub const FEATURE_IN_VIRTUAL_TIME: Feature = Feature {
-    start: |cx| start(cx, || std::time::Duration::ZERO),
+    start: |cx| start(cx, cpu::Time::Virtual),
     ..FEATURE
 };
 
-fn start(cx: &Context, clock: cpu::CpuClock) {
+fn start(cx: &Context, time: cpu::Time) {
     catalogue::start(cx);
     push::start(cx);
-    let cpu = cpu::CpuBudget::new(clock);
+    let cpu = cpu::CpuBudget::new(time);
     let clients = clients::Clients::new(cx, &cpu);
     streams::start(cx, &clients);
     named::start(cx, clients, serve::Server::start(cx, &cpu));

@@ -43,7 +43,11 @@ pub(crate) fn start(cx: &Context, clients: Arc<Clients>, server: Arc<Server>) {
         let mut settings = channels.cx.settings.watch();
         settings.mark_changed();
         while settings.changed().await.is_ok() {
-            channels.update_clients();
+            // This compiles queries, and waits for their evaluations.
+            let channels = Arc::clone(&channels);
+            peermon_runtime::blocking(move || channels.update_clients())
+                .await
+                .ok();
         }
     });
 }
@@ -178,9 +182,10 @@ impl Channels {
     }
 
     fn update_clients(&self) {
-        let all = self.all().into_iter();
-        self.clients
-            .set_channels(all.map(|(name, channel)| (name, channel.watch)).collect());
+        self.clients.set_channels(|| {
+            let all = self.all().into_iter();
+            all.map(|(name, channel)| (name, channel.watch)).collect()
+        });
     }
 
     fn view(

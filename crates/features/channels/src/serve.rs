@@ -86,6 +86,7 @@ struct Inputs {
     /// Covers the lease, of which `fixed_bytes` do not depend on its input.
     memory: Reservation,
     fixed_bytes: usize,
+    owner: Principal,
     account: Arc<Account>,
     _demand: DemandGuard,
 }
@@ -113,7 +114,7 @@ impl Server {
     /// Describes the streams to other nodes.
     pub(crate) fn views(&self) -> Vec<ChannelView> {
         let table = self.cx.host.table();
-        let leases = self.leases.lock();
+        let leases = self.leases.lock().clone();
         let remote = leases.iter().filter(|((peer, _), _)| *peer != table.me);
         remote
             .map(|((peer, _), lease)| {
@@ -155,7 +156,7 @@ impl Server {
         owner: &Principal,
         account: Arc<Account>,
     ) -> Result<Stream<Frame>, Error> {
-        let cx = self.cx.clone();
+        let cx = self.cpu.context(&self.cx)?;
         let key = (peer, request.lease);
         self.count_refusal(account.check())?;
         self.admit(key)?;
@@ -198,6 +199,7 @@ impl Server {
             sampler,
             memory,
             fixed_bytes,
+            owner: owner.clone(),
             account,
             _demand: cx.bus.demand(demand),
         };
@@ -240,11 +242,17 @@ impl Server {
         peer: NodeId,
         Renew { lease: id }: Renew,
     ) -> Result<Option<f64>, Error> {
-        Ok(self.leases.lock().get(&(peer, id)).map(|lease| {
+        let Some(lease) = self.leases.lock().get(&(peer, id)).cloned() else {
+            return Ok(None);
+        };
+        // An evaluation holds the lease's lock, for which the runtime thread must not wait.
+        let (sender, cost) = tokio::sync::oneshot::channel();
+        self.cpu.context(&self.cx)?.spawn(async move {
             let mut lease = lease.lock();
             lease.source.handle_renewal(self.cx.host.now());
-            lease.cost.per_second()
-        }))
+            sender.send(lease.cost.per_second()).ok();
+        });
+        Ok(cost.await.ok())
     }
 
     fn admit(&self, key @ (peer, _): LeaseKey) -> Result<(), Error> {
@@ -263,9 +271,13 @@ impl Server {
     }
 
     fn admit_sampler(&self, peer: NodeId) -> Result<(), Error> {
-        let leases = self.leases.lock();
-        let held = leases.range((peer, 0)..=(peer, u64::MAX));
-        let samplers = held.filter(|(_, lease)| lease.lock().has_sampler).count();
+        let held = Vec::from_iter(
+            self.leases
+                .lock()
+                .range((peer, 0)..=(peer, u64::MAX))
+                .map(|(_, lease)| Arc::clone(lease)),
+        );
+        let samplers = held.iter().filter(|lease| lease.lock().has_sampler).count();
         if peer != self.cx.host.id() && samplers >= SAMPLERS_PER_PEER_MAX {
             return Err(Error::TooMany(format!(
                 "the node is already sampling for {SAMPLERS_PER_PEER_MAX} subscriptions of this \
@@ -293,6 +305,7 @@ impl Server {
         loop {
             let now = cx.host.now();
             if now >= maintain_at {
+                cx.memory.admit(&inputs.owner)?;
                 let maintain = || {
                     self.step(lease, &inputs.account, |source, now, time| {
                         source.handle_labels(&catalogue::local_node(cx).labels);

@@ -42,7 +42,8 @@ pub const FEATURE: Feature = Feature {
 };
 
 fn start(cx: &Context) {
-    let config: Config = cx.config("history");
+    let mut config: Config = cx.config("history");
+    config.enabled &= !cx.is_in_safe_mode;
     let worker = Worker::start(cx, &config, recorder::main_metrics());
     let held = Held::start(cx, &worker);
     import::register(cx, &config, &worker, &held);

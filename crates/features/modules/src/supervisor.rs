@@ -88,11 +88,12 @@ impl Supervisor {
         for (name, deployment) in deployments.iter().take(MODULES_MAX) {
             let table = self.cx.host.table();
             let duty = match deployment.selector() {
-                Some(nodes) if nodes.includes_local(&table) => match config.allows(deployment.kind)
-                {
-                    true => Duty::Run,
-                    false => Duty::Refuse,
-                },
+                Some(nodes) if nodes.includes_local(&table) => {
+                    match config.allows(deployment.kind) && !self.cx.is_in_safe_mode {
+                        true => Duty::Run,
+                        false => Duty::Refuse,
+                    }
+                }
                 _ => Duty::Store,
             };
             let instance = previous
@@ -179,7 +180,8 @@ impl Instance {
             revision: deployment.revision,
             state: ModuleState::Refused,
             reason: Some(format!(
-                "set modules.{} = true in the node's configuration to allow it",
+                "set modules.{} = true in the node's configuration to allow it, unless the node is in \
+                 safe mode",
                 deployment.kind
             )),
             usage: None,

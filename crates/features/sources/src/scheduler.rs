@@ -249,6 +249,11 @@ impl Scheduler {
         }
         let mut problem = self.assign_discoveries(&cluster).err();
         let mut plan = self.plan(cluster.clone()).await;
+        if cx.is_in_safe_mode {
+            let polls = std::mem::take(&mut plan.polls);
+            plan.unpolled
+                .extend(polls.values().map(|(target, _)| instance_and_job(target)));
+        }
         self.cluster = Some(cluster);
         cx.polled_targets.send_replace(Arc::clone(&plan.polled));
         cx.unpolled_targets
@@ -353,6 +358,9 @@ impl Scheduler {
     }
 
     fn assign_discoveries(&mut self, cluster: &Cluster) -> Result<(), String> {
+        if self.manager.cx.is_in_safe_mode {
+            return Ok(());
+        }
         let mut wanted = BTreeMap::new();
         for Known { job, .. } in self.jobs.values() {
             let own = job

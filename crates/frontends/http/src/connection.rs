@@ -53,6 +53,7 @@ pub(crate) struct Acceptor {
     pub(crate) connections: Arc<Connections>,
     pub(crate) unread: Unread,
     pub(crate) tls: Option<watch::Receiver<Arc<rustls::ServerConfig>>>,
+    pub(crate) thread: std::sync::Weak<peermon_platform::Executor>,
     /// Lets the server wait until the last connection has closed.
     pub(crate) _open: std::sync::mpsc::Sender<()>,
 }
@@ -67,7 +68,9 @@ impl Acceptor {
             };
             match accepted {
                 Ok((stream, transport)) => {
-                    tokio::spawn(self.clone().supervise(stream, transport));
+                    if let Some(thread) = self.thread.upgrade() {
+                        thread.adopt(self.clone().supervise(stream, transport));
+                    }
                     // During a flood, let connections send their request before they are evicted.
                     tokio::task::yield_now().await;
                 }

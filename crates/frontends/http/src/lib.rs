@@ -2,8 +2,8 @@
 //! UI.
 //!
 //! The API consists of the endpoints of a [`peermon_api::Dispatch`]. The server adds the login, the
-//! health checks, `/metrics` and the Prometheus query API below `/prometheus`, and runs on the
-//! daemon's tokio runtime.
+//! health checks, `/metrics` and the Prometheus query API below `/prometheus`, and runs on a
+//! thread of its own.
 //!
 //! # Access control
 //!

@@ -10,6 +10,7 @@ use crate::unread::Unread;
 use crate::{limits, routes};
 use parking_lot::Mutex;
 use peermon_api::{Authenticate, Dispatch, Local};
+use peermon_platform::Executor;
 use rustix::process::{Resource, getrlimit};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -32,7 +33,7 @@ pub struct Backend {
     pub tokens: Option<Arc<dyn Authenticate>>,
     /// The ledger on which unread responses draw.
     pub memory: peermon_model::memory::Ledger,
-    /// The runtime on which the server runs.
+    /// The runtime that provides the server's timers, sockets and workers.
     pub runtime: Handle,
 }
 
@@ -52,6 +53,8 @@ pub struct Server {
     /// Disconnects when all listeners and connections have closed.
     closed: Mutex<mpsc::Receiver<()>>,
     _socket: Option<SocketFile>,
+    /// Serves the connections, so that no client can delay the runtime.
+    _thread: Arc<Executor>,
 }
 
 impl Server {
@@ -111,6 +114,7 @@ impl Server {
             stopping: watch::Sender::new(false),
         });
         let (open, closed) = mpsc::channel();
+        let thread = Arc::new(Executor::start("api").map_err(StartError::Thread)?);
         let unread = Unread::new(&backend.memory);
         let acceptor = |connections, tls| {
             Arc::new(Acceptor {
@@ -119,24 +123,26 @@ impl Server {
                 connections,
                 unread: unread.clone(),
                 tls,
+                thread: Arc::downgrade(&thread),
                 _open: open.clone(),
             })
         };
         for (index, (address, listener, tls)) in ports.into_iter().enumerate() {
             let acceptor = acceptor(tcp.clone(), tls);
             match listener {
-                Some(listener) => tokio::spawn(acceptor.run(listener)),
-                None => tokio::spawn(serve_when_free(acceptor, address, states.clone(), index)),
+                Some(listener) => thread.adopt(acceptor.run(listener)),
+                None => thread.adopt(serve_when_free(acceptor, address, states.clone(), index)),
             };
         }
         if let Some(listener) = unix_listener {
-            tokio::spawn(acceptor(unix, None).run(Listener::Unix(listener)));
+            thread.adopt(acceptor(unix, None).run(Listener::Unix(listener)));
         }
         Ok(Server {
             states,
             app,
             closed: Mutex::new(closed),
             _socket: socket,
+            _thread: thread,
         })
     }
 

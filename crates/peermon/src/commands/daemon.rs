@@ -142,18 +142,20 @@ pub(crate) fn run(
     peermon_runtime::panic::inject(&args.inject_panic);
     match serve(config)? {
         #[cfg(feature = "updates")]
-        Stopped::ForUpdate => Err(Failure::new(format!(
-            "cannot restart for an update: {}; start the daemon again",
+        Stopped::ForRestart => Err(Failure::new(format!(
+            "cannot restart: {}; start the daemon again",
             peermon_updates::restart()
         ))),
-        _ => Ok(()),
+        #[cfg(not(feature = "updates"))]
+        Stopped::ForRestart => Err(Failure::new("safe mode has ended; start the daemon again")),
+        Stopped::Finally => Ok(()),
     }
 }
 
 /// Why the daemon stopped.
 enum Stopped {
     Finally,
-    ForUpdate,
+    ForRestart,
 }
 
 /// Returns the state directory and the contents of a configuration file that this version rejects.
@@ -229,6 +231,13 @@ fn serve(config: Config) -> Result<Stopped, Failure> {
         });
     }
 
+    if daemon.context().is_in_safe_mode {
+        let handle = daemon.stop_handle();
+        daemon.runtime().spawn(async move {
+            tokio::time::sleep(peermon_agent::SAFE_MODE_DURATION).await;
+            handle.stop_for_restart();
+        });
+    }
     daemon.join();
     server.stop();
     let is_restarting = daemon.stop_handle().is_restarting();
@@ -241,7 +250,7 @@ fn serve(config: Config) -> Result<Stopped, Failure> {
         ));
     }
     Ok(match is_restarting && !signalled.load(Ordering::SeqCst) {
-        true => Stopped::ForUpdate,
+        true => Stopped::ForRestart,
         false => Stopped::Finally,
     })
 }

@@ -295,6 +295,17 @@ fn print_pools(ledger: &peermon_api::LedgerView, output: &mut Output<'_>) -> Res
     if ledger.pools.is_empty() {
         return Ok(());
     }
+    let [process, limit, heap] = [
+        ledger.process_bytes,
+        ledger.process_limit_bytes,
+        ledger.heap_bytes,
+    ]
+    .map(|count| bytes(count as f64));
+    output.entry(
+        "memory limit",
+        &format!("{process} of {limit} in use, {heap} on the heap"),
+    )?;
+
     let used: u64 = ledger.pools.iter().map(|pool| pool.used_bytes).sum();
     let total = format!(
         "{} of {}",

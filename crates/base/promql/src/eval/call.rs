@@ -13,8 +13,6 @@ use time::OffsetDateTime;
 
 /// The label that holds the upper bound of a bucket.
 const BOUND_LABEL: &str = "le";
-/// The work of matching a pattern against each byte of a series' labels.
-const PATTERN_WORK: usize = 16;
 
 impl Evaluator<'_> {
     pub(super) fn call(
@@ -57,7 +55,11 @@ impl Evaluator<'_> {
             }
             Special::LabelReplace => {
                 let replace = labels::Replace::new(arguments)?;
-                self.relabel(arguments, &|labels| replace.value(labels), grid, sink)
+                let value = |labels: &LabelSet| {
+                    self.budget.spend(replace.work(labels))?;
+                    replace.value(labels)
+                };
+                self.relabel(arguments, &value, grid, sink)
             }
             Special::Sort => self.sort(&arguments[0], false, grid, sink),
             Special::SortDescending => self.sort(&arguments[0], true, grid, sink),
@@ -156,7 +158,7 @@ impl Evaluator<'_> {
         let name = arguments[1].text();
         let mut table = Table::new(self.budget);
         self.vector(&arguments[0], grid, &mut |mut column| {
-            (self.budget).spend(PATTERN_WORK * column.labels.memory_bytes())?;
+            self.budget.spend(column.labels.memory_bytes())?;
             if let Some(value) = value(&column.labels)? {
                 labels::set(&mut column.labels, name, &value);
                 column.drops_name &= name != NAME_LABEL;

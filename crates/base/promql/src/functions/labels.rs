@@ -38,6 +38,11 @@ impl<'a> Replace<'a> {
         })
     }
 
+    /// Returns the most steps that [`Replace::value`] can take.
+    pub(crate) fn work(&self, labels: &LabelSet) -> usize {
+        self.pattern.steps() * (labels.get(self.source).map_or(0, str::len) + 1)
+    }
+
     /// Returns the new value, or `None` if the pattern does not match.
     pub(crate) fn value(&self, labels: &LabelSet) -> Result<Option<String>, Error> {
         let source = labels.get(self.source).unwrap_or_default();

@@ -3,6 +3,7 @@
 use parking_lot::Mutex;
 use peermon_api::Error;
 use peermon_model::Principal;
+use peermon_model::memory::Ledger;
 use peermon_platform::thread::block_on;
 use peermon_promql::{self as promql, Budget};
 use peermon_runtime::{Context, Reservation, blocking};
@@ -19,6 +20,8 @@ pub(super) struct QueryBudget {
     memory: Arc<Mutex<Memory>>,
     deadline: Instant,
     cancelled: CancellationToken,
+    ledger: Ledger,
+    caller: Principal,
 }
 
 struct Memory {
@@ -38,6 +41,8 @@ impl QueryBudget {
             memory: Arc::new(Mutex::new(memory)),
             deadline,
             cancelled: CancellationToken::new(),
+            ledger: cx.memory.clone(),
+            caller: caller.clone(),
         }
     }
 
@@ -94,7 +99,7 @@ impl Budget for QueryBudget {
         if Instant::now() >= self.deadline || self.cancelled.is_cancelled() {
             return Err(promql::Error::Timeout);
         }
-        Ok(())
+        self.ledger.admit(&self.caller).map_err(engine_error)
     }
 }
 

@@ -489,6 +489,17 @@ impl Distribution<'_> {
             missing.clone_from(&self.choice.down);
             let chosen: BTreeSet<_> = self.choice.live.values().collect();
             for node in &self.scope.table.nodes {
+                // It cannot say of which targets it has a history.
+                if is_live(node)
+                    && node.record.is_in_safe_mode()
+                    && self.choice.has_others()
+                    && !self.needs.iter().all(Need::is_present)
+                {
+                    missing.push(unanswered(
+                        node.record.name.as_str(),
+                        "it is in safe mode".into(),
+                    ));
+                }
                 let id = &node.record.id;
                 let error = match self.failed.get(id) {
                     Some(error) => error.clone(),

@@ -15,10 +15,10 @@ use tokio::time::{Instant, timeout};
 /// Shorter than the limit of the endpoint, so that the caller gets the engine's explanation.
 pub(super) const TIMEOUT_MAX: Duration = QUERY_TIMEOUT.saturating_sub(Duration::from_secs(2));
 /// Evaluations on this node, and those for one caller or peer. Each occupies a thread.
-const EVALUATIONS_MAX: usize = 8;
+const EVALUATIONS_MAX: usize = 11;
 const EVALUATIONS_PER_CALLER_MAX: usize = 3;
 /// The same for reads of samples. A SQL join has one open for each use of the table.
-const SCANS_MAX: usize = 12;
+const SCANS_MAX: usize = 16;
 const SCANS_PER_CALLER_MAX: usize = 6;
 /// Queries whose results this node combines for its zone, and those of one peer.
 const RELAYS_MAX: usize = 32;

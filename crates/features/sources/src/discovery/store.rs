@@ -119,7 +119,11 @@ impl Held {
 impl Store {
     /// Reads the saved lists, and starts to follow those of other nodes.
     pub(crate) fn start(cx: &Context) -> Arc<Store> {
-        let saved = std::fs::read(path(cx)).unwrap_or_default();
+        let saved = if cx.is_in_safe_mode {
+            Vec::new()
+        } else {
+            std::fs::read(path(cx)).unwrap_or_default()
+        };
         let saved = serde_json::from_slice::<Vec<Signed>>(&saved).unwrap_or_default();
         let saved = saved.into_iter().filter_map(|one| Held::parse(cx, one));
         let store = Arc::new(Store {
@@ -132,6 +136,9 @@ impl Store {
             wanted: Mutex::default(),
             started: Instant::now(),
         });
+        if cx.is_in_safe_mode {
+            return store;
+        }
         cx.router.peer_call(&store, Store::serve);
         cx.supervise("discovery", &store, Store::follow_peers);
         cx.supervise("discovery", &store, Store::save_changes);

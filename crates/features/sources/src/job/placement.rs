@@ -167,7 +167,7 @@ impl Member {
         Member {
             id: record.id,
             name: record.name.to_string(),
-            is_alive: node.state == MemberState::Alive && !is_away,
+            is_alive: node.state == MemberState::Alive && !is_away && !record.is_in_safe_mode(),
             candidate: duty::Candidate::of(node),
             gossip_addresses: record
                 .addresses
