@@ -15,6 +15,15 @@ pub const FORGOTTEN: SettingKey<u32> = SettingKey::new("forgotten/");
 pub const UNDRAIN: SettingKey<Timestamp> = SettingKey::new("undrain/");
 /// The roster, by node ID. Administrator nodes write it by themselves.
 pub const ROSTER: SettingKey<peermon_model::RosterEntry> = SettingKey::new("member/");
+/// The last installations of each ephemeral machine that was re-imaged, by its name and oldest first.
+pub const INSTALLATIONS: SettingKey<Vec<peermon_model::FormerInstallation>> =
+    SettingKey::new("installations/");
+
+/// Returns whether a key is part of the roster, which administrator nodes keep by themselves.
+pub fn is_in_roster(key: &str) -> bool {
+    key.starts_with(ROSTER.as_str()) || key.starts_with(INSTALLATIONS.as_str())
+}
+
 /// The start of the keys of the silences that administrators create.
 pub const SILENCE_PREFIX: &str = "alert/silence/";
 /// The start of the keys of receivers, which can have secrets.

@@ -40,6 +40,15 @@ pub struct RosterEntry {
     pub was_ephemeral: bool,
 }
 
+/// A node that another one has replaced. Only the holders of its log have its history.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FormerInstallation {
+    /// Its ID.
+    pub id: NodeId,
+    /// It has not run since this time.
+    pub until: crate::Timestamp,
+}
+
 impl Members {
     /// Returns the name that was last recorded or admitted for a node.
     pub fn name(&self, node: NodeId) -> Option<&str> {

@@ -4,7 +4,7 @@ use crate::entry::{Entry, NODE_SETTING_BYTES_MAX, SignedEntry};
 use crate::people::names_person;
 use crate::trust::Trust;
 use crate::{Body, EntryId, NodeSetting, Statement};
-use peermon_api::statement::{ROSTER, TOKEN_PREFIX};
+use peermon_api::statement::{ROSTER, TOKEN_PREFIX, is_in_roster};
 use peermon_model::{Members, NodeId, Timestamp};
 use peermon_trust::{ClusterKey, derive_secret, digest64};
 use serde::{Deserialize, Serialize};
@@ -521,7 +521,7 @@ impl Entry {
             Statement::Audit { .. } => Budget::Audit,
             Statement::Compact(_) => Budget::Compactions,
             Statement::Set { .. } if self.is_node_setting() => Budget::NodeSettings,
-            Statement::Set { key, .. } if key.starts_with(ROSTER.as_str()) => Budget::Roster,
+            Statement::Set { key, .. } if is_in_roster(key) => Budget::Roster,
             Statement::Set { .. } | Statement::Unknown => Budget::Settings,
             Statement::Invite(terms) if !terms.admin => Budget::Settings,
             Statement::Revoke(revocation) if revocation.is_closure() => Budget::Closures,

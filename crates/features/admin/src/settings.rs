@@ -4,7 +4,7 @@ use crate::Admin;
 use crate::api::{
     AuditEntry, ImportSettings, ImportedSetting, ListAudit, ListSettings, SettingView,
 };
-use peermon_api::statement::{FORGOTTEN, ROSTER, TOKEN_PREFIX};
+use peermon_api::statement::{FORGOTTEN, TOKEN_PREFIX, is_in_roster};
 use peermon_api::{Caller, Error};
 use peermon_model::Principal;
 use peermon_model::Timestamp;
@@ -127,7 +127,7 @@ impl Edit for ImportSettings {
 
 /// Returns whether a key says who the members are. A backup must not bring back an old roster.
 fn is_membership(key: &str) -> bool {
-    key.starts_with(ROSTER.as_str()) || key.starts_with(FORGOTTEN.as_str())
+    is_in_roster(key) || key.starts_with(FORGOTTEN.as_str())
 }
 
 /// Returns the end of a silence, drain or token, which an export has only as a part of its value.

@@ -1,7 +1,7 @@
 //! The cluster that a node belongs to, and its stored form.
 
 use crate::agent::Policy;
-use peermon_api::statement::{FORGOTTEN, ROSTER};
+use peermon_api::statement::{FORGOTTEN, is_in_roster};
 use peermon_model::{Incarnation, Labels, Members, NodeId};
 use peermon_runtime::{Setting, SettingsMap};
 use peermon_settings::secrets::{DataKeys, Envelope};
@@ -95,7 +95,7 @@ impl State {
     /// Returns whether the node has founded its cluster, and nobody has joined or changed that.
     pub fn is_unused(&self) -> bool {
         let is_automatic = |body: &Body| match &body.statement {
-            Statement::Set { key, .. } => key.starts_with(ROSTER.as_str()),
+            Statement::Set { key, .. } => is_in_roster(key),
             statement => matches!(statement, Statement::Compact(_)),
         };
         self.lost.is_none()
@@ -235,7 +235,7 @@ impl State {
                 value: Some(value),
                 ..
             } = &body.statement
-                && !key.starts_with(ROSTER.as_str())
+                && !is_in_roster(key)
                 && let Ok(value) = value.parse()
             {
                 if let Some(envelope) = Envelope::of(&value) {

@@ -4,8 +4,11 @@
 
 use crate::api::Forget;
 use crate::{Admin, State, invitations, random, sync};
+use peermon_api::statement::INSTALLATIONS;
 use peermon_api::statement::{FORGOTTEN, ROSTER};
-use peermon_model::{MemberState, Members, NodeEntry, NodeId, RosterEntry, Snapshot};
+use peermon_model::{
+    FormerInstallation, MemberState, Members, NodeEntry, NodeId, RosterEntry, Snapshot,
+};
 use peermon_runtime::{is_live, live_peers};
 use peermon_settings::{DEPARTURE_GRACE, Garbage, Statement};
 use std::collections::{BTreeMap, BTreeSet};
@@ -137,8 +140,11 @@ fn roster_statements(admin: &Admin) -> Vec<Statement> {
 
     let now = peermon_runtime::now();
     let successors = successors(&table, |id| admission_age(&state, id));
-    let changes = roster_changes(&state.members, &table, &excluded, &successors).into_iter();
-    let statements = changes.map(|(id, mut entry)| {
+    let changes = roster_changes(&state.members, &table, &excluded, &successors);
+    let former = Vec::from_iter(changes.iter().filter_map(|(id, entry)| {
+        record_installation(admin, &state, &table, *id, entry.as_ref()?)
+    }));
+    let statements = changes.into_iter().map(|(id, mut entry)| {
         // What a forgotten node once reported is lost, so it must not gain secrets by returning.
         if let Some(entry) = &mut entry
             && !state.members.recorded.contains_key(&id)
@@ -154,7 +160,46 @@ fn roster_statements(admin: &Admin) -> Vec<Statement> {
             .replica
             .set(format!("{ROSTER}{id}"), value, expires, now)
     });
-    statements.flatten().collect()
+    statements.flatten().chain(former).collect()
+}
+
+/// Notes that an ephemeral node has been replaced. Its holders may be off, which causes no warning, so queries must know what
+/// history to expect.
+fn record_installation(
+    admin: &Admin,
+    state: &State,
+    table: &Snapshot,
+    id: NodeId,
+    entry: &RosterEntry,
+) -> Option<Statement> {
+    /// These bound the roster of a lab that is re-imaged every week.
+    const KEPT_MAX: usize = 4;
+    const KEPT_FOR: Duration = Duration::from_hours(366 * 24);
+
+    if entry.replaced_by.is_none() || !entry.to_record(id)?.is_ephemeral() {
+        return None;
+    }
+    let now = peermon_runtime::now();
+    let until = table.node(&id).map_or(now, |node| now - node.in_state);
+    let mut all = admin
+        .cx
+        .settings
+        .watch()
+        .borrow()
+        .get(INSTALLATIONS, &entry.name)
+        .unwrap_or_default();
+    all.push(FormerInstallation { id, until });
+    let value = serde_json::json!(all[all.len().saturating_sub(KEPT_MAX)..]);
+    state
+        .replica
+        .set(
+            format!("{INSTALLATIONS}{}", entry.name),
+            Some(value),
+            Some(now + KEPT_FOR),
+            now,
+        )
+        .into_iter()
+        .next()
 }
 
 /// Compares the roster with the table. `None` removes a member.

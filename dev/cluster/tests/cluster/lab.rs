@@ -57,6 +57,59 @@ fn time_after_the_end_of_a_copy_is_unknown() {
 }
 
 #[test]
+fn outage_of_the_only_server_is_unknown_for_a_workstation_that_is_off() {
+    run(2, async |sim| {
+        let lab = Lab::open(sim, 1..2).await;
+        lab.sim.stop(0).await;
+        pass(130).await;
+        let watched = now() - Duration::from_secs(10);
+        lab.sim.stop(1).await;
+        lab.sim.restart(0).await;
+        pass(70).await;
+        let unseen = now() - Duration::from_secs(30);
+        lab.sim.stop(0).await;
+        lab.sim.restart(1).await;
+        pass(20).await;
+
+        let up = format!("up{{instance={:?}}}", lab.sim.name(0));
+        let answer = lab.query(1, &up, unseen).await;
+        assert!(
+            answer.series.is_empty() && answer.warnings.len() == 1,
+            "{answer:?}"
+        );
+        for time in [watched, now()] {
+            lab.check_count(1, &format!("{up} == 0"), time, 1).await;
+        }
+    });
+}
+
+#[test]
+fn history_of_a_reimaged_machine_has_a_warning_where_its_copy_ends_early() {
+    run(2, async |sim| {
+        let lab = Lab::open(sim, 1..2).await;
+        pass(20).await;
+        let copied = now() - Duration::from_secs(10);
+        lab.sim.stop(1).await;
+        pass(60).await;
+        let lost = now() - Duration::from_secs(10);
+        lab.sim.stop(0).await;
+        lab.sim.restart(1).await;
+        lab.sim.reinstall(0).await;
+        pass(40).await;
+
+        let up = format!("up{{instance={:?}}}", lab.sim.name(0));
+        let answer = lab.query(1, &format!("{up} == 0"), lost).await;
+        assert!(
+            answer.series.is_empty() && answer.warnings.len() == 1,
+            "{answer:?}"
+        );
+        for time in [copied, now()] {
+            lab.check_count(1, &format!("{up} == 1"), time, 1).await;
+        }
+    });
+}
+
+#[test]
 fn series_that_a_workstation_scrapes_itself_end_when_it_falls_asleep() {
     run(2, async |sim| {
         let mut lab = Lab::open(sim, 1..2).await;

@@ -330,6 +330,15 @@ impl Store {
         coverage
     }
 
+    /// Returns the times that the copy of one node covers.
+    pub fn coverage_of(&self, author: NodeId) -> Coverage {
+        self.logs
+            .all
+            .get(&author)
+            .map(logs::StoredLog::coverage)
+            .unwrap_or_default()
+    }
+
     /// Returns the last page to arrive in each log.
     pub fn arrivals(&self) -> impl Iterator<Item = (NodeId, PageId)> {
         self.logs.arrivals()

@@ -6,6 +6,8 @@
 use super::copies::PROBE_TIMEOUT;
 use super::evaluator::Evaluator;
 use super::scope::Scope;
+use crate::host_selector;
+use crate::recording::recorder::HEARTBEAT;
 use crate::replication::ring;
 use futures_util::StreamExt;
 use peermon_api::history::UnansweredNode;
@@ -15,6 +17,8 @@ use peermon_model::names::UP_INTERVAL;
 use peermon_model::{NodeEntry, NodeId, Snapshot, Timestamp};
 use peermon_promql::Millis;
 use peermon_runtime::now;
+use peermon_storage::{RangeQuery, SeriesFilter, Store};
+
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -46,6 +50,9 @@ pub(super) struct Evidence {
     copy: Coverage,
     /// For how long the node has seen that the member is gone.
     gone_for: Duration,
+    /// The periods before its own last outage in which it also saw that.
+    #[serde(default)]
+    watched: Coverage,
 }
 
 impl Call for ListAbsences {
@@ -60,18 +67,71 @@ pub(super) async fn serve_node(
 ) -> Result<BTreeMap<String, Evidence>, Error> {
     let table = evaluator.cx.host.table();
     let nodes = gone(&table, &request.names).into_iter();
-    let times =
-        Vec::from_iter(nodes.map(|(name, node)| (name, gone_for(&evaluator, &table, node))));
-    evaluator
-        .worker
-        .run(move |store| {
-            let describe = |(name, gone_for): (String, _)| {
-                let copy = store.coverage(&name);
-                (name, Evidence { copy, gone_for })
-            };
-            Ok(times.into_iter().map(describe).collect())
-        })
-        .await
+    let times = Vec::from_iter(
+        nodes.map(|(name, node)| (name, node.in_state, gone_for(&evaluator, &table, node))),
+    );
+    // An ephemeral node also runs on other networks, where it sees nothing.
+    let interrupted = times
+        .iter()
+        .filter(|(_, in_state, gone_for)| in_state > gone_for && !is_ephemeral(&table));
+    let start = interrupted.map(|(_, in_state, _)| now() - *in_state).min();
+
+    let describe = move |store: &mut Store| {
+        let running = start
+            .map(|start| running_periods(store, start))
+            .transpose()?
+            .unwrap_or_default();
+        let mut all = BTreeMap::new();
+        for (name, in_state, gone_for) in times {
+            let start = (now() - in_state).as_millis();
+            let periods = running
+                .periods
+                .iter()
+                .map(|period| period.start.max(start)..period.end)
+                .collect();
+            let copy = store.coverage(&name);
+            all.insert(
+                name,
+                Evidence {
+                    copy,
+                    gone_for,
+                    watched: Coverage {
+                        first: None,
+                        periods,
+                    },
+                },
+            );
+        }
+        Ok(all)
+    };
+    evaluator.worker.run(describe).await
+}
+
+/// Returns the periods since `start` in which this node ran, from its heartbeats. The value of each is its time.
+fn running_periods(
+    store: &mut Store,
+    start: Timestamp,
+) -> Result<Coverage, peermon_storage::Error> {
+    let query = RangeQuery {
+        filter: SeriesFilter {
+            selectors: vec![host_selector(&HEARTBEAT.name)],
+            ..SeriesFilter::default()
+        },
+        range: start..now(),
+        step: Duration::from_mins(1),
+        totals: true,
+    };
+    let found = store.read(&query, usize::MAX)?;
+    let buckets = found.iter().flat_map(|data| &data.buckets);
+    let periods = buckets
+        .map(|bucket| bucket.min as Millis * 1000..(bucket.max as Millis + 1) * 1000)
+        .collect();
+    let mut running = Coverage::default();
+    running.merge(Coverage {
+        first: None,
+        periods,
+    });
+    Ok(running)
 }
 
 impl Absences {
@@ -95,23 +155,26 @@ impl Absences {
                 (
                     (now() - gone_for(&scope.evaluator, table, node)).as_millis(),
                     Coverage::default(),
+                    Coverage::default(),
                 ),
             );
         }
 
-        let recent = all.iter().filter(|(_, (since, _))| *since > start);
+        let recent = all.iter().filter(|(_, (since, ..))| *since > start);
         let names = Vec::from_iter(recent.map(|(name, _)| name.clone()));
         if !names.is_empty() {
             others.extend(ring::holders(table, &names));
+            others.insert(table.me);
             let request = ListAbsences {
                 names: names.into_iter().collect(),
             };
             let mut answers = scope.fan_out(others.into_iter().collect(), &request);
             while let Some((_, answer)) = answers.next().await {
                 for (name, evidence) in answer.into_iter().flatten() {
-                    if let Some((since, copy)) = all.get_mut(&name) {
+                    if let Some((since, copy, watched)) = all.get_mut(&name) {
                         *since = (now() - evidence.gone_for).as_millis().max(0).min(*since);
                         copy.merge(evidence.copy);
+                        watched.merge(evidence.watched);
                     }
                 }
             }
@@ -119,8 +182,10 @@ impl Absences {
 
         let all = all.into_iter().zip(nodes.values());
         Absences(
-            all.map(|((name, (since, copy)), node)| (name, Absence::new(node, since, &copy)))
-                .collect(),
+            all.map(|((name, (since, copy, watched)), node)| {
+                (name, Absence::new(node, since, &copy, watched))
+            })
+            .collect(),
         )
     }
 
@@ -164,15 +229,23 @@ pub(super) async fn explain_all(
 }
 
 impl Absence {
-    fn new(node: &NodeEntry, since: Millis, copy: &Coverage) -> Absence {
+    fn new(node: &NodeEntry, since: Millis, copy: &Coverage, mut known: Coverage) -> Absence {
         // A whole copy ends within an interval of the announced stop. Gossip takes longer to find any other.
         let delay = if node.record.left {
             UP_INTERVAL
         } else {
             3 * (UP_INTERVAL + node.period)
         };
-        let mut unknown = without(0..since, &copy.periods);
+        let first_seen = known
+            .periods
+            .first()
+            .map_or(since, |period| period.start.min(since));
+        known.merge(copy.clone());
+        let mut unknown = without(0..since, &known.periods);
         unknown.retain(|period| period.end - period.start > delay.as_millis() as Millis);
+        let since = unknown
+            .last()
+            .map_or(first_seen, |period| period.end.max(first_seen));
         let last = copy.periods.last().map_or(0, |period| period.end);
         Absence {
             since: since.max(last.min(now().as_millis())),
@@ -209,11 +282,18 @@ pub(super) fn gone<'a>(
         .collect()
 }
 
-/// Returns for how long this node has seen that another is gone. That one may have run while this one was off.
+/// Returns for how long this node has seen without a break that another is gone. An ephemeral node comes and goes by itself, so
+/// either of them may have run while the other was off.
 fn gone_for(evaluator: &Evaluator, table: &Snapshot, node: &NodeEntry) -> Duration {
     let time = node.in_state + (evaluator.cx.host.now() - table.taken);
-    match table.node(&table.me).filter(|me| me.record.is_ephemeral()) {
-        Some(_) => time.min(now().since(*evaluator.present_since.lock())),
-        None => time,
+    if node.is_off() || is_ephemeral(table) {
+        return time.min(now().since(*evaluator.present_since.lock()));
     }
+    time
+}
+
+fn is_ephemeral(table: &Snapshot) -> bool {
+    table
+        .node(&table.me)
+        .is_some_and(|me| me.record.is_ephemeral())
 }

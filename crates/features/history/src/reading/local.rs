@@ -3,6 +3,7 @@
 use super::budget::{QueryBudget, before, engine_error};
 use super::choice::NodeLabels;
 use super::copies::{Copies, Fetcher, polls_selectors};
+use super::former::{self, Gaps};
 use super::imported;
 use super::lost::Lost;
 use super::need::{self, Latest, Need};
@@ -43,6 +44,7 @@ impl Task {
             Work::Parts(_) => &self.evaluator.evaluations,
             Work::Samples(_) => &self.evaluator.scans,
         };
+        let gaps = self.find_gaps(&assignment).await;
         let slot = slots.acquire(&self.caller).await;
         // Let the recorder queue what has just been published.
         tokio::task::yield_now().await;
@@ -50,7 +52,8 @@ impl Task {
         let task = self.clone();
         let work = move |budget: &QueryBudget| {
             let _slot = slot;
-            let storage = NodeStorage::new(&task, &assignment, budget);
+            let mut storage = NodeStorage::new(&task, &assignment, budget);
+            storage.lost.gaps = gaps;
             Ok(Outcome {
                 partials: storage.work()?,
                 report: storage.finish()?,
@@ -58,6 +61,33 @@ impl Task {
             })
         };
         self.budget(deadline).run(work).await
+    }
+
+    async fn find_gaps(&self, assignment: &Assignment) -> Gaps {
+        let mut needs = self.work.needs().unwrap_or_default();
+        needs.retain(|need| {
+            !need.is_present() && self.source != peermon_api::history::HistorySource::Archive
+        });
+        let start = needs.iter().map(|need| need.first).min();
+        let end = needs
+            .iter()
+            .map(|need| need.times.end().saturating_add(1))
+            .max();
+        let Some((start, end)) = start.zip(end) else {
+            return Gaps::new();
+        };
+        let holders = assignment
+            .holders
+            .keys()
+            .map(|holder| holder.node)
+            .collect();
+        former::find_gaps(
+            &self.evaluator.cx,
+            &assignment.instances,
+            start..end,
+            holders,
+        )
+        .await
     }
 }
 
@@ -175,6 +205,14 @@ impl<'a> NodeStorage<'a> {
         }
         if is_needed && is_damaged {
             report.add_unanswered(unanswered(&evaluator.cx.host.name(), DAMAGED.into()));
+        }
+        for (name, gaps) in self.lost.gaps {
+            let mut entry = unanswered(&name, "it was re-imaged".into());
+            entry.unknown = gaps
+                .iter()
+                .map(|gap| [gap.start, gap.end].map(Timestamp::from_millis))
+                .collect();
+            report.add_unanswered(entry);
         }
         if !found.is_empty() {
             report.surveyed.insert(self.assignment.node, found);

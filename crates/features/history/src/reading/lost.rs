@@ -31,6 +31,8 @@ pub(super) struct Lost {
     /// Those that may still be booting, which have no `up` yet.
     without_up: BTreeSet<String>,
     absences: Arc<Absences>,
+    /// What is unknown of the former installations of members, whether or not those are running.
+    pub(super) gaps: super::former::Gaps,
     table: Arc<Snapshot>,
     now: Millis,
 }
@@ -56,6 +58,7 @@ impl Lost {
             since,
             without_up,
             absences,
+            gaps: BTreeMap::new(),
             table,
             now: now.as_millis(),
         }
@@ -133,15 +136,18 @@ impl Lost {
             return data;
         }
         let times = *times.start()..self.now.min(*times.end()) + 1;
+        let mut unknown = self.gaps.get(&key.target).cloned().unwrap_or_default();
+        unknown.extend(absence.iter().flat_map(|one| one.unknown.clone()));
+        unknown.sort_by_key(|period| period.start);
+        let unknown = &unknown;
         let Some(&since) = self.since.get(&key.target) else {
             let me = self.table.node(&self.table.me);
             if is_up && me.is_some_and(|me| me.record.name.as_str() == key.target) {
-                return fill_outages(&data, &times, own_start, &[]);
+                return fill_outages(&data, &times, own_start, unknown);
             }
             return data;
         };
 
-        let unknown = absence.map_or(&[][..], |one| &one.unknown);
         let last = data.buckets().next_back().map(|(_, last)| last.time);
         if !is_up || self.without_up.contains(&key.target) {
             let time = since.max(last.map_or(since, |last| last + 1));
@@ -295,6 +301,7 @@ mod tests {
     #[tokio::test]
     async fn series_of_a_lost_member_end_and_up_becomes_zero() {
         let lost = Lost {
+            gaps: BTreeMap::new(),
             since: [("n1".into(), 20_000)].into(),
             without_up: BTreeSet::new(),
             table: Cluster::new(1, &[]).node(0).host.table(),

@@ -3,6 +3,7 @@
 mod absence;
 mod archive;
 mod budget;
+mod former;
 
 pub(crate) mod choice;
 mod copies;
@@ -66,6 +67,7 @@ pub(crate) fn register(
     cx.router.call(&queries, holders::serve);
     cx.router.peer_call(cx, holders::serve_node);
     cx.router.peer_call(&queries.evaluator, absence::serve_node);
+    cx.router.peer_call(&queries.evaluator, former::serve_node);
     queries
 }
 

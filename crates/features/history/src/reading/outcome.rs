@@ -71,8 +71,14 @@ impl Report {
     /// Adds an entry, unless its node already has one.
     pub(super) fn add_unanswered(&mut self, entry: UnansweredNode) {
         let position = (self.unanswered).binary_search_by(|known| known.node.cmp(&entry.node));
-        if let Err(position) = position {
-            self.unanswered.insert(position, entry);
+        match position {
+            Ok(position) => {
+                let unknown = &mut self.unanswered[position].unknown;
+                unknown.extend(entry.unknown);
+                unknown.sort();
+                unknown.dedup();
+            }
+            Err(position) => self.unanswered.insert(position, entry),
         }
     }
 
