@@ -98,3 +98,24 @@ fn notify_nonblocking(message: &str) -> std::io::Result<()> {
     socket.set_nonblocking(true)?;
     socket.send_to_addr(message.as_bytes(), &address).map(drop)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn watchdog_is_not_fed_while_the_runtime_thread_hangs() {
+        let mut notifier = SystemdNotifier::new(false);
+        notifier.watchdog = Some(Duration::from_secs(15));
+        let has_run = AtomicBool::new(false);
+        let mut pings = Vec::new();
+        for second in 0..100 {
+            has_run.fetch_or(!(20..90).contains(&second), Ordering::Relaxed);
+            notifier.ping_watchdog(Instant::from_millis(second * 1000), &has_run, || {
+                pings.push(second);
+                String::new()
+            });
+        }
+        assert_eq!(pings, [0, 15, 30, 90]);
+    }
+}

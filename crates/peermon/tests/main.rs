@@ -8,6 +8,7 @@ mod cli;
 mod deployment;
 mod dns;
 mod ebpf;
+mod expansion;
 mod export;
 mod files;
 mod frozen;

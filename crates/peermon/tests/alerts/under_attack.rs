@@ -7,10 +7,13 @@
 //! ```
 
 use super::fixture::{BINARY, Lab};
+use crate::expansion::sources::{exporter, serve};
+use crate::expansion::{escape, inputs};
 use anyhow::{Context, Result, ensure};
 use futures_util::future::{FutureExt, LocalBoxFuture, join_all};
 use peermon_testbed::{MemoryCgroup, eventually, report, skip};
 use peermon_transport::testing::{HostilePeer, Session, error_frame, item_frame, provoke_dial};
+use serde_json::json;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -42,26 +45,36 @@ const POOLS: [&str; 6] = [
 #[test]
 #[ignore = "release/daemons: slow; needs root for a memory cgroup"]
 fn daemon_delivers_an_alert_within_its_memory_limit() -> Result<()> {
-    let cgroup = match MemoryCgroup::create() {
-        Ok(cgroup) => cgroup,
+    attack(fill_with_series_rules_and_modules, observe)
+}
+
+#[test]
+#[ignore = "release/daemons: takes five minutes; needs root for a memory cgroup"]
+fn scrapes_and_alerts_go_on_beside_hostile_exporters_discovery_and_requests() -> Result<()> {
+    attack(add_hostile_servers, follow_honest_target)
+}
+
+/// Starts two daemons, each in a cgroup of its own, and attacks the first until `observe` returns.
+fn attack(prepare: fn(&Lab) -> Result<()>, observe: fn(&Lab) -> Result<()>) -> Result<()> {
+    let cgroups: Vec<_> = match (0..2).map(|_| MemoryCgroup::create()).collect() {
+        Ok(cgroups) => cgroups,
         Err(error) => {
             skip(format!("cannot create a memory cgroup: {error:#}"));
             return Ok(());
         }
     };
     let binary = std::env::var("ATTACK_PEERMON").unwrap_or_else(|_| BINARY.into());
-    let processes = cgroup.processes_file();
     let mut lab = Lab::start(0)?;
-    lab.add_wrapped(
-        &format!("shift; echo $$ >{processes:?} && exec {binary:?} \"$@\""),
-        "",
-    )?;
-    lab.add(binary.as_ref(), "")?;
-    lab.add_webhook("--group-wait 0 --nodes n0")?;
+    for processes in cgroups.iter().map(MemoryCgroup::processes_file) {
+        lab.add_wrapped(
+            &format!("shift; echo $$ >{processes:?} && exec {binary:?} \"$@\""),
+            "",
+        )?;
+    }
+    lab.add_webhook("--group-wait 0 --group-interval 1s --nodes n0")?;
     lab.shell(0, "alert rule add queue --when 'app.queue > 5'")?;
-
     lab.shell(0, "push app.queue 0 --ttl 1h")?;
-    fill_with_series_rules_and_modules(&lab)?;
+    prepare(&lab)?;
 
     let victim = lab.daemons[0].spec();
     let attacker = Attacker {
@@ -78,13 +91,68 @@ fn daemon_delivers_an_alert_within_its_memory_limit() -> Result<()> {
         observer.join().expect("the observer does not panic")
     });
 
-    report(&format!(
-        "peak memory of the cgroup: {} MiB",
-        cgroup.peak()? >> 20
-    ));
-    let exit = lab.daemons[0].try_wait()?;
-    ensure!(exit.is_none(), "the daemon ended with {exit:?}");
+    for (daemon, cgroup) in lab.daemons.iter_mut().zip(&cgroups) {
+        report(&format!(
+            "peak memory of the cgroup: {} MiB",
+            cgroup.peak()? >> 20
+        ));
+        let exit = daemon.try_wait()?;
+        ensure!(exit.is_none(), "{} ended with {exit:?}", daemon.name());
+    }
     delivered
+}
+
+/// Has the first daemon poll an honest target, hostile ones that a rule selects, and a hostile discovery.
+fn add_hostile_servers(lab: &Lab) -> Result<()> {
+    let [long, help] = [15_000, 250].map(|length| "x".repeat(length));
+    let labels = String::from_iter((0..110).map(|n| format!(",l{n}=\"v\"")));
+    let hostile = [
+        exporter(500_000, |n| format!("m{{a=\"{n}\"}} 1\n"))?,
+        exporter(4000, |n| format!("m{{a=\"{n}{long}\"}} 1\n"))?,
+        exporter(50_000, |n| format!("m{{a=\"{n}\"{labels}}} 1\n"))?,
+        exporter(99_000, |n| format!("# HELP m{n} {n}{help}\nm{n} 1\n"))?,
+    ];
+    let honest = exporter(1, |_| "honest 1\n".into())?;
+    let targets = Vec::from_iter((0..3000).map(|n| format!("127.1.{}.{}:9", n / 250, n % 250)));
+    let list = json!([{"targets": targets, "labels": {"note": "x".repeat(100_000)}}]);
+    let discovery =
+        serve(format!("HTTP/1.0 200 OK\r\nContent-Type: application/json\r\n\r\n{list}").into())?;
+
+    let jobs = json!({"scrape_configs": [
+        {"job_name": "honest", "scrape_interval": "2s", "static_configs": [{"targets": [honest]}]},
+        {"job_name": "hostile", "scrape_interval": "10s", "static_configs": [{"targets": hostile}]},
+        {"job_name": "found", "http_sd_configs": [
+            {"url": format!("http://{discovery}/"), "refresh_interval": "2s"}
+        ]},
+    ]});
+    lab.shell(
+        0,
+        &format!(
+            "source apply {} --nodes n0",
+            lab.write("jobs.yml", &jobs.to_string())?
+        ),
+    )?;
+    lab.shell(0, "alert rule add m --when 'm > 0'").map(drop)
+}
+
+/// For five minutes, checks in each round that the honest target is scraped, and that an alert fires or ends within the round.
+fn follow_honest_target(lab: &Lab) -> Result<()> {
+    let mut expected = Vec::new();
+    let mut longest = Duration::ZERO;
+    for (value, status) in [(9, "FIRING"), (0, "RESOLVED")].repeat(15) {
+        std::thread::sleep(ROUND);
+        let started = std::time::Instant::now();
+        lab.shell(0, &format!("push app.queue {value} --ttl 1h"))?;
+        expected.push((status, "n0"));
+        lab.expect_messages("queue", &expected)?;
+        longest = longest.max(started.elapsed());
+    }
+    let scrapes = lab.json(0, "query count_over_time(honest[5m]) --json")?;
+    report(&format!(
+        "the slowest notification took {longest:.1?}; scrapes of 150: {scrapes}"
+    ));
+    ensure!(longest < ROUND, "a notification was late");
+    lab.expect(0, "query 'max_over_time((time() - timestamp(honest))[290s:1s]) < 8 and min_over_time(up[290s]) == 1'", "honest")
 }
 
 /// Asks for more live series, samples in rules and memory of modules than there is room for.
@@ -168,6 +236,8 @@ impl Attacker {
             repeat(|| self.member_unfinished_requests()),
             repeat(|| self.member_unread_responses()),
             repeat(|| self.member_expanding_requests()),
+            repeat(|| self.member_slow_listings()),
+            repeat(|| self.anonymous_queries()),
             repeat(|| self.anonymous_sql()),
             repeat(|| self.anonymous_regex()),
             repeat(|| self.anonymous_unread_responses()),
@@ -233,7 +303,7 @@ impl Attacker {
     async fn member_unread_responses(&self) -> io::Result<()> {
         // Let the unfinished requests grow first, because new connections replace old ones.
         sleep(ROUND / 2).await;
-        let request = serde_json::json!({
+        let request = json!({
             "run": 1, "attempts": {"open": [], "next": 0},
             "want": {"cursor": {"token": 0, "run": 0, "serial": 0}, "episodes": true, "receivers": []},
         });
@@ -252,6 +322,33 @@ impl Attacker {
         let mut session = self.member.connect(self.gossip).await?;
         session.request("history/log", body.as_bytes()).await?;
         hold(session).await
+    }
+
+    async fn member_slow_listings(&self) -> io::Result<()> {
+        let body =
+            json!({"pattern": "{__name__=~'(.*.*.*.*){100}',x='y'}", "pushed": false}).to_string();
+        let mut session = self.member.connect(self.gossip).await?;
+        for _ in 0..60 {
+            session.request("channels/metrics", body.as_bytes()).await?;
+        }
+        hold(session).await
+    }
+
+    /// Replays a rule whose alerts have long labels, and subscribes to a query that takes minutes.
+    async fn anonymous_queries(&self) -> io::Result<()> {
+        let targets = [
+            format!(
+                "alerts/preview?last=130000&when={}",
+                escape(&inputs::changing_labels())
+            ),
+            format!("watch?selector={}", escape(&inputs::slow_patterns())),
+        ];
+        join_all(
+            targets
+                .map(|target| self.http(format!("GET /api/v1/{target} HTTP/1.0\r\n"), Vec::new())),
+        )
+        .await;
+        Ok(())
     }
 
     /// Opens as many requests as a member may, and lets no response through.

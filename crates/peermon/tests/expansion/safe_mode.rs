@@ -1,0 +1,51 @@
+//! What a daemon does if some input has killed it after all.
+
+use super::sources::exporter;
+use crate::alerts::fixture::Lab;
+use anyhow::{Result, ensure};
+
+#[test]
+#[ignore = "system: restarts a daemon six times"]
+fn repeated_deaths_lead_to_a_start_that_alerts_can_be_repaired_and_deletes_nothing() -> Result<()> {
+    let mut lab = Lab::start(1)?;
+    lab.add_webhook("--group-wait 0")?;
+    lab.shell(
+        0,
+        "alert rule add safe --when 'peermon_problem{component=\"safe-mode\"}'",
+    )?;
+    for name in ["kept", "fatal"] {
+        let address = exporter(1, |_| format!("{name} 4711\n"))?;
+        lab.shell(
+            0,
+            &format!("source add prometheus http://{address}/ --name {name} --interval 1s"),
+        )?;
+        lab.expect(0, &format!("query {name} --json"), "4711")?;
+    }
+    lab.daemons[0].stop()?;
+    for deaths in 0..=5 {
+        lab.daemons[0].restart()?;
+        lab.daemons[0].wait_until_ready()?;
+        ensure!(
+            lab.shell(0, "status")?.contains("safe-mode") == (deaths == 5),
+            "after {deaths} deaths"
+        );
+        if deaths < 5 {
+            lab.daemons[0].kill()?;
+        }
+    }
+
+    lab.expect_messages("safe", &[("FIRING", "n0")])?;
+    lab.expect(0, "query node_load1", "n0")?;
+    lab.expect(0, "query 'max_over_time(kept[1h])' 2>&1", "did not answer")?;
+    ensure!(
+        !lab.shell(0, "metrics --json")?.contains("\"fatal\""),
+        "a source runs"
+    );
+    lab.shell(0, "source remove fatal")?;
+
+    lab.daemons[0].stop()?;
+    lab.daemons[0].restart()?;
+    lab.expect(0, "query 'max_over_time(fatal[1h])' --json", "4711")?;
+    lab.expect(0, "metrics kept --json", "4711")?;
+    lab.expect_messages("safe", &[("FIRING", "n0"), ("RESOLVED", "n0")])
+}
