@@ -230,7 +230,19 @@ pub fn from_binary<T: Message>(bytes: &[u8]) -> Result<T, Error> {
 ///
 /// Fails if the JSON is invalid, or if a known field is missing or invalid.
 pub fn from_stored_json<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
-    read_json(bytes, &Allowance::new(usize::MAX))
+    from_json_within(bytes, usize::MAX)
+}
+
+/// Like [`from_stored_json`], for JSON from outside.
+///
+/// # Errors
+///
+/// Also fails if the result takes more than about `memory_max` bytes besides its text.
+pub fn from_json_within<T: DeserializeOwned>(
+    bytes: &[u8],
+    memory_max: usize,
+) -> serde_json::Result<T> {
+    read_json(bytes, &Allowance::new(memory_max))
 }
 
 /// Reads a flattened field of a response as far as this version knows it. Serde buffers such fields,

@@ -1,9 +1,11 @@
 //! Label names and values, as a map and in the compact form that a series keeps.
 
+use serde::de::{self, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::marker::PhantomData;
 use std::sync::Arc;
 
 /// The allocator's overhead for one short string.
@@ -13,6 +15,8 @@ const MAP_NODE_BYTES: usize = 560;
 /// A length is written in digits of this base, least significant first. The base is added to every
 /// digit but the last, so that all digits are ASCII characters.
 const LENGTH_BASE: usize = 64;
+/// What a label counts besides its text, because it takes far more memory in a map.
+const LABEL_BYTES: usize = 64;
 
 /// Label names and values, as API types and alerts have them.
 pub type Labels = BTreeMap<String, String>;
@@ -30,6 +34,9 @@ pub fn labels_bytes(labels: &Labels) -> usize {
 ///
 /// It is ordered and serialised like [`Labels`]. Every change copies the set, so collect many
 /// labels at once. Of labels with the same name, the last one is kept.
+///
+/// Decoding and [`LabelSet::checked`] enforce [`LabelSet::BYTES_MAX`]. The constructors that cannot
+/// fail are for labels that the daemon has chosen, or has taken from another set.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct LabelSet(
     /// Names and values in turn, each after its length.
@@ -40,7 +47,58 @@ pub struct LabelSet(
 #[derive(Clone, Debug)]
 pub struct LabelPairs<'a>(&'a str);
 
+/// Labels exceed [`LabelSet::BYTES_MAX`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the labels exceed {} KiB; use fewer or shorter ones", LabelSet::BYTES_MAX >> 10)]
+pub struct LabelsTooLarge;
+
 impl LabelSet {
+    /// The size of the names and values, with 64 bytes more for each label. It leaves queries and
+    /// relabelling room to add to the [largest series](crate::SeriesKey::check).
+    pub const BYTES_MAX: usize = 64 << 10;
+
+    /// Collects labels from outside the daemon.
+    ///
+    /// # Errors
+    ///
+    /// Fails at the first label beyond [`LabelSet::BYTES_MAX`].
+    pub fn checked<N: AsRef<str>, V: AsRef<str>>(
+        pairs: impl IntoIterator<Item = (N, V)>,
+    ) -> Result<LabelSet, LabelsTooLarge> {
+        let mut size = 0;
+        let counted = pairs
+            .into_iter()
+            .map(|pair| add_size(&mut size, &pair).map(|()| pair));
+        counted.collect()
+    }
+
+    /// Like [`LabelSet::checked`], for labels that stay where they are.
+    ///
+    /// # Errors
+    ///
+    /// Fails if they exceed [`LabelSet::BYTES_MAX`].
+    pub fn check<N: AsRef<str>, V: AsRef<str>>(
+        pairs: impl IntoIterator<Item = (N, V)>,
+    ) -> Result<(), LabelsTooLarge> {
+        let mut size = 0;
+        pairs
+            .into_iter()
+            .try_for_each(|pair| add_size(&mut size, &pair))
+    }
+
+    /// Decodes a map whose values have the type `V`. A value that is missing is empty.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`LabelSet::checked`], and if the input is no such map.
+    pub fn decode<'de, V, D>(decoder: D) -> Result<LabelSet, D::Error>
+    where
+        V: Deserialize<'de> + Into<Option<String>>,
+        D: Deserializer<'de>,
+    {
+        decoder.deserialize_map(MapOf::<V>(PhantomData))
+    }
+
     /// Creates an empty set.
     pub fn new() -> LabelSet {
         LabelSet::default()
@@ -129,6 +187,16 @@ impl<'a> LabelPairs<'a> {
         }
         None
     }
+}
+
+fn add_size(
+    size: &mut usize,
+    (name, value): &(impl AsRef<str>, impl AsRef<str>),
+) -> Result<(), LabelsTooLarge> {
+    *size += name.as_ref().len() + value.as_ref().len() + LABEL_BYTES;
+    (*size <= LabelSet::BYTES_MAX)
+        .then_some(())
+        .ok_or(LabelsTooLarge)
 }
 
 fn push_text(encoded: &mut String, text: &str) {
@@ -242,7 +310,28 @@ impl Serialize for LabelSet {
 
 impl<'de> Deserialize<'de> for LabelSet {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Labels::deserialize(deserializer).map(LabelSet::from)
+        LabelSet::decode::<String, D>(deserializer)
+    }
+}
+
+struct MapOf<V>(PhantomData<V>);
+
+impl<'de, V: Deserialize<'de> + Into<Option<String>>> Visitor<'de> for MapOf<V> {
+    type Value = LabelSet;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a map")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<LabelSet, A::Error> {
+        let mut pairs = Vec::new();
+        let mut size = 0;
+        while let Some((name, value)) = map.next_entry::<String, V>()? {
+            let pair = (name, value.into().unwrap_or_default());
+            add_size(&mut size, &pair).map_err(de::Error::custom)?;
+            pairs.push(pair);
+        }
+        Ok(LabelSet::from_iter(pairs))
     }
 }
 
@@ -252,7 +341,7 @@ mod tests {
 
     #[test]
     fn texts_of_any_length_are_kept() {
-        for length in [0, 1, 63, 64, 65, 4095, 4096, 300_000] {
+        for length in [0, 1, 63, 64, 65, 4095, 4096, 30_000] {
             let map = Labels::from([
                 ("a".repeat(length), "é\0@".into()),
                 ("b".into(), "x".repeat(length)),
@@ -280,5 +369,14 @@ mod tests {
     fn order_is_that_of_the_texts() {
         assert!(LabelSet::from([("a", "aa")]) < LabelSet::from([("a", "b")]));
         assert!(LabelSet::from([("a", "b")]) < LabelSet::from([("a", "b"), ("c", "d")]));
+    }
+
+    #[test]
+    fn long_and_many_labels_are_refused() {
+        for (count, length) in [(1, LabelSet::BYTES_MAX), (1_000, 1)] {
+            let map = Labels::from_iter((0..count).map(|n| (n.to_string(), "x".repeat(length))));
+            assert_eq!(LabelSet::checked(&map), Err(LabelsTooLarge));
+            assert!(serde_json::from_value::<LabelSet>(serde_json::json!(map)).is_err());
+        }
     }
 }

@@ -64,7 +64,7 @@ pub use facts::{Fact, Facts, Value};
 pub use float::Float;
 pub use host_targets::{HostTargets, NODE_EXPORTER_PREFIX};
 pub use id::{Incarnation, NodeId, NodeName, ParseNodeIdError, ParseNodeNameError};
-pub use labels::{LabelPairs, LabelSet, Labels, labels_bytes};
+pub use labels::{LabelPairs, LabelSet, Labels, LabelsTooLarge, labels_bytes};
 pub use metric::{Kind, Metric, MetricRef, Unit};
 pub use node_refs::NodeRefs;
 pub use pattern::{Captures, Pattern, PatternError};
@@ -81,7 +81,7 @@ pub use secret::Secret;
 pub use selector::{
     MatchOperator, Matcher, Matchers, ParseMatcherError, ParseSelectorError, Selector, glob,
 };
-pub use series::{Aggregation, Point, Series, SeriesId, SeriesKey, Timestamp};
+pub use series::{Aggregation, InvalidKey, Point, Series, SeriesId, SeriesKey, Timestamp};
 pub use snapshot::{MemberState, NodeEntry, Snapshot, ZoneEntry, ZoneSummary};
 pub use time::Instant;
 pub use token_bucket::TokenBucket;

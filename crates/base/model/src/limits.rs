@@ -1,5 +1,9 @@
 //! Size limits of the shared types.
 
+use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
+use std::fmt;
+use std::marker::PhantomData;
+
 /// Maximum length of a node name. Names are used as DNS labels.
 pub const NAME_BYTES_MAX: usize = 63;
 /// Maximum size of an encoded, signed record. It must fit in one datagram at the minimum IPv6 MTU
@@ -37,3 +41,35 @@ pub const CLAIMS_PER_NODE_MAX: usize = 512;
 pub const CLAIMS_MAX: usize = 4_096;
 /// Maximum zones in the table. Each periodically sends a summary of about 40 bytes.
 pub const ZONES_MAX: usize = 1_000;
+
+/// Decodes a list of at most `N` elements. Use it with `deserialize_with`.
+///
+/// # Errors
+///
+/// Fails at the first element beyond those.
+pub fn at_most<'de, const N: usize, T: Deserialize<'de>, D: Deserializer<'de>>(
+    decoder: D,
+) -> Result<Vec<T>, D::Error> {
+    decoder.deserialize_seq(AtMost(N, PhantomData))
+}
+
+struct AtMost<T>(usize, PhantomData<T>);
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for AtMost<T> {
+    type Value = Vec<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "a list of at most {} elements", self.0)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Vec<T>, A::Error> {
+        let mut list = Vec::with_capacity(elements.size_hint().unwrap_or(0).min(self.0));
+        while let Some(element) = elements.next_element()? {
+            if list.len() == self.0 {
+                return Err(Error::invalid_length(self.0 + 1, &self));
+            }
+            list.push(element);
+        }
+        Ok(list)
+    }
+}

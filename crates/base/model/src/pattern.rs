@@ -271,9 +271,21 @@ impl<'a> Captures<'a> {
     /// Replaces `$1`, `$name` and `${name}` in `template` with the text of that group, and `$$` with
     /// `$`, like Go's `Regexp.Expand`. A name is as long as possible, and an unknown group is empty.
     pub fn expand(&self, template: &str) -> String {
+        self.expand_until(template, usize::MAX)
+    }
+
+    /// Like [`Captures::expand`], for the name or value of a label. It stops expanding once the result
+    /// is too long for any [`LabelSet`](crate::LabelSet).
+    pub fn expand_label(&self, template: &str) -> String {
+        self.expand_until(template, crate::LabelSet::BYTES_MAX)
+    }
+
+    fn expand_until(&self, template: &str, length: usize) -> String {
         let mut result = String::new();
         let mut rest = template;
-        while let Some((before, after)) = rest.split_once('$') {
+        while result.len() <= length
+            && let Some((before, after)) = rest.split_once('$')
+        {
             result += before;
             if let Some((name, after)) = split_reference(after) {
                 result += self.named(name).unwrap_or_default();

@@ -12,6 +12,13 @@ use std::ops::{Add, Sub};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Exporters that copy the labels of a container or cloud resource reach several dozen.
+const LABELS_MAX: usize = 128;
+/// The names and values of one series' labels. A value can be an SQL statement or a command line.
+const LABEL_BYTES_MAX: usize = 16 << 10;
+/// The length of a target's name, which can be a URL.
+const TARGET_BYTES_MAX: usize = 1024;
+
 /// The identity of a series: a Prometheus name and labels.
 ///
 /// The labels `__name__` and `instance` have their own fields. `job` is in `labels` unless it is
@@ -25,6 +32,26 @@ pub struct SeriesKey {
     pub metric: String,
     /// The other labels. No value is empty.
     pub labels: LabelSet,
+}
+
+/// Why a producer may not have a series.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum InvalidKey {
+    /// A name is empty or too long.
+    #[error(
+        "the name of a metric or label must have 1 to {} bytes",
+        names::NAME_BYTES_MAX
+    )]
+    Name,
+    /// The labels are too many or too long.
+    #[error("the limit is {LABELS_MAX} labels with {LABEL_BYTES_MAX} bytes in total")]
+    Labels,
+    /// The instance is too long, or cannot be printed.
+    #[error(
+        "the name of a host or instance must have at most {TARGET_BYTES_MAX} bytes and no \
+         control characters"
+    )]
+    Target,
 }
 
 impl SeriesKey {
@@ -78,6 +105,30 @@ impl SeriesKey {
             metric,
             labels: labels.into(),
         }
+    }
+
+    /// Checks the key of a series that a target or a sender has chosen.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first limit that it exceeds.
+    pub fn check(&self) -> Result<(), InvalidKey> {
+        if !names::is_valid(&self.metric) || !self.labels.keys().all(names::is_valid) {
+            return Err(InvalidKey::Name);
+        }
+        let bytes: usize = self.labels.iter().map(|(k, v)| k.len() + v.len()).sum();
+        if self.labels.len() > LABELS_MAX || bytes > LABEL_BYTES_MAX {
+            return Err(InvalidKey::Labels);
+        }
+        if self.target.len() > TARGET_BYTES_MAX || self.target.contains(char::is_control) {
+            return Err(InvalidKey::Target);
+        }
+        Ok(())
+    }
+
+    /// Estimates the heap memory of the key, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        self.target.len() + self.metric.len() + 2 * ALLOCATION_BYTES + self.labels.memory_bytes()
     }
 
     /// Adds a label that the daemon has chosen. An empty value adds nothing.
@@ -179,8 +230,7 @@ impl Series {
 
     /// Estimates the memory of one copy of the series, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        let names = self.key.target.len() + self.key.metric.len();
-        size_of::<Series>() + names + 3 * ALLOCATION_BYTES + self.key.labels.memory_bytes()
+        size_of::<Series>() + ALLOCATION_BYTES + self.key.memory_bytes()
     }
 }
 

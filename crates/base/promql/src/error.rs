@@ -25,3 +25,9 @@ pub enum Error {
     #[error("{0}")]
     Storage(String),
 }
+
+impl From<peermon_model::LabelsTooLarge> for Error {
+    fn from(error: peermon_model::LabelsTooLarge) -> Error {
+        Error::Limit(error.to_string())
+    }
+}

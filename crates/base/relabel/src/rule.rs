@@ -2,14 +2,11 @@
 
 use md5::{Digest, Md5};
 use peermon_model::names::Quoted;
-use peermon_model::{Labels, Pattern, PatternError};
+use peermon_model::{LabelSet, Labels, LabelsTooLarge, Pattern, PatternError};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
 use utoipa::ToSchema;
-
-/// A list of rules can double a value in each step.
-const VALUE_BYTES_MAX: usize = 64 << 10;
 
 /// A rule as it is written in Prometheus's configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -112,22 +109,31 @@ pub struct Dropped {
     /// Its position in the list, from 0.
     pub index: usize,
     rule: Rule,
-    input: String,
+    input: Result<String, LabelsTooLarge>,
+}
+
+impl Dropped {
+    /// Returns whether the rule has made the labels too large, and was not meant to drop them.
+    pub fn is_too_large(&self) -> bool {
+        self.input.is_err()
+    }
 }
 
 /// Applies the rules in order. A label with an empty value is removed.
 ///
 /// # Errors
 ///
-/// Fails if a rule drops the labels, which then have the changes of the rules before it.
+/// Fails if a rule drops the labels or makes them too large. They then have the changes so far.
 pub fn apply(rules: &[Rule], labels: &mut Labels) -> Result<(), Dropped> {
     labels.retain(|_, value| !value.is_empty());
     for (index, rule) in rules.iter().enumerate() {
-        let input = rule.input(labels);
-        if input.len() > VALUE_BYTES_MAX || !rule.apply(&input, labels) {
-            let rule = rule.clone();
-            return Err(Dropped { index, rule, input });
-        }
+        let input = match rule.run(labels) {
+            Ok(None) => continue,
+            Ok(Some(input)) => Ok(input),
+            Err(error) => Err(error),
+        };
+        let rule = rule.clone();
+        return Err(Dropped { index, rule, input });
     }
     Ok(())
 }
@@ -146,10 +152,17 @@ impl Rule {
         }
     }
 
-    fn input(&self, labels: &Labels) -> String {
+    /// Applies the rule. Returns its input if it drops the labels.
+    fn run(&self, labels: &mut Labels) -> Result<Option<String>, LabelsTooLarge> {
         let names = self.config.source_labels.iter();
         let values = Vec::from_iter(names.map(|name| value(labels, name)));
-        values.join(self.config.separator.as_deref().unwrap_or(";"))
+        let separator = self.config.separator.as_deref().unwrap_or(";");
+        LabelSet::check(values.iter().map(|value| (separator, value)))?;
+        let input = values.join(separator);
+
+        let is_kept = self.apply(&input, labels);
+        LabelSet::check(&*labels)?;
+        Ok((!is_kept).then_some(input))
     }
 
     /// Returns whether the labels are kept.
@@ -162,8 +175,8 @@ impl Rule {
             Action::DropEqual => return value(labels, target) != input,
             Action::Replace => {
                 if let Some(found) = self.pattern.captures(input) {
-                    let new = found.expand(self.replacement());
-                    set(labels, found.expand(target), new);
+                    let new = found.expand_label(self.replacement());
+                    set(labels, found.expand_label(target), new);
                 }
             }
             Action::HashMod => {
@@ -176,7 +189,7 @@ impl Rule {
             Action::LabelMap => {
                 for (name, value) in labels.clone() {
                     if let Some(found) = self.pattern.captures(&name) {
-                        set(labels, found.expand(self.replacement()), value);
+                        set(labels, found.expand_label(self.replacement()), value);
                     }
                 }
             }
@@ -316,10 +329,10 @@ impl fmt::Display for Dropped {
         let config = &self.rule.config;
         let names = config.source_labels.join(";");
         write!(f, "rule {} ({}): ", self.index + 1, config.action)?;
-        if self.input.len() > VALUE_BYTES_MAX {
-            return write!(f, "{names} is longer than {VALUE_BYTES_MAX} bytes");
+        match &self.input {
+            Ok(input) => write!(f, "{names} is {}, which ", Quoted(input))?,
+            Err(error) => return error.fmt(f),
         }
-        write!(f, "{names} is {}, which ", Quoted(&self.input))?;
         match config.action {
             Action::Keep => write!(f, "does not match {}", Quoted(config.regex())),
             Action::KeepEqual => write!(f, "differs from {}", config.target_label),
@@ -403,5 +416,12 @@ mod tests {
             let error = check(rule);
             assert!(error.contains(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn rule_cannot_make_labels_beyond_the_limit() {
+        let replacement = "$1".repeat(20_000);
+        let rule = json!({"source_labels": ["a"], "target_label": "b", "replacement": replacement});
+        assert_eq!(check(rule), format!("rule 1 (replace): {LabelsTooLarge}"));
     }
 }

@@ -17,9 +17,6 @@ const ADMIN_SERIES_MAX: usize = 100_000;
 const TTL: Duration = Duration::from_mins(5);
 /// How far ahead of this node's clock a sample may be, as in Prometheus.
 const LEAD_MAX: Duration = Duration::from_mins(10);
-/// The limits of a scraped series.
-const LABELS_MAX: usize = 128;
-const LABEL_BYTES_MAX: usize = 16 << 10;
 /// The memory of a request for each of its bytes after decompression.
 const MEMORY_PER_BYTE: usize = 6;
 
@@ -127,27 +124,12 @@ impl<'a> Sender<'a> {
         }: WrittenSeries,
         points: &mut Vec<Point>,
     ) -> Result<(), Error> {
-        let bytes: usize = labels
-            .iter()
-            .map(|(name, value)| name.len() + value.len())
-            .sum();
-        if labels.len() > LABELS_MAX
-            || bytes > LABEL_BYTES_MAX
-            || !labels.keys().all(|name| names::is_valid(name))
-        {
-            return Err(Error::BadRequest(format!(
-                "the limit is {LABELS_MAX} labels with {LABEL_BYTES_MAX} bytes in total"
-            )));
-        }
         if self.series_max.is_none() {
             labels.insert(PUSHED_BY.into(), self.producer.to_string());
         }
         let key = SeriesKey::from_labels(labels);
-        if !names::is_valid(&key.metric) || key.target.contains(char::is_control) {
-            return Err(Error::BadRequest(
-                "a series needs a valid __name__ and instance".into(),
-            ));
-        }
+        key.check()
+            .map_err(|error| Error::BadRequest(error.to_string()))?;
         // As with `peermon push`, a user cannot imitate a host.
         if self.series_max.is_none()
             && key.metric != names::UP

@@ -57,7 +57,7 @@ impl Evaluator<'_> {
                 let replace = labels::Replace::new(arguments)?;
                 let value = |labels: &LabelSet| {
                     self.budget.spend(replace.work(labels))?;
-                    replace.value(labels)
+                    Ok(replace.value(labels))
                 };
                 self.relabel(arguments, &value, grid, sink)
             }

@@ -124,6 +124,8 @@ impl<'a> Evaluator<'a> {
             if column.is_empty() {
                 return Ok(());
             }
+            // Every function, join and aggregation passes its results through here.
+            LabelSet::check(&column.labels)?;
             sink(column)
         };
 

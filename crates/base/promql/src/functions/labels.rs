@@ -5,9 +5,6 @@ use crate::ast::Expr;
 use peermon_model::names::{self, Quoted};
 use peermon_model::{LabelSet, Pattern};
 
-/// Each nested call could double the length of a value.
-const VALUE_BYTES_MAX: usize = 16 << 10;
-
 pub(crate) fn check_name(name: &str) -> Result<(), Error> {
     if names::is_valid(name) {
         return Ok(());
@@ -44,14 +41,13 @@ impl<'a> Replace<'a> {
     }
 
     /// Returns the new value, or `None` if the pattern does not match.
-    pub(crate) fn value(&self, labels: &LabelSet) -> Result<Option<String>, Error> {
+    pub(crate) fn value(&self, labels: &LabelSet) -> Option<String> {
         let source = labels.get(self.source).unwrap_or_default();
-        let Some(groups) = self.pattern.captures(source) else {
-            return Ok(None);
-        };
-        let references = self.replacement.matches('$').count();
-        check_length(self.replacement.len() + references * source.len())?;
-        Ok(Some(groups.expand(self.replacement)))
+        Some(
+            self.pattern
+                .captures(source)?
+                .expand_label(self.replacement),
+        )
     }
 }
 
@@ -62,7 +58,7 @@ pub(crate) fn join(arguments: &[Expr], labels: &LabelSet) -> Result<String, Erro
     let parts: Vec<&str> = sources
         .map(|name| labels.get(name.text()).unwrap_or_default())
         .collect();
-    check_length(parts.iter().map(|part| part.len() + separator.len()).sum())?;
+    LabelSet::check(parts.iter().map(|part| (separator, part)))?;
     Ok(parts.join(separator))
 }
 
@@ -73,13 +69,4 @@ pub(crate) fn set(labels: &mut LabelSet, name: &str, value: &str) {
     } else {
         labels.insert(name, value);
     }
-}
-
-fn check_length(bytes: usize) -> Result<(), Error> {
-    if bytes > VALUE_BYTES_MAX {
-        let limit = VALUE_BYTES_MAX >> 10;
-        let message = format!("a new label value could be longer than {limit} KiB; shorten it");
-        return Err(Error::Limit(message));
-    }
-    Ok(())
 }

@@ -59,3 +59,23 @@ fn the_deepest_query_fits_the_stack() {
     let text = "abs(".repeat(60) + &"-".repeat(60) + "x{index='1'}" + &")".repeat(60);
     assert_eq!(run(&text, &FixedBudget::default()), Ok(()));
 }
+
+#[test]
+fn no_operation_makes_labels_beyond_the_limit() {
+    let long = "v".repeat(40_000);
+    let with = |name: &str| format!("absent(y{{{name}='{long}'}})");
+    assert_eq!(run(&with("a"), &FixedBudget::default()), Ok(()));
+    for text in [
+        format!("absent(y{{a='{long}{long}'}})"),
+        format!("label_join({}, 'b', '', 'a')", with("a")),
+        format!("label_replace({}, 'a', '$1$1$1', 'a', '(.*)')", with("a")),
+        format!("{} * on() group_left(b) {}", with("a"), with("b")),
+    ] {
+        let result = run(&text, &FixedBudget::default());
+        assert_eq!(
+            result,
+            Err(peermon_model::LabelsTooLarge.into()),
+            "{text:.20}"
+        );
+    }
+}

@@ -15,7 +15,7 @@ use data_encoding::BASE64;
 use parking_lot::Mutex;
 use peermon_api::{Caller, Error};
 use peermon_log::ImportId;
-use peermon_model::{SeriesKey, labels_bytes, names};
+use peermon_model::{LabelSet, SeriesKey, labels_bytes, names};
 use peermon_runtime::{Context, Reservation, blocking, now};
 use peermon_storage::{self as storage, ImportSizer, ImportedPage, import_id};
 use std::ops::Range;
@@ -30,8 +30,6 @@ const LEAD_MAX: i64 = 600;
 /// The samples of one series in one period, which take 16 MB while they are encoded. That allows
 /// one every 50 ms.
 const SERIES_SAMPLES_MAX: usize = 150_000;
-/// The size of the labels of one series, which must fit in a section of a page many times.
-const LABEL_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Clone)]
 struct Imports {
@@ -241,12 +239,12 @@ fn decode(
     let mut total = 0;
     let mut samples = Vec::new();
     for ImportSeries { labels, chunks } in series {
-        let label_bytes = labels_bytes(&labels);
+        let size = LabelSet::check(&labels);
         let key = SeriesKey::from_labels(labels);
         let invalid = |cause: &dyn std::fmt::Display| {
             Error::BadRequest(format!("cannot import {:.80}: {cause}", key.metric))
         };
-        if !names::is_valid(&key.metric) || label_bytes > LABEL_BYTES_MAX {
+        if !names::is_valid(&key.metric) || size.is_err() {
             return Err(invalid(
                 &"a series has no name, or too long a name or labels",
             ));
