@@ -21,9 +21,9 @@ const LARGE_PRODUCER_SERIES: usize = 1000;
 const LIVE_SERIES_MAX: usize = 20_000;
 /// No further producer gets one if there are this many parts.
 const PARTS_MAX: usize = 40;
-/// The memory of a series besides its samples. It counts once the series has ended, because the
-/// bus limits only the live ones.
-const SERIES_BYTES: usize = 400;
+/// The memory of a series besides its key and samples. It counts once the series has ended, because
+/// the bus limits only the live ones.
+const SERIES_BYTES: usize = 250;
 
 /// How series are sorted into the head.
 #[derive(Debug, Default)]
@@ -106,7 +106,7 @@ impl Head {
         self.bytes += entry.throttle.push(&mut entry.buffer, time, point.value);
         self.bytes += entry.number_new_samples((number - self.start) as u8);
         if point.is_end() && !std::mem::replace(&mut entry.has_ended, true) {
-            self.bytes += SERIES_BYTES;
+            self.bytes += SERIES_BYTES + 2 * entry.series.key.memory_bytes();
         }
     }
 

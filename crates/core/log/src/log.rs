@@ -17,6 +17,7 @@ pub struct Log<P> {
     pub(crate) pages: BTreeMap<PageId, P>,
     pub(crate) parts: BTreeMap<String, Part>,
     newest: PageId,
+    memory_bytes: usize,
 }
 
 #[derive(Clone, Default, Debug)]
@@ -48,6 +49,7 @@ impl<P> Default for Log<P> {
             pages: BTreeMap::new(),
             parts: BTreeMap::new(),
             newest: PageId::default(),
+            memory_bytes: 0,
         }
     }
 }
@@ -74,6 +76,7 @@ impl<P: AsRef<PageInfo> + Clone> Log<P> {
         shelf.pages.push(self.newest);
         shelf.numbers.add(&info.numbers);
         shelf.bytes += cost(info);
+        self.memory_bytes += info.memory_bytes();
 
         let old = |id: &PageId| self.pages[id].as_ref();
         let mut replaced = siblings;
@@ -93,6 +96,7 @@ impl<P: AsRef<PageInfo> + Clone> Log<P> {
     pub fn remove(&mut self, ids: &[PageId]) -> Vec<P> {
         let removed = Vec::from_iter(ids.iter().filter_map(|id| self.pages.remove(id)));
         let infos = removed.iter().map(P::as_ref);
+        self.memory_bytes -= infos.clone().map(PageInfo::memory_bytes).sum::<usize>();
         let mut shelves = Vec::from_iter(infos.map(|info| (&info.part, info.level)));
         shelves.sort_unstable();
         shelves.dedup();
@@ -154,6 +158,11 @@ impl<P: AsRef<PageInfo> + Clone> Log<P> {
         self.parts.values().map(|part| part.bytes(..)).sum()
     }
 
+    /// Returns the sum of [`PageInfo::memory_bytes`].
+    pub fn memory_bytes(&self) -> usize {
+        self.memory_bytes
+    }
+
     /// Returns the numbers of all pages.
     pub fn numbers(&self) -> Numbers {
         let shelves = self.parts.values().flat_map(|part| &part.levels);
@@ -162,7 +171,8 @@ impl<P: AsRef<PageInfo> + Clone> Log<P> {
 
     /// Returns the highest number.
     pub fn last_number(&self) -> Option<Number> {
-        self.numbers().last()
+        let shelves = self.parts.values().flat_map(|part| &part.levels);
+        shelves.filter_map(|shelf| shelf.numbers.last()).max()
     }
 
     /// Chooses pages that have each number of each part once, in the order of recording.

@@ -1,12 +1,11 @@
 //! Decides which pages the author merges next.
 
 use crate::log::Part;
+use crate::page::RANGES_MAX;
 use crate::{Choice, Content, Level, Log, Numbers, PageInfo};
 
 /// Pages of one merge, each of which has a section in memory.
 const SOURCES_MAX: usize = 128;
-/// Ranges of numbers in a merged page. Each restart adds one.
-const RANGES_MAX: usize = 4096;
 /// A page of samples is full at this size. Larger ones would take long to send.
 const RAW_BYTES_MAX: u64 = 8 << 20;
 
@@ -73,13 +72,14 @@ fn plan<P: AsRef<PageInfo> + Clone>(
     for page in sources {
         // A page covers one period, so that it expires soon after its oldest data.
         let info = page.as_ref();
-        if period(info.created) != period(oldest.created) {
+        let ranges = numbers.ranges().len() + info.numbers.ranges().len();
+        if period(info.created) != period(oldest.created) || ranges > RANGES_MAX {
             is_due = true;
             break;
         }
         chosen.push(Choice::take(*page, &mut numbers));
         bytes += info.bytes;
-        if bytes > bytes_max || chosen.len() == SOURCES_MAX || numbers.ranges().len() > RANGES_MAX {
+        if bytes > bytes_max || chosen.len() == SOURCES_MAX {
             is_due = true;
             break;
         }

@@ -94,7 +94,11 @@ impl Numbers {
 
     /// Adds the numbers of `other`.
     pub fn add(&mut self, other: &Numbers) {
-        other.0.iter().for_each(|range| self.insert(range.clone()));
+        match other.ranges() {
+            [range] => self.insert(range.clone()),
+            // Inserting each range would take quadratic time.
+            _ => *self = Numbers::from_iter([&*self, other]),
+        }
     }
 
     /// Returns the numbers that `other` does not have.
@@ -146,15 +150,14 @@ impl From<Vec<Range<Number>>> for Numbers {
         ranges.sort_by_key(|range| range.start);
         let mut set = Numbers(Vec::with_capacity(ranges.len()));
         ranges.into_iter().for_each(|range| set.insert(range));
+        set.0.shrink_to_fit();
         set
     }
 }
 
 impl<'a> FromIterator<&'a Numbers> for Numbers {
     fn from_iter<I: IntoIterator<Item = &'a Numbers>>(sets: I) -> Numbers {
-        let mut union = Numbers::default();
-        sets.into_iter().for_each(|set| union.add(set));
-        union
+        Vec::from_iter(sets.into_iter().flat_map(Numbers::ranges).cloned()).into()
     }
 }
 

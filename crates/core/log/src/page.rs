@@ -1,11 +1,16 @@
 //! What is known about a page without reading it.
 
 use crate::Numbers;
-use serde::{Deserialize, Serialize};
+use peermon_model::limits::at_most;
+use serde::{Deserialize, Deserializer, Serialize};
 use std::ops::RangeInclusive;
 
 /// Seconds by which an author's clock can be ahead and still be taken seriously.
 const CLOCK_LEAD_MAX: i64 = 86_400;
+/// Ranges of numbers in a page. Each restart of its author adds one.
+pub(crate) const RANGES_MAX: usize = 4096;
+/// The memory of a page in a store, without its name, numbers and data.
+const PAGE_BYTES: usize = 400;
 
 /// The description of a page.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -17,6 +22,7 @@ pub struct PageInfo {
     /// How far it has been merged.
     pub level: Level,
     /// The page has all that the part recorded at these numbers.
+    #[serde(deserialize_with = "numbers")]
     pub numbers: Numbers,
     /// The time of the oldest data, in Unix milliseconds.
     pub first: i64,
@@ -119,6 +125,11 @@ impl Tier {
 }
 
 impl PageInfo {
+    /// Estimates the memory that a store needs to list the page, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        PAGE_BYTES + self.part.len() + 2 * size_of_val(self.numbers.ranges())
+    }
+
     /// Returns the resolution of the data.
     pub fn tier(&self) -> Tier {
         match self.content {
@@ -148,6 +159,10 @@ impl PageInfo {
             false => self.last,
         }
     }
+}
+
+fn numbers<'de, D: Deserializer<'de>>(decoder: D) -> Result<Numbers, D::Error> {
+    at_most::<RANGES_MAX, _, D>(decoder).map(Numbers::from)
 }
 
 pub(crate) fn is_far_ahead(millis: i64, now: i64) -> bool {

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 /// The author of the pages that were written without a key. The next daemon adopts them.
 pub(crate) const UNSIGNED: NodeId = NodeId([0xff; 32]);
-/// A header with the most ranges of numbers has a fifth of this.
-pub(super) const HEADER_BYTES_MAX: usize = 1 << 20;
+/// A header with the most ranges of numbers has 153 KiB.
+pub(super) const HEADER_BYTES_MAX: usize = 192 << 10;
 /// The length of the names of nodes and parts.
 const NAME_BYTES_MAX: usize = 320;
 const SIGNATURE_BYTES: usize = 64;
@@ -118,5 +118,38 @@ pub(crate) mod digest {
 
     pub(crate) fn finish(context: Context) -> [u8; 32] {
         (context.finish().as_ref().try_into()).expect("SHA-256 has 32 bytes")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_log::{Content, Level};
+
+    #[test]
+    fn ranges_of_a_header_are_limited() {
+        for (count, is_valid) in [(4096, true), (4097, false)] {
+            let starts = (0..count).map(|index| (1_u128 << 127) + 2 * index);
+            let info = PageInfo {
+                part: "a".into(),
+                content: Content::Samples,
+                level: Level::Hours,
+                numbers: Vec::from_iter(starts.map(|start| start..start + 1)).into(),
+                first: 0,
+                last: 0,
+                created: 0,
+                rows: 1,
+                bytes: 1,
+                follows: 0,
+            };
+            let header = Header {
+                author: UNSIGNED,
+                name: "n1".into(),
+                info,
+                directory: Block::default(),
+                digest: [0; 32],
+            };
+            assert_eq!(Header::decode(&header.sign(&NoKeys)).is_ok(), is_valid);
+        }
     }
 }

@@ -4,7 +4,7 @@
 //! author's own name is left out, so that its series follow a rename.
 
 use crate::error::{Error, Result};
-use peermon_model::SeriesKey;
+use peermon_model::{LabelSet, SeriesKey};
 
 const SEPARATOR: u8 = 0xff;
 /// Precedes the target.
@@ -46,7 +46,7 @@ pub(crate) fn decode_key(bytes: &[u8], author: &str) -> Result<SeriesKey> {
     Ok(SeriesKey {
         target: target.into(),
         metric: metric.into(),
-        labels: labels.into_iter().collect(),
+        labels: LabelSet::checked(labels).map_err(|_| Error::Malformed)?,
     })
 }
 

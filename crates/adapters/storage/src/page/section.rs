@@ -17,6 +17,11 @@ use std::sync::Arc;
 
 /// What a block can expand to. It is many times what a section needs.
 pub(super) const BLOCK_BYTES_MAX: usize = 8 << 20;
+/// The same for a block of keys, which ends with the first key beyond 32 KiB.
+const KEY_BLOCK_BYTES_MAX: usize = 512 << 10;
+pub(super) const SECTION_SERIES_MAX: usize = 1024;
+/// A section of records ends with the first one beyond this size. They compress better together.
+pub(super) const RECORD_BYTES: usize = 256 << 10;
 /// The first byte of a block. If it is compressed, its plain length follows in four bytes.
 const PLAIN: u8 = 0;
 const DEFLATED: u8 = 1;
@@ -74,22 +79,37 @@ fn unit_or_none<'de, D: serde::Deserializer<'de>>(
     Ok(Unit::deserialize(position).unwrap_or(Unit::None))
 }
 
+/// Reads a list with at most two elements for each series of a section.
+fn rows<'de, T: Deserialize<'de>, D: serde::Deserializer<'de>>(
+    decoder: D,
+) -> std::result::Result<Vec<T>, D::Error> {
+    peermon_model::limits::at_most::<{ 2 * SECTION_SERIES_MAX }, T, D>(decoder)
+}
+
 /// The start of the first block, with a row for each series. The rest of each key follows it.
 #[derive(Default, Debug, Serialize, Deserialize)]
 pub(super) struct KeyTable {
+    #[serde(deserialize_with = "rows")]
     pub(super) types: Vec<SeriesType>,
+    #[serde(deserialize_with = "rows")]
     pub(super) type_indices: Vec<u16>,
+    #[serde(deserialize_with = "rows")]
     pub(super) shared_lengths: Vec<u32>,
+    #[serde(deserialize_with = "rows")]
     pub(super) rest_lengths: Vec<u32>,
 }
 
 /// The start of the second block. The columns and then the chunks follow it.
 #[derive(Default, Debug, Serialize, Deserialize)]
 pub(super) struct DataTable {
+    #[serde(deserialize_with = "rows")]
     pub(super) column_lengths: Vec<u32>,
     /// For each series, the indices of its columns, and the length of its chunk.
+    #[serde(deserialize_with = "rows")]
     pub(super) times: Vec<u16>,
+    #[serde(deserialize_with = "rows")]
     pub(super) numbers: Vec<u16>,
+    #[serde(deserialize_with = "rows")]
     pub(super) chunk_lengths: Vec<u32>,
 }
 
@@ -163,7 +183,10 @@ pub(super) fn list(
 impl Section {
     pub(crate) fn keys(&self) -> Result<SectionKeys> {
         let block = self.cache.get((self.page.0.serial, self.start), || {
-            let bytes = unpack(self.page.read_block(self.start, self.keys)?)?;
+            let bytes = unpack(
+                self.page.read_block(self.start, self.keys)?,
+                KEY_BLOCK_BYTES_MAX,
+            )?;
             let (table, rest) = postcard::take_from_bytes(&bytes)?;
             let start = bytes.len() - rest.len();
             let block = KeyBlock {
@@ -201,6 +224,9 @@ impl Section {
         let mut records = Vec::new();
         let mut rest = block.as_slice();
         while !rest.is_empty() {
+            if block.len() - rest.len() >= RECORD_BYTES {
+                return Err(Error::Malformed);
+            }
             let ((index, micros, json), next) =
                 postcard::take_from_bytes::<(u64, i64, &[u8])>(rest)?;
             let number = self.page.info().numbers.at(index.into());
@@ -216,7 +242,7 @@ impl Section {
 
     fn data_block(&self) -> Result<Vec<u8>> {
         let start = self.start + u64::from(self.keys.bytes);
-        unpack(self.page.read_block(start, self.data)?)
+        unpack(self.page.read_block(start, self.data)?, BLOCK_BYTES_MAX)
     }
 }
 
@@ -380,15 +406,15 @@ pub(super) fn pack(plain: &[u8], saving_min: usize) -> Vec<u8> {
     [&[PLAIN], plain].concat()
 }
 
-fn unpack(mut block: Vec<u8>) -> Result<Vec<u8>> {
+fn unpack(mut block: Vec<u8>, bytes_max: usize) -> Result<Vec<u8>> {
     match block.first() {
-        Some(&PLAIN) => {
+        Some(&PLAIN) if block.len() <= bytes_max => {
             block.remove(0);
             Ok(block)
         }
         Some(&DEFLATED) => {
             let (length, packed) = block[1..].split_first_chunk().ok_or(Error::Malformed)?;
-            let mut plain = vec![0; BLOCK_BYTES_MAX.min(u32::from_le_bytes(*length) as usize)];
+            let mut plain = vec![0; bytes_max.min(u32::from_le_bytes(*length) as usize)];
             match Decompress::new(false).decompress(packed, &mut plain, FlushDecompress::Finish) {
                 Ok(Status::StreamEnd) => Ok(plain),
                 _ => Err(Error::Malformed),

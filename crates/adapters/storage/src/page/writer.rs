@@ -1,6 +1,8 @@
 //! Encodes a page.
 
-use super::section::{DataTable, Entry, KeyTable, Record, SeriesType, pack};
+use super::section::{
+    DataTable, Entry, KeyTable, RECORD_BYTES, Record, SECTION_SERIES_MAX, SeriesType, pack,
+};
 use super::{Author, Block, Header, Page, digest, metric_of};
 use peermon_log::{Content, Level, Number, PageInfo};
 use peermon_timeseries::{Bucket, LOOKBACK, chunk};
@@ -11,9 +13,6 @@ const KEY_BYTES: usize = 4 << 10;
 const DATA_BYTES: usize = 16 << 10;
 /// Queries rarely read the smallest pages, which consist mostly of keys and must compress well.
 const SMALL_PAGE_KEY_BYTES: usize = 32 << 10;
-const SECTION_SERIES_MAX: usize = 1024;
-/// The size of a section of records, which compress better together.
-const RECORD_BYTES: usize = 256 << 10;
 /// A series with such pauses can need more than the usual lookback.
 const SLOW_PAUSE: i64 = LOOKBACK / 3;
 /// The columns whose encoding is remembered. A page has about two for each collector or target.

@@ -17,9 +17,8 @@ const UNWRITTEN_BYTES_MAX: usize = 1 << 20;
 const LOGS_MAX: usize = 512;
 const SPONSORED_LOGS_MAX: usize = 128;
 const SPONSORS_MAX: usize = 16;
-/// The parts and pages of a copy. Two years of 40 parts have about half as many pages.
+/// The parts of a copy.
 const PARTS_MAX: usize = 64;
-const PAGES_MAX: usize = 32_768;
 /// The pages that can be partly received. A further one replaces the one that has waited longest.
 const UPLOADS_MAX: usize = peermon_log::LOGS_PER_HOLDER;
 /// A page may take this fraction of the store.
@@ -280,9 +279,10 @@ impl<'s> Receiver<'s> {
             "it belongs to another log"
         } else if header.info.bytes > self.maintenance.budget() / PAGE_DIVISOR {
             "it is too large for history.size_max"
-        } else if log.pages().len() >= PAGES_MAX || (is_new_part && log.parts().len() >= PARTS_MAX)
-        {
-            "its log has too many"
+        } else if is_new_part && log.parts().len() >= PARTS_MAX {
+            "its log has too many parts"
+        } else if !self.logs.has_room(author, &header.info) {
+            "its log has reached its share of this node's memory"
         } else {
             return Ok(());
         }))

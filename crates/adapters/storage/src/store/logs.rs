@@ -42,9 +42,16 @@ pub(super) struct Logs {
     pub(super) files: Files,
     own: NodeId,
     pub(super) all: BTreeMap<NodeId, StoredLog>,
+    /// See [`Store::set_index_max`](super::Store::set_index_max).
+    pub(super) index_max: usize,
 }
 
 impl StoredLog {
+    /// Returns the member to which the log of `author` is charged.
+    fn supplier(&self, author: NodeId) -> NodeId {
+        self.sponsors.first().copied().unwrap_or(author)
+    }
+
     /// Returns the file to which small pages are being appended.
     pub(super) fn shared_file(&self) -> Option<&fs::File> {
         self.appender.as_ref().map(Appender::file)
@@ -88,6 +95,7 @@ impl Logs {
         let mut logs = Logs {
             files,
             own: author.id,
+            index_max: usize::MAX,
             all: [(author.id, StoredLog::default())].into(),
         };
         (contents.pages).sort_by_key(|(_, _, page)| page.info().numbers.last());
@@ -229,6 +237,20 @@ impl Logs {
 
     pub(super) fn memory_bytes(&self) -> usize {
         self.all.values().map(StoredLog::memory_bytes).sum()
+    }
+
+    /// Returns the memory that lists the pages of the copies whose supplier `includes` accepts.
+    pub(super) fn index_bytes(&self, includes: impl Fn(NodeId) -> bool) -> usize {
+        let copies = self.all.iter().filter(|(author, _)| **author != self.own);
+        let included = copies.filter(|(author, log)| includes(log.supplier(**author)));
+        included.map(|(_, log)| log.pages.memory_bytes()).sum()
+    }
+
+    /// Returns whether a log may get a page. A supplier may use as much memory as it leaves free.
+    pub(super) fn has_room(&self, author: NodeId, page: &PageInfo) -> bool {
+        let supplier = self.all[&author].supplier(author);
+        let held = self.index_bytes(|other| other == supplier) + page.memory_bytes();
+        author == self.own || held <= self.index_max.saturating_sub(self.index_bytes(|_| true))
     }
 
     fn sponsors_path(&self, author: NodeId) -> PathBuf {

@@ -205,6 +205,17 @@ impl Store {
         self.recorder.memory_max = bytes;
     }
 
+    /// Returns the memory that lists the pages of other nodes, in bytes.
+    pub fn index_bytes(&self) -> usize {
+        self.logs.index_bytes(|_| true)
+    }
+
+    /// Limits [`Store::index_bytes`]. The pages that one member has written or sponsored may take as
+    /// much as they leave free, and further ones are refused.
+    pub fn set_index_max(&mut self, bytes: usize) {
+        self.logs.index_max = bytes;
+    }
+
     /// Returns the space that all pages take, in bytes.
     pub fn used_bytes(&self) -> u64 {
         self.logs.bytes()

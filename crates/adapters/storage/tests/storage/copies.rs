@@ -490,3 +490,18 @@ fn flood_leaves_no_files_that_only_small_parts_keep() -> Result<(), Error> {
     }
     Ok(())
 }
+
+#[test]
+fn pages_of_one_member_leave_memory_for_others() -> Result<(), Error> {
+    let (large, complete) = node_and_holder()?;
+    let mut holder = Node::new(2, Limits::default());
+    holder.store.set_index_max(complete.store.index_bytes());
+    assert!(matches!(large.send(1, &mut holder), Err(Error::Refused(_))));
+
+    let mut small = Node::new(3, Limits::default());
+    small.record_host(10, 10);
+    small.send(3, &mut holder)?;
+    holder.store.withdraw(&[id(1), id(3)].into());
+    assert_eq!(holder.store.index_bytes(), 0);
+    Ok(())
+}

@@ -39,6 +39,10 @@ const READS_MAX: usize = JOBS_MAX / 2;
 const READS_PER_NODE_MAX: usize = 1;
 /// The queue may take this fraction of what is free for recording. The store gets the rest.
 const QUEUE_DIVISOR: usize = 4;
+/// The memory that lists the pages of other nodes. Replication has the least even if the ledger is
+/// full. Two years of a log with 40 parts take 8 MB.
+const INDEX_BYTES_MIN: usize = 8 << 20;
+const INDEX_BYTES_MAX: usize = 48 << 20;
 /// An event or a process list counts as this many queued samples.
 const RECORD_WEIGHT: usize = 100;
 /// The clock counts as stepped back when it is this many seconds before the previous save.
@@ -145,6 +149,7 @@ impl Worker {
             },
             store: None,
             memory: cx.memory.reservation(Pool::Recording, Principal::Daemon),
+            index: cx.memory.reservation(Pool::Series, Principal::Daemon),
             clock_stepped: None,
             revoked: cx.host.revoked(),
             restart_at: None,
@@ -346,6 +351,8 @@ async fn announce_arrivals(signals: Arc<Signals>) {
 struct StoreThread {
     /// The samples that the store has in memory.
     memory: Reservation,
+    /// Its list of the pages of other nodes.
+    index: Reservation,
     cx: Context,
     directory: PathBuf,
     main_metrics: BTreeSet<String>,
@@ -424,9 +431,11 @@ impl StoreThread {
     fn account_for_store(&mut self) {
         let store = self.store.as_ref();
         self.memory.set(store.map_or(0, Store::memory_bytes));
+        self.index.set(store.map_or(0, Store::index_bytes));
         if let Some(store) = &mut self.store {
             let limit = self.memory.limit();
             store.set_memory_max(limit - limit / QUEUE_DIVISOR);
+            store.set_index_max(self.index.limit().clamp(INDEX_BYTES_MIN, INDEX_BYTES_MAX));
         }
     }
 
