@@ -10,6 +10,9 @@ use std::sync::Arc;
 
 /// The function that receives each value. A template cannot name it.
 pub(super) const GUARD: &str = "<guard>";
+/// The functions that receive each value that is about to be copied, as it is or with escapes.
+const COPY: &str = "<copy>";
+const ESCAPE: &str = "<escape>";
 /// The function that turns a value into output.
 pub(super) const PRINT: &str = "<print>";
 /// Functions that need a store or a clock. They fail when called, so that the rule still fires.
@@ -19,6 +22,10 @@ pub(super) const UNSUPPORTED: [&str; 3] = ["query", "now", "value"];
 const STEP_WORK: usize = 100;
 /// The work of compiling a regular expression, besides its memory.
 const COMPILE_WORK: usize = 16_384;
+/// The most bytes that escaping makes of one.
+const ESCAPED_BYTES: usize = 6;
+/// The levels of lists and maps in a value. Printing and dropping it are recursive.
+const NESTING_MAX: usize = 8;
 
 /// Go's own functions.
 const BUILT_IN: &[&str] = &[
@@ -36,6 +43,7 @@ pub(super) const RULES: Dialect = Dialect {
     output_bytes_max: 8_192,
     iterations_max: 1_000,
     work_max: 1 << 20,
+    memory_max: 1 << 20,
 };
 
 /// These loop over the labels of up to a thousand alerts.
@@ -47,6 +55,7 @@ pub(super) const NOTIFICATIONS: Dialect = Dialect {
     output_bytes_max: 4 << 20,
     iterations_max: 200_000,
     work_max: 256 << 20,
+    memory_max: 16 << 20,
 };
 
 const NOTIFICATION_FUNCTIONS: &[(&str, Function)] = &[
@@ -127,9 +136,26 @@ pub(super) fn names(dialect: &Dialect) -> impl Iterator<Item = &'static str> {
     added.chain(BUILT_IN.iter().copied())
 }
 
+/// Returns the function that pays for each argument of `function`, unless that makes no new value.
+pub(super) fn meter(function: &str) -> Option<&'static str> {
+    const READERS: [&str; 12] = [
+        "and", "eq", "ge", "gt", "index", "le", "len", "lt", "match", "ne", "not", "or",
+    ];
+    match function {
+        "html" | "js" | "urlquery" => Some(ESCAPE),
+        _ if function == methods::CALL || READERS.contains(&function) => None,
+        _ => Some(COPY),
+    }
+}
+
 pub(super) fn register(mut template: Template, run: &Arc<Run>) -> Template {
     let hidden = [
         (GUARD, Function::Any(guard)),
+        (COPY, Function::Any(|run, value| copy(run, value, 1))),
+        (
+            ESCAPE,
+            Function::Any(|run, value| copy(run, value, ESCAPED_BYTES)),
+        ),
         (PRINT, Function::Any(print)),
         (methods::CALL, Function::Any(methods::call)),
     ];
@@ -173,8 +199,29 @@ fn size(value: &Value) -> usize {
     match value {
         Value::String(text) => text.len(),
         Value::Map(map) => map.iter().map(|(key, item)| key.len() + size(item)).sum(),
+        Value::List(items) => items
+            .iter()
+            .map(|item| size_of::<Value>() + size(item))
+            .sum(),
         _ => 8,
     }
+}
+
+fn depth(value: &Value) -> usize {
+    match value {
+        Value::Map(map) => 1 + map.values().map(depth).max().unwrap_or_default(),
+        Value::List(items) => 1 + items.iter().map(depth).max().unwrap_or_default(),
+        _ => 0,
+    }
+}
+
+fn copy(run: &Run, arguments: &[Value], copies: usize) -> Outcome {
+    let value = arguments.first().cloned().unwrap_or(Value::Nil);
+    if depth(&value) > NESTING_MAX {
+        return Err(TemplateError::Limit);
+    }
+    run.allocate(size_of::<Value>() + copies * size(&value))?;
+    Ok(value)
 }
 
 fn guard(run: &Run, arguments: &[Value]) -> Outcome {
@@ -182,12 +229,13 @@ fn guard(run: &Run, arguments: &[Value]) -> Outcome {
         [] | [Value::Nil, ..] => string(""),
         [value, ..] => value.clone(),
     };
-    run.spend(STEP_WORK + size(&value))?;
+    run.spend(STEP_WORK + value.as_str().map_or(0, str::len))?;
     Ok(value)
 }
 
 fn print(run: &Run, arguments: &[Value]) -> Outcome {
     match arguments {
+        [value] if size(value) > run.dialect.output_bytes_max => Err(TemplateError::Limit),
         [Value::Float(value)] => Ok(string(format::general(*value, None))),
         [value] if run.dialect.has_methods => Ok(methods::print(run, value)),
         _ => Ok(arguments.first().cloned().unwrap_or(Value::Nil)),
@@ -198,7 +246,7 @@ fn join(run: &Run, arguments: &[Value]) -> Outcome {
     let [Value::String(separator), Value::List(items)] = arguments else {
         return Err(invalid("needs a separator and a list"));
     };
-    run.spend(items.iter().map(|item| size(item) + separator.len()).sum())?;
+    run.allocate(items.len().saturating_mul(separator.len()))?;
     let texts: Option<Vec<&str>> = items.iter().map(Value::as_str).collect();
     Ok(string(
         texts
@@ -213,6 +261,7 @@ fn printf(run: &Run, arguments: &[Value]) -> Outcome {
         return Err(invalid("needs a format"));
     };
     let longest = arguments[1..].iter().map(size).max().unwrap_or_default();
+    let has_indices = layout.contains('[');
     for directive in layout.split('%').skip(1) {
         let flags = directive
             .split(char::is_alphabetic)
@@ -221,8 +270,12 @@ fn printf(run: &Run, arguments: &[Value]) -> Outcome {
         let numbers = flags.split(|c: char| !c.is_ascii_digit());
         let width = numbers.filter_map(|digits| digits.parse().ok()).max();
         let variable_width = flags.contains('*').then_some(usize::from(u16::MAX));
-        run.spend(variable_width.or(width).unwrap_or_default())?;
-        run.spend(STEP_WORK + longest)?;
+        run.allocate(variable_width.or(width).unwrap_or_default())?;
+        // An index lets it print an argument again.
+        if has_indices {
+            run.allocate(longest)?;
+        }
+        run.spend(STEP_WORK)?;
     }
 
     let mut call = String::from("{{printf");
@@ -239,22 +292,9 @@ fn printf(run: &Run, arguments: &[Value]) -> Outcome {
 /// Returns a map with the keys `arg0`, `arg1` and so on.
 fn args(run: &Run, arguments: &[Value]) -> Outcome {
     run.spend(STEP_WORK * arguments.len())?;
-    if arguments.iter().any(|value| depth(value) > NESTING_MAX) {
-        return Err(TemplateError::Limit);
-    }
     let entries = arguments.iter().enumerate();
     let entries = entries.map(|(index, value)| (format!("arg{index}").into(), value.clone()));
     Ok(Value::Map(Arc::new(entries.collect())))
-}
-
-/// The levels of maps that `args` may build. Printing and dropping a map are recursive.
-const NESTING_MAX: usize = 8;
-
-fn depth(value: &Value) -> usize {
-    match value {
-        Value::Map(map) => 1 + map.values().map(depth).max().unwrap_or_default(),
-        _ => 0,
-    }
 }
 
 fn needs_query(_: &Run, _: &[Value]) -> Outcome {
@@ -281,13 +321,11 @@ fn replace_all(run: &Run, arguments: &[Value]) -> Outcome {
     for captures in regex(run, pattern, text)?.captures_iter(text) {
         let found = captures.range();
         // Each search can read the rest of the text.
-        run.spend(text.len() + replacement.len() + references * found.len())?;
+        run.spend(text.len())?;
+        run.allocate(replacement.len() + references * found.len())?;
         result.push_str(&text[end..found.start]);
         result.push_str(&captures.expand(replacement));
         end = found.end;
-        if result.len() > run.dialect.output_bytes_max {
-            return Err(TemplateError::Limit);
-        }
     }
     Ok(string(result + &text[end..]))
 }

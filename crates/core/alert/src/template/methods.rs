@@ -46,6 +46,8 @@ const DURATION: &str = "\0duration";
 const HTML: &str = "\0html";
 /// The name of the zone of the node that received the configuration.
 pub(super) const LOCAL: &str = "Local";
+/// The work of a method for each label. It bounds the memory of pairs, which take a quarter of this.
+const PAIR_WORK: usize = 2_000;
 /// Go's zero time, which is the end of an alert that fires.
 pub(super) const NO_TIME: Timestamp = Timestamp(-62_135_596_800_000_000);
 
@@ -114,7 +116,7 @@ pub(super) fn call(run: &Run, arguments: &[Value]) -> Outcome {
         (_, Some(time), _) => of_time(run, name, time, arguments),
         (Value::Map(_), _, Some(nanoseconds)) => of_duration(name, nanoseconds, arguments),
         (Value::Map(labels), ..) => {
-            run.spend(100 * labels.len())?;
+            run.spend(PAIR_WORK * labels.len())?;
             of_labels(name, labels, arguments)
         }
         (Value::List(items), ..) => {
@@ -123,6 +125,7 @@ pub(super) fn call(run: &Run, arguments: &[Value]) -> Outcome {
         }
         _ => None,
     };
+    run.allocate(result.as_ref().and_then(Value::as_str).map_or(0, str::len))?;
     result.ok_or_else(|| invalid(format!("this value has no `{name}` with these arguments")))
 }
 

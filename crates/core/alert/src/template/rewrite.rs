@@ -1,13 +1,16 @@
 //! Checks a template's names, and passes each of its values through [`GUARD`].
 //!
 //! `gotmpl` has no limit on the work of a template, and its missing keys are not empty text. The
-//! guard adds both.
+//! guard adds both. The arguments from which a function makes a new value are paid for first.
 
 use super::TemplateError;
 use super::functions::{self, GUARD, PRINT, UNSUPPORTED};
 use super::methods;
 use super::run::Dialect;
 use gotmpl::parse::{CommandNode, Expr, ListNode, Node, PipeNode, Pos, SmolStr};
+
+/// The levels of parentheses, fields and methods in an expression, which is evaluated recursively.
+const DEPTH_MAX: usize = 100;
 
 pub(super) struct Rewriter {
     dialect: &'static Dialect,
@@ -17,6 +20,7 @@ pub(super) struct Rewriter {
     pub(super) zones: Vec<String>,
     /// The variables in scope.
     variables: Vec<SmolStr>,
+    depth: usize,
     unsupported: Option<&'static str>,
 }
 
@@ -27,6 +31,7 @@ impl Rewriter {
             included: Vec::new(),
             zones: Vec::new(),
             variables: Vec::new(),
+            depth: 0,
             unsupported: None,
         }
     }
@@ -75,7 +80,15 @@ impl Rewriter {
     }
 
     fn pipe(&mut self, pipe: &mut PipeNode) -> Result<(), TemplateError> {
+        self.depth += 1;
         for mut command in std::mem::take(&mut pipe.commands) {
+            if command
+                .args
+                .iter()
+                .any(|one| self.depth + fields(one) > DEPTH_MAX)
+            {
+                return Err(TemplateError::Limit);
+            }
             if self.dialect.has_methods {
                 methods::lower(&mut command);
             }
@@ -84,21 +97,37 @@ impl Rewriter {
             {
                 self.zones.push(zone.to_string());
             }
+            let meter = match command.args.first() {
+                Some(Expr::Identifier(_, name)) => functions::meter(name),
+                _ => None,
+            };
+            let meter = meter.map(|name| call(command.pos, name));
             for (index, argument) in command.args.iter_mut().enumerate() {
                 self.expression(argument)?;
                 let reads_data = matches!(
                     argument,
-                    Expr::Dot(_) | Expr::Field(..) | Expr::Variable(..) | Expr::Chain(..)
+                    Expr::String(..)
+                        | Expr::Dot(_)
+                        | Expr::Field(..)
+                        | Expr::Variable(..)
+                        | Expr::Chain(..)
                 );
                 if index > 0 && reads_data {
                     let mut guarded = pipe_of(argument.clone());
                     guarded.commands.push(call(command.pos, GUARD));
                     *argument = Expr::Pipe(command.pos, guarded);
                 }
+                if let Expr::Pipe(_, inner) = argument {
+                    inner.commands.extend(meter.clone());
+                }
+            }
+            if !pipe.commands.is_empty() {
+                pipe.commands.extend(meter);
             }
             let guard = call(command.pos, GUARD);
             pipe.commands.extend([command, guard]);
         }
+        self.depth -= 1;
         self.variables.extend(pipe.decl.iter().cloned());
         Ok(())
     }
@@ -146,6 +175,15 @@ impl Rewriter {
             _ => return Ok(()),
         };
         Err(TemplateError::Syntax { line, message })
+    }
+}
+
+fn fields(expression: &Expr) -> usize {
+    match expression {
+        Expr::Field(_, names) | Expr::Variable(_, _, names) | Expr::Chain(_, _, names) => {
+            names.len()
+        }
+        _ => 0,
     }
 }
 

@@ -16,6 +16,7 @@ pub(super) struct Run {
     pub(super) now: Timestamp,
     pub(super) zones: Arc<BTreeMap<String, Zone>>,
     work: AtomicUsize,
+    memory: AtomicUsize,
     pub(super) failure: OnceLock<TemplateError>,
 }
 
@@ -27,6 +28,7 @@ impl Run {
             now: Timestamp(0),
             zones: Arc::default(),
             work: AtomicUsize::new(0),
+            memory: AtomicUsize::new(0),
             failure: OnceLock::new(),
         }
     }
@@ -37,13 +39,21 @@ impl Run {
     }
 
     pub(super) fn spend(&self, work: usize) -> Result<(), TemplateError> {
-        let work_max = self.dialect.work_max;
-        let before = self.work.fetch_add(work.min(work_max), Ordering::Relaxed);
-        if before.saturating_add(work) > work_max {
-            return Err(TemplateError::Limit);
-        }
-        Ok(())
+        add(&self.work, work, self.dialect.work_max)
     }
+
+    /// Counts memory for a new value. It is never returned, because a variable may keep the value.
+    pub(super) fn allocate(&self, bytes: usize) -> Result<(), TemplateError> {
+        add(&self.memory, bytes, self.dialect.memory_max)
+    }
+}
+
+fn add(total: &AtomicUsize, amount: usize, max: usize) -> Result<(), TemplateError> {
+    let before = total.fetch_add(amount.min(max), Ordering::Relaxed);
+    if before.saturating_add(amount) > max {
+        return Err(TemplateError::Limit);
+    }
+    Ok(())
 }
 
 /// A kind of template, with its functions and limits.
@@ -59,6 +69,8 @@ pub(super) struct Dialect {
     pub(super) iterations_max: u64,
     /// The work of one expansion, counted in bytes handled.
     pub(super) work_max: usize,
+    /// The size of all values that one expansion makes.
+    pub(super) memory_max: usize,
 }
 
 /// A function, by the arguments that it takes.

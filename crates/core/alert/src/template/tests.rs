@@ -172,3 +172,22 @@ fn deep_nesting_does_not_overflow_the_stack() {
         assert!(run(&text, 0.0).is_err(), "{text}");
     }
 }
+
+#[test]
+fn values_of_a_message_have_limited_size_and_depth() {
+    let templates = super::Templates::new(Default::default());
+    let large = "{{ range 20 }}{{ $s = print $s $s }}{{ end }}";
+    for text in [
+        "{{ range 40 }}{{ $s = print $s $s }}{{ end }}",
+        "{{ range 40 }}{{ $s = stringSlice $s $s }}{{ end }}",
+        "{{ range 150000 }}{{ $s = $s | stringSlice }}{{ end }}",
+        &[large, "{{ range 6 }}{{ $s = stringSlice $s $s }}{{ end }}"].concat(),
+        &[large, "{{ $s = js $s $s }}"].concat(),
+        &[large, &"{{ $t := print $s }}".repeat(10)].concat(),
+        &["{{ $s", &".UTC".repeat(10_000), " }}"].concat(),
+    ] {
+        let text = ["{{ $s := `ab` }}", text].concat();
+        let result = templates.expand(&text, &Default::default(), super::Markup::Text);
+        assert_eq!(result, Err(TemplateError::Limit), "{text:.120}");
+    }
+}
