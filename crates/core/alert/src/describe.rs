@@ -45,6 +45,9 @@ const MESSAGE_BYTES_MAX: usize = 400;
 const ANNOTATION_BYTES_MAX: usize = 2_048;
 /// Leaves room in a message for the node and the labels.
 const CONDITION_BYTES_MAX: usize = 200;
+/// The memory of an alert and its state without texts, and that of each label or annotation.
+const ALERT_BYTES: usize = 2_048;
+const LABEL_BYTES: usize = 160;
 /// The labels that identify an alert. Those of a series get the prefix `exported_`.
 const OWN_LABELS: [&str; 3] = ["alertname", "node", "severity"];
 /// The advice of an alert whose action was not taken.
@@ -136,6 +139,16 @@ pub(crate) fn id(rule: &CompiledRule, labels: &LabelSet) -> String {
     let identity = labels.iter().flat_map(|(name, value)| [name, value]);
     let hash = crate::stable_hash(std::iter::once(rule.name()).chain(identity));
     format!("{hash:016x}")
+}
+
+/// Estimates the memory that tracking the alert of a series takes, in bytes.
+pub(crate) fn memory_bytes(rule: &CompiledRule, series: &LabelSet) -> usize {
+    let rule = rule.rule();
+    let text = series.memory_bytes();
+    let templates = rule.labels.values().chain(rule.annotations.values());
+    let expanded = templates.map(|one| LABEL_BYTES + (one.len() + text).min(ANNOTATION_BYTES_MAX));
+    // The alert, its identity, its subject and its last result each have the labels.
+    ALERT_BYTES + LABEL_BYTES * series.len() + 4 * text + expanded.sum::<usize>()
 }
 
 /// Returns a pending alert, without its start and producer.

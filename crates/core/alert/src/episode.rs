@@ -17,6 +17,9 @@ pub(crate) const EPISODE_BASE_BYTES: usize = 384;
 /// The size of a node's ID or of a number as JSON.
 const NODE_BYTES: usize = 96;
 const NUMBER_BYTES: usize = 20;
+/// The labels and annotations of an alert that count only as text, and what each further one adds.
+const USUAL_LABELS: usize = 16;
+const LABEL_BYTES: usize = 64;
 
 /// Identifies one run of a daemon. It is random, so that no ID is used twice even if a state
 /// directory is lost, cloned or restored from a backup.
@@ -187,7 +190,8 @@ impl Episode {
     }
 }
 
-/// Returns about how many bytes an alert takes as JSON.
+/// Returns about how many bytes an alert takes as JSON. Unusually many labels count more, because
+/// short ones take far more memory than text.
 pub(crate) fn alert_size(alert: &Alert) -> usize {
     let pairs = alert
         .labels
@@ -208,7 +212,12 @@ pub(crate) fn alert_size(alert: &Alert) -> usize {
         .chain(&alert.link)
         .chain(&alert.suppressed);
     let producer = alert.producer.as_ref().map_or(0, crate::encoded_size);
-    ALERT_BASE_BYTES + text_size(texts) + producer + NUMBER_BYTES * alert.evidence.trend.len()
+    let labels = alert.labels.len() + alert.relabelled.len() + alert.annotations.len();
+    ALERT_BASE_BYTES
+        + labels.saturating_sub(USUAL_LABELS) * LABEL_BYTES
+        + text_size(texts)
+        + producer
+        + NUMBER_BYTES * alert.evidence.trend.len()
 }
 
 /// Counts more than the quotes and separators, because short strings take more in memory.

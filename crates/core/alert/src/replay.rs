@@ -1,5 +1,6 @@
 //! Replays a rule over history, with the same code that follows its alerts live.
 
+use crate::describe;
 use crate::members::MemberSeries;
 use crate::moment::Moment;
 use crate::observation::{Element, Observation, Outcome};
@@ -19,6 +20,10 @@ use std::time::Duration;
 
 /// Episodes in one result.
 pub const EPISODES_MAX: usize = 1_000;
+/// The memory of a replay's alerts and episodes.
+pub const BYTES_MAX: usize = 16 << 20;
+/// The work of one evaluation over the members.
+const SAMPLES_MAX: usize = 20_000_000;
 /// Evaluations in the range besides those caused by changes, for conditions that depend on time.
 const TICKS: u32 = 500;
 
@@ -125,7 +130,8 @@ pub fn over_membership(
             host_targets: Default::default(),
             elapsed: Duration::ZERO,
         };
-        if !replay.evaluate(rule, &table, time, &storage, &FixedBudget::default())? {
+        let budget = FixedBudget::new(BYTES_MAX, SAMPLES_MAX);
+        if !replay.evaluate(rule, &table, time, &storage, &budget)? {
             break;
         }
     }
@@ -186,19 +192,34 @@ pub struct Replay {
     episodes: Vec<AlertEpisode>,
     /// The position of each episode that has not ended, by the ID of its alert.
     open: BTreeMap<String, usize>,
+    episodes_bytes: usize,
 }
 
 impl Replay {
     /// Continues over the results of range queries whose steps are `times`. The labels of nodes come
     /// from `table`. Returns whether there is room for more episodes.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Limit`] if the alerts would exceed [`BYTES_MAX`].
     pub fn advance(
         &mut self,
         rule: &CompiledRule,
         table: &Snapshot,
         ranges: &[Ranges; 2],
         times: impl Iterator<Item = Timestamp>,
-    ) -> bool {
-        observations(ranges, times).all(|observation| self.apply(rule, table, &observation))
+    ) -> Result<bool, Error> {
+        for observation in observations(ranges, times) {
+            if !self.apply(rule, table, &observation)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Estimates the memory of the alerts and episodes, in bytes.
+    pub fn memory_bytes(&self, rule: &CompiledRule) -> usize {
+        self.episodes_bytes + self.tracker.memory_bytes(rule)
     }
 
     /// Returns whether an alert is pending or firing. If not, only a result of `when` can change that.
@@ -221,11 +242,28 @@ impl Replay {
         budget: &dyn Budget,
     ) -> Result<bool, Error> {
         let observation = Observation::of(rule, time, [storage; 2], budget, self.is_active())?;
-        Ok(self.apply(rule, table, &observation))
+        self.apply(rule, table, &observation)
     }
 
     /// Returns whether there is room for more episodes.
-    fn apply(&mut self, rule: &CompiledRule, table: &Snapshot, observation: &Observation) -> bool {
+    fn apply(
+        &mut self,
+        rule: &CompiledRule,
+        table: &Snapshot,
+        observation: &Observation,
+    ) -> Result<bool, Error> {
+        let results = observation.when.holds.iter();
+        let bytes: usize = results
+            .map(|one| describe::memory_bytes(rule, &one.labels))
+            .sum();
+        if self.memory_bytes(rule) + bytes > BYTES_MAX {
+            return Err(Error::Limit(format!(
+                "the replay's alerts need more than {} MiB; choose fewer series, shorter labels \
+                 or a shorter period",
+                BYTES_MAX >> 20
+            )));
+        }
+
         let time = observation.time;
         let moment = moment(table, time);
         let members = MemberIndex::default();
@@ -239,7 +277,8 @@ impl Replay {
                 if let Some(position) = self.open.remove(&alert.id) {
                     self.episodes[position].resolved = Some(time);
                 }
-            } else if !self.open.contains_key(&alert.id) {
+            } else if self.episodes.len() <= EPISODES_MAX && !self.open.contains_key(&alert.id) {
+                self.episodes_bytes += describe::memory_bytes(rule, &(&alert.labels).into());
                 self.open.insert(alert.id.clone(), self.episodes.len());
                 self.episodes.push(AlertEpisode {
                     fired: time,
@@ -248,7 +287,7 @@ impl Replay {
                 });
             }
         }
-        self.episodes.len() <= EPISODES_MAX
+        Ok(self.episodes.len() <= EPISODES_MAX)
     }
 }
 

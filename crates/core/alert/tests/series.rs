@@ -948,3 +948,18 @@ fn alert_about_a_polled_member_has_the_zone_of_that_member() {
     node.run(1);
     assert_eq!(node.firing()[0].labels["zone"], "default");
 }
+
+#[test]
+fn alerts_with_many_labels_stop_at_the_memory_limit() {
+    let mut node = Node::with_rules("flood = { when = 'x > 0' }");
+    let rest = Vec::from_iter((0..14).map(|n| format!("l{n}={}", "v".repeat(40)))).join(",");
+    for index in 0..7_000 {
+        node.push(STATSD, &format!("x{{a={index},{rest}}}"), 1.0);
+    }
+    node.push(SOURCE, "x{b=1}", 1.0);
+    node.run(1);
+
+    let firing = node.firing();
+    assert!((1_000..6_500).contains(&firing.len()), "{}", firing.len());
+    assert!(firing.iter().any(|alert| alert.labels.contains_key("b")));
+}

@@ -7,7 +7,7 @@ use peermon_alert::{AlertAction, AlertRule, CompiledRule, Condition, Scope, Step
 use peermon_api::history::StoredEventsQuery;
 use peermon_api::query::{Evaluate, ResultSeries};
 use peermon_api::{Caller, Error};
-use peermon_model::{MemberState, Timestamp, units};
+use peermon_model::{MemberState, Timestamp, labels_bytes, units};
 use peermon_promql::Query;
 use peermon_runtime::{Context, NodeSelector, Reservation, Slot, Slots, blocking, now};
 use std::ops::Range;
@@ -29,8 +29,6 @@ const POINTS_MAX: usize = 2_000_000;
 /// Replays in progress, and those of one caller.
 const REPLAYS_MAX: usize = 3;
 const REPLAYS_PER_CALLER_MAX: usize = 1;
-/// The memory of a replay's alerts.
-const REPLAY_BYTES: usize = 8 << 20;
 
 pub(crate) fn register(cx: &Context) {
     let slots = Slots::new(REPLAYS_MAX, REPLAYS_PER_CALLER_MAX);
@@ -48,14 +46,13 @@ async fn preview(
     let range = from - rule.rule().hold.get()..to;
 
     let slot = slots.acquire(&caller.principal).await;
-    let mut memory = cx.memory.for_request(&caller.principal);
-    memory.grow(REPLAY_BYTES)?;
     let mut reader = Reader {
         cx: &cx,
         caller: &caller,
         nodes: request.nodes,
         slot: Arc::new(slot),
-        memory,
+        memory: cx.memory.for_request(&caller.principal),
+        replay_memory: cx.memory.for_request(&caller.principal),
         has_samples: false,
         warnings: Vec::new(),
     };
@@ -158,7 +155,9 @@ struct Reader<'a> {
     caller: &'a Caller,
     nodes: Option<String>,
     slot: Arc<Slot>,
+    /// The results of one part, and the alerts and episodes.
     memory: Reservation,
+    replay_memory: Reservation,
     /// Whether history may have samples of the rule's metrics.
     has_samples: bool,
     warnings: Vec<String>,
@@ -189,11 +188,14 @@ impl Reader<'_> {
                 let (rule, table) = (Arc::clone(&rule), Arc::clone(&table));
                 let advance = self.run(move || {
                     let has_room = replay.advance(&rule, &table, &ranges, part.times());
-                    (replay, has_room)
+                    has_room.map(|has_room| (replay, has_room))
                 });
-                (replay, has_room) = advance.await?;
+                (replay, has_room) = advance
+                    .await?
+                    .map_err(|error| Error::TooMany(error.to_string()))?;
             }
-            self.memory.resize(REPLAY_BYTES)?;
+            self.replay_memory.set(replay.memory_bytes(&rule));
+            self.memory.set(0);
             schedule.keep_pace(
                 part_started.elapsed(),
                 TIME_MAX.saturating_sub(started.elapsed()),
@@ -293,7 +295,13 @@ impl Reader<'_> {
                 "the replay would take too long; choose fewer nodes or series".into(),
             ));
         }
-        self.memory.grow(points * size_of::<(Timestamp, f64)>())?;
+        let labels: usize = evaluation
+            .series
+            .iter()
+            .map(|s| labels_bytes(&s.labels))
+            .sum();
+        self.memory
+            .grow(labels + points * size_of::<(Timestamp, f64)>())?;
         Ok(evaluation.series)
     }
 
@@ -345,9 +353,10 @@ impl Reader<'_> {
 
     /// Runs `work` on another thread, where it keeps the slot even if the request is cancelled.
     async fn run<T: Send + 'static>(
-        &self,
+        &mut self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
+        self.replay_memory.resize(replay::BYTES_MAX)?;
         let slot = Arc::clone(&self.slot);
         let (result, _) = blocking(move || (work(), slot)).await?;
         Ok(result)

@@ -18,7 +18,7 @@ use crate::template;
 use crate::tracker::Tracker;
 use peermon_api::Alert;
 use peermon_api::query::WindowSeries;
-use peermon_model::memory::Ledger;
+use peermon_model::memory::{Ledger, Pool};
 use peermon_model::names::{IMPORT_SOURCE, JOB, SOURCE_UP};
 use peermon_model::{
     HostTargets, Instant, LabelSet, NodeEntry, Point, Principal, Selector, Series, Timestamp,
@@ -190,10 +190,11 @@ enum Phase {
 impl ActiveRule {
     pub(crate) fn new(rule: CompiledRule, is_table_part: bool, ledger: &Ledger) -> ActiveRule {
         let live = (rule.scope() == Scope::Local).then(|| LiveSeries::new(&rule, ledger));
+        let memory = ledger.reservation(Pool::Alerts, Principal::Daemon);
         let mut active = ActiveRule {
             rule: Arc::new(rule),
             is_table_part,
-            tracker: Tracker::default(),
+            tracker: Tracker::new(memory),
             live,
             targets: Targets::default(),
             duty: Duty::None,

@@ -16,6 +16,7 @@ use crate::state::{Lifecycle, Reading};
 use crate::targets::Coverage;
 use lookup::Lookup;
 use peermon_api::{Alert, AlertState};
+use peermon_model::memory::Reservation;
 use peermon_model::names::{INSTANCE, NO_INSTANCE};
 use peermon_model::{LabelSet, NodeId, Point, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,9 @@ use trends::Trends;
 
 /// The alerts of a rule that are remembered, unless they are all the host's.
 const ALERTS_MAX: usize = 10_240;
+/// The memory of a rule's alerts. The least is enough for a thousand, even if the ledger is full.
+const BYTES_MIN: usize = 3 << 20;
+const BYTES_MAX: usize = 48 << 20;
 /// The least time that a restored alert waits for its data to return.
 const RESTORE_GRACE: Duration = Duration::from_mins(5);
 /// How long it waits after the first poll of its target, besides the rule's window.
@@ -44,8 +48,10 @@ const TYPICAL_ALERT_BYTES: usize = 800;
 pub(crate) struct Tracker {
     alerts: BTreeMap<LabelSet, Tracked>,
     trends: Trends,
-    /// The alerts that were refused or closed because of [`ALERTS_MAX`].
+    /// The alerts that were refused or closed because of a limit.
     dropped: u64,
+    /// The memory of the alerts, unless the tracker only exists during one call.
+    memory: Option<Reservation>,
     /// The alerts that have been removed since the last save.
     removed: Vec<LabelSet>,
 }
@@ -152,6 +158,31 @@ struct Results<'a> {
 }
 
 impl Tracker {
+    /// Creates a tracker whose alerts are charged to `memory`.
+    pub(crate) fn new(memory: Reservation) -> Tracker {
+        Tracker {
+            memory: Some(memory),
+            ..Tracker::default()
+        }
+    }
+
+    /// Estimates the memory of the alerts, in bytes.
+    pub(crate) fn memory_bytes(&self, rule: &CompiledRule) -> usize {
+        self.alerts
+            .keys()
+            .map(|labels| describe::memory_bytes(rule, labels))
+            .sum()
+    }
+
+    /// A rule leaves a quarter of what it could take to others, and keeps what it has.
+    fn bytes_max(&self) -> usize {
+        self.memory.as_ref().map_or(BYTES_MAX, |memory| {
+            (memory.limit() / 4 * 3)
+                .max(memory.bytes())
+                .clamp(BYTES_MIN, BYTES_MAX)
+        })
+    }
+
     /// Returns the pending, firing and flapping alerts.
     pub(crate) fn alerts(&self) -> impl Iterator<Item = &Arc<Alert>> + Clone {
         (self.alerts.values()).filter_map(|tracked| tracked.alert.as_ref())
@@ -251,6 +282,10 @@ impl Tracker {
             }
             Some(verdict)
         });
+        let bytes = self.memory_bytes(setting.rule);
+        if let Some(memory) = &mut self.memory {
+            memory.set(bytes);
+        }
         changes
     }
 
@@ -365,7 +400,12 @@ impl Tracker {
                 .filter(|(labels, _)| !self.alerts.contains_key(labels)),
         );
         let mut refused = BTreeSet::new();
-        if !new.is_empty() && self.alerts.len() + new.len() > ALERTS_MAX {
+        let size = |labels: &LabelSet| describe::memory_bytes(setting.rule, labels);
+        let added: usize = new.iter().map(|(labels, _)| size(labels)).sum();
+        if !new.is_empty()
+            && (self.alerts.len() + new.len() > ALERTS_MAX
+                || self.memory_bytes(setting.rule) + added > self.bytes_max())
+        {
             let old = self.alerts.iter().map(|(labels, tracked)| {
                 let rank = match when.get(labels) {
                     Some(_) => 0,
@@ -379,12 +419,33 @@ impl Tracker {
                 .map(|(labels, e)| (1, *labels, e.producer.as_ref()));
             let mut candidates: Vec<_> = old.chain(added).collect();
             candidates.sort_by_key(|(rank, ..)| *rank);
-            let candidates = interleave(candidates, |(_, _, producer)| Claim {
-                producer: *producer,
-                weight: 1,
+            // The instances of a producer take turns too.
+            let mut used = BTreeMap::<_, usize>::new();
+            candidates.sort_by_cached_key(|&(rank, labels, producer)| {
+                let turn = used.entry((producer, labels.get(INSTANCE))).or_default();
+                *turn += 1;
+                (rank.max(1), *turn)
             });
-            let excess = candidates.into_iter().skip(ALERTS_MAX);
-            refused.extend(excess.filter_map(|(_, labels, p)| p.map(|_| labels.clone())));
+            let candidates = interleave(candidates, |(_, labels, producer)| Claim {
+                producer: *producer,
+                weight: size(labels),
+            });
+
+            let bytes_max = self.bytes_max();
+            let mut bytes = 0;
+            for (index, (_, labels, producer)) in candidates.into_iter().enumerate() {
+                bytes += size(labels);
+                let is_refused = match producer {
+                    Some(_) => index >= ALERTS_MAX || bytes > bytes_max,
+                    // The results of queries have no producer either.
+                    None => {
+                        bytes > bytes_max
+                            && setting.rule.scope() != Scope::Members
+                            && labels.get(INSTANCE) != Some(setting.moment.name)
+                    }
+                };
+                refused.extend(is_refused.then(|| labels.clone()));
+            }
         }
 
         self.dropped += refused.len() as u64;
