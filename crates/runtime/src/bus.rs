@@ -6,12 +6,13 @@ mod quota;
 mod registry;
 
 pub use queue::BatchReceiver;
+pub use quota::Share;
 
 use parking_lot::Mutex;
 use peermon_api::Error;
 use peermon_model::Principal;
 use peermon_model::memory::Ledger;
-use peermon_model::{Kind, Metric, Point, Selector, Series, SeriesId, SeriesKey, Unit};
+use peermon_model::{Kind, LabelSet, Metric, Point, Selector, Series, SeriesId, SeriesKey, Unit};
 use queue::Queue;
 use registry::Registry;
 use std::borrow::Cow;
@@ -188,10 +189,42 @@ impl Bus {
         series_max: usize,
         spec: SeriesSpec,
     ) -> Result<Arc<Series>, Error> {
+        let share = Share {
+            producer: producer.clone(),
+            target: 0,
+        };
+        self.register_in(&share, series_max, spec)
+    }
+
+    /// Like [`Bus::register_within`], for one of several targets, which each have their own limits.
+    ///
+    /// # Errors
+    ///
+    /// See [`Bus::register`].
+    pub fn register_in(
+        &self,
+        share: &Share,
+        series_max: usize,
+        spec: SeriesSpec,
+    ) -> Result<Arc<Series>, Error> {
+        LabelSet::check(&spec.key.labels).map_err(|error| Error::TooMany(error.to_string()))?;
         let registry = &mut *self.registry.lock();
-        let series = registry.register(producer, series_max, spec, self.now())?;
+        let series = registry.register(share, series_max, spec, self.now())?;
         self.announce_ended(registry);
         Ok(series)
+    }
+
+    /// Charges a target for having `count` series, whose keys and help texts take `bytes`, before it
+    /// collects and registers them. That includes those it has, and replaces its previous reservation.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::TooMany`] if the node has no room. A smaller reservation never fails.
+    pub fn reserve(&self, share: &Share, count: usize, bytes: usize) -> Result<(), Error> {
+        self.registry
+            .lock()
+            .quotas
+            .reserve(share, count, bytes, self.now())
     }
 
     /// Keeps series alive for `ttl` without a sample. Returns those that have already ended.

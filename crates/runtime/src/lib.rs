@@ -34,7 +34,7 @@ mod tick;
 mod tolerant;
 
 pub use bus::{
-    Batch, BatchReceiver, Bus, Demand, DemandGuard, FastRound, FastSampling, SeriesSpec,
+    Batch, BatchReceiver, Bus, Demand, DemandGuard, FastRound, FastSampling, SeriesSpec, Share,
 };
 pub use context::{CLOCK_LEAD_MAX, Context, FirstPoll, now, system_time};
 pub use download::{Download, DownloadError};

@@ -160,7 +160,7 @@ async fn only_new_series_count_towards_a_producers_rate() {
 #[test]
 fn users_leave_room_for_each_other_and_for_sources() {
     let bus = Bus::default();
-    let fill = |name| register(&bus, (name, 150_000), 0..1000, 64 << 10);
+    let fill = |name| register(&bus, (name, 150_000), 0..1000, 63 << 10);
     let users = ["a", "b", "c", "d", "e"].map(fill);
     assert!(users.iter().all(|count| *count > 0), "{users:?}");
 
@@ -225,4 +225,18 @@ fn stalled_consumer_loses_large_batches_and_others_do_not() -> Result<(), Error>
     let expected = [Err(TryRecvError::Lagged(1)), Ok(250_000), Ok(250_000)];
     assert_eq!(received, expected);
     Ok(())
+}
+
+#[test]
+fn small_source_has_room_after_other_pools_have_taken_what_a_flood_left() {
+    let bus = Bus::default();
+    let flood = |ids| register(&bus, ("source:flood", 150_000), ids, 63 << 10);
+    flood(0..1000);
+    let mut episodes = bus
+        .memory()
+        .reservation(peermon_model::memory::Pool::Episodes, Principal::Daemon);
+    episodes.set(episodes.limit());
+
+    assert_eq!(flood(1000..1001), 0);
+    assert_eq!(register(&bus, ("source:quiet", 1000), 0..1000, 0), 1000);
 }

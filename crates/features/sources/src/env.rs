@@ -9,6 +9,7 @@ use crate::spec::{Origin, Spec};
 use parking_lot::{Mutex, MutexGuard};
 use peermon_api::JournalEvent;
 use peermon_localfile::Access;
+use peermon_model::memory::{Pool, Reservation};
 use peermon_model::{Instant, Registry, TokenBucket};
 use peermon_outbound::{command, secret};
 use peermon_platform::clock::instant;
@@ -49,8 +50,9 @@ impl Env {
     /// Creates the environment of a source on the node named `node`.
     pub(crate) fn new(spec: Arc<Spec>, node: &str, cx: Option<Context>, jobs: Jobs) -> Env {
         let bucket = |rate, burst| Mutex::new(TokenBucket::new(rate, burst, Instant::ZERO));
+        let bus = cx.as_ref().map(|cx| &cx.bus);
         Env(Arc::new(Inner {
-            buffer: Mutex::new(Buffer::new(Arc::clone(&spec), node, jobs)),
+            buffer: Mutex::new(Buffer::new(Arc::clone(&spec), node, jobs, bus)),
             started: instant(),
             messages: bucket(spec.rate_max, spec.rate_max),
             events: bucket(EVENT_RATE_MAX, EVENT_BURST_MAX),
@@ -68,6 +70,14 @@ impl Env {
     /// Returns the daemon, or `None` in `peermon source test`.
     pub(crate) fn context(&self) -> Option<&Context> {
         self.0.cx.as_ref()
+    }
+
+    /// Returns an empty reservation in the name of the source.
+    pub(crate) fn reservation(&self, pool: Pool) -> Reservation {
+        let ledger = self.context().map(|cx| cx.memory.clone());
+        ledger
+            .unwrap_or_default()
+            .reservation(pool, self.spec().producer())
     }
 
     /// Records a sample. It is published when the poll ends, or within a second for a listener.

@@ -29,6 +29,7 @@ mod option;
 mod permissions;
 mod query;
 mod removed;
+mod response;
 mod runner;
 mod sample;
 mod scheduler;

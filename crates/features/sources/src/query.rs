@@ -8,8 +8,8 @@ use crate::manager::Manager;
 use crate::runner::Runner;
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_model::names::INSTANCE;
-use peermon_model::{NodeEntry, NodeId, SeriesKey};
-use peermon_runtime::{Context, is_live};
+use peermon_model::{NodeEntry, NodeId, SeriesKey, labels_bytes};
+use peermon_runtime::{Context, Reservation, is_live};
 use peermon_targets::{ListTargets, Summary, TargetList, TargetPort, TargetView};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -167,7 +167,7 @@ fn describe_discoveries(manager: &Manager, job: &Job, cluster: &Cluster) -> Vec<
 
 async fn list_targets(
     manager: Arc<Manager>,
-    _: Caller,
+    caller: Caller,
     request: ListTargets,
 ) -> Result<TargetList, Error> {
     let polls = |node: &NodeEntry| match &request.name {
@@ -181,6 +181,7 @@ async fn list_targets(
         ..TargetList::default()
     };
 
+    let mut memory = manager.cx.memory.for_request(&caller.principal);
     let jobs = Vec::from_iter(manager.resolved.lock().values().cloned());
     let cluster = Cluster::new(&manager.cx.host.table(), jobs.iter().map(|(job, _)| &**job));
     for (job, resolved) in jobs
@@ -193,7 +194,12 @@ async fn list_targets(
             resolved,
             without_poller(job, &cluster).as_deref(),
             &request,
-        );
+            &mut memory,
+        )
+        .unwrap_or_else(|error| {
+            let error = format!("some targets that are not polled are not listed: {error}");
+            list.unanswered.insert(manager.cx.host.name(), error);
+        });
     }
     let is_empty = list.targets.is_empty() && list.pending.is_empty() && list.dropped.is_empty();
     if let Some(name) = request
@@ -218,16 +224,26 @@ fn add_unpolled(
     resolved: &Resolved,
     problem: Option<&str>,
     request: &ListTargets,
-) {
+    memory: &mut Reservation,
+) -> Result<(), Error> {
+    let mut add = |views: &mut Vec<TargetView>, view: TargetView| {
+        let labels = labels_bytes(&view.labels) + labels_bytes(&view.discovered_labels);
+        memory
+            .grow(size_of::<TargetView>() + view.address.len() + labels)
+            .map(|()| views.push(view))
+    };
     let is_wanted = |name: &str| request.name.as_ref().is_none_or(|wanted| wanted == name);
     let reported = list.targets.iter().filter(|view| view.source == job.name());
     let reported = BTreeSet::from_iter(reported.map(|view| &view.labels));
     for target in &resolved.targets {
         if target.instance().is_some_and(is_wanted) && !reported.contains(&target.labels.to_map()) {
-            list.pending.push(TargetView {
-                error: problem.map(String::from),
-                ..describe(job.name(), job.spec.kind(), target, request)
-            });
+            add(
+                &mut list.pending,
+                TargetView {
+                    error: problem.map(String::from),
+                    ..describe(job.name(), job.spec.kind(), target, request)
+                },
+            )?;
         }
     }
 
@@ -238,16 +254,20 @@ fn add_unpolled(
     {
         list.dropped_total += 1;
         if request.has_details() && list.dropped.len() < DROPPED_MAX {
-            list.dropped.push(TargetView {
-                name: dropped.address().into(),
-                error: Some(dropped.reason.to_string()),
-                source: job.name().into(),
-                kind: job.spec.kind().into(),
-                discovered_labels: dropped.discovered.to_map(),
-                ..TargetView::default()
-            });
+            add(
+                &mut list.dropped,
+                TargetView {
+                    name: dropped.address().into(),
+                    error: Some(dropped.reason.to_string()),
+                    source: job.name().into(),
+                    kind: job.spec.kind().into(),
+                    discovered_labels: dropped.discovered.to_map(),
+                    ..TargetView::default()
+                },
+            )?;
         }
     }
+    Ok(())
 }
 
 /// Describes a target before its first poll.

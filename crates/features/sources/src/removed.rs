@@ -3,6 +3,7 @@
 //! Its poller may be dead, or may have handed it to a node that never polled it. The node that would
 //! have taken it over records the end, and so does each one that has handed it over lately.
 
+use crate::discovery::EXPANDED_BYTES_MAX;
 use crate::endings::{Endings, RETENTION};
 use crate::job::placement::{Hosts, Placement};
 use crate::job::{Job, Resolved, Target};
@@ -41,6 +42,19 @@ impl Removed {
                 targets: old.targets.iter().filter(is_lost).cloned().collect(),
                 time: Instant::now(),
             });
+        }
+
+        // A discovery can replace all its targets every second. The oldest then end with the lookback.
+        let targets = self.batches.iter().flat_map(|batch| &batch.targets);
+        let mut bytes: usize = targets.map(Target::memory_bytes).sum();
+        while bytes > EXPANDED_BYTES_MAX {
+            bytes -= self
+                .batches
+                .remove(0)
+                .targets
+                .iter()
+                .map(Target::memory_bytes)
+                .sum::<usize>();
         }
     }
 

@@ -10,7 +10,7 @@ use crate::source::{self, Source};
 use crate::spec::Spec;
 use parking_lot::Mutex;
 use peermon_model::{Timestamp, rendezvous};
-use peermon_runtime::{Context, panic};
+use peermon_runtime::{Context, Reservation, panic};
 use peermon_targets::Summary;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +45,9 @@ const WARNING_RETENTION: Duration = Duration::from_mins(1);
 const USUAL_INTERVAL: Duration = Duration::from_secs(15);
 /// The load of a poll itself, in series.
 const POLL_LOAD: usize = 50;
+/// The memory of a runner and its task, and what each label of its target adds besides its text.
+const RUNNER_BYTES: usize = 8 << 10;
+const LABEL_BYTES: usize = 160;
 
 /// The state that the sources of one node share.
 pub(crate) struct Pool {
@@ -92,9 +95,18 @@ pub(crate) struct Runner {
     pub(crate) target: Target,
     /// Whether it continues the scrapes of another node, or of an earlier run of this one.
     pub(crate) is_taken_over: bool,
+    pub(crate) memory: Arc<Reservation>,
     cx: Context,
     pool: Arc<Pool>,
     status: Mutex<Status>,
+}
+
+/// What a runner is made from.
+pub(crate) struct Assignment {
+    pub(crate) target: Target,
+    pub(crate) spec: Spec,
+    /// See [`Runner::memory_bytes`].
+    pub(crate) memory: Arc<Reservation>,
 }
 
 struct Status {
@@ -121,8 +133,11 @@ impl Runner {
     /// that the target has just been added to its job.
     pub(crate) fn new(
         cx: &Context,
-        target: Target,
-        spec: Spec,
+        Assignment {
+            target,
+            spec,
+            memory,
+        }: Assignment,
         pool: &Arc<Pool>,
         previous: Option<Arc<Runner>>,
         is_new: bool,
@@ -155,10 +170,16 @@ impl Runner {
             env,
             target,
             is_taken_over,
+            memory,
             cx: cx.clone(),
             pool: Arc::clone(pool),
             status: Mutex::new(status),
         })
+    }
+
+    /// Estimates the memory of polling a target, without its series.
+    pub(crate) fn memory_bytes(target: &Target) -> usize {
+        RUNNER_BYTES + LABEL_BYTES * target.labels.len() + target.memory_bytes()
     }
 
     /// Returns the outcome of the last run, without the fields that come from the job.

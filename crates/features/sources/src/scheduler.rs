@@ -8,12 +8,13 @@ use crate::job::placement::{Access, Cluster, Hosts, Placement};
 use crate::job::{Job, Resolved, Target};
 use crate::manager::{Manager, TargetId};
 use crate::removed::Removed;
-use crate::runner::{Pool, Runner};
+use crate::runner::{Assignment, Pool, Runner};
 use crate::spec::Spec;
+use peermon_model::memory;
 use peermon_model::names::{INSTANCE, JOB};
 use peermon_model::{Extension, HostTargets, PolledTargets};
 use peermon_platform::Executor;
-use peermon_runtime::NodeSelector;
+use peermon_runtime::{NodeSelector, Reservation};
 use peermon_targets::Summary;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -25,6 +26,8 @@ use tracing::Instrument;
 
 /// Each listener has a thread.
 const LISTENERS_MAX: usize = 32;
+/// The memory for polling the targets of a job, about fifty, that it gets even if the pool is full.
+const GUARANTEED_BYTES: usize = 512 << 10;
 /// The time between the first polls of targets that start together.
 const STAGGER: Duration = Duration::from_millis(20);
 /// A starting node seems to be alone, and so to own all targets, until its first round of gossip.
@@ -60,6 +63,8 @@ struct Scheduler {
     added: Option<BTreeSet<TargetId>>,
     /// What the tasks were chosen from, or `None` after a change of `jobs`.
     cluster: Option<Cluster>,
+    /// When to try again to start the targets for which there was no memory.
+    retry: Option<Instant>,
     polls: BTreeMap<TargetId, Task<Arc<Runner>>>,
     /// The scrape targets that have been removed, and until when rules and queries still see their last samples.
     leaving: Vec<(Instant, Arc<Runner>)>,
@@ -90,7 +95,9 @@ struct Task<T> {
 /// What this node is to do.
 #[derive(Default)]
 struct Plan {
-    polls: BTreeMap<TargetId, (Target, Spec)>,
+    polls: BTreeMap<TargetId, Assignment>,
+    /// The jobs with targets for which this node has no memory.
+    refused: BTreeSet<String>,
     /// The targets of other nodes, whose series continue there once those are running.
     elsewhere: BTreeSet<TargetId>,
     /// The instance and job of each target that no running node may poll.
@@ -111,6 +118,7 @@ impl Scheduler {
             removed: Removed::default(),
             added: None,
             cluster: None,
+            retry: None,
             polls: BTreeMap::new(),
             leaving: Vec::new(),
             discoveries: BTreeMap::new(),
@@ -152,7 +160,7 @@ impl Scheduler {
                 Ok(()) = config.changed() => true,
                 Ok(()) = lists.changed() => true,
                 Ok(()) = table.changed(), if !self.jobs.is_empty() || self.advertised.is_some() => false,
-                () = sleep(SELECTION_INTERVAL), if reads_table => false,
+                () = sleep(SELECTION_INTERVAL), if reads_table || self.retry.is_some() => false,
                 () = pool.changed.notified() => false,
                 () = stopped.cancelled() => break,
             };
@@ -244,15 +252,20 @@ impl Scheduler {
         let jobs = self.jobs.values().map(|known| &*known.job);
         let cluster = Cluster::new(&cx.host.table(), jobs.chain(self.removed.jobs()));
         let cluster = cluster.with_pins(self.manager.discovery.pins());
-        if self.cluster.as_ref() == Some(&cluster) {
+        if self.cluster.as_ref() == Some(&cluster)
+            && self.retry.is_none_or(|time| Instant::now() < time)
+        {
             return;
         }
         let mut problem = self.assign_discoveries(&cluster).err();
         let mut plan = self.plan(cluster.clone()).await;
         if cx.is_in_safe_mode {
             let polls = std::mem::take(&mut plan.polls);
-            plan.unpolled
-                .extend(polls.values().map(|(target, _)| instance_and_job(target)));
+            plan.unpolled.extend(
+                polls
+                    .values()
+                    .map(|Assignment { target, .. }| instance_and_job(target)),
+            );
         }
         self.cluster = Some(cluster);
         cx.polled_targets.send_replace(Arc::clone(&plan.polled));
@@ -261,8 +274,20 @@ impl Scheduler {
         cx.host_targets
             .send_if_modified(|old| std::mem::replace(old, plan.host_targets.clone()) != *old);
 
+        self.retry = (!plan.refused.is_empty()).then(|| Instant::now() + SELECTION_INTERVAL);
+        let cut = self
+            .jobs
+            .iter()
+            .filter(|(_, known)| known.resolved.is_cut_short());
+        let refused = plan.refused.iter().chain(cut.map(|(name, _)| name));
+        let refused = refused.map(String::as_str).collect();
+        cx.set_problem(
+            "sources.memory",
+            describe_failures("too many targets to poll all of", &refused),
+        );
+
         let is_unwanted = |id: &TargetId, old: &Runner| {
-            (plan.polls.get(id)).is_none_or(|(_, new)| !new.is_same(old.env.spec()))
+            (plan.polls.get(id)).is_none_or(|new| !new.spec.is_same(old.env.spec()))
         };
         let mut stopped = self.stop(is_unwanted).await;
         plan.polls.retain(|id, _| !self.polls.contains_key(id));
@@ -280,11 +305,10 @@ impl Scheduler {
 
         let is_joining = cx.host.table().nodes.iter().any(|node| node.awaited);
         let added = self.added.replace(BTreeSet::new()).unwrap_or_default();
-        for ((id, (target, spec)), index) in plan.polls.into_iter().zip(0..) {
+        for ((id, assignment), index) in plan.polls.into_iter().zip(0..) {
             let runner = Runner::new(
                 &cx,
-                target,
-                spec,
+                assignment,
                 &self.pool,
                 stopped.remove(&id),
                 added.contains(&id),
@@ -317,8 +341,8 @@ impl Scheduler {
     /// Ends the series of removed targets now, if one that is about to start can have the same ones.
     fn make_room(&mut self, plan: &Plan) {
         let starting = plan.polls.values();
-        let instances = BTreeSet::from_iter(starting.clone().map(|(target, _)| target.instance()));
-        let may_have_any = starting.clone().any(|(_, spec)| spec.may_scrape_others());
+        let instances = BTreeSet::from_iter(starting.clone().map(|one| one.target.instance()));
+        let may_have_any = starting.clone().any(|one| one.spec.may_scrape_others());
         self.leaving.retain(|(_, old)| {
             instances.is_empty()
                 || !(may_have_any
@@ -338,6 +362,10 @@ impl Scheduler {
                 .map(|(id, _)| id.clone()),
         );
         let (cx, jobs) = (self.manager.cx.clone(), self.jobs.clone());
+        let polls = self.polls.iter();
+        let held = BTreeMap::from_iter(
+            polls.map(|(id, task)| (id.clone(), Arc::clone(&task.subject.memory))),
+        );
         let mut removed = std::mem::take(&mut self.removed);
         let pool = Arc::clone(&self.pool);
         let work = peermon_runtime::blocking(move || {
@@ -350,7 +378,22 @@ impl Scheduler {
                 &polled,
                 current.map(|target| &target.labels),
             );
-            (Plan::new(&jobs, &hosts, me, &polled), removed)
+            let mut by_job = BTreeMap::<_, usize>::new();
+            let reserve = |id: &TargetId, target: &Target| {
+                let bytes = Runner::memory_bytes(target);
+                let total = by_job.entry(id.0.clone()).or_default();
+                *total += bytes;
+                held.get(id).cloned().or_else(|| {
+                    let principal = peermon_model::Principal::Source(id.0.as_str().into());
+                    let mut memory = cx.memory.reservation(memory::Pool::Series, principal);
+                    match *total <= GUARANTEED_BYTES {
+                        true => memory.set(bytes),
+                        false => memory.grow(bytes).ok()?,
+                    }
+                    Some(Arc::new(memory))
+                })
+            };
+            (Plan::new(&jobs, &hosts, me, &polled, reserve), removed)
         });
         let plan;
         (plan, self.removed) = work.await.expect("placement does not fail");
@@ -522,6 +565,7 @@ impl Plan {
         hosts: &Hosts<'_>,
         me: peermon_model::NodeId,
         running: &BTreeSet<TargetId>,
+        mut reserve: impl FnMut(&TargetId, &Target) -> Option<Arc<Reservation>>,
     ) -> Plan {
         let mut plan = Plan::default();
         let mut host_targets = Vec::new();
@@ -534,8 +578,16 @@ impl Plan {
                 host_targets.extend(member.map(|member| (member.into(), target.labels.clone())));
                 let id = (name.clone(), target.labels.clone());
                 if let Some(access) = placement.access(target, me) {
-                    plan.polls
-                        .insert(id, (target.clone(), spec_for(job, target, access)));
+                    let Some(memory) = reserve(&id, target) else {
+                        plan.refused.insert(name.clone());
+                        continue;
+                    };
+                    let assignment = Assignment {
+                        target: target.clone(),
+                        spec: spec_for(job, target, access),
+                        memory,
+                    };
+                    plan.polls.insert(id, assignment);
                     continue;
                 }
                 if running.contains(&id) && job.spec.has_one_owner() {

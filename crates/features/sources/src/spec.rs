@@ -10,7 +10,7 @@ use peermon_model::input::{InputError, LabelNames};
 use peermon_model::limits::NAME_BYTES_MAX;
 use peermon_model::names::{INSTANCE, JOB};
 use peermon_model::names::{NODE_JOB, RESERVED_LABELS};
-use peermon_model::{AllowList, Labels, rendezvous};
+use peermon_model::{AllowList, Labels, Principal, rendezvous};
 use peermon_relabel::Rule;
 use peermon_runtime::NodeSelector;
 use serde::de::DeserializeOwned;
@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 
 /// Starts the key of each source in the cluster settings.
 pub(crate) const SETTINGS_PREFIX: SettingKey<SourceDefinition> = SettingKey::new(SOURCE_PREFIX);
@@ -40,8 +41,8 @@ const LABEL_NAMES: LabelNames = LabelNames {
 };
 /// The length of a DNS name.
 const INSTANCE_BYTES_MAX: usize = 253;
-/// How many times its `series_max` the targets of a job may have on one node together.
-const FULL_TARGETS_MAX: usize = 16;
+/// The memory of the responses that the targets of one source are sending to a node.
+pub(crate) const RESPONSES_BYTES_MAX: usize = 48 << 20;
 const PRIVILEGED_PORTS: std::ops::Range<u16> = 1..1024;
 
 /// Where a source is defined.
@@ -120,6 +121,8 @@ pub(crate) struct Spec {
     pub(crate) refusal: Option<String>,
     /// If `None`, unknown options are errors.
     pub(crate) ignored: Option<Ignored>,
+    /// What all targets have left of [`RESPONSES_BYTES_MAX`].
+    pub(crate) responses: Arc<Semaphore>,
 }
 
 /// How the samples of a scrape are taken. A limit of 0 is none.
@@ -198,6 +201,7 @@ impl Spec {
             is_single: true,
             scrape: None,
             refusal: None,
+            responses: Arc::new(Semaphore::new(RESPONSES_BYTES_MAX)),
             ignored,
             definition,
         };
@@ -242,11 +246,6 @@ impl Spec {
         host_and_port(self.target(), default)
     }
 
-    /// Returns the limit on the series of all targets of the source on one node.
-    pub(crate) fn node_series_max(&self) -> usize {
-        self.series_max * if self.is_single { 1 } else { FULL_TARGETS_MAX }
-    }
-
     /// Returns whether a runner with the `other` settings would do the same.
     pub(crate) fn is_same(&self, other: &Spec) -> bool {
         (&self.definition, self.origin, self.is_single)
@@ -270,6 +269,14 @@ impl Spec {
             .or_else(|| text.trim_start_matches(':').parse().ok().map(loopback))
             .or_else(|| Some(SocketAddr::new(text.parse().ok()?, port)))
             .ok_or_else(|| format!("invalid address {text:?}; write it like 127.0.0.1:{port}"))
+    }
+
+    /// Returns the owner of its samples.
+    pub(crate) fn producer(&self) -> Principal {
+        match self.is_listener() {
+            true => Principal::Listener(self.name.as_str().into()),
+            false => Principal::Source(self.name.as_str().into()),
+        }
     }
 
     pub(crate) fn is_listener(&self) -> bool {

@@ -17,7 +17,8 @@ const BYTES_PER_WEIGHT: usize = 4;
 const USERS_DIVISOR: usize = 4;
 /// The most weight that all users together may have, however large the pool is.
 const USERS_WEIGHT_MAX: usize = 16 << 20;
-/// The last fraction of the pool, of which a producer may hold only as much as it leaves free.
+/// The last fraction of the pool, of which a target may hold only as much as it leaves free. Of the
+/// last half of that, the same applies to a producer with all its targets.
 const RESERVED_DIVISOR: usize = 8;
 /// The ended series that one generation of [`Ended`] remembers.
 const ENDED_MAX: usize = 200_000;
@@ -45,13 +46,20 @@ pub(super) fn series_max(producer: &Principal) -> usize {
     }
 }
 
+/// A producer, or one of its targets, with its own limits.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Share {
+    /// The owner of the series.
+    pub producer: Principal,
+    /// Any number that tells the target from the producer's others.
+    pub target: u64,
+}
+
 /// What the producers of one node use.
 #[derive(Debug)]
 pub(super) struct Quotas {
-    accounts: HashMap<Principal, Account>,
-    built_in: Reservation,
-    others: Reservation,
-    users_weight: usize,
+    accounts: HashMap<Share, Account>,
+    memory: Memory,
     ended: Ended,
     /// Series that were refused because of the rate of their producer.
     pub(super) refused_rate: u64,
@@ -59,11 +67,24 @@ pub(super) struct Quotas {
     pub(super) refused_full: u64,
 }
 
+/// The weight of all accounts.
+#[derive(Debug)]
+struct Memory {
+    built_in: Reservation,
+    others: Reservation,
+    /// The limit of `others` while the other pools are empty.
+    ceiling: usize,
+    users_weight: usize,
+    producers: HashMap<Principal, usize>,
+}
+
 #[derive(Debug, Default)]
 struct Account {
     /// Those that count towards its limit.
     series: usize,
     weight: usize,
+    /// The weight that it is about to have.
+    reserved: usize,
     new_series: Option<TokenBucket>,
     /// The latest refusal that the rate or the node's limit caused.
     refusal: Option<(Instant, String)>,
@@ -73,16 +94,25 @@ struct Account {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Charge {
     weight: u32,
+    target: u64,
     /// Whether it counts towards its producer's number and rate of series.
     is_limited: bool,
 }
 
 impl Charge {
-    /// `help_bytes` is the text that the series does not share with others.
-    pub(super) fn new(series: &Series, help_bytes: usize, series_max: usize) -> Charge {
+    /// `own_bytes` is the metadata that the series does not share with others.
+    pub(super) fn new(series: &Series, own_bytes: usize, target: u64, series_max: usize) -> Charge {
         Charge {
-            weight: (series.memory_bytes() + help_bytes).max(WEIGHT_MIN) as u32,
+            weight: (series.memory_bytes() + own_bytes).max(WEIGHT_MIN) as u32,
+            target,
             is_limited: series_max != usize::MAX,
+        }
+    }
+
+    fn share(self, series: &Series) -> Share {
+        Share {
+            producer: series.producer.clone().expect("a registered series"),
+            target: self.target,
         }
     }
 }
@@ -100,9 +130,13 @@ impl Quotas {
     pub(super) fn new(ledger: &Ledger) -> Quotas {
         Quotas {
             accounts: HashMap::new(),
-            built_in: ledger.reservation(Pool::HostSeries, Principal::Host),
-            others: ledger.reservation(Pool::Series, Principal::Daemon),
-            users_weight: 0,
+            memory: Memory {
+                built_in: ledger.reservation(Pool::HostSeries, Principal::Host),
+                others: ledger.reservation(Pool::Series, Principal::Daemon),
+                ceiling: ledger.usage(Pool::Series).limit,
+                users_weight: 0,
+                producers: HashMap::new(),
+            },
             ended: Ended::default(),
             refused_rate: 0,
             refused_full: 0,
@@ -119,7 +153,7 @@ impl Quotas {
     ) -> Result<(), Error> {
         let producer = series.producer.as_ref().expect("a registered series");
         let weight = charge.weight as usize;
-        let account = self.accounts.entry(producer.clone()).or_default();
+        let account = self.accounts.entry(charge.share(series)).or_default();
         if charge.is_limited && account.series >= series_max {
             return Err(Error::TooMany(format!(
                 "{} has reached the limit of {series_max} series; use fewer label values",
@@ -128,12 +162,12 @@ impl Quotas {
         }
 
         if !producer.is_built_in() {
-            let held = account.weight + weight;
-            if let Some(problem) = shortage(&self.others, self.users_weight, producer, held, weight)
+            if let Some(problem) =
+                self.memory
+                    .shortage(producer, account.held(), account.weight + weight)
             {
                 self.refused_full += 1;
-                self.others.note_refusal(producer);
-                return Err(account.refuse(producer, &problem, now));
+                return Err(account.refuse(producer, problem, now));
             }
             let turnover = series_max.max(TURNOVER_SERIES_MIN);
             let is_new = charge.is_limited && !self.ended.contains(&series.key);
@@ -149,12 +183,29 @@ impl Quotas {
         }
 
         account.series += usize::from(charge.is_limited);
+        let before = account.held();
         account.weight += weight;
-        if producer.is_client() {
-            self.users_weight += weight;
+        self.memory.change(producer, before, account.held());
+        Ok(())
+    }
+
+    /// Implements [`Bus::reserve`](super::Bus::reserve).
+    pub(super) fn reserve(
+        &mut self,
+        share: &Share,
+        count: usize,
+        bytes: usize,
+        now: Instant,
+    ) -> Result<(), Error> {
+        let weight = (count * size_of::<Series>() + bytes).max(count * WEIGHT_MIN);
+        let account = self.accounts.entry(share.clone()).or_default();
+        let before = account.held();
+        if let Some(problem) = self.memory.shortage(&share.producer, before, weight) {
+            self.refused_full += 1;
+            return Err(account.refuse(&share.producer, problem, now));
         }
-        let memory = self.memory_of(producer);
-        memory.set(memory.bytes() + weight * BYTES_PER_WEIGHT);
+        account.reserved = weight;
+        self.memory.change(&share.producer, before, account.held());
         Ok(())
     }
 
@@ -162,23 +213,16 @@ impl Quotas {
     pub(super) fn remove(&mut self, series: &Series, charge: Charge, now: Instant) {
         let producer = series.producer.as_ref().expect("a registered series");
         let weight = charge.weight as usize;
-        let account = self.accounts.get_mut(producer).expect("a counted series");
+        let account = self
+            .accounts
+            .get_mut(&charge.share(series))
+            .expect("a counted series");
         account.series -= usize::from(charge.is_limited);
+        let before = account.held();
         account.weight -= weight;
-        if producer.is_client() {
-            self.users_weight -= weight;
-        }
-        self.memory_of(producer).shrink(weight * BYTES_PER_WEIGHT);
+        self.memory.change(producer, before, account.held());
         if !producer.is_built_in() {
             self.ended.insert(&series.key, now);
-        }
-    }
-
-    fn memory_of(&mut self, producer: &Principal) -> &mut Reservation {
-        if producer.is_built_in() {
-            &mut self.built_in
-        } else {
-            &mut self.others
         }
     }
 
@@ -189,7 +233,9 @@ impl Quotas {
         let (_, latest) = refusals.iter().max()?;
         Some(match refusals.len() - 1 {
             0 => latest.clone(),
-            others => format!("{latest} (series of {others} other producers were also refused)"),
+            others => format!(
+                "{latest} (series of {others} other producers or targets were also refused)"
+            ),
         })
     }
 
@@ -200,11 +246,12 @@ impl Quotas {
                 bucket.refill(now);
                 bucket.tokens() >= bucket.capacity()
             });
-            account.weight > 0
+            account.held() > 0
                 || account.new_series.is_some()
                 || account.recent_refusal(now).is_some()
         });
         self.accounts.shrink_to_fit();
+        self.memory.producers.retain(|_, weight| *weight > 0);
         if now.since(self.ended.rotated) >= RETURN_TIME {
             self.ended.rotate(now);
         }
@@ -217,34 +264,57 @@ fn rate_cost(weight: usize) -> f64 {
     1.0 + weight.saturating_sub(ORDINARY_WEIGHT_MAX) as f64 / WEIGHT_MIN as f64
 }
 
-/// Explains why `producer` cannot add a series of `weight`, with which it would hold `held`.
-fn shortage(
-    pool: &Reservation,
-    users_weight: usize,
-    producer: &Principal,
-    held: usize,
-    weight: usize,
-) -> Option<String> {
-    let limit = pool.limit();
-    let weight_max = limit / BYTES_PER_WEIGHT;
-
-    // A user may hold as much as it leaves free, so that there is room for the next one.
-    let users_max = (weight_max / USERS_DIVISOR).min(USERS_WEIGHT_MAX);
-    if producer.is_client() && held > users_max.saturating_sub(users_weight + weight) {
-        return Some("has reached its share of this node's pushed series".into());
+impl Memory {
+    /// Records that the weight of one of a producer's accounts has changed.
+    fn change(&mut self, producer: &Principal, before: usize, after: usize) {
+        let weight = self.producers.entry(producer.clone()).or_default();
+        *weight = *weight + after - before;
+        if producer.is_client() {
+            self.users_weight = self.users_weight + after - before;
+        }
+        let pool = match producer.is_built_in() {
+            true => &mut self.built_in,
+            false => &mut self.others,
+        };
+        pool.set(pool.bytes() + after * BYTES_PER_WEIGHT - before * BYTES_PER_WEIGHT);
     }
 
-    let free = weight_max.saturating_sub(pool.bytes() / BYTES_PER_WEIGHT + weight);
-    (free < weight_max / RESERVED_DIVISOR && held > free).then(|| {
-        format!(
-            "has reached its share of this node's {} MiB for series, which follow from the \
-             daemon's memory limit",
-            limit >> 20
-        )
-    })
+    /// Explains why such a change is refused, if it is, and tells the ledger.
+    fn shortage(&self, producer: &Principal, before: usize, after: usize) -> Option<&'static str> {
+        let added = after.checked_sub(before).filter(|added| *added > 0)?;
+        let weight_max = self.others.limit() / BYTES_PER_WEIGHT;
+        let used = self.others.bytes() / BYTES_PER_WEIGHT + added;
+        let free = weight_max.saturating_sub(used);
+        let reserved = weight_max / RESERVED_DIVISOR;
+        // The alerts about a flood take what it leaves free, which must not lock out small targets.
+        let spare = (weight_max + reserved / 2)
+            .min(self.ceiling / BYTES_PER_WEIGHT)
+            .saturating_sub(used);
+        let of_producer = self.producers.get(producer).unwrap_or(&0) + added;
+
+        // A user may hold as much as it leaves free, so that there is room for the next one.
+        let users_max = (weight_max / USERS_DIVISOR).min(USERS_WEIGHT_MAX);
+        let users_free = users_max.saturating_sub(self.users_weight + added);
+        let problem = if producer.is_client() && after > users_free {
+            "has reached its share of this node's pushed series"
+        } else if (free <= reserved && after > spare)
+            || (free <= reserved / 2 && of_producer > spare)
+        {
+            "has reached its share of this node's memory for series, which follows from the \
+             daemon's memory limit"
+        } else {
+            return None;
+        };
+        self.others.note_refusal(producer);
+        Some(problem)
+    }
 }
 
 impl Account {
+    fn held(&self) -> usize {
+        self.weight.max(self.reserved)
+    }
+
     /// Counts new series towards a rate of `turnover` in [`TURNOVER_TIME`].
     fn try_create(&mut self, count: f64, turnover: usize, now: Instant) -> bool {
         let burst = turnover as f64 * TURNOVERS_BURST;

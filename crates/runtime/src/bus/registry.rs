@@ -2,7 +2,7 @@
 
 use super::SeriesSpec;
 use super::id_map::IdMap;
-use super::quota::{Charge, Quotas};
+use super::quota::{Charge, Quotas, Share};
 use peermon_api::Error;
 use peermon_model::Principal;
 use peermon_model::memory::Ledger;
@@ -20,6 +20,8 @@ use std::time::Duration;
 const CLAIM_RETENTION: Duration = Duration::from_hours(24);
 /// Names that are remembered in that way.
 const ENDED_CLAIMS_MAX: usize = 10_000;
+/// What the first series of a metric counts for its [`Family`] and [`Claim`].
+const FAMILY_BYTES: usize = 200;
 /// The time between passes over all names and producers, which free unused memory.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(20);
 
@@ -96,11 +98,12 @@ impl Registry {
     /// Implements [`Bus::register`](super::Bus::register).
     pub(super) fn register(
         &mut self,
-        producer: &Principal,
+        share: &Share,
         series_max: usize,
         spec: SeriesSpec,
         now: Instant,
     ) -> Result<Arc<Series>, Error> {
+        let producer = &share.producer;
         let standing = Standing::of(&spec.key, Some(producer));
         let existing = self.find(&spec.key).cloned();
         if let Some(existing) = &existing {
@@ -135,6 +138,7 @@ impl Registry {
             Some(family) => (Arc::clone(&family.help), 0),
             None => (Arc::new(spec.help.clone()), spec.help.len()),
         };
+        let name_bytes = family.map_or(FAMILY_BYTES + spec.key.metric.len(), |_| 0);
         self.next_id += 1;
         let series = Arc::new(Series {
             id: SeriesId(self.next_id),
@@ -144,7 +148,7 @@ impl Registry {
             has_own_time: spec.has_own_time,
             producer: Some(producer.clone()),
         });
-        let charge = Charge::new(&series, help_bytes, series_max);
+        let charge = Charge::new(&series, help_bytes + name_bytes, share.target, series_max);
         self.quotas.add(&series, charge, series_max, now)?;
 
         if let Some(displaced) = existing {

@@ -4,19 +4,10 @@ use super::{REPORTS, SOURCE_UP, Warnings};
 use crate::sample::Sample;
 use crate::spec::Spec;
 use parking_lot::RwLock;
-use peermon_model::names::{
-    self, INSTANCE, JOB, NAME_BYTES_MAX, NAME_LABEL, NO_JOB, NODE_JOB, VIA_LABEL,
-};
+use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NO_JOB, NODE_JOB, VIA_LABEL};
 use peermon_model::{Escaping, Labels, Metric, Registry, SeriesKey, glob};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-/// Exporters that copy the labels of a container or cloud resource reach several dozen.
-const LABELS_MAX: usize = 128;
-/// The names and values of one series' labels. A value can be an SQL statement or a command line.
-const LABEL_BYTES_MAX: usize = 16 << 10;
-/// The length of a target's name, which can be a URL.
-const TARGET_BYTES_MAX: usize = 1024;
 
 /// The names of all sources that this node knows, which senders may not use as their `job`.
 pub(crate) type Jobs = Arc<RwLock<BTreeSet<String>>>;
@@ -58,7 +49,12 @@ impl Keys {
             return spec.filter.accepts(&key).then_some(key);
         }
         let mut labels = key.all_labels();
-        peermon_relabel::apply(&spec.metric_rules, &mut labels).ok()?;
+        if let Err(dropped) = peermon_relabel::apply(&spec.metric_rules, &mut labels) {
+            if dropped.is_too_large() {
+                warnings.add(&format!("skipped \"{:.60}\": {dropped}", key.metric));
+            }
+            return None;
+        }
         let key = (!labels.is_empty()).then(|| SeriesKey::from_labels(labels));
         key.filter(|key| spec.filter.accepts(key))
     }
@@ -160,19 +156,7 @@ impl Keys {
 
     /// Returns why the source may not have a series, if that is so.
     pub(super) fn check(&self, key: &SeriesKey, builtin: &Registry) -> Result<(), String> {
-        if !names::is_valid(&key.metric) || !key.labels.keys().all(names::is_valid) {
-            return Err(format!(
-                "the name of a metric or label must have 1 to {NAME_BYTES_MAX} bytes"
-            ));
-        }
-        let bytes: usize = key.labels.iter().map(|(k, v)| k.len() + v.len()).sum();
-        if key.labels.len() > LABELS_MAX || bytes > LABEL_BYTES_MAX {
-            return Err(format!(
-                "the limit is {LABELS_MAX} labels with {LABEL_BYTES_MAX} bytes in total"
-            ));
-        }
-        check_target(&key.target)?;
-
+        key.check().map_err(|error| error.to_string())?;
         let is_imitation = self.spec.is_listener()
             && (builtin.is_reserved(&key.metric) || self.is_of_other_kind(&key.metric));
         if is_imitation || self.is_report(key) {
@@ -237,14 +221,4 @@ pub(crate) fn set_label(labels: &mut Labels, name: &str, value: &str) {
         }
         labels.insert(exported, previous);
     }
-}
-
-pub(super) fn check_target(name: &str) -> Result<(), String> {
-    if name.len() > TARGET_BYTES_MAX || name.contains(char::is_control) {
-        return Err(format!(
-            "the name of a host or instance must have at most {TARGET_BYTES_MAX} bytes and no \
-             control characters"
-        ));
-    }
-    Ok(())
 }

@@ -55,6 +55,10 @@ impl Lines {
         }
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.outcomes.len()
+    }
+
     /// Forgets the lines that the poll did not have.
     pub(super) fn end_poll(&mut self) {
         (self.outcomes).retain(|_, line| std::mem::take(&mut line.is_in_poll));

@@ -18,6 +18,7 @@ use keys::Keys;
 use lines::{Lines, Outcome};
 use peermon_api::JournalEvent;
 use peermon_model::Principal;
+use peermon_model::memory::{Pool, Reservation};
 use peermon_model::names::{self, JOB, SOURCE_LABEL, UP};
 use peermon_model::{Metric, SeriesKey, Timestamp, Unit};
 use peermon_runtime::{Bus, FirstPoll};
@@ -73,6 +74,9 @@ const TEXT_MAX: usize = 400;
 /// Enough for a gmetad or scheduler that reports a whole site.
 const TARGETS_MAX: usize = 5_000;
 const FACTS_MAX: usize = 16;
+/// The memory of a fact without its text, and that of a remembered line.
+const FACT_BYTES: usize = 128;
+const LINE_BYTES: usize = 64;
 /// Warnings beyond these are only counted.
 const WARNINGS_MAX: usize = 5;
 
@@ -89,6 +93,8 @@ pub(crate) struct Buffer {
     /// The series of [`REPORTS`], to which filters and limits do not apply.
     reports: Table,
     lines: Lines,
+    /// The facts, and the lines that have no series.
+    memory: Reservation,
     pub(crate) targets: BTreeMap<String, Target>,
     /// The instances of a scrape's series besides its own.
     pub(crate) other_instances: Summary,
@@ -146,17 +152,15 @@ struct Warnings {
 }
 
 impl Buffer {
-    pub(crate) fn new(spec: Arc<Spec>, node: &str, jobs: Jobs) -> Buffer {
+    /// Creates a buffer whose memory is charged to `bus`, if there is a daemon.
+    pub(crate) fn new(spec: Arc<Spec>, node: &str, jobs: Jobs, bus: Option<&Arc<Bus>>) -> Buffer {
         let source = Principal::Source(spec.name.as_str().into());
-        let producer = if spec.is_listener() {
-            Principal::Listener(spec.name.as_str().into())
-        } else {
-            source.clone()
-        };
+        let ledger = bus.map(|bus| bus.memory().clone()).unwrap_or_default();
         Buffer {
             keys: Keys::new(Arc::clone(&spec), node, jobs),
-            series: Table::new(&spec, producer, spec.series_max),
-            reports: Table::new(&spec, source, usize::MAX),
+            series: Table::new(&spec, spec.producer(), spec.series_max, bus.cloned()),
+            reports: Table::new(&spec, source, usize::MAX, None),
+            memory: ledger.reservation(Pool::Series, spec.producer()),
             lines: Lines::new(spec.series_max),
             spec,
             targets: BTreeMap::new(),
@@ -220,7 +224,9 @@ impl Buffer {
         builtin: &peermon_model::Registry,
     ) -> Result<(), Refusal> {
         let outcome = self.apply(sample, Update::Set, builtin)?;
-        self.lines.insert(series_text, outcome);
+        if matches!(outcome, Outcome::Recorded(_)) || self.memory.grow(LINE_BYTES).is_ok() {
+            self.lines.insert(series_text, outcome);
+        }
         Ok(())
     }
 
@@ -304,14 +310,22 @@ impl Buffer {
     }
 
     pub(crate) fn set_fact(&mut self, target: Option<&str>, name: &str, value: &str) {
-        match self.touch(&self.target_name(target)) {
-            Ok(Target { facts, .. }) => {
-                let name = one_line(name);
-                if facts.len() < FACTS_MAX || facts.contains_key(&name) {
-                    facts.insert(name, one_line(value));
-                }
-            }
-            Err(error) => self.warn(&error),
+        let is_own = target.is_none();
+        let target = self.target_name(target);
+        if let Err(error) = self.touch(&target) {
+            return self.warn(&error);
+        }
+        let facts = &mut self.targets.get_mut(&target).expect("touched above").facts;
+        let name = one_line(name);
+        let value = one_line(value);
+        let added = match facts.get(&name) {
+            Some(old) => value.len().saturating_sub(old.len()),
+            None if facts.len() < FACTS_MAX => fact_bytes((&name, &value)),
+            None => return,
+        };
+        match self.memory.grow(if is_own { 0 } else { added }) {
+            Ok(()) => drop(facts.insert(name, value)),
+            Err(error) => self.warn(&error.to_string()),
         }
     }
 
@@ -363,6 +377,7 @@ impl Buffer {
             // A scrape counts whole or not at all, but the node's own limit must not take everything.
             if error.is_some() && !self.poll.is_full {
                 self.series.discard_waiting();
+                self.lines = Lines::new(self.spec.series_max);
             }
             self.report_other_instances();
         }
@@ -370,6 +385,11 @@ impl Buffer {
         self.reports.publish(bus, time, ttl, &mut self.warnings);
         self.series.publish(bus, time, ttl, &mut self.warnings);
         self.lines.end_poll();
+
+        let facts = self.targets.values().flat_map(|target| &target.facts);
+        let lines = self.lines.len().saturating_sub(self.series.len());
+        self.memory
+            .set(facts.map(fact_bytes).sum::<usize>() + lines * LINE_BYTES);
     }
 
     /// Describes the last poll of each target.
@@ -485,7 +505,9 @@ impl Buffer {
     /// Marks a target as reported.
     fn touch(&mut self, name: &str) -> Result<&mut Target, String> {
         if !self.targets.contains_key(name) {
-            keys::check_target(name)?;
+            SeriesKey::new(name, UP)
+                .check()
+                .map_err(|error| error.to_string())?;
             if self.targets.len() >= TARGETS_MAX {
                 return Err(format!("more than {TARGETS_MAX} targets, at {name}"));
             }
@@ -509,6 +531,10 @@ impl Warnings {
             self.messages.push(message);
         }
     }
+}
+
+fn fact_bytes((name, value): (&String, &String)) -> usize {
+    FACT_BYTES + name.len() + value.len()
 }
 
 /// Returns the start of another system's text, without control characters.

@@ -9,8 +9,8 @@ use indexmap::IndexMap;
 use peermon_api::Error;
 use peermon_model::Principal;
 use peermon_model::names::PUSHED_BY;
-use peermon_model::{Kind, Point, Series, SeriesKey, Timestamp, Unit};
-use peermon_runtime::{Bus, SeriesSpec};
+use peermon_model::{Kind, Point, Series, SeriesKey, Timestamp, Unit, rendezvous};
+use peermon_runtime::{Bus, SeriesSpec, Share};
 use std::collections::HashMap;
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -58,6 +58,10 @@ pub(crate) struct Table {
     used: Usage,
     series_max: usize,
     registrar: Registrar,
+    /// Is charged for each series before it is added, unless it is one of the daemon's reports.
+    bus: Option<Arc<Bus>>,
+    /// Whether the bus may still count series that are not registered.
+    has_reserved: bool,
 }
 
 /// The latest sample of a series.
@@ -108,12 +112,15 @@ struct Ended {
 #[derive(Default)]
 struct Usage {
     series: usize,
+    /// With the names and help texts.
     labels_bytes: usize,
+    /// The series of a poll for which the node had no room.
+    refused: usize,
 }
 
 /// Registers series on the bus.
 struct Registrar {
-    producer: Principal,
+    share: Share,
     /// The source's own limit, from which the rate of its new series follows.
     series_max: usize,
     source: String,
@@ -122,8 +129,18 @@ struct Registrar {
 }
 
 impl Table {
-    pub(super) fn new(spec: &Spec, producer: Principal, series_max: usize) -> Table {
+    pub(super) fn new(
+        spec: &Spec,
+        producer: Principal,
+        series_max: usize,
+        bus: Option<Arc<Bus>>,
+    ) -> Table {
+        // The reports have their own share, so that a target at its limit still has `up`.
+        let identity = (&spec.instance, &spec.job, &spec.labels, bus.is_some());
+        let target = rendezvous::hash(&format!("{identity:?}"));
         Table {
+            bus,
+            has_reserved: false,
             entries: IndexMap::new(),
             position: Position::default(),
             ended: HashMap::new(),
@@ -132,12 +149,8 @@ impl Table {
             used: Usage::default(),
             series_max,
             registrar: Registrar {
-                producer,
-                series_max: if series_max == usize::MAX {
-                    series_max
-                } else {
-                    spec.node_series_max()
-                },
+                share: Share { producer, target },
+                series_max,
                 source: spec.name.clone(),
                 ttl: spec.ttl + spec.interval * 4 + spec.timeout,
             },
@@ -198,7 +211,7 @@ impl Table {
             return Ok(());
         }
         let limit = self.series_max;
-        let exceeded = if self.used.series >= limit {
+        let exceeded = if self.used.series + self.used.refused >= limit {
             format!("{limit} series")
         } else {
             format!("{} MiB of labels", self.labels_bytes_max() >> 20)
@@ -266,7 +279,10 @@ impl Table {
             ));
         }
 
-        let labels_bytes = key.labels.memory_bytes();
+        let labels_bytes = match entry {
+            Some(entry) => entry.labels_bytes as usize,
+            None => self.reserve(&key, &sample.help)?,
+        };
         if !is_counted {
             self.used.series += 1;
             self.used.labels_bytes += labels_bytes;
@@ -278,7 +294,7 @@ impl Table {
             labels_bytes: labels_bytes as u32,
             unit: sample.unit,
             kind: sample.kind,
-            help: share_help(&mut self.help, &sample.help),
+            help: Arc::clone(&self.help),
             value: change.state.value,
             time: None,
             published: None,
@@ -294,6 +310,34 @@ impl Table {
         entry.set(change.state.value, sample.time);
         entry.has_own_time = sample.has_own_time;
         Ok(())
+    }
+
+    /// Pays for a new series, takes its help text, and returns its size.
+    fn reserve(&mut self, key: &SeriesKey, help: &str) -> Result<usize, String> {
+        let bytes = key.memory_bytes() + share_help(&mut self.help, help);
+        if let Some(bus) = &self.bus {
+            self.has_reserved = true;
+            let total = self.used.labels_bytes + bytes;
+            if let Err(error) = bus.reserve(&self.registrar.share, self.used.series + 1, total) {
+                self.used.refused += usize::from(!self.is_listener());
+                return Err(error.to_string());
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// Returns the reservation, unless series with old timestamps are kept without being registered.
+    fn settle(&mut self, bus: &Bus) {
+        let entries = self.entries.values();
+        self.has_reserved = entries.clone().any(|entry| entry.series().is_none());
+        let (count, bytes) = match self.has_reserved {
+            true => (
+                entries.len(),
+                entries.map(|one| one.labels_bytes as usize).sum(),
+            ),
+            false => (0, 0),
+        };
+        bus.reserve(&self.registrar.share, count, bytes).ok();
     }
 
     /// Ends a series after its waiting sample, if it has one.
@@ -349,6 +393,9 @@ impl Table {
         self.send(bus, points, warnings);
         self.remove(bus, refused, time, warnings);
         self.entries.shrink_to(2 * self.entries.len());
+        if self.has_reserved {
+            self.settle(bus);
+        }
         if !self.is_listener() {
             self.used = Usage::default();
         }
@@ -363,6 +410,9 @@ impl Table {
         };
         let markers = self.take_all().into_iter().filter_map(end);
         publish_any(bus, markers.collect());
+        if self.has_reserved {
+            self.settle(bus);
+        }
     }
 
     /// Publishes samples. The bus may have ended their series, which are then registered again.
@@ -446,11 +496,12 @@ impl Table {
     }
 
     fn is_listener(&self) -> bool {
-        self.registrar.producer.is_untrusted()
+        self.registrar.share.producer.is_untrusted()
     }
 
     fn is_full(&self) -> bool {
-        self.used.series >= self.series_max || self.used.labels_bytes >= self.labels_bytes_max()
+        self.used.series + self.used.refused >= self.series_max
+            || self.used.labels_bytes >= self.labels_bytes_max()
     }
 
     fn labels_bytes_max(&self) -> usize {
@@ -458,16 +509,17 @@ impl Table {
     }
 }
 
-/// Returns a help text, which is the same allocation as `previous` if it is equal.
-fn share_help(previous: &mut Arc<str>, help: &str) -> Arc<str> {
+/// Replaces the `previous` help text unless it is equal, and returns the bytes that this takes.
+fn share_help(previous: &mut Arc<str>, help: &str) -> usize {
     let help = if help.is_empty() { DEFAULT_HELP } else { help };
     if help != &**previous {
         let help = one_line(help);
         if help != **previous {
             *previous = help.into();
+            return previous.len();
         }
     }
-    Arc::clone(previous)
+    0
 }
 
 impl Entry {
@@ -634,10 +686,10 @@ impl Registrar {
         entry: &mut Entry,
         warnings: &mut Warnings,
     ) -> Option<Arc<Series>> {
-        let is_listener = self.producer.is_untrusted();
+        let is_listener = self.share.producer.is_untrusted();
         if let Identity::New(key) = &entry.identity {
             let register =
-                |key| bus.register_within(&self.producer, self.series_max, self.spec(key, entry));
+                |key| bus.register_in(&self.share, self.series_max, self.spec(key, entry));
             let result = match register(SeriesKey::clone(key)) {
                 Err(Error::Conflict(_)) if is_listener => {
                     register(SeriesKey::clone(key).with_label(PUSHED_BY, &self.source))

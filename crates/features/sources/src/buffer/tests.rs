@@ -27,7 +27,7 @@ impl Rig {
         let jobs = Jobs::default();
         jobs.write().insert("other".into());
         Rig {
-            buffer: Buffer::new(Arc::new(spec), "here", jobs),
+            buffer: Buffer::new(Arc::new(spec), "here", jobs, Some(&bus)),
             batches: bus.subscribe(),
             bus,
             second: 0,
@@ -334,4 +334,31 @@ async fn series_says_whether_its_latest_sample_has_its_own_time() {
         assert_eq!(points[0].series.has_own_time, own_time.is_some());
     }
     assert_eq!(rig.points("a"), "10=1 10.001=moved 15=1 15.001=moved 30=1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn flood_is_charged_as_it_arrives_and_leaves_room_for_its_job() {
+    let ledger = peermon_model::memory::Ledger::new(4 << 20);
+    let bus = Arc::new(Bus::new(ledger.clone()));
+    let [mut hostile, mut honest] = ["http://a/", "http://b/"].map(|target| {
+        let definition = json!({"kind": "prometheus", "name": "web", "target": target});
+        Rig::on(Arc::clone(&bus), definition)
+    });
+    let builtin = Registry::new([]);
+    for index in 0..4_000 {
+        let sample = Sample::gauge("a", Unit::None, 1.0).label("i", index.to_string());
+        hostile.buffer.record(sample, Update::Set, &builtin).ok();
+    }
+    assert!(hostile.buffer.series.len() < 2_000);
+    assert!(ledger.usage(Pool::Series).used > 2 << 20);
+
+    honest.poll(0, "b 1", None).await;
+    hostile.poll(0, "c 1", None).await;
+    assert_eq!(honest.warnings(), "");
+    assert!(hostile.warnings().contains("memory for series"));
+    assert_eq!(honest.latest("up").len(), 2);
+
+    hostile.buffer.withdraw(&bus);
+    honest.buffer.withdraw(&bus);
+    assert_eq!(ledger.usage(Pool::Series).used, 0);
 }

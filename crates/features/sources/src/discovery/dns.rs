@@ -53,9 +53,15 @@ pub(super) async fn refresh(config: &DnsConfig) -> Refresh {
                     .iter()
                     .filter(|one| one.record_type() == record);
                 let port = config.port.unwrap_or_default();
-                refresh
-                    .groups
-                    .extend(records.filter_map(|one| group(name, &one.data, port)));
+                let mut groups =
+                    Vec::from_iter(records.filter_map(|one| group(name, &one.data, port)));
+                // Servers rotate their answers.
+                groups.sort_by(|a, b| a.targets.cmp(&b.targets));
+                if let Err(error) = refresh.groups.extend(groups) {
+                    refresh
+                        .failures
+                        .push((origin(name), format!("{name}: {error}")));
+                }
             }
             // The server has said that there are none.
             Err(error) if error.is_no_records_found() => {}
@@ -64,8 +70,7 @@ pub(super) async fn refresh(config: &DnsConfig) -> Refresh {
             }
         }
     }
-    // Servers rotate their answers.
-    refresh.groups.sort_by(|a, b| a.targets.cmp(&b.targets));
+
     refresh
 }
 
@@ -116,7 +121,7 @@ fn group(name: &str, data: &RData, port: u16) -> Option<Group> {
     Some(Group {
         origin: origin(name),
         targets: vec![address],
-        labels,
+        labels: labels.into(),
         is_trusted: false,
     })
 }

@@ -1,6 +1,6 @@
 //! Discovery from JSON and YAML files.
 
-use super::{Group, LIST_BYTES_MAX, Refresh, invalid_list, parse_json};
+use super::{Group, Groups, LIST_BYTES_MAX, Refresh, invalid_list, parse_json};
 use crate::env::Env;
 use crate::job::yaml::from_yaml;
 use peermon_localfile::{Access, Directory, Error};
@@ -58,11 +58,10 @@ fn read_matching(pattern: &Path, access: Access, refresh: &mut Refresh) {
         }
     };
     for path in paths {
-        match read(&path, access) {
-            Ok(groups) => refresh.groups.extend(groups),
-            Err(error) => refresh
+        if let Err(error) = read(&path, access, &mut refresh.groups) {
+            refresh
                 .failures
-                .push((path.to_string_lossy().into(), error)),
+                .push((path.to_string_lossy().into(), error));
         }
     }
 }
@@ -78,10 +77,12 @@ fn list(directory: &Path, name: &glob::Pattern, access: Access) -> Result<Vec<Pa
             return Err(std::io::Error::other(format!("more than {FILES_MAX} files match")).into());
         }
     }
+    // At the limit, the same files are refused each time.
+    paths.sort();
     Ok(paths)
 }
 
-fn read(path: &Path, access: Access) -> Result<Vec<Group>, String> {
+fn read(path: &Path, access: Access, groups: &mut Groups) -> Result<(), String> {
     let is_trusted = peermon_localfile::is_protected(path);
     let bytes = peermon_localfile::read(path, access, LIST_BYTES_MAX as u64);
     let bytes = bytes.map_err(|error| describe(path, &error))?;
@@ -96,12 +97,13 @@ fn read(path: &Path, access: Access) -> Result<Vec<Group>, String> {
     };
 
     let origin = path.to_string_lossy();
-    let group = |entry| Group {
-        is_trusted,
-        ..Group::new(entry, "__meta_filepath", &origin)
-    };
     let entries = entries.map_err(|error| format!("{origin}: {error}"))?;
-    Ok(entries.into_iter().map(group).collect())
+    let found = entries.into_groups("__meta_filepath", &origin);
+    let added = groups.extend(found.map(|group| Group {
+        is_trusted,
+        ..group
+    }));
+    added.map_err(|error| format!("{origin}: {error}"))
 }
 
 fn describe(path: &Path, error: &Error) -> String {

@@ -3,25 +3,28 @@
 //! One node runs each mechanism. It signs the list that it finds, and all nodes keep a copy, so the
 //! targets outlive both that node and the server that it asked.
 
+mod charges;
 mod dns;
 mod file;
+mod groups;
 mod store;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use groups::{EXPANDED_BYTES_MAX, Groups, TooLarge};
 pub(crate) use store::{List, PINS_KEY, Pins, Store};
 
 use crate::env::Env;
-use crate::job::config::{
-    CLIENT_SECRETS, DnsConfig, HttpConfig, Lists, Period, StaticConfig, TARGETS_MAX,
-};
+use crate::job::config::{CLIENT_SECRETS, DnsConfig, HttpConfig, Lists, Period, TARGETS_MAX};
 use crate::spec::{Origin, Spec, check_credentials, check_url};
 use crate::web::Server;
-use peermon_model::{Labels, rendezvous};
+use groups::Answer;
+use peermon_model::{LabelSet, rendezvous};
 use peermon_outbound::http;
 use peermon_runtime::NodeSelector;
 use reqwest::header::{ACCEPT, HeaderMap, HeaderValue};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,8 +66,9 @@ pub(crate) enum Method {
 pub(crate) struct Group {
     /// The file, name or URL that it is from.
     pub(crate) origin: String,
+    #[serde(deserialize_with = "groups::addresses")]
     pub(crate) targets: Vec<String>,
-    pub(crate) labels: Labels,
+    pub(crate) labels: LabelSet,
     /// Whether only an administrator can have written it. The store clears this in the lists of
     /// other nodes, unless they are administrator nodes.
     pub(crate) is_trusted: bool,
@@ -73,7 +77,7 @@ pub(crate) struct Group {
 /// The result of one refresh.
 #[derive(Default)]
 struct Refresh {
-    groups: Vec<Group>,
+    groups: Groups,
     /// What could not be read, and why. The previous groups whose origins start with that stay.
     failures: Vec<(String, String)>,
 }
@@ -220,7 +224,7 @@ impl Method {
 impl Refresh {
     fn failed(error: String) -> Refresh {
         Refresh {
-            groups: Vec::new(),
+            groups: Groups::default(),
             failures: vec![(String::new(), error)],
         }
     }
@@ -231,44 +235,31 @@ impl Refresh {
             mut groups,
             failures,
         } = self;
+        let found = BTreeSet::from_iter(groups.origins());
         let has_failed = |group: &&Group| {
             failures
                 .iter()
                 .any(|(origin, _)| group.origin.starts_with(origin))
-                && groups.iter().all(|new| new.origin != group.origin)
+                && !found.contains(group.origin.as_str())
         };
         let kept = Vec::from_iter(previous.iter().filter(has_failed).cloned());
-        groups.extend(kept);
+        if let Err(error) = groups.extend(kept) {
+            return (previous.to_vec(), Some(error.to_string()));
+        }
+        let mut groups = groups.into_vec();
         groups.sort_by(|a, b| a.origin.cmp(&b.origin));
 
-        let count: usize = groups.iter().map(|group| group.targets.len()).sum();
         let bytes = serde_json::to_vec(&groups).map_or(0, |json| json.len());
-        if count > TARGETS_MAX || bytes > LIST_BYTES_MAX {
+        if bytes > LIST_BYTES_MAX {
             let megabytes = LIST_BYTES_MAX >> 20;
-            let error = format!(
-                "it finds more than {TARGETS_MAX} targets or {megabytes} MiB; divide the job"
-            );
+            let error = format!("it finds more than {megabytes} MiB; divide the job");
             return (previous.to_vec(), Some(error));
         }
         (groups, failures.into_iter().next().map(|(_, error)| error))
     }
 }
 
-impl Group {
-    /// Converts an entry of a file or response, and adds the label that names its `origin`.
-    fn new(config: StaticConfig, label: &str, origin: &str) -> Group {
-        let mut labels = config.labels;
-        labels.insert(label.into(), origin.into());
-        Group {
-            origin: origin.into(),
-            targets: config.targets,
-            labels,
-            is_trusted: false,
-        }
-    }
-}
-
-async fn fetch(config: &HttpConfig, interval: Duration, env: &Env) -> Result<Vec<Group>, String> {
+async fn fetch(config: &HttpConfig, interval: Duration, env: &Env) -> Result<Groups, String> {
     let server = Server::new(&config.url, config.client(), TIMEOUT)?;
     let mut headers = HeaderMap::new();
     headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
@@ -282,10 +273,10 @@ async fn fetch(config: &HttpConfig, interval: Duration, env: &Env) -> Result<Vec
         .map_err(|error| error.to_string())?;
 
     let url = public_url(config)?;
-    let groups = parse_json(&body)?.into_iter();
-    Ok(groups
-        .map(|one| Group::new(one, "__meta_url", url.as_str()))
-        .collect())
+    let found = parse_json(&body)?.into_groups("__meta_url", url.as_str());
+    let mut groups = Groups::default();
+    groups.extend(found).map_err(|error| error.to_string())?;
+    Ok(groups)
 }
 
 /// Returns the part of the URL that every node knows.
@@ -298,7 +289,7 @@ fn public_url(config: &HttpConfig) -> Result<String, String> {
 }
 
 /// The error does not quote the text, which may be something else than a list of targets.
-fn parse_json(bytes: &[u8]) -> Result<Vec<StaticConfig>, String> {
+fn parse_json(bytes: &[u8]) -> Result<Answer, String> {
     let groups = serde_json::from_slice::<Option<_>>(bytes).map(Option::unwrap_or_default);
     groups.map_err(|error| invalid_list(error.line() as u64))
 }
@@ -306,13 +297,18 @@ fn parse_json(bytes: &[u8]) -> Result<Vec<StaticConfig>, String> {
 /// Returns whether `bytes` are a list in JSON or YAML. See [`crate::fuzzing`].
 pub(crate) fn fuzz(bytes: &[u8]) -> bool {
     let text = String::from_utf8_lossy(bytes);
-    let yaml = crate::job::yaml::from_yaml::<Option<Vec<StaticConfig>>>(&text);
+    let yaml = crate::job::yaml::from_yaml::<Option<Answer>>(&text);
     parse_json(bytes).is_ok() || yaml.is_ok()
 }
 
 fn invalid_list(line: u64) -> String {
+    let limits = format!(
+        "with at most {TARGETS_MAX} targets, {} KiB of labels for each, and {} MiB for all",
+        LabelSet::BYTES_MAX >> 10,
+        EXPANDED_BYTES_MAX >> 20
+    );
     format!(
-        r#"line {line} is invalid; write the list like [{{"targets": ["db1:9187"], "labels": {{"rack": "a"}}}}]"#
+        r#"line {line} is invalid or too large; write the list like [{{"targets": ["db1:9187"], "labels": {{"rack": "a"}}}}], {limits}"#
     )
 }
 

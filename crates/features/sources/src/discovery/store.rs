@@ -1,5 +1,6 @@
 //! Keeps the lists of discovered targets on disk, and copies them between nodes by digest and pull.
 
+use super::charges::Charges;
 use super::{Group, LIST_BYTES_MAX};
 use async_trait::async_trait;
 use parking_lot::Mutex;
@@ -43,7 +44,7 @@ pub(crate) struct List {
     pub(crate) author: NodeId,
     /// When it changed. It is later than the list that it replaces.
     time: Timestamp,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "super::groups::decode::<Group, _>")]
     pub(crate) groups: Vec<Group>,
     /// Why the last refresh failed.
     #[serde(default)]
@@ -93,6 +94,7 @@ pub(crate) struct Store {
     cx: Context,
     lists: watch::Sender<Lists>,
     wanted: Mutex<Wanted>,
+    memory: Mutex<Charges>,
     started: Instant,
 }
 
@@ -114,6 +116,12 @@ impl Held {
         let list = Arc::new(list);
         Some(Held { list, signed })
     }
+
+    /// Includes the targets that the list expands to, and the copy that is being saved.
+    fn memory_bytes(&self) -> usize {
+        let groups = self.list.groups.iter().map(Group::expanded_bytes);
+        groups.sum::<usize>() + 2 * self.signed.json.len()
+    }
 }
 
 impl Store {
@@ -128,16 +136,16 @@ impl Store {
         let saved = saved.into_iter().filter_map(|one| Held::parse(cx, one));
         let store = Arc::new(Store {
             cx: cx.clone(),
-            lists: watch::Sender::new(
-                saved
-                    .map(|held| (held.list.key.clone(), Arc::new(held)))
-                    .collect(),
-            ),
+            lists: watch::Sender::default(),
             wanted: Mutex::default(),
+            memory: Mutex::default(),
             started: Instant::now(),
         });
         if cx.is_in_safe_mode {
             return store;
+        }
+        for held in saved {
+            store.insert(held);
         }
         cx.router.peer_call(&store, Store::serve);
         cx.supervise("discovery", &store, Store::follow_peers);
@@ -164,6 +172,9 @@ impl Store {
         self.lists.send_if_modified(|lists| {
             let count = lists.len();
             lists.retain(|key, _| wanted.contains_key(key) || self.started.elapsed() < STARTING);
+            self.memory.lock().retain(&self.cx, |key| {
+                lists.contains_key(key) || wanted.contains_key(key)
+            });
             is_new || lists.len() < count
         });
     }
@@ -243,15 +254,19 @@ impl Store {
         self.insert(Held { list, signed });
     }
 
-    /// Keeps a list if it is newer than the one with its key, and returns whether it was.
+    /// Keeps a list if it is newer than the one with its key and fits in memory. Returns whether it does.
     fn insert(&self, held: Held) -> bool {
         self.lists.send_if_modified(|lists| {
             let known = lists.get(&held.list.key).map(|known| known.list.version());
-            let is_newer = known < Some(held.list.version());
-            if is_newer {
+            let is_kept = known < Some(held.list.version())
+                && self
+                    .memory
+                    .lock()
+                    .resize(&self.cx, &held.list.key, held.memory_bytes());
+            if is_kept {
                 lists.insert(held.list.key.clone(), Arc::new(held));
             }
-            is_newer
+            is_kept
         })
     }
 

@@ -12,7 +12,7 @@ pub(crate) mod yaml;
 pub(crate) use target::{Resolved, Target};
 
 use crate::api::{SourceDefinition, SourceView};
-use crate::discovery::{Group, Mechanism, Method};
+use crate::discovery::{Group, Groups, Mechanism, Method};
 use crate::kinds;
 use crate::source::{Kind, Source, identity};
 use crate::spec::{Ignored, Origin, Spec, check_credentials, check_url};
@@ -63,7 +63,7 @@ impl Job {
         job.check_mistakes()?;
         for dropped in job.resolve(std::iter::empty()).dropped {
             let hint = match dropped.reason {
-                Reason::Invalid(_) => "",
+                Reason::Invalid(_) | Reason::TooLarge(_) => "",
                 // Prometheus takes a repetition in a list for one target.
                 Reason::Repeated if job.static_groups.is_empty() => {
                     "; add a source for each, or give each its own labels in static_configs"
@@ -223,10 +223,6 @@ impl Job {
             check_url(address)?;
             kinds::build(&spec)?;
         }
-        let count = self.static_groups.iter().map(|group| group.targets.len());
-        if self.written.len() + count.sum::<usize>() > TARGETS_MAX {
-            return Err(format!("a job can have {TARGETS_MAX} targets; divide it"));
-        }
         Ok(())
     }
 }
@@ -289,15 +285,17 @@ fn written_targets(definition: &SourceDefinition, has_lists: bool) -> Result<Vec
 }
 
 fn static_groups(lists: &Lists) -> Result<Vec<Group>, String> {
-    let group = |config: &config::StaticConfig| {
-        Ok(Group {
+    let mut groups = Groups::default();
+    for config in &lists.static_configs {
+        let group = Group {
             targets: expand(config.targets.iter())?,
-            labels: config.labels.clone(),
+            labels: (&config.labels).into(),
             is_trusted: true,
             ..Group::default()
-        })
-    };
-    lists.static_configs.iter().map(group).collect()
+        };
+        groups.extend([group]).map_err(|error| error.to_string())?;
+    }
+    Ok(groups.into_vec())
 }
 
 /// Replaces each address whose host is a node set, such as `gpu[01-36]:9100`, with its members.

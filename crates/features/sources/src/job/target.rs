@@ -2,10 +2,10 @@
 
 use super::Job;
 use super::config::{Period, Scheme, ScrapeConfig, TARGETS_MAX};
-use crate::discovery::Group;
+use crate::discovery::{EXPANDED_BYTES_MAX, Group, TooLarge};
 use crate::spec::Spec;
-use peermon_model::names::{INSTANCE, JOB, PUSHED_BY};
-use peermon_model::{LabelSet, Labels, glob};
+use peermon_model::names::{INSTANCE, JOB, PUSHED_BY, UP};
+use peermon_model::{LabelSet, Labels, SeriesKey, glob};
 use peermon_runtime::secrets::is_public_parameter;
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
@@ -64,8 +64,8 @@ pub(crate) enum Reason {
     Rule(String),
     #[error("an earlier target has the same labels")]
     Repeated,
-    #[error("a job can have {TARGETS_MAX} targets; divide it")]
-    TooMany,
+    #[error(transparent)]
+    TooLarge(TooLarge),
     #[error("{0}")]
     Invalid(String),
 }
@@ -85,6 +85,21 @@ struct Candidate {
 impl Target {
     pub(crate) fn instance(&self) -> Option<&str> {
         self.labels.get(INSTANCE)
+    }
+
+    /// Estimates its memory, in bytes.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let labels = self.labels.memory_bytes() + self.discovered.memory_bytes();
+        size_of::<Target>() + labels + 3 * self.address.len()
+    }
+}
+
+impl Resolved {
+    /// Returns whether a limit has left out targets.
+    pub(crate) fn is_cut_short(&self) -> bool {
+        self.dropped
+            .iter()
+            .any(|one| matches!(one.reason, Reason::TooLarge(_)))
     }
 }
 
@@ -119,18 +134,27 @@ impl Job {
         });
         let mut resolved = Resolved::default();
         let mut seen = HashSet::new();
+        let mut bytes = 0;
         for mut candidate in written.chain(listed) {
             self.add_defaults(&mut candidate);
             let discovered = self.public_labels(&candidate);
+            // The job's own labels and rules can enlarge each target of a list.
+            if bytes > EXPANDED_BYTES_MAX {
+                let reason = Reason::TooLarge(TooLarge::Memory);
+                resolved.dropped.push(Dropped { discovered, reason });
+                break;
+            }
             let reason = match self.relabel(candidate, &discovered) {
-                Ok(_) if seen.len() >= TARGETS_MAX => Reason::TooMany,
+                Ok(_) if seen.len() >= TARGETS_MAX => Reason::TooLarge(TooLarge::Targets),
                 Ok(target) if seen.insert(target.labels.clone()) => {
+                    bytes += target.memory_bytes();
                     resolved.targets.push(target);
                     continue;
                 }
                 Ok(_) => Reason::Repeated,
                 Err(reason) => reason,
             };
+            bytes += discovered.memory_bytes() + reason.to_string().len();
             resolved.dropped.push(Dropped { discovered, reason });
         }
 
@@ -218,7 +242,7 @@ impl Job {
 
     fn listed_candidate(&self, address: &str, group: &Group) -> Candidate {
         let mut labels = self.spec.labels.clone();
-        labels.extend(group.labels.clone());
+        labels.extend(group.labels.to_map());
         labels.insert(ADDRESS.into(), address.into());
         Candidate {
             labels,
@@ -298,6 +322,9 @@ impl Job {
         if !self.spec.is_single {
             labels.entry(INSTANCE.into()).or_insert(instance);
         }
+        let mut up = SeriesKey::from_labels(labels.clone());
+        up.metric = UP.into();
+        up.check().map_err(|error| error.to_string())?;
         Ok(Target {
             refusal: (self.has_credentials && !candidate.is_trusted)
                 .then(|| self.withhold_credentials(&address, &host))

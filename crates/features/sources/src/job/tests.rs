@@ -24,10 +24,7 @@ fn web(mut fields: Value) -> Job {
 fn discovered(address: &str, labels: &[(&str, &str)]) -> Group {
     Group {
         targets: vec![address.into()],
-        labels: labels
-            .iter()
-            .map(|(k, v)| ((*k).into(), (*v).into()))
-            .collect(),
+        labels: labels.iter().copied().collect(),
         ..Group::default()
     }
 }

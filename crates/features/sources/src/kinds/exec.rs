@@ -3,6 +3,7 @@
 use crate::command::{Command, failure};
 use crate::env::Env;
 use crate::exposition;
+use crate::response::{Meter, TURN_BYTES};
 use crate::source::{Kind, Source};
 use crate::spec::Mode;
 use async_trait::async_trait;
@@ -32,6 +33,13 @@ impl Source for Exec {
         if !output.status.success() {
             return Err(failure(&output));
         }
-        exposition::push_all(env, &output.stdout)
+        let mut meter = Meter::new(env);
+        meter.hold(output.stdout.len())?;
+        let mut reader = exposition::Reader::new(env);
+        for piece in output.stdout.chunks(TURN_BYTES) {
+            reader.push(piece)?;
+            meter.pass(piece.len()).await;
+        }
+        reader.finish()
     }
 }

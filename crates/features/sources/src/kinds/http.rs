@@ -3,6 +3,7 @@
 use crate::env::Env;
 use crate::job::config::{CLIENT_SECRETS, ClientConfig};
 use crate::option::Secret;
+use crate::response::Meter;
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
@@ -31,6 +32,8 @@ pub(crate) const KIND: Kind = Kind {
 
 /// The part of the response that is read. Parsed JSON takes many times as much memory.
 const BODY_BYTES_MAX: usize = 2 << 20;
+/// Its memory as JSON values. An object of seven bytes takes several hundred.
+const JSON_BYTES_MAX: usize = 24 << 20;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -112,8 +115,12 @@ impl Source for Http {
         if body.len() > BODY_BYTES_MAX {
             return Err(http::Error::TooLarge(BODY_BYTES_MAX).to_string());
         }
-        let root = serde_json::from_slice(&body)
-            .map_err(|error| format!("the response is not JSON: {error}"))?;
+        let root = peermon_api::codec::from_json_within(&body, JSON_BYTES_MAX).map_err(
+            |error| match error.is_data() {
+                true => format!("the JSON needs more than {} MiB", JSON_BYTES_MAX >> 20),
+                false => format!("the response is not JSON: {error}"),
+            },
+        )?;
         (self.options.json.iter()).try_for_each(|pick| pick.push(env, &root))
     }
 }
@@ -127,9 +134,11 @@ impl Http {
             .await
             .map_err(|error| error.to_string())?;
         let mut body = Vec::new();
+        let mut meter = Meter::new(env);
         while body.len() <= BODY_BYTES_MAX
             && let Some(chunk) = response.chunk().await.map_err(describe)?
         {
+            meter.hold(body.len() + chunk.len())?;
             body.extend_from_slice(&chunk);
         }
 

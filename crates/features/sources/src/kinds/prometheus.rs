@@ -4,6 +4,7 @@ use super::textfile;
 use crate::env::Env;
 use crate::exposition::Reader;
 use crate::job::config::{CLIENT_SECRETS, ScrapeConfig};
+use crate::response::{Meter, TURN_BYTES};
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
@@ -33,6 +34,8 @@ pub(crate) const KIND: Kind = Kind {
 /// The size before and after decompression, which is enough for long lines at the highest
 /// `series_max`. It bounds the work; the response is not kept in memory.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// The memory of the decompressor and of an unfinished line.
+const READER_BYTES: usize = 128 << 10;
 /// Without the parameter `escaping`, exporters replace the dots in their names.
 const FORMATS: &str = "text/plain;version=1.0.0;escaping=allow-utf-8,\
                        text/plain;version=0.0.4;escaping=allow-utf-8;q=0.5,*/*;q=0.1";
@@ -203,31 +206,39 @@ async fn read_body(env: &Env, mut response: Response, bytes_max: usize) -> Resul
     }) {
         reader.expect_seconds();
     }
+    let mut meter = Meter::new(env);
     let mut received_bytes = 0;
     let mut text_bytes = 0;
     while let Some(chunk) = response.chunk().await.map_err(failed)? {
         count(&mut received_bytes, &chunk, bytes_max)?;
-        let Some(decoder) = &mut decoder else {
-            reader.push(&chunk)?;
-            continue;
-        };
-        // Each write decompresses only as much as fits in the decoder's buffer.
         let mut rest = &chunk[..];
         while !rest.is_empty() {
-            let written = decoder.write(rest).map_err(invalid)?;
-            if written == 0 {
+            let piece = &rest[..rest.len().min(TURN_BYTES)];
+            let (used, text) = match &mut decoder {
+                // Each write decompresses only as much as fits in the decoder's buffer.
+                Some(decoder) => {
+                    decoder.get_mut().clear();
+                    (
+                        decoder.write(piece).map_err(invalid)?,
+                        &decoder.get_ref()[..],
+                    )
+                }
+                None => (piece.len(), piece),
+            };
+            if used == 0 {
                 return Err(invalid(io::ErrorKind::InvalidData.into()));
             }
-            rest = &rest[written..];
+            rest = &rest[used..];
 
-            let text = decoder.get_mut();
             count(&mut text_bytes, text, bytes_max)?;
+            // The connection reads one chunk ahead.
+            meter.hold(received_bytes.min(2 * chunk.len()) + text_bytes.min(READER_BYTES))?;
             reader.push(text)?;
-            text.clear();
-            tokio::task::coop::consume_budget().await;
+            meter.pass(used.max(text.len())).await;
         }
     }
-    if let Some(decoder) = decoder {
+    if let Some(mut decoder) = decoder {
+        decoder.get_mut().clear();
         reader.push(&decoder.finish().map_err(invalid)?)?;
     }
     reader.finish()

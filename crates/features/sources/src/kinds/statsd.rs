@@ -6,7 +6,6 @@ use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
 use async_trait::async_trait;
-use peermon_model::Principal;
 use peermon_model::memory::{Pool, Reservation};
 use peermon_model::{Labels, Unit, labels_bytes};
 use serde::Deserialize;
@@ -194,7 +193,9 @@ impl StatsD {
                 "more than {limit} series, at {name:.60}; use `drop` or raise `series_max`"
             ));
         }
-        let keys = self.keys.get_or_insert_with(|| reservation(env));
+        let keys = self
+            .keys
+            .get_or_insert_with(|| env.reservation(Pool::Recording));
         (keys.grow(name.len() + labels_bytes(labels))).map_err(|error| {
             format!("timers and sets need more memory, at {name:.60}: {error}; use fewer tags")
         })
@@ -217,17 +218,6 @@ impl StatsD {
             push(Sample::gauge(name, Unit::Count, set.len() as f64).labels(labels));
         }
     }
-}
-
-fn reservation(env: &Env) -> Reservation {
-    let ledger = env
-        .context()
-        .map(|cx| cx.memory.clone())
-        .unwrap_or_default();
-    ledger.reservation(
-        Pool::Recording,
-        Principal::Listener(env.spec().name.as_str().into()),
-    )
 }
 
 impl<'a> Line<'a> {

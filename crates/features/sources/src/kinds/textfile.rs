@@ -3,12 +3,13 @@
 use crate::buffer::{Refusal, Update};
 use crate::env::Env;
 use crate::exposition;
+use crate::response::Meter;
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
 use async_trait::async_trait;
 use peermon_localfile::{Access, Directory};
-use peermon_model::{Unit, units};
+use peermon_model::{Unit, labels_bytes, units};
 use peermon_platform::clock::system_time;
 use serde::Deserialize;
 use std::ffi::OsStr;
@@ -76,7 +77,7 @@ impl Source for TextFiles {
                     let age = (UNIX_EPOCH + system_time())
                         .duration_since(changed)
                         .unwrap_or_default();
-                    self.push_file(env, &name, age, &text)?
+                    self.push_file(env, &name, age, &text).await?
                 }
                 Err(error) => {
                     env.warn(format!("{name}: {error}"));
@@ -92,7 +93,13 @@ impl Source for TextFiles {
 
 impl TextFiles {
     /// Pushes the valid samples of one file, and returns the number of problems.
-    fn push_file(&self, env: &Env, name: &str, age: Duration, text: &[u8]) -> Result<u32, String> {
+    async fn push_file(
+        &self,
+        env: &Env,
+        name: &str,
+        age: Duration,
+        text: &[u8],
+    ) -> Result<u32, String> {
         let sample = Sample::gauge("textfile.age", Unit::Seconds, age.as_secs_f64());
         env.push((sample.label("file", name)).help("Time since the file was written."))?;
         if age > self.max_age {
@@ -102,7 +109,7 @@ impl TextFiles {
             ));
             return Ok(1);
         }
-        push_samples(env, name, text)
+        push_samples(env, name, text).await
     }
 }
 
@@ -124,7 +131,7 @@ impl Reader {
                 has_failed = true;
                 continue;
             };
-            has_failed |= push_samples(env, &name, &text)? > 0;
+            has_failed |= push_samples(env, &name, &text).await? > 0;
 
             let time = changed.duration_since(UNIX_EPOCH).unwrap_or_default();
             let seconds = time.as_secs() as f64;
@@ -151,9 +158,13 @@ impl Reader {
 }
 
 /// Pushes the valid samples of the file `name`, and returns the number of invalid lines.
-fn push_samples(env: &Env, name: &str, text: &[u8]) -> Result<u32, String> {
+async fn push_samples(env: &Env, name: &str, text: &[u8]) -> Result<u32, String> {
     let mut errors = 0;
+    let mut meter = Meter::new(env);
+    meter.hold(text.len())?;
     for (line, sample) in exposition::samples(text) {
+        let labels = sample.as_ref().map_or(0, |one| labels_bytes(&one.labels));
+        meter.pass(size_of::<Sample>() + labels).await;
         let problem = match sample {
             Ok(sample) => match env.record(sample, Update::Set) {
                 Ok(()) => continue,

@@ -3,6 +3,7 @@
 pub(crate) mod gmetric;
 
 use crate::env::Env;
+use crate::response::Meter;
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
@@ -52,10 +53,12 @@ impl Source for Ganglia {
         let stream = (TcpStream::connect((&*self.host, self.port)).await)
             .map_err(|error| format!("cannot connect: {error}"))?;
         let mut bytes = Vec::new();
-        (stream.take(XML_BYTES_MAX as u64 + 1))
-            .read_to_end(&mut bytes)
-            .await
-            .map_err(|error| format!("cannot read: {error}"))?;
+        let mut stream = stream.take(XML_BYTES_MAX as u64 + 1);
+        let mut meter = Meter::new(env);
+        let failed = |error| format!("cannot read: {error}");
+        while stream.read_buf(&mut bytes).await.map_err(failed)? > 0 {
+            meter.hold(bytes.len())?;
+        }
         if bytes.len() > XML_BYTES_MAX {
             let limit = XML_BYTES_MAX >> 20;
             return Err(format!(
@@ -75,7 +78,10 @@ struct Host {
 }
 
 pub(super) fn parse(bytes: &[u8], env: &Env) -> Result<(), String> {
-    let latin1: String = bytes.iter().copied().map(char::from).collect();
+    let latin1 = match bytes.is_ascii() {
+        true => String::from_utf8_lossy(bytes),
+        false => bytes.iter().copied().map(char::from).collect(),
+    };
     let mut reader = quick_xml::Reader::from_str(&latin1);
     let mut cluster = String::new();
     let mut host = None;

@@ -6,7 +6,7 @@ use super::senders::{Digest, Sender, Senders, digest};
 use crate::buffer::{Period, Update, one_line, set_label};
 use crate::env::Env;
 use crate::sample::Sample;
-use peermon_model::{Float, Kind, Labels, Timestamp, Unit, labels_bytes};
+use peermon_model::{Float, Kind, LabelSet, Labels, Timestamp, Unit, labels_bytes};
 use peermon_otlp::{
     DELTA, Data, Encoding, ExponentialPoint, ExportRequest, HistogramPoint, Metric,
     NO_RECORDED_VALUE, NumberPoint, Quantile, Rejected, ResourceMetrics, ScopeMetrics,
@@ -179,6 +179,8 @@ impl Reader<'_> {
         for (name, value) in &origin.labels {
             set_label(&mut labels, name, value);
         }
+
+        LabelSet::check(&labels).map_err(|error| skipped(&error.to_string()))?;
 
         let mut result = Err(skipped("a point has no value"));
         let mut refusal = None;
