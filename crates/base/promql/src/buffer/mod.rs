@@ -12,6 +12,9 @@ use recent::{Recent, Retention};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// An instance is large if it has more than this fraction of a buffer.
+const LARGE_DIVISOR: usize = 16;
+
 /// The recent samples of the series that one query selects, for instant queries at the present.
 ///
 /// A selector without a window or offset keeps one sample for each series, which is its value until
@@ -19,7 +22,7 @@ use std::sync::Arc;
 ///
 /// Memory is limited. The host's and daemon's series come first, and other producers share the rest
 /// equally. A producer with too much first has its samples replaced by rollups of 15 s, and then
-/// loses series, which [`Buffer::dropped`] counts.
+/// loses series, which [`Buffer::dropped`] counts. Those of its large instances go first.
 #[derive(Clone, Debug)]
 pub struct Buffer {
     /// One for each selector of the query.
@@ -30,6 +33,8 @@ pub struct Buffer {
     /// The memory of each producer's series. `None` is the host and the daemon.
     bytes: BTreeMap<Option<Principal>, usize>,
     bytes_max: usize,
+    /// The large instances of some producers, as far as they were needed since the last count.
+    large: BTreeMap<Option<Principal>, Vec<String>>,
     dropped: u64,
 }
 
@@ -69,6 +74,7 @@ impl Buffer {
             host_targets: HostTargets::default(),
             bytes: BTreeMap::new(),
             bytes_max,
+            large: BTreeMap::new(),
             dropped: 0,
         })
     }
@@ -228,7 +234,11 @@ impl Buffer {
         change: impl FnOnce(&mut Recent, &Retention),
     ) {
         let is_new = !self.tracks[position].entries.contains_key(&series.key);
-        if is_new && self.memory_bytes() >= self.bytes_max && self.largest() == share(series) {
+        if is_new
+            && self.memory_bytes() >= self.bytes_max
+            && self.largest() == share(series)
+            && goes_first(self.large_instances(share(series)), series)
+        {
             self.dropped += 1;
             return;
         }
@@ -265,6 +275,18 @@ impl Buffer {
         largest.and_then(|(producer, _)| producer.clone())
     }
 
+    fn large_instances(&mut self, producer: Option<Principal>) -> &[String] {
+        self.large.entry(producer).or_insert_with_key(|producer| {
+            let mut sizes = BTreeMap::<&str, usize>::new();
+            let entries = self.tracks.iter().flat_map(|track| track.entries.values());
+            for entry in entries.filter(|entry| share(&entry.series) == *producer) {
+                *sizes.entry(&entry.series.key.target).or_default() += entry.memory_bytes();
+            }
+            sizes.retain(|_, bytes| *bytes > self.bytes_max / LARGE_DIVISOR);
+            sizes.into_keys().map(String::from).collect()
+        })
+    }
+
     /// Summarises and then removes series of the largest producers, until the memory is within its
     /// limit.
     fn evict(&mut self) {
@@ -282,8 +304,11 @@ impl Buffer {
             }
             let mut excess = self.memory_bytes().saturating_sub(self.bytes_max);
             let mut removed = 0;
+            let large = self.large_instances(producer.clone()).to_vec();
             self.retain_entries(|_, _, entry| {
-                let is_removed = excess > 0 && share(&entry.series) == producer;
+                let is_removed = excess > 0
+                    && share(&entry.series) == producer
+                    && goes_first(&large, &entry.series);
                 if is_removed {
                     excess = excess.saturating_sub(entry.memory_bytes());
                     removed += 1;
@@ -297,6 +322,7 @@ impl Buffer {
     /// Keeps the entries that `keep` accepts, which may change them, and recounts the memory.
     fn retain_entries(&mut self, mut keep: impl FnMut(&Read, &Retention, &mut Entry) -> bool) {
         self.bytes.clear();
+        self.large.clear();
         for track in &mut self.tracks {
             (track.entries).retain(|_, entry| keep(&track.read, &track.retention, entry));
             for entry in track.entries.values() {
@@ -385,6 +411,11 @@ fn node_labels(node: &(String, LabelSet), key: &SeriesKey) -> LabelSet {
 fn share(series: &Series) -> Option<Principal> {
     let producer = series.producer.as_ref();
     producer.filter(|p| !p.is_built_in()).cloned()
+}
+
+/// Returns whether a series is among the first to go of a producer with these `large` instances.
+fn goes_first(large: &[String], series: &Series) -> bool {
+    large.is_empty() || large.contains(&series.key.target)
 }
 
 fn subtract(bytes: &mut BTreeMap<Option<Principal>, usize>, entry: &Entry) {

@@ -196,3 +196,30 @@ fn a_flood_of_series_displaces_only_its_own() {
     assert_eq!(found.len() as u64 + live.dropped(), 4_960);
     assert!(live.memory_bytes() <= 72 << 10);
 }
+
+#[test]
+fn large_instance_leaves_room_for_the_others_of_its_producer() {
+    let mut buffer = Buffer::new(&Query::parse("x").unwrap(), 100_000).unwrap();
+    for (instance, count) in [("b", 1000), ("a", 5), ("c", 1000)] {
+        for index in 0..count {
+            let series = Series {
+                id: SeriesId(index),
+                key: SeriesKey::new(instance, "x").with_label("i", &index.to_string()),
+                unit: Unit::None,
+                kind: Kind::Gauge,
+                has_own_time: false,
+                producer: Some("source:web".into()),
+            };
+            buffer.push(&Point {
+                series: series.into(),
+                time: Timestamp(0),
+                value: 1.0,
+            });
+        }
+    }
+    assert!(buffer.dropped() > 1000);
+    assert_eq!(
+        buffer.series().filter(|one| one.key.target == "a").count(),
+        5
+    );
+}

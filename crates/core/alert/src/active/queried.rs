@@ -14,7 +14,7 @@ use crate::replay;
 use crate::rule::Scope;
 use crate::setting::Setting;
 use crate::targets::{Completeness, Coverage, Progress, Target};
-use crate::tracker::Tracker;
+
 use peermon_model::{MemberState, Principal, Timestamp};
 use peermon_promql::FixedBudget;
 use std::collections::{BTreeMap, BTreeSet};
@@ -325,7 +325,7 @@ impl ActiveRule {
             .unwrap_or_default();
         let mut checkpoint = Checkpoint::new(&setting, result, steps.step, changed);
 
-        let mut tracker = Tracker::default();
+        let mut tracker = self.tracker.for_replay();
         for mut observation in
             replay::observations(&result.past, steps.times().take_while(|time| *time <= end))
         {

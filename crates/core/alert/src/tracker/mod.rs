@@ -52,6 +52,8 @@ pub(crate) struct Tracker {
     dropped: u64,
     /// The memory of the alerts, unless the tracker only exists during one call.
     memory: Option<Reservation>,
+    /// The limit of the tracker that will take its alerts.
+    bytes_max: Option<usize>,
     /// The alerts that have been removed since the last save.
     removed: Vec<LabelSet>,
 }
@@ -166,6 +168,14 @@ impl Tracker {
         }
     }
 
+    /// Returns an empty tracker with the same limit, for [`Tracker::merge`].
+    pub(crate) fn for_replay(&self) -> Tracker {
+        Tracker {
+            bytes_max: Some(self.bytes_max()),
+            ..Tracker::default()
+        }
+    }
+
     /// Estimates the memory of the alerts, in bytes.
     pub(crate) fn memory_bytes(&self, rule: &CompiledRule) -> usize {
         self.alerts
@@ -176,11 +186,13 @@ impl Tracker {
 
     /// A rule leaves a quarter of what it could take to others, and keeps what it has.
     fn bytes_max(&self) -> usize {
-        self.memory.as_ref().map_or(BYTES_MAX, |memory| {
-            (memory.limit() / 4 * 3)
-                .max(memory.bytes())
-                .clamp(BYTES_MIN, BYTES_MAX)
-        })
+        self.memory
+            .as_ref()
+            .map_or(self.bytes_max.unwrap_or(BYTES_MAX), |memory| {
+                (memory.limit() / 4 * 3)
+                    .max(memory.bytes())
+                    .clamp(BYTES_MIN, BYTES_MAX)
+            })
     }
 
     /// Returns the pending, firing and flapping alerts.
