@@ -49,6 +49,7 @@ use peermon_runtime::{Context, Feature};
 /// The metrics that this feature publishes.
 pub static METRICS: &[&peermon_model::Metric] = &[
     &buffer::SOURCE_UP,
+    &buffer::SOURCE_OFF,
     &buffer::TARGET_UP,
     &buffer::SCRAPE_DURATION,
     &buffer::SAMPLES_SCRAPED,

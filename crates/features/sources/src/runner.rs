@@ -13,6 +13,7 @@ use peermon_model::{Timestamp, rendezvous};
 use peermon_runtime::{Context, Reservation, panic};
 use peermon_targets::Summary;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, sleep_until, timeout};
@@ -95,6 +96,8 @@ pub(crate) struct Runner {
     pub(crate) target: Target,
     /// Whether it continues the scrapes of another node, or of an earlier run of this one.
     pub(crate) is_taken_over: bool,
+    /// Whether the target is on a member that is off.
+    pub(crate) is_off: AtomicBool,
     pub(crate) memory: Arc<Reservation>,
     cx: Context,
     pool: Arc<Pool>,
@@ -170,6 +173,7 @@ impl Runner {
             env,
             target,
             is_taken_over,
+            is_off: AtomicBool::default(),
             memory,
             cx: cx.clone(),
             pool: Arc::clone(pool),
@@ -325,6 +329,9 @@ impl Runner {
         let spec = self.env.spec();
         let node = self.cx.host.name();
         let mut buffer = self.env.buffer();
+        if self.is_off.load(Ordering::Relaxed) {
+            buffer.report_off();
+        }
         buffer.publish(&self.cx.bus, error);
         let warnings = buffer.take_warnings();
         let mut targets = buffer.other_instances;

@@ -17,6 +17,7 @@ use peermon_platform::Executor;
 use peermon_runtime::{NodeSelector, Reservation};
 use peermon_targets::Summary;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -100,6 +101,8 @@ struct Plan {
     refused: BTreeSet<String>,
     /// The targets of other nodes, whose series continue there once those are running.
     elsewhere: BTreeSet<TargetId>,
+    /// The polled targets whose machines are off.
+    off: BTreeSet<TargetId>,
     /// The instance and job of each target that no running node may poll.
     unpolled: BTreeSet<(String, String)>,
     host_targets: HostTargets,
@@ -326,6 +329,11 @@ impl Scheduler {
             }
         }
         cx.set_problem("source threads", problem);
+        for (id, task) in &self.polls {
+            task.subject
+                .is_off
+                .store(plan.off.contains(id), Ordering::Relaxed);
+        }
 
         let taken = self
             .polls
@@ -587,6 +595,8 @@ impl Plan {
                         spec: spec_for(job, target, access),
                         memory,
                     };
+                    plan.off
+                        .extend(placement.is_off(target).then(|| id.clone()));
                     plan.polls.insert(id, assignment);
                     continue;
                 }

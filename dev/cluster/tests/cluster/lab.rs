@@ -110,6 +110,32 @@ fn history_of_a_reimaged_machine_has_a_warning_where_its_copy_ends_early() {
 }
 
 #[test]
+fn exporter_on_a_workstation_pages_only_while_that_is_on() {
+    run(2, async |sim| {
+        let lab = Lab::open(sim, 1..2).await;
+        let url = format!("http://{}:9400/metrics", lab.sim.name(0));
+        lab.sim.receiver().missing_url = Some(url.clone());
+        add_source(
+            &lab.sim,
+            json!({"name": "gpu", "kind": "prometheus", "target": url}),
+        )
+        .await;
+        lab.sim.stop(0).await;
+        pass(200).await;
+        lab.check_count(1, "up{job='gpu'} == 0", now(), 1).await;
+        lab.check_pages();
+
+        lab.sim.restart(0).await;
+        pass(190).await;
+        assert!(
+            lab.sim
+                .notices()
+                .any(|notice| notice.key.starts_with("target-down"))
+        );
+    });
+}
+
+#[test]
 fn series_that_a_workstation_scrapes_itself_end_when_it_falls_asleep() {
     run(2, async |sim| {
         let mut lab = Lab::open(sim, 1..2).await;

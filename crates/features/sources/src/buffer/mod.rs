@@ -34,6 +34,11 @@ pub(crate) static SOURCE_UP: Metric = Metric::gauge(
     Unit::None,
     "1 if the source works for the target, and otherwise 0.",
 );
+pub(crate) static SOURCE_OFF: Metric = Metric::gauge(
+    "source.off",
+    Unit::None,
+    "1 while the target is on an ephemeral member that is off.",
+);
 pub(crate) static TARGET_UP: Metric = Metric::gauge(
     UP,
     Unit::None,
@@ -60,7 +65,8 @@ pub(crate) static SERIES_ADDED: Metric = Metric::gauge(
     "Series that the previous scrape did not have.",
 );
 /// The metrics with which the daemon reports on a source.
-static REPORTS: [&Metric; 6] = [
+static REPORTS: [&Metric; 7] = [
+    &SOURCE_OFF,
     &SOURCE_UP,
     &TARGET_UP,
     &SCRAPE_DURATION,
@@ -455,6 +461,15 @@ impl Buffer {
                 self.report(self.keys.report_key(&name, &TARGET_UP), &TARGET_UP, value);
             }
         }
+    }
+
+    /// Adds to the next publication that the target's machine is off.
+    pub(crate) fn report_off(&mut self) {
+        self.report(
+            self.keys.report_key(&self.target_name(None), &SOURCE_OFF),
+            &SOURCE_OFF,
+            1.0,
+        );
     }
 
     fn report_scrape(&mut self) {

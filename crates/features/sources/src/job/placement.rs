@@ -36,6 +36,7 @@ struct Member {
     /// A suspected node counts as dead, so that its targets move at once. If it is in fact running,
     /// two nodes poll until it refutes the suspicion.
     is_alive: bool,
+    is_off: bool,
     candidate: duty::Candidate,
     gossip_addresses: Vec<IpAddr>,
     /// The name and the addresses of its host.
@@ -168,6 +169,7 @@ impl Member {
             id: record.id,
             name: record.name.to_string(),
             is_alive: node.state == MemberState::Alive && !is_away && !record.is_in_safe_mode(),
+            is_off: node.is_off(),
             candidate: duty::Candidate::of(node),
             gossip_addresses: record
                 .addresses
@@ -372,6 +374,11 @@ impl<'a> Placement<'a> {
         self.job.spec.has_one_owner()
             && self.candidates.is_empty()
             && self.running_host(target).is_none()
+    }
+
+    /// Returns whether `target` is on a member that is off.
+    pub(crate) fn is_off(&self, target: &Target) -> bool {
+        self.member(target).is_some_and(|member| member.is_off)
     }
 
     /// Returns the name of the member whose host metrics `target` stands for.
