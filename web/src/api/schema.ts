@@ -446,6 +446,11 @@ export interface Responses {
       time: number;
       value: unknown;
     }[];
+    "settings/secrets": {
+      excluded: string[];
+      readers: string[];
+      settings: string[];
+    }[];
     sources: {
       sources: SourceView[];
       unanswered: {
@@ -1687,8 +1692,13 @@ export interface LinkView {
   rtt_seconds?: number | null;
 }
 export interface LedgerView {
-  pools: PoolView[];
-  total_bytes: number;
+  heap_bytes?: number;
+  pools?: PoolView[];
+  process_bytes?: number;
+  process_limit_bytes?: number;
+  refused?: number;
+  total_bytes?: number;
+  uncounted_peak_bytes?: number;
 }
 export interface PoolView {
   guaranteed_bytes: number;
