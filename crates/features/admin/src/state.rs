@@ -1,6 +1,7 @@
 //! The cluster that a node belongs to, and its stored form.
 
 use crate::agent::Policy;
+use peermon_api::statement::ROSTER;
 use peermon_api::statement::{FORGOTTEN, is_in_roster};
 use peermon_model::{Incarnation, Labels, Members, NodeId};
 use peermon_runtime::{Setting, SettingsMap};
@@ -235,7 +236,7 @@ impl State {
                 value: Some(value),
                 ..
             } = &body.statement
-                && !is_in_roster(key)
+                && !key.starts_with(ROSTER.as_str())
                 && let Ok(value) = value.parse()
             {
                 if let Some(envelope) = Envelope::of(&value) {

@@ -495,7 +495,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn one_node_cannot_take_all_samplers() -> Result<(), Error> {
-        let cluster = Cluster::new(3, &[crate::FEATURE]);
+        let cluster = Cluster::new(3, &[crate::FEATURE_IN_VIRTUAL_TIME]);
         let source = cluster.node(0);
         let sampling = Arc::new(Unlimited(broadcast::Sender::new(1)));
         source
