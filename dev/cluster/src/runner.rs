@@ -228,7 +228,10 @@ impl Runner {
             let webhook = file
                 .receivers
                 .get_mut(&format!("{}.webhook", receiver.name));
-            webhook.context("a receiver was not imported")?.nodes = node_set(&receiver.senders);
+            // The oracle lets ephemeral nodes send, so they need the URL.
+            let all = (!scenario.ephemeral.is_empty()).then(|| "@all".into());
+            webhook.context("a receiver was not imported")?.nodes =
+                node_set(&receiver.senders).or(all);
         }
         let request = ApplyAlerts {
             routing: Some(file.routing),

@@ -113,7 +113,8 @@ impl<'a> Cluster<'a> {
     fn apply_routes(&self) -> Result<()> {
         let address = self.services.receivers;
         let routes = self.scenario.alertmanager_file(address);
-        self.apply_files(1, &["import"], &[("routes.yml", &routes)])?;
+        // The oracle lets ephemeral nodes send, so they need the URLs.
+        self.apply_files(1, &["import", "--nodes=@all"], &[("routes.yml", &routes)])?;
 
         // The file has no place for the senders of each receiver.
         for receiver in &self.scenario.receivers {
