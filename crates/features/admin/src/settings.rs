@@ -34,8 +34,8 @@ pub(crate) fn start(admin: &Admin) {
 
 async fn list(admin: Admin, _: Caller, request: ListSettings) -> Result<Vec<SettingView>, Error> {
     let state = admin.store.complete_state()?;
-    let mut settings = admin.cx.settings.watch().borrow().0.clone();
-    let keys = admin.store.data_keys();
+    let mut keys = admin.store.data_keys();
+    let mut settings = state.settings(&admin.agent.node_key(), &mut keys).0;
     for (key, setting) in settings.iter_mut().filter(|_| request.export) {
         if let Some(Ok(stored)) = state.replica.value(key).map(str::parse) {
             setting.value = keys.open(stored);

@@ -117,7 +117,7 @@ impl Store {
             return false;
         }
         self.received.lock().extend(sealed);
-        self.publish_settings();
+        self.publish();
         true
     }
 
@@ -331,13 +331,12 @@ impl Store {
     }
 
     fn publish(&self) {
-        self.agent.enforce(self.state().policy());
-        self.publish_settings();
-    }
-
-    fn publish_settings(&self) {
+        // The lock also keeps one thread from publishing an older state after another's newer one.
         let mut keys = self.keys.lock();
-        let settings = self.state().settings(&self.agent.node_key(), &mut keys);
+        let state = self.state();
+        self.agent.enforce(state.policy());
+
+        let settings = state.settings(&self.agent.node_key(), &mut keys);
         self.received.lock().retain(|key, _| keys.contains(key));
         if *self.settings.borrow() != settings {
             self.settings.send_replace(settings);

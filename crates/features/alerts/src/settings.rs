@@ -62,12 +62,15 @@ pub(crate) fn readers(cx: &Context, name: &str) -> Option<peermon_runtime::Reade
 
 /// Returns a receiver with its secrets.
 pub(crate) fn usable_receiver(cx: &Context, name: &str) -> Result<AlertReceiver, String> {
-    if readers(cx, name).is_some_and(|readers| !readers.includes_local) {
+    let settings = cx.settings.watch();
+    let settings = settings.borrow();
+    let readers = settings.readers(&format!("{RECEIVERS}{name}"));
+    if readers.is_some_and(|readers| !readers.includes_local) {
         return Err(
             "this node cannot read its secrets; see `peermon config list --secrets`".into(),
         );
     }
-    let receiver = cx.settings.watch().borrow().get(RECEIVERS, name);
+    let receiver = settings.get(RECEIVERS, name);
     receiver.ok_or_else(|| "the receiver does not exist".into())
 }
 

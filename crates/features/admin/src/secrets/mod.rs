@@ -73,11 +73,14 @@ pub(crate) fn to_change(
 
 async fn follow(admin: Admin) {
     let mut changes = admin.store.changes();
+    // Another thread publishes these after the state, which also has the roster.
+    let mut settings = admin.cx.settings.watch();
     let mut tables = admin.cx.host.table_changes();
     let mut saved = admin.store.received_keys();
     let mut retry = PAUSE;
     loop {
         changes.mark_unchanged();
+        settings.mark_unchanged();
         tables.mark_unchanged();
         while fetch(&admin).await {
             retry = PAUSE;
@@ -94,6 +97,7 @@ async fn follow(admin: Admin) {
         };
         tokio::select! {
             _ = changes.changed() => retry = PAUSE,
+            _ = settings.changed() => retry = PAUSE,
             Ok(()) = table_change, if has_secrets => {}
             () = sleep(retry), if is_waiting || !is_saved => retry = (retry * 2).min(RETRY_MAX),
         }
@@ -268,8 +272,7 @@ async fn list(admin: Admin, _: Caller, _: ListSecrets) -> Result<Vec<SecretsView
     let state = admin.store.complete_state()?;
     let table = admin.cx.host.table();
     let entitlement = Entitlement::new(&state, &table);
-    let settings = admin.cx.settings.watch();
-    let settings = settings.borrow();
+    let settings = admin.cx.settings.watch().borrow().clone();
 
     let mut entitled = BTreeMap::new();
     let mut groups = BTreeMap::<_, Vec<String>>::new();

@@ -80,6 +80,7 @@ pub fn with_each_credential(text: &str) -> Vec<serde_json::Value> {
                     _ => json!({ field: value }),
                 });
             all["kind"] = kind.name.into();
+            all["name"] = kind.name.into();
             all["target"] = target.into();
             all
         };
