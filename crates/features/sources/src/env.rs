@@ -2,7 +2,7 @@
 
 use crate::buffer::{Buffer, Jobs, Refusal, Update};
 use crate::error::CommandError;
-use crate::option::Secret;
+use crate::option::Credential;
 use crate::permissions::{self, Permissions};
 use crate::sample::Sample;
 use crate::spec::{Origin, Spec};
@@ -158,14 +158,14 @@ impl Env {
     }
 
     /// Returns the value of a credential. A file is read on each call, so it can be replaced.
-    pub(crate) async fn secret(&self, secret: &Secret) -> Result<String, String> {
+    pub(crate) async fn secret(&self, secret: &Credential) -> Result<String, String> {
         let text = secret.0.expose();
-        let path = match text.strip_prefix(Secret::NAMED) {
+        let path = match text.strip_prefix(Credential::NAMED) {
             Some(name) => {
                 let path = self.permissions().secrets.remove(name);
                 Some(path.ok_or_else(|| self.not_allowed(name, "secrets"))?)
             }
-            None => text.strip_prefix(Secret::FILE).map(PathBuf::from),
+            None => text.strip_prefix(Credential::FILE).map(PathBuf::from),
         };
         // A file that all users can read is no less secret for a server outside the site.
         if let Some(path) = &path
@@ -188,7 +188,7 @@ impl Env {
                 .map_err(|e| e.to_string())?
                 .expose()
                 .to_string(),
-            None => text.strip_prefix(Secret::STORED).unwrap_or(text).into(),
+            None => text.strip_prefix(Credential::STORED).unwrap_or(text).into(),
         };
 
         self.hide(&value);

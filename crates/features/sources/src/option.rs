@@ -14,11 +14,11 @@ pub(crate) fn text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String,
 
 /// A credential: its text, `file:PATH` or `secret:NAME`. `Env::secret` returns its value.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
-pub(crate) struct Secret(
+pub(crate) struct Credential(
     #[serde(serialize_with = "peermon_model::Secret::reveal")] pub(crate) peermon_model::Secret,
 );
 
-impl Secret {
+impl Credential {
     /// Starts a reference to an entry of `[sources.secrets]`.
     pub(crate) const NAMED: &str = "secret:";
     /// Starts a path.
@@ -29,26 +29,26 @@ impl Secret {
     /// Returns the credential that the field `name` or the field `name_file` gives.
     pub(crate) fn either(
         name: &str,
-        value: Option<Secret>,
+        value: Option<Credential>,
         file: Option<std::path::PathBuf>,
-    ) -> Result<Option<Secret>, String> {
+    ) -> Result<Option<Credential>, String> {
         match (value, file) {
             (Some(_), Some(_)) => Err(format!("set only one of {name} and {name}_file")),
-            (value, file) => Ok(value.or(file.as_deref().map(Secret::in_file))),
+            (value, file) => Ok(value.or(file.as_deref().map(Credential::in_file))),
         }
     }
 
-    pub(crate) fn in_file(path: &std::path::Path) -> Secret {
-        Secret(format!("{}{}", Secret::FILE, path.display()).into())
+    pub(crate) fn in_file(path: &std::path::Path) -> Credential {
+        Credential(format!("{}{}", Credential::FILE, path.display()).into())
     }
 }
 
-impl<'de> Deserialize<'de> for Secret {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Secret, D::Error> {
+impl<'de> Deserialize<'de> for Credential {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Credential, D::Error> {
         // The standard error for a wrong type would quote the value.
         match serde_json::Value::deserialize(deserializer)? {
-            serde_json::Value::String(text) => Ok(Secret(text.into())),
-            serde_json::Value::Number(number) => Ok(Secret(number.to_string().into())),
+            serde_json::Value::String(text) => Ok(Credential(text.into())),
+            serde_json::Value::Number(number) => Ok(Credential(number.to_string().into())),
             _ => Err(serde::de::Error::custom(
                 "expected a credential, as a string",
             )),

@@ -44,7 +44,7 @@ pub(crate) struct Kind {
     /// The value of `kind` in a definition.
     pub(crate) name: &'static str,
     pub(crate) mode: Mode,
-    /// The options of type [`crate::option::Secret`].
+    /// The options of type [`crate::option::Credential`].
     pub(crate) secrets: &'static [&'static str],
     /// The metrics that the kind defines, which other listeners may not use. `*` is any text.
     pub(crate) metrics: &'static [&'static str],

@@ -3,7 +3,7 @@
 use crate::api::SourceDefinition;
 use crate::filter::Filter;
 use crate::job::config::{Period, ScrapeConfig};
-use crate::option::Secret;
+use crate::option::Credential;
 use parking_lot::Mutex;
 use peermon_api::statement::{SOURCE_PREFIX, SettingKey};
 use peermon_model::input::{InputError, LabelNames};
@@ -499,9 +499,9 @@ pub(crate) fn check_credentials(
         if let Some(value) = options
             .pointer(&format!("/{path}"))
             .filter(|value| !value.is_null())
-            && !value
-                .as_str()
-                .is_some_and(|v| v.starts_with(Secret::NAMED) || v.starts_with(Secret::STORED))
+            && !value.as_str().is_some_and(|v| {
+                v.starts_with(Credential::NAMED) || v.starts_with(Credential::STORED)
+            })
         {
             return Err(format!(
                 "{} must be secret:NAME, for a file under [sources.secrets] on the polling nodes, or \

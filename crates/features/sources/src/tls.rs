@@ -4,7 +4,7 @@
 
 use crate::env::Env;
 use crate::job::config::{TlsConfig, TlsVersion};
-use crate::option::Secret;
+use crate::option::Credential;
 use crate::sample::Sample;
 use parking_lot::Mutex;
 use peermon_localfile::Access;
@@ -46,7 +46,7 @@ pub(crate) struct Trust {
     /// Whether to accept any certificate.
     pub(crate) insecure_skip_verify: bool,
     /// The client's certificate and key.
-    pub(crate) identity: Option<(Secret, Secret)>,
+    pub(crate) identity: Option<(Credential, Credential)>,
     pub(crate) needs_tls13: bool,
     /// The name that the certificate must have, in place of the server's.
     pub(crate) server_name: Option<ServerName<'static>>,
@@ -54,8 +54,9 @@ pub(crate) struct Trust {
 
 impl Trust {
     pub(crate) fn new(config: &TlsConfig) -> Result<Trust, String> {
-        let certificate = Secret::either("cert", config.cert.clone(), config.cert_file.clone())?;
-        let key = Secret::either("key", config.key.clone(), config.key_file.clone())?;
+        let certificate =
+            Credential::either("cert", config.cert.clone(), config.cert_file.clone())?;
+        let key = Credential::either("key", config.key.clone(), config.key_file.clone())?;
         if certificate.is_some() != key.is_some() {
             return Err("tls_config needs both cert_file and key_file, or neither".into());
         }

@@ -3,7 +3,7 @@
 use crate::env::Env;
 use crate::error::RequestError;
 use crate::job::config::{BasicAuth, ClientConfig, OAuth2};
-use crate::option::Secret;
+use crate::option::Credential;
 use crate::sample::Sample;
 use crate::spec::is_loopback;
 use crate::tls::{Handshake, Trust};
@@ -43,9 +43,9 @@ pub(crate) struct Server {
 /// The content of the header `Authorization`.
 enum Login {
     None,
-    Basic(String, Option<Secret>),
+    Basic(String, Option<Credential>),
     /// A scheme such as `Bearer`, and the credential.
-    Token(String, Secret),
+    Token(String, Credential),
     OAuth2(Box<Grant>),
 }
 
@@ -53,7 +53,7 @@ enum Login {
 struct Grant {
     endpoint: Server,
     config: OAuth2,
-    secret: Secret,
+    secret: Credential,
     /// The current access token, and until when to use it.
     token: Mutex<Option<(String, Instant)>>,
 }
@@ -68,8 +68,8 @@ impl ClientConfig {
     /// Adds the options `password` and `token`. The user is part of the URL.
     pub(crate) fn with_short_options(
         mut self,
-        password: Option<Secret>,
-        token: Option<Secret>,
+        password: Option<Credential>,
+        token: Option<Credential>,
     ) -> Self {
         self.bearer_token = self.bearer_token.or(token);
         if password.is_some() {
@@ -260,17 +260,18 @@ impl Login {
             }
             all.push(Login::Basic(
                 user,
-                Secret::either("password", password, password_file)?,
+                Credential::either("password", password, password_file)?,
             ));
         }
-        let token = Secret::either(
+        let token = Credential::either(
             "bearer_token",
             config.bearer_token,
             config.bearer_token_file,
         )?;
         all.extend(token.map(|token| Login::Token("Bearer".into(), token)));
         if let Some(header) = config.authorization {
-            let token = Secret::either("credentials", header.credentials, header.credentials_file)?;
+            let token =
+                Credential::either("credentials", header.credentials, header.credentials_file)?;
             let scheme = header.scheme.unwrap_or_else(|| "Bearer".into());
             all.push(Login::Token(
                 scheme,
@@ -312,7 +313,7 @@ impl Login {
 
 impl Grant {
     fn new(config: OAuth2, timeout: Duration) -> Result<Grant, String> {
-        let secret = Secret::either(
+        let secret = Credential::either(
             "client_secret",
             config.client_secret.clone(),
             config.client_secret_file.clone(),

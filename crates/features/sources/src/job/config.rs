@@ -1,6 +1,6 @@
 //! The fields of Prometheus's `scrape_config`, as a file or a definition has them.
 
-use crate::option::Secret;
+use crate::option::Credential;
 use peermon_model::{Labels, units};
 use peermon_relabel::Rule;
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ macro_rules! with_client {
             $($fields)*
             pub(crate) basic_auth: Option<BasicAuth>,
             pub(crate) authorization: Option<Authorization>,
-            pub(crate) bearer_token: Option<Secret>,
+            pub(crate) bearer_token: Option<Credential>,
             pub(crate) bearer_token_file: Option<PathBuf>,
             pub(crate) oauth2: Option<OAuth2>,
             #[serde(deserialize_with = "or_default")]
@@ -97,8 +97,8 @@ with_client! {
         /// Patterns for the other hosts to which an exporter may redirect.
         #[serde(deserialize_with = "or_default")]
         pub(crate) redirect_hosts: Vec<String>,
-        pub(crate) password: Option<Secret>,
-        pub(crate) token: Option<Secret>,
+        pub(crate) password: Option<Credential>,
+        pub(crate) token: Option<Credential>,
         pub(crate) ca_file: Option<PathBuf>,
         pub(crate) insecure_skip_verify: Option<bool>,
     }
@@ -188,7 +188,7 @@ with_client! {
 pub(crate) struct ClientConfig {
     pub(crate) basic_auth: Option<BasicAuth>,
     pub(crate) authorization: Option<Authorization>,
-    pub(crate) bearer_token: Option<Secret>,
+    pub(crate) bearer_token: Option<Credential>,
     pub(crate) bearer_token_file: Option<PathBuf>,
     pub(crate) oauth2: Option<OAuth2>,
     pub(crate) tls_config: TlsConfig,
@@ -212,7 +212,7 @@ pub(crate) const CLIENT_SECRETS: &[&str] = &[
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct BasicAuth {
     pub(crate) username: String,
-    pub(crate) password: Option<Secret>,
+    pub(crate) password: Option<Credential>,
     pub(crate) password_file: Option<PathBuf>,
 }
 
@@ -221,7 +221,7 @@ pub(crate) struct BasicAuth {
 pub(crate) struct Authorization {
     #[serde(rename = "type")]
     pub(crate) scheme: Option<String>,
-    pub(crate) credentials: Option<Secret>,
+    pub(crate) credentials: Option<Credential>,
     pub(crate) credentials_file: Option<PathBuf>,
 }
 
@@ -230,7 +230,7 @@ pub(crate) struct Authorization {
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct OAuth2 {
     pub(crate) client_id: String,
-    pub(crate) client_secret: Option<Secret>,
+    pub(crate) client_secret: Option<Credential>,
     pub(crate) client_secret_file: Option<PathBuf>,
     pub(crate) scopes: Vec<String>,
     pub(crate) token_url: String,
@@ -242,8 +242,8 @@ pub(crate) struct OAuth2 {
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct TlsConfig {
     pub(crate) ca: Option<String>,
-    pub(crate) cert: Option<Secret>,
-    pub(crate) key: Option<Secret>,
+    pub(crate) cert: Option<Credential>,
+    pub(crate) key: Option<Credential>,
     pub(crate) ca_file: Option<PathBuf>,
     pub(crate) cert_file: Option<PathBuf>,
     pub(crate) key_file: Option<PathBuf>,

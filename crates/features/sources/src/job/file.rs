@@ -4,7 +4,7 @@ use super::config::{Period, ScrapeConfig, Size};
 use super::yaml::{FileError, from_yaml, from_yaml_with};
 use super::{Job, SCRAPE};
 use crate::api::SourceDefinition;
-use crate::option::Secret;
+use crate::option::Credential;
 use crate::spec::Origin;
 use peermon_model::Labels;
 use peermon_model::names::NODE_JOB;
@@ -374,14 +374,14 @@ fn store_secrets(value: &mut Value, directory: &Path, which: StoredSecrets) -> R
         {
             let text = std::fs::read_to_string(directory.join(path));
             let text = text.map_err(|error| format!("{field}: cannot read {path}: {error}"))?;
-            let mark = if name == "ca" { "" } else { Secret::STORED };
+            let mark = if name == "ca" { "" } else { Credential::STORED };
             fields.insert(name.into(), format!("{mark}{}", text.trim()).into());
             fields.remove(&field);
         } else if let Some(Value::String(text)) = fields.get_mut(name)
             && name != "ca"
-            && !text.starts_with(Secret::NAMED)
+            && !text.starts_with(Credential::NAMED)
         {
-            text.insert_str(0, Secret::STORED);
+            text.insert_str(0, Credential::STORED);
         }
     }
     let mut inner = fields

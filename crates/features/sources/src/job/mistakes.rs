@@ -2,7 +2,7 @@
 
 use super::{Job, SCRAPE};
 use crate::kinds;
-use crate::option::Secret;
+use crate::option::Credential;
 use crate::permissions;
 use peermon_runtime::{Context, LocalName, LocalTable, missing_local_names};
 use serde_json::Value;
@@ -80,7 +80,7 @@ impl Job {
             let value = options.pointer(&format!("/{path}"))?.as_str()?;
             Some(local(
                 LocalTable::Secrets,
-                value.strip_prefix(Secret::NAMED)?,
+                value.strip_prefix(Credential::NAMED)?,
             ))
         });
         let command = self.spec.target().split_whitespace().next();

@@ -1,7 +1,7 @@
 //! Receives the UDP datagrams of MonALISA's ApMon libraries.
 
 use crate::env::{DATAGRAM_BYTES_MAX, Env};
-use crate::option::Secret;
+use crate::option::Credential;
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::Mode;
@@ -23,7 +23,7 @@ const TRUNCATED: &str = "it is truncated or not an ApMon datagram";
 #[serde(default, deny_unknown_fields)]
 struct ApMon {
     /// The password that senders must give.
-    password: Option<Secret>,
+    password: Option<Credential>,
 }
 
 #[async_trait]

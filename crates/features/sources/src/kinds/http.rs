@@ -2,7 +2,7 @@
 
 use crate::env::Env;
 use crate::job::config::{CLIENT_SECRETS, ClientConfig};
-use crate::option::Secret;
+use crate::option::Credential;
 use crate::response::Meter;
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
@@ -44,8 +44,8 @@ struct Options {
     #[serde(deserialize_with = "crate::option::text")]
     contains: String,
     json: Vec<Pick>,
-    password: Option<Secret>,
-    token: Option<Secret>,
+    password: Option<Credential>,
+    token: Option<Credential>,
     ca_file: Option<PathBuf>,
     insecure_skip_verify: bool,
 }

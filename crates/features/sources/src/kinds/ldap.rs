@@ -3,7 +3,7 @@
 //! This runs `ldapsearch`, because the `ldap3` crate panics on a malformed response.
 
 use crate::env::Env;
-use crate::option::Secret;
+use crate::option::Credential;
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
@@ -28,7 +28,7 @@ struct Options {
     #[serde(default)]
     attributes: Vec<String>,
     bind_dn: Option<String>,
-    password: Option<Secret>,
+    password: Option<Credential>,
     #[serde(default)]
     start_tls: bool,
 }
@@ -36,7 +36,7 @@ struct Options {
 struct Ldap {
     host: String,
     argv: Vec<String>,
-    password: Option<Secret>,
+    password: Option<Credential>,
 }
 
 fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {

@@ -1,7 +1,7 @@
 //! Communities and SNMPv3 users.
 
 use crate::env::Env;
-use crate::option::Secret;
+use crate::option::Credential;
 use crate::spec::Spec;
 use async_snmp::{
     Auth, AuthProtocol, DesSaltState, MasterKeys, PersistedDesSaltState, PrivProtocol,
@@ -18,12 +18,12 @@ pub(super) const SECRETS: &[&str] = &["community", "auth_password", "priv_passwo
 pub(super) struct Credentials {
     /// A string or a number.
     version: Option<serde_json::Value>,
-    pub(super) community: Option<Secret>,
+    pub(super) community: Option<Credential>,
     pub(super) user: Option<String>,
     auth_protocol: Option<String>,
-    auth_password: Option<Secret>,
+    auth_password: Option<Credential>,
     priv_protocol: Option<String>,
-    priv_password: Option<Secret>,
+    priv_password: Option<Credential>,
     context: String,
 }
 
