@@ -87,7 +87,12 @@ async fn serve(
     let request = read_request(&scope, route, shape, request).await?;
     let dispatch = || {
         let endpoints = &scope.app.endpoints;
-        endpoints.dispatch(scope.caller.clone(), route.method, route.path, request)
+        let reply = endpoints.dispatch(scope.caller.clone(), route.method, route.path, request);
+        if route.is_costly || scope.caller.role < Role::Admin {
+            reply
+        } else {
+            on_runtime(reply)
+        }
     };
     if endpoint.streaming {
         let permit = StreamPermit::acquire(&scope, &route)?;
@@ -96,10 +101,19 @@ async fn serve(
         return Ok(permit.respond(events.boxed()));
     }
 
-    let stopping = || Error::Unavailable("the daemon is stopping".into());
     let response = dispatch().await?.next().await.ok_or_else(stopping)??;
     let content_type = format.map(|format| [(header::CONTENT_TYPE, format.content_type())]);
     Ok((content_type, respond(&route, response)?).into_response())
+}
+
+/// Serves an administrator's change between the steps of the daemon's tasks, which then never see a part of it.
+fn on_runtime(reply: peermon_api::Reply) -> peermon_api::Reply {
+    let task = tokio_util::task::AbortOnDropHandle::new(peermon_platform::spawn(reply));
+    Box::pin(async { task.await.map_err(|_| stopping())? })
+}
+
+fn stopping() -> Error {
+    Error::Unavailable("the daemon is stopping".into())
 }
 
 /// Returns the encoded request.
