@@ -1,5 +1,6 @@
 //! One rule on one node: its samples, its alerts, and when it is evaluated.
 
+mod budget;
 mod own;
 mod queried;
 
@@ -138,6 +139,7 @@ impl Effects {
 /// A rule and its state on this node.
 #[derive(Debug)]
 pub struct ActiveRule {
+    ledger: Ledger,
     rule: Arc<CompiledRule>,
     /// Whether this is the [`CompiledRule::table_part`] of a local rule.
     is_table_part: bool,
@@ -195,6 +197,7 @@ impl ActiveRule {
             rule: Arc::new(rule),
             is_table_part,
             tracker: Tracker::new(memory),
+            ledger: ledger.clone(),
             live,
             targets: Targets::default(),
             duty: Duty::None,

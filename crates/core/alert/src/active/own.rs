@@ -1,6 +1,7 @@
 //! Evaluates a rule over the node's own samples, or over the cluster table.
 
-use super::{ActiveRule, EVALUATION_BYTES_MAX, EVALUATION_SAMPLES_MAX, Effects, Round, target_of};
+use super::budget::RuleBudget;
+use super::{ActiveRule, EVALUATION_SAMPLES_MAX, Effects, Round, target_of};
 use crate::live::LiveSeries;
 use crate::members::MemberSeries;
 use crate::moment::Moment;
@@ -12,7 +13,7 @@ use crate::setting::Setting;
 use crate::targets::{Coverage, Progress};
 use peermon_model::names::INSTANCE;
 use peermon_model::{Instant, Timestamp};
-use peermon_promql::{Error, FixedBudget};
+use peermon_promql::Error;
 use std::time::Duration;
 
 /// A refused series is refused again with its next sample, which normally comes within this time.
@@ -94,7 +95,7 @@ impl ActiveRule {
         effects: &mut Effects,
     ) -> Duration {
         let rule = setting.rule;
-        let budget = FixedBudget::new(EVALUATION_BYTES_MAX, EVALUATION_SAMPLES_MAX);
+        let budget = RuleBudget::new(&self.ledger);
         let result = match &mut self.live {
             Some(live) => live.observe(
                 rule,
@@ -164,7 +165,7 @@ impl ActiveRule {
         &self,
         round: &Round<'_>,
         time: Timestamp,
-        budget: &FixedBudget,
+        budget: &RuleBudget,
     ) -> Result<Observation, Error> {
         let moment = round.moment;
         let is_active = self.tracker.is_active();

@@ -1,8 +1,7 @@
 //! Applies the results of a rule's queries, and replays its past.
 
-use super::{
-    ActiveRule, Duty, EVALUATION_BYTES_MAX, EVALUATION_SAMPLES_MAX, Effects, MissedEpisode, Round,
-};
+use super::budget::RuleBudget;
+use super::{ActiveRule, Duty, Effects, MissedEpisode, Round};
 use crate::checkpoint::Checkpoint;
 use crate::describe::{self};
 use crate::gaps::{GapCause, LOOKBACK};
@@ -16,7 +15,7 @@ use crate::setting::Setting;
 use crate::targets::{Completeness, Coverage, Progress, Target};
 
 use peermon_model::{MemberState, Principal, Timestamp};
-use peermon_promql::FixedBudget;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -182,7 +181,7 @@ impl ActiveRule {
     /// Gives the results of a query the producers that the node's own samples show. Returns the targets for
     /// which those give other results.
     fn compare(&mut self, setting: &Setting<'_>, queried: &mut Observation) -> BTreeSet<Target> {
-        let budget = FixedBudget::new(EVALUATION_BYTES_MAX, EVALUATION_SAMPLES_MAX);
+        let budget = RuleBudget::new(&self.ledger);
         let own = self.live.as_mut().and_then(|live| {
             live.observe(setting.rule, queried.time, &budget, false, false)
                 .ok()

@@ -115,6 +115,9 @@ impl Source for Http {
         if body.len() > BODY_BYTES_MAX {
             return Err(http::Error::TooLarge(BODY_BYTES_MAX).to_string());
         }
+        // An object with one field takes 7 bytes of text, and a node of a B-tree in memory.
+        let mut memory = env.reservation(peermon_model::memory::Pool::Requests);
+        memory.set(JSON_BYTES_MAX.min(100 * body.len()));
         let root = peermon_api::codec::from_json_within(&body, JSON_BYTES_MAX).map_err(
             |error| match error.is_data() {
                 true => format!("the JSON needs more than {} MiB", JSON_BYTES_MAX >> 20),

@@ -7,6 +7,7 @@ use crate::source::Kind;
 use async_trait::async_trait;
 use peermon_model::Unit;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 pub(crate) const KIND: Kind = super::kind::<Lsf>("lsf");
 
@@ -18,7 +19,7 @@ const NO_JOBS: &str = "No unfinished job";
 const COLUMNS_MAX: usize = 32;
 
 /// A line of a table, by the headings in upper case.
-struct Row(BTreeMap<String, String>);
+struct Row(BTreeMap<Arc<str>, String>);
 
 impl Row {
     fn text(&self, column: &str) -> &str {
@@ -127,8 +128,8 @@ fn table(text: &str, first: &str) -> Result<Vec<Row>, String> {
         }
     };
 
-    let mut headings = split(&format!("{header:.1000}").to_ascii_uppercase());
-    headings.truncate(COLUMNS_MAX);
+    let headings = split(&format!("{header:.1000}").to_ascii_uppercase());
+    let headings = Vec::from_iter(headings.into_iter().take(COLUMNS_MAX).map(Arc::<str>::from));
     let rows = lines.map(split).filter(|cells| cells.len() > 1);
     let rows = rows.map(|cells| Row(headings.iter().cloned().zip(cells).collect()));
     Ok(rows.collect())
