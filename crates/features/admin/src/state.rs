@@ -1,8 +1,7 @@
 //! The cluster that a node belongs to, and its stored form.
 
 use crate::agent::Policy;
-use peermon_api::statement::ROSTER;
-use peermon_api::statement::{FORGOTTEN, is_in_roster};
+use peermon_api::statement::{FORGOTTEN, ROSTER, is_in_roster};
 use peermon_model::{Incarnation, Labels, Members, NodeId};
 use peermon_runtime::{Setting, SettingsMap};
 use peermon_settings::secrets::{DataKeys, Envelope};

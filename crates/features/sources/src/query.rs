@@ -126,7 +126,7 @@ fn without_poller(job: &Job, cluster: &Cluster) -> Option<String> {
         return Some(UNREADABLE.into());
     }
     Some(format!(
-        "no node in {nodes} is up; start one or change `nodes`"
+        "no node in {nodes} is up; start one, end its safe mode, or change `nodes`"
     ))
 }
 

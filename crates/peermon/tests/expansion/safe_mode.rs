@@ -36,7 +36,7 @@ fn repeated_deaths_lead_to_a_start_that_alerts_can_be_repaired_and_deletes_nothi
 
     lab.expect_messages("safe", &[("FIRING", "n0")])?;
     lab.expect(0, "query node_load1", "n0")?;
-    lab.expect(0, "query 'max_over_time(kept[1h])' 2>&1", "did not answer")?;
+    lab.expect(0, "query 'max_over_time(kept[1h])' 2>&1 | cat", "safe mode")?;
     ensure!(
         !lab.shell(0, "metrics --json")?.contains("\"fatal\""),
         "a source runs"

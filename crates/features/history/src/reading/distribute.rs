@@ -497,7 +497,7 @@ impl Distribution<'_> {
                 {
                     missing.push(unanswered(
                         node.record.name.as_str(),
-                        "it is in safe mode".into(),
+                        super::local::SAFE_MODE.into(),
                     ));
                 }
                 let id = &node.record.id;

@@ -31,6 +31,7 @@ use tokio::time::{Instant, timeout};
 const POINT_BYTES: usize = 64;
 /// The share of the remaining time that one read of the other stores may take.
 const FETCH_SHARE: f64 = 0.5;
+pub(super) const SAFE_MODE: &str = "it is in safe mode";
 const DAMAGED: &str = "a page of its history was damaged";
 
 impl Task {
@@ -201,7 +202,12 @@ impl<'a> NodeStorage<'a> {
         report.metrics = self.metrics.into_inner();
         let is_needed = self.is_holder || found.values().any(|finding| finding.has_series);
         if is_needed && !evaluator.worker.is_enabled() && !needs.iter().all(Need::is_present) {
-            report.add_unanswered(unanswered(&evaluator.cx.host.name(), HISTORY_OFF.into()));
+            let reason = if evaluator.cx.is_in_safe_mode {
+                SAFE_MODE
+            } else {
+                HISTORY_OFF
+            };
+            report.add_unanswered(unanswered(&evaluator.cx.host.name(), reason.into()));
         }
         if is_needed && is_damaged {
             report.add_unanswered(unanswered(&evaluator.cx.host.name(), DAMAGED.into()));
