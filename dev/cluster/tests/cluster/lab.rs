@@ -98,7 +98,9 @@ fn history_of_a_reimaged_machine_has_a_warning_where_its_copy_ends_early() {
         pass(40).await;
 
         let up = format!("up{{instance={:?}}}", lab.sim.name(0));
-        let answer = lab.query(1, &format!("{up} == 0"), lost).await;
+        let answer = lab
+            .query(1, &format!("{up} or fault{{ephemeral='true'}}"), lost)
+            .await;
         assert!(
             answer.series.is_empty() && answer.warnings.len() == 1,
             "{answer:?}"

@@ -43,7 +43,7 @@ pub(super) async fn serve_node(
         .await
 }
 
-/// Returns the gaps of `instances` within `times`. It asks their holders and the `others`, but only about machines that have been
+/// Returns the gaps of `instances` that overlap `times`. It asks their holders and the `others`, but only about machines that have been
 /// re-imaged since those times began.
 pub(super) async fn find_gaps(
     cx: &Context,
@@ -87,9 +87,8 @@ pub(super) async fn find_gaps(
 
     for (name, period, copies) in expected {
         for gap in without(period, &copies.periods) {
-            let part = gap.start.max(times.start)..gap.end.min(times.end);
-            if gap.end - gap.start > DELAY_MAX && !part.is_empty() {
-                gaps.entry(name.clone()).or_default().push(part);
+            if gap.end - gap.start > DELAY_MAX && gap.start < times.end && times.start < gap.end {
+                gaps.entry(name.clone()).or_default().push(gap);
             }
         }
     }

@@ -69,14 +69,9 @@ impl Task {
         needs.retain(|need| {
             !need.is_present() && self.source != peermon_api::history::HistorySource::Archive
         });
-        let start = needs.iter().map(|need| need.first).min();
-        let end = needs
-            .iter()
-            .map(|need| need.times.end().saturating_add(1))
-            .max();
-        let Some((start, end)) = start.zip(end) else {
+        if needs.is_empty() {
             return Gaps::new();
-        };
+        }
         let holders = assignment
             .holders
             .keys()
@@ -85,7 +80,7 @@ impl Task {
         former::find_gaps(
             &self.evaluator.cx,
             &assignment.instances,
-            start..end,
+            span(&needs),
             holders,
         )
         .await
@@ -212,11 +207,14 @@ impl<'a> NodeStorage<'a> {
         if is_needed && is_damaged {
             report.add_unanswered(unanswered(&evaluator.cx.host.name(), DAMAGED.into()));
         }
+        let times = span(&needs);
         for (name, gaps) in self.lost.gaps {
             let mut entry = unanswered(&name, "it was re-imaged".into());
             entry.unknown = gaps
                 .iter()
-                .map(|gap| [gap.start, gap.end].map(Timestamp::from_millis))
+                .map(|gap| {
+                    [gap.start.max(times.start), gap.end.min(times.end)].map(Timestamp::from_millis)
+                })
                 .collect();
             report.add_unanswered(entry);
         }
@@ -593,6 +591,13 @@ impl Wanted {
         self.instances.contains(&key.target)
             && (selectors.iter()).any(|selector| self.labels.matches(selector, key))
     }
+}
+
+/// Returns the times that the results of some reads describe.
+fn span(needs: &[Need]) -> Range<Millis> {
+    let starts = needs.iter().map(|need| need.first);
+    let ends = needs.iter().map(|need| need.times.end().saturating_add(1));
+    starts.min().unwrap_or(0)..ends.max().unwrap_or(0)
 }
 
 /// Removes what was read after `end` only to choose the runs.

@@ -132,20 +132,25 @@ impl Lost {
         let absence = self.absences.get(&key.target);
         let ends_with_node = is_orphan && (!is_of_target || absence.is_some_and(|one| one.is_off));
         let is_up = is_up && !is_of_target;
+        let gaps = self.gaps.get(&key.target).map_or(&[][..], Vec::as_slice);
         if !(is_up || ends_with_node) {
-            return data;
+            return if is_of_target {
+                data
+            } else {
+                end_before(data, gaps)
+            };
         }
         let times = *times.start()..self.now.min(*times.end()) + 1;
-        let mut unknown = self.gaps.get(&key.target).cloned().unwrap_or_default();
+        let mut unknown = gaps.to_vec();
         unknown.extend(absence.iter().flat_map(|one| one.unknown.clone()));
         unknown.sort_by_key(|period| period.start);
         let unknown = &unknown;
         let Some(&since) = self.since.get(&key.target) else {
             let me = self.table.node(&self.table.me);
             if is_up && me.is_some_and(|me| me.record.name.as_str() == key.target) {
-                return fill_outages(&data, &times, own_start, unknown);
+                data = fill_outages(&data, &times, own_start, unknown);
             }
-            return data;
+            return end_before(data, unknown);
         };
 
         let last = data.buckets().next_back().map(|(_, last)| last.time);
