@@ -4,6 +4,7 @@ mod syntax;
 #[cfg(test)]
 mod tests;
 
+use regex_automata::hybrid::dfa::{self, DFA};
 use regex_automata::nfa::thompson::pikevm::{Cache, PikeVM};
 use regex_automata::nfa::thompson::{self, WhichCaptures};
 use regex_automata::util::captures;
@@ -12,7 +13,7 @@ use regex_syntax::hir::{Hir, Look};
 use std::collections::VecDeque;
 use std::fmt;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 /// The memory of a pattern and one search. It is enough for `.{0,1000}` or `\pL{30}`.
 const MEMORY_BYTES_MAX: usize = 1 << 20;
@@ -21,6 +22,9 @@ const BASE_BYTES: usize = 2 << 10;
 /// A search has two sets of states and a stack, and two copies of each group's bounds in each state.
 const SEARCH_BYTES_PER_STATE: usize = 32;
 const SEARCH_BYTES_PER_BOUND: usize = 2 * size_of::<usize>();
+/// A longer text is matched by a lazy DFA, whose time does not depend on the pattern, with a cache of this size.
+const SHORT_TEXT_BYTES: usize = 48;
+const DFA_CACHE_BYTES: usize = 32 << 10;
 /// The number of patterns in [`RECENT`], and the memory of each.
 const RECENT_MAX: usize = 32;
 const RECENT_BYTES_MAX: usize = 16 << 10;
@@ -55,6 +59,8 @@ struct Compiled {
     memory_bytes: usize,
     /// The memory of a search, which the next one reuses.
     cache: Mutex<Option<Cache>>,
+    /// Made for the first long text. It is `None` if the pattern is too large for it.
+    dfa: OnceLock<Option<Box<LazyDfa>>>,
 }
 
 /// Why a [`Pattern`] is invalid.
@@ -153,6 +159,7 @@ impl Pattern {
             steps: parsed.steps,
             memory_bytes,
             cache: Mutex::new(None),
+            dfa: OnceLock::new(),
         })))
     }
 
@@ -163,6 +170,15 @@ impl Pattern {
 
     /// Returns whether the pattern matches.
     pub fn is_match(&self, text: &str) -> bool {
+        if text.len() > SHORT_TEXT_BYTES
+            && let Some(dfa) = self
+                .0
+                .dfa
+                .get_or_init(|| LazyDfa::new(self.0.machine.get_nfa()))
+            && let Some(is_match) = dfa.is_match(text)
+        {
+            return is_match;
+        }
         self.search(|machine, cache| machine.is_match(cache, text))
     }
 
@@ -231,6 +247,37 @@ impl Pattern {
             // Another thread is searching, and can take long.
             Err(_) => run(machine, &mut machine.create_cache()),
         }
+    }
+}
+
+/// Keeps an exporter's long labels from taking the time of the rules that match them.
+struct LazyDfa {
+    dfa: DFA,
+    cache: Mutex<dfa::Cache>,
+}
+
+impl LazyDfa {
+    fn new(nfa: &thompson::NFA) -> Option<Box<LazyDfa>> {
+        // It gives up where it would be no faster, as it does in the regex crate.
+        let config = DFA::config()
+            .cache_capacity(DFA_CACHE_BYTES)
+            .minimum_cache_clear_count(Some(3))
+            .minimum_bytes_per_state(Some(10));
+        let dfa = DFA::builder()
+            .configure(config)
+            .build_from_nfa(nfa.clone())
+            .ok()?;
+        let cache = Mutex::new(dfa.create_cache());
+        Some(Box::new(LazyDfa { dfa, cache }))
+    }
+
+    /// Returns `None` if it has given up, or if another thread is using it.
+    fn is_match(&self, text: &str) -> Option<bool> {
+        let mut cache = self.cache.try_lock().ok()?;
+        let found = self
+            .dfa
+            .try_search_fwd(&mut cache, &Input::new(text).earliest(true));
+        Some(found.ok()?.is_some())
     }
 }
 

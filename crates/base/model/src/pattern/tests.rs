@@ -78,3 +78,36 @@ fn expensive_patterns_are_refused() {
     }
     assert!(Pattern::new(&format!("a{}", r"*\Q\E".repeat(500))).is_err());
 }
+
+#[test]
+fn long_texts_match_as_they_do_without_the_dfa() -> Result<(), PatternError> {
+    for (source, has_dfa) in [
+        (".*/(docker|pods|snap)/.*", true),
+        (r"(?i).*\bZÜRICH$", true),
+        (r"/*\pL{30}", false),
+    ] {
+        for pattern in [Pattern::new(source)?, Pattern::matcher(source)?] {
+            for end in [
+                "",
+                "pods/a\nb",
+                "pod/",
+                "zürich",
+                "azürich",
+                &"é".repeat(30),
+            ] {
+                let text = "/".repeat(100) + end;
+                assert_eq!(
+                    pattern.is_match(&text),
+                    pattern.captures(&text).is_some(),
+                    "{source} {end}"
+                );
+            }
+            assert_eq!(
+                pattern.0.dfa.get().map(Option::is_some),
+                Some(has_dfa),
+                "{source}"
+            );
+        }
+    }
+    Ok(())
+}
