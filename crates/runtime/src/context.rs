@@ -82,6 +82,8 @@ pub struct Context {
     pub first_polls: broadcast::Sender<Arc<FirstPoll>>,
     /// Whether the daemon has died repeatedly. A feature must then neither load nor delete input that could be the cause.
     pub is_in_safe_mode: bool,
+    /// Whether it has died in safe mode too. Only then are template files left out, because addresses can depend on them.
+    pub omits_templates: bool,
     /// Where tasks run, if not on the runtime thread.
     thread: Option<Arc<Executor>>,
     file_server: FileServer,
@@ -120,6 +122,7 @@ impl Context {
             rounds: crate::Rounds::default(),
             first_polls: broadcast::Sender::new(FIRST_POLLS_MAX),
             is_in_safe_mode: false,
+            omits_templates: false,
             thread: None,
             file_server: FileServer::default(),
             events: broadcast::Sender::new(EVENTS_MAX),

@@ -91,7 +91,7 @@ impl Candidate {
         Candidate::new(
             node.record.id,
             node.record.name.as_str(),
-            !node.record.is_ephemeral(),
+            !node.record.is_ephemeral() && !node.record.is_in_safe_mode(),
         )
     }
 }

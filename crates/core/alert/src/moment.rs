@@ -37,6 +37,13 @@ impl<'a> Moment<'a> {
             .filter(|node| !node.record.listen_only && !node.awaited)
     }
 
+    /// Returns whether this node is in safe mode. It then cannot tell which series it lacks, so every result is incomplete.
+    pub(crate) fn is_in_safe_mode(&self) -> bool {
+        self.table
+            .node(&self.table.me)
+            .is_some_and(|me| me.record.is_in_safe_mode())
+    }
+
     /// Chooses up to `count` of `nodes` for alerting work: the owner, and then its standbys.
     pub(crate) fn assign<'n>(
         &self,

@@ -156,7 +156,7 @@ fn single(receiver: &str, alert: Arc<Alert>, sequence: u32) -> Notification {
 }
 
 fn message(cx: &Context, notification: Notification, receiver: Option<&AlertReceiver>) -> Message {
-    let templates = (!cx.is_in_safe_mode).then(|| settings::routing(cx).compile_templates());
+    let templates = (!cx.omits_templates).then(|| settings::routing(cx).compile_templates());
     let base_url = match receiver.and_then(|receiver| receiver.link.as_ref()) {
         Some(link) => link.trim_end_matches('/').into(),
         None => links::base_url(&cx.host.table()),

@@ -1,8 +1,9 @@
 //! What a daemon does if some input has killed it after all.
 
-use super::sources::exporter;
+use super::sources::{exporter, serve};
 use crate::alerts::fixture::Lab;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use peermon_testbed::eventually;
 
 #[test]
 #[ignore = "system: restarts a daemon six times"]
@@ -21,6 +22,18 @@ fn repeated_deaths_lead_to_a_start_that_alerts_can_be_repaired_and_deletes_nothi
         )?;
         lab.expect(0, &format!("query {name} --json"), "4711")?;
     }
+    let targets = serde_json::json!([{"targets": [exporter(1, |_| "found 1\n".into())?]}]);
+    let discovery = serve(
+        format!("HTTP/1.0 200 OK\r\nContent-Type: application/json\r\n\r\n{targets}").into(),
+    )?;
+    let job = format!(
+        "scrape_configs: [{{job_name: found, scrape_interval: 1s, http_sd_configs: [{{url: 'http://{discovery}/'}}]}}]"
+    );
+    lab.shell(0, &format!("source apply {}", lab.write("job.yml", &job)?))?;
+    lab.shell(0, "alert rule add found --when 'found > 0'")?;
+    eventually("the alert", || {
+        lab.messages("found").pop().context("no message")
+    })?;
     lab.daemons[0].stop()?;
     for deaths in 0..=5 {
         lab.daemons[0].restart()?;
@@ -42,6 +55,13 @@ fn repeated_deaths_lead_to_a_start_that_alerts_can_be_repaired_and_deletes_nothi
         "a source runs"
     );
     lab.shell(0, "source remove fatal")?;
+    // This is how long the discovered target's alert is watched, which covers several evaluations.
+    std::thread::sleep(std::time::Duration::from_secs(35));
+    ensure!(
+        lab.messages("found").len() == 1,
+        "{:?}",
+        lab.messages("found")
+    );
 
     lab.daemons[0].stop()?;
     lab.daemons[0].restart()?;

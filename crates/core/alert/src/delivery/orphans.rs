@@ -101,7 +101,7 @@ impl Orphans {
         let rule = &*request.rule;
         self.busy.remove(rule.name());
         let mut unclaimed = BTreeSet::new();
-        let Some(mut result) = result else {
+        let Some(mut result) = result.filter(|_| !round.moment.is_in_safe_mode()) else {
             return unclaimed;
         };
         let setting = Setting {

@@ -724,6 +724,7 @@ impl Tracked {
             return Some(undecided);
         }
 
+        let may_lack_any = rule.scope() != Scope::Members && setting.moment.is_in_safe_mode();
         let mut gaps = Vec::from_iter(results.gaps.iter().filter(|gap| gap.affects(labels)));
         self.old_gaps
             .retain(|name| gaps.iter().any(|gap| gap.name == *name));
@@ -735,7 +736,7 @@ impl Tracked {
         self.is_unpolled =
             result.is_none() && gaps.iter().any(|gap| gap.cause == GapCause::Unpolled);
         if let Some(element) = result {
-            let is_unproven = gaps.iter().any(|gap| gap.cause != GapCause::Down)
+            let is_unproven = (may_lack_any || gaps.iter().any(|gap| gap.cause != GapCause::Down))
                 && rule.when().query.can_follow_from_missing_data();
             if is_unproven && !self.lifecycle.is_firing() && !element.was_firing {
                 return None;
@@ -754,7 +755,7 @@ impl Tracked {
                 cause: None,
             });
         }
-        if setting.is_incomplete {
+        if setting.is_incomplete || (may_lack_any && self.lifecycle.is_firing()) {
             return Some(undecided);
         }
 
