@@ -108,7 +108,8 @@ impl View<'_> {
         let is_own = self
             .node(origin)
             .is_some_and(|node| node.record.name.as_str() == instance);
-        let is_relayed = !self.is_known_instance(instance) && polled(None).next().is_some();
+        let is_relayed = (!targets.is_empty() || !self.is_known_instance(instance))
+            && polled(None).next().is_some();
         if is_relayed || (is_own && (job == NODE_JOB || !all.has_job(job))) {
             targets.push([(INSTANCE, instance), (JOB, job)].into());
         }
@@ -119,10 +120,14 @@ impl View<'_> {
     fn is_about(&self, rule: &CompiledRule, target: &LabelSet, labels: &Labels) -> bool {
         let own = &rule.rule().labels;
         let instance = target.get(INSTANCE).unwrap_or_default();
-        let selects = |selector: &Selector| {
+        // Relabelling and recording rules can change the other labels.
+        let identity = || {
             target
                 .iter()
-                .all(|(name, value)| selector.matches_label(name, value))
+                .filter(|(name, _)| [INSTANCE, JOB].contains(name))
+        };
+        let selects = |selector: &Selector| {
+            identity().all(|(name, value)| selector.matches_label(name, value))
         };
         let agrees = |(name, value): (&str, &str)| {
             own.contains_key(name) || labels.get(name).is_none_or(|given| given == value)
@@ -139,7 +144,7 @@ impl View<'_> {
             }
         };
         rule.selectors().any(selects)
-            && target.iter().all(agrees)
+            && identity().all(agrees)
             && [INSTANCE, NODE].into_iter().all(names_no_other)
     }
 
