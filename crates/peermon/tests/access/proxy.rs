@@ -75,7 +75,7 @@ fn nginx_names_the_user_and_role_and_no_one_else_can() -> anyhow::Result<()> {
             };
             let own_origin = format!("-HOrigin: http://{PROXY}");
             assert!(silence("-ubob:b", &own_origin)?.contains("forbidden"));
-            assert!(silence("-uann:a", "-HOrigin: http://other")?.contains("cross-origin"));
+            assert!(silence("-uann:a", "-HOrigin: http://other")?.contains("another web site"));
             silence("-uann:a", &own_origin)?;
             let audit = peermon(&cluster.daemons[0], "events --audit")?;
             assert!(audit.contains("proxy:ann"));
