@@ -11,6 +11,8 @@ use std::time::Duration;
 /// Selectors in all queries of one subscription. Every sample is tested against each.
 const SELECTORS_MAX: usize = 128;
 const QUERIES_MAX: usize = 64;
+/// Their memory, which is mostly that of compiled patterns.
+const QUERIES_BYTES_MAX: usize = 4 << 20;
 /// The time between the results of a query that combines nodes.
 const DEFAULT_PERIOD: Duration = Duration::from_secs(1);
 
@@ -198,6 +200,9 @@ impl Plan {
             .or_else(|error| text.parse::<Selector>().map(Query::from).or(Err(error)))
             .map_err(invalid_query)?;
         self.queries.push(query.clone());
+        if self.memory_bytes() > QUERIES_BYTES_MAX {
+            return Err("the queries need too much memory; use fewer or simpler patterns".into());
+        }
 
         let selectors = self.queries.iter().flat_map(Query::selectors).count();
         if self.queries.len() > QUERIES_MAX || selectors > SELECTORS_MAX {

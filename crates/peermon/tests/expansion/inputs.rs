@@ -19,6 +19,11 @@ pub(super) fn all() -> Vec<(&'static str, String)> {
             format!("{}[1-60000]", "x".repeat(50)),
         ),
         ("patterns", vec![pattern; 12].join(" or ")),
+        ("a list of patterns", r#"{a=~"\\pL{30}"}"#.into()),
+        (
+            "patterns in calls",
+            "label_replace(".repeat(50) + "up" + &r", 'a', '', 'b', `\pL{30}`)".repeat(50),
+        ),
         ("changing labels", changing_labels()),
         (
             "labels in a subquery",

@@ -23,6 +23,8 @@ const UNCOUNTED_MAX: u64 = 24 << 20;
 const PATIENCE: Duration = Duration::from_millis(700);
 /// The texts of one peer message that are replaced, one at a time.
 const TEXTS_MAX: usize = 6;
+/// A list repeats its item up to this size.
+const LIST_BYTES: usize = 1300;
 /// Recursive schemas end at this depth.
 const DEPTH_MAX: usize = 9;
 
@@ -192,7 +194,7 @@ impl<'a> Requests<'a> {
             "array" => self
                 .variants(&schema["items"], depth + 2)
                 .into_iter()
-                .map(|item| json!([item]))
+                .map(|item| json!(vec![&item; (LIST_BYTES / item.to_string().len()).max(1)]))
                 .collect(),
             "object" => {
                 let others = schema
@@ -288,11 +290,12 @@ fn parameters(operation: &Value) -> Value {
 fn encode(method: &str, path: &str, fields: &Value, is_body: bool) -> String {
     let mut target = format!("{path}?");
     for (name, value) in entries(fields).filter(|_| !is_body) {
+        let count = items(value).count().max(1);
         let value = value.get(0).unwrap_or(value);
         let value = escape(&value.as_str().map_or(value.to_string(), String::from));
         match format!("{{{name}}}") {
             place if target.contains(&place) => target = target.replace(&place, &value),
-            _ => target += &format!("{}={value}&", escape(name)),
+            _ => target += &format!("{}={value}&", escape(name)).repeat(count),
         }
     }
     let body = if is_body {

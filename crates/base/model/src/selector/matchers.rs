@@ -88,10 +88,20 @@ impl Matchers {
     ///
     /// # Errors
     ///
-    /// Fails if there are too many.
+    /// Fails if there are too many, or if they need too much memory together.
     pub fn append(&mut self, other: Matchers) -> Result<(), ParseMatcherError> {
         if self.0.len() + other.0.len() > MATCHERS_MAX {
             return Err(ParseMatcherError::TooMany);
+        }
+        let mut bytes = 0;
+        for matcher in self.iter().chain(other.iter()) {
+            bytes += matcher.memory_bytes();
+            if bytes > super::COMPILED_BYTES_MAX {
+                return Err(ParseMatcherError::Pattern(
+                    matcher.label().into(),
+                    PatternError::TooLarge,
+                ));
+            }
         }
         self.0.extend(other.0);
         Ok(())

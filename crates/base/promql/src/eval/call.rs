@@ -3,6 +3,7 @@
 use super::select::Field;
 use super::{Evaluator, Sink, seconds};
 use crate::ast::Expr;
+use crate::budget::Held;
 use crate::column::{ABSENT, Column, Groups, Table, describe, is_present};
 use crate::functions::histogram::{self, Bucket};
 use crate::functions::{Body, Function, PRESENT_OVER_TIME, Special, labels, statistics};
@@ -55,6 +56,8 @@ impl Evaluator<'_> {
             }
             Special::LabelReplace => {
                 let replace = labels::Replace::new(arguments)?;
+                let mut held = Held::new(self.budget);
+                held.grow(replace.memory_bytes())?;
                 let value = |labels: &LabelSet| {
                     self.budget.spend(replace.work(labels))?;
                     Ok(replace.value(labels))

@@ -35,6 +35,10 @@ impl<'a> Replace<'a> {
         })
     }
 
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.pattern.memory_bytes()
+    }
+
     /// Returns the most steps that [`Replace::value`] can take.
     pub(crate) fn work(&self, labels: &LabelSet) -> usize {
         self.pattern.steps() * (labels.get(self.source).map_or(0, str::len) + 1)
