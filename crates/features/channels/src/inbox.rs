@@ -11,8 +11,9 @@ use tokio::sync::Notify;
 
 /// Enough for a partition of a large cluster to begin and end.
 const NOTICES_MAX: usize = 4096;
-/// Keeps each server-sent event below a megabyte.
+/// These keep each server-sent event below a megabyte, although escapes can make a text six times as long.
 const BATCH_MAX: usize = 512;
+const BATCH_TEXT_BYTES: usize = 64 << 10;
 /// Always reserved, so that a client that keeps up loses nothing when its owner is at its limit.
 const BYTES_MIN: usize = 4096;
 /// The memory of a typical notice.
@@ -137,9 +138,20 @@ impl Inbox {
                 Some(dropped as f64),
             ));
         }
-        let points = std::iter::from_fn(|| state.points.pop())
-            .take(BATCH_MAX)
-            .collect();
+        let mut points = Vec::new();
+        let mut bytes = 0;
+        while points.len() < BATCH_MAX
+            && bytes < BATCH_TEXT_BYTES
+            && let Some(point) = state.points.pop()
+        {
+            let key = &point.series.key;
+            let labels = key
+                .labels
+                .iter()
+                .map(|(name, value)| name.len() + value.len());
+            bytes += key.target.len() + key.metric.len() + labels.sum::<usize>();
+            points.push(point);
+        }
         if state.points.is_empty() {
             state.series_bytes = 0;
         }

@@ -24,6 +24,10 @@ pub(super) fn all() -> Vec<(&'static str, String)> {
             "patterns in calls",
             "label_replace(".repeat(50) + "up" + &r", 'a', '', 'b', `\pL{30}`)".repeat(50),
         ),
+        (
+            "escaped labels",
+            long_label("{__name__=~'node_.+'}").replace('v', "\x01"),
+        ),
         ("changing labels", changing_labels()),
         (
             "labels in a subquery",
