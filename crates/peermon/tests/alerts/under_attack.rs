@@ -137,15 +137,19 @@ fn add_hostile_servers(lab: &Lab) -> Result<()> {
 
 /// For five minutes, checks in each round that the honest target is scraped, and that an alert fires or ends within the round.
 fn follow_honest_target(lab: &Lab) -> Result<()> {
-    let mut expected = Vec::new();
     let mut longest = Duration::ZERO;
-    for (value, status) in [(9, "FIRING"), (0, "RESOLVED")].repeat(15) {
-        std::thread::sleep(ROUND);
-        let started = std::time::Instant::now();
-        lab.shell(0, &format!("push app.queue {value} --ttl 1h"))?;
-        expected.push((status, "n0"));
-        lab.expect_messages("queue", &expected)?;
-        longest = longest.max(started.elapsed());
+    // One alert that changed so often would count as flapping.
+    for name in (0..15).map(|number| format!("fault{number}")) {
+        lab.shell(0, &format!("alert rule add {name} --when 'app.{name} > 5'"))?;
+        let mut expected = Vec::new();
+        for (value, status) in [(9, "FIRING"), (0, "RESOLVED")] {
+            std::thread::sleep(ROUND);
+            let started = std::time::Instant::now();
+            lab.shell(0, &format!("push app.{name} {value} --ttl 1h"))?;
+            expected.push((status, "n0"));
+            lab.expect_messages(&name, &expected)?;
+            longest = longest.max(started.elapsed());
+        }
     }
     let scrapes = lab.json(0, "query count_over_time(honest[5m]) --json")?;
     report(&format!(
