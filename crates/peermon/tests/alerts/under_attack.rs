@@ -23,6 +23,8 @@ use tokio::time::{sleep, timeout};
 
 /// One round of an attack holds what it has taken for this long.
 const ROUND: Duration = Duration::from_secs(10);
+/// The alerts that fire and end in five minutes, with a round for each change.
+const FAULTS: usize = 15;
 /// The attacks must have run into each of these limits before the alert fires.
 const COUNTERS: [&str; 4] = [
     "peer.dropped.guest_memory",
@@ -104,6 +106,11 @@ fn attack(prepare: fn(&Lab) -> Result<()>, observe: fn(&Lab) -> Result<()>) -> R
 
 /// Has the first daemon poll an honest target, hostile ones that a rule selects, and a hostile discovery.
 fn add_hostile_servers(lab: &Lab) -> Result<()> {
+    // New series can be refused while the ledger is full.
+    for number in 0..FAULTS {
+        lab.shell(0, &format!("push app.fault{number} 0 --ttl 1h"))?;
+    }
+
     let [long, help] = [15_000, 250].map(|length| "x".repeat(length));
     let labels = String::from_iter((0..110).map(|n| format!(",l{n}=\"v\"")));
     let hostile = [
@@ -139,7 +146,7 @@ fn add_hostile_servers(lab: &Lab) -> Result<()> {
 fn follow_honest_target(lab: &Lab) -> Result<()> {
     let mut longest = Duration::ZERO;
     // One alert that changed so often would count as flapping.
-    for name in (0..15).map(|number| format!("fault{number}")) {
+    for name in (0..FAULTS).map(|number| format!("fault{number}")) {
         lab.shell(0, &format!("alert rule add {name} --when 'app.{name} > 5'"))?;
         let mut expected = Vec::new();
         for (value, status) in [(9, "FIRING"), (0, "RESOLVED")] {

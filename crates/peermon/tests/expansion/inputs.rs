@@ -24,6 +24,10 @@ pub(super) fn all() -> Vec<(&'static str, String)> {
             "patterns in calls",
             "label_replace(".repeat(50) + "up" + &r", 'a', '', 'b', `\pL{30}`)".repeat(50),
         ),
+        (
+            "escaped labels",
+            long_label("{__name__=~'node_.+'}").replace('v', "\x01"),
+        ),
         ("changing labels", changing_labels()),
         (
             "labels in a subquery",
@@ -43,11 +47,6 @@ pub(super) fn all() -> Vec<(&'static str, String)> {
         ("YAML aliases", format!("a0: &a0 text\n{aliases}")),
         ("nesting", "([{".repeat(1200)),
     ]
-}
-
-/// Returns a query whose labels are six times as long in JSON.
-pub(super) fn escaped_labels() -> String {
-    long_label("{__name__=~'node_.+'}").replace('v', "\x01")
 }
 
 /// Returns a query that has a new series with a long label at each step.

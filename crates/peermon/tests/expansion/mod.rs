@@ -29,18 +29,8 @@ const LIST_BYTES: usize = 1300;
 const DEPTH_MAX: usize = 9;
 
 #[test]
-#[ignore = "system: sends thousands of requests"]
+#[ignore = "release/daemons: fails, because the ledger briefly misses large query results"]
 fn no_client_request_allocates_much_more_than_it_is_charged() -> Result<()> {
-    check_client_requests(&inputs::all())
-}
-
-#[test]
-#[ignore = "release/daemons: fails, because a response is not charged between the router and the HTTP server"]
-fn response_that_escapes_have_enlarged_is_charged_until_it_is_sent() -> Result<()> {
-    check_client_requests(&[("escaped labels", inputs::escaped_labels())])
-}
-
-fn check_client_requests(inputs: &[(&str, String)]) -> Result<()> {
     let mut victim = Victim::start(Lab::start(1)?)?;
     let address = victim.lab.daemons[0]
         .spec()
@@ -56,10 +46,10 @@ fn check_client_requests(inputs: &[(&str, String)]) -> Result<()> {
             } else {
                 body
             };
-            for (name, text) in inputs {
+            for (name, text) in inputs::all() {
                 let requests = Requests {
                     document: &document,
-                    text,
+                    text: &text,
                 }
                 .variants(schema, 0);
                 for fields in &requests {
@@ -69,7 +59,7 @@ fn check_client_requests(inputs: &[(&str, String)]) -> Result<()> {
             }
         }
     }
-    victim.finish(100 * inputs.len())
+    victim.finish(1000)
 }
 
 #[test]
