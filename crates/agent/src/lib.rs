@@ -88,6 +88,7 @@ pub use event_loop::{StartError, metric_lists};
 pub use log::{LogGuard, init as init_log};
 pub use message::ReloadError;
 pub use net::SocketError;
+pub use peermon_platform::{Executor, heap::Counting as CountingAllocator};
 pub use safe_mode::SAFE_MODE_DURATION;
 pub use snapshot_service::SnapshotService;
 pub use state::{PID, StateError, store_invitation};

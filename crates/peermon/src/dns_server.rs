@@ -30,7 +30,7 @@ pub(crate) fn starter(daemon: &Daemon, options: Dns) -> StartDns {
 
     Box::new(move || {
         let services = Some(Arc::clone(&services));
-        let thread = peermon_platform::Executor::start("dns").map_err(|error| StartError {
+        let thread = peermon_agent::Executor::start("dns").map_err(|error| StartError {
             is_port_in_use: false,
             cause: Box::new(error),
         })?;

@@ -41,7 +41,7 @@ use failure::Failure;
 use std::process::ExitCode;
 
 #[global_allocator]
-static ALLOCATOR: peermon_platform::heap::Counting = peermon_platform::heap::Counting;
+static ALLOCATOR: peermon_agent::CountingAllocator = peermon_agent::CountingAllocator;
 
 fn main() -> ExitCode {
     invocation::main()

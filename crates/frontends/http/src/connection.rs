@@ -29,6 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixListener};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -53,7 +54,7 @@ pub(crate) struct Acceptor {
     pub(crate) connections: Arc<Connections>,
     pub(crate) unread: Unread,
     pub(crate) tls: Option<watch::Receiver<Arc<rustls::ServerConfig>>>,
-    pub(crate) thread: std::sync::Weak<peermon_platform::Executor>,
+    pub(crate) thread: Handle,
     /// Lets the server wait until the last connection has closed.
     pub(crate) _open: std::sync::mpsc::Sender<()>,
 }
@@ -68,9 +69,7 @@ impl Acceptor {
             };
             match accepted {
                 Ok((stream, transport)) => {
-                    if let Some(thread) = self.thread.upgrade() {
-                        thread.adopt(self.clone().supervise(stream, transport));
-                    }
+                    spawn_on(&self.thread, self.clone().supervise(stream, transport));
                     // During a flood, let connections send their request before they are evicted.
                     tokio::task::yield_now().await;
                 }
@@ -138,6 +137,14 @@ impl Acceptor {
             timeout(self.app.timeouts.header, acceptor.accept(stream)).await??,
         ))
     }
+}
+
+/// Runs `task` on `thread`. Its timers, its sockets and the tasks that it starts stay with the caller's runtime.
+pub(crate) fn spawn_on(thread: &Handle, task: impl Future<Output = ()> + Send + 'static) {
+    thread.spawn(tokio_util::context::TokioContext::new(
+        task,
+        Handle::current(),
+    ));
 }
 
 /// Serves the requests of one connection.

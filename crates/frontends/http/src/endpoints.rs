@@ -108,7 +108,7 @@ async fn serve(
 
 /// Serves an administrator's change between the steps of the daemon's tasks, which then never see a part of it.
 fn on_runtime(reply: peermon_api::Reply) -> peermon_api::Reply {
-    let task = tokio_util::task::AbortOnDropHandle::new(peermon_platform::spawn(reply));
+    let task = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(reply));
     Box::pin(async { task.await.map_err(|_| stopping())? })
 }
 

@@ -12,9 +12,6 @@ use tokio::net::{TcpListener, UnixListener};
 /// An error that prevented the server from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The host has run out of threads or file descriptors.
-    #[error("cannot start the thread of the API: {0}")]
-    Thread(#[source] std::io::Error),
     /// A TCP address could not be bound.
     #[error(
         "cannot listen for HTTP on {address}: {source}; free the port or choose another with \

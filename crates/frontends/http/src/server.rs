@@ -10,7 +10,7 @@ use crate::unread::Unread;
 use crate::{limits, routes};
 use parking_lot::Mutex;
 use peermon_api::{Authenticate, Dispatch, Local};
-use peermon_platform::Executor;
+
 use rustix::process::{Resource, getrlimit};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -53,8 +53,6 @@ pub struct Server {
     /// Disconnects when all listeners and connections have closed.
     closed: Mutex<mpsc::Receiver<()>>,
     _socket: Option<SocketFile>,
-    /// Serves the connections, so that no client can delay the runtime.
-    _thread: Arc<Executor>,
 }
 
 impl Server {
@@ -68,6 +66,19 @@ impl Server {
     /// Fails if a socket cannot be bound for another reason, or the token or certificate is invalid. Sockets that were
     /// already bound are released.
     pub fn start(config: Config, backend: Backend) -> Result<Server, StartError> {
+        Server::start_on(&backend.runtime.clone(), config, backend)
+    }
+
+    /// Like [`Server::start`], but serves the connections on `thread`, so that no client can delay the backend's runtime.
+    ///
+    /// # Errors
+    ///
+    /// See [`Server::start`].
+    pub fn start_on(
+        thread: &Handle,
+        config: Config,
+        backend: Backend,
+    ) -> Result<Server, StartError> {
         let _runtime = backend.runtime.enter();
         listen::validate_token(config.token.as_deref())?;
         listen::validate_token(config.proxy_secret.as_deref())?;
@@ -114,7 +125,7 @@ impl Server {
             stopping: watch::Sender::new(false),
         });
         let (open, closed) = mpsc::channel();
-        let thread = Arc::new(Executor::start("api").map_err(StartError::Thread)?);
+
         let unread = Unread::new(&backend.memory);
         let acceptor = |connections, tls| {
             Arc::new(Acceptor {
@@ -123,26 +134,28 @@ impl Server {
                 connections,
                 unread: unread.clone(),
                 tls,
-                thread: Arc::downgrade(&thread),
+                thread: thread.clone(),
                 _open: open.clone(),
             })
         };
         for (index, (address, listener, tls)) in ports.into_iter().enumerate() {
             let acceptor = acceptor(tcp.clone(), tls);
             match listener {
-                Some(listener) => thread.adopt(acceptor.run(listener)),
-                None => thread.adopt(serve_when_free(acceptor, address, states.clone(), index)),
+                Some(listener) => crate::connection::spawn_on(thread, acceptor.run(listener)),
+                None => crate::connection::spawn_on(
+                    thread,
+                    serve_when_free(acceptor, address, states.clone(), index),
+                ),
             };
         }
         if let Some(listener) = unix_listener {
-            thread.adopt(acceptor(unix, None).run(Listener::Unix(listener)));
+            crate::connection::spawn_on(thread, acceptor(unix, None).run(Listener::Unix(listener)));
         }
         Ok(Server {
             states,
             app,
             closed: Mutex::new(closed),
             _socket: socket,
-            _thread: thread,
         })
     }
 

@@ -193,8 +193,10 @@ fn serve(config: Config) -> Result<Stopped, Failure> {
     let proxy_secret = proxy_secret.transpose()?;
     let state_dir = config.node.state_dir.clone();
 
+    let thread = peermon_agent::Executor::start("api")
+        .map_err(|error| Failure::new(format!("cannot start the thread of the API: {error}")))?;
     let mut daemon = Daemon::start(config).map_err(failure_with_causes)?;
-    let server = match start_http(&daemon, api, token, proxy_secret, &state_dir) {
+    let server = match start_http(&daemon, &thread, api, token, proxy_secret, &state_dir) {
         Ok(server) => server,
         Err(e) => {
             daemon.stop();
@@ -240,6 +242,7 @@ fn serve(config: Config) -> Result<Stopped, Failure> {
     }
     daemon.join();
     server.stop();
+    drop(thread);
     let is_restarting = daemon.stop_handle().is_restarting();
     let has_failed = daemon.has_failed();
     drop(daemon);
@@ -257,6 +260,7 @@ fn serve(config: Config) -> Result<Stopped, Failure> {
 
 fn start_http(
     daemon: &Daemon,
+    thread: &peermon_agent::Executor,
     api: peermon_agent::config::Api,
     token: Option<String>,
     proxy_secret: Option<String>,
@@ -291,7 +295,7 @@ fn start_http(
         memory: daemon.context().memory,
         runtime: daemon.runtime(),
     };
-    Server::start(config, backend).map_err(failure_with_causes)
+    Server::start_on(thread.handle(), config, backend).map_err(failure_with_causes)
 }
 
 /// Returns a certificate for this node's names and addresses.
