@@ -158,7 +158,7 @@ fn follow_honest_target(lab: &Lab) -> Result<()> {
             longest = longest.max(started.elapsed());
         }
     }
-    let scrapes = lab.json(0, "query count_over_time(honest[5m]) --json")?;
+    let scrapes = lab.json(0, "query count_over_time(honest[5m])")?;
     report(&format!(
         "the slowest notification took {longest:.1?}; scrapes of 150: {scrapes}"
     ));
