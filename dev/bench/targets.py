@@ -87,7 +87,7 @@ def measure_peermon(options, directory, config, stack):
 
     while sum(node["state"] == "alive" for node in run("nodes")) < options.nodes:
         time.sleep(0.5)
-    run("source", "apply", config)
+    run("import", config)
     seconds = measure("peermon", options, directory, daemons, f"http://{http}/prometheus")
     shares = collections.Counter(target["node"] for target in run("source", "targets"))
     print(f"  the busiest node has {max(shares.values()) * options.nodes / options.targets:.2f} times its share")

@@ -31,6 +31,7 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 struct Site {
     cluster: Cluster,
     webhook: Webhook,
+    news: std::cell::RefCell<peermon_testbed::News>,
 }
 
 /// What all daemons together have used.
@@ -139,7 +140,11 @@ impl Site {
         let address = receiver.address();
         let thread = receiver.spawn_thread(move || Webhook::bind((address, 0).into()))?;
         let webhook = thread.join().expect("binding does not panic")??;
-        let site = Site { cluster, webhook };
+        let site = Site {
+            cluster,
+            news: Default::default(),
+            webhook,
+        };
         site.apply(&json!({
             "rules": { "probe": { "when": "bench.probe > 0" } },
             "receivers": { "ops": {
@@ -183,7 +188,7 @@ impl Site {
             sleep(Duration::from_millis(20));
             for request in self.webhook.take_requests() {
                 let payload: Value = serde_json::from_str(&request.body)?;
-                let alerts = payload["alerts"].as_array().into_iter().flatten();
+                let alerts = self.news.borrow_mut().of(&payload);
                 for alert in alerts {
                     let name = alert["labels"]["alertname"].as_str().unwrap_or_default();
                     if name != rule {

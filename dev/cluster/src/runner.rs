@@ -253,7 +253,7 @@ impl Runner {
         };
         let file = PrometheusFile::parse(&text, Path::new("/"), &additions)
             .map_err(|error| anyhow!("{error}"))?;
-        ensure!(file.refused_jobs.is_empty(), "{:?}", file.refused_jobs);
+        ensure!(file.problems.is_empty(), "{:?}", file.problems);
         let request = ApplySources {
             sources: file.sources,
             site_labels: None,

@@ -64,7 +64,6 @@ pub(crate) const RULE_FILE: Target = Target {
     name: "rule-file",
     run: |input| {
         let text = text(input)?;
-        TestFile::is_one(text);
         let file = RuleFile::parse(text);
         for rule in &file.rules {
             replay_rule(&rule.rule);

@@ -47,7 +47,6 @@ pub(crate) const ALERTMANAGER_FILE: Target = Target {
     name: "alertmanager-file",
     run: |input| {
         let text = text(input)?;
-        AlertmanagerFile::is_one(text);
         // These keys can name any file of the machine, so the result would depend on it.
         if text.contains("templates") || text.contains("_file") {
             return None;

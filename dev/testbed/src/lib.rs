@@ -63,4 +63,4 @@ pub use spec::DaemonSpec;
 pub use wait::{
     MARGIN, TestDir, eventually, report, time_until, until, wait_for, within, within_since,
 };
-pub use webhook::{Webhook, WebhookRequest};
+pub use webhook::{News, Webhook, WebhookRequest};

@@ -154,3 +154,22 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> Result<()> {
     );
     Ok(stream.write_all(response.as_bytes())?)
 }
+
+/// Tells the alerts for which a message was sent from the unchanged ones of their group.
+#[derive(Debug, Default)]
+pub struct News(std::collections::BTreeMap<String, String>);
+
+impl News {
+    /// Returns the alerts of a payload that are news. A payload without any is a duplicate, so all
+    /// its alerts are returned.
+    pub fn of<'a>(&mut self, payload: &'a serde_json::Value) -> Vec<&'a serde_json::Value> {
+        let all = Vec::from_iter(payload["alerts"].as_array().into_iter().flatten());
+        let mut news = all.clone();
+        news.retain(|alert| {
+            let key = format!("{} {}", payload["receiver"], alert["fingerprint"]);
+            let state = format!("{} {}", alert["status"], alert["sequence"]);
+            self.0.insert(key, state.clone()) != Some(state) || alert["status"] != "firing"
+        });
+        if news.is_empty() { all } else { news }
+    }
+}

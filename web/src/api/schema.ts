@@ -37,7 +37,7 @@ export interface Responses {
       warnings: string[];
     };
     "alerts/receivers": ({
-      connection?: ReceiverConnection;
+      http_config?: Record<string, unknown>;
       from?: string | null;
       imported?: boolean;
       kind:

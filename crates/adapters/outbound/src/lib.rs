@@ -2,9 +2,15 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
+// The macros of `config` name this crate in attributes, which cannot use `$crate`.
+extern crate self as peermon_outbound;
+
 pub mod command;
+pub mod config;
+pub mod connection;
 pub mod http;
 pub mod secret;
+pub mod tls;
 
 /// Formats an error with those of its causes that it does not already mention.
 pub fn describe(error: &dyn std::error::Error) -> String {
@@ -14,6 +20,9 @@ pub fn describe(error: &dyn std::error::Error) -> String {
         if !text.contains(&cause) {
             text = format!("{text}: {cause}");
         }
+    }
+    if error.source().is_some_and(tls::is_unsupported) {
+        text += tls::UNSUPPORTED;
     }
     text
 }

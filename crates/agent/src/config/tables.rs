@@ -70,7 +70,7 @@ impl Syntax for Labels {
             LABEL_NAMES.check(key).map_err(|error| match error {
                 InputError::ReservedLabel(name) if name == JOB || name == INSTANCE => format!(
                     "cannot change {name}; to give host metrics the labels of a scrape job, use \
-                     `peermon source apply --from-members`"
+                     `peermon import --from-members`"
                 ),
                 error => format!("has a mistake: {error}"),
             })?;

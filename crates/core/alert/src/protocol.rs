@@ -157,10 +157,7 @@ pub struct Notification {
     /// The alerts that are news, or are due to be repeated. One that has had several episodes since
     /// the last message appears once for each.
     pub alerts: Vec<NotifiedAlert>,
-    /// Whether it describes the whole group, as the messages of a route with a group interval do.
-    /// Otherwise `alerts` are either all firing or all resolved.
-    pub is_whole_group: bool,
-    /// The other firing alerts of a whole group, as far as they fit.
+    /// The other firing alerts of the group, as far as they fit.
     pub unchanged: Vec<NotifiedAlert>,
     /// The number of the group's firing alerts that it does not list.
     pub unlisted: usize,

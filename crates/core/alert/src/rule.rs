@@ -355,6 +355,10 @@ impl CompiledRule {
         let rule = &self.rule;
         let is_in_table = |s: &Selector| members::is_selected(s) || s.name() == Some(UP);
         let reads_only_table = self.window.is_zero() && self.selectors().all(is_in_table);
+        let only_drains = crate::config::AlertAction {
+            drain: rule.action.drain,
+            ..Default::default()
+        };
         let is_interval_valid = (rule.interval).is_none_or(|time| INTERVALS.contains(&time.get()));
 
         Some(if self.scope == Scope::Members && !reads_only_table {
@@ -365,6 +369,12 @@ impl CompiledRule {
              aggregations, or use a command receiver"
         } else if rule.action.escalate && rule.action.run.is_none() {
             "`escalate` needs a command to run"
+        } else if rule.action.run.is_none() && rule.action != only_drains {
+            "`attempts`, `cooldown` and `timeout` need a command to run"
+        } else if rule.action.attempts == 0 || rule.action.timeout.get().is_zero() {
+            "the command would never run; raise `attempts` or `timeout` above 0"
+        } else if rule.clear.as_ref() == Some(&rule.when) {
+            "the alert would never end; `clear` is the condition for its end, and must differ from `when`"
         } else if rule.flap_limit == 1 {
             "`flap_limit` must be at least 2, or 0 to turn detection off"
         } else if !is_interval_valid {
@@ -477,7 +487,9 @@ mod tests {
             ("when = 'peermon_member_state > x'", "can select only"),
             ("when = 'sum(x) > 1'\naction.drain = true", "actions need"),
             ("when = 'x'\nannotations.a = '{{ end'", "`annotations`, a:"),
-            ("when = 'x'\nrecord = 'y'\nclear = 'x'", "recording rule"),
+            ("when = 'x'\nrecord = 'y'\nclear = 'z'", "recording rule"),
+            ("when = 'x'\nclear = 'x'", "never end"),
+            ("when = 'x'\naction.attempts = 2", "need a command"),
             ("when = 'x'\ninterval = 0", "from 1s"),
         ] {
             let error = compile(toml).expect_err(toml).to_string();

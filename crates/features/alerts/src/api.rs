@@ -1,9 +1,10 @@
 //! Requests and responses. [`peermon_api::ListAlerts`] lists the alerts themselves.
 
-pub use crate::notify::{Connection as ReceiverConnection, OptionShape, ReceiverKind};
+pub use crate::notify::ReceiverKind;
 pub use peermon_alert::replay::AlertEpisode;
 pub use peermon_alert::routing::{InhibitRule, RoutingConfig};
 pub use peermon_alert::{AlertAction, AlertRule, Routing, Seconds, Silence, TimeOfDay, Weekday};
+use peermon_outbound::config::HttpConfig;
 
 use peermon_api::AlertSeverity;
 use peermon_api::{Call, Role, Route};
@@ -163,9 +164,10 @@ pub struct AlertReceiver {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(required = false)]
     pub options: BTreeMap<String, serde_json::Value>,
-    /// Authentication, TLS and the proxy.
+    /// Alertmanager's `http_config`. Mail has only its `tls_config`. Responses hide its texts.
     #[serde(default)]
-    pub connection: ReceiverConnection,
+    #[schema(value_type = BTreeMap<String, serde_json::Value>)]
+    pub http_config: HttpConfig,
     /// Record each message in history instead of sending it, while another system still notifies.
     #[serde(default)]
     pub record_only: bool,
@@ -195,7 +197,7 @@ impl AlertReceiver {
             to: Vec::new(),
             from: None,
             options: BTreeMap::new(),
-            connection: ReceiverConnection::default(),
+            http_config: HttpConfig::default(),
             record_only: false,
             imported: false,
             nodes: None,
@@ -213,7 +215,7 @@ impl AlertReceiver {
             to: self.to.clone(),
             from: self.from.clone(),
             options: self.options.clone(),
-            connection: self.connection.clone(),
+            http_config: self.http_config.clone(),
         }
     }
 }
@@ -265,8 +267,8 @@ pub struct AlertRouteView {
     pub group_by: Vec<String>,
     /// The wait before the first message about a group.
     pub group_wait: Seconds,
-    /// The time between messages about the whole group, or null if it sends each change.
-    pub group_interval: Option<Seconds>,
+    /// The time between messages about a group that changes.
+    pub group_interval: Seconds,
     /// The time after which a group is sent again.
     pub repeat_interval: Seconds,
     /// The time intervals in which it sends nothing.

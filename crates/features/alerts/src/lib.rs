@@ -16,6 +16,7 @@ mod evaluate;
 mod events;
 mod links;
 mod metrics;
+mod mistakes;
 mod notify;
 mod preview;
 mod problems;

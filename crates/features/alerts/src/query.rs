@@ -140,17 +140,32 @@ fn redact(mut receiver: AlertReceiver) -> AlertReceiver {
         && !receiver.target.expose().starts_with(settings::SECRET)
     {
         receiver.target = match receiver.kind.has_key() {
-            true => crate::notify::Connection::HIDDEN.into(),
+            true => crate::notify::HIDDEN.into(),
             false => peermon_outbound::secret::redact_url(receiver.target.expose()).into(),
         };
     }
-    receiver.connection.redact();
+    let mut http = serde_json::json!(receiver.http_config);
+    hide_texts(&mut http);
+    receiver.http_config = serde_json::from_value(http).unwrap_or_default();
     // A template can have a key in a link, and the other options are of no use without them.
     receiver
         .options
         .values_mut()
-        .for_each(|value| *value = crate::notify::Connection::HIDDEN.into());
+        .for_each(|value| *value = crate::notify::HIDDEN.into());
     receiver
+}
+
+/// Hides all texts of an `http_config`, except for the versions of TLS.
+fn hide_texts(value: &mut serde_json::Value) {
+    use serde_json::Value;
+    match value {
+        Value::String(text) if !matches!(text.as_str(), "TLS10" | "TLS11" | "TLS12" | "TLS13") => {
+            *text = crate::notify::HIDDEN.into()
+        }
+        Value::Array(items) => items.iter_mut().for_each(hide_texts),
+        Value::Object(fields) => fields.values_mut().for_each(hide_texts),
+        _ => {}
+    }
 }
 
 async fn test_receiver(

@@ -39,7 +39,7 @@ async fn list(cx: Context, _: Caller, request: ListAlertRoutes) -> Result<AlertR
             continues: route.continues,
             group_by: route.group_by.clone(),
             group_wait: route.group_wait.into(),
-            group_interval: route.group_interval.map(Into::into),
+            group_interval: route.group_interval.into(),
             repeat_interval: route.repeat_interval.into(),
             mute_time_intervals: route.mute_time_intervals.clone(),
             active_time_intervals: route.active_time_intervals.clone(),

@@ -258,7 +258,7 @@ pub fn check_receiver(name: &str, receiver: &AlertReceiver) -> Result<(), String
             ));
         }
         Some(_) => {}
-        None if receiver.target.expose() == crate::notify::Connection::HIDDEN => {
+        None if receiver.target.expose() == crate::notify::HIDDEN => {
             return Err("give the key again; it is never shown".into());
         }
         None => drop(receiver.integration().url()?),
@@ -275,7 +275,8 @@ pub fn check_receiver(name: &str, receiver: &AlertReceiver) -> Result<(), String
             .map_err(|error| error.to_string())?;
     }
 
-    check_routing(&receiver.routing)
+    check_routing(&receiver.routing)?;
+    crate::mistakes::conflict(receiver).map_or(Ok(()), |conflict| Err(conflict.into()))
 }
 
 fn check_routing(routing: &Routing) -> Result<(), String> {
@@ -283,6 +284,9 @@ fn check_routing(routing: &Routing) -> Result<(), String> {
     let mut intervals = routing.group_interval.into_iter().chain([routing.repeat]);
     if !intervals.all(|interval| allowed.contains(&interval.get())) {
         return Err("the group interval and the repeat interval must be from 1s to 7d".into());
+    }
+    if routing.group_wait.get() > *allowed.end() {
+        return Err("the group wait can be at most 7d".into());
     }
     if let Some(label) = routing.matchers.contradiction() {
         return Err(format!(

@@ -44,6 +44,8 @@ pub(crate) async fn of_request(cx: &Context, request: &ApplyAlerts) -> Vec<Strin
             warnings.extend(
                 reason.map(|reason| format!("receiver {name} would get no alerts: {reason}")),
             );
+            let literal = crate::mistakes::literal_pattern(&receiver.routing.matchers);
+            warnings.extend(literal.map(|note| format!("receiver {name}: {note}")));
             let labels = receiver.routing.group_by.iter();
             let unknown = labels.filter_map(|label| unknown_label(cx, &rules, label));
             warnings.extend(

@@ -25,9 +25,9 @@ pub struct SourceDefinition {
     /// The node that has the files of `file_sd_configs`, and that a loopback address means.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<String>,
-    /// The Prometheus configuration from which `peermon source apply` took it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub applied_from: Option<String>,
+    /// Whether `peermon import` added it, and so removes it once the file no longer has it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub imported: bool,
     /// The name of the polled target, which is the `instance` label.
     pub instance: Option<String>,
     /// The time between polls, such as `30s`.
@@ -97,10 +97,9 @@ pub struct ApplySources {
     pub sources: Vec<SourceDefinition>,
     /// Replaces the external labels and the relabelling of alerts.
     pub site_labels: Option<peermon_relabel::SiteLabels>,
-    /// Removes the other sources whose `applied_from` is this.
-    pub prune: Option<String>,
-    /// Also replaces a source that has another `applied_from`, or that would lose `from_members` or
-    /// `nodes`.
+    /// Removes the other imported sources.
+    pub prune: bool,
+    /// Also replaces a source that was not imported, or that would lose `from_members` or `nodes`.
     pub replace: bool,
     /// Only reports what would change.
     pub dry_run: bool,

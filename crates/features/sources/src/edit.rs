@@ -157,15 +157,10 @@ impl Edit for ApplySources {
                 }
             }
         }
-        // A file without labels does not remove those of another file.
-        let is_other_file =
-            |old: &SourceDefinition| old.applied_from.is_some() && old.applied_from != self.prune;
         let site_labels = self.site_labels.as_ref();
-        let site_labels = site_labels
-            .filter(|labels| !labels.is_empty() || !existing.values().any(is_other_file));
         check_room(draft, applied.added.len())?;
         let is_pruned = |(name, old): &(String, SourceDefinition)| {
-            self.prune.is_some() && old.applied_from == self.prune && !names.contains(name)
+            self.prune && old.imported && !names.contains(name)
         };
         applied.removed = existing
             .into_iter()
@@ -201,13 +196,9 @@ impl ApplySources {
         new: &SourceDefinition,
     ) -> Result<Vec<String>, Error> {
         let loses = |key: &str| old.options.contains_key(key) && !new.options.contains_key(key);
-        let mistake = if old.applied_from != new.applied_from {
-            let origin = old
-                .applied_from
-                .as_deref()
-                .unwrap_or("`peermon source add`");
+        let mistake = if new.imported && !old.imported {
             Some(format!(
-                "the source {name} is from {origin}; rename the job"
+                "the source {name} is from `peermon source add`; rename the job"
             ))
         } else if loses("from_members") {
             Some(format!("{name} has from_members; repeat --from-members"))

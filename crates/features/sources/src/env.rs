@@ -2,7 +2,6 @@
 
 use crate::buffer::{Buffer, Jobs, Refusal, Update};
 use crate::error::CommandError;
-use crate::option::Credential;
 use crate::permissions::{self, Permissions};
 use crate::sample::Sample;
 use crate::spec::{Origin, Spec};
@@ -11,6 +10,7 @@ use peermon_api::JournalEvent;
 use peermon_localfile::Access;
 use peermon_model::memory::{Pool, Reservation};
 use peermon_model::{Instant, Registry, TokenBucket};
+use peermon_outbound::config::Credential;
 use peermon_outbound::{command, secret};
 use peermon_platform::clock::instant;
 use peermon_runtime::Context;
@@ -159,13 +159,12 @@ impl Env {
 
     /// Returns the value of a credential. A file is read on each call, so it can be replaced.
     pub(crate) async fn secret(&self, secret: &Credential) -> Result<String, String> {
-        let text = secret.0.expose();
-        let path = match text.strip_prefix(Credential::NAMED) {
+        let path = match secret.name() {
             Some(name) => {
                 let path = self.permissions().secrets.remove(name);
                 Some(path.ok_or_else(|| self.not_allowed(name, "secrets"))?)
             }
-            None => text.strip_prefix(Credential::FILE).map(PathBuf::from),
+            None => secret.path().map(PathBuf::from),
         };
         // A file that all users can read is no less secret for a server outside the site.
         if let Some(path) = &path
@@ -188,7 +187,7 @@ impl Env {
                 .map_err(|e| e.to_string())?
                 .expose()
                 .to_string(),
-            None => text.strip_prefix(Credential::STORED).unwrap_or(text).into(),
+            None => secret.expose().into(),
         };
 
         self.hide(&value);

@@ -42,6 +42,8 @@ pub(crate) enum RequestError {
     #[error("{0}")]
     Prepare(String),
     #[error(transparent)]
+    Config(#[from] peermon_outbound::config::Error),
+    #[error(transparent)]
     Send(http::Error),
     #[error("{0} (through proxy_url)")]
     SendThroughProxy(#[source] http::Error),

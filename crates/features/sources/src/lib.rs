@@ -35,12 +35,10 @@ mod sample;
 mod scheduler;
 mod source;
 mod spec;
-mod tls;
 mod trial;
 mod web;
 
-pub use job::file::{Additions, PrometheusFile, StoredSecrets};
-pub use job::yaml::FileError;
+pub use job::file::{Additions, PrometheusFile};
 pub use kinds::fuzzing;
 pub use trial::Trial;
 

@@ -1,10 +1,13 @@
 //! Types of option that several kinds of source have.
 
+use crate::spec::Origin;
+use peermon_outbound::config::{Credential, HttpConfig};
 use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+use std::collections::BTreeMap;
 
 /// Decodes an option that is text, but may look like a number or Boolean, as in `contains=200`.
 pub(crate) fn text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    use serde_json::Value;
     match Value::deserialize(deserializer)? {
         Value::String(text) => Ok(text),
         value @ (Value::Number(_) | Value::Bool(_)) => Ok(value.to_string()),
@@ -12,46 +15,86 @@ pub(crate) fn text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String,
     }
 }
 
-/// A credential: its text, `file:PATH` or `secret:NAME`. `Env::secret` returns its value.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
-pub(crate) struct Credential(
-    #[serde(serialize_with = "peermon_model::Secret::reveal")] pub(crate) peermon_model::Secret,
-);
+/// Each short option, with the section and field that it stands for in Prometheus.
+const SHORT_OPTIONS: [(&str, &str, &str); 4] = [
+    ("ca_file", "tls_config", "ca_file"),
+    ("insecure_skip_verify", "tls_config", "insecure_skip_verify"),
+    ("password", "basic_auth", "password"),
+    ("token", "authorization", "credentials"),
+];
 
-impl Credential {
-    /// Starts a reference to an entry of `[sources.secrets]`.
-    pub(crate) const NAMED: &str = "secret:";
-    /// Starts a path.
-    pub(crate) const FILE: &str = "file:";
-    /// Starts a value that is kept in the cluster settings, which encrypt it.
-    pub(crate) const STORED: &str = peermon_runtime::secrets::STORED;
+/// A mistake in the options of a source.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OptionError {
+    #[error("{0} is short for {1}.{2}; set only one of them")]
+    Repeated(&'static str, &'static str, &'static str),
+    #[error(
+        "{0} must be secret:NAME, for a file under [sources.secrets] on the polling nodes, or \
+         stored:VALUE, to keep it encrypted in the cluster settings"
+    )]
+    Unprotected(&'static str),
+}
 
-    /// Returns the credential that the field `name` or the field `name_file` gives.
-    pub(crate) fn either(
-        name: &str,
-        value: Option<Credential>,
-        file: Option<std::path::PathBuf>,
-    ) -> Result<Option<Credential>, String> {
-        match (value, file) {
-            (Some(_), Some(_)) => Err(format!("set only one of {name} and {name}_file")),
-            (value, file) => Ok(value.or(file.as_deref().map(Credential::in_file))),
-        }
-    }
-
-    pub(crate) fn in_file(path: &std::path::Path) -> Credential {
-        Credential(format!("{}{}", Credential::FILE, path.display()).into())
+impl From<OptionError> for String {
+    fn from(error: OptionError) -> String {
+        error.to_string()
     }
 }
 
-impl<'de> Deserialize<'de> for Credential {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Credential, D::Error> {
-        // The standard error for a wrong type would quote the value.
-        match serde_json::Value::deserialize(deserializer)? {
-            serde_json::Value::String(text) => Ok(Credential(text.into())),
-            serde_json::Value::Number(number) => Ok(Credential(number.to_string().into())),
-            _ => Err(serde::de::Error::custom(
-                "expected a credential, as a string",
-            )),
+/// Replaces the short options with Prometheus's fields.
+pub(crate) fn expand_short(options: &mut BTreeMap<String, Value>) -> Result<(), OptionError> {
+    for (short, section, field) in SHORT_OPTIONS {
+        if let Some(value) = options.remove(short) {
+            let fields = options
+                .entry(section.into())
+                .or_insert(serde_json::json!({}));
+            if fields
+                .as_object_mut()
+                .is_none_or(|all| all.insert(field.into(), value).is_some())
+            {
+                return Err(OptionError::Repeated(short, section, field));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The credentials among the options of a source.
+#[derive(Default)]
+pub(crate) struct Secrets {
+    /// Those that are written in the options, with the names of their fields.
+    pub(crate) written: Vec<(&'static str, Credential)>,
+    /// Whether a target learns a credential. It does not learn the key of a client certificate.
+    pub(crate) are_sent: bool,
+}
+
+impl Secrets {
+    pub(crate) fn of<const N: usize>(fields: [(&'static str, Option<Credential>); N]) -> Secrets {
+        let written = Vec::from_iter(
+            fields
+                .into_iter()
+                .filter_map(|(name, one)| Some((name, one?))),
+        );
+        Secrets {
+            are_sent: !written.is_empty(),
+            written,
+        }
+    }
+
+    pub(crate) fn of_http(mut config: HttpConfig) -> Secrets {
+        let all = config.credentials().into_iter();
+        Secrets {
+            written: all.map(|(name, one)| (name, one.clone())).collect(),
+            are_sent: config.sends_credentials(),
+        }
+    }
+
+    /// Refuses a credential that the settings would not encrypt. A certificate is public.
+    pub(crate) fn check(&self, origin: Origin) -> Result<(), OptionError> {
+        let mut secret = self.written.iter().filter(|(name, _)| *name != "cert");
+        match secret.find(|(_, one)| origin == Origin::Settings && !one.is_protected()) {
+            Some((name, _)) => Err(OptionError::Unprotected(name)),
+            None => Ok(()),
         }
     }
 }

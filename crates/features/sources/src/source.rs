@@ -44,8 +44,8 @@ pub(crate) struct Kind {
     /// The value of `kind` in a definition.
     pub(crate) name: &'static str,
     pub(crate) mode: Mode,
-    /// The options of type [`crate::option::Credential`].
-    pub(crate) secrets: &'static [&'static str],
+    /// Returns the credentials among its options, unless it has none or the options are invalid.
+    pub(crate) credentials: fn(&Spec) -> Option<crate::option::Secrets>,
     /// The metrics that the kind defines, which other listeners may not use. `*` is any text.
     pub(crate) metrics: &'static [&'static str],
     /// Validates the target and options. It does no I/O, and also runs on nodes that never poll.

@@ -3,7 +3,6 @@
 use crate::api::SourceDefinition;
 use crate::filter::Filter;
 use crate::job::config::{Period, ScrapeConfig};
-use crate::option::Credential;
 use parking_lot::Mutex;
 use peermon_api::statement::{SOURCE_PREFIX, SettingKey};
 use peermon_model::input::{InputError, LabelNames};
@@ -485,30 +484,6 @@ pub(crate) fn host_and_port(text: &str, default: Option<u16>) -> Result<(String,
 pub(crate) fn check_url(text: &str) -> Result<(), String> {
     if url::Url::parse(text).is_ok_and(|url| url.password().is_some()) {
         return Err("the URL contains a password; use the `password` option instead".into());
-    }
-    Ok(())
-}
-
-/// Refuses a credential that the settings would not encrypt. `secrets` has the paths of those in `options`.
-pub(crate) fn check_credentials(
-    options: &serde_json::Value,
-    secrets: &[&str],
-    origin: Origin,
-) -> Result<(), String> {
-    for path in secrets.iter().filter(|_| origin == Origin::Settings) {
-        if let Some(value) = options
-            .pointer(&format!("/{path}"))
-            .filter(|value| !value.is_null())
-            && !value.as_str().is_some_and(|v| {
-                v.starts_with(Credential::NAMED) || v.starts_with(Credential::STORED)
-            })
-        {
-            return Err(format!(
-                "{} must be secret:NAME, for a file under [sources.secrets] on the polling nodes, or \
-                 stored:VALUE, to keep it encrypted in the cluster settings",
-                path.replace('/', ".")
-            ));
-        }
     }
     Ok(())
 }

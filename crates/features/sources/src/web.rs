@@ -2,104 +2,59 @@
 
 use crate::env::Env;
 use crate::error::RequestError;
-use crate::job::config::{BasicAuth, ClientConfig, OAuth2};
-use crate::option::Credential;
 use crate::sample::Sample;
 use crate::spec::is_loopback;
-use crate::tls::{Handshake, Trust};
-use parking_lot::Mutex;
+use peermon_localfile::Access;
 use peermon_model::{Unit, glob};
+use peermon_outbound::config::{Credential, Files, HttpConfig, web_url};
 use peermon_outbound::http;
+use peermon_outbound::tls::{Handshake, certificates};
 use peermon_platform::clock::instant;
-use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderMap, HeaderValue, LOCATION};
-use reqwest::{Client, Method, Proxy, RequestBuilder, Response, StatusCode};
-use rustls::pki_types::ServerName;
-use serde::Deserialize;
+use reqwest::header::{HeaderMap, LOCATION};
+use reqwest::{ClientBuilder, Method, RequestBuilder, Response};
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::time::Duration;
-use tokio::time::Instant;
 use url::Url;
-use url::form_urlencoded::{self, byte_serialize};
 
 /// The redirects that one request follows, as in Prometheus.
 const REDIRECTS_MAX: usize = 10;
-/// The size of a response with an access token.
-const TOKEN_BYTES_MAX: usize = 64 << 10;
-/// An access token is replaced this long before it expires, and after an hour at the latest.
-const TOKEN_MARGIN: Duration = Duration::from_secs(10);
-const TOKEN_AGE_MAX: Duration = Duration::from_hours(1);
 
 /// A URL, and how to connect to it.
 pub(crate) struct Server {
     url: Url,
-    login: Login,
-    trust: Trust,
-    proxy: Option<Proxy>,
-    follows_redirects: bool,
+    config: HttpConfig,
     timeout: Duration,
-}
-
-/// The content of the header `Authorization`.
-enum Login {
-    None,
-    Basic(String, Option<Credential>),
-    /// A scheme such as `Bearer`, and the credential.
-    Token(String, Credential),
-    OAuth2(Box<Grant>),
-}
-
-/// The client credentials grant of RFC 6749.
-struct Grant {
-    endpoint: Server,
-    config: OAuth2,
-    secret: Credential,
-    /// The current access token, and until when to use it.
-    token: Mutex<Option<(String, Instant)>>,
-}
-
-#[derive(Deserialize)]
-struct AccessToken {
-    access_token: String,
-    expires_in: Option<u64>,
-}
-
-impl ClientConfig {
-    /// Adds the options `password` and `token`. The user is part of the URL.
-    pub(crate) fn with_short_options(
-        mut self,
-        password: Option<Credential>,
-        token: Option<Credential>,
-    ) -> Self {
-        self.bearer_token = self.bearer_token.or(token);
-        if password.is_some() {
-            self.basic_auth.get_or_insert_default().password = password;
-        }
-        self
-    }
 }
 
 impl Server {
     /// Checks a URL and the settings for it. `timeout` applies to each request.
     pub(crate) fn new(
         url: &str,
-        config: ClientConfig,
+        mut config: HttpConfig,
         timeout: Duration,
     ) -> Result<Server, String> {
-        let url = Url::parse(url).ok();
-        let url = url
-            .filter(|url| matches!(url.scheme(), "http" | "https"))
-            .ok_or("the target must be a URL that starts with http:// or https://")?;
-        let proxy = config.proxy_url.as_deref().map(|url| {
-            crate::spec::check_url(url).map_err(|_| "proxy_url must not contain a password")?;
-            Proxy::all(url).map_err(|_| "proxy_url must be a URL such as http://proxy:3128")
-        });
+        let url =
+            web_url(url).ok_or("the target must be a URL that starts with http:// or https://")?;
+        config.check().map_err(|error| error.to_string())?;
+        if let Some(basic) = &mut config.basic_auth
+            && basic.username.is_none()
+            && basic.username_file.is_none()
+        {
+            if url.username().is_empty() {
+                return Err(
+                    "a password needs a user; write the URL as https://USER@HOST/, or set \
+                            basic_auth.username"
+                        .into(),
+                );
+            }
+            basic.username = Some(url.username().into());
+        }
         Ok(Server {
-            trust: Trust::new(&config.tls_config)?,
-            proxy: proxy.transpose()?,
-            follows_redirects: config.follow_redirects.unwrap_or(true),
-            login: Login::new(config, url.username(), timeout)?,
             url,
+            config,
             timeout,
         })
     }
@@ -115,7 +70,7 @@ impl Server {
     }
 
     /// Starts a GET request. Each uses a new connection and TLS session, as a new client would.
-    pub(crate) async fn get(&self, env: &Env) -> Result<(RequestBuilder, Handshake), String> {
+    pub(crate) async fn get(&self, env: &Env) -> Result<(RequestBuilder, Handshake), RequestError> {
         self.request(env, &self.url, None).await
     }
 
@@ -130,15 +85,15 @@ impl Server {
         let mut url = self.url.clone();
         let mut address = None;
         for _ in 0..=REDIRECTS_MAX {
-            let request = self.request(env, &url, address).await;
-            let (request, _) = request.map_err(RequestError::Prepare)?;
+            let (request, _) = self.request(env, &url, address).await?;
             let response = http::send(request.headers(headers.clone())).await;
-            let response = response.map_err(|error| match self.proxy {
+            let response = response.map_err(|error| match self.config.proxy_url {
                 Some(_) => RequestError::SendThroughProxy(error),
                 None => RequestError::Send(error),
             })?;
             let location = response.headers().get(LOCATION);
-            let is_redirect = self.follows_redirects && response.status().is_redirection();
+            let is_redirect =
+                self.config.follow_redirects != Some(false) && response.status().is_redirection();
             let Some(location) = location.filter(|_| is_redirect) else {
                 return Ok(response);
             };
@@ -182,214 +137,88 @@ impl Server {
         env: &Env,
         url: &Url,
         address: Option<IpAddr>,
-    ) -> Result<(RequestBuilder, Handshake), String> {
-        let (mut request, handshake) = self.connect(env, Method::GET, url, address).await?;
-        if url.origin() == self.url.origin() {
-            request = self.login.add_to(request, env).await?;
+    ) -> Result<(RequestBuilder, Handshake), RequestError> {
+        let mut config = self.config.clone();
+        if url.origin() != self.url.origin() {
+            config = config.anonymous();
         }
-        Ok((request, handshake))
-    }
-
-    /// Like [`Server::request`], without credentials.
-    async fn connect(
-        &self,
-        env: &Env,
-        method: Method,
-        url: &Url,
-        address: Option<IpAddr>,
-    ) -> Result<(RequestBuilder, Handshake), String> {
-        let handshake = Handshake::prepare(&self.trust, env).await?;
-        let mut client = Client::builder()
-            .tls_backend_preconfigured(handshake.config())
-            .user_agent(concat!("peermon/", env!("CARGO_PKG_VERSION")))
-            .redirect(reqwest::redirect::Policy::none())
-            .pool_max_idle_per_host(0)
-            .timeout(self.timeout);
-        if let Some(proxy) = &self.proxy {
-            client = client.proxy(proxy.clone());
-        } else if let Some((host, address)) = self.host().zip(address) {
-            client = client.resolve(host, SocketAddr::new(address, 0));
+        let config = read_secrets(env, config).await?;
+        let adjust = |client: ClientBuilder| {
+            let client = client
+                .connect_timeout(self.timeout)
+                .timeout(self.timeout)
+                .pool_max_idle_per_host(0);
+            match self.host().zip(address) {
+                Some((host, ip)) if config.proxy_url.is_none() => {
+                    client.resolve(host, SocketAddr::new(ip, 0))
+                }
+                _ => client,
+            }
+        };
+        let connection = Box::pin(config.connect(url, adjust)).await?;
+        if let Some(token) = config.oauth2.and_then(|oauth2| oauth2.token.latest()) {
+            env.hide(token.expose());
         }
 
         let mut url = url.clone();
         url.set_username("").ok();
         url.set_password(None).ok();
-        let mut headers = HeaderMap::new();
-        let is_own_tls = url.scheme() == "https" && url.host_str() == self.host();
-        // The client asks for the name in the URL. A proxy would connect to that name, so with one it
-        // is only verified.
-        let name = self.trust.server_name.as_ref().map(ServerName::to_str);
-        let is_domain = matches!(self.trust.server_name, Some(ServerName::DnsName(_)));
-        if let Some(name) = name
-            .as_deref()
-            .filter(|_| is_own_tls && is_domain && self.proxy.is_none())
-        {
-            let own = self.address().unwrap_or_default();
-            let found = tokio::net::lookup_host(&own).await;
-            let found = found.map_err(|error| format!("cannot resolve {own}: {error}"))?;
-            client = client.resolve_to_addrs(name, &Vec::from_iter(found));
-            headers.extend(HeaderValue::try_from(own).map(|own| (HOST, own)));
-            url.set_host(Some(name))
-                .map_err(|_| "server_name is not a host name")?;
-        }
-        let client = (client.build()).map_err(|error| http::Error::from(error).to_string())?;
-        Ok((client.request(method, url).headers(headers), handshake))
+        Ok((connection.request(Method::GET, url), connection.handshake))
     }
 }
 
-impl Login {
-    fn new(config: ClientConfig, user: &str, timeout: Duration) -> Result<Login, String> {
-        let mut all = Vec::new();
-        if let Some(BasicAuth {
-            username,
-            password,
-            password_file,
-        }) = config.basic_auth
-        {
-            let user = if username.is_empty() {
-                user.into()
-            } else {
-                username
-            };
-            if user.is_empty() {
-                return Err(
-                    "a password needs a user; write the URL as https://USER@HOST/, or set \
-                            basic_auth.username"
-                        .into(),
-                );
-            }
-            all.push(Login::Basic(
-                user,
-                Credential::either("password", password, password_file)?,
-            ));
-        }
-        let token = Credential::either(
-            "bearer_token",
-            config.bearer_token,
-            config.bearer_token_file,
-        )?;
-        all.extend(token.map(|token| Login::Token("Bearer".into(), token)));
-        if let Some(header) = config.authorization {
-            let token =
-                Credential::either("credentials", header.credentials, header.credentials_file)?;
-            let scheme = header.scheme.unwrap_or_else(|| "Bearer".into());
-            all.push(Login::Token(
-                scheme,
-                token.ok_or("authorization needs credentials")?,
-            ));
-        }
-        if let Some(oauth2) = config.oauth2 {
-            let grant = Grant::new(oauth2, timeout).map_err(|error| format!("oauth2: {error}"))?;
-            all.push(Login::OAuth2(Box::new(grant)));
-        }
-        if all.len() > 1 {
-            return Err(
-                "set only one of basic_auth, authorization, bearer_token and oauth2".into(),
-            );
-        }
-        Ok(all.pop().unwrap_or(Login::None))
+/// Replaces the files and named secrets of a configuration with their contents, if this node allows it.
+pub(crate) async fn read_secrets(
+    env: &Env,
+    mut config: HttpConfig,
+) -> Result<HttpConfig, RequestError> {
+    for (_, credential) in config.credentials() {
+        let text = env.secret(credential).await;
+        *credential = Credential::stored(&text.map_err(RequestError::Prepare)?);
     }
-
-    async fn add_to(&self, request: RequestBuilder, env: &Env) -> Result<RequestBuilder, String> {
-        Ok(match self {
-            Login::None => request,
-            Login::Basic(user, None) => request.basic_auth(user, None::<&str>),
-            Login::Basic(user, Some(password)) => {
-                request.basic_auth(user, Some(env.secret(password).await?))
-            }
-            Login::Token(scheme, token) => request.header(
-                AUTHORIZATION,
-                format!("{scheme} {}", env.secret(token).await?),
-            ),
-            Login::OAuth2(grant) => {
-                let token = grant.token(env).await;
-                request.bearer_auth(
-                    token.map_err(|error| format!("cannot get an OAuth 2 token: {error}"))?,
-                )
-            }
-        })
-    }
-}
-
-impl Grant {
-    fn new(config: OAuth2, timeout: Duration) -> Result<Grant, String> {
-        let secret = Credential::either(
-            "client_secret",
-            config.client_secret.clone(),
-            config.client_secret_file.clone(),
-        )?;
-        let client = ClientConfig {
-            tls_config: config.tls_config.clone(),
-            ..ClientConfig::default()
+    let mut texts = BTreeMap::new();
+    for (field, path) in config.files() {
+        let text = match field {
+            "ca" => read_ca_file(env, path).await,
+            _ => env.secret(&Credential::in_file(path)).await,
         };
-        Ok(Grant {
-            endpoint: Server::new(&config.token_url, client, timeout)
-                .map_err(|_| "token_url must be a URL")?,
-            secret: secret.ok_or("client_secret is missing")?,
-            config,
-            token: Mutex::default(),
-        })
+        texts.insert(path.clone(), text.map_err(RequestError::Prepare)?.into());
     }
+    config.inline(&texts);
+    Ok(config)
+}
 
-    async fn token(&self, env: &Env) -> Result<String, String> {
-        let current = self.token.lock().clone();
-        if let Some((token, _)) = current.filter(|(_, until)| Instant::now() < *until) {
-            return Ok(token);
-        }
-        // Servers take the client's credentials either in a header or in the form.
-        let secret = env.secret(&self.secret).await?;
-        let mut response = self.ask(env, &secret, false).await?;
-        if [StatusCode::BAD_REQUEST, StatusCode::UNAUTHORIZED].contains(&response.status()) {
-            response = self.ask(env, &secret, true).await?;
-        }
-        let body = http::read(response, TOKEN_BYTES_MAX)
-            .await
-            .map_err(|error| error.to_string())?;
-        let token: AccessToken =
-            serde_json::from_slice(&body).map_err(|_| "the response has no access_token")?;
-
-        let age = token
-            .expires_in
-            .map_or(TOKEN_AGE_MAX, Duration::from_secs)
-            .min(TOKEN_AGE_MAX);
-        env.hide(&token.access_token);
-        *self.token.lock() = Some((
-            token.access_token.clone(),
-            Instant::now() + age.saturating_sub(TOKEN_MARGIN),
-        ));
-        Ok(token.access_token)
+/// Unlike a credential, it may be any file that all users can read.
+async fn read_ca_file(env: &Env, path: &Path) -> Result<String, String> {
+    let access = env.access(path);
+    let owned = path.to_path_buf();
+    let read = move || peermon_localfile::read(&owned, access, Files::BYTES_MAX);
+    let bytes = peermon_runtime::blocking(read)
+        .await
+        .map_err(|error| error.to_string())?;
+    let shown = path.display();
+    match (
+        bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()),
+        access,
+    ) {
+        (Ok(pem), _) if !certificates(&pem).is_empty() => Ok(pem),
+        (_, Access::Public) => Err(format!(
+            "cannot use {shown}: ca_file must be a PEM file that all users can read, or one below \
+             the node's sources.directories"
+        )),
+        (Ok(_), Access::Configured) => Err(format!("{shown} has no certificate in the PEM format")),
+        (Err(error), Access::Configured) => Err(format!("cannot read {shown}: {error}")),
     }
+}
 
-    async fn ask(&self, env: &Env, secret: &str, is_in_form: bool) -> Result<Response, String> {
-        let endpoint = &self.endpoint;
-        let (mut request, _) = endpoint
-            .connect(env, Method::POST, &endpoint.url, None)
-            .await?;
-        let config = &self.config;
-        let mut fields = config.endpoint_params.clone();
-        fields
-            .entry("grant_type".into())
-            .or_insert("client_credentials".into());
-        if !config.scopes.is_empty() {
-            fields.insert("scope".into(), config.scopes.join(" "));
-        }
-        if is_in_form {
-            fields.extend([
-                ("client_id".into(), config.client_id.clone()),
-                ("client_secret".into(), secret.into()),
-            ]);
-        } else {
-            let encode = |text: &str| String::from_iter(byte_serialize(text.as_bytes()));
-            request = request.basic_auth(encode(&config.client_id), Some(encode(secret)));
-        }
-        let form = form_urlencoded::Serializer::new(String::new())
-            .extend_pairs(fields)
-            .finish();
-        let request = request
-            .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
-            .body(form);
-        http::send(request).await.map_err(|error| error.to_string())
-    }
+/// Pushes the time until the server's chain expires, even if the chain was refused.
+pub(crate) fn push_expiry(env: &Env, handshake: &Handshake) -> Result<(), String> {
+    let Some(expiry) = handshake.expiry() else {
+        return Ok(());
+    };
+    let seconds = (expiry as f64 - peermon_runtime::now().as_seconds()).floor();
+    let sample = Sample::gauge("check.certificate.remaining", Unit::Seconds, seconds);
+    env.push(sample.help("Time until the first certificate in the server's chain expires."))
 }
 
 /// Decompresses gzip. It stops after the first byte beyond `bytes_max`.
@@ -411,6 +240,9 @@ pub(crate) fn push_duration(env: &Env, start: std::time::Instant) -> Result<(), 
 }
 
 #[cfg(test)]
+mod tls_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
@@ -426,7 +258,7 @@ mod tests {
             ("http://db1/", "file:///etc/passwd", false),
             ("https://db1/", "http://db1/", false),
         ] {
-            let server = Server::new(from, ClientConfig::default(), Duration::MAX).unwrap();
+            let server = Server::new(from, HttpConfig::default(), Duration::MAX).unwrap();
             let hosts = ["*.example.org".into(), "127.*".into()];
             let result = server.check_redirect(&server.url, &to.parse().unwrap(), &hosts);
             assert_eq!(result.is_ok(), is_allowed, "{from} {to}");

@@ -160,7 +160,7 @@ fn every_administrative_command_works_with_a_key() -> Result<()> {
         "alert rule remove node-down",
         "alert rule reset node-down",
         "alert rule remove low",
-        &format!("alert apply {} --prune", rules.display()),
+        &format!("import {} --prune", rules.display()),
         "alert receiver add ops --alertmanager http://127.0.0.1:1/",
         "alert receiver remove ops",
         &format!(

@@ -13,8 +13,8 @@ use std::path::Path;
 /// Every secret has this text.
 const MARK: &str = "PLANTED";
 
-/// Returns settings with the marker in every credential of every kind of source, in every text that
-/// the API's schema gives to a receiver's connection, and in URLs.
+/// Returns settings with the marker in every credential of every kind of source, in the
+/// texts of a receiver's `http_config`, and in URLs.
 fn marked_settings(document: &Value) -> Result<Value> {
     let url = format!("http://{MARK}-user@127.0.0.1:9/{MARK}-path?a={MARK}-query");
     let mut settings = json!({
@@ -46,15 +46,18 @@ fn marked_settings(document: &Value) -> Result<Value> {
         settings[format!("alert/receiver/{kind}")] =
             json!({"kind": kind, "target": target, "options": options, "to": ["a@example.org"]});
     }
-    for (field, schema) in schemas["ReceiverConnection"]["properties"]
-        .as_object()
-        .context("no fields")?
-    {
-        if field != "ca" && schema["type"].to_string().contains("string") {
-            settings[format!("alert/receiver/{field}")] =
-                json!({"kind": "webhook", "target": url, "connection": {field: MARK}});
-        }
-    }
+    let http = json!({
+        "basic_auth": {"username": MARK, "password": MARK},
+        "authorization": {"credentials": MARK},
+        "bearer_token": MARK,
+        "oauth2": {"client_secret": MARK, "token_url": url, "endpoint_params": {"a": MARK}},
+        "tls_config": {"cert": MARK, "key": MARK, "min_version": "TLS13"},
+        "proxy_url": url,
+        "proxy_connect_header": {"a": [MARK]},
+        "http_headers": {"a": {"values": [MARK], "secrets": [MARK]}},
+    });
+    settings["alert/receiver/http"] =
+        json!({"kind": "webhook", "target": url, "http_config": http});
     Ok(settings)
 }
 

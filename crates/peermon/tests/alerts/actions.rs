@@ -68,7 +68,7 @@ fn listener_cannot_start_an_action_through_a_recording_rule() -> Result<()> {
         action = { run = 'restart' }
         "#,
     )?;
-    lab.shell(0, "alert apply rules.toml")?;
+    lab.shell(0, "import rules.toml")?;
     lab.shell(0, "push errors_web 7")?;
     lab.expect(0, "query 'node:errors:sum * 111'", "777")?;
 

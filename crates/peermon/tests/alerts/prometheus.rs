@@ -113,12 +113,9 @@ fn check_reports_each_mistake_with_its_position() -> Result<()> {
 #[test]
 fn apply_prints_its_changes_and_dry_run_makes_none() -> Result<()> {
     let lab = Lab::start(1)?;
-    let apply = |options: &str| lab.shell(0, &format!("alert apply {DATA}/rules.yml {options}"));
-    contains(
-        &apply("")?,
-        "Added rule HighTraffic.2\nAdded rule job:requests:rate5m",
-    )?;
-    contains(&apply("")?, "4 rules and 0 receivers: 0 changes")?;
+    let apply = |options: &str| lab.shell(0, &format!("import {DATA}/rules.yml {options}"));
+    contains(&apply("")?, "HighTraffic.2, job:requests:rate5m")?;
+    contains(&apply("")?, "4 rules: 0 changes")?;
     contains(
         &lab.shell(0, "alert rule list DiskFull")?,
         "humanizePercentage",
@@ -151,7 +148,7 @@ fn too_many_rules_change_nothing() -> Result<()> {
         "many.yml",
         &format!("groups:\n- name: g\n  rules:\n{rules}"),
     )?;
-    lab.expect_error("alert apply many.yml", "the limit is 1000 rules")?;
+    lab.expect_error("import many.yml", "the limit is 1000 rules")?;
     ensure!(lab.list(0, "alert rule list")? == before);
     Ok(())
 }
@@ -164,7 +161,7 @@ fn full_file_system_fires_an_imported_rule() -> Result<()> {
     }
     let (lab, disk, pid) = with_private_disk()?;
     lab.add_webhook(&format!("--group-wait 0 --match mountpoint={disk}"))?;
-    lab.shell(0, &format!("alert apply {DATA}/rules.yml"))?;
+    lab.shell(0, &format!("import {DATA}/rules.yml"))?;
     let error = std::fs::write(format!("/proc/{pid}/root{disk}/filler"), vec![1; 2 << 20]).err();
     ensure!(error.is_some_and(|error| error.kind() == std::io::ErrorKind::StorageFull));
 

@@ -177,15 +177,27 @@ fn alerts_are_routed_to_chat_push_and_command_receivers() -> Result<()> {
         &format!("alerts.commands.save = ['tee', '-a', {piped:?}]"),
     )?;
     for (kind, target, options) in [
-        ("slack", lab.webhook.url("slack"), "--match team=web"),
-        ("ntfy", lab.webhook.url("topic"), "--severity warning"),
-        ("webhook", lab.webhook.url("unused"), "--severity critical"),
+        (
+            "slack",
+            lab.webhook.url("slack"),
+            "--match team=web --group-wait 0",
+        ),
+        (
+            "ntfy",
+            lab.webhook.url("topic"),
+            "--severity warning --group-wait 0",
+        ),
+        (
+            "webhook",
+            lab.webhook.url("unused"),
+            "--severity critical --group-wait 0",
+        ),
         ("heartbeat", lab.webhook.url("alive"), ""),
-        ("command", "save".into(), "--nodes @all"),
+        ("command", "save".into(), "--nodes @all --group-wait 0"),
     ] {
         lab.shell(
             0,
-            &format!("alert receiver add {kind} --{kind} {target} {options} --group-wait 0"),
+            &format!("alert receiver add {kind} --{kind} {target} {options}"),
         )?;
     }
     lab.shell(

@@ -248,7 +248,7 @@ fn start_nodes(count: usize) -> Result<(Lab, String)> {
     let rules = peermon_alert::default_rules().into_keys();
     let disabled = rules.map(|name| format!("[rules.{name}]\nwhen = 'up < 0'\nenabled = false\n"));
     lab.write("defaults.toml", &String::from_iter(disabled))?;
-    lab.shell(0, "alert apply defaults.toml")?;
+    lab.shell(0, "import defaults.toml")?;
     let token = lab.shell(0, "token add prometheus --role user")?;
     Ok((lab, token.trim().into()))
 }

@@ -16,7 +16,7 @@ fn bad_rule_is_rejected_with_its_position_and_the_old_one_stays() -> Result<()> 
         "[rules.a]\nwhen = 'x > 1'\n[rules.queue]\nfor = '1m'\nwhen = 'x >> 1'",
     )?;
     lab.expect_error(
-        "alert apply bad.toml",
+        "import bad.toml",
         "bad.toml:5:1: rule queue, `when`, column 4",
     )?;
     for (options, error) in [
@@ -56,8 +56,8 @@ fn exported_rules_use_known_metrics_and_restore_the_defaults() -> Result<()> {
     contains(&lab.shell(0, "alert rule list")?, "disabled")?;
 
     contains(
-        &lab.shell(0, "alert apply rules.toml --prune --json")?,
-        "\"warnings\": []",
+        &lab.shell(0, "import rules.toml --prune --json")?,
+        "\"notes\": []",
     )?;
     ensure!(lab.list(0, "alert rule list")? == before);
     Ok(())
@@ -79,7 +79,7 @@ fn recorded_sum_over_nodes_fires_with_its_annotations() -> Result<()> {
         annotations = { summary = '{{ $value }} jobs', runbook = 'wiki/queue' }
         "#,
     )?;
-    lab.shell(0, "alert apply rules.toml")?;
+    lab.shell(0, "import rules.toml")?;
     for node in 0..2 {
         lab.shell(node, "push app.queue 6")?;
     }
@@ -157,12 +157,12 @@ fn rule_files_in_the_guides_apply() -> Result<()> {
         let text = text.replace("mail.example.org", "127.0.0.1:9");
         lab.write(&format!("rules.{extension}"), &text)?;
         lab.shell(0, &format!("alert check rules.{extension}"))?;
-        lab.shell(0, &format!("alert apply rules.{extension}"))?;
+        lab.shell(0, &format!("import rules.{extension}"))?;
     }
     let rules = lab.list(0, "alert rule list")?;
     let disabled = rules.iter().filter(|rule| rule["enabled"] == false);
     ensure!(disabled.map(|rule| &rule["name"]).eq(["oom-kill"]));
 
     lab.write("typo.toml", "[rules.oom-kil]\nenabled = false")?;
-    lab.expect_error("alert apply typo.toml", "no default rule has this name")
+    lab.expect_error("import typo.toml", "no default rule has this name")
 }

@@ -135,7 +135,7 @@ fn add_hostile_servers(lab: &Lab) -> Result<()> {
     lab.shell(
         0,
         &format!(
-            "source apply {} --nodes n0",
+            "import {} --nodes n0",
             lab.write("jobs.yml", &jobs.to_string())?
         ),
     )?;

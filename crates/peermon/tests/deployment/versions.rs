@@ -164,7 +164,7 @@ impl Site {
         let file = self.lab.write("urgent.toml", rule)?;
         let mut command = Command::new(&self.next);
         command.env("PEERMON_API", self.lab.daemons[0].socket());
-        let output = command.args(["alert", "apply"]).arg(file).output()?;
+        let output = command.arg("import").arg(file).output()?;
         ensure!(output.status.success(), "{output:?}");
 
         self.call(0, "notes/save", Some(json!({"text": "moved to rack 7"})))?;
@@ -209,10 +209,11 @@ impl Site {
     }
 
     fn sent(&self) -> Vec<String> {
+        let mut news = peermon_testbed::News::default();
         let mut lines = Vec::new();
         for request in self.lab.webhook.requests() {
             let message: Value = serde_json::from_str(&request.body).unwrap_or_default();
-            for alert in message["alerts"].as_array().into_iter().flatten() {
+            for alert in news.of(&message) {
                 let labels = &alert["labels"];
                 let fields = [&labels["alertname"], &labels["node"], &alert["status"]];
                 let fields = fields.map(|value| value.as_str().unwrap_or_default());

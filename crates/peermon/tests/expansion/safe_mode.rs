@@ -29,7 +29,7 @@ fn repeated_deaths_lead_to_a_start_that_alerts_can_be_repaired_and_deletes_nothi
     let job = format!(
         "scrape_configs: [{{job_name: found, scrape_interval: 1s, http_sd_configs: [{{url: 'http://{discovery}/'}}]}}]"
     );
-    lab.shell(0, &format!("source apply {}", lab.write("job.yml", &job)?))?;
+    lab.shell(0, &format!("import {}", lab.write("job.yml", &job)?))?;
     lab.shell(0, "alert rule add found --when 'found > 0'")?;
     eventually("the alert", || {
         lab.messages("found").pop().context("no message")

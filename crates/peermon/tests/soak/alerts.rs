@@ -64,6 +64,7 @@ impl<'a> Alerts<'a> {
     pub(super) fn new(webhook: &'a Webhook, directory: &Path) -> Self {
         Alerts {
             inbox: Inbox {
+                news: Default::default(),
                 webhook,
                 record: directory.join("notifications"),
                 absences: BTreeMap::new(),
@@ -260,6 +261,7 @@ struct Inbox<'a> {
     false_pages: Vec<String>,
     /// The state by receiver and subject.
     is_firing: BTreeMap<(String, String), bool>,
+    news: peermon_testbed::News,
     duplicates: usize,
     /// The messages about the rule that Prometheus has too.
     episodes: Episodes,
@@ -272,7 +274,7 @@ impl Inbox<'_> {
         // A sender that is killed after it has connected leaves an empty request.
         for request in requests.iter().filter(|r| r.accepted && !r.body.is_empty()) {
             let payload: Value = serde_json::from_str(&request.body)?;
-            for alert in payload["alerts"].as_array().into_iter().flatten() {
+            for alert in self.news.of(&payload) {
                 let labels = &alert["labels"];
                 let subject = match labels["alertname"].as_str() {
                     Some("soak") => format!("alert {}", text(&labels["number"])),

@@ -26,8 +26,8 @@ configure() { # WEBHOOK_URL
     # A flapping alert is neither resolved nor sent again, and nodes fail here every few minutes.
     peermon alert rule add node-down --flap-limit 0
     peermon alert rule add containers --when 'rate(peermon_workload_cpu_seconds_total[1m]) > 100'
-    peermon source apply ../oracle/jobs.yml
-    peermon alert apply ../oracle/rules.yml
+    peermon import ../oracle/jobs.yml
+    peermon import ../oracle/rules.yml
     peermon channel add busy cpu.busy --interval 1s
     peermon module add "$repository/examples/modules/anomaly.wasm" --timeout 0
     peermon path mesh add soak --nodes all --interval 10s

@@ -125,7 +125,7 @@ fn target_that_both_scraped_counts_once() -> Result<()> {
     lab.start("")?;
     lab.start("")?;
     let path = lab.write("prometheus.yml", &config.to_string())?;
-    lab.run(0, &format!("source apply {path}"))?;
+    lab.run(0, &format!("import {path}"))?;
 
     lab.run(
         0,

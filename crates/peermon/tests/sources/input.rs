@@ -45,12 +45,9 @@ fn mistakes_are_refused_or_pointed_out() -> Result<()> {
         ("alert rule add a --when cpu.busy>90", "write 90%"),
         ("wait cpu.busy>90", "write 90%"),
         ("channel add a mem.available<10%", "is in bytes"),
-        (&format!("alert apply {empty} --prune"), "--allow-empty"),
-        (
-            &format!("alert apply {rules} {empty} --prune"),
-            "--allow-empty",
-        ),
-        (&format!("source apply {no_jobs} --prune"), "--allow-empty"),
+        (&format!("import {empty} --prune"), "--allow-empty"),
+        (&format!("import {rules} {empty} --prune"), "--allow-empty"),
+        (&format!("import {no_jobs}"), "would be removed"),
         (
             &format!("config import {no_settings} --prune"),
             "--allow-empty",
@@ -61,9 +58,9 @@ fn mistakes_are_refused_or_pointed_out() -> Result<()> {
 
     for (line, expected) in [
         ("push a 1 --label job=b", "becomes exported_job"),
-        (&*format!("alert apply {rules}"), "did you mean critical?"),
+        (&*format!("import {rules}"), "did you mean critical?"),
         (
-            &format!("alert apply {empty} --prune --allow-empty"),
+            &format!("import {empty} --prune --allow-empty"),
             "Removed rule A",
         ),
         (

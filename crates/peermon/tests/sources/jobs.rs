@@ -44,7 +44,7 @@ pub(super) fn serve(respond: impl Fn(String) -> String + Send + 'static) -> Resu
 fn apply(lab: &LoopbackCluster, mut config: serde_json::Value, options: &str) -> Result<String> {
     config["global"]["scrape_interval"] = "2s".into();
     let path = lab.write("prometheus.yml", &config.to_string())?;
-    lab.run(0, format!("source apply {path} {options}").trim_end())
+    lab.run(0, format!("import {path} {options}").trim_end())
 }
 
 /// Starts Prometheus with `config`, and returns its address.
@@ -199,7 +199,7 @@ fn blackbox_exporter_is_scraped_through_relabelling() -> Result<()> {
         ],
     });
     let applied = apply(&lab, json!({"scrape_configs": [job]}), "")?;
-    ensure!(applied.starts_with("Added: probes"), "{applied}");
+    ensure!(applied.starts_with("Added job probes"), "{applied}");
     expect_value(
         &lab,
         0,
@@ -361,7 +361,7 @@ fn oauth2_token_is_fetched_and_secrets_stay_hidden() -> Result<()> {
     apply(
         &lab,
         json!({"scrape_configs": [job("web", "secret"), job("thief", "/etc/passwd")]}),
-        "",
+        "--keep-secret-files",
     )?;
     expect_value(&lab, 0, "jobs", "7")?;
     let refusal = wait_for_source(&lab, 0, "thief", "failed")?.to_string();

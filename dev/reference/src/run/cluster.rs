@@ -12,7 +12,7 @@ use peermon_scenario::random::Random;
 use peermon_scenario::steps::Action;
 use peermon_scenario::{FaultKind, NodeFault, Scenario, node_name};
 use peermon_testbed::Signal;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
@@ -107,7 +107,7 @@ impl<'a> Cluster<'a> {
                 rule["name"]
             );
         }
-        self.apply_files(1, &["alert", "apply"], &[("defaults.toml", &text)])
+        self.apply_files(1, &["import"], &[("defaults.toml", &text)])
     }
 
     fn apply_routes(&self) -> Result<()> {
@@ -134,11 +134,17 @@ impl<'a> Cluster<'a> {
         let config = self
             .scenario
             .scrape_config(job, self.services.targets, time);
-        let text = json!({"scrape_configs": [config]}).to_string();
-        let nodes = nodes_option(self.scenario.pollers(job, time));
-        let mut command = vec!["source", "apply", "--replace"];
-        command.extend(nodes.as_deref());
-        self.apply_files(via, &command, &[("job.yml", &text)])
+        // An import would also write the other jobs and the rules through this node.
+        let fields = toml::Table::try_from(config)?;
+        let mut options = Vec::from_iter(
+            fields
+                .iter()
+                .map(|(key, value)| format!("--set={key}={value}")),
+        );
+        options.extend(nodes_option(self.scenario.pollers(job, time)));
+        let mut command = vec!["source", "add", "prometheus", "--replace"];
+        command.extend(options.iter().map(String::as_str));
+        self.daemons.run(via, &command).map(drop)
     }
 
     /// Writes `files`, which are names and texts, and runs `command` with the path of the first.

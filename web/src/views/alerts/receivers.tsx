@@ -62,7 +62,7 @@ function Row(props: { receiver: Receiver; onChange: (warnings: string[]) => void
   };
 
   // The form would lose these settings, which the daemon does not show.
-  const hidden = Object.keys({ ...receiver.connection, ...receiver.options });
+  const hidden = Object.keys({ ...receiver.http_config, ...receiver.options });
   const fitsForm = !routing?.routed_as && hidden.every((name) => name === "chat_id");
   const problem = error ?? receiver.error ?? (owner ? null : "No node that may send is up.");
   const details = [

@@ -79,7 +79,7 @@ function Row({ route }: { route: Route }) {
     depth == null ? "its own route" : route.continue && "continues",
     route.group_by.length ? `groups by ${route.group_by.join(", ")}` : "one group",
     `waits ${duration(route.group_wait)}`,
-    group_interval && `then every ${duration(group_interval)}`,
+    `then every ${duration(group_interval)}`,
     `repeats after ${duration(route.repeat_interval)}`,
     mute_time_intervals.length && `not during ${mute_time_intervals.join(" or ")}`,
     active_time_intervals.length && `only during ${active_time_intervals.join(" or ")}`,

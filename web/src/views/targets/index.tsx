@@ -68,7 +68,7 @@ function TargetTable({ filter, onFilter }: { filter: string; onFilter(text: stri
         <Unanswered nodes={data?.unanswered} />
         {data && all.length === 0 && (
           <Empty title="Nothing is polled yet">
-            <Command text="peermon source apply prometheus.yml" description="to scrape exporters" />
+            <Command text="peermon import prometheus.yml" description="to scrape exporters" />
             <Command text="peermon source add snmp switch1" description="to poll a switch" />
           </Empty>
         )}

@@ -54,9 +54,7 @@ pub(super) fn compose(
     let dues = in_batch.iter().filter_map(|alert| outbox.get(alert));
     let room = dues
         .map(|due| if due.is_shortened { 0 } else { due.batch_max })
-        .min();
-    let room = room
-        .filter(|_| route.group_interval.is_some())
+        .min()
         .unwrap_or_default();
     let mut bytes = alerts
         .iter()
@@ -89,7 +87,7 @@ pub(super) fn compose(
     let sent = Sent {
         id,
         listed: recorded.map(|listed| listed.alert.id.clone()).collect(),
-        flush: route.group_interval.map(|_| Flush {
+        flush: Some(Flush {
             group,
             time: planner.view.moment.wall,
             is_complete: unlisted == 0,
@@ -105,7 +103,6 @@ pub(super) fn compose(
         group_key: route.group_key(first),
         // A message for people describes only its first alerts.
         alerts: interleave(alerts, |notified| Claim::from(&*notified.alert)),
-        is_whole_group: route.group_interval.is_some(),
         unchanged,
         unlisted,
     };
@@ -153,9 +150,7 @@ fn changes(
 
 /// Returns whether an episode fired for so long that a message about it must have been due.
 fn has_outlasted(notice: &Notice, route: &ResolvedRoute) -> bool {
-    let wait = route
-        .group_wait
-        .max(route.group_interval.unwrap_or_default());
+    let wait = route.group_wait.max(route.group_interval);
     notice.time().since(notice.episode.fired) > wait
 }
 

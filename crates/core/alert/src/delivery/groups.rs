@@ -78,9 +78,8 @@ impl Groups {
 }
 
 impl Change<'_> {
-    /// Returns the time from `seen` until its message is due. `groups` is called only for a route
-    /// with a group interval.
-    pub(super) fn wait<'a>(&self, groups: impl FnOnce() -> &'a Groups) -> Duration {
+    /// Returns the time from `seen` until its message is due.
+    pub(super) fn wait(&self, groups: &Groups) -> Duration {
         let Change {
             notice,
             route,
@@ -93,15 +92,13 @@ impl Change<'_> {
         let first = notice.time() + route.group_wait;
         let first_wait =
             (first.since(seen).min(route.group_wait)).max(route.group_wait.min(GATHER));
-        let Some(interval) = route.group_interval else {
-            return first_wait;
-        };
+        let interval = route.group_interval;
 
         if !notice.is_announced && !self.was_muted && self.last_own >= Some(notice.episode.fired) {
             // It has waited for the end of its earlier episode to be sent.
             return GATHER;
         }
-        let group = groups().get(route.group_id(&notice.episode.alert));
+        let group = groups.get(route.group_id(&notice.episode.alert));
         match group.and_then(|group| group.last) {
             // It belongs to a message that had to be split, unless a clock is wrong.
             Some(last) if last >= seen => Duration::ZERO,

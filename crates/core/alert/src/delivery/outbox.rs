@@ -37,8 +37,7 @@ pub(super) struct Outbox {
 #[derive(Debug)]
 pub(super) struct Due {
     pub(super) notices: Vec<Notice>,
-    /// Its group, and whether it fires if that needs a message of its own.
-    group: (u64, Option<bool>),
+    group: u64,
     /// When this node learnt that it needs this message.
     seen: Instant,
     /// Since when the receiver has been owed an earlier message about the alert.
@@ -110,10 +109,7 @@ impl Outbox {
         let (view, now) = (planner.view, planner.view.now());
         let is_firing = first.is_firing();
         let route = view.timing(planner.destination, &first.episode.alert);
-        let group = (
-            route.group_id(&first.episode.alert),
-            route.group_interval.is_none().then_some(is_firing),
-        );
+        let group = route.group_id(&first.episode.alert);
         let entry = planner.log.entry(planner.receiver, alert);
         // Only the owner can know why an alert from before this node's start has not been sent.
         let may_have_been_muted = is_standby && view.moment.wall.since(first.time()) > view.uptime;
@@ -125,13 +121,13 @@ impl Outbox {
                 was_muted: may_have_been_muted || planner.muted.contains(alert),
                 last_own: entry.and_then(|held| Some(held.value.flush?.time)),
             };
-            seen + change.wait(|| planner.groups())
+            seen + change.wait(planner.groups())
         };
 
         let old = self.due.get_mut(alert);
         let owed_since = old.as_ref().and_then(|old| old.owed_since(now));
         if let Some(old) = old.filter(|old| old.notices[0].is_firing() == is_firing) {
-            if route.group_interval.is_some() && now < old.ready_at {
+            if now < old.ready_at {
                 old.ready_at = ready_at(old.seen).max(now);
             }
             old.group = group;

@@ -139,13 +139,13 @@ impl<'a> Planner<'a, '_> {
             .is_some()
     }
 
-    /// Returns whether it is muted in a way that its origin does not account for. With a group
-    /// interval, that includes a silence, after which it waits for the group's next message.
+    /// Returns whether it is muted in a way that its origin does not account for. That
+    /// includes a silence, after which it waits for the group's next message.
     fn is_held_back(&self, episode: &Episode) -> bool {
-        self.route(episode).is_some_and(|route| {
+        self.route(episode).is_some_and(|_| {
             self.is_inhibited(episode)
                 || self.is_route_muted(episode, self.view.moment.wall)
-                || (route.group_interval.is_some() && self.view.silence_of(episode).is_some())
+                || self.view.silence_of(episode).is_some()
         })
     }
 

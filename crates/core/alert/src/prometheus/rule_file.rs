@@ -1,13 +1,13 @@
 //! Reads a Prometheus rule file.
 
-use super::{Position, Problem, duration, from_yaml};
+use super::{Position, Problem, duration};
 use crate::config::{AlertRule, Seconds};
 use crate::template;
 use peermon_api::AlertSeverity;
 use peermon_model::names::{self, NAME_LABEL};
 use peermon_promql::{Query, ValueType};
+use peermon_yaml::Spanned;
 use serde::Deserialize;
-use serde_saphyr::Spanned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -96,7 +96,7 @@ impl RuleFile {
     /// Parses a Prometheus rule file, and checks its queries, durations and templates.
     pub fn parse(text: &str) -> RuleFile {
         let mut file = RuleFile::default();
-        let groups = match from_yaml::<Option<Document>>(text) {
+        let groups = match peermon_yaml::from_str::<Option<Document>>(text) {
             Ok(document) => document.and_then(|document| document.groups),
             Err(problem) => {
                 file.errors.push(problem);

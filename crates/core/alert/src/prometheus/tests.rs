@@ -180,7 +180,6 @@ fn any_name_gets_a_valid_key() {
 /// Runs one test, which is given in YAML's flow style.
 fn run(rules: &[FileRule], header: &str, test: &str) -> TestReport {
     let text = format!("{header}\ntests:\n- {{{test}}}");
-    assert!(TestFile::is_one(&text));
     TestFile::parse(&text).expect("valid tests").run(rules)
 }
 

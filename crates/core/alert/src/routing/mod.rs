@@ -108,12 +108,20 @@ pub struct Routing {
     pub group_by: Vec<String>,
     /// How long to wait for more alerts of a group.
     pub group_wait: Seconds,
-    /// The time between messages, each of which then lists the whole group. Without it, a message
-    /// has only what has changed, and is sent after the group wait.
+    /// The time between messages about a group that changes. The default is the group wait, or at
+    /// least a second.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group_interval: Option<Seconds>,
     /// The time after which an alert that still fires is sent again.
     pub repeat: Seconds,
+}
+
+impl Routing {
+    /// Returns the group interval or its default.
+    pub fn interval(&self) -> Duration {
+        let default = self.group_wait.get().max(Duration::from_secs(1));
+        self.group_interval.map_or(default, Seconds::get)
+    }
 }
 
 impl Default for Routing {

@@ -45,8 +45,8 @@ pub struct ResolvedRoute {
     pub group_by: Vec<String>,
     /// The wait before the first message about a group.
     pub group_wait: Duration,
-    /// The time between messages about the whole group, or `None` to send each change.
-    pub group_interval: Option<Duration>,
+    /// The time between messages about a group that changes.
+    pub group_interval: Duration,
     /// The time after which a group is sent again.
     pub repeat_interval: Duration,
     /// The time intervals in which it sends nothing.
@@ -271,7 +271,7 @@ impl ResolvedRoute {
             continues: true,
             group_by: routing.group_by.clone(),
             group_wait: routing.group_wait.get(),
-            group_interval: routing.group_interval.map(crate::Seconds::get),
+            group_interval: routing.interval(),
             repeat_interval: routing.repeat.get(),
             mute_time_intervals: Vec::new(),
             active_time_intervals: Vec::new(),
@@ -286,7 +286,7 @@ impl ResolvedRoute {
         let receiver = route.receiver.as_ref().or(parent.map(|p| &p.receiver));
         let group_by = route.group_by.as_ref().or(parent.map(|p| &p.group_by));
         let group_wait = own(route.group_wait).or(parent.map(|p| p.group_wait));
-        let group_interval = own(route.group_interval).or(parent.and_then(|p| p.group_interval));
+        let group_interval = own(route.group_interval).or(parent.map(|p| p.group_interval));
         let repeat_interval = own(route.repeat_interval).or(parent.map(|p| p.repeat_interval));
         let key = route.matchers.key();
         ResolvedRoute {
@@ -297,7 +297,7 @@ impl ResolvedRoute {
             continues: route.continues,
             group_by: group_by.cloned().unwrap_or_default(),
             group_wait: group_wait.unwrap_or(GROUP_WAIT),
-            group_interval: group_interval.or(Some(GROUP_INTERVAL)),
+            group_interval: group_interval.unwrap_or(GROUP_INTERVAL),
             repeat_interval: repeat_interval.unwrap_or(REPEAT_INTERVAL),
             mute_time_intervals: route.mute_time_intervals.clone(),
             active_time_intervals: route.active_time_intervals.clone(),

@@ -44,7 +44,13 @@ fn in_receiver(receiver: &Value, path: &[&str], text: &str) -> Option<String> {
             "from" | "kind" | "link" | "node_ids" | "nodes" | "routing" | "to",
             ..,
         ]
-        | ["connection", "ca"] => None,
+        | [
+            "http_config",
+            ..,
+            "tls_config",
+            "ca" | "max_version" | "min_version",
+        ]
+        | ["http_config", "authorization", "type"] => None,
         ["target"] if receiver["kind"] == "command" || text.starts_with("secret:") => None,
         ["target"] => Some(public_url(text, false).unwrap_or(PLACEHOLDER.into())),
         _ => Some(PLACEHOLDER.into()),
@@ -62,7 +68,9 @@ fn in_source(source: &Value, path: &[&str], text: &str) -> Option<String> {
         }
         _ if text.starts_with(STORED) => Some(format!("{STORED}{PLACEHOLDER}")),
         ["params", name, _] => parameter(name),
-        ["send"] | [.., "endpoint_params", _] => Some(PLACEHOLDER.into()),
+        ["send"] | [.., "endpoint_params", _] | [.., "http_headers", _, "values", _] => {
+            Some(PLACEHOLDER.into())
+        }
         [.., "proxy_url" | "token_url"] => public_url(text, false),
         ["target"] if matches!(kind, "exec" | "nagios") => {
             text.split_whitespace().next().map(Into::into)

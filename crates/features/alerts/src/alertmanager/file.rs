@@ -1,13 +1,13 @@
 //! Reads an `alertmanager.yml`, with its template files and secrets.
 
 use super::receivers::{self, Global};
-use super::yaml::{Document, Fields, Node, Remark};
 use crate::api::AlertReceiver;
 use peermon_alert::routing::{
     ALL_LABELS, InhibitRule, IntervalError, Route, RoutingConfig, TimeInterval,
 };
 use peermon_alert::template::{TemplateError, Templates};
 use peermon_model::{MatchOperator, Matchers, names};
+use peermon_yaml::{Document, Fields, Node, Problem};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -19,41 +19,18 @@ pub struct AlertmanagerFile {
     /// One receiver for each integration, with a name such as `on-call.email`.
     pub receivers: BTreeMap<String, AlertReceiver>,
     /// What is invalid or cannot be kept. The route, rule or integration that has it is left out.
-    pub problems: Vec<Remark>,
+    pub problems: Vec<Problem>,
     /// What is kept, but may not do what its author meant.
-    pub notes: Vec<Remark>,
+    pub notes: Vec<Problem>,
 }
 
 impl AlertmanagerFile {
-    /// Returns whether a text is meant for Alertmanager, even if it has mistakes.
-    pub fn is_one(text: &str) -> bool {
-        let starts = ["route", "receivers", "\"route\""];
-        let is_key = |line: &str, key| {
-            line.strip_prefix(key)
-                .is_some_and(|rest| rest.trim_start().starts_with(':'))
-        };
-        let has_key = |document: Document<'_>| {
-            document
-                .root()
-                .entries()
-                .iter()
-                .any(|(key, _)| starts.contains(key))
-        };
-        Document::parse(text).map_or_else(
-            |_| {
-                text.lines()
-                    .any(|line| starts.iter().any(|key| is_key(line, *key)))
-            },
-            has_key,
-        )
-    }
-
     /// Parses the text of a file, and reads the files that it names, starting at `directory`.
     ///
     /// # Errors
     ///
     /// Fails if the text is not YAML. All other mistakes are in [`AlertmanagerFile::problems`].
-    pub fn read(text: &str, directory: &Path) -> Result<AlertmanagerFile, Remark> {
+    pub fn read(text: &str, directory: &Path) -> Result<AlertmanagerFile, Problem> {
         let document = Document::parse(text)?;
         let mut fields = document.root().fields();
         let mut file = AlertmanagerFile::default();
@@ -83,6 +60,7 @@ impl AlertmanagerFile {
         fields.finish();
 
         file.problems = document.problems();
+        file.notes = document.notes();
         Ok(file)
     }
 
@@ -99,7 +77,7 @@ impl AlertmanagerFile {
                     .filter_map(|path| node.check(path)),
             );
             if paths.is_empty() {
-                self.notes.push(node.remark("no file has this name"));
+                node.note("no file has this name");
             }
             for path in paths {
                 let name = path
@@ -122,8 +100,7 @@ impl AlertmanagerFile {
             }
         }
         if let Some((name, node)) = templates.undefined().zip(patterns.first()) {
-            self.notes
-                .push(node.remark(TemplateError::Undefined(name.into())));
+            node.note(TemplateError::Undefined(name.into()));
         }
         templates
     }
@@ -149,11 +126,11 @@ impl AlertmanagerFile {
     }
 
     /// A route with a mistake is left out with its children, so its alerts take the next route.
-    fn read_route(&mut self, node: &Node<'_>) -> Option<Route> {
+    fn read_route(&self, node: &Node<'_>) -> Option<Route> {
         let mut fields = node.fields();
         let children = fields.items("routes");
         let route = node.flawless(|| {
-            let mut duration = |name| fields.take(name)?.duration().map(Into::into);
+            let mut duration = |name| read_duration(&fields.take(name)?);
             let route = Route {
                 group_wait: duration("group_wait"),
                 group_interval: duration("group_interval"),
@@ -175,17 +152,28 @@ impl AlertmanagerFile {
             .filter_map(|child| self.read_route(child))
             .collect();
         let mut route = Route { routes, ..route? };
-        if route.group_by.take_if(|labels| labels.is_empty()).is_some() && node.is_nested() {
+        if route.group_by.take_if(|labels| labels.is_empty()).is_some() && node.path() != "route" {
             let message =
                 "with an empty group_by, it groups like its parent, as in Alertmanager 0.25";
-            self.notes.push(node.remark(message));
+            node.note(message);
         }
         if let Some(label) = route.matchers.contradiction() {
             let message =
                 format!("it matches no alert, because no value of {label} meets all its matchers");
-            self.notes.push(node.remark(message));
+            node.note(message);
         }
         Some(route)
+    }
+}
+
+fn read_duration(node: &Node<'_>) -> Option<peermon_alert::Seconds> {
+    let millis = match node.text()?.as_str() {
+        "0" => Some(0),
+        text => peermon_promql::notation::duration(text).ok(),
+    };
+    match millis.and_then(|millis| u64::try_from(millis).ok()) {
+        Some(millis) => Some(std::time::Duration::from_millis(millis).into()),
+        None => node.fail("expected a duration such as 5m"),
     }
 }
 
@@ -226,6 +214,9 @@ fn read_matchers(fields: &mut Fields<'_>, prefix: &str) -> Matchers {
     for node in fields.items(&format!("{prefix}matchers")) {
         let parsed = node.text().unwrap_or_default().parse();
         node.check(parsed.and_then(|parsed| matchers.append(parsed)));
+    }
+    if let Some(note) = crate::mistakes::literal_pattern(&matchers) {
+        fields.node.note(note);
     }
     matchers
 }
@@ -298,7 +289,7 @@ receivers:
         let problems = file
             .problems
             .iter()
-            .map(|p| (p.line, p.message.split(": ").next()));
+            .map(|p| (p.position.line, p.message.split(": ").next()));
         let expected = [
             (6, "route.routes[1].matchers[0]"),
             (7, "route.routes[2]"),

@@ -4,8 +4,6 @@ mod endpoints;
 mod file;
 mod receivers;
 mod status;
-mod yaml;
 
 pub(crate) use endpoints::register;
 pub use file::AlertmanagerFile;
-pub use yaml::Remark;

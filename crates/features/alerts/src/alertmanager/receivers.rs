@@ -1,9 +1,9 @@
 //! Converts the integrations of Alertmanager's receivers.
 
-use super::yaml::{Fields, Node};
-use crate::api::{AlertReceiver, OptionShape, ReceiverConnection, ReceiverKind};
+use crate::api::{AlertReceiver, ReceiverKind};
 use peermon_alert::template::Templates;
-use serde_json::Value;
+use peermon_outbound::config::{Files, HttpConfig, TlsConfig};
+use peermon_yaml::{Fields, Node};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use url::Url;
@@ -54,7 +54,7 @@ impl<'a> Global<'a> {
                     .chain(&OTHER_PREFIXES)
                     .any(|start| name.starts_with(start));
             if !is_known {
-                node.fail::<()>("peermon does not have this field; correct or remove it");
+                node.unknown();
             }
         }
         Global { fields, directory }
@@ -62,15 +62,21 @@ impl<'a> Global<'a> {
 
     fn read_file(&self, node: &Node<'_>) -> Option<String> {
         let path = self.directory.join(node.text()?);
-        let text = std::fs::read_to_string(&path);
+        let text = Files::read(&path);
         let text = text.map_err(|error| format!("cannot read {}: {error}", path.display()));
-        Some(node.check(text)?.trim().into())
+        Some(node.check(text)?.expose().into())
     }
 
     /// Takes a secret, which is in the field `name` or in the file that `name_file` names.
     fn secret(&self, fields: &mut Fields<'_>, name: &str) -> Option<String> {
         let file = fields.take(&format!("{name}_file"));
-        fields.text(name).or_else(|| self.read_file(&file?))
+        match (
+            fields.text(name),
+            file.filter(|node| node.text().as_deref() != Some("")),
+        ) {
+            (Some(_), Some(file)) => file.fail(format!("set only one of {name} and {name}_file")),
+            (text, file) => text.or_else(|| self.read_file(&file?)),
+        }
     }
 }
 
@@ -116,9 +122,7 @@ pub(super) fn read<'a>(
                 },
             };
             let send_resolved = reader.fields.flag("send_resolved").unwrap_or(send_resolved);
-            let receiver = reader.receiver(kind);
-            reader.fields.finish();
-            let Some(mut receiver) = receiver else {
+            let Some(mut receiver) = reader.receiver(kind) else {
                 continue;
             };
 
@@ -150,36 +154,21 @@ fn free_key(name: &str, kind: &str, taken: &BTreeMap<String, AlertReceiver>) -> 
 }
 
 impl<'a> Reader<'a, '_> {
-    fn receiver(&mut self, kind: ReceiverKind) -> Option<AlertReceiver> {
+    fn receiver(mut self, kind: ReceiverKind) -> Option<AlertReceiver> {
         let mut receiver = AlertReceiver::new(kind, String::new());
-        for (name, shape) in kind.options() {
-            let node = match *name {
-                "url" | "api_url" => self.take(name),
-                _ => self.fields.take(name),
-            };
-            let value = node.map(|node| match shape {
-                OptionShape::Text => node.text().into(),
-                OptionShape::Flag => node.flag().into(),
-                OptionShape::Number => node.number().into(),
-                OptionShape::Map | OptionShape::List => node.json(),
-            });
-            let value = value.filter(|value| !value.is_null());
-            receiver
-                .options
-                .extend(value.map(|value: Value| (name.to_string(), value)));
-        }
-
+        let http_config = self.http_config(kind);
         if kind == ReceiverKind::Smtp {
             receiver.to = Vec::from_iter(self.fields.text("to"));
             receiver.from = self.take("from").and_then(|node| node.text());
-            if let Some(node) = self.take("tls_config") {
-                self.read_tls(&node, &mut receiver.connection);
-            }
-        } else if let Some(node) =
-            (self.fields.take("http_config")).or(self.global.fields.get("http_config").cloned())
-        {
-            self.read_http(&node, &mut receiver.connection);
         }
+        // The target of these is a key, and their server has a global default.
+        let server = match kind {
+            ReceiverKind::Pagerduty => Some("url"),
+            ReceiverKind::Telegram => Some("api_url"),
+            _ => None,
+        };
+        let server = server.and_then(|name| Some((name.into(), self.take(name)?.text()?.into())));
+        receiver.options.extend(server);
 
         let (name, target) = match kind {
             ReceiverKind::Smtp => ("smarthost", self.mail_server()),
@@ -195,6 +184,8 @@ impl<'a> Reader<'a, '_> {
             }
             _ => ("url", self.secret("url")),
         };
+        receiver.options.extend(self.fields.node.decode_with(kind)?);
+        receiver.http_config = http_config?;
         receiver.target = target
             .or_else(|| self.fields.node.fail(format!("it has no usable `{name}`")))?
             .into();
@@ -272,52 +263,22 @@ impl<'a> Reader<'a, '_> {
         Some(url.into())
     }
 
-    fn read_http(&self, node: &Node<'_>, connection: &mut ReceiverConnection) {
-        let mut fields = node.fields();
-        let global = self.global;
-        connection.authorization = global
-            .secret(&mut fields, "bearer_token")
-            .map(|token| format!("Bearer {token}").into());
-        if let Some(mut login) = fields.take("basic_auth").map(|node| node.fields()) {
-            let mut part = |name| global.secret(&mut login, name).unwrap_or_default();
-            let pair = format!("{}:{}", part("username"), part("password"));
-            connection.authorization =
-                Some(format!("Basic {}", data_encoding::BASE64.encode(pair.as_bytes())).into());
-            login.finish();
-        }
-        if let Some(mut login) = fields.take("authorization").map(|node| node.fields()) {
-            let scheme = login.text("type").unwrap_or("Bearer".into());
-            connection.authorization = global
-                .secret(&mut login, "credentials")
-                .map(|text| format!("{scheme} {text}").into());
-            login.finish();
-        }
-        if let Some(node) = fields.take("tls_config") {
-            self.read_tls(&node, connection);
-        }
-        connection.proxy_url = fields.text("proxy_url").map(Into::into);
-        // A redirect is reported as a failure, because following it would turn the POST into a GET.
-        fields.flag("follow_redirects");
-        fields.flag("enable_http2");
-        fields.finish();
-    }
-
-    fn read_tls(&self, node: &Node<'_>, connection: &mut ReceiverConnection) {
-        let mut fields = node.fields();
-        let mut secret = |name| self.global.secret(&mut fields, name);
-        connection.ca = secret("ca");
-        connection.identity = match (secret("cert"), secret("key")) {
-            (Some(certificate), Some(key)) => Some(format!("{certificate}\n{key}").into()),
-            (None, None) => None,
-            _ => node.fail("it needs both cert_file and key_file, or neither"),
+    /// Mail has only the settings of TLS.
+    fn http_config(&mut self, kind: ReceiverKind) -> Option<HttpConfig> {
+        let node = match kind {
+            ReceiverKind::Smtp => self.take("tls_config"),
+            _ => {
+                (self.fields.take("http_config")).or(self.global.fields.get("http_config").cloned())
+            }
         };
-        connection.insecure_skip_verify = fields.flag("insecure_skip_verify").unwrap_or_default();
-        if let Some(node) = fields
-            .take("min_version")
-            .filter(|node| node.text().as_deref() == Some("TLS13"))
-        {
-            node.fail::<()>("peermon also accepts TLS 1.2 from receivers; remove it");
-        }
-        fields.finish();
+        let Some(node) = node else {
+            return Some(HttpConfig::default());
+        };
+        let mut config: HttpConfig = match kind {
+            ReceiverKind::Smtp => node.decode::<TlsConfig>()?.into(),
+            _ => node.decode()?,
+        };
+        node.check(config.import(&|path| self.global.directory.join(path), Files::Read))?;
+        Some(config)
     }
 }

@@ -74,7 +74,7 @@ fn own_route(name: &str, routing: &Routing) -> Route {
         continues: true,
         group_by: Some(routing.group_by.clone()),
         group_wait: Some(routing.group_wait),
-        group_interval: routing.group_interval,
+        group_interval: Some(routing.interval().into()),
         repeat_interval: Some(routing.repeat),
         ..Route::default()
     }

@@ -2,12 +2,13 @@
 
 use crate::notify::message::Message;
 use crate::notify::webhook::{alert_fields, data};
-use reqwest::{Client, RequestBuilder};
+use peermon_outbound::connection::Connection;
+use reqwest::RequestBuilder;
 use url::Url;
 
 const PATH: &str = "/api/v2/alerts";
 
-pub(crate) fn request(client: &Client, server: &Url, message: &Message) -> RequestBuilder {
+pub(crate) fn request(client: &Connection, server: &Url, message: &Message) -> RequestBuilder {
     let prefix = server.path().trim_end_matches('/').trim_end_matches(PATH);
     let mut url = server.clone();
     url.set_path(&format!("{prefix}{PATH}"));

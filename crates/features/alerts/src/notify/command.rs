@@ -43,7 +43,7 @@ pub(crate) async fn run(
     let environment: Vec<_> = (variables.into_iter())
         .map(|(name, value)| (format!("ALERT_{name}"), value.replace('\0', "")))
         .collect();
-    let input = webhook::payload(message, None).to_string() + "\n";
+    let input = webhook::payload(message, 0).to_string() + "\n";
     let result = command::run(argv, &environment, input.as_bytes(), timeout).await;
     result.map(drop).map_err(|error| Error {
         outcome: match error {

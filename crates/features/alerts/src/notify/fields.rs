@@ -1,7 +1,7 @@
 //! Expands the options of a receiver for one message.
 
 use crate::notify::message::Message;
-use crate::notify::{Integration, OptionShape, webhook};
+use crate::notify::{Integration, webhook};
 use peermon_alert::template::{Data, Markup, TemplateError, Templates};
 use serde_json::Value;
 use std::sync::OnceLock;
@@ -28,36 +28,18 @@ impl<'a> Fields<'a> {
         self.message.routed_as.is_some() || !self.integration.options.is_empty()
     }
 
-    /// Returns an option as it was written.
-    pub(crate) fn written(&self, name: &str) -> Option<&'a str> {
-        self.integration.options.get(name)?.as_str()
-    }
-
-    pub(crate) fn flag(&self, name: &str) -> bool {
-        self.integration.options.get(name) == Some(&Value::Bool(true))
-    }
-
-    pub(crate) fn number(&self, name: &str) -> Option<i64> {
-        self.integration.options.get(name)?.as_i64()
-    }
-
     /// Expands an option, or else the template with the name `default`, unless that is empty.
-    pub(crate) fn text(&self, name: &str, default: &str) -> String {
-        match self.written(name) {
-            Some(text) => self.expand(text, Markup::Text),
+    pub(crate) fn text(&self, option: Option<String>, default: &str) -> String {
+        match option {
+            Some(text) => self.expand(&text, Markup::Text),
             None if default.is_empty() => String::new(),
             None => self.named(default, Markup::Text),
         }
     }
 
     /// Returns a map or a list with all its texts expanded, or null if it is not set.
-    pub(crate) fn nested(&self, name: &str) -> Value {
-        let mut value = self
-            .integration
-            .options
-            .get(name)
-            .cloned()
-            .unwrap_or_default();
+    pub(crate) fn nested(&self, option: impl serde::Serialize) -> Value {
+        let mut value = serde_json::json!(option);
         self.expand_all(&mut value);
         value
     }
@@ -109,34 +91,12 @@ pub(crate) fn check(
     integration: &Integration,
     templates: Option<&Templates>,
 ) -> Result<(), String> {
-    let known = integration.kind.options();
+    let options = serde_json::json!(integration.options);
+    let mut track = serde_path_to_error::Track::new();
+    let input = serde_path_to_error::Deserializer::new(&options, &mut track);
+    let decoded = serde::de::DeserializeSeed::deserialize(integration.kind, input);
+    decoded.map_err(|error| format!("invalid option {}: {error}", track.path()))?;
     for (name, value) in &integration.options {
-        let Some((_, shape)) = known.iter().find(|(known, _)| known == name) else {
-            let names = Vec::from_iter(known.iter().map(|(name, _)| *name));
-            let kind = integration.kind.name();
-            return Err(match names.is_empty() {
-                true => format!("a {kind} receiver has no options"),
-                false => format!(
-                    "a {kind} receiver has no option {name}; use {}",
-                    names.join(", ")
-                ),
-            });
-        };
-        let (fits, expected) = match shape {
-            OptionShape::Text => (value.is_string(), "a text"),
-            OptionShape::Flag => (value.is_boolean(), "true or false"),
-            OptionShape::Number => (value.is_i64(), "an integer"),
-            OptionShape::Map => {
-                let values = value
-                    .as_object()
-                    .map(|map| map.values().all(Value::is_string));
-                (values == Some(true), "a map of texts")
-            }
-            OptionShape::List => (value.is_array(), "a list"),
-        };
-        if !fits {
-            return Err(format!("the option {name} must be {expected}"));
-        }
         check_texts(value, templates).map_err(|error| format!("{name}: {error}"))?;
     }
     let mut addresses = integration.to.iter().chain(&integration.from);

@@ -1,7 +1,9 @@
 //! The kinds of receiver, and their options.
 
-use crate::notify::smtp;
+use crate::notify::{pagerduty, slack, smtp, telegram, webhook};
+use serde::de::{DeserializeSeed, Deserializer};
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
 use url::Url;
 
 /// How a receiver is reached.
@@ -28,21 +30,6 @@ pub enum ReceiverKind {
     Heartbeat,
 }
 
-/// What the value of an option is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OptionShape {
-    /// A template.
-    Text,
-    /// True or false.
-    Flag,
-    /// An integer.
-    Number,
-    /// Templates by name.
-    Map,
-    /// A list of templates, or of objects with templates.
-    List,
-}
-
 impl ReceiverKind {
     /// Returns the name used in JSON and for display.
     pub fn name(self) -> String {
@@ -54,60 +41,11 @@ impl ReceiverKind {
         matches!(self, ReceiverKind::Pagerduty | ReceiverKind::Telegram)
     }
 
-    /// Lists its options, which have the names and meanings that they have in Alertmanager.
-    pub fn options(self) -> &'static [(&'static str, OptionShape)] {
-        use OptionShape::{Flag, List, Map, Number, Text};
-        match self {
-            ReceiverKind::Webhook => &[("max_alerts", Number)],
-            ReceiverKind::Smtp => &[("headers", Map), ("html", Text), ("text", Text)],
-            ReceiverKind::Slack => &[
-                ("actions", List),
-                ("callback_id", Text),
-                ("channel", Text),
-                ("color", Text),
-                ("fallback", Text),
-                ("fields", List),
-                ("footer", Text),
-                ("icon_emoji", Text),
-                ("icon_url", Text),
-                ("image_url", Text),
-                ("link_names", Flag),
-                ("mrkdwn_in", List),
-                ("pretext", Text),
-                ("short_fields", Flag),
-                ("text", Text),
-                ("thumb_url", Text),
-                ("title", Text),
-                ("title_link", Text),
-                ("username", Text),
-            ],
-            ReceiverKind::Pagerduty => &[
-                ("api_version", Number),
-                ("class", Text),
-                ("client", Text),
-                ("client_url", Text),
-                ("component", Text),
-                ("description", Text),
-                ("details", Map),
-                ("group", Text),
-                ("images", List),
-                ("links", List),
-                ("severity", Text),
-                ("source", Text),
-                ("url", Text),
-            ],
-            ReceiverKind::Telegram => &[
-                ("api_url", Text),
-                ("chat_id", Number),
-                ("disable_notifications", Flag),
-                ("message", Text),
-                ("message_thread_id", Number),
-                ("parse_mode", Text),
-            ],
-            ReceiverKind::Ntfy
-            | ReceiverKind::Alertmanager
-            | ReceiverKind::Command
-            | ReceiverKind::Heartbeat => &[],
+    /// Converts an option from the command line, which is JSON unless the option is a text.
+    pub fn parse_option(self, name: &str, text: String) -> Value {
+        match DeserializeSeed::deserialize(self, json!({ name: text })) {
+            Ok(_) => text.into(),
+            Err(_) => serde_json::from_str(&text).unwrap_or(text.into()),
         }
     }
 
@@ -136,5 +74,25 @@ impl ReceiverKind {
             ReceiverKind::Ntfy if url.path() == "/" => Err("add the ntfy topic to the URL".into()),
             _ => Ok(url),
         }
+    }
+}
+
+/// Decodes the options of a kind, which have the names and meanings that they have in Alertmanager,
+/// and returns those that are set.
+impl<'de> DeserializeSeed<'de> for ReceiverKind {
+    type Value = Map<String, Value>;
+
+    fn deserialize<D: Deserializer<'de>>(self, input: D) -> Result<Self::Value, D::Error> {
+        peermon_outbound::section! { struct NoOptions {} }
+        let options = match self {
+            ReceiverKind::Pagerduty => json!(pagerduty::Options::deserialize(input)?),
+            ReceiverKind::Slack => json!(slack::Options::deserialize(input)?),
+            ReceiverKind::Smtp => json!(smtp::Options::deserialize(input)?),
+            ReceiverKind::Telegram => json!(telegram::Options::deserialize(input)?),
+            ReceiverKind::Webhook => json!(webhook::Options::deserialize(input)?),
+            _ => json!(NoOptions::deserialize(input)?),
+        };
+        let fields = options.as_object().cloned().into_iter().flatten();
+        Ok(fields.filter(|(_, value)| !value.is_null()).collect())
     }
 }

@@ -40,18 +40,16 @@ impl Message {
         (self.notification.alerts.iter()).chain(&self.notification.unchanged)
     }
 
-    /// Returns the alerts in the order for programs and templates. That of a whole group is by job,
+    /// Returns the alerts in the order for programs and templates: by job,
     /// instance and then all labels, as in Alertmanager.
     pub(crate) fn listed(&self) -> Vec<&NotifiedAlert> {
         let mut listed = Vec::from_iter(self.notified());
-        if self.notification.is_whole_group {
-            listed.sort_by_key(|notified| {
-                let labels = &notified.alert.labels;
-                let first =
-                    ["job", "instance"].map(|name| (!labels.contains_key(name), labels.get(name)));
-                (first, labels.len(), labels)
-            });
-        }
+        listed.sort_by_key(|notified| {
+            let labels = &notified.alert.labels;
+            let first =
+                ["job", "instance"].map(|name| (!labels.contains_key(name), labels.get(name)));
+            (first, labels.len(), labels)
+        });
         listed
     }
 
@@ -61,7 +59,7 @@ impl Message {
 
     /// Returns the number of alerts that it is about and has no room for.
     pub(crate) fn unlisted(&self) -> usize {
-        usize::from(self.notification.is_whole_group) * self.notification.unlisted
+        self.notification.unlisted
     }
 
     pub(crate) fn is_firing(&self) -> bool {

@@ -4,7 +4,6 @@
 
 mod alertmanager;
 pub(crate) mod command;
-mod connection;
 mod fields;
 mod kind;
 mod message;
@@ -18,18 +17,22 @@ mod telegram;
 mod tests;
 mod webhook;
 
-pub use connection::Connection;
-pub use kind::{OptionShape, ReceiverKind};
+pub use kind::ReceiverKind;
 pub(crate) use message::Message;
 
 use fields::Fields;
 use peermon_alert::SendOutcome;
 use peermon_alert::template::Templates;
+use peermon_outbound::config::{self, HttpConfig};
+use peermon_outbound::connection::Connection;
+use peermon_outbound::http;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use url::Url;
 
+/// What responses show in place of a secret.
+pub(crate) const HIDDEN: &str = "<secret>";
 /// The time limit for a probe. It is longer than that for connecting.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -44,10 +47,10 @@ pub(crate) struct Integration {
     pub(crate) to: Vec<String>,
     /// The sender of mail. The default is the first recipient.
     pub(crate) from: Option<String>,
-    /// The fields that [`ReceiverKind::options`] lists. Their texts are templates.
+    /// The fields of the `Options` of its kind. Their texts are templates.
     pub(crate) options: BTreeMap<String, Value>,
     /// Authentication, TLS and the proxy.
-    pub(crate) connection: Connection,
+    pub(crate) http_config: HttpConfig,
 }
 
 /// A message that reached its receiver.
@@ -87,14 +90,46 @@ impl Integration {
     /// Returns the first mistake. `templates` are those that the options can include, if they are known.
     pub(crate) fn check(&self, templates: Option<&Templates>) -> Result<(), String> {
         fields::check(self, templates)?;
-        self.connection.check()?;
+        if serde_json::json!(self.http_config)
+            .to_string()
+            .contains(HIDDEN)
+        {
+            return Err("give http_config again; it is never shown".into());
+        }
+        if !config::is_default(&self.http_config) {
+            self.http_config
+                .check_complete()
+                .map_err(|error| error.to_string())?;
+        }
         match self.kind {
-            ReceiverKind::Smtp => smtp::check_addresses(self),
-            ReceiverKind::Telegram if !self.options.contains_key("chat_id") => {
-                Err("Telegram needs a chat; add --option chat_id=NUMBER".into())
-            }
+            ReceiverKind::Smtp => smtp::check(self),
+            ReceiverKind::Telegram => Ok(telegram::check(&self.options())?),
+            ReceiverKind::Pagerduty => Ok(pagerduty::check(&self.options())?),
             _ => Ok(()),
         }
+    }
+
+    /// Returns the options, which [`Integration::check`] has accepted, without those of newer versions.
+    fn options<T: serde::de::DeserializeOwned + Default>(&self) -> T {
+        let options = peermon_runtime::decode_tolerantly(&serde_json::json!(self.options));
+        options.map(|(options, _)| options).unwrap_or_default()
+    }
+
+    async fn connect(&self, url: &Url) -> Result<Connection, Error> {
+        let connection = Box::pin(self.http_config.connect(url, |client| client)).await;
+        connection.map_err(|error| {
+            let cause = match &error {
+                config::Error::OAuth2(cause) => cause,
+                other => other,
+            };
+            Error {
+                outcome: match cause {
+                    config::Error::Request(http::Error::Unreachable(_)) => SendOutcome::Unreachable,
+                    _ => SendOutcome::TryLater(None),
+                },
+                message: error.to_string(),
+            }
+        })
     }
 
     /// Returns the URL to which messages go.
@@ -104,7 +139,7 @@ impl Integration {
     /// Fails if it is malformed or does not suit the kind of receiver.
     pub(crate) fn url(&self) -> Result<Url, String> {
         match self.kind {
-            ReceiverKind::Pagerduty => self.kind.parse_url(pagerduty::url(self)?),
+            ReceiverKind::Pagerduty => self.kind.parse_url(&pagerduty::url(self)?),
             ReceiverKind::Telegram => self.kind.parse_url(&telegram::url(self)?),
             _ => self.kind.parse_url(self.target.expose()),
         }
@@ -132,19 +167,26 @@ impl Integration {
     /// Finds out whether the server can be reached, without sending it a message. If the settings are
     /// unusable, an attempt will say why.
     pub(crate) async fn probe(&self) -> SendOutcome {
-        match (self.kind, self.url(), self.connection.client()) {
+        match (self.kind, self.url()) {
             (ReceiverKind::Command | ReceiverKind::Heartbeat, ..) => SendOutcome::Accepted,
-            (ReceiverKind::Smtp, Ok(url), _) => Box::pin(smtp::probe(&url)).await,
-            (_, Ok(url), Ok(client)) => post::probe(&client, &url).await,
+            (ReceiverKind::Smtp, Ok(url)) => Box::pin(smtp::probe(&url)).await,
+            (_, Ok(url)) => match self.connect(&url).await {
+                Ok(client) => post::probe(&client, &url).await,
+                Err(error) if error.outcome == SendOutcome::Unreachable => error.outcome,
+                Err(_) => SendOutcome::Accepted,
+            },
             _ => SendOutcome::Accepted,
         }
     }
 
     async fn send_over_http(&self, url: Url, fields: &Fields<'_>) -> Result<Delivery, Error> {
-        let (client, message) = (self.connection.client()?, fields.message);
+        let (client, message) = (self.connect(&url).await?, fields.message);
         let json = |body: Value| client.post(url.clone()).json(&body);
         let request = match self.kind {
-            ReceiverKind::Webhook => json(webhook::payload(message, fields.number("max_alerts"))),
+            ReceiverKind::Webhook => json(webhook::payload(
+                message,
+                self.options::<webhook::Options>().max_alerts,
+            )),
             ReceiverKind::Slack if fields.are_used() => json(slack::attachment(fields)),
             ReceiverKind::Slack => {
                 let request = |text: &str| json(slack::payload(text));
@@ -157,7 +199,7 @@ impl Integration {
             ReceiverKind::Pagerduty => json(pagerduty::event(fields)),
             ReceiverKind::Telegram => json(telegram::payload(fields)),
             ReceiverKind::Alertmanager => alertmanager::request(&client, &url, message),
-            ReceiverKind::Heartbeat => client.get(url.clone()),
+            ReceiverKind::Heartbeat => client.request(reqwest::Method::GET, url.clone()),
             ReceiverKind::Smtp | ReceiverKind::Command => {
                 return Err(format!("a {} receiver does not use HTTP", self.kind.name()).into());
             }

@@ -2,7 +2,8 @@
 
 use crate::notify::message::{Message, truncate};
 use peermon_api::AlertSeverity;
-use reqwest::{Client, RequestBuilder};
+use peermon_outbound::connection::Connection;
+use reqwest::RequestBuilder;
 use url::Url;
 
 /// ntfy treats a body of 4,096 bytes or more as an attachment.
@@ -14,7 +15,7 @@ pub(crate) fn text(message: &Message) -> String {
 }
 
 pub(crate) fn request(
-    client: &Client,
+    client: &Connection,
     topic: &Url,
     message: &Message,
     text: &str,

@@ -4,6 +4,7 @@ use crate::notify::Integration;
 use crate::notify::fields::{Fields, ellipsis, without_empty};
 use peermon_alert::template::Markup;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 const URL: &str = "https://events.pagerduty.com/v2/enqueue";
 const URL_V1: &str = "https://events.pagerduty.com/generic/2010-04-15/create_event.json";
@@ -24,24 +25,75 @@ const DETAILS: [(&str, &str); 4] = [
     ("num_resolved", "{{ len .Alerts.Resolved }}"),
 ];
 
-pub(crate) fn url(integration: &Integration) -> Result<&str, String> {
+peermon_outbound::section! {
+    pub(crate) struct Options {
+        api_version: Option<u8>,
+        class: Option<String>,
+        client: Option<String>,
+        client_url: Option<String>,
+        component: Option<String>,
+        description: Option<String>,
+        details: BTreeMap<String, String>,
+        group: Option<String>,
+        images: Vec<Image>,
+        links: Vec<Link>,
+        severity: Option<String>,
+        source: Option<String>,
+        url: Option<String>,
+    }
+}
+
+peermon_outbound::section! {
+    struct Image {
+        src: Option<String>,
+        alt: Option<String>,
+        href: Option<String>,
+    }
+}
+
+peermon_outbound::section! {
+    struct Link {
+        href: Option<String>,
+        text: Option<String>,
+    }
+}
+
+/// Refuses the values for which PagerDuty would refuse every event.
+pub(crate) fn check(options: &Options) -> Result<(), &'static str> {
+    let severity = options
+        .severity
+        .as_deref()
+        .unwrap_or_default()
+        .to_lowercase();
+    let is_known = ["", "critical", "error", "warning", "info"].contains(&severity.trim());
+    match options.api_version.unwrap_or(2) {
+        2 if !is_known && !severity.contains("{{") => {
+            Err("severity must be critical, error, warning or info")
+        }
+        1 | 2 => Ok(()),
+        _ => Err("api_version must be 1 or 2"),
+    }
+}
+
+pub(crate) fn url(integration: &Integration) -> Result<String, String> {
     if integration.target.expose().is_empty() || integration.target.expose().contains("://") {
         return Err(
             "expected PagerDuty's integration key; for another URL, add --option url=URL".into(),
         );
     }
-    let own = integration.options.get("url").and_then(Value::as_str);
-    Ok(own.unwrap_or(if is_version_1(integration) {
-        URL_V1
-    } else {
-        URL
-    }))
+    let options: Options = integration.options();
+    let usual = match options.api_version {
+        Some(1) => URL_V1,
+        _ => URL,
+    };
+    Ok(options.url.unwrap_or(usual.into()))
 }
 
 /// A group is one incident, which is resolved when its last alert is.
 pub(crate) fn event(fields: &Fields<'_>) -> Value {
     let message = fields.message;
-    let is_firing = message.is_firing() || message.notification.unlisted > 0;
+    let options: Options = fields.integration.options();
+    let is_firing = message.is_firing();
     let action = if is_firing { "trigger" } else { "resolve" };
     let key = fields.expand(fields.integration.target.expose(), Markup::Text);
     let hash = ring::digest::digest(
@@ -49,18 +101,18 @@ pub(crate) fn event(fields: &Fields<'_>) -> Value {
         message.notification.group_key.as_bytes(),
     );
     let incident = String::from_iter(hash.as_ref().iter().map(|byte| format!("{byte:02x}")));
-    let summary = fields.text("description", "pagerduty.default.description");
+    let summary = fields.text(options.description, "pagerduty.default.description");
     let summary = ellipsis(summary, SUMMARY_CHARACTERS_MAX);
-    let client = fields.text("client", "pagerduty.default.client");
-    let client_url = fields.text("client_url", "pagerduty.default.clientURL");
+    let client = fields.text(options.client, "pagerduty.default.client");
+    let client_url = fields.text(options.client_url, "pagerduty.default.clientURL");
 
-    if is_version_1(fields.integration) {
+    if options.api_version == Some(1) {
         return without_empty(json!({
             "service_key": key,
             "incident_key": incident,
             "event_type": action,
             "description": summary,
-            "details": details(fields),
+            "details": details(fields, &options.details),
             "client": client,
             "client_url": client_url,
         }));
@@ -82,26 +134,22 @@ pub(crate) fn event(fields: &Fields<'_>) -> Value {
         "event_action": action,
         "payload": without_empty(json!({
             "summary": summary,
-            "source": or(fields.text("source", ""), &client),
-            "severity": or(fields.text("severity", ""), severity),
-            "class": fields.text("class", ""),
-            "component": fields.text("component", ""),
-            "group": fields.text("group", ""),
-            "custom_details": details(fields),
+            "source": or(fields.text(options.source, ""), &client),
+            "severity": or(fields.text(options.severity, ""), severity),
+            "class": fields.text(options.class, ""),
+            "component": fields.text(options.component, ""),
+            "group": fields.text(options.group, ""),
+            "custom_details": details(fields, &options.details),
         })),
         "client": client,
         "client_url": client_url,
-        "images": those_with(fields.nested("images"), "src"),
-        "links": those_with(fields.nested("links"), "href"),
+        "images": those_with(fields.nested(options.images), "src"),
+        "links": those_with(fields.nested(options.links), "href"),
     }))
 }
 
-fn is_version_1(integration: &Integration) -> bool {
-    integration.options.get("api_version") == Some(&json!(1))
-}
-
-fn details(fields: &Fields<'_>) -> Value {
-    let mut details = fields.nested("details");
+fn details(fields: &Fields<'_>, own: &BTreeMap<String, String>) -> Value {
+    let mut details = fields.nested(own);
     for (name, template) in DETAILS {
         if details[name].is_null() {
             details[name] = fields.expand(template, Markup::Text).into();

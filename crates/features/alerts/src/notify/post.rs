@@ -42,9 +42,22 @@ pub(crate) async fn send_text(
 
 /// Asks for the headers of the server's front page, because any request to the receiver's own path
 /// could have an effect.
-pub(crate) async fn probe(client: &reqwest::Client, url: &url::Url) -> SendOutcome {
-    let root = format!("{}/", url.origin().ascii_serialization());
-    match http::send(client.head(root).timeout(PROBE_TIMEOUT)).await {
+pub(crate) async fn probe(
+    client: &peermon_outbound::connection::Connection,
+    url: &url::Url,
+) -> SendOutcome {
+    let root = url
+        .origin()
+        .ascii_serialization()
+        .parse()
+        .expect("an HTTP origin is a URL");
+    match http::send(
+        client
+            .request(reqwest::Method::HEAD, root)
+            .timeout(PROBE_TIMEOUT),
+    )
+    .await
+    {
         Err(http::Error::Unreachable(_)) => SendOutcome::Unreachable,
         Ok(response) if (502..=504).contains(&response.status().as_u16()) => {
             SendOutcome::TryLater(None)

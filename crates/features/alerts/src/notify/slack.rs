@@ -6,6 +6,59 @@ use serde_json::{Value, json};
 
 const TITLE_CHARACTERS_MAX: usize = 1_024;
 
+peermon_outbound::section! {
+    pub(crate) struct Options {
+        actions: Vec<Action>,
+        callback_id: Option<String>,
+        channel: Option<String>,
+        color: Option<String>,
+        fallback: Option<String>,
+        fields: Vec<Column>,
+        footer: Option<String>,
+        icon_emoji: Option<String>,
+        icon_url: Option<String>,
+        image_url: Option<String>,
+        link_names: bool,
+        mrkdwn_in: Option<Vec<String>>,
+        pretext: Option<String>,
+        short_fields: bool,
+        text: Option<String>,
+        thumb_url: Option<String>,
+        title: Option<String>,
+        title_link: Option<String>,
+        username: Option<String>,
+    }
+}
+
+peermon_outbound::section! {
+    struct Column {
+        title: Option<String>,
+        value: Option<String>,
+        short: Option<bool>,
+    }
+}
+
+peermon_outbound::section! {
+    struct Action {
+        r#type: Option<String>,
+        text: Option<String>,
+        url: Option<String>,
+        style: Option<String>,
+        name: Option<String>,
+        value: Option<String>,
+        confirm: Option<Confirmation>,
+    }
+}
+
+peermon_outbound::section! {
+    struct Confirmation {
+        text: Option<String>,
+        title: Option<String>,
+        ok_text: Option<String>,
+        dismiss_text: Option<String>,
+    }
+}
+
 pub(crate) fn text(message: &Message) -> String {
     // Any user can name a process, and `<!channel>` would notify everyone.
     let text = format!("*{}*\n{}", message.subject(), message.body());
@@ -20,45 +73,42 @@ pub(crate) fn payload(text: &str) -> Value {
 
 /// Returns a message with one attachment, as Alertmanager sends it.
 pub(crate) fn attachment(fields: &Fields<'_>) -> Value {
-    let mut columns = fields.nested("fields");
-    let objects = columns.as_array_mut().into_iter().flatten();
-    for column in objects.filter_map(Value::as_object_mut) {
-        column
-            .entry("short")
-            .or_insert(fields.flag("short_fields").into());
+    let mut options: Options = fields.integration.options();
+    for column in &mut options.fields {
+        column.short.get_or_insert(options.short_fields);
     }
-    let marked = Some(fields.nested("mrkdwn_in")).filter(|list| !list.is_null());
-    let color = match fields.written("color") {
-        Some(_) => fields.text("color", ""),
+    let marked = Some(fields.nested(options.mrkdwn_in)).filter(|list| !list.is_null());
+    let color = match options.color {
+        Some(_) => fields.text(options.color, ""),
         None if fields.message.is_firing() => "danger".into(),
         None => "good".into(),
     };
 
     let mut attachment = without_empty(json!({
-        "title": ellipsis(fields.text("title", "slack.default.title"), TITLE_CHARACTERS_MAX),
-        "title_link": fields.text("title_link", "slack.default.titlelink"),
-        "pretext": fields.text("pretext", "slack.default.pretext"),
-        "fields": columns,
-        "actions": fields.nested("actions").as_array().map(|all| Vec::from_iter(all.iter().cloned().map(without_empty))),
-        "image_url": fields.text("image_url", ""),
-        "thumb_url": fields.text("thumb_url", ""),
+        "title": ellipsis(fields.text(options.title, "slack.default.title"), TITLE_CHARACTERS_MAX),
+        "title_link": fields.text(options.title_link, "slack.default.titlelink"),
+        "pretext": fields.text(options.pretext, "slack.default.pretext"),
+        "fields": fields.nested(options.fields),
+        "actions": fields.nested(options.actions).as_array().map(|all| Vec::from_iter(all.iter().cloned().map(without_empty))),
+        "image_url": fields.text(options.image_url, ""),
+        "thumb_url": fields.text(options.thumb_url, ""),
         "color": color,
         "mrkdwn_in": marked.unwrap_or(json!(["fallback", "pretext", "text"])),
     }));
-    for (name, default) in [
-        ("text", "slack.default.text"),
-        ("fallback", "slack.default.fallback"),
-        ("callback_id", "slack.default.callbackid"),
-        ("footer", "slack.default.footer"),
-    ] {
-        attachment[name] = fields.text(name, default).into();
-    }
+    attachment["text"] = fields.text(options.text, "slack.default.text").into();
+    attachment["fallback"] = fields
+        .text(options.fallback, "slack.default.fallback")
+        .into();
+    attachment["callback_id"] = fields
+        .text(options.callback_id, "slack.default.callbackid")
+        .into();
+    attachment["footer"] = fields.text(options.footer, "slack.default.footer").into();
     without_empty(json!({
-        "channel": fields.text("channel", ""),
-        "username": fields.text("username", "slack.default.username"),
-        "icon_emoji": fields.text("icon_emoji", "slack.default.iconemoji"),
-        "icon_url": fields.text("icon_url", "slack.default.iconurl"),
-        "link_names": fields.flag("link_names"),
+        "channel": fields.text(options.channel, ""),
+        "username": fields.text(options.username, "slack.default.username"),
+        "icon_emoji": fields.text(options.icon_emoji, "slack.default.iconemoji"),
+        "icon_url": fields.text(options.icon_url, "slack.default.iconurl"),
+        "link_names": options.link_names,
         "attachments": [attachment],
     }))
 }

@@ -7,12 +7,16 @@ use crate::notify::{Delivery, Error, Integration};
 use lettre::message::header::{ContentType, HeaderName, HeaderValue};
 use lettre::message::{Mailbox, Mailboxes, MessageBuilder, MultiPart};
 use lettre::transport::smtp;
-use lettre::transport::smtp::client::Tls;
+use lettre::transport::smtp::client::{
+    self, Certificate, CertificateStore, Identity, Tls, TlsParameters,
+};
 use lettre::transport::smtp::extension::ClientId;
 use lettre::{Address, AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use peermon_alert::SendOutcome;
 use peermon_alert::template::Markup;
+use peermon_outbound::config::{TlsConfig, TlsVersion};
 use peermon_outbound::describe;
+use std::collections::BTreeMap;
 use tokio::net::TcpStream;
 use url::Url;
 
@@ -25,8 +29,20 @@ const DEFAULT_HTML: &str = "email.default.html";
 /// Replies that concern the connection or the login, whichever the recipients are (RFC 4954).
 const SESSION_FAILURES: [u16; 7] = [421, 432, 454, 530, 534, 535, 538];
 
-/// Checks the addresses that are not templates.
-pub(crate) fn check_addresses(integration: &Integration) -> Result<(), String> {
+peermon_outbound::section! {
+    pub(crate) struct Options {
+        headers: BTreeMap<String, String>,
+        html: Option<String>,
+        text: Option<String>,
+    }
+}
+
+/// Checks the settings of TLS, and the addresses that are not templates.
+pub(crate) fn check(integration: &Integration) -> Result<(), String> {
+    let tls = &integration.http_config.tls_config;
+    if integration.http_config != tls.clone().into() || tls.max_version == Some(TlsVersion::Tls12) {
+        return Err("mail takes only tls_config, without max_version; remove the rest".into());
+    }
     if integration.to.is_empty() {
         return Err("mail needs a recipient; add --to ADDRESS".into());
     }
@@ -75,11 +91,17 @@ fn compose(fields: &Fields<'_>) -> Result<lettre::Message, Error> {
         )));
     builder = to.into_iter().fold(builder, MessageBuilder::to);
 
+    let options: Options = fields.integration.options();
     let mut subject = match message.routed_as {
         Some(_) => fields.named("email.default.subject", Markup::Text),
         None => message.subject(),
     };
-    for (name, value) in fields.nested("headers").as_object().into_iter().flatten() {
+    for (name, value) in fields
+        .nested(options.headers)
+        .as_object()
+        .into_iter()
+        .flatten()
+    {
         let value = value
             .as_str()
             .unwrap_or_default()
@@ -92,14 +114,14 @@ fn compose(fields: &Fields<'_>) -> Result<lettre::Message, Error> {
     }
     builder = builder.subject(truncate(subject.trim(), SUBJECT_BYTES_MAX).replace('\n', " "));
 
-    let html = match fields.written("html") {
+    let html = match &options.html {
         Some(template) => fields.expand(template, Markup::Html),
         None if message.templates.is_custom(DEFAULT_HTML) => {
             fields.named(DEFAULT_HTML, Markup::Html)
         }
         None => String::new(),
     };
-    let mail = match (fields.text("text", ""), html) {
+    let mail = match (fields.text(options.text, ""), html) {
         (text, html) if html.is_empty() => {
             let text = if text.is_empty() {
                 message.body()
@@ -118,6 +140,9 @@ fn compose(fields: &Fields<'_>) -> Result<lettre::Message, Error> {
 pub(crate) fn secure(mut url: Url) -> Result<Url, String> {
     match url.query() {
         None if url.password().is_some() => url.set_query(Some("tls=required")),
+        Some("tls=none") if url.scheme() == "smtps" => {
+            return Err("smtps:// always uses TLS; write smtp://, or remove ?tls=none".into());
+        }
         Some("tls=none") => url.set_query(None),
         None | Some("tls=required" | "tls=opportunistic") => {}
         Some(_) => return Err("expected ?tls=required, ?tls=opportunistic or ?tls=none".into()),
@@ -136,7 +161,9 @@ pub(crate) async fn send(server: &Url, fields: &Fields<'_>) -> Result<Delivery, 
         builder = builder.hello_name(ClientId::Domain(name));
     }
     let host = server.host_str().unwrap_or_default();
-    if let Some(parameters) = fields.integration.connection.for_mail(host)? {
+    let tls = &fields.integration.http_config.tls_config;
+    if *tls != TlsConfig::default() {
+        let parameters = tls_parameters(tls, host).map_err(|error| describe(&error))?;
         builder = builder.tls(match (server.scheme(), server.query()) {
             ("smtps", _) => Tls::Wrapper(parameters),
             (_, Some("tls=required")) => Tls::Required(parameters),
@@ -191,6 +218,25 @@ pub(crate) async fn send(server: &Url, fields: &Fields<'_>) -> Result<Delivery, 
         refusals,
         ..Delivery::default()
     })
+}
+
+fn tls_parameters(tls: &TlsConfig, host: &str) -> Result<TlsParameters, smtp::Error> {
+    let name = Some(tls.server_name.as_str()).filter(|name| !name.is_empty());
+    let mut builder = TlsParameters::builder(name.unwrap_or(host).into())
+        .dangerous_accept_invalid_certs(tls.insecure_skip_verify);
+    if tls.min_version == Some(TlsVersion::Tls13) {
+        builder = builder.set_min_tls_version(client::TlsVersion::Tlsv13);
+    }
+    if let Some(pem) = &tls.ca {
+        builder = builder
+            .certificate_store(CertificateStore::None)
+            .add_root_certificate(Certificate::from_pem(pem.as_bytes())?);
+    }
+    if let Some((chain, key)) = tls.cert.as_ref().zip(tls.key.as_ref()) {
+        let identity = Identity::from_pem(chain.expose().as_bytes(), key.expose().as_bytes())?;
+        builder = builder.identify_with(identity);
+    }
+    builder.build_rustls()
 }
 
 /// Connects to the server, and sends no mail.

@@ -78,7 +78,7 @@ fn integration(kind: ReceiverKind, target: String) -> Integration {
         to: Vec::new(),
         from: None,
         options: [].into(),
-        connection: Default::default(),
+        http_config: Default::default(),
     }
 }
 

@@ -10,13 +10,18 @@ use serde_json::{Value, json};
 /// Alertmanager's `endsAt` for an alert that has not ended.
 const NO_END: &str = "0001-01-01T00:00:00Z";
 
+peermon_outbound::section! {
+    pub(crate) struct Options {
+        pub(crate) max_alerts: usize,
+    }
+}
+
 /// Lists at most `alerts_max` alerts, unless that is 0.
-pub(crate) fn payload(message: &Message, alerts_max: Option<i64>) -> Value {
+pub(crate) fn payload(message: &Message, alerts_max: usize) -> Value {
     let notification = &message.notification;
     let mut listed = message.listed();
-    let alerts_max = alerts_max.and_then(|count| usize::try_from(count).ok());
     let truncated = match alerts_max {
-        Some(count @ 1..) if count < listed.len() => listed.split_off(count).len(),
+        count @ 1.. if count < listed.len() => listed.split_off(count).len(),
         _ => 0,
     };
     let mut data = data_of(message, &listed);

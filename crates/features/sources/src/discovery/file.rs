@@ -2,7 +2,6 @@
 
 use super::{Group, Groups, LIST_BYTES_MAX, Refresh, invalid_list, parse_json};
 use crate::env::Env;
-use crate::job::yaml::from_yaml;
 use peermon_localfile::{Access, Directory, Error};
 use std::path::{Path, PathBuf};
 
@@ -91,9 +90,9 @@ fn read(path: &Path, access: Access, groups: &mut Groups) -> Result<(), String> 
         .is_some_and(|one| one.eq_ignore_ascii_case("json"))
     {
         true => parse_json(&bytes),
-        false => from_yaml::<Option<_>>(&String::from_utf8_lossy(&bytes))
+        false => peermon_yaml::from_str::<Option<_>>(&String::from_utf8_lossy(&bytes))
             .map(Option::unwrap_or_default)
-            .map_err(|error| invalid_list(error.line)),
+            .map_err(|error| invalid_list(error.position.line)),
     };
 
     let origin = path.to_string_lossy();

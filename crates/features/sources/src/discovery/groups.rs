@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn yaml_may_have_numbers_and_nulls() {
         let text = "- targets:\n  labels: {a: 1, b: }\n- targets: ['db:1']\n  labels:";
-        let Answer(groups) = crate::job::yaml::from_yaml(text).unwrap();
+        let Answer(groups) = peermon_yaml::from_str(text).unwrap();
         assert_eq!(groups[0].labels, [("a", "1"), ("b", "")].into());
         assert_eq!(groups[1].targets, ["db:1"]);
     }

@@ -15,8 +15,8 @@ pub(crate) use groups::{EXPANDED_BYTES_MAX, Groups, TooLarge};
 pub(crate) use store::{List, PINS_KEY, Pins, Store};
 
 use crate::env::Env;
-use crate::job::config::{CLIENT_SECRETS, DnsConfig, HttpConfig, Lists, Period, TARGETS_MAX};
-use crate::spec::{Origin, Spec, check_credentials, check_url};
+use crate::job::config::{DnsConfig, HttpSdConfig, Lists, Period, TARGETS_MAX};
+use crate::spec::{Origin, Spec, check_url};
 use crate::web::Server;
 use groups::Answer;
 use peermon_model::{LabelSet, rendezvous};
@@ -57,7 +57,7 @@ pub(crate) enum Method {
     /// Patterns for paths.
     File(Vec<PathBuf>),
     Dns(DnsConfig),
-    Http(Box<HttpConfig>),
+    Http(Box<HttpSdConfig>),
 }
 
 /// Addresses with common labels.
@@ -187,9 +187,8 @@ impl Method {
             Method::Dns(config) => dns::check(config),
             Method::Http(config) => {
                 check_url(&config.url)?;
-                let fields = serde_json::to_value(config).map_err(|error| error.to_string())?;
-                check_credentials(&fields, CLIENT_SECRETS, spec.origin)?;
-                Server::new(&config.url, config.client(), TIMEOUT)?;
+                crate::option::Secrets::of_http(config.http()).check(spec.origin)?;
+                Server::new(&config.url, config.http(), TIMEOUT)?;
                 public_url(config)
             }
         }
@@ -259,8 +258,8 @@ impl Refresh {
     }
 }
 
-async fn fetch(config: &HttpConfig, interval: Duration, env: &Env) -> Result<Groups, String> {
-    let server = Server::new(&config.url, config.client(), TIMEOUT)?;
+async fn fetch(config: &HttpSdConfig, interval: Duration, env: &Env) -> Result<Groups, String> {
+    let server = Server::new(&config.url, config.http(), TIMEOUT)?;
     let mut headers = HeaderMap::new();
     headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
     headers.insert(
@@ -280,7 +279,7 @@ async fn fetch(config: &HttpConfig, interval: Duration, env: &Env) -> Result<Gro
 }
 
 /// Returns the part of the URL that every node knows.
-fn public_url(config: &HttpConfig) -> Result<String, String> {
+fn public_url(config: &HttpSdConfig) -> Result<String, String> {
     let mut url = url::Url::parse(&config.url).map_err(|error| error.to_string())?;
     url.set_username("").ok();
     url.set_query(None);
@@ -297,7 +296,7 @@ fn parse_json(bytes: &[u8]) -> Result<Answer, String> {
 /// Returns whether `bytes` are a list in JSON or YAML. See [`crate::fuzzing`].
 pub(crate) fn fuzz(bytes: &[u8]) -> bool {
     let text = String::from_utf8_lossy(bytes);
-    let yaml = crate::job::yaml::from_yaml::<Option<Answer>>(&text);
+    let yaml = peermon_yaml::from_str::<Option<Answer>>(&text);
     parse_json(bytes).is_ok() || yaml.is_ok()
 }
 

@@ -1,11 +1,8 @@
 //! Finds valid definitions that cannot do what their author meant.
 
 use super::{Job, SCRAPE};
-use crate::kinds;
-use crate::option::Credential;
 use crate::permissions;
 use peermon_runtime::{Context, LocalName, LocalTable, missing_local_names};
-use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// The kinds whose target is a command.
@@ -74,15 +71,12 @@ impl Job {
             table,
             name: name.into(),
         };
-        let options = Value::Object(self.definition.options.clone().into_iter().collect());
-        let paths = kinds::find(self.spec.kind()).map_or(&[][..], |kind| kind.secrets);
-        let secrets = paths.iter().filter_map(|path| {
-            let value = options.pointer(&format!("/{path}"))?.as_str()?;
-            Some(local(
-                LocalTable::Secrets,
-                value.strip_prefix(Credential::NAMED)?,
-            ))
-        });
+        let names = self
+            .secrets
+            .written
+            .iter()
+            .filter_map(|(_, one)| one.name());
+        let secrets = names.map(|name| local(LocalTable::Secrets, name));
         let command = self.spec.target().split_whitespace().next();
         let command = command.filter(|_| COMMAND_KINDS.contains(&self.spec.kind()));
         let command = command.map(|name| local(LocalTable::Commands, name));

@@ -1,21 +1,22 @@
 //! A job is a valid definition of a source. It has one target, or many.
 
 pub(crate) mod config;
+mod conflicts;
 pub(crate) mod file;
 mod mistakes;
 pub(crate) mod placement;
 mod target;
 #[cfg(test)]
 mod tests;
-pub(crate) mod yaml;
 
 pub(crate) use target::{Resolved, Target};
 
 use crate::api::{SourceDefinition, SourceView};
 use crate::discovery::{Group, Groups, Mechanism, Method};
 use crate::kinds;
+use crate::option::{Secrets, expand_short};
 use crate::source::{Kind, Source, identity};
-use crate::spec::{Ignored, Origin, Spec, check_credentials, check_url};
+use crate::spec::{Ignored, Origin, Spec, check_url};
 use config::{Lists, ScrapeConfig, TARGETS_MAX, refuse_discovery};
 use peermon_expr::nodeset;
 use peermon_relabel::Rule;
@@ -53,6 +54,7 @@ pub(crate) struct Job {
     static_groups: Vec<Group>,
     lists: Lists,
     scrape: Option<ScrapeConfig>,
+    secrets: Secrets,
     has_credentials: bool,
 }
 
@@ -61,6 +63,7 @@ impl Job {
     pub(crate) fn new(definition: SourceDefinition, origin: Origin) -> Result<Job, String> {
         let job = Job::validate(definition, origin, None)?;
         job.check_mistakes()?;
+        job.conflict().map_or(Ok(()), Err)?;
         for dropped in job.resolve(std::iter::empty()).dropped {
             let hint = match dropped.reason {
                 Reason::Invalid(_) | Reason::TooLarge(_) => "",
@@ -109,7 +112,7 @@ impl Job {
         common.targets.clear();
         // Applying the same job from elsewhere must not restart its targets.
         common.home = None;
-        common.applied_from = None;
+        common.imported = false;
         let fields = Lists::FIELDS.iter().filter(|_| example.is_some());
         let lists = fields.filter_map(|field| common.options.remove_entry(*field));
         let lists = Value::Object(lists.collect());
@@ -132,22 +135,17 @@ impl Job {
         let home = definition.home.as_deref().map(str::parse).transpose();
         let home = home.map_err(|error| format!("home: {error}"))?;
 
-        let options = Value::Object(definition.options.clone().into_iter().collect());
-        let is_given = |path: String| options.pointer(&path).is_some();
-        // A server does not learn the key of a client certificate.
-        let mut secrets = kind
-            .secrets
-            .iter()
-            .filter(|path| !path.starts_with("tls_config"));
-        let parameters = options.get("params").and_then(Value::as_object);
+        let secrets = (kind.credentials)(&spec).unwrap_or_default();
+        let scrape: Option<ScrapeConfig> =
+            spec.scrape.is_some().then(|| spec.options()).transpose()?;
+        let mut parameters = scrape.iter().flat_map(|scrape| scrape.params.keys());
         let job = Job {
-            has_credentials: parameters
-                .is_some_and(|all| all.keys().any(|name| may_be_secret(name)))
-                || secrets.any(|s| is_given(format!("/{s}")) || is_given(format!("/{s}_file"))),
+            has_credentials: secrets.are_sent || parameters.any(|name| may_be_secret(name)),
+            secrets,
             mechanisms: Mechanism::of(&spec, &lists, home.as_ref())?,
             readers: None,
             static_groups: static_groups(&lists)?,
-            scrape: spec.scrape.is_some().then(|| spec.options()).transpose()?,
+            scrape,
             definition,
             spec,
             home,
@@ -213,7 +211,7 @@ impl Job {
         if self.is_from_members() && (self.spec.origin == Origin::File || self.definition.each) {
             return Err(
                 "every node must know a job with from_members, and each target has one \
-                        poller; use `peermon source add` or `apply`, without --each"
+                        poller; use `peermon source add` or `import`, without --each"
                     .into(),
             );
         }
@@ -243,8 +241,9 @@ fn common_spec(
 ) -> Result<(Spec, Box<dyn Source>), String> {
     check_url(&definition.target)?;
     let rules = definition.options.remove("metric_relabel_configs");
-    let options = Value::Object(definition.options.clone().into_iter().collect());
-    check_credentials(&options, kind.secrets, origin)?;
+    if ["http", SCRAPE, "tcp"].contains(&kind.name) {
+        expand_short(&mut definition.options)?;
+    }
 
     let mut spec = Spec::new(definition, origin, kind.mode, &kinds::METRICS, ignored)?;
     if let Some(rules) = rules {
@@ -256,6 +255,9 @@ fn common_spec(
     if kind.name == SCRAPE {
         spec.scrape = Some((&spec.options::<ScrapeConfig>()?).into());
     }
+    (kind.credentials)(&spec)
+        .unwrap_or_default()
+        .check(origin)?;
     let source = kinds::build(&spec)?;
     Ok((spec, source))
 }

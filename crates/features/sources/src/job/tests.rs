@@ -163,8 +163,8 @@ fn mistake_in_a_file_has_its_line_and_field() {
             "3: scrape_configs[1]: scrape_timeout is longer",
         ),
         (
-            "bearer_token: hunter2",
-            "3: scrape_configs[1]: bearer_token must be secret:NAME",
+            "basic_auth: hunter2",
+            "4: scrape_configs[1].basic_auth: expected a map",
         ),
     ] {
         let text = format!("scrape_configs:\n  - job_name: a\n  - job_name: b\n    {rest}\n");
@@ -210,8 +210,8 @@ fn parse(text: &str) -> Result<PrometheusFile, String> {
         ..Additions::default()
     };
     let file = PrometheusFile::parse(text, "/etc/p".as_ref(), &additions);
-    let file = file.and_then(|file| file.refused_jobs.first().cloned().map_or(Ok(file), Err));
-    file.map_err(|error| error.to_string())
+    let file = file.and_then(|file| file.problems.first().cloned().map_or(Ok(file), Err));
+    file.map_err(|error| format!("{}: {}", error.position.line, error.message))
 }
 
 /// Returns a table of nodes named `n0`, `n1` and so on, at `10.0.0.0` and so on.

@@ -1,18 +1,24 @@
 //! Receives the UDP datagrams of MonALISA's ApMon libraries.
 
 use crate::env::{DATAGRAM_BYTES_MAX, Env};
-use crate::option::Credential;
+use crate::option::Secrets;
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::Mode;
 use async_trait::async_trait;
 use peermon_model::Unit;
+use peermon_outbound::config::Credential;
 use serde::Deserialize;
 
 pub(crate) const KIND: Kind = Kind {
     name: "apmon",
     mode: Mode::Listen { port: 8884 },
-    secrets: &["password"],
+    credentials: |spec| {
+        Some(Secrets::of([(
+            "password",
+            spec.options::<ApMon>().ok()?.password,
+        )]))
+    },
     metrics: &["apmon.*"],
     build: |spec| Ok(Box::new(spec.options::<ApMon>()?)),
 };

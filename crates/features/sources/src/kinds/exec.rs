@@ -11,7 +11,7 @@ use async_trait::async_trait;
 pub(crate) const KIND: Kind = Kind {
     name: "exec",
     mode: Mode::Poll,
-    secrets: &[],
+    credentials: |_| None,
     metrics: &[],
     build: |spec| Ok(Box::new(Exec(Command::new(spec)?))),
 };

@@ -79,6 +79,9 @@ pub fn with_each_credential(text: &str) -> Vec<serde_json::Value> {
                     "0" => json!([value]),
                     _ => json!({ field: value }),
                 });
+            if kind.name == "ldap" && all["base"].is_null() {
+                all["base"] = "dc=org".into();
+            }
             all["kind"] = kind.name.into();
             all["name"] = kind.name.into();
             all["target"] = target.into();

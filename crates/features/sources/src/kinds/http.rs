@@ -1,13 +1,12 @@
 //! Checks a web server, and picks values from a JSON response.
 
 use crate::env::Env;
-use crate::job::config::{CLIENT_SECRETS, ClientConfig};
-use crate::option::Credential;
+use crate::option::Secrets;
 use crate::response::Meter;
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
-use crate::web::{Server, push_duration};
+use crate::web::{Server, push_duration, push_expiry};
 use async_trait::async_trait;
 use peermon_model::Unit;
 use peermon_outbound::http;
@@ -16,12 +15,11 @@ use reqwest::RequestBuilder;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 pub(crate) const KIND: Kind = Kind {
     name: "http",
     mode: Mode::Poll,
-    secrets: CLIENT_SECRETS,
+    credentials: |spec| Some(Secrets::of_http(spec.options::<Options>().ok()?.http())),
     metrics: &[
         "check.certificate.remaining",
         "check.duration",
@@ -35,23 +33,19 @@ const BODY_BYTES_MAX: usize = 2 << 20;
 /// Its memory as JSON values. An object of seven bytes takes several hundred.
 const JSON_BYTES_MAX: usize = 24 << 20;
 
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct Options {
-    /// The expected status. The default is any below 400.
-    status: Option<u16>,
-    /// Text that the body must contain.
-    #[serde(deserialize_with = "crate::option::text")]
-    contains: String,
-    json: Vec<Pick>,
-    password: Option<Credential>,
-    token: Option<Credential>,
-    ca_file: Option<PathBuf>,
-    insecure_skip_verify: bool,
+peermon_outbound::with_http_config! {
+    struct Options {
+        /// The expected status. The default is any below 400.
+        status: Option<u16>,
+        /// Text that the body must contain.
+        #[serde(deserialize_with = "crate::option::text")]
+        contains: String,
+        json: Vec<Pick>,
+    }
 }
 
 /// A value to take from the response.
-#[derive(Deserialize)]
+#[derive(Clone, PartialEq, serde::Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Pick {
     metric: String,
@@ -76,7 +70,7 @@ struct Http {
 }
 
 fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
-    let mut options: Options = spec.options()?;
+    let options: Options = spec.options()?;
     for pick in &options.json {
         let mut paths = pick.labels.values().chain(&pick.each).chain([&pick.path]);
         if let Some(path) = paths.find(|path| !path.is_empty() && !path.starts_with('/')) {
@@ -85,11 +79,16 @@ fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
             ));
         }
     }
-    let mut client =
-        ClientConfig::default().with_short_options(options.password.take(), options.token.take());
-    client.tls_config.ca_file = options.ca_file.take();
-    client.tls_config.insecure_skip_verify = Some(options.insecure_skip_verify);
-    let server = Server::new(spec.target(), client, spec.timeout)?;
+    if options
+        .status
+        .is_some_and(|status| !(100..600).contains(&status))
+    {
+        return Err("status must be an HTTP status, from 100 to 599".into());
+    }
+    if options.follow_redirects == Some(true) {
+        return Err("a check does not follow redirects; use the final URL as the target".into());
+    }
+    let server = Server::new(spec.target(), options.http(), spec.timeout)?;
     Ok(Box::new(Http { server, options }))
 }
 
@@ -102,7 +101,7 @@ impl Source for Http {
     async fn run(&mut self, env: &Env) -> Result<(), String> {
         let (request, handshake) = self.server.get(env).await?;
         let result = self.check(env, request).await;
-        handshake.push_expiry(env)?;
+        push_expiry(env, &handshake)?;
         let body = match result {
             Ok(_) if self.options.json.is_empty() => return Ok(()),
             Ok(body) => body,

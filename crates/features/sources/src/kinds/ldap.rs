@@ -3,19 +3,25 @@
 //! This runs `ldapsearch`, because the `ldap3` crate panics on a malformed response.
 
 use crate::env::Env;
-use crate::option::Credential;
+use crate::option::Secrets;
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
 use async_trait::async_trait;
 use peermon_model::Unit;
+use peermon_outbound::config::Credential;
 use serde::Deserialize;
 use url::Url;
 
 pub(crate) const KIND: Kind = Kind {
     name: "ldap",
     mode: Mode::Poll,
-    secrets: &["password"],
+    credentials: |spec| {
+        Some(Secrets::of([(
+            "password",
+            spec.options::<Options>().ok()?.password,
+        )]))
+    },
     metrics: &["ldap.entries"],
     build,
 };

@@ -12,7 +12,7 @@ use serde_json::json;
 pub(crate) const KIND: Kind = Kind {
     name: "nagios",
     mode: Mode::Poll,
-    secrets: &[],
+    credentials: |_| None,
     metrics: &["nagios.*"],
     build,
 };

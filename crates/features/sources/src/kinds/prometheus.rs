@@ -3,7 +3,8 @@
 use super::textfile;
 use crate::env::Env;
 use crate::exposition::Reader;
-use crate::job::config::{CLIENT_SECRETS, ScrapeConfig};
+use crate::job::config::ScrapeConfig;
+use crate::option::Secrets;
 use crate::response::{Meter, TURN_BYTES};
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
@@ -26,7 +27,11 @@ use tokio::net::lookup_host;
 pub(crate) const KIND: Kind = Kind {
     name: "prometheus",
     mode: Mode::Poll,
-    secrets: CLIENT_SECRETS,
+    credentials: |spec| {
+        Some(Secrets::of_http(
+            spec.options::<ScrapeConfig>().ok()?.http(),
+        ))
+    },
     metrics: &["scrape_*"],
     build,
 };
@@ -59,18 +64,12 @@ fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
             "textfile_directory must be an absolute path, in a job with from_members".into(),
         );
     }
-    let mut client = options
-        .client()
-        .with_short_options(options.password, options.token);
-    let tls = &mut client.tls_config;
-    tls.ca_file = tls.ca_file.take().or(options.ca_file);
-    tls.insecure_skip_verify = tls.insecure_skip_verify.or(options.insecure_skip_verify);
     let limit = options
         .body_size_limit
         .map(|size| size.0)
         .filter(|bytes| *bytes > 0);
     Ok(Box::new(Prometheus {
-        server: Server::new(spec.target(), client, spec.timeout)?,
+        server: Server::new(spec.target(), options.http(), spec.timeout)?,
         redirect_hosts: options.redirect_hosts,
         is_host_confirmed: false,
         text_files: options.textfile_directory.map(textfile::Reader::new),

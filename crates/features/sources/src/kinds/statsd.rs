@@ -17,7 +17,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 pub(crate) const KIND: Kind = Kind {
     name: "statsd",
     mode: Mode::Listen { port: 8125 },
-    secrets: &[],
+    credentials: |_| None,
     metrics: &[],
     build,
 };

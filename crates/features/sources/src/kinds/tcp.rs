@@ -1,16 +1,17 @@
 //! Checks that a TCP port accepts connections and gives the expected answer.
 
 use crate::env::Env;
+use crate::option::Secrets;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
-use crate::tls::{Handshake, Trust};
-use crate::web::push_duration;
+use crate::web::{push_duration, push_expiry, read_secrets};
 use async_trait::async_trait;
+use peermon_outbound::config::{HttpConfig, TlsConfig};
+use peermon_outbound::tls::{self, Handshake};
 use peermon_platform::clock::instant;
 use rustls::pki_types::ServerName;
 use serde::Deserialize;
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -19,7 +20,11 @@ use tokio_rustls::TlsConnector;
 pub(crate) const KIND: Kind = Kind {
     name: "tcp",
     mode: Mode::Poll,
-    secrets: &[],
+    credentials: |spec| {
+        Some(Secrets::of_http(
+            spec.options::<Options>().ok()?.tls_config.into(),
+        ))
+    },
     metrics: &["check.certificate.remaining", "check.duration"],
     build,
 };
@@ -36,31 +41,27 @@ struct Options {
     #[serde(deserialize_with = "crate::option::text")]
     contains: String,
     tls: bool,
-    ca_file: Option<PathBuf>,
-    insecure_skip_verify: bool,
+    tls_config: TlsConfig,
 }
 
 struct Tcp {
     host: String,
     port: u16,
-    trust: Trust,
     options: Options,
 }
 
 fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
     let (host, port) = spec.host_and_port(None)?;
-    let mut options: Options = spec.options()?;
-    if (options.ca_file.is_some() || options.insecure_skip_verify) && !options.tls {
-        return Err("ca_file and insecure_skip_verify need tls = true".into());
+    let options: Options = spec.options()?;
+    if options.tls_config != TlsConfig::default() && !options.tls {
+        return Err("tls_config, ca_file and insecure_skip_verify need tls = true".into());
     }
+    HttpConfig::from(options.tls_config.clone())
+        .check()
+        .map_err(|error| error.to_string())?;
     Ok(Box::new(Tcp {
         host,
         port,
-        trust: Trust {
-            ca_file: options.ca_file.take(),
-            insecure_skip_verify: options.insecure_skip_verify,
-            ..Trust::default()
-        },
         options,
     }))
 }
@@ -74,17 +75,19 @@ impl Source for Tcp {
     async fn run(&mut self, env: &Env) -> Result<(), String> {
         let mut tls = None;
         if self.options.tls {
-            tls = Some(Handshake::prepare(&self.trust, env).await?);
+            let config = read_secrets(env, self.options.tls_config.clone().into()).await?;
+            tls = Some(config.tls_config.handshake().map_err(|e| e.to_string())?);
         }
 
         let start = instant();
         let timeout = env.spec().timeout;
         let result = tokio::time::timeout(timeout, self.check(env, tls.as_ref())).await;
         if let Some(handshake) = tls {
-            handshake.push_expiry(env)?;
+            push_expiry(env, &handshake)?;
         }
         let problem = match result {
             Ok(Ok(())) => return push_duration(env, start),
+            Ok(Err(error)) if tls::is_unsupported(&error) => format!("{error}{}", tls::UNSUPPORTED),
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("timed out after {timeout:?}"),
         };
@@ -103,7 +106,9 @@ impl Tcp {
             return self.exchange(stream).await;
         };
 
-        let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
+        let name = Some(&self.options.tls_config.server_name).filter(|name| !name.is_empty());
+        let name =
+            ServerName::try_from(name.unwrap_or(&self.host).clone()).map_err(io::Error::other)?;
         let connector = TlsConnector::from(Arc::new(handshake.config()));
         let stream = Box::new(Box::pin(connector.connect(name, stream)).await?);
         self.exchange(stream).await

@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 pub(crate) const KIND: Kind = Kind {
     name: "textfile",
     mode: Mode::PollEachNode,
-    secrets: &[],
+    credentials: |_| None,
     metrics: &["textfile.age", "textfile.errors"],
     build,
 };

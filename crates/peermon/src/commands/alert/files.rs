@@ -1,7 +1,7 @@
 //! Reads and checks rule files, in TOML and in Prometheus's format.
 
 use peermon_alert::RuleError;
-use peermon_alert::prometheus::{FileRule, Position, Problem, RuleFile, TestFile};
+use peermon_alert::prometheus::{FileRule, Position, Problem, RuleFile};
 use peermon_alerts::api::ApplyAlerts;
 use peermon_model::Registry;
 use serde::Serialize;
@@ -14,8 +14,16 @@ use std::sync::LazyLock;
 /// The size of a file. It is several times what the cluster settings hold.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// The sections by which the configuration files of Prometheus and Alertmanager are recognised.
-const CONFIGURATION_KEYS: [&str; 4] = ["alerting:", "global:", "route:", "scrape_configs:"];
+/// The sections by which YAML files are recognised. The first match applies.
+const SECTIONS: [(Format, &str); 4] = [
+    (Format::Prometheus, "groups"),
+    (Format::Routes, "route receivers inhibit_rules"),
+    (Format::Tests, "tests group_eval_order"),
+    (
+        Format::Jobs,
+        "alerting global remote_read remote_write rule_files scrape_config_files scrape_configs",
+    ),
+];
 
 /// The metrics that every daemon has.
 static BUILTIN: LazyLock<Registry> = LazyLock::new(|| Registry::new(peermon_agent::metric_lists()));
@@ -38,18 +46,8 @@ impl Diagnostic {
         }
     }
 
-    pub(crate) fn on_line(file: &str, line: u64, message: impl Into<String>) -> Diagnostic {
-        let position = Position {
-            line: line as _,
-            ..Position::START
-        };
-        Diagnostic::new(
-            file,
-            Problem {
-                position,
-                message: message.into(),
-            },
-        )
+    pub(crate) fn at(file: &str, position: Position, message: String) -> Diagnostic {
+        Diagnostic::new(file, Problem { position, message })
     }
 
     pub(crate) fn without_position(file: &str, message: impl Into<String>) -> Diagnostic {
@@ -83,8 +81,10 @@ pub(crate) enum Format {
     Toml,
     Prometheus,
     Tests,
-    /// A `prometheus.yml` or an `alertmanager.yml`.
-    Configuration,
+    /// A `prometheus.yml`.
+    Jobs,
+    /// An `alertmanager.yml`.
+    Routes,
 }
 
 /// The rules of a file.
@@ -114,17 +114,9 @@ impl Source {
             Some("yml" | "yaml") => false,
             _ => looks_like_toml(&text),
         };
-        let format = if is_toml {
-            Format::Toml
-        } else if text
-            .lines()
-            .any(|line| CONFIGURATION_KEYS.iter().any(|key| line.starts_with(key)))
-        {
-            Format::Configuration
-        } else if TestFile::is_one(&text) {
-            Format::Tests
-        } else {
-            Format::Prometheus
+        let format = match is_toml {
+            true => Format::Toml,
+            false => yaml_format(path, &text),
         };
         Ok(Source { name, text, format })
     }
@@ -144,7 +136,7 @@ impl Source {
                 Ok(parsed) => (file.rules, settings) = parsed,
                 Err(problem) => file.errors.push(problem),
             },
-            Format::Configuration => file.errors.push(Problem {
+            Format::Jobs | Format::Routes => file.errors.push(Problem {
                 position: Position::START,
                 message: "this is a configuration file, not a rule file; use `peermon import`"
                     .into(),
@@ -242,6 +234,21 @@ fn read_text(reader: impl Read) -> std::io::Result<String> {
         return Err(std::io::Error::other(message));
     }
     Ok(text)
+}
+
+/// A file without any known section has rules, unless it has the usual name of a configuration.
+fn yaml_format(path: &Path, text: &str) -> Format {
+    let sections = peermon_yaml::sections(text);
+    let is_present = |name| sections.iter().any(|section| section == name);
+    let known = SECTIONS
+        .iter()
+        .find(|(_, names)| names.split(' ').any(is_present));
+    match (known, path.file_stem().and_then(|stem| stem.to_str())) {
+        (Some((format, _)), _) => *format,
+        (None, Some("prometheus")) => Format::Jobs,
+        (None, Some("alertmanager")) => Format::Routes,
+        _ => Format::Prometheus,
+    }
 }
 
 /// Returns whether the first line that is no comment is a table header or an assignment.

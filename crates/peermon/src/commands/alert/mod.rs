@@ -1,7 +1,6 @@
 //! `peermon alert` and its subcommands.
 
 mod add;
-mod apply;
 mod check;
 pub(super) mod files;
 mod history;
@@ -35,7 +34,6 @@ Examples:
   peermon alert receiver add ops --webhook https://example.org/hook
   peermon alert rule add low-memory --when 'mem.available < 1GiB' --for 5m
   peermon alert route team=storage severity=critical
-  peermon alert apply rules/*.yml --dry-run
   peermon alert silence --nodes node7 --for 2h")]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -55,7 +53,9 @@ enum Command {
     Silence(silence::Args),
     Receiver(receiver::Args),
     Route(route::Args),
-    Apply(apply::Args),
+    /// Another name for `peermon import`
+    #[command(hide = true)]
+    Apply(Box<super::import::Args>),
     Check(check::Args),
 }
 
@@ -71,7 +71,7 @@ pub(crate) fn run(
         Command::History(args) => history::run(args, &client()?, output),
         Command::Why(args) => why::run(args, &client()?, output),
         Command::Rule(args) => rule::run(args, &client()?, output),
-        Command::Apply(args) => apply::run(&args, &client()?, output),
+        Command::Apply(args) => super::import::run(&args, connection, output),
         Command::Check(args) => check::run(&args, output),
         Command::Silence(args) => silence::run(args, &client()?, output),
         Command::Route(args) => route::run(&args, &client()?, output),

@@ -5,7 +5,7 @@ use crate::cli::parse_pair;
 use crate::output::{Cell, Column, Output, Table};
 use peermon_alerts::api::{
     AlertEffect, AlertReceiver, AlertReceiverView, AlertSettingKind, ApplyAlerts,
-    ListAlertReceivers, OptionShape, ReceiverKind, Routing, Seconds, TestAlertReceiver,
+    ListAlertReceivers, ReceiverKind, Routing, Seconds, TestAlertReceiver,
 };
 use peermon_api::{AlertSeverity, Api, ConnectionExt};
 
@@ -131,7 +131,7 @@ struct AddArgs {
     /// Time to wait for more alerts of a group [default: 5s]
     #[arg(long, value_name = "DURATION", help_heading = "Routing")]
     group_wait: Option<Seconds>,
-    /// Time between messages, which then list the whole group [default: send each change]
+    /// Time between messages about a group that changes [default: the group wait, or at least 1s]
     #[arg(long, value_name = "DURATION", help_heading = "Routing")]
     group_interval: Option<Seconds>,
     /// Do not say when an alert ends
@@ -191,7 +191,7 @@ fn add(args: AddArgs, client: &dyn Api, output: &mut Output<'_>) -> Result<(), F
         repeat: args.repeat.unwrap_or(defaults.repeat),
     };
     let options = args.options.into_iter().map(|(name, text)| {
-        let value = option_value(kind, &name, text);
+        let value = kind.parse_option(&name, text);
         (name, value)
     });
     let receiver = AlertReceiver {
@@ -238,14 +238,6 @@ fn add(args: AddArgs, client: &dyn Api, output: &mut Output<'_>) -> Result<(), F
         &format!("Saved receiver {name}. To try it: peermon alert receiver test {name}"),
         output,
     )
-}
-
-/// Reads the value of an option that is not a text as JSON. The daemon reports one that does not fit.
-fn option_value(kind: ReceiverKind, name: &str, text: String) -> serde_json::Value {
-    match kind.options().iter().find(|(known, _)| *known == name) {
-        Some((_, OptionShape::Text)) | None => text.into(),
-        Some(_) => serde_json::from_str(&text).unwrap_or(text.into()),
-    }
 }
 
 /// Says which alerts a receiver gets.

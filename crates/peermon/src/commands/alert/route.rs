@@ -169,17 +169,12 @@ fn settings(route: &AlertRouteView) -> Vec<String> {
         let (size, unit) = unit.unwrap_or((1, "s"));
         format!("{name} {}{unit}", seconds.get().as_secs_f64() / size as f64)
     };
-    let mut texts = vec![
+    vec![
         format!("group_by [{}]", route.group_by.join(", ")),
         time("wait", route.group_wait),
-    ];
-    texts.extend(
-        route
-            .group_interval
-            .map(|interval| time("interval", interval)),
-    );
-    texts.push(time("repeat", route.repeat_interval));
-    texts
+        time("interval", route.group_interval),
+        time("repeat", route.repeat_interval),
+    ]
 }
 
 fn times(route: &AlertRouteView) -> Vec<String> {

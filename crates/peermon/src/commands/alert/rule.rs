@@ -8,7 +8,7 @@ use peermon_client::Client;
 
 /// Add, list, remove and test rules
 ///
-/// Without a subcommand, lists the rules. `peermon alert apply` reads them from files.
+/// Without a subcommand, lists the rules. `peermon import` reads them from files.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:

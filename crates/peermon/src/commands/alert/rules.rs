@@ -15,7 +15,7 @@ Examples:
 pub(super) struct Args {
     /// Show all fields of the rules with this name, or in this group
     name: Option<String>,
-    /// Print a file for `peermon alert apply`
+    /// Print a file for `peermon import`
     #[arg(long, conflicts_with = "json")]
     toml: bool,
     /// Print a JSON array: name, source, error, unmatched, enabled, when, for, severity, labels, annotations, record

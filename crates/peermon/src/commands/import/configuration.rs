@@ -1,4 +1,4 @@
-//! Makes the cluster follow a `prometheus.yml` and an `alertmanager.yml`.
+//! Makes the cluster follow a `prometheus.yml`, an `alertmanager.yml` and rule files.
 
 use super::{Args, overlap};
 use crate::Failure;
@@ -13,14 +13,12 @@ use peermon_alerts::api::{
     AlertDifference, AlertEffect, AlertRuleView, ApplyAlerts, ListAlertReceivers, ListAlertRules,
 };
 use peermon_api::{Api, ConnectionExt, Error};
+use peermon_outbound::config::Files;
 use peermon_sources::api::{AppliedSources, ApplySources};
-use peermon_sources::{Additions, FileError, PrometheusFile, StoredSecrets};
+use peermon_sources::{Additions, PrometheusFile};
 use serde::Serialize;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-
-/// Marks the imported jobs. It is not the path of the file, which differs between checkouts.
-const ORIGIN: &str = "`peermon import`";
 
 #[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Configuration")]
@@ -51,6 +49,12 @@ pub(super) struct Options {
     /// Also replace what was not imported and has the same name, or drop an earlier option
     #[arg(long)]
     replace: bool,
+    /// Remove all rules that the files do not have, and restore the default rules
+    #[arg(long, conflicts_with = "partial")]
+    prune: bool,
+    /// Let --prune remove rules although a file is empty
+    #[arg(long, requires = "prune")]
+    allow_empty: bool,
 }
 
 /// What the files ask for.
@@ -58,9 +62,12 @@ pub(super) struct Options {
 struct Site {
     sources: Option<ApplySources>,
     alerts: ApplyAlerts,
-    /// Each rule with its file, and with its name in `alerts` once that has been chosen.
+    /// The rules of Prometheus's files, each with its file, until their names have been chosen.
     rules: Vec<(String, FileRule)>,
-    keys: Vec<String>,
+    /// The file and position of each rule in `alerts`.
+    origins: BTreeMap<String, (String, FileRule)>,
+    /// A rule file that defines nothing.
+    empty_file: Option<String>,
     /// What cannot be kept.
     problems: Vec<Diagnostic>,
     notes: Vec<String>,
@@ -81,19 +88,35 @@ pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Res
     let mut site = Site::read(&args.files, options, &local_node(client)?)?;
     let stored = client.call(&ListAlertRules {})?;
     site.name_rules(&stored);
+    if site.alerts.prune
+        && !options.allow_empty
+        && (site.empty_file.is_some() || site.origins.is_empty())
+    {
+        let file = site
+            .empty_file
+            .unwrap_or(args.files[0].display().to_string());
+        return Err(fatal(&format!(
+            "{file} has no rules, so --prune would remove the existing ones; check the file, or add --allow-empty"
+        )));
+    }
     if !options.replace {
         site.check_names(&stored, client)?;
     }
 
-    // Both halves are checked before either is saved.
-    let mut report = site.apply(client, true)?;
     let is_refused = !site.problems.is_empty() && !options.partial;
-    if !is_refused && !args.dry_run {
-        report = site.apply(client, false)?;
+    let dry_run = is_refused || args.dry_run || site.alerts.dry_run;
+    if site.sources.is_some() && !dry_run {
+        // Both halves are checked before either is saved.
+        site.apply(client, true)?;
+    }
+    let mut report = site.apply(client, dry_run)?;
+    if !dry_run && (site.sources.is_some() || !site.alerts.receivers.is_empty()) {
         let secrets = client.call(&peermon_admin::api::ListSecrets {})?;
         report.notes.extend(secrets.iter().map(describe_readers));
     }
-    report.overlaps = overlap::find(&stored, &site.alerts.rules);
+    if site.sources.is_some() {
+        report.overlaps = overlap::find(&stored, &site.alerts.rules);
+    }
     report.problems = std::mem::take(&mut site.problems);
 
     match args.json {
@@ -120,28 +143,48 @@ pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Res
 impl Site {
     fn read(files: &[PathBuf], options: &Options, home: &str) -> Result<Site, Failure> {
         let mut site = Site::default();
+        site.alerts.prune = options.prune;
         let mut needs_alertmanager = false;
+        let mut errors = Vec::new();
         for path in files {
             let source = Source::read(path).map_err(|error| fatal(&error))?;
             let absolute = std::path::absolute(path).unwrap_or(path.clone());
             let directory = absolute.parent().unwrap_or(Path::new("/"));
-            let is_alertmanager = AlertmanagerFile::is_one(&source.text);
-            let mistake = if source.text.lines().any(|line| line.starts_with("groups:")) {
-                "this is a rule file; list it under rule_files, or use `peermon alert apply`"
-            } else if is_alertmanager && site.alerts.routing.is_none() {
-                site.add_alertmanager(&source, directory, options)?;
-                continue;
-            } else if !is_alertmanager && site.sources.is_none() {
-                needs_alertmanager =
-                    site.add_prometheus(&source, directory, options, home.into())?;
-                continue;
-            } else {
-                "give at most one prometheus.yml and one alertmanager.yml"
-            };
-            return Err(fatal(&Diagnostic::without_position(&source.name, mistake)));
+            match source.format {
+                Format::Routes if site.alerts.routing.is_none() => {
+                    site.add_alertmanager(&source, directory, options)?
+                }
+                Format::Jobs if site.sources.is_none() => {
+                    needs_alertmanager =
+                        site.add_prometheus(&source, directory, options, home.into())?;
+                }
+                Format::Routes | Format::Jobs => {
+                    let message = "give at most one prometheus.yml and one alertmanager.yml";
+                    errors.push(Diagnostic::without_position(&source.name, message));
+                }
+                _ => errors.extend(site.add_own_file(&source)),
+            }
+        }
+        if !errors.is_empty() {
+            return Err(fatal(
+                &Vec::from_iter(errors.iter().map(Diagnostic::to_string)).join("\n"),
+            ));
         }
 
-        if site.alerts.routing.is_none() && options.record_only {
+        let has_routes = site.alerts.prune_imported_receivers;
+        let is_for_jobs = !options.from_members.is_empty()
+            || !options.credential_hosts.is_empty()
+            || options.keep_secret_files
+            || (options.nodes.is_some() && !has_routes);
+        if site.sources.is_none() && is_for_jobs {
+            return Err(Failure::new(
+                "an option applies to scrape jobs; remove it, or also give prometheus.yml",
+            ));
+        } else if site.sources.is_some() && site.rules.iter().any(|(_, one)| !one.rule.imported) {
+            return Err(Failure::new(
+                "list the rule files under rule_files in prometheus.yml, or import them separately",
+            ));
+        } else if !has_routes && options.record_only {
             return Err(Failure::new(
                 "--record-only applies to the receivers; also give alertmanager.yml",
             ));
@@ -154,6 +197,45 @@ impl Site {
         Ok(site)
     }
 
+    /// Adds a rule file that the command line names, and returns its mistakes. Its contents do not count
+    /// as imported, so they stay when other files are imported later.
+    fn add_own_file(&mut self, source: &Source) -> Vec<Diagnostic> {
+        let mut contents = source.rules();
+        self.notes
+            .extend(contents.warnings.iter().map(Diagnostic::to_string));
+        let (all, own) = (&mut self.alerts, contents.settings);
+        if contents.rules.is_empty() && own.receivers.is_empty() && own.drain_limit.is_none() {
+            self.empty_file = Some(source.name.clone());
+        }
+
+        let mut repeated = Vec::new();
+        for rule in contents.rules {
+            let name = rule.name.clone();
+            let origin = (source.name.clone(), rule);
+            if source.format == Format::Prometheus {
+                self.rules.push(origin);
+            } else if self.origins.insert(name.clone(), origin).is_some() {
+                repeated.push(format!("rule {name}"));
+            }
+        }
+        for (name, receiver) in own.receivers {
+            let earlier = all.receivers.insert(name.clone(), receiver);
+            repeated.extend(earlier.map(|_| format!("receiver {name}")));
+        }
+        let limit = own.drain_limit.and_then(|one| all.drain_limit.replace(one));
+        repeated.extend(limit.map(|_| "`drain_limit`".into()));
+        let routing = own.routing.and_then(|one| all.routing.replace(one));
+        repeated.extend(routing.map(|_| "`routing`".into()));
+        all.prune |= own.prune;
+        all.dry_run |= own.dry_run;
+
+        contents.errors.extend(repeated.iter().map(|what| {
+            let message = format!("{what} is also in an earlier file; remove one of them");
+            Diagnostic::without_position(&source.name, message)
+        }));
+        contents.errors
+    }
+
     /// Returns whether the file names an Alertmanager.
     fn add_prometheus(
         &mut self,
@@ -162,26 +244,20 @@ impl Site {
         options: &Options,
         home: String,
     ) -> Result<bool, Failure> {
-        let located = |error: &FileError| {
-            Diagnostic::on_line(
-                &source.name,
-                error.line,
-                format!("{}: {}", error.field, error.message),
-            )
-        };
+        let located = |problem| Diagnostic::new(&source.name, problem);
         let additions = Additions {
             home,
             nodes: options.nodes.clone(),
             from_members: options.from_members.clone(),
             textfile_directory: options.textfile_directory.clone(),
             credential_hosts: options.credential_hosts.clone(),
-            stored_secrets: match options.keep_secret_files {
-                true => StoredSecrets::Written,
-                false => StoredSecrets::All,
+            secret_files: match options.keep_secret_files {
+                true => Files::Keep,
+                false => Files::Read,
             },
         };
         let file = PrometheusFile::parse(&source.text, directory, &additions);
-        let mut file = file.map_err(|error| fatal(&located(&error)))?;
+        let mut file = file.map_err(|error| fatal(&located(error)))?;
         let jobs =
             BTreeSet::from_iter(file.sources.iter().filter_map(|source| source.job.as_ref()));
         if let Some(name) = options
@@ -195,8 +271,7 @@ impl Site {
             )));
         }
 
-        self.problems
-            .extend(file.refused_jobs.iter().chain(&file.unkept).map(located));
+        self.problems.extend(file.problems.drain(..).map(located));
         self.notes.append(&mut file.notes);
         self.add_rule_files(&source.name, &file, directory);
         if file.sources.is_empty() && self.rules.is_empty() && self.problems.is_empty() {
@@ -205,14 +280,11 @@ impl Site {
                 .push(Diagnostic::without_position(&source.name, message));
         }
 
-        for source in &mut file.sources {
-            source.applied_from = Some(ORIGIN.into());
-        }
         self.alerts.prune_imported_rules = true;
         self.sources = Some(ApplySources {
             sources: file.sources,
             site_labels: Some(file.site_labels),
-            prune: Some(ORIGIN.into()),
+            prune: true,
             replace: options.replace,
             dry_run: true,
         });
@@ -223,14 +295,14 @@ impl Site {
         let escaped = glob::Pattern::escape(&directory.to_string_lossy());
         let current = std::env::current_dir().unwrap_or_default();
         let mut paths = BTreeSet::new();
-        for (line, pattern) in &file.rule_files {
+        for (position, pattern) in &file.rule_files {
             let found = glob::glob(&Path::new(&escaped).join(pattern).to_string_lossy());
             let found: Result<Vec<_>, _> = found.into_iter().flatten().collect();
             match found {
                 Ok(found) if !found.is_empty() => paths.extend(found),
                 Ok(_) => {
                     let message = format!("rule_files: no file has the name {pattern}");
-                    let diagnostic = Diagnostic::on_line(name, *line, message);
+                    let diagnostic = Diagnostic::at(name, *position, message);
                     // Prometheus accepts a pattern without files, but not a missing file.
                     match pattern.contains(['*', '?', '[']) {
                         true => self.notes.push(diagnostic.to_string()),
@@ -239,8 +311,7 @@ impl Site {
                 }
                 Err(error) => {
                     let message = format!("rule_files: {error}");
-                    self.problems
-                        .push(Diagnostic::on_line(name, *line, message));
+                    self.problems.push(Diagnostic::at(name, *position, message));
                 }
             }
         }
@@ -281,9 +352,7 @@ impl Site {
         directory: &Path,
         options: &Options,
     ) -> Result<(), Failure> {
-        let located = |remark: peermon_alerts::alertmanager::Remark| {
-            Diagnostic::on_line(&source.name, remark.line, remark.message)
-        };
+        let located = |problem| Diagnostic::new(&source.name, problem);
         let file = AlertmanagerFile::read(&source.text, directory);
         let mut file = file.map_err(|remark| fatal(&located(remark)))?;
         let problems = Vec::from_iter(file.problems.into_iter().map(located));
@@ -309,7 +378,7 @@ impl Site {
             );
         }
         self.alerts.routing = Some(file.routing);
-        self.alerts.receivers = file.receivers;
+        self.alerts.receivers.extend(file.receivers);
         self.alerts.prune_imported_receivers = true;
         Ok(())
     }
@@ -320,20 +389,33 @@ impl Site {
             .iter()
             .map(|view| (view.name.clone(), view.rule.clone()));
         let (files, mut rules): (Vec<_>, Vec<_>) = self.rules.drain(..).unzip();
-        self.keys = assign_keys(&mut rules, &stored.collect(), BTreeSet::new(), false);
-        let definitions = rules.iter().map(|written| written.rule.clone());
-        self.alerts.rules = self.keys.iter().cloned().zip(definitions).collect();
-        self.rules = files.into_iter().zip(rules).collect();
+        let taken = self.origins.keys().cloned().collect();
+        let keys = assign_keys(&mut rules, &stored.collect(), taken, self.alerts.prune);
+        self.origins
+            .extend(keys.into_iter().zip(files.into_iter().zip(rules)));
+        for (key, (_, written)) in &self.origins {
+            self.alerts.rules.insert(key.clone(), written.rule.clone());
+        }
     }
 
-    /// Fails if a rule or receiver would replace one that somebody added in another way.
+    /// Fails if an imported rule or receiver would replace one that somebody added in another way.
     fn check_names(&self, stored: &[AlertRuleView], client: &dyn Api) -> Result<(), Failure> {
-        let rules = stored
-            .iter()
-            .filter(|view| view.rule.group.is_none() && self.alerts.rules.contains_key(&view.name));
+        let rules = stored.iter().filter(|view| {
+            view.rule.group.is_none()
+                && self
+                    .alerts
+                    .rules
+                    .get(&view.name)
+                    .is_some_and(|new| new.imported)
+        });
         let mut taken = Vec::from_iter(rules.map(|view| format!("the rule {} exists", view.name)));
         for view in client.call(&ListAlertReceivers {})? {
-            match self.alerts.receivers.get(&view.name) {
+            match self
+                .alerts
+                .receivers
+                .get(&view.name)
+                .filter(|new| new.imported)
+            {
                 Some(_) if !view.receiver.imported => {
                     taken.push(format!("the receiver {} exists", view.name));
                 }
@@ -385,7 +467,7 @@ impl Site {
 
     /// Adds the file and position to the daemon's message, if that is about a rule.
     fn locate(&self, message: String) -> String {
-        let mut rules = self.keys.iter().zip(&self.rules);
+        let mut rules = self.origins.iter();
         let located = rules.find_map(|(key, (file, rule))| {
             Some(Diagnostic::new(file, locate(rule, key, &message)?))
         });
@@ -454,13 +536,10 @@ fn print(
 
     let jobs = site.sources.as_ref().map(|request| request.sources.len());
     let mut parts = Vec::from_iter(jobs.map(|jobs| count(jobs, "job")));
-    parts.extend(jobs.map(|_| count(site.alerts.rules.len(), "rule")));
-    parts.extend(
-        site.alerts
-            .routing
-            .as_ref()
-            .map(|_| count(site.alerts.receivers.len(), "receiver")),
-    );
+    let (rules, receivers) = (site.alerts.rules.len(), site.alerts.receivers.len());
+    let has_routes = site.alerts.routing.is_some();
+    parts.extend((jobs.is_some() || rules > 0 || !has_routes).then(|| count(rules, "rule")));
+    parts.extend((has_routes || receivers > 0).then(|| count(receivers, "receiver")));
     let changes = count(report.differences.len(), "change");
     output.line(&match report.is_applied {
         true => format!("Imported {}: {changes}.", parts.join(", ")),

@@ -23,10 +23,11 @@ use std::path::PathBuf;
 Examples:
   peermon import prometheus.yml alertmanager.yml --dry-run
   peermon import prometheus.yml alertmanager.yml --record-only
+  peermon import rules/*.yml --prune
   peermon import --history http://prometheus:9090
   peermon import --verify http://prometheus:9090")]
 pub(crate) struct Args {
-    /// Configuration files of Prometheus and Alertmanager, in any order
+    /// prometheus.yml, alertmanager.yml and rule files in YAML or TOML; - is standard input
     #[arg(value_name = "FILE", group = "step")]
     files: Vec<PathBuf>,
     /// Copy the history of the Prometheus at this address; run it again to resume

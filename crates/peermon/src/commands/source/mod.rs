@@ -1,9 +1,6 @@
 //! `peermon source`.
 
-mod apply;
 mod targets;
-
-pub(super) use apply::local_node;
 
 use crate::cli::{ConnectArgs, parse_pair};
 use crate::connect::connect;
@@ -32,7 +29,6 @@ const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 Examples:
   peermon source test prometheus http://db1:9187/metrics
   peermon source add prometheus http://db1:9187/metrics
-  peermon source apply /etc/prometheus/prometheus.yml
   peermon source list
   peermon source targets")]
 pub(crate) struct Args {
@@ -66,7 +62,9 @@ Examples:
         #[arg(long)]
         replace: bool,
     },
-    Apply(apply::Args),
+    /// Another name for `peermon import`
+    #[command(hide = true)]
+    Apply(Box<super::import::Args>),
     /// List the sources of all nodes with their state and last error
     #[command(after_help = "Examples:\n  peermon source list --json")]
     List,
@@ -132,7 +130,7 @@ pub(crate) fn run(
             let is_placed = source.each || source.nodes.is_some();
             let client = connect(connection)?;
             if source.home.is_none() && source.options.contains_key("file_sd_configs") {
-                source.home = Some(apply::local_node(&client)?);
+                source.home = Some(local_node(&client)?);
             }
             let view = client.call(&AddSource { source, replace })?;
             if !is_placed && view.interval.is_some() && is_loopback(&view.target) {
@@ -150,7 +148,7 @@ pub(crate) fn run(
             output.line(&format!("Added source {}.", view.name))?;
             output.hint("`peermon source list` shows where it runs and whether it works.")
         }
-        Action::Apply(file) => apply::run(file, args.json, &connect(connection)?, output),
+        Action::Apply(file) => super::import::run(&file, connection, output),
         Action::Remove { name } => {
             connect(connection)?.call(&RemoveSource { name: name.clone() })?;
             let text = format!("Removed source {name}.");
@@ -202,6 +200,12 @@ impl Definition {
         let table = serde_json::Value::from_iter(fields);
         serde_json::from_value(table).map_err(|e| Failure::new(format!("invalid --set: {e}")))
     }
+}
+
+/// Returns the name of the node that the client is connected to.
+pub(super) fn local_node(client: &dyn peermon_api::Connection) -> Result<String, Failure> {
+    let status = peermon_api::report::<peermon_api::Status>(client, None)?;
+    Ok(status.name.to_string())
 }
 
 fn kind_names() -> String {

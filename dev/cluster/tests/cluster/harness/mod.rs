@@ -288,17 +288,29 @@ impl Sim {
         self.messages().pop().expect("it has arrived")
     }
 
-    /// Returns the alerts of all messages, oldest first.
+    /// Returns the alerts for which messages were sent, oldest first.
     pub(crate) fn notices(&self) -> impl DoubleEndedIterator<Item = Notice> {
-        self.messages()
-            .into_iter()
-            .flat_map(|message| message.notices)
+        let mut told = std::collections::BTreeSet::new();
+        let mut notices = Vec::new();
+        for message in self.messages() {
+            let mut news = message.notices.clone();
+            news.retain(|one| {
+                !one.is_firing() || told.insert((one.key.clone(), one.start, one.sequence))
+            });
+            // News comes with the unchanged alerts of its group. A message without any is a duplicate.
+            notices.extend(if news.is_empty() {
+                message.notices
+            } else {
+                news
+            });
+        }
+        notices.into_iter()
     }
 
     /// Returns the alerts whose last message said that they were firing.
     pub(crate) fn told_firing(&self) -> BTreeSet<String> {
         let mut firing = BTreeSet::new();
-        for notice in self.notices() {
+        for notice in self.messages().into_iter().flat_map(|one| one.notices) {
             match notice.is_firing() {
                 true => firing.insert(notice.key),
                 false => firing.remove(&notice.key),

@@ -87,6 +87,7 @@ pub(crate) struct Notice {
     pub(crate) text: String,
     pub(crate) start: i64,
     pub(crate) end: Option<i64>,
+    pub(super) sequence: u64,
 }
 
 impl Site for ScriptedSite {
@@ -179,6 +180,7 @@ impl Notice {
         Notice {
             key: Vec::from_iter(labels.into_iter().flatten()).join(" "),
             text: text(&alert["annotations"]["summary"]).into(),
+            sequence: alert["sequence"].as_u64().expect("a number"),
             start: unix_seconds(&alert["startsAt"]),
             end: (alert["status"] == "resolved").then(|| unix_seconds(&alert["endsAt"])),
         }

@@ -93,7 +93,10 @@ pub fn compare(seed: u32, binary: &Path, directory: &TestDir) -> Result<()> {
     let daemons = Daemons::form(&scenario, binary, testbed.hosts(), directory)?;
     let file = directory.path().join("prometheus.yml");
     std::fs::write(&file, &config)?;
-    daemons.run(1, &["source", "apply", &file.to_string_lossy()])?;
+    daemons.run(
+        1,
+        &["import", "--keep-secret-files", &file.to_string_lossy()],
+    )?;
 
     let comparison = Comparison {
         oracle: Api::prometheus(&prometheus),

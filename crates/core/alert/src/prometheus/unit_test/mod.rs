@@ -2,14 +2,13 @@
 
 mod simulation;
 
-use super::{FileRule, Position, Problem, duration, from_yaml};
+use super::{FileRule, Position, Problem, duration};
 use crate::template::Context;
 use peermon_model::names::{NAME_LABEL, Quoted};
 use peermon_model::{LabelSet, Labels};
 use peermon_promql::{MemoryStorage, Millis, Query, notation};
-use serde::de::IgnoredAny;
+use peermon_yaml::Spanned;
 use serde::{Deserialize, Serialize};
-use serde_saphyr::Spanned;
 use simulation::{FiringAlert, Simulation};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -130,24 +129,13 @@ pub struct TestFailure {
 }
 
 impl TestFile {
-    /// Returns whether a YAML document has tests rather than rules. It need not be valid.
-    pub fn is_one(text: &str) -> bool {
-        let is_key = |key: &str| matches!(key, "tests" | "rule_files");
-        let mut lines = text.lines().filter_map(|line| line.split_once(':'));
-        let keys = from_yaml::<BTreeMap<String, IgnoredAny>>(text);
-        match keys {
-            Ok(keys) => keys.keys().any(|key| is_key(key)),
-            Err(_) => lines.any(|(key, _)| is_key(key)),
-        }
-    }
-
     /// Parses a file.
     ///
     /// # Errors
     ///
     /// Fails if it is not YAML, or if a field is unknown or missing.
     pub fn parse(text: &str) -> Result<TestFile, Problem> {
-        from_yaml(text)
+        peermon_yaml::from_str(text)
     }
 
     /// Lists the patterns of the rule files, which are relative to this file.

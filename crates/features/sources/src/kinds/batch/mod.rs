@@ -40,7 +40,7 @@ const fn kind<S: Scheduler>(name: &'static str) -> Kind {
     Kind {
         name,
         mode: Mode::Poll,
-        secrets: &[],
+        credentials: |_| None,
         metrics: &[
             "batch.cpus",
             "batch.cpus.allocated",

@@ -10,7 +10,7 @@ use std::collections::HashMap;
 pub(crate) const KIND: Kind = Kind {
     name: "gmetric",
     mode: Mode::Listen { port: 8649 },
-    secrets: &[],
+    credentials: |_| None,
     metrics: &["ganglia.*"],
     build,
 };

@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 pub(crate) const KIND: Kind = Kind {
     name: "ganglia",
     mode: Mode::Poll,
-    secrets: &[],
+    credentials: |_| None,
     metrics: &["ganglia.*"],
     build,
 };

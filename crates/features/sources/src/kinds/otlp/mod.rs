@@ -33,7 +33,7 @@ use tokio::sync::Semaphore;
 pub(crate) const KIND: Kind = Kind {
     name: "otlp",
     mode: Mode::Listen { port: 4318 },
-    secrets: &[],
+    credentials: |_| None,
     metrics: &[],
     build: |spec| Ok(Box::new(spec.options::<Otlp>()?)),
 };

@@ -1,16 +1,15 @@
 //! Communities and SNMPv3 users.
 
 use crate::env::Env;
-use crate::option::Credential;
+use crate::option::Secrets;
 use crate::spec::Spec;
 use async_snmp::{
     Auth, AuthProtocol, DesSaltState, MasterKeys, PersistedDesSaltState, PrivProtocol,
     SecurityLevel, UsmConfig,
 };
+use peermon_outbound::config::Credential;
 use serde::Deserialize;
 use std::convert::Infallible;
-
-pub(super) const SECRETS: &[&str] = &["community", "auth_password", "priv_password"];
 
 /// The options that identify the sender of a message.
 #[derive(Default, Deserialize)]
@@ -50,6 +49,9 @@ impl Credentials {
         if (this.version()? == Version::V3) != this.user.is_some() {
             return Err("version 3 needs `user`, and other versions need `community`".into());
         }
+        if this.community.is_some() && this.user.is_some() && !spec.is_listener() {
+            return Err("set only one of `community` and `user`".into());
+        }
         if this.auth_password.is_some() && this.user.is_none() {
             return Err("`auth_password` needs `user`".into());
         }
@@ -57,6 +59,15 @@ impl Credentials {
             return Err("`priv_password` needs `auth_password`".into());
         }
         Ok(this)
+    }
+
+    pub(super) fn secrets(spec: &Spec, options: &serde_json::Value) -> Option<Secrets> {
+        let this: Credentials = spec.decode(options).ok()?;
+        Some(Secrets::of([
+            ("community", this.community),
+            ("auth_password", this.auth_password),
+            ("priv_password", this.priv_password),
+        ]))
     }
 
     /// Returns the highest level that the passwords allow.

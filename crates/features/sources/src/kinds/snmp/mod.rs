@@ -32,7 +32,7 @@ use std::sync::Arc;
 pub(crate) const KIND: Kind = Kind {
     name: "snmp",
     mode: Mode::Poll,
-    secrets: credentials::SECRETS,
+    credentials: |spec| Credentials::secrets(spec, &spec.options::<Options>().ok()?.credentials),
     metrics: &[
         "host.cpu.busy",
         "host.fs.size",

@@ -18,7 +18,7 @@ use std::net::IpAddr;
 pub(crate) const KIND: Kind = Kind {
     name: "snmptrap",
     mode: Mode::Listen { port: 162 },
-    secrets: credentials::SECRETS,
+    credentials: |spec| Credentials::secrets(spec, &spec.options().ok()?),
     metrics: &[],
     build,
 };

@@ -76,7 +76,7 @@ impl<'a> Server<'a> {
         }
 
         let Status { yaml } = prometheus.get("status/config", &[])?;
-        let config = serde_saphyr::from_str::<Config>(&yaml);
+        let config = peermon_yaml::from_str::<Config>(&yaml);
         let config = config.map_err(|_| prometheus.invalid("its configuration cannot be read"))?;
         let sections = config.scrape_configs.iter().chain([&config.global]);
         let timeouts = sections.filter_map(|section| section.scrape_timeout.as_deref());

@@ -1,33 +1,24 @@
 //! Reads YAML field by field, so that one pass finds every mistake and its line.
 
+use crate::{Position, Problem};
 use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, SeqAccess, Visitor};
-use serde_json::Value;
-use serde_saphyr::Spanned;
+use serde_saphyr::{Location, Spanned};
 use std::cell::RefCell;
 use std::fmt;
-use std::time::Duration;
-
-/// Something to say about a place in a file.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Remark {
-    /// The line, from 1.
-    pub line: u64,
-    /// The path of the field, such as `route.routes[2].matchers`, and what applies to it.
-    pub message: String,
-}
 
 /// A parsed file, and the problems that have been found in it.
-pub(super) struct Document<'a> {
+pub struct Document<'a> {
     text: &'a str,
     root: Spanned<Tree>,
-    problems: RefCell<Vec<Remark>>,
+    problems: RefCell<Vec<Problem>>,
+    notes: RefCell<Vec<Problem>>,
 }
 
-enum Tree {
+pub(crate) enum Tree {
     Null,
     Text(String),
-    /// A number or a boolean. Where Alertmanager wants a text, it takes it as it was written.
+    /// A number or a boolean. Where a text is expected, it is taken as it was written, as in Go.
     Other(String),
     List(Vec<Spanned<Tree>>),
     Map(Vec<(Spanned<String>, Spanned<Tree>)>),
@@ -35,75 +26,102 @@ enum Tree {
 
 /// A value, with its place. A method that finds the wrong type reports it, and returns nothing.
 #[derive(Clone)]
-pub(super) struct Node<'a> {
+pub struct Node<'a> {
     document: &'a Document<'a>,
-    tree: &'a Spanned<Tree>,
+    pub(crate) tree: &'a Spanned<Tree>,
     path: String,
-    line: u64,
+    position: Position,
+    /// The keys of a map that [`Fields`] has taken.
+    taken: Vec<&'a str>,
 }
 
 /// The fields of a map that have not been taken yet.
-pub(super) struct Fields<'a> {
-    pub(super) node: Node<'a>,
-    rest: Vec<(&'a str, Node<'a>)>,
+pub struct Fields<'a> {
+    /// The map, without the fields that have been taken.
+    pub node: Node<'a>,
 }
 
 impl<'a> Document<'a> {
-    pub(super) fn parse(text: &'a str) -> Result<Document<'a>, Remark> {
-        let root = serde_saphyr::from_str(text).map_err(|error| {
-            let message = error.without_snippet().to_string();
-            // The rest repeats the place, or is advice for programmers.
-            let end = [" at line ", ", set Duplicate"]
-                .iter()
-                .filter_map(|part| message.find(part))
-                .min();
-            Remark {
-                line: error
-                    .location()
-                    .map_or(1, |location| location.line().max(1)),
-                message: message[..end.unwrap_or(message.len())].into(),
-            }
-        })?;
+    /// Parses a text.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it is not YAML.
+    pub fn parse(text: &'a str) -> Result<Document<'a>, Problem> {
+        let empty = || Spanned::new(Tree::Null, Location::UNKNOWN, Location::UNKNOWN);
         Ok(Document {
             text,
-            root,
+            root: crate::from_str::<Option<_>>(text)?.unwrap_or_else(empty),
+            notes: RefCell::default(),
             problems: RefCell::default(),
         })
     }
 
-    pub(super) fn root(&'a self) -> Node<'a> {
+    /// Returns the whole file.
+    pub fn root(&'a self) -> Node<'a> {
         Node {
             document: self,
             tree: &self.root,
             path: String::new(),
-            line: 1,
+            position: Position::START,
+            taken: Vec::new(),
         }
     }
 
-    pub(super) fn problems(&self) -> Vec<Remark> {
-        let mut problems = self.problems.borrow().clone();
-        problems.sort();
-        problems.dedup();
-        problems
+    /// Lists what [`Node::fail`] has reported, in the order of the file.
+    pub fn problems(&self) -> Vec<Problem> {
+        sorted(&self.problems)
+    }
+
+    /// Returns what [`Node::fail`] has reported last.
+    pub fn last_problem(&self) -> Option<Problem> {
+        self.problems.borrow().last().cloned()
+    }
+
+    /// Lists what [`Node::note`] has reported.
+    pub fn notes(&self) -> Vec<Problem> {
+        sorted(&self.notes)
     }
 }
 
+fn sorted(list: &RefCell<Vec<Problem>>) -> Vec<Problem> {
+    let mut list = list.borrow().clone();
+    list.sort();
+    list.dedup();
+    list
+}
+
 impl<'a> Node<'a> {
-    pub(super) fn remark(&self, message: impl fmt::Display) -> Remark {
+    /// Adds the position and path to a message, without reporting it.
+    pub fn remark(&self, message: impl fmt::Display) -> Problem {
         let separator = if self.path.is_empty() { "" } else { ": " };
-        Remark {
-            line: self.line,
+        Problem {
+            position: self.position,
             message: format!("{}{separator}{message}", self.path),
         }
     }
 
-    /// Returns whether it is below a section of the file, and not one itself.
-    pub(super) fn is_nested(&self) -> bool {
-        self.path.contains('.')
+    /// Returns its path, such as `route.routes[2].matchers`.
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// Returns where it is written.
+    pub fn position(&self) -> Position {
+        self.position
+    }
+
+    pub(crate) fn is_null(&self) -> bool {
+        matches!(self.tree.value, Tree::Null)
+    }
+
+    /// Reports that this value is accepted, but may not do what its author meant.
+    pub fn note(&self, message: impl fmt::Display) {
+        self.document.notes.borrow_mut().push(self.remark(message));
     }
 
     /// Reports a problem with this value.
-    pub(super) fn fail<T>(&self, message: impl fmt::Display) -> Option<T> {
+    pub fn fail<T>(&self, message: impl fmt::Display) -> Option<T> {
         self.document
             .problems
             .borrow_mut()
@@ -112,18 +130,19 @@ impl<'a> Node<'a> {
     }
 
     /// Reports the error of a result, if it has one.
-    pub(super) fn check<T>(&self, result: Result<T, impl fmt::Display>) -> Option<T> {
+    pub fn check<T>(&self, result: Result<T, impl fmt::Display>) -> Option<T> {
         result.map_or_else(|error| self.fail(error), Some)
     }
 
     /// Returns the result of `read`, unless that has reported a problem.
-    pub(super) fn flawless<T>(&self, read: impl FnOnce() -> Option<T>) -> Option<T> {
+    pub fn flawless<T>(&self, read: impl FnOnce() -> Option<T>) -> Option<T> {
         let count = || self.document.problems.borrow().len();
         let before = count();
         read().filter(|_| count() == before)
     }
 
-    pub(super) fn text(&self) -> Option<String> {
+    /// Returns a scalar as it was written. Null is empty.
+    pub fn text(&self) -> Option<String> {
         match &self.tree.value {
             Tree::Null => Some(String::new()),
             Tree::Text(text) => Some(text.clone()),
@@ -132,7 +151,8 @@ impl<'a> Node<'a> {
         }
     }
 
-    pub(super) fn flag(&self) -> Option<bool> {
+    /// Returns a boolean of YAML 1.1.
+    pub fn flag(&self) -> Option<bool> {
         match self.text()?.to_lowercase().as_str() {
             "true" | "yes" | "on" | "y" => Some(true),
             "false" | "no" | "off" | "n" => Some(false),
@@ -140,31 +160,13 @@ impl<'a> Node<'a> {
         }
     }
 
-    pub(super) fn number(&self) -> Option<i64> {
-        self.text()?
-            .parse()
-            .ok()
-            .or_else(|| self.fail("expected an integer"))
-    }
-
-    pub(super) fn duration(&self) -> Option<Duration> {
-        let text = self.text()?;
-        let millis = if text == "0" {
-            Ok(0)
-        } else {
-            peermon_promql::notation::duration(&text)
-        };
-        let millis = millis.ok().and_then(|millis| u64::try_from(millis).ok());
-        millis
-            .map(Duration::from_millis)
-            .or_else(|| self.fail("expected a duration such as 5m"))
-    }
-
-    pub(super) fn items(&self) -> Vec<Node<'a>> {
+    /// Returns the items of a list. Null has none.
+    pub fn items(&self) -> Vec<Node<'a>> {
         let child = |(index, tree): (usize, &'a Spanned<Tree>)| Node {
             tree,
             path: format!("{}[{index}]", self.path),
-            line: tree.referenced.line().max(1),
+            position: Position::of(tree),
+            taken: Vec::new(),
             ..*self
         };
         match &self.tree.value {
@@ -174,50 +176,41 @@ impl<'a> Node<'a> {
         }
     }
 
-    pub(super) fn texts(&self) -> Vec<String> {
+    /// Returns the items of a list of scalars.
+    pub fn texts(&self) -> Vec<String> {
         self.items().iter().filter_map(Node::text).collect()
     }
 
-    pub(super) fn entries(&self) -> Vec<(&'a str, Node<'a>)> {
+    /// Returns the keys and values of a map. Null has none.
+    pub fn entries(&self) -> Vec<(&'a str, Node<'a>)> {
         let separator = if self.path.is_empty() { "" } else { "." };
         let child = |(key, tree): &'a (Spanned<String>, Spanned<Tree>)| {
             let path = format!("{}{separator}{}", self.path, key.value);
-            let line = key.referenced.line().max(1);
             (
                 key.value.as_str(),
                 Node {
                     tree,
                     path,
-                    line,
+                    position: Position::of(key),
+                    taken: Vec::new(),
                     ..*self
                 },
             )
         };
         match &self.tree.value {
-            Tree::Map(entries) => entries.iter().map(child).collect(),
+            Tree::Map(entries) => entries
+                .iter()
+                .filter(|(key, _)| !self.taken.contains(&key.value.as_str()))
+                .map(child)
+                .collect(),
             Tree::Null => Vec::new(),
             _ => self.fail("expected a map").unwrap_or_default(),
         }
     }
 
-    pub(super) fn fields(&self) -> Fields<'a> {
-        Fields {
-            node: self.clone(),
-            rest: self.entries(),
-        }
-    }
-
-    /// Converts it to JSON in which all scalars are texts, except for the flag `short`.
-    pub(super) fn json(&self) -> Value {
-        let field = |(name, node): (&str, Node<'_>)| match name {
-            "short" => (name.to_string(), node.flag().into()),
-            _ => (name.to_string(), node.json()),
-        };
-        match &self.tree.value {
-            Tree::List(_) => self.items().iter().map(Node::json).collect(),
-            Tree::Map(_) => Value::Object(self.entries().into_iter().map(field).collect()),
-            _ => self.text().into(),
-        }
+    /// Starts to read a map field by field.
+    pub fn fields(&self) -> Fields<'a> {
+        Fields { node: self.clone() }
     }
 
     fn written(&self) -> Option<&'a str> {
@@ -233,42 +226,61 @@ impl<'a> Node<'a> {
 
 impl<'a> Fields<'a> {
     /// Returns a field, unless it is missing or has no value.
-    pub(super) fn take(&mut self, name: &str) -> Option<Node<'a>> {
-        let index = self.rest.iter().position(|(key, _)| *key == name)?;
-        Some(self.rest.remove(index).1).filter(|node| !matches!(node.tree.value, Tree::Null))
+    pub fn take(&mut self, name: &str) -> Option<Node<'a>> {
+        let (key, node) = self
+            .node
+            .entries()
+            .into_iter()
+            .find(|(key, _)| *key == name)?;
+        self.node.taken.push(key);
+        Some(node).filter(|node| !node.is_null())
     }
 
-    pub(super) fn require(&mut self, name: &str) -> Option<Node<'a>> {
+    /// Like [`Fields::take`], but reports a missing field.
+    pub fn require(&mut self, name: &str) -> Option<Node<'a>> {
         self.take(name)
             .or_else(|| self.node.fail(format!("`{name}` is missing")))
     }
 
     /// Returns a field unless it is empty.
-    pub(super) fn text(&mut self, name: &str) -> Option<String> {
+    pub fn text(&mut self, name: &str) -> Option<String> {
         self.take(name)?.text().filter(|text| !text.is_empty())
     }
 
-    pub(super) fn flag(&mut self, name: &str) -> Option<bool> {
+    /// Takes and decodes a field. A missing one has its default, so `None` means a mistake.
+    pub fn section<T: serde::de::DeserializeOwned + Default>(&mut self, name: &str) -> Option<T> {
+        self.take(name)
+            .map_or_else(|| Some(T::default()), |node| node.decode())
+    }
+
+    /// Takes a boolean.
+    pub fn flag(&mut self, name: &str) -> Option<bool> {
         self.take(name)?.flag()
     }
 
-    pub(super) fn items(&mut self, name: &str) -> Vec<Node<'a>> {
+    /// Takes a list.
+    pub fn items(&mut self, name: &str) -> Vec<Node<'a>> {
         self.take(name).map(|node| node.items()).unwrap_or_default()
     }
 
-    pub(super) fn texts(&mut self, name: &str) -> Vec<String> {
+    /// Takes a list of scalars.
+    pub fn texts(&mut self, name: &str) -> Vec<String> {
         self.take(name).map(|node| node.texts()).unwrap_or_default()
     }
 
-    pub(super) fn into_rest(self) -> Vec<(&'a str, Node<'a>)> {
-        self.rest
+    /// Lists the fields that have not been taken.
+    pub fn into_rest(self) -> Vec<(&'a str, Node<'a>)> {
+        self.node.entries()
+    }
+
+    /// Like [`Node::decode`], for the fields that have not been taken.
+    pub fn decode<T: serde::de::DeserializeOwned>(self) -> Option<T> {
+        self.node.decode()
     }
 
     /// Reports the fields that have not been taken.
-    pub(super) fn finish(self) {
-        for (_, node) in self.rest {
-            node.fail::<()>("peermon does not have this field; correct or remove it");
-        }
+    pub fn finish(self) {
+        self.into_rest().iter().for_each(|(_, node)| node.unknown());
     }
 }
 

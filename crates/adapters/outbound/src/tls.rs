@@ -1,15 +1,10 @@
-//! The TLS client of one poll.
+//! The TLS client of one connection.
 //!
-//! Nothing is kept between polls, so a check sees what a new client would see.
+//! Nothing is kept between connections, so a check sees what a new client would see.
 
-use crate::env::Env;
-use crate::job::config::{TlsConfig, TlsVersion};
-use crate::option::Credential;
-use crate::sample::Sample;
+use crate::config::{Error, TlsConfig, TlsVersion, require};
+use crate::http;
 use parking_lot::Mutex;
-use peermon_localfile::Access;
-use peermon_model::Unit;
-use peermon_outbound::http;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -17,10 +12,10 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::{TLS12, TLS13};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
 };
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use x509_cert::certificate::{CertificateInner, Raw, TbsCertificateInner};
 use x509_cert::der::Decode;
@@ -28,153 +23,133 @@ use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
 use x509_cert::der::oid::db::rfc5280::ID_CE_SUBJECT_ALT_NAME;
 use x509_cert::time::Time;
 
-/// Several times the size of a bundle of all public authorities.
-const CA_FILE_BYTES_MAX: u64 = 1 << 20;
+/// Follows the message of an error for which [`is_unsupported`] holds.
+pub const UNSUPPORTED: &str = "; peermon has no P-521 keys, CBC ciphers, RSA key exchange or TLS \
+    before 1.2; check the server's key and ciphers, and whether it needs a client certificate";
 /// Bounds the verifications that are spent on finding certificates that a chain does not need.
 const OMISSIONS_MAX: usize = 8;
 
 /// The fields of a certificate. `Raw` accepts the long serial numbers that some devices have.
 type Certificate = TbsCertificateInner<Raw>;
 
-/// The options that decide which servers are trusted.
-#[derive(Default)]
-pub(crate) struct Trust {
-    /// The certificates to trust in place of the system's authorities.
-    pub(crate) ca_file: Option<PathBuf>,
-    /// The same as text.
-    pub(crate) ca: Option<String>,
-    /// Whether to accept any certificate.
-    pub(crate) insecure_skip_verify: bool,
-    /// The client's certificate and key.
-    pub(crate) identity: Option<(Credential, Credential)>,
-    pub(crate) needs_tls13: bool,
-    /// The name that the certificate must have, in place of the server's.
-    pub(crate) server_name: Option<ServerName<'static>>,
-}
-
-impl Trust {
-    pub(crate) fn new(config: &TlsConfig) -> Result<Trust, String> {
-        let certificate =
-            Credential::either("cert", config.cert.clone(), config.cert_file.clone())?;
-        let key = Credential::either("key", config.key.clone(), config.key_file.clone())?;
-        if certificate.is_some() != key.is_some() {
-            return Err("tls_config needs both cert_file and key_file, or neither".into());
-        }
-        let name = config
-            .server_name
-            .clone()
-            .map(ServerName::try_from)
-            .transpose();
-        Ok(Trust {
-            server_name: name.map_err(|_| "tls_config.server_name is not a host name")?,
-            ca_file: config.ca_file.clone(),
-            insecure_skip_verify: config.insecure_skip_verify.unwrap_or(false),
-            identity: certificate.zip(key),
-            ca: config.ca.clone(),
-            needs_tls13: config.min_version == Some(TlsVersion::Tls13),
-        })
-    }
-}
-
 /// The settings and the result of one TLS connection.
-pub(crate) struct Handshake {
+#[derive(Debug)]
+pub struct Handshake {
     verifier: Arc<Verifier>,
     config: ClientConfig,
 }
 
 impl Handshake {
-    /// Reads the trusted certificates.
-    pub(crate) async fn prepare(trust: &Trust, env: &Env) -> Result<Handshake, String> {
+    /// Returns the configuration for the connection.
+    pub fn config(&self) -> ClientConfig {
+        self.config.clone()
+    }
+
+    /// Returns when the server's chain expires, in Unix seconds, even if the chain was refused.
+    pub fn expiry(&self) -> Option<i64> {
+        *self.verifier.expiry.lock()
+    }
+}
+
+impl TlsConfig {
+    /// Prepares a connection. The files must have been replaced with their contents.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a certificate or key is invalid.
+    pub fn handshake(&self) -> Result<Handshake, Error> {
+        let provider = Arc::clone(http::tls_config().crypto_provider());
         let mut verifier = Verifier {
             roots: http::system_roots(),
             named: Vec::new(),
-            server_name: trust.server_name.clone(),
-            accepts_any: trust.insecure_skip_verify,
-            algorithms: (http::tls_config().crypto_provider()).signature_verification_algorithms,
+            server_name: self.name()?,
+            accepts_any: self.insecure_skip_verify,
+            algorithms: provider.signature_verification_algorithms,
             expiry: Mutex::default(),
         };
-        if let Some(path) = trust.ca_file.clone() {
-            let access = env.access(&path);
-            let read = peermon_runtime::blocking(move || read_ca_file(&path, access));
-            verifier.named = read.await.map_err(|error| error.to_string())??;
-        } else if let Some(pem) = &trust.ca {
-            verifier.named = parse_authorities(pem.as_bytes());
-        }
-        if trust.ca_file.is_some() || trust.ca.is_some() {
+        if let Some(pem) = &self.ca {
+            verifier.named = certificates(pem);
+            require(
+                !verifier.named.is_empty(),
+                "ca_file has no certificate in the PEM format",
+            )?;
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(verifier.named.iter().cloned());
             verifier.roots = Arc::new(roots);
         }
-        let mut config = http::tls_config();
-        let provider = Arc::clone(config.crypto_provider());
-        if trust.needs_tls13 {
-            let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
-            let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]);
-            let builder = builder.expect("the provider has TLS 1.3");
-            config = builder
-                .with_root_certificates(http::system_roots())
-                .with_no_client_auth();
-        }
-        if let Some((certificate, key)) = &trust.identity {
-            let chain = env.secret(certificate).await?;
-            let key = env.secret(key).await?;
-            let chain = Vec::from_iter(
-                CertificateDer::pem_slice_iter(chain.as_bytes()).map_while(Result::ok),
-            );
-            let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).ok();
+
+        let verifier = Arc::new(verifier);
+        let mut config = ClientConfig::builder_with_provider(Arc::clone(&provider))
+            .with_protocol_versions(&self.versions()?)
+            .expect("the provider has TLS 1.2 and 1.3")
+            .dangerous()
+            .with_custom_certificate_verifier(verifier.clone())
+            .with_no_client_auth();
+        if let Some((chain, key)) = self.cert.as_ref().zip(self.key.as_ref()) {
+            let chain = certificates(chain.expose());
+            let key = PrivateKeyDer::from_pem_slice(key.expose().as_bytes()).ok();
             let key = key.and_then(|key| provider.key_provider.load_private_key(key).ok());
-            let key = key.filter(|_| !chain.is_empty());
-            let key =
-                key.ok_or("cert_file and key_file must be a certificate and a key, in PEM")?;
-            // Comparing them would refuse a certificate of version 1, which servers accept.
+            let key = key.filter(|_| !chain.is_empty()).ok_or(Error::Invalid(
+                "cert_file and key_file must be a certificate and a key, in PEM; peermon has no \
+                 P-521, so use P-256, P-384, Ed25519, or RSA with 2048 to 4096 bits",
+            ))?;
             let identity = CertifiedKey::new(chain, key);
+            // A certificate of version 1 cannot be compared, but servers accept it.
+            let mismatch = Err(rustls::InconsistentKeys::KeyMismatch.into());
+            require(
+                identity.keys_match() != mismatch,
+                "cert_file and key_file must belong together",
+            )?;
             config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
         }
-
         // A server does not present its certificate in a resumed session.
         config.resumption = Resumption::disabled();
-        let verifier = Arc::new(verifier);
-        config
-            .dangerous()
-            .set_certificate_verifier(verifier.clone());
         Ok(Handshake { verifier, config })
     }
 
-    /// Returns the configuration for the connection.
-    pub(crate) fn config(&self) -> ClientConfig {
-        self.config.clone()
+    pub(crate) fn name(&self) -> Result<Option<ServerName<'static>>, Error> {
+        let name = Some(self.server_name.clone()).filter(|name| !name.is_empty());
+        let name = name.map(ServerName::try_from).transpose();
+        name.map_err(|_| Error::Invalid("tls_config.server_name is not a host name"))
     }
 
-    /// Pushes the time until the server's chain expires, even if the chain was refused.
-    pub(crate) fn push_expiry(&self, env: &Env) -> Result<(), String> {
-        let Some(expiry) = *self.verifier.expiry.lock() else {
-            return Ok(());
-        };
-        let seconds = (expiry as f64 - peermon_runtime::now().as_seconds()).floor();
-        let sample = Sample::gauge("check.certificate.remaining", Unit::Seconds, seconds);
-        env.push(sample.help("Time until the first certificate in the server's chain expires."))
+    pub(crate) fn versions(&self) -> Result<Vec<&'static rustls::SupportedProtocolVersion>, Error> {
+        let oldest = self.min_version.unwrap_or(TlsVersion::Tls12);
+        let allowed = oldest..=self.max_version.unwrap_or(TlsVersion::Tls13);
+        let mut versions = Vec::from_iter(allowed.contains(&TlsVersion::Tls13).then_some(&TLS13));
+        versions.extend(allowed.contains(&TlsVersion::Tls12).then_some(&TLS12));
+        require(
+            !versions.is_empty(),
+            "min_version and max_version must allow TLS12 or TLS13",
+        )?;
+        Ok(versions)
     }
 }
 
-/// Ignores the parser's errors, which would quote the text.
-fn parse_authorities(pem: &[u8]) -> Vec<CertificateDer<'static>> {
-    let certificates = CertificateDer::pem_slice_iter(pem).map_while(Result::ok);
+/// Returns the certificates in a text. It ignores the parser's errors, which would quote the text.
+pub fn certificates(pem: &str) -> Vec<CertificateDer<'static>> {
+    let certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok);
     certificates.filter(|der| parse(der).is_some()).collect()
 }
 
-fn read_ca_file(path: &Path, access: Access) -> Result<Vec<CertificateDer<'static>>, String> {
-    let shown = path.display();
-    let bytes = peermon_localfile::read(path, access, CA_FILE_BYTES_MAX);
-    let certificates = bytes.map(|bytes| parse_authorities(&bytes));
-    match (certificates, access) {
-        (Ok(certificates), _) if !certificates.is_empty() => Ok(certificates),
-        (_, Access::Public) => Err(format!(
-            "cannot use {shown}: ca_file must be a PEM file that all users can read, or one below \
-             the node's sources.directories"
-        )),
-        (Ok(_), Access::Configured) => Err(format!("{shown} has no certificate in the PEM format")),
-        (Err(error), Access::Configured) => Err(format!("cannot read {shown}: {error}")),
+/// Returns whether a connection may have failed because the server needs what rustls lacks.
+pub fn is_unsupported(error: &(dyn std::error::Error + 'static)) -> bool {
+    use rustls::AlertDescription::{HandshakeFailure, InsufficientSecurity, ProtocolVersion};
+    // The source of an I/O error is that of the error which it wraps.
+    if let Some(inner) = error.downcast_ref().and_then(std::io::Error::get_ref) {
+        return is_unsupported(inner);
     }
+    matches!(
+        error.downcast_ref(),
+        Some(
+            rustls::Error::AlertReceived(HandshakeFailure | InsufficientSecurity | ProtocolVersion)
+                | rustls::Error::PeerIncompatible(_)
+                | rustls::Error::InvalidCertificate(
+                    CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+                        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. }
+                )
+        )
+    ) || error.source().is_some_and(is_unsupported)
 }
 
 /// Verifies a server's chain, and records when it expires.
@@ -345,6 +320,3 @@ fn unix_seconds(time: Time) -> i64 {
 fn parse(der: &[u8]) -> Option<Certificate> {
     Some(CertificateInner::from_der(der).ok()?.tbs_certificate)
 }
-
-#[cfg(test)]
-mod tests;
