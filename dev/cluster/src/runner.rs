@@ -257,7 +257,7 @@ impl Runner {
         let request = ApplySources {
             sources: file.sources,
             site_labels: None,
-            prune: None,
+            prune: false,
             replace: true,
             dry_run: false,
         };

@@ -160,7 +160,7 @@ fn hide_texts(value: &mut serde_json::Value) {
     use serde_json::Value;
     match value {
         Value::String(text) if !matches!(text.as_str(), "TLS10" | "TLS11" | "TLS12" | "TLS13") => {
-            *text = crate::notify::HIDDEN.into()
+            *text = crate::notify::HIDDEN.into();
         }
         Value::Array(items) => items.iter_mut().for_each(hide_texts),
         Value::Object(fields) => fields.values_mut().for_each(hide_texts),

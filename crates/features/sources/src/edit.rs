@@ -277,33 +277,33 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn apply_changes_all_or_nothing_and_prunes_only_its_own_file() -> Result<(), Error> {
+    async fn apply_changes_all_or_nothing_and_prunes_only_what_was_imported() -> Result<(), Error> {
         let cluster = Cluster::new(1, &[]);
         let cx = cluster.node(0);
         let manager = Manager::new(&cx);
         start(&manager);
-        let request = |file: &str, sources: &[(&str, &str)]| ApplySources {
+        let request = |imported: bool, sources: &[(&str, &str)]| ApplySources {
             sources: Vec::from_iter(sources.iter().map(|(name, target)| SourceDefinition {
                 kind: "tcp".into(),
                 name: Some((*name).into()),
                 target: (*target).into(),
-                applied_from: Some(file.into()),
+                imported,
                 ..SourceDefinition::default()
             })),
-            prune: Some(file.into()),
+            prune: imported,
             ..ApplySources::default()
         };
         let names = || Vec::from_iter(manager.settings().into_keys());
 
-        cx.call(&request("one", &[("a", "a:1"), ("b", "b:1")]))
+        cx.call(&request(true, &[("a", "a:1"), ("b", "b:1")]))
             .await?;
-        cx.call(&request("two", &[("c", "c:1")])).await?;
+        cx.call(&request(false, &[("c", "c:1")])).await?;
         assert!(
-            cx.call(&request("one", &[("d", "d:1"), ("e", "no port")]))
+            cx.call(&request(true, &[("d", "d:1"), ("e", "no port")]))
                 .await
                 .is_err()
         );
-        let mut last = request("one", &[("a", "a:2")]);
+        let mut last = request(true, &[("a", "a:2")]);
         last.dry_run = true;
         let planned = cx.call(&last).await?;
         assert_eq!(names(), ["a", "b", "c"]);
@@ -314,10 +314,10 @@ mod tests {
         assert_eq!(planned.removed, ["b"]);
         assert_eq!(names(), ["a", "c"]);
 
-        let mut taken = request("one", &[("c", "c:1")]);
+        let mut taken = request(true, &[("c", "c:1")]);
         assert!(matches!(cx.call(&taken).await, Err(Error::Conflict(_))));
         taken.replace = true;
-        assert_eq!(cx.call(&taken).await?.changed["c"], ["applied_from"]);
+        assert_eq!(cx.call(&taken).await?.changed["c"], ["imported"]);
         Ok(())
     }
 }

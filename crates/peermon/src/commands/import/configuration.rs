@@ -152,7 +152,7 @@ impl Site {
             let directory = absolute.parent().unwrap_or(Path::new("/"));
             match source.format {
                 Format::Routes if site.alerts.routing.is_none() => {
-                    site.add_alertmanager(&source, directory, options)?
+                    site.add_alertmanager(&source, directory, options)?;
                 }
                 Format::Jobs if site.sources.is_none() => {
                     needs_alertmanager =
