@@ -3,7 +3,7 @@
 import { SignInHint } from "../../components";
 import { Administrators, Invitations, Members } from "./membership";
 import { Modules } from "./modules";
-import { Audit, Drains, Overrides } from "./settings";
+import { Audit, Drains, Overrides, Secrets } from "./settings";
 import { Tokens } from "./tokens";
 import { Updates } from "./updates";
 import "./admin.css";
@@ -19,6 +19,7 @@ export function Admin() {
         <Invitations />
         <Drains />
         <Overrides />
+        <Secrets />
         <Updates />
         <Tokens />
         <Audit />

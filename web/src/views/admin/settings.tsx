@@ -91,6 +91,22 @@ export function Overrides() {
   );
 }
 
+export function Secrets() {
+  const list = useList("settings/secrets", { adminOnly: true });
+  return (
+    <Panel
+      title="Secrets"
+      list={list}
+      empty="No receiver or source has a secret."
+      columns={[wrapped("Settings"), wrapped("Readable by")]}
+      row={({ settings, readers }) => [
+        settings.join(", "),
+        readers.join(", ") || "no node",
+      ]}
+    />
+  );
+}
+
 export function Audit() {
   const list = useList("audit", { adminOnly: true });
   return (

@@ -119,6 +119,24 @@ export function Daemon() {
             ])}
           />
         </section>
+        <section class="panel" aria-label="Memory pools">
+          <div class="panel-head">
+            <h2>Memory pools</h2>
+            <span class="dim">
+              the process uses {u.optional(status.memory?.process_bytes, u.bytes)} of{" "}
+              {u.optional(status.memory?.process_limit_bytes, u.bytes)}
+            </span>
+          </div>
+          <DataTable
+            columns={["Name", numeric("Used"), numeric("Limit"), wrapped("Last refused")]}
+            rows={status.memory?.pools?.map((pool) => [
+              pool.name,
+              u.bytes(pool.used_bytes),
+              u.bytes(pool.limit_bytes),
+              <span class="warn">{pool.last_refused}</span>,
+            ])}
+          />
+        </section>
         <section class="panel" aria-label="Collectors">
           <div class="panel-head">
             <h2>Collectors</h2>
