@@ -240,3 +240,18 @@ fn small_source_has_room_after_other_pools_have_taken_what_a_flood_left() {
     assert_eq!(flood(1000..1001), 0);
     assert_eq!(register(&bus, ("source:quiet", 1000), 0..1000, 0), 1000);
 }
+
+#[test]
+fn small_producers_have_room_in_a_pool_that_has_shrunk_below_a_flood() {
+    let bus = Bus::default();
+    let flood = |ids| register(&bus, ("source:flood", 150_000), ids, 63 << 10);
+    flood(0..1000);
+    let mut others = bus
+        .memory()
+        .reservation(peermon_model::memory::Pool::Connections, Principal::Daemon);
+    others.set(bus.memory().total());
+
+    assert_eq!(flood(1000..1001), 0);
+    assert_eq!(register(&bus, ("root", 1000), 0..100, 0), 100);
+    assert!((500..1000).contains(&register(&bus, ("source:late", 150_000), 0..5000, 0)));
+}

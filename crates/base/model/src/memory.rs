@@ -3,7 +3,8 @@
 //! A [`Pool`] has a guaranteed part of the total and a ceiling. Between the two it gets what the
 //! others leave free. Within a pool, a principal may hold at most as much as it leaves free, so the
 //! first can take half, the next half of the rest, and none can lock out another. That is the dynamic
-//! threshold of Choudhury and Hahne (1998), which switches use for their packet buffers.
+//! threshold of Choudhury and Hahne (1998), which switches use for their packet buffers. A pool can later
+//! shrink below what a flood holds, so small holders also have an equal part of its guarantee.
 //!
 //! The ledger only counts. A holder either asks before it allocates ([`Reservation::grow`]), or
 //! reports what it has ([`Reservation::set`]) and drops data or connections until that is within
@@ -360,9 +361,14 @@ impl Reservation {
         let mut books = self.ledger.books();
         books.compare_with_heap(0);
         let limit = books.limit(self.pool);
+        let guaranteed = books.guaranteed(self.pool);
         let account = &mut books.accounts[self.pool as usize];
         let free = limit.saturating_sub(account.used);
-        if bytes > 0 && !account.has_room(&self.principal, bytes, free) {
+        // Clients can be invented, so only the work of administrators has a part of the guarantee.
+        let is_guaranteed = !matches!(Trust::of(&self.principal), Some(Trust::Guest | Trust::User))
+            && account.held_by(&self.principal) + bytes
+                <= equal_part(guaranteed, account.principals.len());
+        if bytes > 0 && !is_guaranteed && !account.has_room(&self.principal, bytes, free) {
             account.note_refusal(&self.principal);
             return Err(OutOfMemory::Share {
                 pool: self.pool,
@@ -410,6 +416,11 @@ impl Reservation {
         let books = self.ledger.books();
         let others = books.accounts[self.pool as usize].used - self.bytes;
         books.limit(self.pool).saturating_sub(others)
+    }
+
+    /// Returns what each of `holders` may have in any case, for a holder that divides its memory by itself.
+    pub fn guaranteed_part(&self, holders: usize) -> usize {
+        equal_part(self.ledger.books().guaranteed(self.pool), holders)
     }
 
     /// Records that the holder has refused or dropped something of `principal` for lack of memory.
@@ -490,6 +501,11 @@ impl Account {
     }
 }
 
+/// Divides a pool's guarantee among its holders and a newcomer, each of which leaves as much free as it takes.
+fn equal_part(guaranteed: usize, holders: usize) -> usize {
+    guaranteed / 2 / (holders + 1)
+}
+
 /// Changes the bytes of `key`. Keys without any have no entry.
 fn change_entry<K: Clone + Ord>(
     map: &mut BTreeMap<K, usize>,
@@ -533,6 +549,16 @@ mod tests {
         assert_eq!(usage.last_refused, Some("c".into()));
         let account = &ledger.books().accounts[Pool::Requests as usize];
         assert!(account.principals.is_empty());
+    }
+
+    #[test]
+    fn small_rule_has_room_in_a_pool_that_a_flood_has_overdrawn() {
+        let ledger = Ledger::default();
+        let [mut flood, mut rule, mut user] =
+            ["rule:flood", "rule:disk", "ann"].map(|name| ledger.for_request(&name.into()));
+        flood.set(ledger.total());
+        assert!(flood.grow(1).is_err() && user.grow(1).is_err());
+        assert!(rule.grow(MIB).is_ok() && rule.grow(MIB).is_err());
     }
 
     #[test]

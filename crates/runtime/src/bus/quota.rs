@@ -297,6 +297,10 @@ impl Memory {
         let users_free = users_max.saturating_sub(self.users_weight + added);
         let problem = if producer.is_client() && after > users_free {
             "has reached its share of this node's pushed series"
+        } else if of_producer * BYTES_PER_WEIGHT
+            <= self.others.guaranteed_part(self.producers.len())
+        {
+            return None;
         } else if (free <= reserved && after > spare)
             || (free <= reserved / 2 && of_producer > spare)
         {

@@ -100,6 +100,8 @@ impl Budget {
         *share == Share::Own(None)
             || (self.episodes + bytes <= self.soft_limit() && of_peer <= self.soft_limit() / 2)
             || (is_small && self.has_room(bytes))
+            || (self.held_by(share) + bytes) * MEMORY_FACTOR
+                <= self.memory.guaranteed_part(self.shares.len())
     }
 
     /// Returns whether a share should give up its oldest episodes, to leave room for new ones.

@@ -146,7 +146,7 @@ struct Poll {
     samples: usize,
     samples_kept: usize,
     series_added: usize,
-    /// Whether it has reached the source's `series_max`.
+    /// Whether it has reached the source's `series_max`, or its share of the node's memory.
     is_full: bool,
 }
 
@@ -368,6 +368,11 @@ impl Buffer {
 
     /// Publishes the waiting samples and the state of each target, and ends expired series.
     pub(crate) fn publish(&mut self, bus: &Bus, error: Option<&str>) {
+        // A target that has lost series for lack of memory must not look healthy.
+        let shortage = self.series.shortage().map(ToString::to_string);
+        self.poll.is_full |= error.is_none() && shortage.is_some();
+        let error = error.or(shortage.as_deref());
+
         let time = self.poll.start.take().unwrap_or_else(peermon_runtime::now);
         // What a successful poll omits no longer exists.
         let is_complete = !self.spec.is_listener() && error.is_none();

@@ -116,6 +116,8 @@ struct Usage {
     labels_bytes: usize,
     /// The series of a poll for which the node had no room.
     refused: usize,
+    /// Why it had none.
+    shortage: Option<Error>,
 }
 
 /// Registers series on the bus.
@@ -203,6 +205,11 @@ impl Table {
 
     pub(super) fn contains(&self, hash: KeyHash) -> bool {
         self.entries.contains_key(&hash)
+    }
+
+    /// Returns why the node had no room for some series of the current poll.
+    pub(super) fn shortage(&self) -> Option<&Error> {
+        self.used.shortage.as_ref()
     }
 
     /// Fails if a sample of this series would exceed a limit.
@@ -319,8 +326,12 @@ impl Table {
             self.has_reserved = true;
             let total = self.used.labels_bytes + bytes;
             if let Err(error) = bus.reserve(&self.registrar.share, self.used.series + 1, total) {
-                self.used.refused += usize::from(!self.is_listener());
-                return Err(error.to_string());
+                let message = error.to_string();
+                if !self.is_listener() {
+                    self.used.refused += 1;
+                    self.used.shortage = Some(error);
+                }
+                return Err(message);
             }
         }
         Ok(bytes)

@@ -356,7 +356,11 @@ async fn flood_is_charged_as_it_arrives_and_leaves_room_for_its_job() {
     hostile.poll(0, "c 1", None).await;
     assert_eq!(honest.warnings(), "");
     assert!(hostile.warnings().contains("memory for series"));
-    assert_eq!(honest.latest("up").len(), 2);
+    let up = honest.latest("up");
+    assert!(
+        matches!(&up[..], [a, b] if a.ends_with(" 0") && b.ends_with(" 1")),
+        "{up:?}"
+    );
 
     hostile.buffer.withdraw(&bus);
     honest.buffer.withdraw(&bus);
