@@ -1,9 +1,11 @@
 //! Real-time priority and memory locking, which keep the daemon responsive on an overloaded host.
 
-use rustix::process::{Resource, getrlimit};
+use rustix::process::{Resource, getpid, getpriority_process, getrlimit, setpriority_process};
 
 /// The lowest real-time priority, which still preempts all ordinary processes.
 const PRIORITY: i32 = 1;
+/// What a worker adds to the daemon's nice value. Six busy workers then weigh as much as one other thread.
+const WORKER_NICENESS: i32 = 8;
 /// Bit of `CAP_IPC_LOCK` in a capability mask.
 const CAP_IPC_LOCK: u64 = 1 << 14;
 
@@ -32,6 +34,16 @@ pub(crate) fn raise_thread_priority(inherit: bool) -> std::io::Result<()> {
         Ok(())
     } else {
         Err(std::io::Error::last_os_error())
+    }
+}
+
+/// Makes the calling worker yield to the threads for gossip, polls and alerts, which callers could otherwise outnumber.
+pub(crate) fn lower_thread_priority() {
+    // On Linux, each thread has its own value, and the process ID stands for the first thread.
+    let lowered = getpriority_process(Some(getpid()))
+        .and_then(|nice| setpriority_process(None, nice + WORKER_NICENESS));
+    if let Err(error) = lowered {
+        tracing::debug!(%error, "cannot lower the priority of a worker");
     }
 }
 

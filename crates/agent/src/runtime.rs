@@ -81,6 +81,7 @@ impl Runtime {
             .max_blocking_threads(WORKERS_MAX)
             .thread_keep_alive(WORKER_IDLE_MAX)
             .thread_name("worker")
+            .on_thread_start(crate::realtime::lower_thread_priority)
             .build()?;
 
         let handle = shared

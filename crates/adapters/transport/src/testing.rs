@@ -146,13 +146,21 @@ impl Session {
 
     /// Starts a request, and returns its stream.
     pub async fn open(&mut self, path: &str) -> io::Result<u32> {
-        let block = header_block(&[
+        self.open_for(path, None).await
+    }
+
+    /// Like [`Session::open`], in the name of a client of the member.
+    pub async fn open_for(&mut self, path: &str, client: Option<&str>) -> io::Result<u32> {
+        let path = format!("/v1/{path}");
+        let mut headers = vec![
             (":method", "POST"),
             (":scheme", "https"),
             (":authority", "peer"),
-            (":path", &format!("/v1/{path}")),
+            (":path", &path),
             (PROOF_HEADER, &self.proof),
-        ]);
+        ];
+        headers.extend(client.map(|name| (crate::CLIENT_HEADER, name)));
+        let block = header_block(&headers);
         self.open_stream(&block).await
     }
 

@@ -63,6 +63,7 @@ pub(crate) async fn run(service: Arc<Service>) {
     driver.apply_settings();
 
     loop {
+        let began = Instant::now();
         if service.repair() {
             driver.apply_settings();
         }
@@ -96,7 +97,8 @@ pub(crate) async fn run(service: Arc<Service>) {
                     continue;
                 }
             }
-            next_step = stepped + STEP_INTERVAL_MIN;
+            // After a long step, the tasks that deliver its messages get as much time.
+            next_step = stepped + (stepped - began).clamp(STEP_INTERVAL_MIN, STEP_INTERVAL_MAX);
         }
         // Only the wall clock runs while the machine is suspended.
         let pause = stepped.elapsed().max(now().since(stepped_at));

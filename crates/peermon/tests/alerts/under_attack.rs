@@ -106,11 +106,6 @@ fn attack(prepare: fn(&Lab) -> Result<()>, observe: fn(&Lab) -> Result<()>) -> R
 
 /// Has the first daemon poll an honest target, hostile ones that a rule selects, and a hostile discovery.
 fn add_hostile_servers(lab: &Lab) -> Result<()> {
-    // New series can be refused while the ledger is full.
-    for number in 0..FAULTS {
-        lab.shell(0, &format!("push app.fault{number} 0 --ttl 1h"))?;
-    }
-
     let [long, help] = [15_000, 250].map(|length| "x".repeat(length));
     let labels = String::from_iter((0..110).map(|n| format!(",l{n}=\"v\"")));
     let hostile = [
@@ -163,7 +158,9 @@ fn follow_honest_target(lab: &Lab) -> Result<()> {
         "the slowest notification took {longest:.1?}; scrapes of 150: {scrapes}"
     ));
     ensure!(longest < ROUND, "a notification was late");
-    lab.expect(0, "query 'max_over_time((time() - timestamp(honest))[290s:1s]) < 8 and min_over_time(up[290s]) == 1'", "honest")
+    let query =
+        "max_over_time((time() - timestamp(honest))[290s:1s]) < 8 and min_over_time(up[290s]) == 1";
+    lab.expect(0, &format!("query '{query}' --json"), r#""honest""#)
 }
 
 /// Asks for more live series, samples in rules and memory of modules than there is room for.
@@ -339,8 +336,12 @@ impl Attacker {
         let body =
             json!({"pattern": "{__name__=~'(.*.*.*.*){100}',x='y'}", "pushed": false}).to_string();
         let mut session = self.member.connect(self.gossip).await?;
-        for _ in 0..60 {
-            session.request("channels/metrics", body.as_bytes()).await?;
+        for user in 0..60 {
+            let stream = session
+                .open_for("channels/metrics", Some(&format!("user{user}")))
+                .await?;
+            session.send(stream, body.as_bytes()).await?;
+            session.finish(stream).await?;
         }
         hold(session).await
     }

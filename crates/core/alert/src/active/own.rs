@@ -31,6 +31,8 @@ const IDLE_INTERVAL_MIN: Duration = Duration::from_secs(3);
 /// A rule pauses for this long per [`SAMPLES_PER_PAUSE`] that it read, which bounds its CPU use.
 const PAUSE: Duration = Duration::from_millis(100);
 const SAMPLES_PER_PAUSE: usize = 200_000;
+/// The same for results that had no room as alerts, which are sorted again each time.
+const EXCESS_PER_PAUSE: usize = 250;
 
 impl ActiveRule {
     /// Evaluates the rule over the node's own samples or the table, or else advances its timers.
@@ -129,7 +131,8 @@ impl ActiveRule {
                 effects.add_changes(rule.scope(), changes);
             }
         }
-        PAUSE * ((EVALUATION_SAMPLES_MAX - budget.samples_left()) / SAMPLES_PER_PAUSE) as u32
+        let samples = EVALUATION_SAMPLES_MAX - budget.samples_left();
+        PAUSE * (samples / SAMPLES_PER_PAUSE + self.excess as usize / EXCESS_PER_PAUSE) as u32
     }
 
     fn forget_idle_targets(&mut self) {
