@@ -137,6 +137,8 @@ impl View<'_> {
                 value == instance
                     || target.get(name) == Some(value)
                     || own.get(name) == Some(value)
+// The rule may copy it from a label that the settings give the target.
+|| (own.contains_key(name) && target.values().any(|given| given == value))
                     || !self.is_known_instance(value)
             }
             None => {

@@ -2,8 +2,9 @@
 
 use crate::harness::{ADMIN, OWNER, PLAIN, RECEIVER, STANDBY, Sim, TAP, pass, run, wait_until};
 use peermon_alert::{ClaimAlerts, SyncLog};
-use peermon_api::Call;
+use peermon_api::{Call, RawRequest, Route};
 use peermon_cluster::{EPOCH, elapsed};
+use peermon_sources::api::AddSource;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -187,6 +188,69 @@ fn revocation_ends_a_flood_of_alerts_with_few_messages() {
             100
         );
     });
+}
+
+#[test]
+fn plain_member_refuses_remote_write_for_a_target_that_it_may_not_poll() {
+    run(5, async |sim| {
+        let source = json!({
+            "name": "switch", "kind": "prometheus", "target": "http://switch:9100/", "nodes": sim.name(VICTIM),
+        });
+        let source = serde_json::from_value(source).expect("a source");
+        sim.administer(AddSource {
+            source,
+            replace: false,
+        })
+        .await;
+        pass(10).await;
+
+        for (host, job, is_refused) in [
+            (PLAIN, "switch", true),
+            (PLAIN, "other", false),
+            (VICTIM, "switch", false),
+            (ADMIN, "switch", false),
+        ] {
+            let write = Write::of(&[
+                ("__name__", "failed"),
+                ("instance", "switch:9100"),
+                ("job", job),
+            ]);
+            let result = sim
+                .client(host)
+                .run(move |cx| async move { cx.call(&write).await })
+                .await
+                .expect("it is running");
+            assert_eq!(result.is_err(), is_refused, "{job} on {host}: {result:?}");
+        }
+    });
+}
+
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Write(RawRequest);
+
+impl Call for Write {
+    type Response = Vec<u8>;
+    const ROUTE: Route = Route::raw("write", "application/x-protobuf", None);
+}
+
+impl Write {
+    /// Encodes one series of under 128 bytes, as a single literal of Snappy.
+    fn of(labels: &[(&str, &str)]) -> Write {
+        let field =
+            |number: u8, value: &[u8]| [&[number << 3 | 2, value.len() as u8], value].concat();
+        let label = |(name, value): &(&str, &str)| {
+            field(
+                1,
+                &[field(1, name.as_bytes()), field(2, value.as_bytes())].concat(),
+            )
+        };
+        let series = field(1, &Vec::from_iter(labels.iter().flat_map(label)));
+        let length = series.len() as u8;
+        Write(RawRequest {
+            body: [vec![length, 60 << 2, length - 1], series].concat(),
+            ..RawRequest::default()
+        })
+    }
 }
 
 /// Sends episodes in the name of [`PLAIN`].

@@ -88,7 +88,28 @@ fn alert_about_a_target_inhibits_other_nodes_while_its_poller_changes() {
             replace: false,
         })
         .await;
-        check_inhibition(&sim, "up{job='switch'} == 0", &pollers).await;
+        check_inhibition(&sim, json!({"when": "up{job='switch'} == 0"}), &pollers).await;
+    });
+}
+
+#[test]
+fn alert_that_takes_a_members_name_from_its_target_inhibits_other_nodes() {
+    run(4, async |sim| {
+        let url = "http://switch:9100/metrics";
+        sim.receiver().missing_url = Some(url.into());
+        let source = json!({
+            "name": "switch", "kind": "prometheus", "target": url, "nodes": sim.name(PLAIN),
+            "labels": {"host": sim.name(ADMIN)},
+        });
+        let source = serde_json::from_value(source).expect("a source");
+        sim.administer(AddSource {
+            source,
+            replace: false,
+        })
+        .await;
+        let rule =
+            json!({"when": "up{job='switch'} == 0", "labels": {"instance": "{{ $labels.host }}"}});
+        check_inhibition(&sim, rule, &[]).await;
     });
 }
 
@@ -96,7 +117,7 @@ fn alert_about_a_target_inhibits_other_nodes_while_its_poller_changes() {
 fn rule_that_spans_nodes_inhibits_while_its_owner_changes() {
     run(4, async |sim| {
         sim.host(PLAIN).is_faulty = true;
-        check_inhibition(&sim, "sum(fault) > 0", &[OWNER]).await;
+        check_inhibition(&sim, json!({"when": "sum(fault) > 0"}), &[OWNER]).await;
     });
 }
 
@@ -105,18 +126,16 @@ fn alert_about_a_members_own_host_inhibits_other_nodes() {
     run(4, async |sim| {
         sim.host(PLAIN).is_faulty = true;
         let query = format!("fault{{instance={:?}}} > 0", sim.name(PLAIN));
-        check_inhibition(&sim, &query, &[]).await;
+        check_inhibition(&sim, json!({"when": query}), &[]).await;
     });
 }
 
-/// Checks that a firing `query` inhibits an alert of [`ADMIN`], while each of `failing` is down in turn.
-async fn check_inhibition(sim: &Sim, query: &str, failing: &[usize]) {
+/// Checks that a firing `rule` inhibits an alert of [`ADMIN`], while each of `failing` is down in turn.
+async fn check_inhibition(sim: &Sim, rule: Value, failing: &[usize]) {
     let inhibition =
         json!({"source_matchers": ["alertname=cause"], "target_matchers": ["alertname=fault"]});
-    sim.apply(
-        json!({"rules": {"cause": {"when": query}}, "routing": {"inhibit_rules": [inhibition]}}),
-    )
-    .await;
+    sim.apply(json!({"rules": {"cause": rule}, "routing": {"inhibit_rules": [inhibition]}}))
+        .await;
     pass(20).await;
     sim.host(ADMIN).is_faulty = true;
     pass(15).await;
