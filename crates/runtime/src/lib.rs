@@ -49,7 +49,7 @@ pub use peermon_settings::{Authority, Draft, Edit, SilencePlace, secrets};
 pub use pull::{Pulled, Puller, Source as PullSource};
 pub use readers::Readers;
 pub use requester::requester;
-pub use router::Router;
+pub use router::{Encoded, Router};
 pub use settings::{Change, EditFn, Setting, Settings, SettingsMap};
 pub use slots::{Slot, Slots};
 pub use table::serve_table;

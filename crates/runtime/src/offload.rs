@@ -25,6 +25,20 @@ impl Default for Offload {
 }
 
 impl Offload {
+    /// Runs a function within the principal's share.
+    pub(crate) async fn call<T: Send + 'static>(
+        &self,
+        principal: &Principal,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let slot = self.0.acquire(principal).await;
+        blocking(move || {
+            let _slot = slot;
+            work()
+        })
+        .await
+    }
+
     /// Runs `work` to its end. It has a thread only while it is being polled.
     ///
     /// Dropping the result cancels the work at its next `await`. Until then the thread stays in the

@@ -24,6 +24,8 @@ use utoipa::openapi::{RefOr, Schema};
 
 /// The size of a request without parameters, which is at most `{}`.
 const EMPTY_BYTES_MAX: usize = 2;
+/// A larger request is decoded on a worker thread, even if its handler is not costly.
+const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// The endpoints of one daemon.
 ///
@@ -37,6 +39,8 @@ pub struct Router {
     is_stopped: AtomicBool,
     memory: Ledger,
     offload: Offload,
+    /// Apart from `offload`, so that a member's slow queries do not hold up its alerts.
+    decoders: Offload,
     #[cfg(feature = "samples")]
     peer_messages: Mutex<Vec<PeerMessage>>,
 }
@@ -88,15 +92,16 @@ impl Router {
 
     /// Like [`Router::call`], but the handler returns the response already encoded. Use it to encode
     /// a large response on a worker thread, or to pass on the response of another node.
-    pub fn call_encoded<S, R, F>(&self, state: &S, handler: fn(S, Caller, R) -> F)
+    pub fn call_encoded<S, R, F, E>(&self, state: &S, handler: fn(S, Caller, R) -> F)
     where
         S: Clone + Send + Sync + 'static,
         R: Call<Response: ToSchema> + ToSchema,
-        F: Future<Output = Result<Vec<u8>, Error>> + Send + 'static,
+        F: Future<Output = Result<E, Error>> + Send + 'static,
+        E: Into<Encoded>,
     {
         let reply = move |state, caller, request| -> Reply {
             let response = handler(state, caller, request);
-            Box::pin(async move { Ok(once(response.await?)) })
+            Box::pin(async move { Ok(response.await?.into().into_stream()) })
         };
         self.serve(
             R::ROUTE,
@@ -284,7 +289,16 @@ impl Dispatch for Router {
         // A request without parameters has no cost to choose, and must work when no worker is free.
         let is_costly =
             is_costly && principal != Principal::Daemon && request.len() > EMPTY_BYTES_MAX;
-        let handle = async move { (entry.handler)(caller, &request)?.await };
+        let decoders =
+            (!is_costly && request.len() > INLINE_BYTES_MAX).then(|| self.decoders.clone());
+        let handle = async move {
+            let principal = caller.principal.clone();
+            let decode = move || (entry.handler)(caller, &request);
+            match decoders {
+                Some(offload) => offload.call(&principal, decode).await??.await,
+                None => decode()?.await,
+            }
+        };
         let mut reply = scope(principal.clone(), handle.instrument(span)).boxed();
         if is_costly {
             let offload = self.offload.clone();
@@ -314,12 +328,37 @@ fn reply_once<R: Call>(
 ) -> Reply {
     Box::pin(async move {
         let bytes = codec::encode_response_within::<R>(&response.await?, memory.as_mut())?;
-        Ok(once(bytes))
+        Ok(Encoded { bytes, memory }.into_stream())
     })
 }
 
-fn once(response: Vec<u8>) -> Stream<Vec<u8>> {
-    stream::iter([Ok(response)]).boxed()
+/// An encoded response.
+#[derive(Debug)]
+pub struct Encoded {
+    /// The body.
+    pub bytes: Vec<u8>,
+    /// Its charge, which lasts until the server drops the reply.
+    pub memory: Option<Reservation>,
+}
+
+impl From<Vec<u8>> for Encoded {
+    fn from(bytes: Vec<u8>) -> Encoded {
+        Encoded {
+            bytes,
+            memory: None,
+        }
+    }
+}
+
+impl Encoded {
+    fn into_stream(self) -> Stream<Vec<u8>> {
+        let Encoded { bytes, memory } = self;
+        stream::iter([Ok(bytes)])
+            .inspect(move |_| {
+                let _memory = &memory;
+            })
+            .boxed()
+    }
 }
 
 fn reply_stream<R: Subscribe>(

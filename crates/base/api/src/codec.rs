@@ -165,12 +165,16 @@ impl Output<'_> {
     #[cold]
     fn charge(&mut self, length: usize) -> io::Result<()> {
         if let Some(memory) = &mut self.memory {
-            let step = (length - self.charged).max(FREE_BYTES);
+            let step = (length - self.charged)
+                .max(FREE_BYTES)
+                .max(self.charged / 8);
             if let Err(refusal) = memory.grow(step) {
                 self.refusal = Some(refusal.into());
                 return Err(io::ErrorKind::OutOfMemory.into());
             }
             self.charged += step;
+            // Left to itself, the buffer would double.
+            self.bytes.reserve_exact(self.charged - self.bytes.len());
         } else {
             self.charged = usize::MAX;
         }

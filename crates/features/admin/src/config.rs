@@ -23,7 +23,7 @@ struct Values {}
 
 impl Call for Values {
     type Response = Vec<ConfigValue>;
-    const ROUTE: Route = Route::peer("config/values");
+    const ROUTE: Route = Route::peer("config/values").costly();
 }
 
 pub(crate) fn start(admin: &Admin) {

@@ -233,7 +233,7 @@ struct RuleErrors {}
 
 impl Call for RuleErrors {
     type Response = BTreeMap<String, String>;
-    const ROUTE: Route = Route::peer("alerts/peer/rules");
+    const ROUTE: Route = Route::peer("alerts/peer/rules").costly();
 }
 
 async fn rule_errors(
@@ -250,7 +250,7 @@ struct DeliveryErrors {}
 
 impl Call for DeliveryErrors {
     type Response = BTreeMap<String, String>;
-    const ROUTE: Route = Route::peer("alerts/peer/errors");
+    const ROUTE: Route = Route::peer("alerts/peer/errors").costly();
 }
 
 async fn delivery_errors(

@@ -21,7 +21,7 @@ struct PeerReadFiles {
 
 impl Call for PeerReadFiles {
     type Response = FileContents;
-    const ROUTE: Route = Route::peer_binary("files/contents");
+    const ROUTE: Route = Route::peer_binary("files/contents").costly();
 }
 
 pub(crate) fn start(cx: &Context) {

@@ -60,7 +60,7 @@ struct PeerReadProcessFiles {
 
 impl Call for PeerReadProcessFiles {
     type Response = ProcessFilesPage;
-    const ROUTE: Route = Route::peer_binary("files/processes");
+    const ROUTE: Route = Route::peer_binary("files/processes").costly();
 }
 
 #[derive(Clone, Serialize, Deserialize)]

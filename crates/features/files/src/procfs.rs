@@ -27,7 +27,7 @@ struct PeerWatchFile(WatchFile);
 
 impl Subscribe for PeerWatchFile {
     type Item = FileSample;
-    const ROUTE: Route = Route::peer("files");
+    const ROUTE: Route = Route::peer("files").costly();
 }
 
 #[derive(Clone)]

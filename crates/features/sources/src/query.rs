@@ -23,7 +23,7 @@ struct LocalSources {}
 
 impl Call for LocalSources {
     type Response = Vec<SourceView>;
-    const ROUTE: Route = Route::peer("sources/list");
+    const ROUTE: Route = Route::peer("sources/list").costly();
 }
 
 #[derive(Serialize, Deserialize)]

@@ -9,8 +9,10 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use futures_util::StreamExt;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use peermon_api::{Caller, Dispatch, Error, Local, Role};
+use parking_lot::Mutex;
+use peermon_api::{Caller, Dispatch, Error, Local, Reply, Role, Stream};
 use serde::Serialize;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -45,6 +47,8 @@ pub(crate) struct Scope {
     pub(crate) caller: Caller,
     pub(crate) credential: Credential,
     pub(crate) quota: Arc<Quota>,
+    /// The replies that the response is made of, which stay charged for as long as they are kept.
+    pub(crate) replies: Arc<Mutex<Vec<Stream<Vec<u8>>>>>,
 }
 
 /// Permission to build a response to `/metrics`. It ends when the last clone is dropped.
@@ -54,6 +58,14 @@ pub(crate) struct ScrapePermit {
 }
 
 impl Scope {
+    /// Waits for the response to a call.
+    pub(crate) async fn receive(&self, reply: Reply) -> Result<Vec<u8>, Error> {
+        let mut items = reply.await?;
+        let response = items.next().await;
+        self.replies.lock().push(items);
+        response.ok_or_else(stopping)?
+    }
+
     /// Checks the caller's role. The error asks a TCP client without a token to send one.
     pub(crate) fn require(&self, role: Role) -> Result<(), Error> {
         let has_token = matches!(self.credential, Credential::Token(_) | Credential::Proxy);
@@ -177,11 +189,16 @@ impl FromRequestParts<()> for Scope {
     }
 }
 
+pub(crate) fn stopping() -> Error {
+    Error::Unavailable("the daemon is stopping".into())
+}
+
 pub(crate) fn to_json(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("API types serialise to JSON")
 }
 
 pub(crate) fn json_response(mut json: Vec<u8>) -> Response {
+    json.reserve_exact(1);
     json.push(b'\n');
     ([(header::CONTENT_TYPE, "application/json")], json).into_response()
 }

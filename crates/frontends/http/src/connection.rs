@@ -15,6 +15,7 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use flate2::{Compression, write::GzEncoder};
 use futures_util::FutureExt;
+use http_body_util::BodyExt;
 use hyper::body::Body as _;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -287,6 +288,7 @@ async fn route(
         caller,
         credential,
         quota: app.quotas.get(&client),
+        replies: Arc::default(),
     };
     parts.extensions.insert(scope.clone());
     let gzip = matches!(transport, Transport::Tcp { .. }) && assets::accepts_gzip(&parts.headers);
@@ -299,11 +301,18 @@ async fn route(
     let is_stream = response.body().size_hint().exact().is_none();
     slot.update(client, is_stream);
 
-    Ok(if gzip {
+    let response = if gzip {
         compress(&scope, response).await
     } else {
         response
-    })
+    };
+    // hyper drops the body once it has taken the data, which `Unread` counts from then on.
+    let replies = scope.replies;
+    let keep_replies = move |error| {
+        let _replies = &replies;
+        error
+    };
+    Ok(response.map(|body| Body::new(body.map_err(keep_replies))))
 }
 
 /// Answers and counts a request, and adds the common headers.

@@ -1,6 +1,6 @@
 //! Serves the daemon's typed endpoints below `/api/v1/`.
 
-use crate::app::{Scope, accept, json_response};
+use crate::app::{Scope, accept, json_response, stopping};
 use crate::error::ApiError;
 use crate::limits;
 use crate::metrics::{self, Format};
@@ -101,7 +101,7 @@ async fn serve(
         return Ok(permit.respond(events.boxed()));
     }
 
-    let response = dispatch().await?.next().await.ok_or_else(stopping)??;
+    let response = scope.receive(dispatch()).await?;
     let content_type = format.map(|format| [(header::CONTENT_TYPE, format.content_type())]);
     Ok((content_type, respond(&route, response)?).into_response())
 }
@@ -110,10 +110,6 @@ async fn serve(
 fn on_runtime(reply: peermon_api::Reply) -> peermon_api::Reply {
     let task = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(reply));
     Box::pin(async { task.await.map_err(|_| stopping())? })
-}
-
-fn stopping() -> Error {
-    Error::Unavailable("the daemon is stopping".into())
 }
 
 /// Returns the encoded request.

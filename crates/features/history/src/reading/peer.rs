@@ -30,7 +30,7 @@ pub(crate) struct ReadProcesses {
 
 impl Call for ReadProcesses {
     type Response = Option<ProcessList>;
-    const ROUTE: Route = Route::peer_binary("history/processes");
+    const ROUTE: Route = Route::peer_binary("history/processes").costly();
 }
 
 /// Shows that a node responds, without reading its store.

@@ -20,7 +20,7 @@ use peermon_model::{Selector, Timestamp, labels_bytes};
 use peermon_promql::{
     self as promql, Answer, Budget, Combine, Detail, Grid, Millis, Part, Plan, Query, Read, Value,
 };
-use peermon_runtime::{Context, Reservation, blocking, now};
+use peermon_runtime::{Context, Encoded, Reservation, blocking, now};
 use std::ops::Range;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
@@ -56,25 +56,33 @@ pub(crate) async fn evaluate(
     run(&queries, &caller, &request, UNCHANGED).await
 }
 
-async fn serve(queries: Queries, caller: Caller, request: Evaluate) -> Result<Vec<u8>, Error> {
-    let encode: Output<Vec<u8>> =
-        |evaluation, memory| codec::encode_response_within::<Evaluate>(&evaluation, Some(memory));
-    run(&queries, &caller, &request, encode).await
+async fn serve(queries: Queries, caller: Caller, request: Evaluate) -> Result<Encoded, Error> {
+    run(&queries, &caller, &request, |evaluation, memory| {
+        encode(&evaluation, memory)
+    })
+    .await
 }
 
 async fn serve_as_prometheus(
     queries: Queries,
     caller: Caller,
     EvaluateAsPrometheus(request): EvaluateAsPrometheus,
-) -> Result<Vec<u8>, Error> {
-    let encode: Output<Vec<u8>> = |evaluation, memory| {
-        codec::to_json_within(&prometheus::Response(&evaluation), Some(memory))
-    };
-    run(&queries, &caller, &request, encode).await
+) -> Result<Encoded, Error> {
+    run(&queries, &caller, &request, |evaluation, memory| {
+        encode(&prometheus::Response(&evaluation), memory)
+    })
+    .await
+}
+
+fn encode(response: &impl serde::Serialize, mut memory: Reservation) -> Result<Encoded, Error> {
+    Ok(Encoded {
+        bytes: codec::to_json_within(response, Some(&mut memory))?,
+        memory: Some(memory),
+    })
 }
 
 /// The last step of a query, which runs on its blocking thread.
-type Output<T> = fn(Evaluation, &mut Reservation) -> Result<T, Error>;
+type Output<T> = fn(Evaluation, Reservation) -> Result<T, Error>;
 
 const UNCHANGED: Output<Evaluation> = |evaluation, _| Ok(evaluation);
 
@@ -184,12 +192,12 @@ async fn attempt<T: Send + 'static>(
 
     let cx = scope.cx.clone();
     let prepared = Arc::clone(prepared);
-    let mut memory = scope.reservation();
+    let memory = scope.reservation();
     let finish = budget.run(move |budget| {
         let answer = prepared.plan.finish(combiners, &rest, budget)?;
         drop(rest);
         let evaluation = prepared.present(&cx, answer, report, budget)?;
-        output(evaluation, &mut memory).map_err(engine_error)
+        output(evaluation, memory).map_err(engine_error)
     });
     finish.await
 }

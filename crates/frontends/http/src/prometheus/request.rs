@@ -9,7 +9,6 @@ use axum::body::Body;
 use axum::extract::{FromRequestParts, RawPathParams};
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, header};
-use futures_util::StreamExt;
 use peermon_api::history::QUERY_TIMEOUT;
 use peermon_api::{Call, Error, codec};
 use std::sync::Arc;
@@ -73,11 +72,9 @@ impl Request {
         let encoded = codec::encode_request(call)?;
         let caller = self.scope.caller.clone();
         let endpoints = &self.scope.app.endpoints;
-        let response = async {
-            let reply = endpoints.dispatch(caller, route.method, route.path, encoded);
-            let stopping = || Error::Unavailable("the daemon is stopping".into());
-            reply.await?.next().await.ok_or_else(stopping)?
-        };
+        let response =
+            self.scope
+                .receive(endpoints.dispatch(caller, route.method, route.path, encoded));
 
         match timeout_at(self.deadline, response).await {
             Ok(Ok(response)) => Ok(response),
