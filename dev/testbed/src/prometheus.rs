@@ -76,6 +76,12 @@ impl ReferenceServer {
         ReferenceServer::start("prometheus-alertmanager", listen, directory, config, &flags)
     }
 
+    /// Returns the major version of the Prometheus that [`ReferenceServer::prometheus`] starts.
+    pub fn prometheus_version() -> Result<u8> {
+        let text = combined_output(Command::new(find_program("prometheus")?).arg("--version"))?;
+        Ok(if text.contains("version 2.") { 2 } else { 3 })
+    }
+
     /// Returns the warnings and errors about scrapes that the server has logged.
     pub fn scrape_warnings(&self) -> Result<Vec<String>> {
         // Prometheus 3 writes the level in upper case.

@@ -1,4 +1,4 @@
-//! Parses the Prometheus text format, versions 0.0.4 and 1.0.0. Dots need no quotes in a name.
+//! Parses the Prometheus text format, versions 0.0.4 and 1.0.0, and OpenMetrics. Dots need no quotes in a name.
 
 use crate::env::Env;
 use crate::sample::Sample;
@@ -34,6 +34,8 @@ pub(crate) struct Reader<'a> {
     first_error: Option<String>,
     /// The milliseconds in the unit of timestamps, or `None` if they are ignored.
     time_unit: Option<f64>,
+    /// Whether the line `# EOF` has yet to come.
+    awaits_end: bool,
 }
 
 impl<'a> Reader<'a> {
@@ -45,12 +47,14 @@ impl<'a> Reader<'a> {
             line_number: 0,
             has_samples: false,
             first_error: None,
+            awaits_end: false,
             time_unit: (env.spec().scrape.filter(|scrape| scrape.honor_timestamps)).map(|_| 1.0),
         }
     }
 
-    /// Reads timestamps as seconds, which they are in OpenMetrics.
-    pub(crate) fn expect_seconds(&mut self) {
+    /// Reads timestamps as seconds, and needs the line that shows that the text is complete.
+    pub(crate) fn expect_open_metrics(&mut self) {
+        self.awaits_end = true;
         self.time_unit = self.time_unit.and(Some(1e3));
     }
 
@@ -81,6 +85,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn finish(mut self) -> Result<(), String> {
         self.read_partial()?;
         match self.first_error {
+            _ if self.awaits_end => Err("the OpenMetrics text does not end with # EOF".into()),
             Some(error) if !self.has_samples => {
                 Err(format!("not in the Prometheus text format: {error}"))
             }
@@ -96,6 +101,7 @@ impl<'a> Reader<'a> {
     fn read_line(&mut self, line: &[u8]) -> Result<(), String> {
         self.line_number += 1;
         let Some(line) = self.family.sample_line(line) else {
+            self.awaits_end &= line.trim_ascii() != b"# EOF";
             return Ok(());
         };
         let time_unit = self.time_unit;
@@ -151,6 +157,8 @@ struct Family {
     kind: String,
     unit: Option<Unit>,
     help: String,
+    /// As in Prometheus, it follows the latest `TYPE`, whichever metric that is about.
+    bound_label: Option<&'static str>,
 }
 
 impl Family {
@@ -180,18 +188,27 @@ impl Family {
         if name != self.name {
             *self = Family {
                 name: name.into(),
+                bound_label: self.bound_label,
                 ..Family::default()
             };
         }
         let text = rest.trim();
         match keyword {
             "HELP" => self.help = unescape(text).chars().take(HELP_CHARACTERS_MAX).collect(),
-            "TYPE" => self.kind = text.into(),
+            "TYPE" => {
+                self.kind = text.into();
+                self.bound_label = match text {
+                    "histogram" => Some("le"),
+                    "summary" => Some("quantile"),
+                    _ => None,
+                };
+            }
             _ => self.unit = Some(base_unit(text)),
         }
     }
 
     fn describe(&self, mut sample: Sample) -> Sample {
+        sample.bound_label = self.bound_label;
         let name = &sample.metric;
         let suffix = (name.strip_prefix(&self.name))
             .filter(|suffix| ["", "_total", "_sum", "_count", "_bucket"].contains(suffix));

@@ -27,6 +27,7 @@ mod leases;
 mod manager;
 mod option;
 mod permissions;
+mod protocol;
 mod query;
 mod removed;
 mod response;
@@ -40,6 +41,7 @@ mod web;
 
 pub use job::file::{Additions, PrometheusFile};
 pub use kinds::fuzzing;
+pub use protocol::{PrometheusVersion, UnknownVersion};
 pub use trial::Trial;
 
 use peermon_runtime::{Context, Feature};

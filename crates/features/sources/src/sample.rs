@@ -21,6 +21,8 @@ pub(crate) struct Sample {
     pub(crate) time: Option<Timestamp>,
     /// Whether an exporter chose `time`. As in Prometheus, the series then has no end marker.
     pub(crate) has_own_time: bool,
+    /// `le` in a histogram, and `quantile` in a summary.
+    pub(crate) bound_label: Option<&'static str>,
 }
 
 impl Sample {
@@ -36,6 +38,7 @@ impl Sample {
             value,
             time: None,
             has_own_time: false,
+            bound_label: None,
         }
     }
 

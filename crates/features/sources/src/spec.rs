@@ -129,6 +129,10 @@ pub(crate) struct Spec {
 pub(crate) struct Scrape {
     pub(crate) honor_labels: bool,
     pub(crate) honor_timestamps: bool,
+    pub(crate) track_timestamps_staleness: bool,
+    pub(crate) needs_legacy_names: bool,
+    /// Whether `le="1"` becomes `le="1.0"`, as in Prometheus 3.
+    pub(crate) formats_bounds: bool,
     pub(crate) sample_limit: usize,
     pub(crate) label_limit: usize,
     pub(crate) label_name_length_limit: usize,
@@ -142,6 +146,9 @@ impl From<&ScrapeConfig> for Scrape {
         Scrape {
             honor_labels: config.honor_labels.unwrap_or(false),
             honor_timestamps: config.honor_timestamps.unwrap_or(true),
+            track_timestamps_staleness: config.track_timestamps_staleness.unwrap_or(false),
+            needs_legacy_names: config.needs_legacy_names(),
+            formats_bounds: !config.is_version_2(),
             sample_limit: config.sample_limit.unwrap_or(0),
             label_limit: config.label_limit.unwrap_or(0),
             label_name_length_limit: config.label_name_length_limit.unwrap_or(0),

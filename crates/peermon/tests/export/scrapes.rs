@@ -53,10 +53,11 @@ fn scrapes_give_the_same_series_as_in_prometheus() -> Result<()> {
         });
         let config = json!({"global": {"scrape_interval": "2s"}, "scrape_configs": jobs});
         let _prometheus = start_prometheus(directory, &config.to_string())?;
+        let version = ReferenceServer::prometheus_version()?;
         let sources = JOBS.map(|(job, port)| {
             format!(
                 "[[source]]\nname = '{job}'\nkind = 'prometheus'\ninterval = '2s'\n\
-                 target = 'http://{ADDRESS}:{port}/metrics'\n"
+                 target = 'http://{ADDRESS}:{port}/metrics'\nprometheus_version = {version}\n"
             )
         });
         let node = daemon(directory, 0, &sources.concat())?;

@@ -293,7 +293,7 @@ fn targets_come_from_a_real_dns_server_and_stay_when_it_fails() -> Result<()> {
     let (server, port) = (free_address()?, exporter.port());
     let mut dns = LoopbackCluster::new(PROGRAM)?;
     let zone = format!(
-        "$TTL 1\n@ SOA ns root 1 1 1 1 1\n@ NS ns\nns A 127.0.0.1\n_web._tcp SRV 0 0 {port} localhost.\n"
+        "$TTL 1\n@ SOA ns root 1 1 1 1 1\n@ NS ns\nns A 127.0.0.1\nmy_web A 127.0.0.1\n_web._tcp SRV 0 0 {port} localhost.\n"
     );
     let config = format!(
         r#"controls {{}};
@@ -315,7 +315,7 @@ fn targets_come_from_a_real_dns_server_and_stay_when_it_fails() -> Result<()> {
     let ask = |names: &[&str], kind| json!({"names": names, "type": kind, "port": port, "nameserver": server, "refresh_interval": "1s"});
     let job = json!({
         "job_name": "web",
-        "dns_sd_configs": [ask(&["_web._tcp.example.org"], "SRV"), ask(&["ns.example.org", "none.example.org"], "A")],
+        "dns_sd_configs": [ask(&["_web._tcp.example.org"], "SRV"), ask(&["my_web.example.org", "none.example.org"], "A")],
         "relabel_configs": [{"action": "labelmap", "regex": "__meta_dns_(.+)"}],
     });
     apply(&lab, json!({"scrape_configs": [job]}), "")?;
@@ -328,7 +328,7 @@ fn targets_come_from_a_real_dns_server_and_stay_when_it_fails() -> Result<()> {
     expect_value(
         &lab,
         0,
-        &format!("jobs{{instance='{exporter}',name='ns.example.org'}}"),
+        &format!("jobs{{instance='{exporter}',name='my_web.example.org'}}"),
         "7",
     )?;
     ensure!(!lab.run(0, "source list")?.contains("discovery"));

@@ -1,6 +1,7 @@
 //! Gives each sample the key of its series, and decides which keys a source may use.
 
 use super::{REPORTS, SOURCE_UP, Warnings};
+use crate::protocol::format_bound;
 use crate::sample::Sample;
 use crate::spec::Spec;
 use parking_lot::RwLock;
@@ -41,6 +42,15 @@ impl Keys {
         warnings: &mut Warnings,
     ) -> Option<SeriesKey> {
         let spec = &self.spec;
+        if spec.scrape.is_some_and(|scrape| scrape.formats_bounds)
+            && let Some(bound) = sample
+                .bound_label
+                .and_then(|name| sample.labels.get_mut(name))
+            && let Ok(value) = bound.parse()
+        {
+            *bound = format_bound(value);
+        }
+
         let key = match spec.scrape.is_some_and(|scrape| scrape.honor_labels) {
             true => self.with_missing_labels(sample),
             false => self.with_all_labels(sample, warnings),
@@ -125,6 +135,12 @@ impl Keys {
         };
         if key.metric.is_empty() {
             return Err("metric_relabel_configs leaves a series without __name__".into());
+        }
+        if scrape.needs_legacy_names && *Escaping::Underscores.apply(&[key]).keys[0] != *key {
+            return Err(format!(
+                "{:.60} or one of its labels has no legacy name; set metric_name_validation_scheme to utf8",
+                key.metric
+            ));
         }
         let limits = [
             ("label_limit", scrape.label_limit),

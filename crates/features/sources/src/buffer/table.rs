@@ -48,6 +48,10 @@ pub(crate) struct Table {
     /// so they all read memory sequentially.
     entries: IndexMap<KeyHash, Entry>,
     position: Position,
+    /// The samples of the current poll that precede those in `entries`, oldest first. Each counts as a series.
+    earlier: HashMap<KeyHash, Vec<(Timestamp, f64)>>,
+    /// Whether a series with its own times also ends when a poll lacks it.
+    tracks_staleness: bool,
     /// The last values of a listener's ended series.
     ended: HashMap<KeyHash, Ended>,
     /// The help text of the newest series, which the next one is likely to share.
@@ -145,6 +149,10 @@ impl Table {
             has_reserved: false,
             entries: IndexMap::new(),
             position: Position::default(),
+            earlier: HashMap::new(),
+            tracks_staleness: spec
+                .scrape
+                .is_some_and(|scrape| scrape.track_timestamps_staleness),
             ended: HashMap::new(),
             help: DEFAULT_HELP.into(),
             has_forgotten_gauge: false,
@@ -167,6 +175,7 @@ impl Table {
 
     /// Forgets the samples of the current poll.
     pub(super) fn discard_waiting(&mut self) {
+        self.earlier.clear();
         let now = Instant::now();
         self.entries.retain(|_, entry| {
             let is_known = entry.published.is_some() || entry.series().is_some();
@@ -265,8 +274,19 @@ impl Table {
         let entry = self.entries.get(&hash);
         let is_counted = self.is_counted(entry);
         if is_counted && !self.is_listener() {
-            return Err(skipped("it repeats an earlier series"));
+            let waiting = entry.filter(|entry| {
+                entry.has_own_time && sample.has_own_time && entry.time < sample.time
+            });
+            let waiting = waiting.and_then(|entry| Some((entry.time?, entry.value)));
+            let waiting = waiting.ok_or_else(|| skipped("it repeats an earlier series"))?;
+            if self.is_full() {
+                return Err(skipped("it has too many samples; raise `series_max`"));
+            }
+            self.used.labels_bytes += self.reserve(&key, &sample.help)?;
+            self.used.series += 1;
+            self.earlier.entry(hash).or_default().push(waiting);
         }
+        let entry = self.entries.get(&hash);
         let running = entry.and_then(|entry| entry.running.as_ref());
         let previous = match (running, self.ended.get(&hash)) {
             (Some(running), _) => Previous::Live(&running.state),
@@ -371,7 +391,7 @@ impl Table {
         let expired = self.entries.extract_if(.., |_, entry| {
             entry
                 .published
-                .is_some_and(|then| match entry.has_own_time {
+                .is_some_and(|then| match entry.has_own_time && !self.tracks_staleness {
                     true => time.since(entry.last) >= LOOKBACK,
                     false => entry.is_final || now - then >= ttl,
                 })
@@ -380,16 +400,23 @@ impl Table {
         self.remove(bus, expired, time, warnings);
 
         let mut points = Vec::new();
-        let refused = self.entries.extract_if(.., |_, entry| {
+        let mut earlier = std::mem::take(&mut self.earlier);
+        let refused = self.entries.extract_if(.., |hash, entry| {
             if entry.published.is_some() {
                 return false;
             }
             entry.leave_if_timing_changed(bus);
             if entry.has_own_time {
                 entry.published = Some(now);
-                return !self
-                    .registrar
-                    .take_timed_points(bus, entry, time, &mut points, warnings);
+                let earlier = earlier.remove(hash).unwrap_or_default();
+                return !self.registrar.take_timed_points(
+                    bus,
+                    entry,
+                    earlier,
+                    time,
+                    &mut points,
+                    warnings,
+                );
             }
             let is_new = matches!(entry.identity, Identity::New(_));
             let Some(series) = self.registrar.register(bus, entry, warnings) else {
@@ -415,9 +442,10 @@ impl Table {
     /// Ends all series at `time`. Without one, they are [moved](Point::moved) directly after their
     /// last samples.
     pub(super) fn withdraw(&mut self, bus: &Bus, time: Option<Timestamp>) {
+        let tracks_staleness = self.tracks_staleness;
         let end = |mut entry: Entry| match time {
-            Some(time) => entry.end(time),
-            None => (entry.end(entry.last)).map(|end| Point::moved(end.series, end.time)),
+            Some(time) => entry.end(time, tracks_staleness),
+            None => (entry.end(entry.last, false)).map(|end| Point::moved(end.series, end.time)),
         };
         let markers = self.take_all().into_iter().filter_map(end);
         publish_any(bus, markers.collect());
@@ -457,7 +485,7 @@ impl Table {
     ) {
         let mut markers = Vec::new();
         for (hash, mut entry) in entries {
-            markers.extend(entry.end(time));
+            markers.extend(entry.end(time, self.tracks_staleness));
             if self.is_listener() {
                 self.used.series -= 1;
                 self.used.labels_bytes -= entry.labels_bytes as usize;
@@ -636,9 +664,9 @@ impl Entry {
         }
     }
 
-    fn end(&mut self, time: Timestamp) -> Option<Point> {
+    fn end(&mut self, time: Timestamp, tracks_staleness: bool) -> Option<Point> {
         let series = Arc::clone(self.series()?);
-        Some(match self.has_own_time {
+        Some(match self.has_own_time && !tracks_staleness {
             true => Point::moved(series, self.last.max(time) + RESOLUTION),
             false => Point::end(series, self.advance(time)),
         })
@@ -665,7 +693,7 @@ impl Entry {
 }
 
 impl Registrar {
-    /// Adds a sample with its own time to `points`, unless it is no later than the previous one. A
+    /// Adds the samples with their own times to `points`, if they are later than the previous one. A
     /// series whose last sample is older than the lookback leaves the bus, but does not end in history.
     ///
     /// Returns `false` if the bus refuses the series.
@@ -673,18 +701,24 @@ impl Registrar {
         &self,
         bus: &Bus,
         entry: &mut Entry,
+        mut samples: Vec<(Timestamp, f64)>,
         now: Timestamp,
         points: &mut Vec<Point>,
         warnings: &mut Warnings,
     ) -> bool {
-        if let Some(time) = entry.time.filter(|time| *time > entry.last) {
+        samples.retain(|(time, _)| *time > entry.last);
+        let latest = entry
+            .time
+            .filter(|time| *time > entry.last)
+            .zip(Some(entry.value));
+        for (time, value) in samples.into_iter().chain(latest) {
             let Some(series) = self.register(bus, entry, warnings) else {
                 return false;
             };
-            points.push(entry.point(series, time, entry.value));
+            points.push(entry.point(series, time, value));
         }
         if now.since(entry.last) >= LOOKBACK && entry.series().is_some() {
-            points.extend(entry.end(now));
+            points.extend(entry.end(now, false));
             entry.identity = Identity::New(Box::new(entry.key().clone()));
         }
         true

@@ -106,6 +106,13 @@ fn total(start: i64, end: u64, is_sender_known: bool) -> Update {
     }
 }
 
+/// Returns a sample of `a` with its own time.
+fn timed(second: u64, value: f64) -> [(Sample, Update); 1] {
+    let mut sample = Sample::gauge("a", Unit::None, value);
+    (sample.time, sample.has_own_time) = (Some(at(second)), true);
+    [(sample, Update::Set)]
+}
+
 fn scrape() -> Value {
     json!({"kind": "prometheus", "target": "http://db1:9187/"})
 }
@@ -304,11 +311,6 @@ async fn failed_scrape_records_none_of_its_samples() {
 #[tokio::test(start_paused = true)]
 async fn own_time_is_recorded_once_and_lasts_for_the_lookback() {
     let mut rig = Rig::new(json!({"kind": "prometheus", "target": "http://db/"}));
-    let timed = |second, value| {
-        let mut sample = Sample::gauge("a", Unit::None, value);
-        (sample.time, sample.has_own_time) = (Some(at(second)), true);
-        [(sample, Update::Set)]
-    };
     rig.step(10, &timed(5, 1.0), None).await;
     rig.step(20, &timed(5, 2.0), None).await;
     rig.step(30, &timed(25, 3.0), None).await;
@@ -320,6 +322,44 @@ async fn own_time_is_recorded_once_and_lasts_for_the_lookback() {
         assert!(rig.bus.select(&[Selector::named("a")]).is_empty());
     }
     assert!(rig.points("a").contains("400=4"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn scrape_keeps_all_samples_whose_times_rise() {
+    let mut definition = scrape();
+    definition["track_timestamps_staleness"] = true.into();
+    let mut rig = Rig::new(definition);
+    for (second, times, error) in [
+        (10, [1, 5, 3], None),
+        (20, [5, 12, 15], None),
+        (30, [21, 22, 23], Some("cut")),
+        (40, [31, 31, 32], None),
+    ] {
+        rig.step(
+            second,
+            &times.map(|time| timed(time, time as f64)).concat(),
+            error,
+        )
+        .await;
+    }
+    assert_eq!(rig.points("a"), "1=1 5=5 12=12 15=15 30=end 31=31 32=32");
+}
+
+#[tokio::test(start_paused = true)]
+async fn bounds_and_names_follow_the_version_of_prometheus() {
+    let text = "a{le=\"1\"} 1\n# TYPE b histogram\nb_bucket{le=\"1\"} 1\n# TYPE c summary\nc{quantile=\"1\"} 1\nd.e 1";
+    for (version, unchanged) in [(2, 3), (3, 1)] {
+        let mut definition = scrape();
+        definition["prometheus_version"] = version.into();
+        let mut rig = Rig::new(definition);
+        rig.poll(0, text, None).await;
+        let all = rig.latest("*").concat();
+        assert_eq!(
+            ["\"1\"", "\"1.0\""].map(|bound| all.matches(bound).count()),
+            [unchanged, 3 - unchanged]
+        );
+        assert_eq!(rig.warnings().contains("legacy"), version == 2);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -18,7 +18,8 @@ pub(super) fn check(config: &DnsConfig) -> Result<String, String> {
         return Err("only SRV records have a port; set `port`".into());
     }
     for name in &config.names {
-        Name::from_utf8(name).map_err(|error| format!("invalid name \"{name:.80}\": {error}"))?;
+        Name::from_str_relaxed(name)
+            .map_err(|error| format!("invalid name \"{name:.80}\": {error}"))?;
     }
     Ok(format!("{:?}", (&config.names, config.record, config.port)))
 }
@@ -40,7 +41,8 @@ pub(super) async fn refresh(config: &DnsConfig) -> Refresh {
     let lookups = config
         .names
         .iter()
-        .map(|name| resolver.lookup(name.as_str(), record));
+        .map(|name| Name::from_str_relaxed(name).expect("the names have been checked"))
+        .map(|name| resolver.lookup(name, record));
     for (name, result) in config
         .names
         .iter()

@@ -1,7 +1,8 @@
 //! The fields of Prometheus's `scrape_config`, as a file or a definition has them.
 
-use peermon_model::{Labels, units};
 use peermon_outbound::with_http_config;
+use crate::protocol::{NameValidation, PrometheusVersion, Protocol};
+use peermon_model::{Escaping, Labels, units};
 use peermon_relabel::Rule;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -25,6 +26,11 @@ with_http_config! {
         pub(crate) params: BTreeMap<String, Vec<String>>,
         pub(crate) honor_labels: Option<bool>,
         pub(crate) honor_timestamps: Option<bool>,
+        pub(crate) track_timestamps_staleness: Option<bool>,
+        pub(crate) scrape_protocols: Option<Vec<Protocol>>,
+        pub(crate) fallback_scrape_protocol: Option<Protocol>,
+        pub(crate) metric_name_validation_scheme: Option<NameValidation>,
+        pub(crate) metric_name_escaping_scheme: Option<Escaping>,
         pub(crate) enable_compression: Option<bool>,
         pub(crate) body_size_limit: Option<Size>,
         pub(crate) sample_limit: Option<usize>,
@@ -44,11 +50,26 @@ with_http_config! {
 
         // Prometheus has neither these nor the previous one.
         pub(crate) nodes: Option<String>,
+        pub(crate) prometheus_version: Option<PrometheusVersion>,
         pub(crate) from_members: Option<bool>,
         /// The directory whose `*.prom` files a member adds to its host metrics.
         pub(crate) textfile_directory: Option<PathBuf>,
         /// Patterns for the other hosts to which an exporter may redirect.
         pub(crate) redirect_hosts: Vec<String>,
+    }
+}
+
+impl ScrapeConfig {
+    pub(crate) fn is_version_2(&self) -> bool {
+        self.prometheus_version == Some(PrometheusVersion::Two)
+    }
+
+    /// Returns whether a name with a character such as a dot fails the scrape.
+    pub(crate) fn needs_legacy_names(&self) -> bool {
+        self.metric_name_validation_scheme
+            .map_or(self.is_version_2(), |scheme| {
+                scheme == NameValidation::Legacy
+            })
     }
 }
 

@@ -310,8 +310,8 @@ impl Job {
             .labels
             .get(ADDRESS)
             .ok_or("it has no __address__")?;
-        let (address, public_address, instance) = match self.scrape {
-            Some(_) => scrape_address(&candidate, address)?,
+        let (address, public_address, instance) = match &self.scrape {
+            Some(scrape) => scrape_address(scrape, &candidate, address)?,
             None => check_address(&candidate, address),
         };
         let host = self
@@ -407,6 +407,7 @@ pub(super) fn may_be_secret(name: &str) -> bool {
 
 /// Returns the URL of an exporter, the part of it that viewers may see, and its default instance.
 fn scrape_address(
+    scrape: &ScrapeConfig,
     candidate: &Candidate,
     address: &str,
 ) -> Result<(String, String, String), String> {
@@ -417,7 +418,7 @@ fn scrape_address(
         _ => return Err(format!("its {SCHEME} must be http or https")),
     };
     let has_port = (address.rsplit_once(':')).is_some_and(|(_, port)| !port.contains(']'));
-    let address = if has_port {
+    let address = if has_port || !scrape.is_version_2() {
         address.into()
     } else {
         format!("{address}:{port}")

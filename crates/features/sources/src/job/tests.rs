@@ -59,6 +59,15 @@ fn urls_and_node_sets_give_one_target_each() {
 }
 
 #[test]
+fn only_version_2_adds_a_port_to_the_instance() {
+    for (version, expected) in [(2, "db:80 http://db/metrics"), (3, "db http://db/metrics")] {
+        let job =
+            web(json!({"prometheus_version": version, "static_configs": [{"targets": ["db"]}]}));
+        assert_eq!(targets(&job, &[]), [expected]);
+    }
+}
+
+#[test]
 fn relabelling_builds_the_url_and_says_why_it_drops() {
     let job = web(json!({
         "metrics_path": "/probe",

@@ -5,6 +5,7 @@ use crate::env::Env;
 use crate::exposition::Reader;
 use crate::job::config::ScrapeConfig;
 use crate::option::Secrets;
+use crate::protocol::{FormatError, PrometheusVersion, Protocol};
 use crate::response::{Meter, TURN_BYTES};
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
@@ -12,7 +13,7 @@ use crate::spec::{Mode, Spec};
 use crate::web::Server;
 use async_trait::async_trait;
 use flate2::write::MultiGzDecoder;
-use peermon_model::{NODE_EXPORTER_PREFIX, Point, Selector};
+use peermon_model::{Escaping, NODE_EXPORTER_PREFIX, Point, Selector};
 use peermon_outbound::http;
 use peermon_runtime::Demand;
 use reqwest::header::{
@@ -41,13 +42,13 @@ pub(crate) const KIND: Kind = Kind {
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// The memory of the decompressor and of an unfinished line.
 const READER_BYTES: usize = 128 << 10;
-/// Without the parameter `escaping`, exporters replace the dots in their names.
-const FORMATS: &str = "text/plain;version=1.0.0;escaping=allow-utf-8,\
-                       text/plain;version=0.0.4;escaping=allow-utf-8;q=0.5,*/*;q=0.1";
 
 struct Prometheus {
     server: Server,
     redirect_hosts: Vec<String>,
+    accept: HeaderValue,
+    /// The format of a response without a known `Content-Type`.
+    fallback: Option<Protocol>,
     accepts_gzip: bool,
     bytes_max: usize,
     /// Whether the target's name has led to this host.
@@ -57,6 +58,28 @@ struct Prometheus {
 
 fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
     let options: ScrapeConfig = spec.options()?;
+    let escaping = match (
+        options.needs_legacy_names(),
+        options.metric_name_escaping_scheme,
+    ) {
+        (true, Some(Escaping::AllowUtf8)) => {
+            return Err("allow-utf-8 needs the metric_name_validation_scheme utf8".into());
+        }
+        (true, escaping) => escaping.unwrap_or(Escaping::Underscores),
+        (false, escaping) => escaping.unwrap_or(Escaping::AllowUtf8),
+    };
+    let protocols = options.scrape_protocols.as_deref().unwrap_or_default();
+    let is_strict = options.prometheus_version == Some(PrometheusVersion::Three);
+    let fallback = options
+        .fallback_scrape_protocol
+        .or((!is_strict).then_some(Protocol::Text));
+    if protocols == [Protocol::Protobuf] || fallback == Some(Protocol::Protobuf) {
+        return Err(FormatError::Protobuf.to_string());
+    }
+    let accept = Protocol::accept(protocols, escaping)
+        .parse()
+        .expect("it is ASCII");
+
     if let Some(directory) = &options.textfile_directory
         && (options.from_members != Some(true) || directory.is_relative())
     {
@@ -73,6 +96,8 @@ fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
         redirect_hosts: options.redirect_hosts,
         is_host_confirmed: false,
         text_files: options.textfile_directory.map(textfile::Reader::new),
+        accept,
+        fallback,
         accepts_gzip: options.enable_compression.unwrap_or(true),
         bytes_max: limit.unwrap_or(RESPONSE_BYTES_MAX).min(RESPONSE_BYTES_MAX),
     }))
@@ -135,7 +160,7 @@ impl Prometheus {
 
     async fn request(&self, env: &Env) -> Result<(), String> {
         let mut headers = HeaderMap::new();
-        headers.insert(ACCEPT, HeaderValue::from_static(FORMATS));
+        headers.insert(ACCEPT, self.accept.clone());
         if self.accepts_gzip {
             headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
         }
@@ -143,7 +168,7 @@ impl Prometheus {
         headers.insert("x-prometheus-scrape-timeout-seconds", timeout.into());
 
         let response = (self.server.follow(env, &headers, &self.redirect_hosts)).await?;
-        read_body(env, response, self.bytes_max).await
+        read_body(env, response, self.fallback, self.bytes_max).await
     }
 }
 
@@ -185,7 +210,12 @@ async fn read_host(env: &Env) -> Result<(), String> {
 }
 
 /// Pushes the samples of a response while it arrives.
-async fn read_body(env: &Env, mut response: Response, bytes_max: usize) -> Result<(), String> {
+async fn read_body(
+    env: &Env,
+    mut response: Response,
+    fallback: Option<Protocol>,
+    bytes_max: usize,
+) -> Result<(), String> {
     if response.status() != StatusCode::OK {
         let status = response.status();
         return Err(http::Error::Status(status, String::new()).to_string());
@@ -198,12 +228,11 @@ async fn read_body(env: &Env, mut response: Response, bytes_max: usize) -> Resul
 
     let mut reader = Reader::new(env);
     let format = response.headers().get(CONTENT_TYPE);
-    if format.is_some_and(|format| {
-        format
-            .as_bytes()
-            .starts_with(b"application/openmetrics-text")
-    }) {
-        reader.expect_seconds();
+    let format = format
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
+    if Protocol::of(format, fallback).map_err(|error| error.to_string())? == Protocol::OpenMetrics {
+        reader.expect_open_metrics();
     }
     let mut meter = Meter::new(env);
     let mut received_bytes = 0;
@@ -306,6 +335,16 @@ mod tests {
         encoder.write_all(text).unwrap();
         let body = encoder.finish().unwrap().repeat(count);
         ("200 X\r\nContent-Encoding: gzip".into(), body)
+    }
+
+    #[tokio::test]
+    async fn open_metrics_is_preferred_and_must_be_complete() {
+        for (body, is_complete) in [("a 1\n# EOF\n", true), ("a 1\n", false)] {
+            let head = "200 X\r\nContent-Type: application/openmetrics-text";
+            let (test, requests) = scrape(|_, _| (head.into(), body.into())).await;
+            assert!(requests[0].contains("accept: application/openmetrics-text"));
+            assert_eq!(test.error.is_none(), is_complete);
+        }
     }
 
     #[tokio::test]
