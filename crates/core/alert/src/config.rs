@@ -96,6 +96,10 @@ pub struct AlertRule {
     pub imported: bool,
     /// The time between evaluations of a recording rule, or of a rule that spans nodes.
     pub interval: Option<Seconds>,
+    /// An evaluation fails if it returns more series than this in the whole cluster. Its alerts then end.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u64>)]
+    pub limit: Option<std::num::NonZeroUsize>,
     /// An alert that fires this many times in ten minutes is flapping. 0 turns detection off.
     pub flap_limit: u8,
     /// What the node does while the alert fires.
@@ -121,6 +125,7 @@ impl Default for AlertRule {
             group: None,
             imported: false,
             interval: None,
+            limit: None,
             flap_limit: 6,
             action: AlertAction::default(),
             enabled: true,

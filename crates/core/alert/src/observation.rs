@@ -69,13 +69,26 @@ impl Observation {
         };
         if rule.is_recording() {
             observation.when.holds = elements(&rule.when().query, time, when, budget)?;
-            return Ok(observation);
+        } else {
+            observation.when = rule.when().evaluate(time, when, budget, is_active)?;
         }
-        observation.when = rule.when().evaluate(time, when, budget, is_active)?;
+        observation.apply_limit(rule)?;
         if let Some(condition) = rule.clear().filter(|_| is_active) {
             observation.clear = condition.evaluate(time, clear, budget, true)?;
         }
         Ok(observation)
+    }
+
+    /// Discards the results and fails, if there are more than the rule's `limit`.
+    pub(crate) fn apply_limit(&mut self, rule: &CompiledRule) -> Result<(), Error> {
+        let count = self.when.holds.len();
+        let Some(limit) = rule.rule().limit.filter(|limit| count > limit.get()) else {
+            return Ok(());
+        };
+        self.when.holds.clear();
+        Err(Error::Evaluation(format!(
+            "{count} results exceed the limit of {limit}, so all are discarded; raise `limit`"
+        )))
     }
 
     /// Lists the results of `when` and of its subject.

@@ -140,15 +140,21 @@ pub fn over_membership(
 
 /// Lists what the range queries for `when` and `clear` have returned at each of `times`.
 pub(crate) fn observations(
+    rule: &CompiledRule,
     ranges: &[Ranges; 2],
     times: impl Iterator<Item = Timestamp>,
 ) -> impl Iterator<Item = Observation> {
     let [when, clear] = ranges.each_ref().map(Cursor::new);
-    times.map(move |time| Observation {
-        time,
-        when: when.at(time),
-        clear: clear.at(time),
-        ..Observation::default()
+    times.map(move |time| {
+        let mut observation = Observation {
+            time,
+            when: when.at(time),
+            clear: clear.at(time),
+            ..Observation::default()
+        };
+        // Only a failure of the present is reported.
+        observation.apply_limit(rule).ok();
+        observation
     })
 }
 
@@ -209,7 +215,7 @@ impl Replay {
         ranges: &[Ranges; 2],
         times: impl Iterator<Item = Timestamp>,
     ) -> Result<bool, Error> {
-        for observation in observations(ranges, times) {
+        for observation in observations(rule, ranges, times) {
             if !self.apply(rule, table, &observation)? {
                 return Ok(false);
             }

@@ -341,6 +341,9 @@ impl CompiledRule {
         };
         if self.selectors().any(members::is_selected) {
             Scope::Members
+        } else if self.rule.limit.is_some() {
+            // No node can count the results of the others.
+            Scope::Cluster
         } else if self.is_per_instance() {
             Scope::Local
         } else if self.window.is_zero() && self.selectors().all(is_node_up) {
@@ -467,6 +470,7 @@ mod tests {
             ("when = 'avg without (cpu) (rate(x[5m])) > 1'", Scope::Local),
             ("when = 'up == 0'", Scope::Local),
             ("when = 'x > 1'\nclear = 'sum(x) < 1'", Scope::Cluster),
+            ("when = 'x > 1'\nlimit = 5", Scope::Cluster),
             ("when = 'absent(x)'", Scope::Cluster),
             ("when = 'sum(up) < 3'", Scope::Cluster),
             ("when = 'sum(up{job=\"node\"}) < 3'", Scope::Members),

@@ -54,6 +54,16 @@ impl ActiveRule {
         effects: &mut Effects,
     ) {
         let rule = &*request.rule;
+        let excess = result
+            .present
+            .apply_limit(rule)
+            .err()
+            .map(|error| error.to_string());
+        // As in Prometheus, alerts end, but recorded series get no end marker.
+        if let Some(excess) = excess.clone().filter(|_| rule.is_recording()) {
+            return self.handle_failure(round, request, &peermon_api::Error::TooMany(excess));
+        }
+
         let asked = Coverage::Only(self.targets.select(Progress::is_in_query));
         let coverage = &Coverage::Only(
             self.targets
@@ -66,6 +76,7 @@ impl ActiveRule {
         let was_hindered = self.query_error.is_some() && result.unanswered.is_empty();
         result.find_gaps(&setting, request);
         self.note_gaps(&setting, &result);
+        self.query_error = excess.or(self.query_error.take());
         // A takeover is about only some of the targets.
         self.irrelevant.retain(|_| !request.is_takeover);
         result
@@ -325,9 +336,11 @@ impl ActiveRule {
         let mut checkpoint = Checkpoint::new(&setting, result, steps.step, changed);
 
         let mut tracker = self.tracker.for_replay();
-        for mut observation in
-            replay::observations(&result.past, steps.times().take_while(|time| *time <= end))
-        {
+        for mut observation in replay::observations(
+            setting.rule,
+            &result.past,
+            steps.times().take_while(|time| *time <= end),
+        ) {
             checkpoint.apply(&setting, &mut observation);
             self.mark_foreign(&mut observation);
             tracker.apply(&setting, &observation);
@@ -353,7 +366,7 @@ impl ActiveRule {
             .filter(|time| *time > evaluated);
         let mut fired = BTreeMap::new();
         for mut observation in
-            replay::observations(&result.past, times).chain([result.present.clone()])
+            replay::observations(setting.rule, &result.past, times).chain([result.present.clone()])
         {
             let is_past = observation.time < result.present.time;
             if is_past {

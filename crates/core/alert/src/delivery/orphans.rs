@@ -192,6 +192,7 @@ fn still_firing(
 ) -> BTreeSet<String> {
     let mut tracker = Tracker::default();
     let past = replay::observations(
+        setting.rule,
         &result.past,
         request.past.into_iter().flat_map(Steps::times),
     );

@@ -74,7 +74,7 @@ struct Group {
     name: Text,
     interval: Option<Text>,
     query_offset: Option<Text>,
-    limit: Option<Spanned<u64>>,
+    limit: Option<usize>,
     labels: Option<Templates>,
     rules: Option<Vec<Spanned<Rule>>>,
 }
@@ -130,15 +130,12 @@ impl RuleFile {
                 format!("{context}: `query_offset` is ignored; use `offset` in the query");
             self.warnings.push(Problem::at(written, message));
         }
-        if let Some(limit) = group.limit.as_ref().filter(|limit| limit.value > 0) {
-            let message = format!("{context}: `limit` is ignored; peermon has its own limits");
-            self.warnings.push(Problem::at(limit, message));
-        }
 
         for written in group.rules.iter().flatten() {
             match self.convert(group, written) {
                 Ok(mut rule) => {
                     rule.rule.interval = interval;
+                    rule.rule.limit = group.limit.and_then(std::num::NonZero::new);
                     self.rules.push(rule);
                 }
                 Err(problem) => self.errors.push(problem),

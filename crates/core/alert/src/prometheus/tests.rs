@@ -127,7 +127,7 @@ groups:
 ",
     );
     let lines: Vec<_> = file.warnings.iter().map(|w| w.position.line).collect();
-    assert_eq!(lines, [5, 4, 7]);
+    assert_eq!(lines, [5, 7]);
     assert_eq!(valid(file).len(), 1);
 }
 
