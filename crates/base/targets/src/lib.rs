@@ -47,6 +47,39 @@ impl Call for ListTargets {
     const ROUTE: Route = Route::query("targets");
 }
 
+/// Describes the scrape jobs that this node knows, without anything that can be secret.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct GetScrapeSummary {}
+
+impl Call for GetScrapeSummary {
+    type Response = ScrapeSummary;
+    const ROUTE: Route = Route::query("targets/jobs");
+}
+
+/// The public part of what a `prometheus.yml` would say.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct ScrapeSummary {
+    /// The labels that series and alerts get when they leave the cluster.
+    pub external_labels: BTreeMap<String, String>,
+    /// The jobs, including those without targets.
+    pub jobs: Vec<ScrapeJob>,
+}
+
+/// A source that scrapes exporters.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct ScrapeJob {
+    /// The name of the source.
+    pub source: String,
+    /// The label `job`, before relabelling.
+    pub job: String,
+    /// Seconds between scrapes.
+    pub interval: f64,
+    /// Seconds after which a scrape is stopped.
+    pub timeout: f64,
+    /// The major version of the Prometheus that it replaces, if that is known.
+    pub prometheus_version: Option<u8>,
+}
+
 /// The devices and hosts that nodes poll.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct TargetList {

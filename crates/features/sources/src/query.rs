@@ -10,7 +10,10 @@ use peermon_api::{Call, Caller, Error, Route};
 use peermon_model::names::INSTANCE;
 use peermon_model::{NodeEntry, NodeId, SeriesKey, labels_bytes};
 use peermon_runtime::{Context, Reservation, is_live};
-use peermon_targets::{ListTargets, Summary, TargetList, TargetPort, TargetView};
+use peermon_targets::{
+    GetScrapeSummary, ListTargets, ScrapeJob, ScrapeSummary, Summary, TargetList, TargetPort,
+    TargetView,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,8 +41,35 @@ pub(crate) fn start(manager: &Arc<Manager>) {
     let router = &manager.cx.router;
     router.call(manager, list_sources);
     router.call(manager, list_targets);
+    router.call(manager, describe_scrapes);
     router.peer_call(manager, local_sources);
     router.peer_call(manager, local_targets);
+}
+
+async fn describe_scrapes(
+    manager: Arc<Manager>,
+    _: Caller,
+    _: GetScrapeSummary,
+) -> Result<ScrapeSummary, Error> {
+    let jobs = manager.jobs().into_values().filter_map(|job| {
+        Some(ScrapeJob {
+            prometheus_version: job.scrape.as_ref()?.prometheus_version.map(u8::from),
+            source: job.name().into(),
+            job: job.spec.job.clone(),
+            interval: job.spec.interval.as_secs_f64(),
+            timeout: job.spec.timeout.as_secs_f64(),
+        })
+    });
+    let site = manager
+        .cx
+        .settings
+        .watch()
+        .borrow()
+        .get(peermon_relabel::SITE_LABELS, "");
+    Ok(ScrapeSummary {
+        external_labels: site.unwrap_or_default().external_labels,
+        jobs: jobs.collect(),
+    })
 }
 
 async fn list_sources(

@@ -78,6 +78,7 @@ fn fixed_routes() -> OpenApiRouter {
         .routes(routes!(metrics_cluster))
         .routes(routes!(healthz))
         .routes(routes!(readyz))
+        .routes(routes!(prometheus_root))
         .routes(routes!(prometheus_healthy))
         .routes(routes!(prometheus_ready))
         .routes(routes!(document))
@@ -253,6 +254,13 @@ async fn readyz(scope: Scope) -> ApiResult {
         .await?
         .map_err(Error::Unavailable)?;
     Ok(([TEXT], "ok\n").into_response())
+}
+
+/// The same as `/healthz`, for clients that test the base URL of the Prometheus API.
+#[utoipa::path(get, path = "/prometheus/", responses(
+    (status = 200, description = "The server is running", body = String, content_type = "text/plain")))]
+async fn prometheus_root() -> Response {
+    healthz().await
 }
 
 /// The same as `/healthz`, for clients of the Prometheus API.

@@ -339,6 +339,44 @@ fn targets_come_from_a_real_dns_server_and_stay_when_it_fails() -> Result<()> {
 }
 
 #[test]
+fn prometheus_api_describes_jobs_and_their_metrics() -> Result<()> {
+    let exporter = serve(|_| "# HELP jobs Waiting.\njobs 7\n".into())?;
+    let mut lab = LoopbackCluster::new(PROGRAM)?;
+    lab.has_http = true;
+    lab.start("")?;
+    let http = lab.daemons[0].spec().http.context("no HTTP address")?;
+    let job = json!({"job_name": "web", "static_configs": [{"targets": [exporter]}]});
+    apply(
+        &lab,
+        json!({"scrape_configs": [job, {"job_name": "empty"}]}),
+        "",
+    )?;
+
+    for (path, expected) in [
+        ("", "ok"),
+        ("api/v1/scrape_pools", r#"["empty","web"]"#),
+        ("api/v1/status/config", r#"scrape_interval\": \"2s"#),
+        ("api/v1/status/flags", "success"),
+        (
+            "api/v1/targets/metadata",
+            r#""web"},"metric":"jobs","type":"gauge","help":"Waiting.","unit":""}]"#,
+        ),
+        (
+            "api/v1/targets/metadata?match_target=%7Bjob=%22a%22%7D",
+            r#""data":[]"#,
+        ),
+    ] {
+        eventually(path, || {
+            peermon_testbed::contains(
+                &peermon_testbed::http_body(http, &format!("/prometheus/{path}"))?,
+                expected,
+            )
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
 fn oauth2_token_is_fetched_and_secrets_stay_hidden() -> Result<()> {
     let server = serve(|request| match request.split(' ').nth(1) {
         // This is `ann:hunter2`.

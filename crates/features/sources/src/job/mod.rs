@@ -53,8 +53,8 @@ pub(crate) struct Job {
     written: Vec<String>,
     static_groups: Vec<Group>,
     lists: Lists,
-    scrape: Option<ScrapeConfig>,
     secrets: Secrets,
+    pub(crate) scrape: Option<ScrapeConfig>,
     has_credentials: bool,
 }
 

@@ -4,7 +4,7 @@ use super::parameters::{Parameters, missing};
 use super::request::Request;
 use super::{Answer, success};
 use peermon_api::Error;
-use peermon_api::query::{LabelList, LabelListing, ListLabels};
+use peermon_api::query::{LabelList, LabelListing, ListLabels, MetricMetadata};
 use peermon_model::names::{NAME_LABEL, Quoted};
 use peermon_model::{Kind, Unit};
 use serde::Serialize;
@@ -63,24 +63,33 @@ fn listing(parameters: &Parameters, list: LabelListing) -> Result<ListLabels, Er
 }
 
 #[derive(Serialize)]
-struct Description {
+pub(super) struct Description {
     #[serde(rename = "type")]
     kind: Kind,
     help: String,
     unit: &'static str,
 }
 
-fn describe_metrics(list: LabelList) -> Vec<u8> {
-    let mut metrics = BTreeMap::<String, Vec<Description>>::new();
-    for metric in list.metadata {
-        metrics.entry(metric.metric).or_default().push(Description {
+impl From<MetricMetadata> for Description {
+    fn from(metric: MetricMetadata) -> Description {
+        Description {
             kind: metric.kind,
             help: metric.help,
             unit: match metric.unit {
                 Unit::None | Unit::Count => "",
                 unit => unit.name(),
             },
-        });
+        }
+    }
+}
+
+fn describe_metrics(list: LabelList) -> Vec<u8> {
+    let mut metrics = BTreeMap::<String, Vec<Description>>::new();
+    for metric in list.metadata {
+        metrics
+            .entry(metric.metric.clone())
+            .or_default()
+            .push(metric.into());
     }
     success(metrics, &list.warnings)
 }

@@ -1,15 +1,23 @@
-//! The list of targets.
+//! The lists of jobs and targets.
 
-use super::request::Request;
+use super::labels::Description;
+use super::request::{Request, decode};
 use super::rules::timestamp;
 use super::{Answer, success};
 use peermon_api::Error;
+use peermon_api::query::{LabelListing, ListLabels};
+use peermon_model::names::{INSTANCE, JOB, SOURCE_UP, UP};
+use peermon_model::{Labels, Selector};
 use peermon_promql::format_duration;
-use peermon_targets::{ListTargets, TargetList, TargetView};
+use peermon_targets::{GetScrapeSummary, ListTargets, ScrapeSummary, TargetList, TargetView};
+use serde::Serialize;
 use serde_json::{Value, json};
+use std::iter::once;
 
 /// The kind of source whose targets Prometheus would have.
 const SCRAPE: &str = "prometheus";
+/// The entries of `targets/metadata`, which take about 10 MiB.
+const METADATA_MAX: usize = 50_000;
 
 pub(super) async fn targets(request: Request) -> Answer {
     let pool = request.parameters.text("scrapePool").map(String::from);
@@ -39,19 +47,113 @@ pub(super) async fn targets(request: Request) -> Answer {
             "activeTargets": Vec::from_iter(active.filter(is_wanted).map(describe)),
             "droppedTargets": Vec::from_iter(dropped.filter(is_wanted).map(describe_dropped)),
         });
-        let unanswered = list.unanswered.iter();
-        success(
-            data,
-            &Vec::from_iter(
-                unanswered.map(|(node, error)| format!("{node} did not answer: {error}")),
-            ),
-        )
+        success(data, &warnings(&list))
     };
     request.translate(&call, convert).await
 }
 
+pub(super) async fn pools(request: Request) -> Answer {
+    let convert = |summary: ScrapeSummary| {
+        let names = Vec::from_iter(summary.jobs.into_iter().map(|job| job.source));
+        success(json!({"scrapePools": names}), &[])
+    };
+    request.translate(&GetScrapeSummary {}, convert).await
+}
+
+pub(super) async fn configuration(request: Request) -> Answer {
+    let convert = |summary: ScrapeSummary| {
+        let jobs = summary.jobs.iter().map(|job| {
+            json!({
+                "job_name": job.job,
+                "scrape_interval": duration(job.interval),
+                "scrape_timeout": duration(job.timeout),
+            })
+        });
+        let file = json!({
+            "global": {"external_labels": summary.external_labels},
+            "scrape_configs": Vec::from_iter(jobs),
+        });
+        // JSON is also YAML.
+        success(json!({"yaml": format!("{file:#}\n")}), &[])
+    };
+    request.translate(&GetScrapeSummary {}, convert).await
+}
+
+#[derive(Serialize)]
+struct TargetMetric<'a> {
+    target: &'a Labels,
+    /// Omitted if the request names it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metric: Option<String>,
+    #[serde(flatten)]
+    description: Description,
+}
+
+pub(super) async fn metadata(request: Request) -> Answer {
+    let parameters = &request.parameters;
+    let wanted = parameters.parse("match_target", "a selector", |text| {
+        text.parse::<Selector>().ok()
+    })?;
+    let metric = parameters.text("metric");
+    let limit = parameters
+        .limit()?
+        .map_or(METADATA_MAX, |limit| METADATA_MAX.min(limit as usize));
+    let mut list = decode::<ListTargets>(request.send(&ListTargets::default()).await?)?;
+    list.targets.retain(|view| {
+        view.kind == SCRAPE
+            && wanted
+                .iter()
+                .all(|wanted| wanted.matches_labels(&(&view.labels).into()))
+    });
+
+    let mut warnings = warnings(&list);
+    let mut entries = Vec::new();
+    for view in &list.targets {
+        let mut selector = metric.map_or_else(Selector::all, Selector::named);
+        for name in [JOB, INSTANCE] {
+            selector =
+                selector.with_one_of(name, once(view.labels.get(name).map_or("", String::as_str)));
+        }
+        let call = ListLabels {
+            list: LabelListing::Metadata,
+            selector: vec![selector.to_promql()],
+            ..ListLabels::default()
+        };
+        let mut found = decode::<ListLabels>(request.send(&call).await?)?;
+        warnings.append(&mut found.warnings);
+
+        // These are the poller's reports.
+        found.metadata.retain(|one| {
+            ![UP, SOURCE_UP].contains(&&*one.metric) && !one.metric.starts_with("scrape_")
+        });
+        entries.extend(found.metadata.into_iter().map(|one| TargetMetric {
+            target: &view.labels,
+            metric: metric.is_none().then(|| one.metric.clone()),
+            description: one.into(),
+        }));
+        if entries.len() > limit {
+            entries.truncate(limit);
+            warnings.push(format!("the list ends after {limit} entries"));
+            break;
+        }
+    }
+    warnings.sort();
+    warnings.dedup();
+    Ok(success(entries, &warnings))
+}
+
+fn warnings(list: &TargetList) -> Vec<String> {
+    list.unanswered
+        .iter()
+        .map(|(node, error)| format!("{node} did not answer: {error}"))
+        .collect()
+}
+
+fn duration(seconds: f64) -> String {
+    format_duration((seconds * 1e3).round() as i64)
+}
+
 fn describe(view: &TargetView) -> Value {
-    let duration = |seconds: f64| format_duration((seconds * 1e3).round() as i64);
     let health = match (view.node.is_empty(), view.up) {
         (true, _) => "unknown",
         (false, true) => "up",
