@@ -27,6 +27,35 @@ pub fn describe(error: &dyn std::error::Error) -> String {
     text
 }
 
+/// Returns whether a host name or address, as it is written, means the machine that uses it.
+///
+/// ```
+/// use peermon_outbound::is_loopback;
+///
+/// assert!(["LocalHost.", "app.localhost", "127.0.1.1", "[::1]", "0.0.0.0"].into_iter().all(is_loopback));
+/// assert!(!["localhost2", "localhost.example.org", "10.0.0.1", ""].into_iter().any(is_loopback));
+/// ```
+pub fn is_loopback(host: &str) -> bool {
+    let host = host.trim_matches(['[', ']', '.']).to_ascii_lowercase();
+    match host.parse::<std::net::IpAddr>() {
+        Ok(ip) => ip.to_canonical().is_loopback() || ip.is_unspecified(),
+        // RFC 6761, section 6.3, and the names in the hosts files of distributions.
+        Err(_) => {
+            host.ends_with(".localhost")
+                || ["localhost", "localhost.localdomain", "ip6-localhost"].contains(&&*host)
+        }
+    }
+}
+
+/// Returns the host of a URL, or of an address with or without a port.
+pub fn host_in(text: &str) -> Option<String> {
+    let url = match text.contains("://") {
+        true => url::Url::parse(text),
+        false => url::Url::parse(&format!("http://{text}")),
+    };
+    Some(url.ok()?.host_str()?.into())
+}
+
 /// Returns the start of another program's message on one line.
 fn excerpt(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(300)]);
