@@ -27,6 +27,7 @@ pub(crate) const EDITORS: &[Editor] = &[
     Editor::of::<peermon_alerts::api::RemoveAlertSetting>(),
     Editor::of::<peermon_dashboards::api::RemoveDashboard>(),
     Editor::of::<peermon_dashboards::api::SaveDashboard>(),
+    Editor::of::<peermon_export::ApplyRemoteWrites>(),
     #[cfg(feature = "wasm")]
     Editor::of::<peermon_modules::api::DeployModule>(),
     #[cfg(feature = "wasm")]

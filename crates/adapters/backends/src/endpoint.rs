@@ -1,6 +1,7 @@
 //! The address and credentials of a server.
 
 use crate::backend::Error;
+use peermon_outbound::config::HttpConfig;
 use peermon_outbound::{http, secret};
 use percent_encoding::percent_decode_str;
 use reqwest::{Client, RequestBuilder, StatusCode};
@@ -17,6 +18,8 @@ pub struct Endpoint {
     pub(crate) url: Url,
     secret_file: Option<PathBuf>,
     client: OnceLock<Client>,
+    /// Takes the place of `client`.
+    http_config: Option<Box<HttpConfig>>,
 }
 
 impl Endpoint {
@@ -27,6 +30,16 @@ impl Endpoint {
             url,
             secret_file,
             client: OnceLock::new(),
+            http_config: None,
+        }
+    }
+
+    /// Sets the credentials, certificates and proxy of its requests.
+    #[must_use]
+    pub fn with_http_config(self, config: HttpConfig) -> Endpoint {
+        Endpoint {
+            http_config: Some(config.into()),
+            ..self
         }
     }
 
@@ -49,6 +62,10 @@ impl Endpoint {
         };
         let url = &self.url;
         let has_credential = self.secret_file.is_some()
+            || self
+                .http_config
+                .iter()
+                .any(|http| http.sends_credentials() || !http.http_headers.is_empty())
             || !url.username().is_empty()
             || url.password().is_some()
             || url.query().is_some();
@@ -68,7 +85,15 @@ impl Endpoint {
         url.set_password(None)
             .and_then(|()| url.set_username(""))
             .ok();
-        let request = self.client.get_or_init(http::client).post(url);
+        let request = match &self.http_config {
+            Some(config) => {
+                let connection = config.connect(&url, std::convert::identity).await;
+                connection
+                    .map_err(|error| Error::Unavailable(error.to_string()))?
+                    .post(url)
+            }
+            None => self.client.get_or_init(http::client).post(url),
+        };
         Ok(match (self.url.username(), self.secret().await?) {
             ("", None) => request,
             ("", Some(token)) => request.bearer_auth(token),

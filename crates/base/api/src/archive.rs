@@ -23,6 +23,9 @@ pub struct ReadLog {
     pub since: Option<Timestamp>,
     /// The numbers of an earlier batch, which is then read again.
     pub again: Option<Range<u128>>,
+    /// Whether to leave out the series of the host and of the daemon.
+    #[serde(default)]
+    pub omits_built_in: bool,
 }
 
 impl Call for ReadLog {

@@ -30,6 +30,8 @@ pub const SILENCE_PREFIX: &str = "alert/silence/";
 pub const RECEIVER_PREFIX: &str = "alert/receiver/";
 /// The start of the keys of sources, which can have secrets.
 pub const SOURCE_PREFIX: &str = "source/";
+/// The start of the keys of the destinations of remote write, which can have secrets.
+pub const REMOTE_WRITE_PREFIX: &str = "remote-write/";
 /// The start of the keys of API tokens, which end with the administrator who wrote them.
 pub const TOKEN_PREFIX: &str = "token/";
 

@@ -11,6 +11,7 @@ use std::fmt;
 pub struct Document<'a> {
     text: &'a str,
     root: Spanned<Tree>,
+    pub(crate) program: &'static str,
     problems: RefCell<Vec<Problem>>,
     notes: RefCell<Vec<Problem>>,
 }
@@ -27,7 +28,7 @@ pub(crate) enum Tree {
 /// A value, with its place. A method that finds the wrong type reports it, and returns nothing.
 #[derive(Clone)]
 pub struct Node<'a> {
-    document: &'a Document<'a>,
+    pub(crate) document: &'a Document<'a>,
     pub(crate) tree: &'a Spanned<Tree>,
     path: String,
     position: Position,
@@ -52,9 +53,16 @@ impl<'a> Document<'a> {
         Ok(Document {
             text,
             root: crate::from_str::<Option<_>>(text)?.unwrap_or_else(empty),
+            program: "",
             notes: RefCell::default(),
             problems: RefCell::default(),
         })
+    }
+
+    /// Applies the [table of fields](crate::SECTIONS) of `prometheus` or `alertmanager`.
+    #[must_use]
+    pub fn of(self, program: &'static str) -> Self {
+        Document { program, ..self }
     }
 
     /// Returns the whole file.

@@ -10,6 +10,7 @@ mod fields;
 mod tests;
 
 pub use document::{Document, Fields, Node};
+pub use fields::{Row, SECTIONS, Section};
 pub use serde_saphyr::Spanned;
 
 use serde::de::{DeserializeOwned, IgnoredAny};

@@ -113,14 +113,16 @@ impl Exporter {
     }
 
     fn nodes(&mut self) -> Vec<(NodeId, String)> {
-        let Some(selector) = &self.export.options.nodes else {
-            return vec![(self.cx.host.id(), self.cx.host.name())];
-        };
         let table = self.cx.host.table();
-        let nodes = selector
-            .require(&table)
-            .inspect_err(|error| self.problem = Some(error.to_string()));
-        let live = nodes.into_iter().flatten().filter(|node| is_live(node));
+        let nodes = match (&self.export.senders, &self.export.options.nodes) {
+            (Some(senders), _) => senders.logs(&table, self.cx.host.id()),
+            (None, Some(selector)) => selector
+                .require(&table)
+                .inspect_err(|error| self.problem = Some(error.to_string()))
+                .unwrap_or_default(),
+            (None, None) => return vec![(self.cx.host.id(), self.cx.host.name())],
+        };
+        let live = nodes.into_iter().filter(|node| is_live(node));
         live.map(|node| (node.record.id, node.record.name.to_string()))
             .collect()
     }
@@ -132,6 +134,7 @@ impl Exporter {
             done: cursor.done.ranges().into(),
             since: cursor.since,
             again: cursor.pending,
+            omits_built_in: self.export.senders.is_some(),
         };
         let mut page = self.cx.peer_call(id, &request).await?;
         // Only progress can be followed by another page at once.
@@ -180,7 +183,7 @@ impl Exporter {
             self.save(*node, cursor).await;
         }
 
-        if self.export.options.remote_write.is_some() {
+        if self.export.options.remote_write.is_some() || self.export.senders.is_some() {
             self.relabel(&mut merged);
         }
         let samples = merged

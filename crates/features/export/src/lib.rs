@@ -8,14 +8,18 @@ mod config;
 mod cursor;
 mod exporter;
 mod federate;
+mod imported;
 mod readers;
 mod remote_read;
 mod remote_write;
+
+pub use imported::{AppliedRemoteWrites, ApplyRemoteWrites, RemoteWrite};
 
 use archive::Archive;
 use config::{Export, Exports};
 use exporter::Exporter;
 use futures_util::future::join_all;
+use imported::Stored;
 use peermon_relabel::{SITE_LABELS, SiteLabels};
 use peermon_runtime::{Context, Feature};
 
@@ -31,6 +35,7 @@ fn start(cx: &Context) {
     federate::register(cx);
     remote_read::register(cx);
     remote_write::register(cx);
+    cx.router.call(cx, imported::apply);
     cx.supervise("export", cx, move |cx| run(cx, archive.clone()));
 }
 
@@ -41,6 +46,7 @@ fn site_labels(cx: &Context) -> SiteLabels {
 /// Runs the configured exports, and restarts them when their configuration changes.
 async fn run(cx: Context, archive: Archive) {
     let mut config = cx.host.config();
+    let mut settings = cx.settings.watch();
     loop {
         let current = config.borrow().get("export").cloned();
         let Exports(tables) = cx.config("export");
@@ -48,8 +54,11 @@ async fn run(cx: Context, archive: Archive) {
         let exports: Vec<_> = tables.into_iter().map(build).collect();
         archive.set_store(exports.iter().find_map(|export| export.store.clone()));
 
+        let stored = Stored::list(&cx);
+        let imported = Vec::from_iter(stored.iter().filter_map(|one| one.start(&cx)));
         let writing = exports
             .into_iter()
+            .chain(imported)
             .filter(|export| !export.options.read_only);
         let exporters = async {
             join_all(writing.map(|export| Exporter::new(&cx, export).run())).await;
@@ -61,9 +70,18 @@ async fn run(cx: Context, archive: Archive) {
                 .await
                 .is_ok()
         };
+        let edited = async {
+            while settings.changed().await.is_ok() {
+                if Stored::list(&cx) != stored {
+                    return true;
+                }
+            }
+            false
+        };
         tokio::select! {
             () = exporters => {}
             true = changed => {}
+            true = edited => {}
         }
     }
 }

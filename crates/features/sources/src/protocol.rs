@@ -39,7 +39,7 @@ impl From<PrometheusVersion> for u8 {
 }
 
 /// The characters that the names of metrics and labels may have.
-#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum NameValidation {
     Legacy,

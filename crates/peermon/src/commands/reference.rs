@@ -89,6 +89,38 @@ fn metrics_are_up_to_date() {
     check("metrics.md", &page);
 }
 
+#[test]
+fn fields_are_up_to_date() {
+    let mut page = String::from(
+        "# Fields of Prometheus and Alertmanager\n\n\
+         This is what [`peermon import`](../import.md) does with each field of Prometheus 3.14 and \
+         Alertmanager 0.34.\nA field that is refused or without effect stands for all fields below it. \
+         A refused field is accepted\nif it is empty, zero or false. A field that is not listed is refused.\n",
+    );
+    let code = |names: Vec<&str>| format!("`{}`", names.join("`, `"));
+    for section in peermon_yaml::SECTIONS.iter() {
+        let places = code(section.at.iter().map(String::as_str).collect());
+        page += &format!(
+            "\n## {}\n\n| Fields | Result |\n| --- | --- |\n",
+            section.title.as_ref().unwrap_or(&places)
+        );
+        if !section.kept.is_empty() {
+            page += &format!("| {} | Kept |\n", code(section.kept.split(' ').collect()));
+        }
+        for (result, rows) in [
+            ("Without effect", &section.without_effect),
+            ("Refused", &section.refused),
+        ] {
+            for row in rows {
+                let names = code(row.fields().map(|(name, _)| name).collect());
+                page += &format!("| {names} | {result}: {} |\n", row.1);
+            }
+        }
+        page.extend(section.remark.iter().map(|text| format!("\n{text}\n")));
+    }
+    check("fields.md", &page);
+}
+
 /// Compares a page with its file, or writes the file if `UPDATE_REFERENCE` is set.
 fn check(name: &str, page: &str) {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference");

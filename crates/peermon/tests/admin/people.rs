@@ -150,6 +150,11 @@ fn every_administrative_command_works_with_a_key() -> Result<()> {
         env!("CARGO_MANIFEST_DIR"),
         "/../../examples/modules/anomaly.wasm"
     );
+    let prometheus = rules.with_file_name("prometheus.yml");
+    std::fs::write(
+        &prometheus,
+        "{scrape_configs: [{job_name: a}], remote_write: [{url: 'http://127.0.0.1:1/a'}]}",
+    )?;
     let id = |command: &str| -> Result<String> {
         let created = member.json(&format!("{command} {ada}"))?;
         Ok(created["id"].as_str().context("no ID")?.into())
@@ -190,6 +195,7 @@ fn every_administrative_command_works_with_a_key() -> Result<()> {
         "path mesh remove all",
         "source add tcp 127.0.0.1:1 --name port",
         "source remove port",
+        &format!("import {}", prometheus.display()),
         "token add web --role admin --ttl 1h",
         "token list",
         "token remove web",

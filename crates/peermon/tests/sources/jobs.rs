@@ -3,7 +3,7 @@
 use super::{PROGRAM, wait_for_source};
 use anyhow::{Context, Result, ensure};
 use peermon_testbed::{
-    Listen, LoopbackCluster, ReferenceServer, combined_output, eventually, find_program,
+    Listen, LoopbackCluster, ReferenceServer, combined_output, contains, eventually, find_program,
     free_address, require_program, squeeze,
 };
 use serde_json::json;
@@ -163,6 +163,65 @@ fn prometheus_federates_from_peermon_and_exchanges_remote_writes() -> Result<()>
     expect_value(&lab, 0, "jobs{job='theirs',copy='yes'}", "7")?;
     expect_in_prometheus(prometheus, "jobs{job='written', site='a'}", "=> 7")?;
     expect_in_prometheus(prometheus, "absent(secret_jobs{job='written'})", "=> 1")
+}
+
+#[test]
+#[ignore = "system: needs Prometheus"]
+fn imported_remote_write_sends_what_any_node_has_scraped() -> Result<()> {
+    if require_program("prometheus", "prometheus").is_none() {
+        return Ok(());
+    }
+    let mut lab = LoopbackCluster::new(PROGRAM)?;
+    let prometheus = start_prometheus(&mut lab, &json!({}))?;
+    let exporter = serve(|_| "jobs 7\nsecret 1\n".into())?;
+    lab.start("")?;
+    lab.start(&format!(
+        "[[source]]\nkind = 'prometheus'\ninterval = '1s'\ntarget = 'http://{exporter}/'"
+    ))?;
+    expect_value(&lab, 0, "jobs", "7")?;
+
+    let rule = json!({"source_labels": ["__name__"], "regex": "secret", "action": "drop"});
+    let url = format!("http://{prometheus}/api/v1/write");
+    let config = json!({
+        "global": {"external_labels": {"site": "a"}},
+        "scrape_configs": [{"job_name": "none"}],
+        "remote_write": [{"url": url, "write_relabel_configs": [rule]}],
+    });
+    ensure!(!apply(&lab, config.clone(), "--record-only")?.contains("Added export"));
+    contains(&apply(&lab, config.clone(), "")?, "Added export")?;
+    contains(&apply(&lab, config, "")?, "0 changes")?;
+    expect_in_prometheus(prometheus, "jobs{site='a'}", "=> 7")?;
+    expect_in_prometheus(
+        prometheus,
+        "absent({__name__=~'secret|source.up|(node|peermon)_.*'})",
+        "=> 1",
+    )
+}
+
+#[test]
+fn included_jobs_keep_the_version_and_a_group_keeps_its_limit() -> Result<()> {
+    let exporter =
+        serve(|_| "# TYPE a histogram\na_bucket{le=\"1\"} 1\na_bucket{le=\"2\"} 2\n".into())?;
+    let mut lab = LoopbackCluster::new(PROGRAM)?;
+    lab.start("")?;
+    let job = json!({"job_name": "web", "static_configs": [{"targets": [exporter]}]});
+    lab.write("web.jobs", &json!({"scrape_configs": [job]}).to_string())?;
+    let rules = "[{alert: Many, expr: a_bucket}, {alert: Few, expr: a_bucket > 1}]";
+    lab.write(
+        "rules.yml",
+        &format!("groups: [{{name: g, interval: 1s, limit: 1, rules: {rules}}}]"),
+    )?;
+    let config = json!({"scrape_config_files": ["*.jobs"], "rule_files": ["rules.yml"]});
+
+    apply(&lab, config.clone(), "--prometheus-version 2")?;
+    contains(&apply(&lab, config, "")?, "0 changes")?;
+    expect_value(&lab, 0, "ALERTS{alertname='Few',le='2'}", "1")?;
+    lab.shows(
+        0,
+        "alert rule list --json",
+        "2 results exceed the limit of 1",
+    )?;
+    expect_value(&lab, 0, "absent(ALERTS{alertname='Many'})", "1")
 }
 
 #[test]
@@ -367,7 +426,7 @@ fn prometheus_api_describes_jobs_and_their_metrics() -> Result<()> {
         ),
     ] {
         eventually(path, || {
-            peermon_testbed::contains(
+            contains(
                 &peermon_testbed::http_body(http, &format!("/prometheus/{path}"))?,
                 expected,
             )

@@ -151,7 +151,8 @@ section! {
     /// The values of one header.
     #[derive(Debug)]
     pub struct Header {
-        pub(crate) values: Vec<String>,
+        /// The values that are written as they are.
+        pub values: Vec<String>,
         pub(crate) secrets: Vec<Credential>,
         files: Vec<PathBuf>,
     }

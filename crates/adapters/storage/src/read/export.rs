@@ -19,6 +19,7 @@ const EVENT_BYTES_MAX: usize = 2 << 20;
 #[derive(Debug)]
 pub struct ExportCursor {
     filter: SeriesFilter,
+    omits_built_in: bool,
     since: Timestamp,
     /// Whether the batch must have exactly its numbers, because it repeats an earlier one.
     is_fixed: bool,
@@ -43,6 +44,7 @@ impl ExportCursor {
                 selectors: request.selectors,
                 ..SeriesFilter::default()
             },
+            omits_built_in: request.omits_built_in,
             since: request.since.unwrap_or(Timestamp(i64::MIN)),
             is_fixed: request.again.is_some(),
             samples,
@@ -130,7 +132,9 @@ impl ExportCursor {
             self.is_done = true;
             return Ok(true);
         };
-        let Some(series) = scan.describe(&group, &self.filter)? else {
+        let series = scan.describe(&group, &self.filter)?;
+        let Some(series) = series.filter(|series| !(self.omits_built_in && series.is_built_in()))
+        else {
             return Ok(true);
         };
 

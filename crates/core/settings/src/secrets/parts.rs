@@ -1,9 +1,9 @@
-//! Finds the secrets in receivers and sources, whichever request writes them.
+//! Finds the secrets in receivers, sources and exports, whichever request writes them.
 //!
 //! Their placeholders keep a value valid, because every node routes alerts and lists targets.
 
 use super::Secrets;
-use peermon_api::statement::{RECEIVER_PREFIX, SOURCE_PREFIX};
+use peermon_api::statement::{RECEIVER_PREFIX, REMOTE_WRITE_PREFIX, SOURCE_PREFIX};
 use serde_json::Value;
 
 /// Starts a credential of a source that is kept in the settings. Sources refuse one without it.
@@ -21,6 +21,7 @@ pub(super) fn take_secrets(key: &str, value: &mut Value) -> Secrets {
         _ if !value.is_object() => return Secrets::new(),
         _ if key.starts_with(RECEIVER_PREFIX) => in_receiver,
         _ if key.starts_with(SOURCE_PREFIX) => in_source,
+        _ if key.starts_with(REMOTE_WRITE_PREFIX) => in_remote_write,
         _ => return Secrets::new(),
     };
     let whole = value.clone();
@@ -54,6 +55,14 @@ fn in_receiver(receiver: &Value, path: &[&str], text: &str) -> Option<String> {
         ["target"] if receiver["kind"] == "command" || text.starts_with("secret:") => None,
         ["target"] => Some(public_url(text, false).unwrap_or(PLACEHOLDER.into())),
         _ => Some(PLACEHOLDER.into()),
+    }
+}
+
+fn in_remote_write(entry: &Value, path: &[&str], text: &str) -> Option<String> {
+    match path {
+        ["url"] => Some(public_url(text, false).unwrap_or(PLACEHOLDER.into())),
+        ["headers", _] => Some(PLACEHOLDER.into()),
+        _ => in_source(entry, path, text),
     }
 }
 
@@ -173,6 +182,13 @@ mod tests {
         ] {
             check(RECEIVER_PREFIX, &receiver);
         }
+    }
+
+    #[test]
+    fn remote_write_loses_its_credentials_and_headers() {
+        let entry =
+            json!({"url": "http://a/XX", "headers": {"a": "XX"}, "bearer_token": "stored:XX"});
+        check(REMOTE_WRITE_PREFIX, &entry);
     }
 
     #[test]

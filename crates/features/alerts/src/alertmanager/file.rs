@@ -31,7 +31,7 @@ impl AlertmanagerFile {
     ///
     /// Fails if the text is not YAML. All other mistakes are in [`AlertmanagerFile::problems`].
     pub fn read(text: &str, directory: &Path) -> Result<AlertmanagerFile, Problem> {
-        let document = Document::parse(text)?;
+        let document = Document::parse(text)?.of("alertmanager");
         let mut fields = document.root().fields();
         let mut file = AlertmanagerFile::default();
 
@@ -179,7 +179,6 @@ fn read_duration(node: &Node<'_>) -> Option<peermon_alert::Seconds> {
 
 fn read_inhibit_rule(node: &Node<'_>) -> InhibitRule {
     let mut fields = node.fields();
-    fields.take("name");
     let rule = InhibitRule {
         source_matchers: read_matchers(&mut fields, "source_"),
         target_matchers: read_matchers(&mut fields, "target_"),

@@ -18,16 +18,6 @@ const KINDS: [(&str, ReceiverKind, bool); 5] = [
     ("telegram", ReceiverKind::Telegram, true),
     ("webhook", ReceiverKind::Webhook, true),
 ];
-/// How the global settings start that apply to the integrations above, and to the others.
-const PREFIXES: [&str; 4] = ["pagerduty_", "slack_api_", "smtp_", "telegram_"];
-const OTHER_PREFIXES: [&str; 6] = [
-    "jira_",
-    "opsgenie_",
-    "rocketchat_",
-    "victorops_",
-    "webex_",
-    "wechat_",
-];
 
 /// The section `global`.
 pub(super) struct Global<'a> {
@@ -46,17 +36,10 @@ struct Reader<'a, 'g> {
 impl<'a> Global<'a> {
     pub(super) fn read(node: Option<&Node<'a>>, directory: &'a Path) -> Global<'a> {
         let fields = BTreeMap::from_iter(node.into_iter().flat_map(Node::entries));
-        for (name, node) in &fields {
-            // The timeout is for senders that give no end, and Prometheus always gives one.
-            let is_known = matches!(*name, "http_config" | "resolve_timeout")
-                || PREFIXES
-                    .iter()
-                    .chain(&OTHER_PREFIXES)
-                    .any(|start| name.starts_with(start));
-            if !is_known {
-                node.unknown();
-            }
-        }
+        fields
+            .values()
+            .filter(|node| !node.is_kept())
+            .for_each(Node::unknown);
         Global { fields, directory }
     }
 
@@ -106,9 +89,7 @@ pub(super) fn read<'a>(
         let Some((word, kind, send_resolved)) =
             KINDS.into_iter().find(|(known, ..)| Some(*known) == word)
         else {
-            if word.is_none() || !list.items().is_empty() {
-                list.fail::<()>("peermon has only email, pagerduty, slack, telegram and webhook; most services also take a webhook or mail");
-            }
+            list.unknown();
             continue;
         };
         for node in list.items() {
@@ -226,7 +207,11 @@ impl<'a> Reader<'a, '_> {
             .and_then(|node| node.flag())
             .unwrap_or(true);
         // Alertmanager prefers PLAIN or LOGIN only if the server has no CRAM-MD5, but all have those.
-        if let Some(node) = self.take("auth_secret").filter(|_| password.is_none()) {
+        if let Some(node) = self
+            .take("auth_secret")
+            .or(self.take("auth_secret_file"))
+            .filter(|_| password.is_none())
+        {
             node.fail::<()>("peermon has no CRAM-MD5; use auth_password");
         }
         let identity = self.take("auth_identity");
@@ -238,9 +223,10 @@ impl<'a> Reader<'a, '_> {
             node.fail::<()>("peermon logs in only as auth_username; remove it");
         }
 
+        let is_implicit = self.take("force_implicit_tls").and_then(|node| node.flag());
         let node = self.take("smarthost")?;
         let address = node.text()?;
-        let scheme = if address.ends_with(":465") {
+        let scheme = if is_implicit.unwrap_or(address.ends_with(":465")) {
             "smtps"
         } else {
             "smtp"

@@ -1,8 +1,8 @@
 //! The fields of Prometheus's `scrape_config`, as a file or a definition has them.
 
-use peermon_outbound::with_http_config;
 use crate::protocol::{NameValidation, PrometheusVersion, Protocol};
 use peermon_model::{Escaping, Labels, units};
+use peermon_outbound::with_http_config;
 use peermon_relabel::Rule;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -184,7 +184,7 @@ impl From<Period> for String {
 }
 
 /// A number of bytes. As in Prometheus, `1MB` is 1,048,576.
-#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct Size(pub(crate) usize);
 
@@ -216,15 +216,4 @@ where
     T: Deserialize<'de> + Default,
 {
     Option::deserialize(deserializer).map(Option::unwrap_or_default)
-}
-
-/// Explains a field that is a kind of discovery which peermon does not have.
-pub(crate) fn refuse_discovery(field: &str) -> Option<String> {
-    let kind = field.strip_suffix("_sd_configs")?;
-    (!Lists::FIELDS.contains(&field)).then(|| {
-        format!(
-            "peermon has no {kind:.40} discovery; serve the targets as JSON and use \
-             http_sd_configs, or write them to a file for file_sd_configs"
-        )
-    })
 }

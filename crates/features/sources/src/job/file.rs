@@ -3,15 +3,15 @@
 use super::config::{Period, ScrapeConfig, Size};
 use super::{Job, SCRAPE};
 use crate::api::SourceDefinition;
+use crate::protocol::{NameValidation, PrometheusVersion, Protocol};
 use crate::spec::Origin;
-use peermon_model::Labels;
 use peermon_model::names::NODE_JOB;
+use peermon_model::{Escaping, Labels};
 use peermon_outbound::config::{Files, HttpConfig};
 use peermon_relabel::{Rule, SiteLabels};
-use peermon_yaml::{Document, Node, Position, Problem};
+use peermon_yaml::{Document, Fields, Node, Position, Problem};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -28,6 +28,8 @@ pub struct PrometheusFile {
     pub site_labels: SiteLabels,
     /// The patterns of `rule_files`, each with its position.
     pub rule_files: Vec<(Position, String)>,
+    /// Likewise, those of the files to [include](PrometheusFile::include).
+    pub scrape_config_files: Vec<(Position, String)>,
     /// The time between evaluations of the rules whose groups do not set one.
     pub evaluation_interval: Duration,
     /// Whether it names an Alertmanager.
@@ -36,6 +38,7 @@ pub struct PrometheusFile {
     pub problems: Vec<Problem>,
     /// What applies differently.
     pub notes: Vec<String>,
+    global: Global,
 }
 
 /// What to add to the jobs of a file, which has no place for it if Prometheus must read it too.
@@ -43,6 +46,8 @@ pub struct PrometheusFile {
 pub struct Additions {
     /// The node that has the file.
     pub home: String,
+    /// The version of the Prometheus that ran it, if that is known.
+    pub version: Option<PrometheusVersion>,
     /// The nodes that may poll, unless a job names its own.
     pub nodes: Option<String>,
     /// The jobs that take the host metrics of members from their daemons.
@@ -55,7 +60,7 @@ pub struct Additions {
     pub secret_files: Files,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Global {
     scrape_interval: Option<Period>,
@@ -68,7 +73,9 @@ struct Global {
     label_name_length_limit: Option<usize>,
     label_value_length_limit: Option<usize>,
     evaluation_interval: Option<Period>,
-    query_log_file: IgnoredAny,
+    scrape_protocols: Option<Vec<Protocol>>,
+    metric_name_validation_scheme: Option<NameValidation>,
+    metric_name_escaping_scheme: Option<Escaping>,
 }
 
 #[derive(Default, Deserialize)]
@@ -85,7 +92,7 @@ impl PrometheusFile {
     ///
     /// Fails if the text is not YAML, or if a value that applies to all jobs or alerts is invalid.
     pub fn parse(text: &str, directory: &Path, additions: &Additions) -> Result<Self, Problem> {
-        let document = Document::parse(text)?;
+        let document = Document::parse(text)?.of("prometheus");
         let mut fields = document.root().fields();
         let failed = || {
             document
@@ -93,62 +100,73 @@ impl PrometheusFile {
                 .expect("decoding reports its failure")
         };
         let global: Global = fields.section("global").ok_or_else(failed)?;
+        let alerting_node = document.root().fields().take("alerting");
         let alerting: Alerting = fields.section("alerting").ok_or_else(failed)?;
-        for (field, message) in [
-            (
-                "remote_write",
-                "each node sends its own series; add an [[export]] table to the nodes' configuration",
-            ),
-            (
-                "remote_read",
-                "peermon reads only the stores of its [[export]] tables",
-            ),
-            ("scrape_config_files", "move these jobs into scrape_configs"),
-        ] {
-            for node in fields.items(field) {
-                node.fail::<()>(message);
-            }
-        }
-        // These are about the Prometheus process.
-        for field in ["storage", "tracing", "runtime", "otlp"] {
-            fields.take(field);
-        }
-
-        let mut notes = Vec::new();
-        let mut sources = Vec::new();
-        let mut names = BTreeSet::new();
-        for node in fields.items("scrape_configs") {
-            let job = node.flawless(|| node.decode());
-            match job
-                .and_then(|job| node.check(convert(job, &global, directory, additions, &mut notes)))
-            {
-                Some(source) if !names.insert(source.name.clone()) => {
-                    node.fail::<()>("job_name: an earlier job has this name");
-                }
-                source => sources.extend(source),
-            }
-        }
-        let pattern = |node: &Node<'_>| Some((node.position(), node.text()?));
-        let rule_files = fields
-            .items("rule_files")
+        for server in alerting_node
             .iter()
-            .filter_map(pattern)
-            .collect();
-        fields.finish();
+            .flat_map(|node| node.fields().items("alertmanagers"))
+        {
+            server
+                .fields()
+                .take("alert_relabel_configs")
+                .inspect(Node::unknown);
+        }
+        // It becomes exports, which are not this crate's.
+        fields.take("remote_write");
 
-        notes.extend(document.notes().into_iter().map(|note| note.message));
-        Ok(PrometheusFile {
-            sources,
+        let pattern = |node: &Node<'_>| Some((node.position(), node.text()?));
+        let mut patterns = |name| fields.items(name).iter().filter_map(pattern).collect();
+        let mut file = PrometheusFile {
+            sources: Vec::new(),
             site_labels: SiteLabels {
-                external_labels: global.external_labels,
+                external_labels: global.external_labels.clone(),
                 alert_relabel_configs: alerting.alert_relabel_configs,
             },
-            rule_files,
+            rule_files: patterns("rule_files"),
+            scrape_config_files: patterns("scrape_config_files"),
             evaluation_interval: global.evaluation_interval.unwrap_or(DEFAULT_INTERVAL).0,
             has_alertmanagers: !alerting.alertmanagers.is_empty(),
-            problems: document.problems(),
-            notes,
-        })
+            problems: Vec::new(),
+            notes: Vec::new(),
+            global,
+        };
+        file.problems = file.add_jobs(&document, fields, directory, additions);
+        Ok(file)
+    }
+
+    /// Adds the jobs of one of `scrape_config_files`, which is in `directory`, and returns its problems.
+    pub fn include(&mut self, text: &str, directory: &Path, additions: &Additions) -> Vec<Problem> {
+        match Document::parse(text).map(|document| document.of("prometheus")) {
+            Ok(document) => {
+                self.add_jobs(&document, document.root().fields(), directory, additions)
+            }
+            Err(problem) => vec![problem],
+        }
+    }
+
+    /// Reads `scrape_configs` as the last of the `fields` of a document, and returns all its problems.
+    fn add_jobs(
+        &mut self,
+        document: &Document<'_>,
+        mut fields: Fields<'_>,
+        directory: &Path,
+        additions: &Additions,
+    ) -> Vec<Problem> {
+        for node in fields.items("scrape_configs") {
+            let job = node.flawless(|| node.decode());
+            let source =
+                job.map(|job| convert(job, &self.global, directory, additions, &mut self.notes));
+            match source.and_then(|source| node.check(source)) {
+                Some(source) if self.sources.iter().any(|other| other.name == source.name) => {
+                    node.fail::<()>("job_name: an earlier job has this name");
+                }
+                source => self.sources.extend(source),
+            }
+        }
+        fields.finish();
+        self.notes
+            .extend(document.notes().into_iter().map(|note| note.message));
+        document.problems()
     }
 }
 
@@ -172,6 +190,15 @@ fn convert(
         return Err("scrape_timeout is longer than scrape_interval".into());
     }
     job.scrape_interval = Some(interval);
+    job.prometheus_version = job.prometheus_version.or(additions.version);
+    job.scrape_protocols = job.scrape_protocols.or(global.scrape_protocols.clone());
+    // A job that chooses its validation also has the default escaping of that.
+    if job.metric_name_validation_scheme.is_none() {
+        job.metric_name_validation_scheme = global.metric_name_validation_scheme;
+        job.metric_name_escaping_scheme = job
+            .metric_name_escaping_scheme
+            .or(global.metric_name_escaping_scheme);
+    }
     job.body_size_limit = job.body_size_limit.or(global.body_size_limit);
     for (own, usual) in [
         (&mut job.sample_limit, global.sample_limit),

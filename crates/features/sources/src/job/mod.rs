@@ -17,7 +17,7 @@ use crate::kinds;
 use crate::option::{Secrets, expand_short};
 use crate::source::{Kind, Source, identity};
 use crate::spec::{Ignored, Origin, Spec, check_url};
-use config::{Lists, ScrapeConfig, TARGETS_MAX, refuse_discovery};
+use config::{Lists, ScrapeConfig, TARGETS_MAX};
 use peermon_expr::nodeset;
 use peermon_relabel::Rule;
 use peermon_runtime::{NodeSelector, Readers};
@@ -98,13 +98,6 @@ impl Job {
         ignored: Option<Ignored>,
     ) -> Result<Job, String> {
         let kind = kinds::find(&definition.kind)?;
-        if let Some(error) = definition
-            .options
-            .keys()
-            .find_map(|key| refuse_discovery(key))
-        {
-            return Err(error);
-        }
         let example = WITH_LISTS.iter().find(|(name, _)| *name == kind.name);
         let written = written_targets(&definition, example.is_some())?;
 

@@ -160,8 +160,8 @@ fn mistake_in_a_file_has_its_line_and_field() {
             "5: scrape_configs[1].relabel_configs[0].action: unknown action",
         ),
         (
-            "consul_sd_configs: []",
-            "4: scrape_configs[1].consul_sd_configs: peermon has no consul",
+            "consul_sd_configs: [{}]",
+            "4: scrape_configs[1].consul_sd_configs: peermon has no such discovery",
         ),
         (
             "scrape_interval: often",

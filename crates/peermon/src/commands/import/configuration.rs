@@ -1,6 +1,6 @@
 //! Makes the cluster follow a `prometheus.yml`, an `alertmanager.yml` and rule files.
 
-use super::{Args, overlap};
+use super::{Args, overlap, remote_write, version};
 use crate::Failure;
 use crate::commands::alert::files::{Diagnostic, Format, Source, locate};
 use crate::commands::alert::shared::{count, describe_difference, print_notes};
@@ -13,9 +13,11 @@ use peermon_alerts::api::{
     AlertDifference, AlertEffect, AlertRuleView, ApplyAlerts, ListAlertReceivers, ListAlertRules,
 };
 use peermon_api::{Api, ConnectionExt, Error};
+use peermon_export::ApplyRemoteWrites;
 use peermon_outbound::config::Files;
 use peermon_sources::api::{AppliedSources, ApplySources};
-use peermon_sources::{Additions, PrometheusFile};
+use peermon_sources::{Additions, PrometheusFile, PrometheusVersion};
+use peermon_yaml::{Document, Position};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -30,6 +32,10 @@ pub(super) struct Options {
     /// Record notifications in history instead of sending them, while Alertmanager still runs
     #[arg(long)]
     record_only: bool,
+    /// Version of the Prometheus whose labels to keep: 2 or 3 [default: that of the previous import, or
+    /// of the server on localhost:9090]
+    #[arg(long, value_name = "N", value_parser = version::parse)]
+    prometheus_version: Option<PrometheusVersion>,
     /// Job whose targets that are members give their own host metrics, in place of node_exporter
     #[arg(long, value_name = "JOB")]
     from_members: Vec<String>,
@@ -61,6 +67,7 @@ pub(super) struct Options {
 #[derive(Default)]
 struct Site {
     sources: Option<ApplySources>,
+    exports: ApplyRemoteWrites,
     alerts: ApplyAlerts,
     /// The rules of Prometheus's files, each with its file, until their names have been chosen.
     rules: Vec<(String, FileRule)>,
@@ -85,7 +92,7 @@ struct Report {
 
 pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     let options = &args.configuration;
-    let mut site = Site::read(&args.files, options, &local_node(client)?)?;
+    let mut site = Site::read(client, &args.files, options, &local_node(client)?)?;
     let stored = client.call(&ListAlertRules {})?;
     site.name_rules(&stored);
     if site.alerts.prune
@@ -141,7 +148,12 @@ pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Res
 }
 
 impl Site {
-    fn read(files: &[PathBuf], options: &Options, home: &str) -> Result<Site, Failure> {
+    fn read(
+        client: &dyn Api,
+        files: &[PathBuf],
+        options: &Options,
+        home: &str,
+    ) -> Result<Site, Failure> {
         let mut site = Site::default();
         site.alerts.prune = options.prune;
         let mut needs_alertmanager = false;
@@ -156,7 +168,7 @@ impl Site {
                 }
                 Format::Jobs if site.sources.is_none() => {
                     needs_alertmanager =
-                        site.add_prometheus(&source, directory, options, home.into())?;
+                        site.add_prometheus(client, &source, directory, options, home.into())?;
                 }
                 Format::Routes | Format::Jobs => {
                     let message = "give at most one prometheus.yml and one alertmanager.yml";
@@ -175,7 +187,14 @@ impl Site {
         let is_for_jobs = !options.from_members.is_empty()
             || !options.credential_hosts.is_empty()
             || options.keep_secret_files
+            || options.prometheus_version.is_some()
             || (options.nodes.is_some() && !has_routes);
+        let holds_exports = options.record_only && !site.exports.destinations.is_empty();
+        if holds_exports {
+            site.exports.destinations.clear();
+            site.notes
+                .push("remote_write starts when you import without --record-only".into());
+        }
         if site.sources.is_none() && is_for_jobs {
             return Err(Failure::new(
                 "an option applies to scrape jobs; remove it, or also give prometheus.yml",
@@ -184,7 +203,7 @@ impl Site {
             return Err(Failure::new(
                 "list the rule files under rule_files in prometheus.yml, or import them separately",
             ));
-        } else if !has_routes && options.record_only {
+        } else if !has_routes && options.record_only && !holds_exports {
             return Err(Failure::new(
                 "--record-only applies to the receivers; also give alertmanager.yml",
             ));
@@ -239,6 +258,7 @@ impl Site {
     /// Returns whether the file names an Alertmanager.
     fn add_prometheus(
         &mut self,
+        client: &dyn Api,
         source: &Source,
         directory: &Path,
         options: &Options,
@@ -247,6 +267,10 @@ impl Site {
         let located = |problem| Diagnostic::new(&source.name, problem);
         let additions = Additions {
             home,
+            version: match options.prometheus_version {
+                None => version::find(client, &source.text, &mut self.notes)?,
+                given => given,
+            },
             nodes: options.nodes.clone(),
             from_members: options.from_members.clone(),
             textfile_directory: options.textfile_directory.clone(),
@@ -258,6 +282,44 @@ impl Site {
         };
         let file = PrometheusFile::parse(&source.text, directory, &additions);
         let mut file = file.map_err(|error| fatal(&located(error)))?;
+        for included in self.read_files(
+            &source.name,
+            "scrape_config_files",
+            &file.scrape_config_files,
+            directory,
+        ) {
+            let path = std::path::absolute(&included.name).unwrap_or_default();
+            let problems = file.include(
+                &included.text,
+                path.parent().unwrap_or(directory),
+                &additions,
+            );
+            self.problems.extend(
+                problems
+                    .into_iter()
+                    .map(|problem| Diagnostic::new(&included.name, problem)),
+            );
+        }
+        if additions.version != Some(PrometheusVersion::Two) {
+            for (name, value) in &mut file.site_labels.external_labels {
+                let expanded = version::expand(value, |name| std::env::var(name).ok());
+                *value = expanded.unwrap_or_else(|error| {
+                    let message = format!("global.external_labels.{name}: {error}");
+                    self.problems
+                        .push(Diagnostic::without_position(&source.name, message));
+                    String::new()
+                });
+            }
+        }
+
+        let document = Document::parse(&source.text)
+            .expect("it has been parsed")
+            .of("prometheus");
+        self.exports.destinations = remote_write::read(&document, directory, &additions);
+        file.problems.extend(document.problems());
+        file.notes
+            .extend(document.notes().into_iter().map(|note| note.message));
+
         let jobs =
             BTreeSet::from_iter(file.sources.iter().filter_map(|source| source.job.as_ref()));
         if let Some(name) = options
@@ -273,7 +335,10 @@ impl Site {
 
         self.problems.extend(file.problems.drain(..).map(located));
         self.notes.append(&mut file.notes);
-        self.add_rule_files(&source.name, &file, directory);
+        for mut rules in self.read_files(&source.name, "rule_files", &file.rule_files, directory) {
+            rules.format = Format::Prometheus;
+            self.add_rules(&rules, &file);
+        }
         if file.sources.is_empty() && self.rules.is_empty() && self.problems.is_empty() {
             let message = "it has no job and no rule, so all that were imported would be removed";
             self.problems
@@ -291,17 +356,24 @@ impl Site {
         Ok(file.has_alertmanagers)
     }
 
-    fn add_rule_files(&mut self, name: &str, file: &PrometheusFile, directory: &Path) {
+    /// Reads the files that match the `patterns` in a `field` of the file `name`.
+    fn read_files(
+        &mut self,
+        name: &str,
+        field: &str,
+        patterns: &[(Position, String)],
+        directory: &Path,
+    ) -> Vec<Source> {
         let escaped = glob::Pattern::escape(&directory.to_string_lossy());
         let current = std::env::current_dir().unwrap_or_default();
         let mut paths = BTreeSet::new();
-        for (position, pattern) in &file.rule_files {
+        for (position, pattern) in patterns {
             let found = glob::glob(&Path::new(&escaped).join(pattern).to_string_lossy());
             let found: Result<Vec<_>, _> = found.into_iter().flatten().collect();
             match found {
                 Ok(found) if !found.is_empty() => paths.extend(found),
                 Ok(_) => {
-                    let message = format!("rule_files: no file has the name {pattern}");
+                    let message = format!("{field}: no file has the name {pattern}");
                     let diagnostic = Diagnostic::at(name, *position, message);
                     // Prometheus accepts a pattern without files, but not a missing file.
                     match pattern.contains(['*', '?', '[']) {
@@ -310,24 +382,18 @@ impl Site {
                     }
                 }
                 Err(error) => {
-                    let message = format!("rule_files: {error}");
+                    let message = format!("{field}: {error}");
                     self.problems.push(Diagnostic::at(name, *position, message));
                 }
             }
         }
 
-        for path in paths {
-            match Source::read(path.strip_prefix(&current).unwrap_or(&path)) {
-                Ok(source) => self.add_rules(
-                    &Source {
-                        format: Format::Prometheus,
-                        ..source
-                    },
-                    file,
-                ),
-                Err(error) => self.problems.push(error),
-            }
-        }
+        let files = paths
+            .iter()
+            .map(|path| Source::read(path.strip_prefix(&current).unwrap_or(path)));
+        files
+            .filter_map(|file| file.map_err(|error| self.problems.push(error)).ok())
+            .collect()
     }
 
     fn add_rules(&mut self, source: &Source, file: &PrometheusFile) {
@@ -445,6 +511,11 @@ impl Site {
             let mut applied = client.call(request).map_err(|error| fatal(&error))?;
             report.notes.append(&mut applied.warnings);
             report.differences = job_differences(applied);
+
+            self.exports.dry_run = dry_run;
+            report
+                .differences
+                .extend(remote_write::differences(client.call(&self.exports)?));
         }
 
         self.alerts.dry_run = dry_run;

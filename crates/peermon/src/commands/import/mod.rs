@@ -4,7 +4,11 @@ mod configuration;
 mod history;
 mod overlap;
 mod prometheus;
+mod remote_write;
+#[cfg(test)]
+mod tests;
 mod verify;
+mod version;
 
 use crate::Failure;
 use crate::cli::ConnectArgs;

@@ -95,7 +95,13 @@ pub fn compare(seed: u32, binary: &Path, directory: &TestDir) -> Result<()> {
     std::fs::write(&file, &config)?;
     daemons.run(
         1,
-        &["import", "--keep-secret-files", &file.to_string_lossy()],
+        &[
+            "import",
+            "--keep-secret-files",
+            "--prometheus-version",
+            &peermon_testbed::ReferenceServer::prometheus_version()?.to_string(),
+            &file.to_string_lossy(),
+        ],
     )?;
 
     let comparison = Comparison {

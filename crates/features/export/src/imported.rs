@@ -1,0 +1,308 @@
+//! The `remote_write` of a `prometheus.yml`, as exports in the cluster settings.
+
+use crate::config::{Export, Options};
+use peermon_api::statement::{REMOTE_WRITE_PREFIX, SettingKey};
+use peermon_api::{Call, Caller, Error, Role, Route};
+use peermon_backends::Endpoint;
+use peermon_model::duty::{self, Candidate, Duty};
+use peermon_model::{Escaping, NodeEntry, NodeId, Secret, Snapshot};
+use peermon_outbound::config::{self, Files, HttpConfig, web_url};
+use peermon_runtime::{Context, Draft, Edit, NodeSelector, Readers};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use utoipa::ToSchema;
+
+const SETTINGS: SettingKey<RemoteWrite> = SettingKey::new(REMOTE_WRITE_PREFIX);
+/// Each node reads its log once for each.
+const DESTINATIONS_MAX: usize = 16;
+/// Leaves out what peermon adds to the series of a target.
+const METRICS: &str = r#"{__name__=~".+",__name__!="source.up",__name__!="source.off"}"#;
+
+peermon_outbound::with_http_config! {
+    /// One entry of `remote_write`.
+    #[derive(Debug)]
+    pub struct RemoteWrite {
+        /// Where the samples go.
+        #[serde(serialize_with = "Secret::reveal")]
+        pub url: Secret,
+        name: Option<String>,
+        headers: BTreeMap<String, String>,
+        write_relabel_configs: Vec<peermon_relabel::Rule>,
+        /// The nodes that may send. Prometheus does not have this field.
+        pub nodes: Option<String>,
+    }
+}
+
+impl RemoteWrite {
+    /// Checks it and reads its files, whose paths `locate` completes. Returns the name to store it under.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a value is invalid or a file cannot be read.
+    pub fn import(&mut self, locate: &dyn Fn(&Path) -> PathBuf) -> Result<String, config::Error> {
+        let mut http = self.http();
+        http.import(locate, Files::Read)?;
+        self.set_http(http);
+        let (url, _) = self.server()?;
+        Ok(self
+            .name
+            .clone()
+            .unwrap_or_else(|| url.host_str().unwrap_or_default().into())
+            .replace(
+                |c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c),
+                "_",
+            ))
+    }
+
+    fn server(&self) -> Result<(url::Url, HttpConfig), config::Error> {
+        let url = web_url(self.url.expose()).ok_or(config::Error::Invalid(
+            "url must start with http:// or https://",
+        ))?;
+        let mut http = self.http();
+        for (name, value) in &self.headers {
+            http.http_headers
+                .entry(name.clone())
+                .or_default()
+                .values
+                .push(value.clone());
+        }
+        http.check_complete()?;
+        Ok((url, http))
+    }
+}
+
+/// Replaces the destinations of remote write in the cluster settings.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ApplyRemoteWrites {
+    /// Entries like those of Prometheus's `remote_write`, by name.
+    #[schema(value_type = Object)]
+    pub destinations: BTreeMap<String, RemoteWrite>,
+    /// Only reports what would change.
+    pub dry_run: bool,
+}
+
+impl Call for ApplyRemoteWrites {
+    type Response = AppliedRemoteWrites;
+    const ROUTE: Route = Route::control("exports/apply", Role::Admin);
+}
+
+/// The names of the destinations, by what [`ApplyRemoteWrites`] did to them.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct AppliedRemoteWrites {
+    /// Those that are new.
+    pub added: Vec<String>,
+    /// Those that were replaced.
+    pub changed: Vec<String>,
+    /// Those that the request does not have.
+    pub removed: Vec<String>,
+}
+
+impl Edit for ApplyRemoteWrites {
+    type Facts = ();
+    type Outcome = AppliedRemoteWrites;
+
+    fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<AppliedRemoteWrites, Error> {
+        if self.destinations.len() > DESTINATIONS_MAX {
+            return Err(Error::TooMany(format!(
+                "remote_write can have {DESTINATIONS_MAX} entries; remove some"
+            )));
+        }
+        let mut applied = AppliedRemoteWrites::default();
+        for (name, new) in &self.destinations {
+            Stored::new(name, new.clone(), None).export()?;
+            match draft.value(&format!("{SETTINGS}{name}")) {
+                None => applied.added.push(name.clone()),
+                Some(old) if old != serde_json::json!(new) => applied.changed.push(name.clone()),
+                Some(_) => {}
+            }
+        }
+        let names = draft
+            .replica()
+            .values(SETTINGS.as_str())
+            .map(|(name, _)| name.to_string());
+        applied.removed = names
+            .filter(|name| !self.destinations.contains_key(name))
+            .collect();
+        if self.dry_run {
+            return Ok(applied);
+        }
+
+        for name in applied.added.iter().chain(&applied.changed) {
+            draft.set(format!("{SETTINGS}{name}"), &self.destinations[name])?;
+        }
+        for name in &applied.removed {
+            draft.delete(format!("{SETTINGS}{name}"))?;
+        }
+        Ok(applied)
+    }
+}
+
+pub(crate) async fn apply(
+    cx: Context,
+    caller: Caller,
+    request: ApplyRemoteWrites,
+) -> Result<AppliedRemoteWrites, Error> {
+    cx.edit(&caller, &request, &()).await
+}
+
+/// A destination in the settings.
+#[derive(PartialEq)]
+pub(crate) struct Stored {
+    name: String,
+    config: RemoteWrite,
+    readers: Option<Readers>,
+}
+
+impl Stored {
+    fn new(name: &str, config: RemoteWrite, readers: Option<Readers>) -> Stored {
+        Stored {
+            name: name.into(),
+            config,
+            readers,
+        }
+    }
+
+    /// Lists those whose secrets this node can read.
+    pub(crate) fn list(cx: &Context) -> Vec<Stored> {
+        let settings = cx.settings.watch();
+        let settings = settings.borrow();
+        let all = settings.list(SETTINGS).into_iter().map(|(name, config)| {
+            Stored::new(
+                &name,
+                config,
+                settings.readers(&format!("{SETTINGS}{name}")),
+            )
+        });
+        all.filter(|one| one.readers.iter().all(|readers| readers.includes_local))
+            .collect()
+    }
+
+    /// Returns its export, or reports why it has none.
+    pub(crate) fn start(&self, cx: &Context) -> Option<Export> {
+        let key = format!("{SETTINGS}{}", self.name);
+        self.export()
+            .inspect_err(|error| {
+                cx.settings
+                    .watch()
+                    .borrow()
+                    .report_skipped(&key, &error.to_string());
+            })
+            .ok()
+    }
+
+    fn export(&self) -> Result<Export, Error> {
+        let invalid = |error: &dyn std::fmt::Display| {
+            Error::BadRequest(format!("remote_write {}: {error}", self.name))
+        };
+        // The name becomes that of a directory.
+        if self.name.contains('/') {
+            return Err(invalid(&"a name cannot have a slash"));
+        }
+        let (url, http) = self.config.server().map_err(|error| invalid(&error))?;
+        let nodes = self
+            .config
+            .nodes
+            .as_deref()
+            .map(str::parse::<NodeSelector>)
+            .transpose();
+        let endpoint = Endpoint::new(url, None).with_http_config(http);
+
+        let mut options = Options::default();
+        options.metrics = vec![METRICS.parse().expect("a valid selector")];
+        options
+            .write_relabel_configs
+            .clone_from(&self.config.write_relabel_configs);
+        Ok(Export {
+            name: format!("remote_write.{}", self.name),
+            writer: Arc::new(peermon_backends::prometheus::RemoteWrite::new(
+                endpoint,
+                Escaping::AllowUtf8,
+            )),
+            store: None,
+            senders: Some(Senders {
+                nodes: nodes
+                    .map_err(|error| invalid(&error))?
+                    .unwrap_or_else(NodeSelector::all),
+                readers: self.readers.clone(),
+            }),
+            options,
+        })
+    }
+}
+
+/// The nodes that may write to a destination.
+pub(crate) struct Senders {
+    nodes: NodeSelector,
+    readers: Option<Readers>,
+}
+
+impl Senders {
+    /// Lists the nodes whose logs `me` sends: its own, and a share of those that may not send.
+    ///
+    /// A position is known only to its sender, so the logs wait for one that is rebooting.
+    pub(crate) fn logs<'a>(&self, table: &'a Snapshot, me: NodeId) -> Vec<&'a NodeEntry> {
+        let mut senders = self.nodes.select(table);
+        senders.retain(|node| {
+            duty::is_expected(node)
+                && !node.is_off()
+                && self
+                    .readers
+                    .iter()
+                    .all(|readers| readers.includes(node, me))
+        });
+        let senders = BTreeMap::from_iter(
+            senders
+                .into_iter()
+                .map(|node| (node.record.id, Candidate::of(node))),
+        );
+        let is_mine = |node: &&NodeEntry| match node.record.id {
+            id if senders.contains_key(&id) => id == me,
+            _ => duty::assign(
+                Duty::Poll(node.record.name.as_str()),
+                1,
+                &senders,
+                |(_, one)| **one,
+            )
+            .iter()
+            .any(|(id, _)| **id == me),
+        };
+        table.nodes.iter().filter(is_mine).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_runtime::testing::Cluster;
+
+    #[tokio::test]
+    async fn each_log_has_one_sender() {
+        let cluster = Cluster::new(6, &[]);
+        let table = cluster.node(0).host.table();
+        let names = [0, 1].map(|index| cluster.node(index).host.name());
+        let senders = Senders {
+            nodes: names.join(",").parse().expect("a node set"),
+            readers: None,
+        };
+        let mut sent = Vec::new();
+        for index in 0..6 {
+            let me = cluster.node(index).host.id();
+            let logs = Vec::from_iter(senders.logs(&table, me).iter().map(|node| node.record.id));
+            assert_eq!(
+                (logs.contains(&me), logs.is_empty()),
+                (index < 2, index >= 2)
+            );
+            sent.extend(logs);
+        }
+        assert_eq!(sent.len(), 6);
+        assert!(
+            table
+                .nodes
+                .iter()
+                .all(|node| sent.contains(&node.record.id))
+        );
+    }
+}
