@@ -239,6 +239,24 @@ impl<'a> Flow<'a> {
         self.probe_size_limit().filter(|_| !is_flowing)
     }
 
+    /// Returns whether the receiver answered no UDP probe, so that only TCP was measured.
+    pub(crate) fn is_udp_blocked(&self) -> bool {
+        self.leg
+            .route
+            .as_ref()
+            .is_some_and(|route| !route.reachable)
+    }
+
+    /// Returns whether not one full-size segment arrived, on a path whose MTU probes could not measure.
+    pub(crate) fn may_hide_black_hole(&self) -> bool {
+        let is_stalled = |tcp: &Transfer| {
+            tcp.tcp_info
+                .as_ref()
+                .is_some_and(|info| tcp.bytes < info.mss_bytes.into())
+        };
+        self.is_udp_blocked() && self.leg.tcp.as_ref().is_some_and(is_stalled)
+    }
+
     /// Returns the largest UDP probe that arrives, if larger ones are dropped without an ICMP error.
     pub(crate) fn probe_size_limit(&self) -> Option<u32> {
         let route = self.leg.route.as_ref()?;

@@ -2,10 +2,12 @@
 //!
 //! Each function takes the results so far, and says whether and how to measure one direction.
 
-use crate::flow::Flow;
+use crate::flow::{Flow, STALLED};
 use crate::stream::RATE_MAX;
 use crate::{Direction, Measurements, rules};
 
+/// The size of the packets that every path carries, for when probes cannot find its MTU.
+pub const MTU_MIN: u32 = 576;
 /// The IP size of a small packet: the smallest probe over IPv6.
 const SMALL_BYTES: u32 = 92;
 /// Small packets per second. Two seconds of them show a loss of 0.05%.
@@ -24,7 +26,15 @@ pub struct Paced {
 
 /// Returns whether a black hole stalls TCP, and so hides whatever else is wrong.
 pub fn small_segments(known: &Measurements, direction: Direction) -> bool {
-    Flow::new(known, direction).black_hole().is_some()
+    let flow = Flow::new(known, direction);
+    flow.black_hole().is_some() || flow.may_hide_black_hole()
+}
+
+/// Returns the rate of a transfer that fills no queue, if TCP has retransmitted and no UDP stream can tell why.
+pub fn paced_transfer(known: &Measurements, direction: Direction) -> Option<f64> {
+    let flow = Flow::new(known, direction);
+    let rate = flow.leg.throughput().filter(|rate| *rate >= STALLED)?;
+    (flow.is_udp_blocked() && flow.tcp_info()?.retransmits > 0).then_some(0.6 * rate)
 }
 
 /// Returns the packet size of an overload, which finds the sustained capacity, the depth of the

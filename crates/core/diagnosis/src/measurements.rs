@@ -50,6 +50,8 @@ pub struct Leg {
     pub large_packets: Option<UdpStream>,
     /// Many small UDP packets, much slower than the path carries them.
     pub small_packets: Option<UdpStream>,
+    /// One TCP stream that is slower than the first. It stands in for `large_packets` where UDP is blocked.
+    pub paced: Option<Transfer>,
     /// One Reno stream, which fills the bottleneck's queue.
     pub loaded: Option<Transfer>,
     /// Several TCP streams.
@@ -210,6 +212,10 @@ pub struct TcpInfo {
     pub segments: u64,
     /// How many of them were retransmissions.
     pub retransmits: u64,
+    /// How often a segment was acknowledged after a later one.
+    pub reordered: u64,
+    /// The path MTU that the sender has learnt.
+    pub path_mtu_bytes: Option<u32>,
     /// The segment size.
     pub mss_bytes: u32,
     /// The lowest round-trip time.

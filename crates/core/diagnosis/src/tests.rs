@@ -319,3 +319,71 @@ fn gap_that_no_finding_explains_is_never_ok() {
         );
     }
 }
+
+/// Returns a transfer of 1,000 segments over a path of 20 ms.
+fn segments(rate: f64, retransmits: u64, queueing: f64) -> Option<Transfer> {
+    Some(Transfer {
+        bits_per_second: rate,
+        bytes: rate as u64 / 8,
+        rtt: Delay::from_samples(vec![0.02 + queueing]),
+        tcp_info: Some(TcpInfo {
+            segments: 1000,
+            retransmits,
+            mss_bytes: 1448,
+            min_rtt_seconds: 0.02,
+            path_mtu_bytes: Some(1500),
+            ..TcpInfo::default()
+        }),
+        ..Transfer::default()
+    })
+}
+
+#[test]
+fn faults_are_found_where_udp_is_blocked() {
+    let check = |expected: &[&str], tcp, change: fn(&mut Measurements)| {
+        let mut path = diagnose(|_| {}).measurements;
+        path.a.facts.mtu = Some(1500);
+        path.b.facts.mtu = Some(1500);
+        path.b.address = "10.1.2.3:1".parse().ok();
+        path.reverse.tcp = transfer(38e6);
+        path.forward.route = Some(Route::default());
+        path.forward.tcp = tcp;
+        change(&mut path);
+
+        let findings = Report::new("1".into(), Timestamp(0), path, None).findings;
+        let warnings = findings
+            .iter()
+            .filter(|finding| finding.severity > Severity::Info);
+        let rules = Vec::from_iter(warnings.map(|finding| finding.rule.as_str()));
+        assert_eq!(rules, [&["blocked_port"], expected].concat());
+    };
+
+    check(&[], segments(38e6, 150, 0.04), |path| {
+        path.forward.paced = segments(23e6, 0, 0.0)
+    });
+    check(&["loss"], segments(2.5e6, 23, 0.004), |path| {
+        path.forward.paced = segments(1.5e6, 20, 0.004)
+    });
+    check(&["policer"], segments(8e6, 90, 0.003), |path| {
+        path.forward.paced = segments(5e6, 0, 0.003)
+    });
+    check(&["mtu_black_hole"], segments(0.0, 2, 0.0), |path| {
+        path.forward.small_segments = segments(30e6, 0, 0.03)
+    });
+    check(&["mtu_mismatch"], segments(38e6, 0, 0.03), |path| {
+        path.b.facts.mtu = Some(1400)
+    });
+    check(&["bottleneck"], segments(8e6, 0, 0.03), |_| {});
+    check(&["bufferbloat"], segments(38e6, 0, 0.2), |_| {});
+    check(&["below_expected"], segments(38e6, 0, 0.0), |path| {
+        path.expected_bits_per_second = Some(1e8)
+    });
+    check(&["reordering"], segments(38e6, 0, 0.03), |path| {
+        path.forward
+            .tcp
+            .get_or_insert_default()
+            .tcp_info
+            .get_or_insert_default()
+            .reordered = 50;
+    });
+}

@@ -228,6 +228,7 @@ impl Test {
                     && (!self.request.quick || follow_up::suspects_loss(known, direction))
             }
             SubTest::LongerTcp(direction) => follow_up::longer_transfer(known, direction),
+            SubTest::PacedTcp(direction) => follow_up::paced_transfer(known, direction).is_some(),
             SubTest::Loaded(direction) => !has_overload(direction),
             SubTest::Udp(direction) => {
                 self.request.udp_bits_per_second.is_some() || !has_overload(direction)
@@ -287,6 +288,11 @@ impl Test {
             SubTest::Tcp(direction) | SubTest::LongerTcp(direction) => {
                 let end = sender(direction);
                 self.ends[end].leg.tcp = self.step(end, ONE_STREAM, duration, cap).await?;
+            }
+            SubTest::PacedTcp(direction) => {
+                let end = sender(direction);
+                let rate = follow_up::paced_transfer(&known, direction);
+                self.ends[end].leg.paced = self.step(end, ONE_STREAM, duration, rate).await?;
             }
             SubTest::Loaded(direction) => {
                 let end = sender(direction);

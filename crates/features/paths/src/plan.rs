@@ -33,6 +33,7 @@ pub(crate) enum SubTest {
     LargePackets(Direction),
     SmallPackets(Direction),
     LongerTcp(Direction),
+    PacedTcp(Direction),
 }
 
 impl SubTest {
@@ -43,6 +44,7 @@ impl SubTest {
             SubTest::SmallSegments(_)
                 | SubTest::Overload(_)
                 | SubTest::LargePackets(_)
+                | SubTest::PacedTcp(_)
                 | SubTest::SmallPackets(_)
                 | SubTest::LongerTcp(_)
         )
@@ -74,6 +76,7 @@ impl SubTest {
             SubTest::Overload(direction) => ("overload", "capacity and queue", Some(direction)),
             SubTest::LargePackets(direction) => ("large", "large packets", Some(direction)),
             SubTest::SmallPackets(direction) => ("small", "small packets", Some(direction)),
+            SubTest::PacedTcp(direction) => ("paced", "a slower transfer", Some(direction)),
             SubTest::LongerTcp(direction) => ("tcp", "a longer transfer", Some(direction)),
         };
         match direction {
@@ -184,6 +187,7 @@ fn between_members(request: &RunPathTest, seconds: f64) -> Vec<(SubTest, f64)> {
     };
 
     each_way(SubTest::Loaded, length(1.5, 0.8));
+    each_way(SubTest::PacedTcp, 4.0);
     each_way(SubTest::SmallPackets, 1.8);
     if request.duration_seconds.is_none() {
         each_way(SubTest::LongerTcp, length(6.0, 4.0));

@@ -327,7 +327,7 @@ impl Session {
             Action::SmallSegments => {
                 let options = Options {
                     fill_queue: false,
-                    mtu: path.mtu,
+                    mtu: path.mtu.or(Some(peermon_diagnosis::follow_up::MTU_MIN)),
                 };
                 let transfer = transfer(target, load, 1, options).await?;
                 path.highest_rate = path.highest_rate.max(transfer.bits_per_second);

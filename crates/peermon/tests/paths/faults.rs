@@ -177,6 +177,9 @@ slow! {
         |lab| lab.drop_from(A, "tcp dport 19813"));
     blocked_udp: fault(link(20, 10), ("blocked_port", HostA, Some(Reverse)),
         |lab| lab.drop_from(B, "udp dport 19813"));
+    loss_without_udp: without_udp("loss", "numgen random mod 100 < 3");
+    policer_without_udp: without_udp("policer", "limit rate over 1000 kbytes/second");
+    black_hole_without_udp: without_udp("mtu_black_hole", "meta length > 1400");
     slow_dns: fault(link(20, 0), ("slow_dns", HostB, None),
         |lab| lab.python(&lab.path.hosts[B], SLOW_RESOLVER));
 
@@ -197,6 +200,20 @@ fn fault(link: Link, cause: Cause, inject: fn(&Lab) -> Result<()>) -> Result<()>
     link.run(|lab| {
         inject(lab)?;
         expect(lab, cause).map(drop)
+    })
+}
+
+/// Checks the finding that follows the blocked port, when the router also drops what is `matching`.
+fn without_udp(rule: &str, matching: &str) -> Result<()> {
+    link(40, 10).run(|lab| {
+        lab.drop_from(A, "udp dport 19813")?;
+        lab.drop_from(A, matching)?;
+        let report = expect(lab, ("blocked_port", HostB, Some(Forward)))?;
+        ensure!(
+            report.findings.get(1).is_some_and(|next| next.rule == rule),
+            export::text(&report)
+        );
+        Ok(())
     })
 }
 

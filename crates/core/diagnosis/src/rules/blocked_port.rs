@@ -4,11 +4,7 @@ use crate::flow::Flow;
 use crate::{Finding, Severity};
 
 pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
-    let udp_blocked = flow
-        .leg
-        .route
-        .as_ref()
-        .is_some_and(|route| !route.reachable);
+    let udp_blocked = flow.is_udp_blocked();
     let protocol = match (&flow.leg.connect_error, udp_blocked) {
         (Some(_), true) => "TCP and UDP",
         (Some(_), false) => "TCP",
@@ -26,7 +22,9 @@ pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
         finding = finding.evidence(format!("The TCP connection failed: {error}."));
     }
     if udp_blocked {
-        finding = finding.evidence("No UDP probe was answered.");
+        finding = finding.evidence(
+            "No UDP probe was answered, so the route, its capacity and its idle delay are unknown.",
+        );
     }
     let mut advice = format!("Allow {protocol} port {port} in the firewalls on and before {host}.");
     if let Some((_, seen)) = flow.back().translation() {

@@ -21,6 +21,7 @@ pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
         return finding.filter(|_| !flow.is_congested());
     }
     from_probes(flow)
+        .or_else(|| from_paced_transfer(flow))
         .or_else(|| from_reno(flow))
         .or_else(|| from_mathis_bound(flow))
 }
@@ -53,7 +54,8 @@ fn from_probes(flow: &Flow<'_>) -> Option<Finding> {
         ))
         .advice("Bit errors hit large packets most: check the CRC counters along the route.")
     } else {
-        let finding = if flow.all.latency.as_ref()?.loss_direction_known {
+        let finding = if flow.one_way().is_none() || flow.all.latency.as_ref()?.loss_direction_known
+        {
             flow.finding(domain, format!("{flow} has {share} {udp}packet loss."))
         } else {
             let summary = format!("The round trip has {share} {udp}packet loss.");
@@ -91,6 +93,32 @@ fn from_probes(flow: &Flow<'_>) -> Option<Finding> {
     Some(finding.severity(Severity::warning_if(
         is_limiting || loss.share() >= SHARE_MIN,
     )))
+}
+
+/// Any transfer that fills a queue retransmits, so only a slower one shows loss where UDP is blocked.
+fn from_paced_transfer(flow: &Flow<'_>) -> Option<Finding> {
+    let paced = flow.leg.paced.as_ref()?;
+    let info = paced.tcp_info.as_ref()?;
+    if info.retransmits < LOST_MIN.into()
+        || super::reordering::check(flow).is_some()
+        || super::competing_traffic::check(flow).is_some()
+    {
+        return None;
+    }
+
+    let summary = format!(
+        "{flow} has {} packet loss.",
+        precise_percent(info.retransmitted())
+    );
+    let evidence = format!(
+        "TCP retransmitted {} of {} segments at only {}, although the path has carried {}.",
+        info.retransmits,
+        info.segments,
+        bit_rate(paced.bits_per_second),
+        bit_rate(flow.rate()?)
+    );
+    Some(flow.finding(Domain::Network, summary).severity(Severity::warning_if(info.retransmitted() >= SHARE_MIN)).evidence(evidence)
+.advice("Check the error and drop counters of the ports along the route, and their utilisation."))
 }
 
 /// A policer or filter can drop TCP and let the probes pass.

@@ -65,8 +65,10 @@ pub(crate) fn diagnose(measurements: &Measurements) -> Vec<Finding> {
     let mut findings: Vec<Finding> = Vec::new();
     for (name, basis, rule) in RULES {
         for flow in &flows {
+            // A blocked port slows no transfer that took place.
             let explained = findings
                 .iter()
+                .filter(|found| found.rule != "blocked_port")
                 .any(|found| found.severity > Severity::Info && concerns(found, flow));
             let is_observed = match basis {
                 Basis::Observed => true,

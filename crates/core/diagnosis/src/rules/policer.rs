@@ -78,7 +78,15 @@ fn of_udp(flow: &Flow<'_>, limit: Limit) -> Option<Finding> {
 fn from_transfer(flow: &Flow<'_>) -> Option<Finding> {
     let tcp = flow.transfer()?;
     let info = flow.tcp_info()?;
-    let queueing = flow.queueing(flow.leg.loaded.as_ref().unwrap_or(tcp))?;
+    // Without probes, only the lowest round trip is known, which a slower transfer exceeds too.
+    let usual = flow
+        .leg
+        .paced
+        .as_ref()
+        .and_then(|paced| flow.queueing(paced));
+    let queueing = (flow.queueing(flow.leg.loaded.as_ref().unwrap_or(tcp))?
+        - usual.unwrap_or_default())
+    .max(0.0);
     let bursts_pass = flow
         .capacity()
         .is_none_or(|capacity| capacity > 2.0 * tcp.bits_per_second);
@@ -99,6 +107,9 @@ fn from_transfer(flow: &Flow<'_>) -> Option<Finding> {
     let finding = if flow.one_way().is_some() {
         flow.limited_by(Domain::Network, CAUSE)?
             .evidence("Probes on the idle path showed no significant loss.")
+    } else if usual.is_some() {
+        flow.limited_by(Domain::Network, CAUSE)?
+            .evidence("A slower transfer showed no significant loss.")
     } else {
         flow.limited_by(Domain::Network, "a policer or random packet loss")?
     };

@@ -5,18 +5,17 @@ use crate::{Domain, Finding};
 use peermon_model::units::percent;
 
 pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
-    let probes = flow
-        .one_way()
-        .filter(|probes| probes.reordered >= 5 && probes.reordering() >= 0.01)?;
+    let (reordered, sent, packets) = match (flow.one_way(), flow.tcp_info()) {
+        (Some(probes), _) => (probes.reordered.into(), probes.sent.into(), "UDP probes"),
+        (None, info) => (info?.reordered, info?.segments, "TCP segments"),
+    };
+    let share = reordered as f64 / u64::max(sent, 1) as f64;
+    if reordered < 5 || share < 0.01 {
+        return None;
+    }
 
-    let summary = format!(
-        "{flow} reorders {} of its UDP probes.",
-        percent(probes.reordering())
-    );
-    let evidence = format!(
-        "{} of {} probes arrived after a later one.",
-        probes.reordered, probes.sent
-    );
+    let summary = format!("{flow} reorders {} of its {packets}.", percent(share));
+    let evidence = format!("{reordered} of {sent} {packets} arrived after a later one.");
     Some(
         flow.finding(Domain::Network, summary)
             .evidence(evidence)

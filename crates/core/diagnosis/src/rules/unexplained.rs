@@ -16,6 +16,7 @@ const BOUND_SHARE_MIN: f64 = 0.35;
 const MODELLED: &[&str] = &[
     "asymmetric_route",
     "below_expected",
+    "blocked_port",
     "host_shaper",
     "loss",
     "nat",

@@ -170,6 +170,8 @@ pub(crate) fn send(
         tcp_info: Some(TcpInfo {
             segments: count(Sample::DATA_SEGS_OUT),
             retransmits: count(Sample::TOTAL_RETRANS),
+            reordered: count(Sample::REORD_SEEN),
+            path_mtu_bytes: latest.optional(Sample::PMTU),
             mss_bytes: mss,
             min_rtt_seconds: f64::from(latest.get(Sample::MIN_RTT)) / 1e6,
             congestion_window_bytes: u64::from(latest.get(Sample::SND_CWND)) * u64::from(mss),
@@ -238,6 +240,7 @@ pub(crate) fn combine(mut total: Transfer, other: Transfer) -> Transfer {
     if let Some((total, other)) = total.tcp_info.as_mut().zip(other.tcp_info) {
         total.segments += other.segments;
         total.retransmits += other.retransmits;
+        total.reordered += other.reordered;
     }
     total
 }
@@ -321,6 +324,7 @@ impl Sample {
     const OPTIONS: usize = 5;
     const SND_MSS: usize = 16;
     const SACKED: usize = 28;
+    const PMTU: usize = 60;
     const RTT: usize = 68;
     const SND_CWND: usize = 80;
     const TOTAL_RETRANS: usize = 100;
@@ -330,6 +334,7 @@ impl Sample {
     const BUSY_TIME: usize = 168;
     const RWND_LIMITED: usize = 176;
     const SNDBUF_LIMITED: usize = 184;
+    const REORD_SEEN: usize = 220;
     const SND_WND: usize = 228;
 
     const OPT_WSCALE: u8 = 4;
