@@ -1,7 +1,7 @@
 //! Finds the rules that cannot fire, because a selector that they need matches no series in the cluster.
 //!
 //! A selector is first looked up on the local bus, which needs no request to other nodes, and then in
-//! the history of the cluster. Only a complete answer shows that it matches nothing.
+//! the history of the cluster. All running nodes must answer. Stopped ones whose history has no copy are named.
 
 use crate::evaluate::copied_nodes;
 use crate::{settings, validate};
@@ -222,7 +222,8 @@ struct Search<'a> {
     /// Whether each selector has had a series since a time. `None` is unknown.
     found: BTreeMap<(String, Timestamp), Option<bool>>,
     start: Timestamp,
-    has_all_history: Option<bool>,
+    /// The names of the nodes whose history cannot be read, once an answer has been incomplete.
+    unread: Option<Result<BTreeSet<String>, peermon_api::Error>>,
 }
 
 impl<'a> Search<'a> {
@@ -234,7 +235,7 @@ impl<'a> Search<'a> {
             is_before_apply: false,
             found: BTreeMap::new(),
             start: now(),
-            has_all_history: None,
+            unread: None,
         }
     }
 
@@ -264,7 +265,7 @@ impl<'a> Search<'a> {
             let Some(&next) = causes.iter().find(|cause| !is_explained(cause)) else {
                 let texts = causes.iter().map(|cause| &reasons[&cause.to_string()]);
                 let distinct = BTreeSet::from_iter(texts.map(String::as_str));
-                return Verdict::Unmatched(Vec::from_iter(distinct).join("; "));
+                return Verdict::Unmatched(self.qualify(Vec::from_iter(distinct).join("; ")));
             };
             match self.selector(next, from).await {
                 Verdict::Matched => missing.retain(|selector| *selector != next),
@@ -384,7 +385,7 @@ impl<'a> Search<'a> {
         let found = match self.values(selector, NAME_LABEL, from, 1).await {
             Some(list) if !list.values.is_empty() => Some(true),
             Some(list) => {
-                (list.warnings.is_empty() || self.has_all_history().await).then_some(false)
+                (list.warnings.is_empty() || self.has_all_running().await).then_some(false)
             }
             None => None,
         };
@@ -392,16 +393,28 @@ impl<'a> Search<'a> {
         found
     }
 
-    /// Returns whether each node that does not answer has a copy of its history, or has none in the period.
-    async fn has_all_history(&mut self) -> bool {
-        if self.has_all_history.is_none() {
-            self.has_all_history = Some(
-                self.find_missing_history()
-                    .await
-                    .is_ok_and(|names| names.is_empty()),
-            );
+    /// Returns whether the history of each running node can be read.
+    async fn has_all_running(&mut self) -> bool {
+        if self.unread.is_none() {
+            self.unread = Some(self.find_missing_history().await);
         }
-        self.has_all_history == Some(true)
+        let table = self.cx.host.table();
+        let mut running = table
+            .nodes
+            .iter()
+            .filter(|node| is_live(node) || node.awaited);
+        matches!(&self.unread, Some(Ok(unread)) if running.all(|node| !unread.contains(node.record.name.as_str())))
+    }
+
+    /// Adds to a reason which stopped nodes could still have the series.
+    fn qualify(&self, reason: String) -> String {
+        match &self.unread {
+            Some(Ok(names)) if !names.is_empty() => {
+                let names = peermon_expr::nodeset::fold(names.iter().map(String::as_str)).text;
+                format!("{reason} (not counting {names:.200}, whose history cannot be read now)")
+            }
+            _ => reason,
+        }
     }
 
     async fn find_missing_history(&self) -> Result<BTreeSet<String>, peermon_api::Error> {
