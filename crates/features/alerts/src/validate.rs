@@ -86,6 +86,12 @@ pub fn find_misspelling(
 
     let allowed = if rule.record.is_some() {
         LabelNames::ANY
+    } else if rule.group.is_some() {
+        // A Prometheus rule keeps its own `node`.
+        LabelNames {
+            reserved: &["alertname"],
+            ..LabelNames::ANY
+        }
     } else {
         ALERT_LABELS
     };
@@ -359,4 +365,22 @@ fn misspelling(builtin: &Registry, query: &Query, name: &str) -> Option<peermon_
     let message = format!("unknown metric {name}");
     let error = peermon_expr::Error::new(&text, start..start + name.len(), message);
     Some(error.with_hint(format!("did you mean {intended}?")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_prometheus_rule_can_set_the_label_node() {
+        for group in [None, Some("g".into())] {
+            let rule = AlertRule {
+                labels: [("node".into(), "n1".into())].into(),
+                group,
+                ..AlertRule::default()
+            };
+            let mistake = find_misspelling("a", &rule, &Registry::default(), &|_| true);
+            assert_eq!(mistake.is_none(), rule.group.is_some());
+        }
+    }
 }
