@@ -104,7 +104,7 @@ pub(crate) const TEMPLATE: Target = Target {
     run: |input| {
         let text = text(input)?;
         describe(template::check(text))?;
-        template::unsupported(text);
+
         let labels = [("instance".into(), "db1.example.org:9100".into())].into();
         for value in [0.25, -1e300, f64::NAN] {
             describe(template::expand(text, &labels, value));

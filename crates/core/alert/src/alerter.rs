@@ -7,6 +7,7 @@ use crate::config::Policy;
 use crate::delivery::{Credibility, Delivery, PostError, PostedAlert, ReceiverStatus, View};
 use crate::drain::Drain;
 use crate::episode::Run;
+use crate::expansion::{Expanded, Expansion};
 use crate::fairness::{Claim, interleave};
 use crate::live::Window;
 use crate::messages::{ClaimAlerts, ClaimReply, SyncLog};
@@ -290,6 +291,29 @@ impl Alerter {
         if let Some(rule) = self.rules.find(&request.rule) {
             rule.handle_windows_filled();
         }
+    }
+
+    /// Takes the result of [`Output::Expand`], which is empty after a failure.
+    pub fn handle_expanded(&mut self, rule: &Arc<CompiledRule>, expanded: Expanded) {
+        if let Some(rule) = self.rules.find(rule) {
+            rule.handle_expanded(expanded);
+        }
+    }
+
+    /// Returns the work that gives [`RuleResult::expanded`], if the rule's templates need any.
+    pub fn expansion(
+        &mut self,
+        moment: &Moment<'_>,
+        request: &EvaluateRule,
+        result: &RuleResult,
+    ) -> Option<Expansion> {
+        request.rule.deferred_templates().first()?;
+        let round = self
+            .rules
+            .round(moment, moment.now - self.circumstances.started);
+        self.rules
+            .find(&request.rule)?
+            .expansion(&round, request, result)
     }
 
     /// Takes the result of [`Output::Evaluate`]. After an error, the alerts stay as they are.

@@ -1,10 +1,10 @@
 //! The labels, message and evidence of an alert.
 
-use crate::observation::Element;
+use crate::observation::{Element, Texts};
 use crate::probes::{self, PROBE_LABEL};
 use crate::rule::{CompiledRule, Scope};
 use crate::setting::Setting;
-use crate::template;
+use crate::template::{self, Queries, TemplateError};
 use peermon_api::{Alert, AlertEvidence, AlertState};
 use peermon_expr::nodeset;
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NODE_JOB, short_name};
@@ -16,7 +16,7 @@ pub const CLOSED_BECAUSE: &str = "closed_because";
 
 /// The annotation that says why an alert is not resolved, although its query does not return it.
 pub(crate) const HELD_BECAUSE: &str = "held_because";
-/// Stands in an alert's identity for the labels that its rule computes from the value.
+/// Stands in an alert's identity for the labels that its rule computes from the value or from queries.
 const COMPUTED_LABEL: &str = "__computed__";
 
 /// Processes listed as evidence for each resource.
@@ -42,12 +42,12 @@ const MEMORY_METRICS: &[&str] = &[
 /// Bounds the size of episodes and messages. It also applies to a rule's labels.
 const MESSAGE_BYTES_MAX: usize = 400;
 /// Bounds the size of episodes.
-const ANNOTATION_BYTES_MAX: usize = 2_048;
+pub(crate) const ANNOTATION_BYTES_MAX: usize = 2_048;
 /// Leaves room in a message for the node and the labels.
 const CONDITION_BYTES_MAX: usize = 200;
 /// The memory of an alert and its state without texts, and that of each label or annotation.
 const ALERT_BYTES: usize = 2_048;
-const LABEL_BYTES: usize = 160;
+pub(crate) const LABEL_BYTES: usize = 160;
 /// The labels that identify an alert. Those of a series get the prefix `exported_`.
 const OWN_LABELS: [&str; 3] = ["alertname", "node", "severity"];
 /// The advice of an alert whose action was not taken.
@@ -120,17 +120,26 @@ pub(crate) fn series_identity(setting: &Setting<'_>, labels: &LabelSet) -> Label
 pub(crate) fn identity(setting: &Setting<'_>, element: &Element) -> LabelSet {
     let mut labels = series_identity(setting, &element.labels);
     let templates = &setting.rule.rule().labels;
-    if templates
-        .values()
-        .any(|text| text.contains("$value") || text.contains(".Value"))
-    {
-        let computed =
-            Expander::new(setting, &labels, element).values(templates, MESSAGE_BYTES_MAX);
+    if templates.values().any(|text| {
+        text.contains("$value") || text.contains(".Value") || is_deferred(setting.rule, text)
+    }) {
+        let computed = Expander::new(setting, &labels, element).values(
+            setting.rule,
+            templates,
+            MESSAGE_BYTES_MAX,
+        );
         labels.insert(
             COMPUTED_LABEL,
             &crate::stable_hash(computed.values()).to_string(),
         );
     }
+    labels
+}
+
+/// Converts an [`identity`] to a [`series_identity`].
+pub(crate) fn series_of(identity: &LabelSet) -> LabelSet {
+    let mut labels = identity.clone();
+    labels.remove(COMPUTED_LABEL);
     labels
 }
 
@@ -155,15 +164,13 @@ pub(crate) fn memory_bytes(rule: &CompiledRule, series: &LabelSet) -> usize {
 pub(crate) fn alert(setting: &Setting<'_>, occurrence: Occurrence<'_>) -> Alert {
     let Setting { moment, rule, .. } = setting;
     let Element { value, unit, .. } = *occurrence.element;
-    let mut labels = occurrence.labels.clone();
-    labels.remove(COMPUTED_LABEL);
-    let labels = &labels;
+    let labels = &series_of(occurrence.labels);
     let instance = labels.get(INSTANCE).unwrap_or_default();
     let expander = Expander::new(setting, labels, occurrence.element);
 
     let is_local = rule.scope() == Scope::Local && instance == moment.name;
     let usage = moment.usage.filter(|_| is_local);
-    let annotations = expander.values(&rule.rule().annotations, ANNOTATION_BYTES_MAX);
+    let annotations = expander.values(rule, &rule.rule().annotations, ANNOTATION_BYTES_MAX);
     let advice = match (&*rule.rule().advice, annotations.get("description")) {
         _ if occurrence.is_withheld && rule.has_action() => ACTION_WITHHELD,
         ("", Some(description)) => description,
@@ -178,7 +185,7 @@ pub(crate) fn alert(setting: &Setting<'_>, occurrence: Occurrence<'_>) -> Alert 
         labels: alert_labels(
             rule,
             &expander.series,
-            expander.values(&rule.rule().labels, MESSAGE_BYTES_MAX),
+            expander.values(rule, &rule.rule().labels, MESSAGE_BYTES_MAX),
         ),
         advice: advice.into(),
         annotations,
@@ -269,8 +276,8 @@ fn alert_labels(rule: &CompiledRule, series: &Labels, own: Labels) -> Labels {
 
 /// Returns the rule's `message`, or else its summary or condition, with the error if it failed.
 fn message(rule: &CompiledRule, alert: &Alert, series: &LabelSet, expander: &Expander) -> String {
-    let expanded = (rule.rule().message.as_ref())
-        .map(|text| template::expand_with(text, &alert.labels, expander.value, &expander.context));
+    let expanded =
+        (rule.rule().message.as_ref()).map(|text| expander.expand(rule, text, &alert.labels));
     let suffix = match expanded {
         Some(Ok(text)) if !text.trim().is_empty() => return text,
         Some(Err(error)) => format!(" <error expanding template: {error}>"),
@@ -283,16 +290,18 @@ fn message(rule: &CompiledRule, alert: &Alert, series: &LabelSet, expander: &Exp
 }
 
 /// Expands the templates of one alert.
-struct Expander {
+#[derive(Clone, Debug)]
+pub(crate) struct Expander {
     /// The labels of the node and the series, and `$labels`.
     series: Labels,
     variables: Labels,
     value: f64,
     context: template::Context,
+    pub(crate) texts: Option<Arc<Texts>>,
 }
 
 impl Expander {
-    fn new(setting: &Setting<'_>, labels: &LabelSet, element: &Element) -> Expander {
+    pub(crate) fn new(setting: &Setting<'_>, labels: &LabelSet, element: &Element) -> Expander {
         let instance = labels.get(INSTANCE).unwrap_or_default();
         let series = series_labels(labels, setting.member(instance));
         let mut variables = series.clone();
@@ -319,19 +328,63 @@ impl Expander {
             variables,
             value: element.value,
             context,
+            texts: element.texts.clone(),
+        }
+    }
+
+    /// Expands a deferred template. The message needs the `texts` of the labels.
+    pub(crate) fn run_deferred(
+        &self,
+        rule: &CompiledRule,
+        text: &str,
+        queries: Queries<'_>,
+    ) -> Result<String, TemplateError> {
+        let labels = match rule.rule().message.as_deref() == Some(text) {
+            true => &alert_labels(
+                rule,
+                &self.series,
+                self.values(rule, &rule.rule().labels, MESSAGE_BYTES_MAX),
+            ),
+            false => &self.variables,
+        };
+        template::expand_with(text, labels, self.value, &self.context, Some(queries))
+    }
+
+    fn expand(
+        &self,
+        rule: &CompiledRule,
+        text: &str,
+        labels: &Labels,
+    ) -> Result<String, TemplateError> {
+        match &self.texts {
+            _ if !is_deferred(rule, text) => {
+                template::expand_with(text, labels, self.value, &self.context, None)
+            }
+            Some(texts) => texts
+                .get(text)
+                .cloned()
+                .unwrap_or(Err(TemplateError::Limit)),
+            None => Err(TemplateError::Query("it does not run in a replay".into())),
         }
     }
 
     /// An error takes the place of a value, as in Prometheus.
-    fn values(&self, templates: &Labels, bytes_max: usize) -> Labels {
+    fn values(&self, rule: &CompiledRule, templates: &Labels, bytes_max: usize) -> Labels {
         let mut expanded = Labels::new();
         for (name, text) in templates {
-            let text = template::expand_with(text, &self.variables, self.value, &self.context)
+            let text = self
+                .expand(rule, text, &self.variables)
                 .unwrap_or_else(|error| format!("<error expanding template: {error}>"));
             expanded.insert(name.clone(), truncate(&text, bytes_max).into());
         }
         expanded
     }
+}
+
+fn is_deferred(rule: &CompiledRule, text: &str) -> bool {
+    rule.deferred_templates()
+        .iter()
+        .any(|deferred| **deferred == *text)
 }
 
 /// Returns `$problem` and `$nextStep`, the texts for the codes in the labels of a series.
@@ -377,7 +430,7 @@ fn default_message(condition: &str, labels: &LabelSet) -> String {
     text
 }
 
-fn truncate(text: &str, bytes_max: usize) -> &str {
+pub(crate) fn truncate(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
 }
 

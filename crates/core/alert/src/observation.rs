@@ -2,8 +2,11 @@
 
 use crate::gaps::Gap;
 use crate::rule::CompiledRule;
+use crate::template::TemplateError;
 use peermon_model::{LabelSet, Timestamp, Unit};
 use peermon_promql::{Budget, Error, Grid, Query, Storage};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// A rule's `when` or `clear`.
 #[derive(Clone, Debug)]
@@ -52,6 +55,8 @@ pub struct Observation {
     pub gaps: Vec<Gap>,
     /// Whether it is known that `when` selects no series at all.
     pub lacks_input: bool,
+    /// The results of `when` that lack their texts, and so wait for the next evaluation.
+    pub postponed: Vec<Element>,
 }
 
 impl Observation {
@@ -125,7 +130,11 @@ pub struct Element {
     pub is_from_listener: bool,
     /// In a replay, whether its alert is known to have been firing at this time.
     pub(crate) was_firing: bool,
+    pub(crate) texts: Option<Arc<Texts>>,
 }
+
+/// The result of each of a rule's [deferred templates](CompiledRule::deferred_templates).
+pub(crate) type Texts = BTreeMap<Arc<str>, Result<String, TemplateError>>;
 
 impl Element {
     /// Creates an element that counts as the host's.
@@ -137,6 +146,7 @@ impl Element {
             producer: None,
             is_from_listener: false,
             was_firing: false,
+            texts: None,
         }
     }
 }

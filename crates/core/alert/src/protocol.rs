@@ -40,6 +40,8 @@ pub enum Output {
     FillWindows(FillWindows),
     /// Evaluate a rule over the whole cluster, then call `handle_evaluation`.
     Evaluate(Box<EvaluateRule>),
+    /// Expand templates on another thread, then call `handle_expanded`, even after a failure.
+    Expand(Box<crate::Expansion>),
     /// Send the request to a node, then call `handle_held`.
     ListHeld(NodeId, ListHeld),
     /// Publish the series of a rule on the bus, and end those that it no longer has.
@@ -150,6 +152,8 @@ pub struct Notification {
     pub id: String,
     /// The name of the receiver.
     pub receiver: String,
+    /// Why it is sent.
+    pub reason: crate::Reason,
     /// The labels by which the alerts were grouped.
     pub group: Labels,
     /// Identifies the route and the group, as in Alertmanager.

@@ -63,6 +63,8 @@ pub struct RuleResult {
     pub missing_in_records: BTreeSet<String>,
     /// The inputs at [`EvaluateRule::input_steps`].
     pub inputs: Option<Inputs>,
+    /// The result of [`Alerter::expansion`](crate::Alerter::expansion).
+    pub expanded: crate::Expanded,
 }
 
 /// The times of a range query.
@@ -127,9 +129,22 @@ impl EvaluateRule {
 }
 
 impl RuleResult {
-    /// Sets the time and the gaps of the present.
-    pub(crate) fn find_gaps(&mut self, setting: &Setting<'_>, request: &EvaluateRule) {
+    /// Lists the past at `times`, with the texts of deferred templates.
+    pub(crate) fn past_at(
+        &self,
+        rule: &CompiledRule,
+        times: impl Iterator<Item = Timestamp>,
+    ) -> impl Iterator<Item = Observation> {
+        crate::replay::observations(rule, &self.past, times).map(|mut observation| {
+            self.expanded.attach(&mut observation);
+            observation
+        })
+    }
+
+    /// Sets the time, the texts and the gaps of the present.
+    pub(crate) fn complete(&mut self, setting: &Setting<'_>, request: &EvaluateRule) {
         self.present.time = request.time;
+        self.expanded.attach(&mut self.present);
         if let Some(inputs) = &self.inputs {
             self.present.gaps = gaps::find(setting, request, &self.unanswered, inputs);
         }

@@ -9,6 +9,7 @@ use peermon_model::names::{self, INSTANCE, JOB, NO_INSTANCE, NODE_JOB, PUSHED_BY
 use peermon_model::{LabelSet, Selector};
 use peermon_promql::{Buffer, Query, ValueType};
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The range of a rule's `interval`.
@@ -76,6 +77,7 @@ pub struct CompiledRule {
     is_per_series: bool,
     /// The first selector as it was written.
     charted_metric: Option<String>,
+    deferred_templates: Vec<Arc<str>>,
 }
 
 impl CompiledRule {
@@ -112,6 +114,7 @@ impl CompiledRule {
             is_per_job: false,
             is_per_series: false,
             charted_metric: None,
+            deferred_templates: check_templates(name, rule)?,
         };
         compiled.scope = compiled.choose_scope();
         let keeps_names = compiled
@@ -130,9 +133,6 @@ impl CompiledRule {
             .filter(|_| compiled.scope != Scope::Members);
         compiled.charted_metric =
             written.and_then(|query| query.selectors().first().map(ToString::to_string));
-        if let Some((field, cause)) = template_mistake(rule) {
-            return Err(error(Some(field), cause));
-        }
         match compiled.conflict() {
             Some(cause) => Err(error(None, cause.into())),
             None => Ok(compiled),
@@ -257,6 +257,11 @@ impl CompiledRule {
                     .name()
                     .is_some_and(|name| name.starts_with(RESERVED_PREFIX))
         })
+    }
+
+    /// Lists the templates that need an [`Expansion`](crate::Expansion), with those of labels first.
+    pub(crate) fn deferred_templates(&self) -> &[Arc<str>] {
+        &self.deferred_templates
     }
 
     pub(crate) fn charted_metric(&self) -> Option<String> {
@@ -397,7 +402,7 @@ impl CompiledRule {
 }
 
 /// Returns the query of a rule's field, and how far back it reads.
-fn parse(text: &str) -> Result<(Query, Duration), String> {
+pub(crate) fn parse(text: &str) -> Result<(Query, Duration), String> {
     let written = Query::parse(text).map_err(|error| error.to_string())?;
     if !matches!(written.value_type(), ValueType::Vector | ValueType::Scalar) {
         return Err("expected an instant vector, such as `rate(errors[5m]) > 0`".into());
@@ -434,26 +439,43 @@ fn without_pushed(selector: &Selector) -> Result<Selector, <Selector as std::str
     }
 }
 
-/// Returns the first field with an invalid template, and the mistake.
-fn template_mistake(rule: &AlertRule) -> Option<(&'static str, String)> {
-    let fields = [("labels", &rule.labels), ("annotations", &rule.annotations)];
-    for (field, templates) in fields.into_iter().filter(|_| rule.record.is_none()) {
-        for (name, text) in templates {
-            if let Err(error) = template::check(text) {
-                return Some((field, format!("{name}: {error}")));
-            }
-        }
+/// Checks the templates of a rule, and returns those that are deferred.
+fn check_templates(name: &str, rule: &AlertRule) -> Result<Vec<Arc<str>>, RuleError> {
+    let error = |field, cause| RuleError {
+        rule: name.into(),
+        field: Some(field),
+        cause,
+    };
+    if rule
+        .message
+        .as_ref()
+        .is_some_and(|text| text.contains("{% "))
+    {
+        let cause = "this is a Go template; write {{ if ... }} and {{ end }}, not {% ... %}";
+        return Err(error("message", cause.into()));
     }
 
-    let message = rule.message.as_ref()?;
-    if message.contains("{% ") {
-        let cause = "this is a Go template; write {{ if ... }} and {{ end }}, not {% ... %}";
-        return Some(("message", cause.into()));
+    let fields = [("labels", &rule.labels), ("annotations", &rule.annotations)];
+    let named = fields.into_iter().flat_map(|(field, templates)| {
+        templates
+            .iter()
+            .map(move |(key, text)| (field, format!("{key}: "), text))
+    });
+    let message = rule
+        .message
+        .iter()
+        .map(|text| ("message", String::new(), text));
+    let mut deferred = Vec::new();
+    for (field, prefix, text) in named.chain(message).filter(|_| rule.record.is_none()) {
+        let describe = |cause| error(field, format!("{prefix}{cause}"));
+        let checked = template::check(text).map_err(describe)?;
+        // Prometheus runs such a rule. Its file reports the mistake.
+        if let Some(mistake) = checked.mistake.filter(|_| rule.group.is_none()) {
+            return Err(describe(mistake));
+        }
+        deferred.extend(checked.is_deferred.then(|| text.as_str().into()));
     }
-    let error = template::check(message)
-        .err()
-        .or_else(|| template::unsupported(message))?;
-    Some(("message", error.to_string()))
+    Ok(deferred)
 }
 
 #[cfg(test)]

@@ -359,24 +359,24 @@ fn faults_are_found_where_udp_is_blocked() {
     };
 
     check(&[], segments(38e6, 150, 0.04), |path| {
-        path.forward.paced = segments(23e6, 0, 0.0)
+        path.forward.paced = segments(23e6, 0, 0.0);
     });
     check(&["loss"], segments(2.5e6, 23, 0.004), |path| {
-        path.forward.paced = segments(1.5e6, 20, 0.004)
+        path.forward.paced = segments(1.5e6, 20, 0.004);
     });
     check(&["policer"], segments(8e6, 90, 0.003), |path| {
-        path.forward.paced = segments(5e6, 0, 0.003)
+        path.forward.paced = segments(5e6, 0, 0.003);
     });
     check(&["mtu_black_hole"], segments(0.0, 2, 0.0), |path| {
-        path.forward.small_segments = segments(30e6, 0, 0.03)
+        path.forward.small_segments = segments(30e6, 0, 0.03);
     });
     check(&["mtu_mismatch"], segments(38e6, 0, 0.03), |path| {
-        path.b.facts.mtu = Some(1400)
+        path.b.facts.mtu = Some(1400);
     });
     check(&["bottleneck"], segments(8e6, 0, 0.03), |_| {});
     check(&["bufferbloat"], segments(38e6, 0, 0.2), |_| {});
     check(&["below_expected"], segments(38e6, 0, 0.0), |path| {
-        path.expected_bits_per_second = Some(1e8)
+        path.expected_bits_per_second = Some(1e8);
     });
     check(&["reordering"], segments(38e6, 0, 0.03), |path| {
         path.forward

@@ -382,7 +382,7 @@ fn outcome(Ranges { holds, subject }: Ranges) -> Outcome {
     }
 }
 
-fn elements(series: Vec<ResultSeries>) -> Vec<Element> {
+pub(crate) fn elements(series: Vec<ResultSeries>) -> Vec<Element> {
     let elements = series.into_iter().filter_map(|series| {
         Some(Element::new(
             series.labels.into(),

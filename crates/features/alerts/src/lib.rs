@@ -14,6 +14,7 @@ mod driver;
 mod edit;
 mod evaluate;
 mod events;
+mod expansion;
 mod links;
 mod metrics;
 mod mistakes;

@@ -2,6 +2,7 @@
 
 use crate::actions::Actions;
 use crate::events::Fate;
+use crate::expansion::expand;
 use crate::problems::Faults;
 use crate::recording::Recorder;
 use crate::{delivery, evaluate, events, settings, store};
@@ -259,10 +260,21 @@ impl Service {
                     self.with(|alerter, _| alerter.handle_window(&request.rule, window, series));
                 });
                 let result = self.read(panic::catch_async(Box::pin(reading))).await;
-                let result = result.unwrap_or_else(|error| {
+                let mut result = result.unwrap_or_else(|error| {
                     Err(Error::Unavailable(format!("the evaluation {error}")))
                 });
+                if let Ok(result) = &mut result
+                    && let Some(expansion) =
+                        self.with(|alerter, moment| alerter.expansion(moment, &request, result))
+                {
+                    result.expanded = self.read(expand(cx, expansion)).await;
+                }
                 self.update(|alerter, moment| alerter.handle_evaluation(moment, &request, result));
+            }
+            Output::Expand(expansion) => {
+                let rule = Arc::clone(&expansion.rule);
+                let expanded = self.read(expand(cx, *expansion)).await;
+                self.update(|alerter, _| alerter.handle_expanded(&rule, expanded));
             }
             Output::ListHeld(peer, request) => {
                 let result = cx.peer_call(peer, &request).await;

@@ -22,7 +22,7 @@ fn check(arguments: &[&str]) -> Result<(bool, String)> {
 
 #[test]
 fn check_runs_unit_tests_and_shows_the_differences() -> Result<()> {
-    let (ok, text) = check(&["rules.yml", "../data/passing.yml"])?;
+    let (ok, text) = check(&["rules.yml", "../data/passing.yml", "templates-test.yml"])?;
     ensure!(ok, "{text}");
     contains(&text, "rules.yml: ok, 4 rules")?;
     contains(&text, "passing.yml: ok, 10 of 10 test cases passed")?;
@@ -51,7 +51,11 @@ fn promtool_agrees_on_the_same_files() -> Result<()> {
     let Some(promtool) = require_program("promtool", "prometheus") else {
         return Ok(());
     };
-    for (file, failures) in [("passing.yml", 0), ("failing.yml", 2)] {
+    for (file, failures) in [
+        ("passing.yml", 0),
+        ("templates-test.yml", 0),
+        ("failing.yml", 2),
+    ] {
         let output = Command::new(&promtool)
             .args(["test", "rules", file])
             .current_dir(DATA)

@@ -6,6 +6,7 @@ mod queried;
 
 use crate::dependence::Dependence;
 use crate::describe::{self, Cause};
+use crate::expansion::Expanded;
 use crate::live::{LiveSeries, Window};
 use crate::moment::{Moment, is_live};
 use crate::observation::Observation;
@@ -178,6 +179,9 @@ struct Schedule {
     last: Option<Timestamp>,
     /// The [`Round::tick`] when that took place.
     tick: Option<Timestamp>,
+    /// Whether an evaluation waits for [`Output::Expand`], and the result with which it is then repeated.
+    is_expanding: bool,
+    expanded: Option<Expanded>,
 }
 
 /// The state of the windows over the node's own series.
@@ -408,6 +412,11 @@ impl ActiveRule {
         live.restore(&self.rule, window, &wanted, |series| {
             self.targets.get(&target_of(&self.rule, series))?.taken()
         });
+    }
+
+    pub(crate) fn handle_expanded(&mut self, expanded: Expanded) {
+        self.schedule.is_expanding = false;
+        self.schedule.expanded = Some(expanded);
     }
 
     pub(crate) fn handle_windows_filled(&mut self) {

@@ -2,6 +2,7 @@
 
 use super::budget::RuleBudget;
 use super::{ActiveRule, EVALUATION_SAMPLES_MAX, Effects, Round, target_of};
+use crate::expansion::Expansion;
 use crate::live::LiveSeries;
 use crate::members::MemberSeries;
 use crate::moment::Moment;
@@ -56,7 +57,7 @@ impl ActiveRule {
             && !is_between_ticks
             && self.error.is_none()
             && !self.tracker.is_empty();
-        if !is_due && !has_news && !are_timers_due {
+        if schedule.is_expanding || (!is_due && !has_news && !are_timers_due) {
             return;
         }
         schedule.timers_due = now + TIMER_INTERVAL;
@@ -77,13 +78,23 @@ impl ActiveRule {
             return effects.add_changes(rule.scope(), self.tracker.advance(&setting));
         }
 
+        // The queries of templates run once in an interval, however often samples arrive.
+        let query_pause = rule.interval() * u32::from(self.schedule.expanded.is_some());
         let pause = self.evaluate(round, &setting, time, effects);
+        if self.schedule.is_expanding {
+            return;
+        }
         let idle = (rule.window() / 60).clamp(IDLE_INTERVAL_MIN, IDLE_INTERVAL_MAX);
         self.schedule.last = Some(time);
         self.schedule.tick = Some(tick);
         self.schedule.has_new_data = false;
-        self.schedule.earliest = now + pause.max(rule.data_pause());
-        self.schedule.due = now + if has_ticks { pause } else { pause.max(idle) };
+        self.schedule.earliest = now + pause.max(rule.data_pause()).max(query_pause);
+        self.schedule.due = now
+            + if has_ticks {
+                pause
+            } else {
+                pause.max(idle).max(query_pause)
+            };
         self.forget_idle_targets();
     }
 
@@ -111,6 +122,7 @@ impl ActiveRule {
         let is_incomplete = self.has_overflowed(round.moment.now);
         self.error = is_incomplete.then(|| INCOMPLETE.into());
 
+        let expanded = self.schedule.expanded.take();
         match result {
             Err(error) => self.error = Some(error.to_string()),
             Ok(_) if is_incomplete && rule.is_recording() => {}
@@ -118,7 +130,25 @@ impl ActiveRule {
                 .outputs
                 .push(Output::Publish(self.recording(setting, observation))),
             // The series that fit must still alert, so that a flood cannot hide a fault.
-            Ok(observation) => {
+            Ok(mut observation) => {
+                let holds = &mut observation.when.holds;
+                if let Some(expanded) = expanded {
+                    observation.postponed = holds
+                        .extract_if(.., |element| expanded.is_older_than(element))
+                        .collect();
+                    expanded.attach(&mut observation);
+                } else if let Some(expansion) = Expansion::new(
+                    setting,
+                    &self.rule,
+                    &self.tracker,
+                    time,
+                    &mut holds.iter().cloned(),
+                ) {
+                    self.schedule.is_expanding = true;
+                    effects.outputs.push(Output::Expand(Box::new(expansion)));
+                    return Duration::ZERO;
+                }
+
                 let was_incomplete = std::mem::replace(&mut self.was_incomplete, is_incomplete);
                 let changes = self.apply(
                     &Setting {

@@ -4,12 +4,12 @@ use super::budget::RuleBudget;
 use super::{ActiveRule, Duty, Effects, MissedEpisode, Round};
 use crate::checkpoint::Checkpoint;
 use crate::describe::{self};
+use crate::expansion::Expansion;
 use crate::gaps::{GapCause, LOOKBACK};
 use crate::moment::is_live;
 use crate::observation::{Element, Observation};
 use crate::protocol::{Output, Recording};
 use crate::query::{EvaluateRule, RuleResult, Steps};
-use crate::replay;
 use crate::rule::Scope;
 use crate::setting::Setting;
 use crate::targets::{Completeness, Coverage, Progress, Target};
@@ -45,6 +45,37 @@ impl ActiveRule {
         self.schedule.has_new_data = true;
     }
 
+    /// Prepares the deferred templates for all series of a result that can have an alert.
+    pub(crate) fn expansion(
+        &self,
+        round: &Round<'_>,
+        request: &EvaluateRule,
+        result: &RuleResult,
+    ) -> Option<Expansion> {
+        let past = &result.past[0];
+        let past = past.holds.iter().chain(
+            past.subject
+                .iter()
+                .flatten()
+                .filter(|_| request.is_takeover),
+        );
+        let past = past.filter_map(|series| {
+            Some(Element::new(
+                (&series.labels).into(),
+                series.unit,
+                series.points.last()?.1,
+            ))
+        });
+        let mut results = result.present.when.holds.iter().cloned().chain(past);
+        Expansion::new(
+            &round.setting(&self.rule),
+            &self.rule,
+            &self.tracker,
+            request.time,
+            &mut results,
+        )
+    }
+
     /// Takes the result of [`Output::Evaluate`].
     pub(crate) fn handle_result(
         &mut self,
@@ -74,7 +105,7 @@ impl ActiveRule {
             ..round.setting(rule)
         };
         let was_hindered = self.query_error.is_some() && result.unanswered.is_empty();
-        result.find_gaps(&setting, request);
+        result.complete(&setting, request);
         self.note_gaps(&setting, &result);
         self.query_error = excess.or(self.query_error.take());
         // A takeover is about only some of the targets.
@@ -336,11 +367,9 @@ impl ActiveRule {
         let mut checkpoint = Checkpoint::new(&setting, result, steps.step, changed);
 
         let mut tracker = self.tracker.for_replay();
-        for mut observation in replay::observations(
-            setting.rule,
-            &result.past,
-            steps.times().take_while(|time| *time <= end),
-        ) {
+        for mut observation in
+            result.past_at(setting.rule, steps.times().take_while(|time| *time <= end))
+        {
             checkpoint.apply(&setting, &mut observation);
             self.mark_foreign(&mut observation);
             tracker.apply(&setting, &observation);
@@ -365,8 +394,9 @@ impl ActiveRule {
             .flat_map(Steps::times)
             .filter(|time| *time > evaluated);
         let mut fired = BTreeMap::new();
-        for mut observation in
-            replay::observations(setting.rule, &result.past, times).chain([result.present.clone()])
+        for mut observation in result
+            .past_at(setting.rule, times)
+            .chain([result.present.clone()])
         {
             let is_past = observation.time < result.present.time;
             if is_past {

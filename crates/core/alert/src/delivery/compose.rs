@@ -8,6 +8,7 @@ use crate::episode::alert_size;
 use crate::fairness::{Claim, interleave};
 use crate::log::{Flush, without_evidence};
 use crate::protocol::{Notification, NotifiedAlert};
+use crate::reason::Reason;
 use crate::routing::{ResolvedRoute, receiver_of};
 use peermon_api::{Alert, AlertState};
 use std::collections::BTreeSet;
@@ -99,6 +100,7 @@ pub(super) fn compose(
     let notification = Notification {
         id: format!("{id:016x}"),
         receiver: receiver_of(planner.receiver).into(),
+        reason: reason(batch, &alerts, !others.is_empty()),
         group: route.group(&first.labels),
         group_key: route.group_key(first),
         // A message for people describes only its first alerts.
@@ -107,6 +109,19 @@ pub(super) fn compose(
         unlisted,
     };
     Some((sent, notification))
+}
+
+/// `has_others` says that the receiver knows of firing alerts besides the batch.
+fn reason(batch: &Batch, changes: &[NotifiedAlert], has_others: bool) -> Reason {
+    let notices = || batch.alerts.iter().flat_map(|(_, notices)| notices);
+    let has_new = notices().any(|notice| notice.is_firing() && !notice.is_announced);
+    match has_new {
+        true if has_others || notices().any(|notice| notice.is_announced) => Reason::Added,
+        true => Reason::First,
+        false if changes.iter().all(|change| change.end.is_none()) => Reason::Repeat,
+        false if has_others || notices().any(Notice::is_firing) => Reason::SomeResolved,
+        false => Reason::AllResolved,
+    }
 }
 
 /// Returns the ID of the message, and the changes that the receiver wants.

@@ -11,7 +11,6 @@ use crate::gaps::{self, GapCause, HOLD_MAX, LOOKBACK};
 use crate::log::Log;
 use crate::protocol::Output;
 use crate::query::{EvaluateRule, RuleResult, Steps};
-use crate::replay;
 use crate::rule::CompiledRule;
 use crate::setting::Setting;
 use crate::targets::Target;
@@ -108,7 +107,7 @@ impl Orphans {
             is_past: true,
             ..round.setting(rule)
         };
-        result.find_gaps(&setting, request);
+        result.complete(&setting, request);
         let firing = still_firing(&setting, request, &result);
         let with_data = result.present.when.subject.as_ref().map(|subject| {
             BTreeSet::from_iter(
@@ -191,9 +190,8 @@ fn still_firing(
     result: &RuleResult,
 ) -> BTreeSet<String> {
     let mut tracker = Tracker::default();
-    let past = replay::observations(
+    let past = result.past_at(
         setting.rule,
-        &result.past,
         request.past.into_iter().flat_map(Steps::times),
     );
     for (index, mut observation) in past.chain([result.present.clone()]).enumerate() {

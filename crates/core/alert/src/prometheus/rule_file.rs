@@ -216,9 +216,8 @@ impl RuleFile {
         for (name, written) in templates {
             let text = written.value.as_deref().unwrap_or_default();
             let describe = |error| Problem::at(written, format!("{context} `{name}`: {error}"));
-            template::check(text).map_err(describe)?;
-            self.warnings
-                .extend(template::unsupported(text).map(describe));
+            let checked = template::check(text).map_err(describe)?;
+            self.warnings.extend(checked.mistake.map(describe));
         }
         Ok(())
     }

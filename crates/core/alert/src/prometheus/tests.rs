@@ -123,7 +123,7 @@ groups:
   limit: 10
   query_offset: 1m
   rules:
-  - {alert: A, expr: up, annotations: {a: '{{ query \"up\" }}'}}
+  - {alert: A, expr: up, annotations: {a: '{{ .Valeu }}'}}
 ",
     );
     let lines: Vec<_> = file.warnings.iter().map(|w| w.position.line).collect();

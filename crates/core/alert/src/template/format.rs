@@ -1,7 +1,5 @@
 //! Numbers and times as Go and Prometheus print them.
 
-use time::OffsetDateTime;
-
 const LARGE_PREFIXES: [&str; 8] = ["k", "M", "G", "T", "P", "E", "Z", "Y"];
 const BINARY_PREFIXES: [&str; 8] = ["ki", "Mi", "Gi", "Ti", "Pi", "Ei", "Zi", "Yi"];
 const SMALL_PREFIXES: [&str; 8] = ["m", "u", "n", "p", "f", "a", "z", "y"];
@@ -94,30 +92,11 @@ pub(super) fn humanize_percentage(ratio: f64) -> String {
     format!("{}%", short(ratio * 100.0))
 }
 
-/// Formats Unix seconds as in `2015-06-23 13:19:44.128 +0000 UTC`. A value that is no date stays a
-/// number.
-pub(super) fn humanize_timestamp(seconds: f64) -> String {
-    let millis = (seconds * 1e9) as i128 / 1_000_000;
-    let time = OffsetDateTime::from_unix_timestamp_nanos(millis * 1_000_000);
-    let Some(time) = time.ok().filter(|_| seconds.is_finite()) else {
-        return short(seconds);
-    };
-    let fraction = format!(".{:03}", time.millisecond());
-    format!(
-        "{} {:02}:{:02}:{:02}{} +0000 UTC",
-        time.date(),
-        time.hour(),
-        time.minute(),
-        time.second(),
-        fraction.trim_end_matches('0').trim_end_matches('.')
-    )
-}
-
-/// Formats seconds like Go's `time.Duration`, as in `1h30m0s`.
-pub(super) fn go_duration(seconds: f64) -> String {
+/// Formats nanoseconds like Go's `time.Duration`, as in `1h30m0s`.
+pub(super) fn go_duration(length: i64) -> String {
     const MINUTE: u64 = 60_000_000_000;
-    let sign = if seconds < 0.0 { "-" } else { "" };
-    let nanos = (seconds.abs() * 1e9) as u64;
+    let sign = if length < 0 { "-" } else { "" };
+    let nanos = length.unsigned_abs();
     let rest = (nanos % MINUTE) as f64;
     match nanos {
         0 => "0s".into(),

@@ -1,25 +1,15 @@
-//! The functions of Prometheus's and Alertmanager's templates, and the limit on a template's work.
+//! Go's own functions, and those that Prometheus and Alertmanager have in common.
 
-use super::run::{Dialect, Function, Outcome, Run, invalid, texts};
-use super::{PRELUDE, TemplateError, format, methods, string};
-use gotmpl::{Template, Value, url_encode};
+use super::run::{
+    Dialect, EXAMPLE, Mode, Outcome, Run, STEP_WORK, TemplateError, invalid, mismatch,
+};
+use super::value::{ListKind, MapKind, Value, text};
+use super::{format, methods};
 use peermon_model::Pattern;
+use std::cmp::Ordering;
 use std::fmt::Write;
-use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The function that receives each value. A template cannot name it.
-pub(super) const GUARD: &str = "<guard>";
-/// The functions that receive each value that is about to be copied, as it is or with escapes.
-const COPY: &str = "<copy>";
-const ESCAPE: &str = "<escape>";
-/// The function that turns a value into output.
-pub(super) const PRINT: &str = "<print>";
-/// Functions that need a store or a clock. They fail when called, so that the rule still fires.
-pub(super) const UNSUPPORTED: [&str; 3] = ["query", "now", "value"];
-
-/// The work of handling any value.
-const STEP_WORK: usize = 100;
 /// The work of compiling a regular expression, besides its memory.
 const COMPILE_WORK: usize = 16_384;
 /// The most bytes that escaping makes of one.
@@ -27,294 +17,307 @@ const ESCAPED_BYTES: usize = 6;
 /// The levels of lists and maps in a value. Printing and dropping it are recursive.
 const NESTING_MAX: usize = 8;
 
-/// Go's own functions.
-const BUILT_IN: &[&str] = &[
-    "and", "eq", "ge", "gt", "html", "index", "js", "le", "len", "lt", "ne", "not", "or", "print",
-    "println", "slice", "urlquery",
+const COMMON: &[&str] = &[
+    "and",
+    "eq",
+    "ge",
+    "gt",
+    "html",
+    "humanizeDuration",
+    "index",
+    "js",
+    "le",
+    "len",
+    "lt",
+    "match",
+    "ne",
+    "not",
+    "or",
+    "print",
+    "printf",
+    "println",
+    "reReplaceAll",
+    "safeHtml",
+    "slice",
+    "toLower",
+    "toUpper",
+    "urlquery",
 ];
 
-/// Every alert carries a copy of the result. The longest useful loop is over the labels, and the work
-/// takes a few milliseconds.
-pub(super) const RULES: Dialect = Dialect {
-    prelude: PRELUDE,
-    functions: RULE_FUNCTIONS,
-    has_methods: false,
-    template_bytes_max: 4_096,
-    output_bytes_max: 8_192,
-    iterations_max: 1_000,
-    work_max: 1 << 20,
-    memory_max: 1 << 20,
-};
+/// Calls the function that is named on a `line`.
+pub(super) fn call(
+    dialect: &Dialect,
+    run: &mut Run<'_>,
+    name: &str,
+    arguments: &[Value],
+    line: usize,
+) -> Outcome {
+    let function = match name {
+        _ if COMMON.contains(&name) => common,
+        _ if dialect.functions.contains(&name) => dialect.call,
+        _ => {
+            return Err(TemplateError::Syntax {
+                line,
+                message: unknown(dialect, name),
+            });
+        }
+    };
+    // What a template needs from outside must be known before it runs.
+    match (name, arguments) {
+        ("query" | "now", _) => run.findings.is_deferred = true,
+        ("tz", [Value::Text(zone), ..]) if &**zone != EXAMPLE => drop(run.location(zone)),
+        ("tz", _) => {
+            return Err(TemplateError::Type(
+                "`tz` needs the name of a time zone in quotes".into(),
+            ));
+        }
+        _ => {}
+    }
+    if run.mode == Mode::CheckNames || arguments.iter().any(Value::is_unknown) {
+        return Ok(Value::Unknown);
+    }
 
-/// These loop over the labels of up to a thousand alerts.
-pub(super) const NOTIFICATIONS: Dialect = Dialect {
-    prelude: "",
-    functions: NOTIFICATION_FUNCTIONS,
-    has_methods: true,
-    template_bytes_max: 256 << 10,
-    output_bytes_max: 4 << 20,
-    iterations_max: 200_000,
-    work_max: 256 << 20,
-    memory_max: 16 << 20,
-};
-
-const NOTIFICATION_FUNCTIONS: &[(&str, Function)] = &[
-    ("date", Function::Any(methods::date)),
-    (
-        "humanizeDuration",
-        Function::Any(methods::humanize_duration),
-    ),
-    ("join", Function::Any(join)),
-    ("match", Function::Any(is_match)),
-    ("printf", Function::Any(printf)),
-    ("reReplaceAll", Function::Any(replace_all)),
-    ("safeHtml", Function::Any(methods::safe_html)),
-    ("safeUrl", Function::Text(str::to_string)),
-    ("since", Function::Any(methods::since)),
-    (
-        "stringSlice",
-        Function::Any(|_, items| Ok(Value::List(items.into()))),
-    ),
-    ("title", Function::Text(|text| title(&text.to_lowercase()))),
-    ("toLower", Function::Text(str::to_lowercase)),
-    ("toUpper", Function::Text(str::to_uppercase)),
-    ("trimSpace", Function::Text(|text| text.trim().into())),
-    ("tz", Function::Any(methods::in_zone)),
-];
-
-const RULE_FUNCTIONS: &[(&str, Function)] = &[
-    ("args", Function::Any(args)),
-    ("externalURL", Function::Any(|_, _| Ok(string("")))),
-    ("first", Function::Any(needs_query)),
-    ("graphLink", Function::Text(|query| link(query, 0))),
-    ("humanize", Function::Number(format::humanize)),
-    ("humanize1024", Function::Number(format::humanize_1024)),
-    (
-        "humanizeDuration",
-        Function::Number(format::humanize_duration),
-    ),
-    (
-        "humanizePercentage",
-        Function::Number(format::humanize_percentage),
-    ),
-    (
-        "humanizeTimestamp",
-        Function::Number(format::humanize_timestamp),
-    ),
-    ("label", Function::Any(needs_query)),
-    ("match", Function::Any(is_match)),
-    (
-        "now",
-        Function::Any(|_, _| Err(TemplateError::Unsupported("now"))),
-    ),
-    ("parseDuration", Function::Any(parse_duration)),
-    ("pathPrefix", Function::Any(|_, _| Ok(string("")))),
-    ("printf", Function::Any(printf)),
-    ("query", Function::Any(needs_query)),
-    ("reReplaceAll", Function::Any(replace_all)),
-    ("safeHtml", Function::Text(str::to_string)),
-    ("sortByLabel", Function::Any(needs_query)),
-    ("stripDomain", Function::Text(strip_domain)),
-    (
-        "stripPort",
-        Function::Text(|text| split_port(text).0.into()),
-    ),
-    ("strvalue", Function::Any(needs_query)),
-    ("tableLink", Function::Text(|query| link(query, 1))),
-    ("title", Function::Text(title)),
-    ("toDuration", Function::Number(format::go_duration)),
-    ("toLower", Function::Text(str::to_lowercase)),
-    ("toTime", Function::Number(format::humanize_timestamp)),
-    ("toUpper", Function::Text(str::to_uppercase)),
-    ("urlQueryEscape", Function::Text(url_encode)),
-    ("value", Function::Any(needs_query)),
-];
-
-/// Lists the functions that a template may call.
-pub(super) fn names(dialect: &Dialect) -> impl Iterator<Item = &'static str> {
-    let added = dialect.functions.iter().map(|(name, _)| *name);
-    added.chain(BUILT_IN.iter().copied())
+    let value = function(run, name, arguments).map_err(|error| match error {
+        TemplateError::Execution(problem) => invalid(format!("`{name}` {problem}")),
+        error => error,
+    })?;
+    if let Value::Text(new) = &value
+        && Arc::strong_count(new) == 1
+    {
+        run.allocate(new.len())?;
+    }
+    Ok(value)
 }
 
-/// Returns the function that pays for each argument of `function`, unless that makes no new value.
-pub(super) fn meter(function: &str) -> Option<&'static str> {
-    const READERS: [&str; 12] = [
-        "and", "eq", "ge", "gt", "index", "le", "len", "lt", "match", "ne", "not", "or",
-    ];
-    match function {
-        "html" | "js" | "urlquery" => Some(ESCAPE),
-        _ if function == methods::CALL || READERS.contains(&function) => None,
-        _ => Some(COPY),
+fn unknown(dialect: &Dialect, name: &str) -> String {
+    let variable = dialect
+        .variables
+        .iter()
+        .map(|variable| variable.0)
+        .find(|variable| variable[1..] == *name);
+    let known = [dialect.functions, COMMON].concat();
+    match (variable, peermon_expr::nearest(name, &known)) {
+        (Some(variable), _) => format!("unknown function `{name}`; did you mean `{variable}`?"),
+        (_, Some(near)) => format!("unknown function `{name}`; did you mean `{near}`?"),
+        _ => format!("unknown function `{name}`; {}", dialect.hint),
     }
 }
 
-pub(super) fn register(mut template: Template, run: &Arc<Run>) -> Template {
-    let hidden = [
-        (GUARD, Function::Any(guard)),
-        (COPY, Function::Any(|run, value| copy(run, value, 1))),
-        (
-            ESCAPE,
-            Function::Any(|run, value| copy(run, value, ESCAPED_BYTES)),
-        ),
-        (PRINT, Function::Any(print)),
-        (methods::CALL, Function::Any(methods::call)),
-    ];
-    for (name, function) in run.dialect.functions.iter().copied().chain(hidden) {
-        let run = Arc::clone(run);
-        template = template.func(name, move |arguments| {
-            call(function, &run, arguments).map_err(|error| {
-                run.failure.get_or_init(|| match error {
-                    TemplateError::Execution(problem) if name != methods::CALL => {
-                        invalid(format!("`{name}` {problem}"))
-                    }
-                    error => error,
-                });
-                gotmpl::TemplateError::Exec(name.into())
-            })
-        });
-    }
-    template
+fn common(run: &mut Run<'_>, name: &str, arguments: &[Value]) -> Outcome {
+    use Value::{Bool, Text};
+    let mismatch = || mismatch(name, arguments);
+    Ok(match (name, arguments) {
+        ("and" | "or", [_, ..]) if run.is_check() => Value::Unknown,
+        // The interpreter has found that the others do not decide.
+        ("and" | "or", [.., last]) => last.clone(),
+        ("not", [value]) => Bool(!value.is_true()),
+        ("eq", [first, others @ ..]) if !others.is_empty() => {
+            let mut results = others.iter().map(|other| is_equal(first, other));
+            let deciding = results.find(|result| *result != Some(false));
+            Bool(deciding.unwrap_or(Some(false)).ok_or_else(mismatch)?)
+        }
+        ("ne", [left, right]) => Bool(!is_equal(left, right).ok_or_else(mismatch)?),
+        ("lt", [left, right]) => Bool(compare(left, right).ok_or_else(mismatch)?.is_lt()),
+        ("le", [left, right]) => Bool(compare(left, right).ok_or_else(mismatch)?.is_le()),
+        ("gt", [left, right]) => Bool(compare(left, right).ok_or_else(mismatch)?.is_gt()),
+        ("ge", [left, right]) => Bool(compare(left, right).ok_or_else(mismatch)?.is_ge()),
+        ("len", [value]) => Value::Int(value.len().ok_or_else(mismatch)? as i64),
+        ("index", [value, keys @ ..]) => keys
+            .iter()
+            .try_fold(value.clone(), |value, key| index(run, value, key))?,
+        ("slice", [value, bounds @ ..]) if bounds.len() <= 3 => {
+            let bound = |position: usize, default| {
+                bounds
+                    .get(position)
+                    .map_or(default, |bound| Some(bound.as_int()? as usize))
+            };
+            let (start, end) = bound(0, Some(0))
+                .zip(bound(1, value.len()))
+                .ok_or_else(mismatch)?;
+            let part = match value {
+                Value::List(kind, items) => {
+                    run.spend(STEP_WORK * items.len())?;
+                    items
+                        .get(start..end)
+                        .map(|part| Value::List(*kind, part.into()))
+                }
+                _ => value
+                    .as_str()
+                    .ok_or_else(mismatch)?
+                    .as_bytes()
+                    .get(start..end)
+                    .map(|part| text(String::from_utf8_lossy(part))),
+            };
+            part.ok_or_else(|| invalid("is out of range"))?
+        }
+        ("print", _) => text(print(run, arguments, false)?),
+        ("println", _) => text(print(run, arguments, true)? + "\n"),
+        ("printf", [Text(layout), arguments @ ..]) => printf(run, layout, arguments)?,
+        ("html" | "js" | "urlquery", _) => {
+            let plain = print(run, arguments, false)?;
+            run.allocate(ESCAPED_BYTES * plain.len())?;
+            match name {
+                "html" if run.is_html => Value::Html(gotmpl::html_escape(&plain).into()),
+                "html" => text(gotmpl::html_escape(&plain)),
+                "js" => text(gotmpl::js_escape(&plain)),
+                _ if run.is_html => Value::Url(gotmpl::url_encode(&plain).into()),
+                _ => text(gotmpl::url_encode(&plain)),
+            }
+        }
+        ("humanizeDuration", _) => text(format::humanize_duration(number(name, arguments)?)),
+        ("match", [Text(pattern), Text(input)]) => {
+            Bool(regex(run, pattern, input)?.is_match(input))
+        }
+        ("reReplaceAll", [Text(pattern), Text(replacement), input]) => text(replace_all(
+            run,
+            pattern,
+            replacement,
+            input.as_str().ok_or_else(mismatch)?,
+        )?),
+        ("safeHtml", [Text(input) | Value::Html(input)]) => Value::Html(Arc::clone(input)),
+        ("toLower", [Text(input)]) => text(input.to_lowercase()),
+        ("toUpper", [Text(input)]) => text(input.to_uppercase()),
+        _ => return Err(mismatch()),
+    })
 }
 
-fn call(function: Function, run: &Run, arguments: &[Value]) -> Outcome {
-    match function {
-        Function::Number(function) => Ok(string(function(number(arguments)?))),
-        Function::Text(function) => texts(arguments).map(|[text]| string(function(text))),
-        Function::Any(function) => function(run, arguments),
-    }
-}
-
-fn number(arguments: &[Value]) -> Result<f64, TemplateError> {
+/// Reads the only argument of a function as a number. A duration counts in seconds.
+pub(super) fn number(name: &str, arguments: &[Value]) -> Outcome<f64> {
     match arguments {
-        [Value::String(text)] => text
+        [Value::Text(text)] => text
             .parse()
             .map_err(|_| invalid(format!("needs a number, but got \"{text:.40}\""))),
-        [value] => value.as_float().ok_or_else(|| invalid("needs a number")),
-        _ => Err(invalid("needs one argument")),
+        [Value::Float(number)] => Ok(*number),
+        [Value::Int(number)] => Ok(*number as f64),
+        [Value::Duration(nanoseconds)] => Ok(*nanoseconds as f64 / 1e9),
+        _ => Err(mismatch(name, arguments)),
     }
 }
 
-/// Returns about how many bytes a value prints.
-fn size(value: &Value) -> usize {
+/// Pays for putting values into a list or a map, and limits its depth.
+pub(super) fn store(run: &mut Run<'_>, values: &[Value]) -> Outcome<()> {
+    values.iter().try_for_each(|value| store_at(run, value, 1))
+}
+
+fn store_at(run: &mut Run<'_>, value: &Value, depth: usize) -> Outcome<()> {
+    // Other values are part of the data, or share their items with it.
+    run.allocate(STEP_WORK + value.len().unwrap_or_default())?;
     match value {
-        Value::String(text) => text.len(),
-        Value::Map(map) => map.iter().map(|(key, item)| key.len() + size(item)).sum(),
-        Value::List(items) => items
+        _ if depth > NESTING_MAX => Err(TemplateError::Limit),
+        Value::List(ListKind::Any | ListKind::Texts, items) => items
             .iter()
-            .map(|item| size_of::<Value>() + size(item))
-            .sum(),
-        _ => 8,
+            .try_for_each(|item| store_at(run, item, depth + 1)),
+        Value::Map(MapKind::Any, entries) => entries
+            .values()
+            .try_for_each(|item| store_at(run, item, depth + 1)),
+        _ => Ok(()),
     }
 }
 
-fn depth(value: &Value) -> usize {
-    match value {
-        Value::Map(map) => 1 + map.values().map(depth).max().unwrap_or_default(),
-        Value::List(items) => 1 + items.iter().map(depth).max().unwrap_or_default(),
-        _ => 0,
+fn is_equal(left: &Value, right: &Value) -> Option<bool> {
+    match (left, right) {
+        (Value::Nil, other) | (other, Value::Nil) => Some(matches!(other, Value::Nil)),
+        (Value::Bool(left), Value::Bool(right)) => Some(left == right),
+        (Value::Time(left), Value::Time(right)) => Some(left.local == right.local),
+        _ => compare(left, right).map(Ordering::is_eq),
     }
 }
 
-fn copy(run: &Run, arguments: &[Value], copies: usize) -> Outcome {
-    let value = arguments.first().cloned().unwrap_or(Value::Nil);
-    if depth(&value) > NESTING_MAX {
-        return Err(TemplateError::Limit);
+/// Go defines "greater" as "neither less nor equal", which is true of NaN.
+fn compare(left: &Value, right: &Value) -> Option<Ordering> {
+    match (left, right, left.as_str()) {
+        (Value::Float(left), Value::Float(right), _) => {
+            Some(left.partial_cmp(right).unwrap_or(Ordering::Greater))
+        }
+        (.., Some(left)) => Some(left.cmp(right.as_str()?)),
+        _ => Some(left.as_int()?.cmp(&right.as_int()?)),
     }
-    run.allocate(size_of::<Value>() + copies * size(&value))?;
-    Ok(value)
 }
 
-fn guard(run: &Run, arguments: &[Value]) -> Outcome {
-    let value = match arguments {
-        [] | [Value::Nil, ..] => string(""),
-        [value, ..] => value.clone(),
+fn index(run: &Run<'_>, value: Value, key: &Value) -> Outcome {
+    let found = match (&value, key, key.as_int()) {
+        (Value::Nil, ..) => None,
+        (Value::Map(..), Value::Text(key), _) => Some(methods::entry(run, &value, key)),
+        (Value::List(_, items), _, Some(index)) => items.get(index as usize).cloned(),
+        (Value::Text(text), _, Some(index)) => text
+            .as_bytes()
+            .get(index as usize)
+            .map(|byte| Value::Int((*byte).into())),
+        _ => return Err(mismatch("index", &[value, key.clone()])),
     };
-    run.spend(STEP_WORK + value.as_str().map_or(0, str::len))?;
-    Ok(value)
+    found.ok_or_else(|| invalid("is out of range"))
 }
 
-fn print(run: &Run, arguments: &[Value]) -> Outcome {
-    match arguments {
-        [value] if size(value) > run.dialect.output_bytes_max => Err(TemplateError::Limit),
-        [Value::Float(value)] => Ok(string(format::general(*value, None))),
-        [value] if run.dialect.has_methods => Ok(methods::print(run, value)),
-        _ => Ok(arguments.first().cloned().unwrap_or(Value::Nil)),
+/// Puts a space between two values if neither is a text, or if `separates_all` is set.
+fn print(run: &mut Run<'_>, arguments: &[Value], separates_all: bool) -> Outcome<String> {
+    let mut result = String::new();
+    for (index, value) in arguments.iter().enumerate() {
+        if index > 0
+            && (separates_all || value.as_str().or(arguments[index - 1].as_str()).is_none())
+        {
+            result.push(' ');
+        }
+        result += &run.render(value)?;
     }
-}
-
-fn join(run: &Run, arguments: &[Value]) -> Outcome {
-    let [Value::String(separator), Value::List(items)] = arguments else {
-        return Err(invalid("needs a separator and a list"));
-    };
-    run.allocate(items.len().saturating_mul(separator.len()))?;
-    let texts: Option<Vec<&str>> = items.iter().map(Value::as_str).collect();
-    Ok(string(
-        texts
-            .ok_or_else(|| invalid("needs a list of texts"))?
-            .join(separator),
-    ))
+    Ok(result)
 }
 
 /// Calls `gotmpl`'s `printf`, after paying for the longest text that it could write.
-fn printf(run: &Run, arguments: &[Value]) -> Outcome {
-    let Some(Value::String(layout)) = arguments.first() else {
-        return Err(invalid("needs a format"));
-    };
-    let longest = arguments[1..].iter().map(size).max().unwrap_or_default();
-    let has_indices = layout.contains('[');
-    for directive in layout.split('%').skip(1) {
-        let flags = directive
-            .split(char::is_alphabetic)
-            .next()
-            .unwrap_or_default();
+fn printf(run: &mut Run<'_>, layout: &str, arguments: &[Value]) -> Outcome {
+    let mut verbs = Vec::new();
+    for directive in layout.replace("%%", "").split('%').skip(1) {
+        let (flags, rest) = directive.split_at(
+            directive
+                .find(char::is_alphabetic)
+                .unwrap_or(directive.len()),
+        );
         let numbers = flags.split(|c: char| !c.is_ascii_digit());
         let width = numbers.filter_map(|digits| digits.parse().ok()).max();
         let variable_width = flags.contains('*').then_some(usize::from(u16::MAX));
-        run.allocate(variable_width.or(width).unwrap_or_default())?;
-        // An index lets it print an argument again.
-        if has_indices {
-            run.allocate(longest)?;
-        }
+        run.allocate(variable_width.max(width).unwrap_or_default())?;
         run.spend(STEP_WORK)?;
+        verbs.extend(flags.matches('*').map(|_| 'd').chain(rest.chars().next()));
     }
 
-    let mut call = String::from("{{printf");
-    for index in 0..arguments.len() {
-        let _ = write!(call, " .arg{index}");
+    // An index lets any directive print any argument.
+    let has_indices = layout.split('%').skip(1).any(|directive| {
+        directive
+            .chars()
+            .take_while(|c| !c.is_alphabetic())
+            .any(|c| c == '[')
+    });
+    let mut call = String::from("{{printf (index . 0)");
+    let mut values = vec![gotmpl::Value::String(layout.into())];
+    for (index, value) in arguments.iter().enumerate() {
+        let _ = write!(call, " (index . {})", values.len());
+        let verb = verbs.get(index).filter(|_| !has_indices);
+        values.push(match (value, value.as_int()) {
+            (Value::Nil, _) => gotmpl::Value::Nil,
+            (Value::Bool(flag), _) => gotmpl::Value::Bool(*flag),
+            (Value::Int(number), _) => gotmpl::Value::Int(*number),
+            (Value::Float(number), _) if verb != Some(&'v') => gotmpl::Value::Float(*number),
+            (_, Some(number)) if verb == Some(&'d') => gotmpl::Value::Int(number),
+            _ => {
+                let text = run.render(value)?;
+                run.allocate(usize::from(has_indices) * text.len().saturating_mul(verbs.len()))?;
+                gotmpl::Value::String(text.into())
+            }
+        });
     }
-    call.push_str("}}");
-    let arguments = Vec::from_iter(arguments.iter().map(|value| methods::plain(run, value)));
-    let text = gotmpl::execute(&call, &args(run, &arguments)?);
-    text.map(string)
+    let result = gotmpl::execute(&(call + "}}"), &gotmpl::Value::List(values.into()));
+    result
+        .map(text)
         .map_err(|error| invalid(format!("failed: {error}")))
 }
 
-/// Returns a map with the keys `arg0`, `arg1` and so on.
-fn args(run: &Run, arguments: &[Value]) -> Outcome {
-    run.spend(STEP_WORK * arguments.len())?;
-    let entries = arguments.iter().enumerate();
-    let entries = entries.map(|(index, value)| (format!("arg{index}").into(), value.clone()));
-    Ok(Value::Map(Arc::new(entries.collect())))
-}
-
-fn needs_query(_: &Run, _: &[Value]) -> Outcome {
-    Err(TemplateError::Unsupported("query"))
-}
-
-fn regex(run: &Run, pattern: &str, text: &str) -> Result<Pattern, TemplateError> {
+fn regex(run: &mut Run<'_>, pattern: &str, text: &str) -> Result<Pattern, TemplateError> {
     let pattern = Pattern::new(pattern);
     let pattern = pattern.map_err(|error| invalid(format!("has an invalid pattern: {error}")))?;
     run.spend(COMPILE_WORK + pattern.memory_bytes() + pattern.steps() * text.len())?;
     Ok(pattern)
 }
 
-fn is_match(run: &Run, arguments: &[Value]) -> Outcome {
-    let [pattern, text] = texts(arguments)?;
-    Ok(Value::Bool(regex(run, pattern, text)?.is_match(text)))
-}
-
-fn replace_all(run: &Run, arguments: &[Value]) -> Outcome {
-    let [pattern, replacement, text] = texts(arguments)?;
+fn replace_all(run: &mut Run<'_>, pattern: &str, replacement: &str, text: &str) -> Outcome<String> {
     let references = replacement.matches('$').count();
     let mut result = String::new();
     let mut end = 0;
@@ -327,57 +330,5 @@ fn replace_all(run: &Run, arguments: &[Value]) -> Outcome {
         result.push_str(&captures.expand(replacement));
         end = found.end;
     }
-    Ok(string(result + &text[end..]))
-}
-
-fn parse_duration(_: &Run, arguments: &[Value]) -> Outcome {
-    let [text] = texts(arguments)?;
-    let millis = peermon_promql::notation::duration(text);
-    let millis = millis.map_err(|error| invalid(format!("got an {error}")))?;
-    Ok(Value::Float(millis as f64 / 1000.0))
-}
-
-fn link(query: &str, tab: u8) -> String {
-    format!("/graph?g0.expr={}&g0.tab={tab}", url_encode(query))
-}
-
-fn title(text: &str) -> String {
-    let mut result = String::new();
-    let mut starts_word = true;
-    for character in text.chars() {
-        if starts_word {
-            result.extend(character.to_uppercase());
-        } else {
-            result.push(character);
-        }
-        starts_word = !character.is_alphanumeric() && character != '_';
-    }
-    result
-}
-
-/// Splits `host:port` or `[address]:port`. Other text is a host without a port.
-fn split_port(text: &str) -> (&str, Option<&str>) {
-    let Some((host, port)) = text.rsplit_once(':') else {
-        return (text, None);
-    };
-    match host
-        .strip_prefix('[')
-        .and_then(|rest| rest.strip_suffix(']'))
-    {
-        Some(address) => (address, Some(port)),
-        None if host.contains(':') => (text, None),
-        None => (host, Some(port)),
-    }
-}
-
-fn strip_domain(text: &str) -> String {
-    let (host, port) = split_port(text);
-    if host.parse::<IpAddr>().is_ok() {
-        return text.into();
-    }
-    let name = host.split('.').next().unwrap_or_default();
-    match port {
-        Some(port) => format!("{name}:{port}"),
-        None => name.into(),
-    }
+    Ok(result + &text[end..])
 }

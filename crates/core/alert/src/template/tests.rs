@@ -1,4 +1,5 @@
 use super::*;
+use peermon_model::Timestamp;
 
 fn run(text: &str, value: f64) -> Result<String, TemplateError> {
     let labels = [("instance", "db1.example.org:9100"), ("job", "node")];
@@ -119,11 +120,114 @@ fn mistakes_are_found_without_expanding() {
 }
 
 #[test]
-fn query_is_valid_but_fails_with_a_reason() {
-    let text = "{{ with query \"up\" }}{{ . | first | value }}{{ end }}";
-    assert_eq!(check(text), Ok(()));
-    assert_eq!(unsupported(text), Some(TemplateError::Unsupported("query")));
-    assert_eq!(run(text, 0.0), Err(TemplateError::Unsupported("query")));
+fn unknown_fields_and_wrong_types_are_found_in_any_branch() {
+    for (text, expected) in [
+        (
+            "{{ if lt $value 0.0 }}{{ .Valeu }}{{ end }}",
+            "no field `Valeu`",
+        ),
+        ("{{ $labels.job.name }}", "a text has no field `name`"),
+        (
+            "{{ (toTime $labels.at).Fromat `2006` }}",
+            "no method `Fromat`",
+        ),
+        (
+            "{{ range query `up` }}{{ else }}{{ .Label.job }}{{ end }}",
+            "no field `Label`",
+        ),
+        (
+            "{{ range query `up` }}{{ .Metric }}{{ end }}",
+            "use Labels, Value",
+        ),
+        ("{{ query `up` | value }}", "`value` cannot take a list"),
+        ("{{ query `sum(` }}", "`query` is invalid"),
+        ("{{ match `(` $labels.job }}", "invalid pattern"),
+        ("{{ if gt $value 5 }}{{ end }}", "`gt` cannot take"),
+    ] {
+        let mistake = check(text).expect(text).mistake.expect(text).to_string();
+        assert!(mistake.contains(expected), "{text}: {mistake}");
+    }
+}
+
+#[test]
+fn check_of_a_message_follows_what_it_includes() -> Result<(), TemplateError> {
+    let mut templates = Templates::new([].into());
+    templates.add_file("{{ define `a` }}{{ .Labels.job }}{{ end }}")?;
+    templates.check("{{ range .Alerts }}{{ template `a` . }}{{ end }}")?;
+    for text in [
+        "{{ template `a` . }}",
+        "{{ range .Alerts.Resolved }}{{ .CommonLabels.job }}{{ end }}",
+        "{{ .Alerts.Pending }}",
+        "{{ (dict `a` .).a.Statsu }}",
+        "{{ now | tz .CommonLabels.zone }}",
+    ] {
+        templates.check(text).expect_err(text);
+    }
+
+    templates.add_file("{{ define `__subject` }}{{ .Labels.job }}{{ end }}")?;
+    templates
+        .check_defaults("slack")
+        .expect_err("its title is the subject");
+    Ok(())
+}
+
+#[test]
+fn check_accepts_what_only_some_data_makes_fail() {
+    for text in [
+        "{{ (index .Alerts 7).Status }}{{ slice .CommonLabels.job 0 9 }}",
+        "{{ $last := 0 }}{{ range .Alerts }}{{ if $last }}{{ $last.Status }}{{ end }}{{ $last = . }}{{ end }}",
+        "{{ with (dict).absent }}{{ toUpper .name }}{{ end }}",
+        "{{ define `a` }}{{ if . }}{{ template `a` slice . 1 }}{{ end }}{{ end }}{{ template `a` .Alerts }}",
+    ] {
+        assert_eq!(Templates::new([].into()).check(text), Ok(()), "{text}");
+    }
+}
+
+#[test]
+fn newer_functions_of_messages_work() {
+    for (call, expected) in [
+        (
+            "dict `b` (append (list 1) 2.5) `a` `<\"` | toJson",
+            r#"{"a":"\u003c\"","b":[1,2.5]}"#,
+        ),
+        ("urlUnescape `a+b%2Fc`", "a b/c"),
+        ("base64encode `a?>` | base64decode", "a?>"),
+        ("(now.AddDate 1 1 30).Month", "March"),
+        (
+            "toDate `2006-01-02` `2024-02-29`",
+            "2024-02-29 00:00:00 +0000 UTC",
+        ),
+        (
+            "(mustToDate `Jan _2 06 3:04:05PM Z07:00` `Mar  4 21 1:02:03.5PM -01:30`).UTC",
+            "2021-03-04 14:32:03.5 +0000 UTC",
+        ),
+        ("(toDate `2006` `never`).IsZero", "true"),
+    ] {
+        let text = format!("{{{{ {call} }}}}");
+        let result = Templates::new([].into()).expand(&text, &Data::default(), Markup::Text);
+        assert_eq!(result.as_deref(), Ok(expected), "{text}");
+    }
+}
+
+#[test]
+fn thousand_alerts_fit_in_a_message() {
+    let labels =
+        (0..20).map(|index| (format!("label{index}"), "a value/of ordinary length".into()));
+    let alert = AlertData {
+        labels: labels.collect(),
+        end: Some(Timestamp(0)),
+        ..AlertData::default()
+    };
+    let data = Data {
+        alerts: vec![alert; 1_000],
+        ..Data::default()
+    };
+    let result = Templates::new([].into()).expand(
+        "{{ template `telegram.default.message` . }}",
+        &data,
+        Markup::Html,
+    );
+    assert_eq!(result.err(), None);
 }
 
 #[test]
@@ -184,7 +288,12 @@ fn values_of_a_message_have_limited_size_and_depth() {
         &[large, "{{ range 6 }}{{ $s = stringSlice $s $s }}{{ end }}"].concat(),
         &[large, "{{ $s = js $s $s }}"].concat(),
         &[large, &"{{ $t := print $s }}".repeat(10)].concat(),
-        &["{{ $s", &".UTC".repeat(10_000), " }}"].concat(),
+        &[
+            "{{ range 300 }}{{ (dict)",
+            &".A".repeat(10_000),
+            " }}{{ end }}",
+        ]
+        .concat(),
     ] {
         let text = ["{{ $s := `ab` }}", text].concat();
         let result = templates.expand(&text, &Default::default(), super::Markup::Text);

@@ -218,6 +218,15 @@ impl Tracker {
             .filter_map(|(labels, tracked)| Some((labels, tracked.alert.as_ref()?)))
     }
 
+    /// Returns the results of the last evaluation.
+    pub(crate) fn last_results(&self) -> impl Iterator<Item = &Element> {
+        let current = self
+            .alerts
+            .values()
+            .filter(|tracked| matches!(tracked.reading(), None | Some(Reading::Bad)));
+        current.filter_map(|tracked| tracked.element.as_ref())
+    }
+
     /// Returns the firing and flapping alerts.
     pub(crate) fn firing(&self, now: Timestamp) -> impl Iterator<Item = Firing<'_>> {
         self.alerts.values().filter_map(move |tracked| {
@@ -276,7 +285,16 @@ impl Tracker {
 
         let mut changes = Vec::new();
         self.admit(setting, &results, &mut changes);
+        let postponed = BTreeSet::from_iter(
+            observation
+                .postponed
+                .iter()
+                .map(|element| describe::series_identity(setting, &element.labels)),
+        );
         self.update_all(setting, now, &mut changes, |labels, tracked| {
+            if !postponed.is_empty() && postponed.contains(&describe::series_of(labels)) {
+                return None;
+            }
             let mut verdict = tracked.judge(setting, labels, &results)?;
             if tracked.awaits_data(setting, &verdict) {
                 return None;
@@ -846,11 +864,9 @@ impl Tracked {
         );
         self.is_outdated |= self.is_from_listener != element.is_from_listener;
         self.is_from_listener = element.is_from_listener;
-        if self
-            .element
-            .as_ref()
-            .is_none_or(|old| old.value.to_bits() != element.value.to_bits())
-        {
+        if self.element.as_ref().is_none_or(|old| {
+            old.value.to_bits() != element.value.to_bits() || old.texts != element.texts
+        }) {
             self.element = Some(element.clone());
             self.has_new_value = true;
         }

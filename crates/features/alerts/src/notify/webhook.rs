@@ -87,6 +87,7 @@ fn data_of(message: &Message, listed: &[&NotifiedAlert]) -> Data {
             .unwrap_or(&notification.receiver)
             .clone(),
         is_firing: message.is_firing(),
+        reason: notification.reason,
         group_labels: valid_names(&notification.group),
         common_labels: common(alerts.iter().map(|alert| alert.labels.clone())),
         common_annotations: common(alerts.iter().map(|alert| alert.annotations.clone())),

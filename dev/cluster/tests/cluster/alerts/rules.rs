@@ -161,3 +161,60 @@ fn queue(team: &str, value: f64) -> Push {
         ttl: None,
     }
 }
+
+#[test]
+#[ignore = "system: slow simulation"]
+fn first_message_has_the_queries_of_its_templates_whose_failure_changes_no_label() {
+    for when in ["fault > 0", "sum(fault) > 0"] {
+        run(3, async |sim| {
+            sim.remove_all_rules().await;
+            let rule = json!({
+                "when": when,
+                "labels": {"team": "{{ query `queue` | first | label `team` }}"},
+                "message": "{{ $labels.team }} has {{ query `queue` | first | value }}",
+            });
+            sim.apply(json!({"rules": {"only": rule}})).await;
+            sim.call(STANDBY, queue("a", 7.0)).await;
+            pass(15).await;
+            sim.host(OWNER).is_faulty = true;
+            pass(30).await;
+            assert_eq!(sim.last_text("only"), "a has 7");
+
+            let ledger = sim.context(OWNER).await.memory;
+            let mut all_memory = ledger.for_request(&Principal::Daemon);
+            all_memory.set(ledger.total());
+            pass(20).await;
+            assert_eq!(sim.messages().len(), 1);
+
+            sim.host(OWNER).is_faulty = false;
+            drop(all_memory);
+            pass(40).await;
+            sim.check_all_resolved(2);
+        });
+    }
+}
+
+#[test]
+#[ignore = "system: slow simulation"]
+fn rule_without_series_is_marked_while_nodes_and_their_holders_are_down() {
+    run(5, async |sim| {
+        sim.hosts()
+            .filter(|host| *host != OWNER)
+            .for_each(|host| sim.crash(host));
+        pass(40).await;
+        sim.set_rule("dead", "never_seen > 0").await;
+        let rules = sim
+            .call(OWNER, peermon_alerts::api::ListAlertRules {})
+            .await;
+        let reason = rules
+            .into_iter()
+            .find(|rule| rule.name == "dead")
+            .and_then(|rule| rule.unmatched);
+        assert!(
+            reason
+                .as_ref()
+                .is_some_and(|text| text.contains("not counting")),
+            "{reason:?}"
+        );
+    });
+}

@@ -251,7 +251,11 @@ impl Cluster {
             }
             Output::Record(_) | Output::Note(..) => {}
             Output::Publish(_) => {}
-            Output::Evaluate(_) | Output::Run(..) | Output::ListHeld(..) | Output::Probe(_) => {
+            Output::Evaluate(_)
+            | Output::Expand(_)
+            | Output::Run(..)
+            | Output::ListHeld(..)
+            | Output::Probe(_) => {
                 panic!("no node is lost, and no rule spans nodes, acts or records a series");
             }
         }

@@ -1,6 +1,7 @@
 //! Evaluates rules at a fixed interval over series in memory.
 
-use crate::observation::{Element, Observation};
+use crate::expansion::{Expanded, Expansion};
+use crate::observation::{Element, Observation, elements};
 use crate::output::{ALERTS, alert_series};
 use crate::prometheus::FileRule;
 use crate::replay;
@@ -15,6 +16,7 @@ use peermon_model::names::NAME_LABEL;
 use peermon_model::{LabelSet, Labels, NodeId, Snapshot, Timestamp};
 use peermon_promql::{FixedBudget, Grid, MemoryStorage, Millis, Query, Sample, format_duration};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// The labels and value of each series of a result.
 type Samples = Vec<(LabelSet, f64)>;
@@ -53,7 +55,7 @@ pub(super) struct Simulation {
 }
 
 struct SimulatedRule {
-    rule: CompiledRule,
+    rule: Arc<CompiledRule>,
     tracker: Tracker,
     /// The series that the last evaluation wrote.
     written: BTreeSet<LabelSet>,
@@ -126,7 +128,7 @@ impl SimulatedRule {
             rule.flap_limit = 0;
         }
         Ok(SimulatedRule {
-            rule: CompiledRule::new(&written.name, &rule)?,
+            rule: Arc::new(CompiledRule::new(&written.name, &rule)?),
             tracker: Tracker::default(),
             written: BTreeSet::new(),
         })
@@ -147,7 +149,7 @@ impl SimulatedRule {
         storage: &mut MemoryStorage,
         context: &Context,
     ) -> Result<(), Error> {
-        let observation = Observation::of(
+        let mut observation = Observation::of(
             &self.rule,
             Timestamp::from_millis(time),
             [&*storage; 2],
@@ -159,10 +161,19 @@ impl SimulatedRule {
             false => {
                 let table = Snapshot::empty(NodeId([0; 32]));
                 let moment = replay::moment(&table, observation.time);
-                self.tracker.apply(
-                    &Setting::new(&moment, &self.rule, &MemberIndex::default(), context),
-                    &observation,
-                );
+                let members = MemberIndex::default();
+                let setting = Setting::new(&moment, &self.rule, &members, context);
+                let results = &mut observation.when.holds.iter().cloned();
+                if let Some(expansion) = Expansion::new(
+                    &setting,
+                    &self.rule,
+                    &self.tracker,
+                    observation.time,
+                    results,
+                ) {
+                    expand(expansion, storage).attach(&mut observation);
+                }
+                self.tracker.apply(&setting, &observation);
                 self.alert_series()
             }
         };
@@ -236,4 +247,19 @@ fn evaluate(query: &Query, time: Millis, storage: &MemoryStorage) -> Result<Samp
     let series = answer.value.into_series().into_iter();
     let samples = series.filter_map(|series| Some((series.labels, series.samples.last()?.value)));
     Ok(samples.collect())
+}
+
+fn expand(mut expansion: Expansion, storage: &MemoryStorage) -> Expanded {
+    loop {
+        let queries = expansion.poll_queries();
+        if queries.is_empty() {
+            return expansion.finish();
+        }
+        for (text, query) in queries {
+            match elements(&query, expansion.time, storage, &FixedBudget::default()) {
+                Ok(series) => expansion.handle_result(text, series, Vec::new()),
+                Err(error) => expansion.handle_failure(text, &error),
+            }
+        }
+    }
 }
