@@ -47,6 +47,9 @@ export interface Responses {
         | "ntfy"
         | "pagerduty"
         | "telegram"
+        | "discord"
+        | "msteams"
+        | "msteamsv2"
         | "alertmanager"
         | "command"
         | "heartbeat";

@@ -11,5 +11,6 @@ mod prometheus;
 mod receivers;
 mod routing;
 mod rules;
+mod templates;
 mod under_attack;
 mod web;

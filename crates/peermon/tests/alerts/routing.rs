@@ -15,7 +15,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
-const PACKAGE: &str = "prometheus-alertmanager";
+pub(super) const PACKAGE: &str = "prometheus-alertmanager";
 const LABELS: [&str; 3] = ["team", "job", "rack"];
 const VALUES: [&str; 5] = ["a", "ab", "b c", "1", ""];
 
@@ -64,7 +64,7 @@ impl Choices {
     }
 }
 
-fn amtool(program: &Path, arguments: &[&str]) -> Result<String> {
+pub(super) fn amtool(program: &Path, arguments: &[&str]) -> Result<String> {
     let output = Command::new(program).args(arguments).output()?;
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(
@@ -181,7 +181,7 @@ receivers:
     )
 }
 
-fn alert(name: &str, instance: &str, team: &str, severity: &str) -> Value {
+pub(super) fn alert(name: &str, instance: &str, team: &str, severity: &str) -> Value {
     json!({
         "labels": {"alertname": name, "instance": instance, "job": "j", "team": team, "severity": severity},
         "annotations": {"summary": format!("disk of {instance} is full")},
@@ -190,7 +190,7 @@ fn alert(name: &str, instance: &str, team: &str, severity: &str) -> Value {
     })
 }
 
-fn post(address: SocketAddr, token: &str, alerts: &[Value]) -> Result<()> {
+pub(super) fn post(address: SocketAddr, token: &str, alerts: &[Value]) -> Result<()> {
     let body = json!(alerts).to_string();
     let mut stream = TcpStream::connect(address)?;
     write!(
@@ -239,7 +239,7 @@ fn requests(lab: &Lab, side: &str) -> Result<BTreeMap<String, Vec<Value>>> {
 }
 
 /// Starts nodes that take alerts with the token that it returns.
-fn start_nodes(count: usize) -> Result<(Lab, String)> {
+pub(super) fn start_nodes(count: usize) -> Result<(Lab, String)> {
     let mut lab = Lab::start(0)?;
     for _ in 0..count {
         lab.add(Path::new(BINARY), "alerts.senders = ['prometheus']")?;

@@ -11,8 +11,11 @@ use url::Url;
 /// Leaves room for the kind and a number within the 64 bytes of a name.
 const STEM_BYTES_MAX: usize = 48;
 /// Each integration with its kind, and whether it sends resolved alerts by default.
-const KINDS: [(&str, ReceiverKind, bool); 5] = [
+const KINDS: [(&str, ReceiverKind, bool); 8] = [
+    ("discord", ReceiverKind::Discord, true),
     ("email", ReceiverKind::Smtp, false),
+    ("msteams", ReceiverKind::Msteams, true),
+    ("msteamsv2", ReceiverKind::Msteamsv2, true),
     ("pagerduty", ReceiverKind::Pagerduty, true),
     ("slack", ReceiverKind::Slack, false),
     ("telegram", ReceiverKind::Telegram, true),
@@ -162,6 +165,9 @@ impl<'a> Reader<'a, '_> {
                     receiver.options.remove("url");
                 }
                 ("routing_key", service_key.or(self.secret("routing_key")))
+            }
+            ReceiverKind::Discord | ReceiverKind::Msteams | ReceiverKind::Msteamsv2 => {
+                ("webhook_url", self.secret("webhook_url"))
             }
             _ => ("url", self.secret("url")),
         };

@@ -99,6 +99,14 @@ pub(crate) fn check(
     for (name, value) in &integration.options {
         check_texts(value, templates).map_err(|error| format!("{name}: {error}"))?;
     }
+    check_text(integration.url_template().unwrap_or_default(), templates)
+        .map_err(|error| format!("url: {error}"))?;
+    if let Some(templates) = templates {
+        let kind = integration.kind.name().replace("smtp", "email");
+        templates
+            .check_defaults(&kind)
+            .map_err(|error| error.to_string())?;
+    }
     let mut addresses = integration.to.iter().chain(&integration.from);
     addresses.try_for_each(|text| {
         check_text(text, templates).map_err(|error| format!("{text}: {error}"))

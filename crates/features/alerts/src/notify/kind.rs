@@ -1,6 +1,6 @@
 //! The kinds of receiver, and their options.
 
-use crate::notify::{pagerduty, slack, smtp, telegram, webhook};
+use crate::notify::{discord, msteams, pagerduty, slack, smtp, telegram, webhook};
 use serde::de::{DeserializeSeed, Deserializer};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -22,6 +22,12 @@ pub enum ReceiverKind {
     Pagerduty,
     /// A Telegram chat.
     Telegram,
+    /// A Discord webhook.
+    Discord,
+    /// A connector of Microsoft Teams.
+    Msteams,
+    /// A workflow of Microsoft Teams.
+    Msteamsv2,
     /// Alertmanager's API.
     Alertmanager,
     /// A command that the node's configuration allows.
@@ -85,6 +91,9 @@ impl<'de> DeserializeSeed<'de> for ReceiverKind {
     fn deserialize<D: Deserializer<'de>>(self, input: D) -> Result<Self::Value, D::Error> {
         peermon_outbound::section! { struct NoOptions {} }
         let options = match self {
+            ReceiverKind::Discord => json!(discord::Options::deserialize(input)?),
+            ReceiverKind::Msteams => json!(msteams::ConnectorOptions::deserialize(input)?),
+            ReceiverKind::Msteamsv2 => json!(msteams::WorkflowOptions::deserialize(input)?),
             ReceiverKind::Pagerduty => json!(pagerduty::Options::deserialize(input)?),
             ReceiverKind::Slack => json!(slack::Options::deserialize(input)?),
             ReceiverKind::Smtp => json!(smtp::Options::deserialize(input)?),

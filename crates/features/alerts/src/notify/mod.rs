@@ -4,9 +4,11 @@
 
 mod alertmanager;
 pub(crate) mod command;
+mod discord;
 mod fields;
 mod kind;
 mod message;
+mod msteams;
 mod ntfy;
 mod pagerduty;
 mod post;
@@ -22,7 +24,7 @@ pub(crate) use message::Message;
 
 use fields::Fields;
 use peermon_alert::SendOutcome;
-use peermon_alert::template::Templates;
+use peermon_alert::template::{Markup, Templates};
 use peermon_outbound::config::{self, HttpConfig};
 use peermon_outbound::connection::Connection;
 use peermon_outbound::http;
@@ -145,6 +147,12 @@ impl Integration {
         }
     }
 
+    /// Returns the URL of a webhook, if it is a template.
+    fn url_template(&self) -> Option<&str> {
+        Some(self.target.expose())
+            .filter(|url| self.kind == ReceiverKind::Webhook && url.contains("{{"))
+    }
+
     /// Sends a message. The caller sets the time limit.
     ///
     /// # Errors
@@ -152,8 +160,18 @@ impl Integration {
     /// Fails unless the server accepts the message: for mail, to at least one address, and for chat
     /// and push services, at least in a shortened form.
     pub(crate) async fn send(&self, message: &Message) -> Result<Delivery, Error> {
-        let url = self.url()?;
         let fields = Fields::new(self, message);
+        let url = match self.url_template() {
+            Some(template) => {
+                let url = message
+                    .templates
+                    .expand(template, fields.data(), Markup::Text);
+                // The cause could show a part of the URL.
+                self.kind
+                    .parse_url(&url.map_err(|_| "the template in the URL failed".to_string())?)?
+            }
+            None => self.url()?,
+        };
         let delivery = match self.kind {
             ReceiverKind::Smtp => Box::pin(smtp::send(&url, &fields)).await?,
             _ => self.send_over_http(url, &fields).await?,
@@ -197,6 +215,9 @@ impl Integration {
                 return post::send_text(&ntfy::text(message), request, message).await;
             }
             ReceiverKind::Pagerduty => json(pagerduty::event(fields)),
+            ReceiverKind::Discord => json(discord::payload(fields)),
+            ReceiverKind::Msteams => json(msteams::message_card(fields)),
+            ReceiverKind::Msteamsv2 => json(msteams::adaptive_card(fields)),
             ReceiverKind::Telegram => json(telegram::payload(fields)),
             ReceiverKind::Alertmanager => alertmanager::request(&client, &url, message),
             ReceiverKind::Heartbeat => client.request(reqwest::Method::GET, url.clone()),

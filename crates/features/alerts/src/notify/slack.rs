@@ -78,11 +78,6 @@ pub(crate) fn attachment(fields: &Fields<'_>) -> Value {
         column.short.get_or_insert(options.short_fields);
     }
     let marked = Some(fields.nested(options.mrkdwn_in)).filter(|list| !list.is_null());
-    let color = match options.color {
-        Some(_) => fields.text(options.color, ""),
-        None if fields.message.is_firing() => "danger".into(),
-        None => "good".into(),
-    };
 
     let mut attachment = without_empty(json!({
         "title": ellipsis(fields.text(options.title, "slack.default.title"), TITLE_CHARACTERS_MAX),
@@ -92,7 +87,7 @@ pub(crate) fn attachment(fields: &Fields<'_>) -> Value {
         "actions": fields.nested(options.actions).as_array().map(|all| Vec::from_iter(all.iter().cloned().map(without_empty))),
         "image_url": fields.text(options.image_url, ""),
         "thumb_url": fields.text(options.thumb_url, ""),
-        "color": color,
+        "color": fields.text(options.color, "slack.default.color"),
         "mrkdwn_in": marked.unwrap_or(json!(["fallback", "pretext", "text"])),
     }));
     attachment["text"] = fields.text(options.text, "slack.default.text").into();

@@ -220,3 +220,14 @@ async fn text_that_a_service_finds_too_long_is_shortened() -> Result<(), Error> 
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn url_of_a_webhook_is_a_template() -> Result<(), Error> {
+    let (server, accepted) = http_server(usize::MAX, String::new());
+    let url = format!("http://{{{{ print `{server}` }}}}/");
+    integration(ReceiverKind::Webhook, url)
+        .send(&message("n1", ""))
+        .await?;
+    accepted.recv().expect("a message");
+    Ok(())
+}

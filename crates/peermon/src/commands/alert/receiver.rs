@@ -87,6 +87,15 @@ struct AddArgs {
     /// Write to the Telegram chat in --option chat_id=NUMBER, as the bot with this token
     #[arg(long, group = "kind", value_name = "TOKEN")]
     telegram: Option<String>,
+    /// POST to a Discord webhook
+    #[arg(long, group = "kind", value_name = "URL")]
+    discord: Option<String>,
+    /// POST to a workflow of Microsoft Teams
+    #[arg(long, group = "kind", value_name = "URL")]
+    msteamsv2: Option<String>,
+    /// POST to an older connector of Microsoft Teams
+    #[arg(long, group = "kind", value_name = "URL")]
+    msteams: Option<String>,
     /// Forward alerts to an Alertmanager
     #[arg(long, group = "kind", value_name = "URL")]
     alertmanager: Option<String>,
@@ -170,6 +179,9 @@ fn add(args: AddArgs, client: &dyn Api, output: &mut Output<'_>) -> Result<(), F
         (ReceiverKind::Ntfy, args.ntfy),
         (ReceiverKind::Pagerduty, args.pagerduty),
         (ReceiverKind::Telegram, args.telegram),
+        (ReceiverKind::Discord, args.discord),
+        (ReceiverKind::Msteams, args.msteams),
+        (ReceiverKind::Msteamsv2, args.msteamsv2),
         (ReceiverKind::Alertmanager, args.alertmanager),
         (ReceiverKind::Command, args.command),
         (ReceiverKind::Heartbeat, args.heartbeat),

@@ -24,7 +24,7 @@ inhibit_rules:
 time_intervals:
   - {name: weekends, time_intervals: [{weekdays: [saturday, sunday]}]}
 receivers:
-  - {name: admins, webhook_configs: [{url: 'https://example.org/admins'}]}
+  - {name: admins, webhook_configs: [{url: 'https://example.org/admins'}], discord_configs: [{webhook_url: 'https://example.org/discord'}]}
   - {name: batch-team, slack_configs: [{api_url: 'https://example.org/chat'}]}
   - {name: on-call, pagerduty_configs: [{routing_key: example}]}
 ";
@@ -38,7 +38,14 @@ pub(super) fn seed(members: &[Member]) -> Result<(), Failure> {
                 .into(),
         ),
         advice: "This is an example. Kill a daemon to see the node-down rule fire too.".into(),
-        annotations: [("runbook_url".into(), RUNBOOK.into())].into(),
+        annotations: [
+            ("runbook_url".into(), RUNBOOK.into()),
+            (
+                "all_queues".into(),
+                "{{ query `sum(app.queue)` | first | value }} jobs".into(),
+            ),
+        ]
+        .into(),
         ..AlertRule::default()
     };
     let unmatched = AlertRule {
