@@ -224,10 +224,17 @@ impl State {
         self.overlap_end.saturating_duration_since(Instant::now())
     }
 
-    /// Returns the settings that features read, which do not include the roster.
+    /// Returns the settings that features read. Of the roster, they have only the replaced installations.
     ///
     /// `keys` gains those that the settings have for this node, and loses those that none uses.
     pub(crate) fn settings(&self, node_key: &NodeKey, keys: &mut DataKeys) -> SettingsMap {
+        let is_replaced = |id: &str| {
+            let entry = id
+                .parse()
+                .ok()
+                .and_then(|id: NodeId| self.members.recorded.get(&id));
+            entry.is_some_and(|entry| entry.replaced_by.is_some())
+        };
         let mut settings = SettingsMap::default();
         for (signer, body) in self.replica.signed_bodies() {
             if let Statement::Set {
@@ -235,7 +242,7 @@ impl State {
                 value: Some(value),
                 ..
             } = &body.statement
-                && !key.starts_with(ROSTER.as_str())
+                && key.strip_prefix(ROSTER.as_str()).is_none_or(is_replaced)
                 && let Ok(value) = value.parse()
             {
                 if let Some(envelope) = Envelope::of(&value) {

@@ -2,6 +2,7 @@
 
 use super::{YEAR, send_fault};
 use crate::harness::{ADMIN, OWNER, PLAIN, STANDBY, pass, run, wait_until};
+use peermon_api::statement::ROSTER;
 use serde_json::json;
 
 #[test]
@@ -47,6 +48,28 @@ fn reinstallation_closes_alerts_although_the_owner_never_knew_the_old_node() {
         sim.reinstall(PLAIN).await;
         pass(150).await;
         assert_eq!(sim.told_firing(), [sim.key("fault", OWNER)].into());
+    });
+}
+
+#[test]
+fn reinstallation_closes_an_alert_that_no_member_continues() {
+    run(3, async |sim| {
+        let former = format!("{ROSTER}{}", sim.id(STANDBY));
+        // The new installation would get this long to raise the alert again.
+        sim.apply(json!({"rules": {"fault": {"when": "fault > 0", "for": "1m"}}}))
+            .await;
+        sim.host(STANDBY).is_faulty = true;
+        sim.next_message().await;
+
+        sim.reinstall(STANDBY).await;
+        let settings = sim.context(OWNER).await.settings.watch();
+        wait_until("the roster", async || {
+            settings.borrow().0.contains_key(&former)
+        })
+        .await;
+        sim.rename(STANDBY, "renamed").await;
+        wait_until("the end", async || sim.told_firing().is_empty()).await;
+        assert!(sim.last_text("fault").contains("was reinstalled"));
     });
 }
 
