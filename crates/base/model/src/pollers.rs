@@ -5,9 +5,17 @@ use crate::{LabelSet, NodeId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The labels of a target, and the nodes that may poll it. Without an `instance`, it stands for the
-/// series that a job takes over with their own labels, as from a Pushgateway.
-pub type PolledTarget = (LabelSet, Arc<BTreeSet<NodeId>>);
+/// A target of such a job.
+#[derive(Debug)]
+pub struct PolledTarget {
+    /// Its labels. Without an `instance`, it stands for the series that a job takes over with their own
+    /// labels, as from a Pushgateway.
+    pub labels: LabelSet,
+    /// The nodes that may poll it.
+    pub pollers: Arc<BTreeSet<NodeId>>,
+    /// The member whose machine it measures.
+    pub member: Option<NodeId>,
+}
 
 /// All such targets, as this node has derived them from the settings and its table.
 #[derive(Debug, Default)]
@@ -20,16 +28,16 @@ pub struct PolledTargets {
 impl PolledTargets {
     /// Indexes the targets.
     pub fn new(mut targets: Vec<PolledTarget>) -> PolledTargets {
-        targets.sort_by(|a, b| a.0.get(INSTANCE).cmp(&b.0.get(INSTANCE)));
-        let jobs = BTreeSet::from_iter(targets.iter().filter_map(|target| target.0.get(JOB)));
+        targets.sort_by(|a, b| a.labels.get(INSTANCE).cmp(&b.labels.get(INSTANCE)));
+        let jobs = BTreeSet::from_iter(targets.iter().filter_map(|target| target.labels.get(JOB)));
         let jobs = jobs.into_iter().map(String::from).collect();
         PolledTargets { targets, jobs }
     }
 
     /// Returns the targets with this instance, or those with none.
     pub fn of(&self, instance: Option<&str>) -> &[PolledTarget] {
-        let start = (self.targets).partition_point(|target| target.0.get(INSTANCE) < instance);
-        let end = (self.targets).partition_point(|target| target.0.get(INSTANCE) <= instance);
+        let start = (self.targets).partition_point(|target| target.labels.get(INSTANCE) < instance);
+        let end = (self.targets).partition_point(|target| target.labels.get(INSTANCE) <= instance);
         &self.targets[start..end]
     }
 

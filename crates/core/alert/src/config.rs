@@ -234,20 +234,30 @@ impl Silence {
     }
 
     /// `origin` raised the alert, unless it is from the cluster table. `subject` is the member that
-    /// it is about.
+    /// it is about, and `host` the one that its target names.
     pub(crate) fn covers(
         &self,
         alert: &Alert,
         origin: Option<NodeId>,
         subject: Option<NodeId>,
+        host: Option<TargetHost<'_>>,
         table: &Snapshot,
         time: SilenceTime,
     ) -> bool {
         // An alert can still have the name that its node had before a rename.
         let has_id = subject.is_some_and(|id| self.node_ids.contains(id));
-        let has_name = || self.node_ids.current_name(&alert.node, table) == alert.node;
+        let has_name = |name: &str| {
+            self.nodes.contains(name) && self.node_ids.current_name(name, table) == name
+        };
+        let has_host = host.is_some_and(|TargetHost { member, .. }| {
+            self.node_ids.contains(member.record.id) || has_name(member.record.name.as_str())
+        });
         let is_about_its_nodes =
-            has_id || self.nodes.is_empty() || (self.nodes.contains(&alert.node) && has_name());
+            has_id || has_host || self.nodes.is_empty() || has_name(&alert.node);
+        // A member chooses its names, so it can silence only the targets whose samples it could forge.
+        let poller = host
+            .filter(|host| host.may_poll)
+            .map(|host| host.member.record.id);
         let has_labels = self.matchers.iter().all(|matcher| {
             let value = alert.labels.get(matcher.label()).map_or("", String::as_str);
             match node_name(matcher).filter(|name| self.matched_node() == Some(name)) {
@@ -258,11 +268,19 @@ impl Silence {
         // Whatever the clocks say, a silence that exists has been created.
         let alternative = time.alternative.map(|other| other.max(self.created));
         self.member
-            .is_none_or(|only| Some(only) == origin.or(subject))
+            .is_none_or(|only| [origin.or(subject), poller].contains(&Some(only)))
             && is_about_its_nodes
             && has_labels
             && (self.is_active(time.now) || alternative.is_some_and(|other| self.is_active(other)))
     }
+}
+
+/// The member that a polled target names, as `n1:9100` names `n1`.
+#[derive(Clone, Copy)]
+pub(crate) struct TargetHost<'a> {
+    pub(crate) member: &'a peermon_model::NodeEntry,
+    /// Whether it is among the nodes that may poll the target.
+    pub(crate) may_poll: bool,
 }
 
 fn node_name(matcher: &Matcher) -> Option<&str> {

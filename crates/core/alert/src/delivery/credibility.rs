@@ -100,9 +100,10 @@ impl View<'_> {
         let polled = |instance| {
             all.of(instance)
                 .iter()
-                .filter(|(_, nodes)| nodes.contains(&origin))
+                .filter(|target| target.pollers.contains(&origin))
         };
-        let mut targets = Vec::from_iter(polled(Some(instance)).map(|(labels, _)| labels.clone()));
+        let mut targets =
+            Vec::from_iter(polled(Some(instance)).map(|target| target.labels.clone()));
 
         let job = labels.get(JOB).map_or(NODE_JOB, String::as_str);
         let is_own = self

@@ -3,7 +3,7 @@
 use super::credibility::Credibility;
 use super::roles::HANDOVER;
 use crate::clock::SilenceTime;
-use crate::config::Policy;
+use crate::config::{Policy, TargetHost};
 use crate::describe::Cause;
 use crate::episode::{Episode, EpisodeId, Kind, Sighting};
 use crate::log::Log;
@@ -11,7 +11,7 @@ use crate::members::is_lost;
 use crate::moment::{Moment, is_live};
 use crate::routing::{Destination, Inhibitions, ResolvedRoute, Router};
 use peermon_api::Alert;
-use peermon_model::{Instant, NodeEntry, NodeId};
+use peermon_model::{Instant, NodeEntry, NodeId, PolledTarget};
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -189,8 +189,45 @@ impl<'a> View<'a> {
         let subject = named.or(subject);
         let (table, time) = (self.moment.table, self.silence_time);
         let mut silences = self.policy.silences.values();
-        let silence = silences.find(|s| s.covers(alert, origin, subject, table, time))?;
+        let host = self.target_host(alert);
+        let silence = silences.find(|s| s.covers(alert, origin, subject, host, table, time))?;
         Some(format!("{SILENCED_BY}{}", silence.id))
+    }
+
+    /// Returns the member that the target of an alert names, unless the alert can also be about another machine.
+    fn target_host(&self, alert: &Alert) -> Option<TargetHost<'a>> {
+        let targets = self.credibility.targets.of(Some(&alert.node));
+        if targets.is_empty() {
+            // No job in the settings lists a target of a node's own configuration, or of another Prometheus.
+            let (name, port) = alert.node.rsplit_once(':')?;
+            let member = port.parse::<u16>().ok().and(self.member_named(name))?;
+            return Some(TargetHost {
+                member,
+                may_poll: false,
+            });
+        }
+
+        // Jobs can use one instance for different machines, and a rule can drop or replace labels.
+        let differences = |target: &PolledTarget| {
+            let labels = target.labels.iter();
+            labels
+                .filter(|(name, value)| alert.labels.get(*name).is_some_and(|own| own != value))
+                .count()
+        };
+        let fewest = targets.iter().map(differences).min()?;
+        let closest = || {
+            targets
+                .iter()
+                .filter(|target| differences(target) == fewest)
+        };
+        let id = closest().next()?.member?;
+        let host = TargetHost {
+            member: self.node(id)?,
+            may_poll: closest().all(|target| target.pollers.contains(&id)),
+        };
+        closest()
+            .all(|target| target.member == Some(id))
+            .then_some(host)
     }
 
     /// Returns the statement by which the member with this ID is no longer listed as `name`.

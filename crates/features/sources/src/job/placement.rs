@@ -4,6 +4,7 @@
 //! evenly, and moves only those of a node that comes or goes. Where their sizes make that unfair,
 //! [`balance`](crate::balance) pins some to other nodes.
 
+use super::target::host_in;
 use super::{Job, Target};
 use crate::discovery::Pins;
 use crate::spec::{SETTINGS_PREFIX, Spec, is_loopback};
@@ -238,9 +239,15 @@ impl<'a> Placement<'a> {
         };
         let mut domains = HashMap::new();
         let mut ambiguous = BTreeSet::new();
-        for host in targets.iter().filter_map(|target| target.host.as_deref()) {
+        let named = targets
+            .iter()
+            .flat_map(|target| [&target.host, &target.measured_host]);
+        for host in named.flatten() {
             if let Some(member) = hosts.by_short_name(host)
-                && *domains.entry(member.id).or_insert(host) != host
+                && !domains
+                    .entry(member.id)
+                    .or_insert(host)
+                    .eq_ignore_ascii_case(host)
             {
                 ambiguous.insert(member.name.as_str());
             }
@@ -312,11 +319,16 @@ impl<'a> Placement<'a> {
                 Some((Pollers::Own(member), _)) => Arc::new([member.id].into()),
                 _ => Arc::clone(&selected),
             };
-            all.extend(
-                spec.may_scrape_others()
-                    .then(|| (LabelSet::new(), Arc::clone(&nodes))),
-            );
-            all.extend(target.instance().map(|_| (target.labels.clone(), nodes)));
+            all.extend(spec.may_scrape_others().then(|| PolledTarget {
+                labels: LabelSet::new(),
+                pollers: Arc::clone(&nodes),
+                member: None,
+            }));
+            all.extend(target.instance().map(|_| PolledTarget {
+                labels: target.labels.clone(),
+                pollers: nodes,
+                member: self.measured(target).map(|member| member.id),
+            }));
         }
         all
     }
@@ -398,9 +410,23 @@ impl<'a> Placement<'a> {
         selected.any(|one| one.id == member.id).then_some(member)
     }
 
+    /// Returns the member to which a poll of `target` connects.
     fn member(&self, target: &Target) -> Option<&'a Member> {
-        let host = target.host.as_deref()?;
-        if self.is_on_home(target) {
+        self.member_at(target.host.as_deref()?)
+    }
+
+    /// Returns the member that the series of `target` describe.
+    fn measured(&self, target: &Target) -> Option<&'a Member> {
+        let instance = target.instance().and_then(host_in);
+        let by_instance = instance.and_then(|host| self.hosts.exact(&host));
+        by_instance.or_else(|| match &target.measured_host {
+            Some(host) if !is_loopback(host) => self.member_at(host),
+            _ => self.member(target),
+        })
+    }
+
+    fn member_at(&self, host: &str) -> Option<&'a Member> {
+        if self.means_home(host) {
             return self.home.first().copied().filter(|_| self.home.len() == 1);
         }
         let by_short_name = || {
@@ -410,10 +436,16 @@ impl<'a> Placement<'a> {
         self.hosts.exact(host).or_else(by_short_name)
     }
 
+    fn means_home(&self, host: &str) -> bool {
+        self.job.home.is_some() && is_loopback(host) && self.hosts.exact(host).is_none()
+    }
+
     /// Returns whether the target has a loopback address that means the job's home.
     fn is_on_home(&self, target: &Target) -> bool {
-        let is_local = |host: &str| is_loopback(host) && self.hosts.exact(host).is_none();
-        self.job.home.is_some() && target.host.as_deref().is_some_and(is_local)
+        target
+            .host
+            .as_deref()
+            .is_some_and(|host| self.means_home(host))
     }
 }
 

@@ -18,6 +18,8 @@ const INTERVAL: &str = "__scrape_interval__";
 const TIMEOUT: &str = "__scrape_timeout__";
 /// Starts the label that has the first value of a URL's parameter.
 const PARAMETER: &str = "__param_";
+/// The parameter that tells an exporter which other machine to measure.
+const PROBED: &str = "__param_target";
 /// A label or parameter with one of these in its name may hold a credential.
 const SECRET_WORDS: [&str; 6] = ["auth", "community", "key", "pass", "secret", "token"];
 const HIDDEN: &str = "(hidden)";
@@ -44,6 +46,8 @@ pub(crate) struct Target {
     pub(crate) public_address: String,
     /// The machine that it is on, if that is known.
     pub(crate) host: Option<String>,
+    /// The machine that its series describe, if that is another one, as for blackbox_exporter.
+    pub(crate) measured_host: Option<String>,
     pub(crate) interval: Duration,
     pub(crate) timeout: Duration,
     /// Why its polls fail without a request.
@@ -199,6 +203,7 @@ impl Job {
             address: spec.target().into(),
             public_address: spec.public_target(),
             host: None,
+            measured_host: None,
             interval: spec.interval,
             timeout: spec.timeout,
             refusal: None,
@@ -317,6 +322,10 @@ impl Job {
         let host = self
             .host_of(&address)
             .ok_or("its __address__ has no valid host")?;
+        let probed = candidate.labels.get(PROBED).map(String::as_str);
+        let measured = probed
+            .or(discovered.get(ADDRESS))
+            .map(|text| host_in(text).unwrap_or(text.into()));
         let mut labels = candidate.labels;
         labels.retain(|name, _| !name.starts_with("__") && name != PUSHED_BY);
         if !self.spec.is_single {
@@ -331,6 +340,7 @@ impl Job {
                 .flatten(),
             labels: labels.into(),
             discovered: discovered.clone(),
+            measured_host: measured.filter(|measured| !measured.eq_ignore_ascii_case(&host)),
             host: Some(host),
             address,
             public_address,
@@ -390,6 +400,15 @@ impl Job {
         }
         labels.into()
     }
+}
+
+/// Returns the host of a URL, or of an address with or without a port.
+pub(crate) fn host_in(text: &str) -> Option<String> {
+    let url = match text.contains("://") {
+        true => Url::parse(text),
+        false => Url::parse(&format!("http://{text}")),
+    };
+    Some(url.ok()?.host_str()?.into())
 }
 
 fn scheme(scrape: &ScrapeConfig) -> &'static str {

@@ -5,6 +5,7 @@ mod defaults;
 mod delivery;
 mod episodes;
 mod hostile;
+mod machines;
 mod members;
 mod probes;
 mod routing;

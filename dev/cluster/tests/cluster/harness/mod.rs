@@ -102,6 +102,10 @@ impl Sim {
         self.host(host).name.clone()
     }
 
+    pub(crate) fn address(&self, host: usize) -> String {
+        format!("10.0.0.{}", self.node(host))
+    }
+
     pub(crate) fn receiver(&self) -> MutexGuard<'_, Receiver> {
         self.site.receiver.lock()
     }
@@ -206,6 +210,20 @@ impl Sim {
     pub(crate) async fn apply(&self, request: Value) {
         let request: ApplyAlerts = serde_json::from_value(request).expect("a valid request");
         self.administer(request).await;
+    }
+
+    /// Adds or replaces a scrape job, as if it had been imported on `home`.
+    pub(crate) async fn add_job(&self, name: &str, home: usize, mut fields: Value) {
+        fields["kind"] = "prometheus".into();
+        fields["job"] = name.into();
+        fields["interval"] = "5s".into();
+        fields["home"] = self.name(home).into();
+        let source = serde_json::from_value(fields).expect("a valid job");
+        self.administer(peermon_sources::api::AddSource {
+            source,
+            replace: true,
+        })
+        .await;
     }
 
     pub(crate) async fn set_rule(&self, name: &str, when: &str) {
