@@ -118,6 +118,13 @@ impl Record {
         self.extensions.contains_key(&crate::Extension::SAFE_MODE)
     }
 
+    /// Returns whether the node gossips only on a loopback interface. Such members share a machine, as in a demo.
+    pub fn is_on_loopback(&self) -> bool {
+        let mut addresses = self.addresses.iter();
+        !self.addresses.is_empty()
+            && addresses.all(|address| address.ip().to_canonical().is_loopback())
+    }
+
     /// Returns whether the node has the label `ephemeral=true`, which allows it to be off.
     pub fn is_ephemeral(&self) -> bool {
         self.facts.label("ephemeral") == Some("true")

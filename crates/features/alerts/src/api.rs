@@ -176,7 +176,11 @@ pub struct AlertReceiver {
     pub imported: bool,
     /// The nodes that may send, as a node set or group. The default is all nodes.
     pub nodes: Option<String>,
-    /// The members that had the names in `nodes`, which the receiver follows through a rename. The
+    /// The node on whose machine its address has its meaning. No other machine sends. For a loopback
+    /// address, the default is the node that takes the request, unless the receiver has `nodes` and is not imported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub home: Option<String>,
+    /// The members that had the names in `nodes` and `home`, which the receiver follows through a rename. The
     /// daemon sets it.
     #[serde(default, skip_serializing_if = "NodeRefs::is_empty")]
     #[schema(required = false)]
@@ -201,10 +205,19 @@ impl AlertReceiver {
             record_only: false,
             imported: false,
             nodes: None,
+            home: None,
             node_ids: NodeRefs::default(),
             link: None,
             routing: Routing::default(),
         }
+    }
+
+    /// Returns the hosts to which a sender connects, unless only its own configuration names them.
+    pub fn hosts(&self) -> Vec<String> {
+        let proxy = self.connection.proxy_url.as_ref().map(Secret::expose);
+        let url = self.integration().url().ok();
+        let first = proxy.or(url.as_ref().map(url::Url::as_str));
+        Vec::from_iter(first.and_then(peermon_outbound::host_in))
     }
 
     /// Returns how to reach it, with `target` as it is written.
@@ -331,6 +344,69 @@ pub struct AlertTrial {
     pub node: String,
     /// The error, or null if the receiver accepted it.
     pub error: Option<String>,
+}
+
+/// Has every node that could become a sender try to reach its receivers, without sending a notification.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct CheckAlertReceivers {
+    /// The name of one receiver. The default is all.
+    pub name: Option<String>,
+}
+
+impl Call for CheckAlertReceivers {
+    type Response = Vec<ReceiverCheck>;
+    const ROUTE: Route =
+        Route::control("alerts/receivers/check", Role::Admin).timeout(Duration::from_secs(120));
+}
+
+/// The nodes that had the same result for a receiver. It is displayed as a sentence.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ReceiverCheck {
+    /// The name of the receiver.
+    pub receiver: String,
+    /// The nodes. There are none if no node may send to it.
+    pub nodes: Vec<String>,
+    /// The result.
+    pub outcome: CheckOutcome,
+    /// The cause, unless they reached it.
+    pub detail: String,
+}
+
+/// Whether a node reaches a receiver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum CheckOutcome {
+    /// The server answered, or the node has the command. A mail server has also accepted the login.
+    /// Only a message can test the path and the credentials of an HTTP receiver.
+    Reached,
+    /// It cannot send.
+    Failed,
+    /// It is down, or did not answer.
+    Unchecked,
+    /// It is ephemeral and off.
+    Off,
+}
+
+impl std::fmt::Display for ReceiverCheck {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let ReceiverCheck {
+            receiver, detail, ..
+        } = self;
+        let nodes = peermon_expr::nodeset::fold(self.nodes.iter().map(String::as_str));
+        match self.outcome {
+            _ if self.nodes.is_empty() => {
+                write!(f, "the receiver {receiver} has no sender: {detail}")
+            }
+            CheckOutcome::Reached => write!(f, "{nodes} reached the receiver {receiver}"),
+            CheckOutcome::Failed => {
+                write!(f, "{nodes} cannot reach the receiver {receiver}: {detail}")
+            }
+            CheckOutcome::Unchecked | CheckOutcome::Off => {
+                write!(f, "{nodes} did not try the receiver {receiver}: {detail}")
+            }
+        }
+    }
 }
 
 /// Stops the notifications and actions of matching alerts for a while.

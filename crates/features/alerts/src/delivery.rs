@@ -16,13 +16,7 @@ pub(crate) async fn send(cx: &Context, notification: &Notification) -> Result<De
     let receiver = settings::usable_receiver(cx, &name)?;
     let message = message(cx, notification.clone(), Some(&receiver));
 
-    let result = tokio::time::timeout(SEND_TIMEOUT, attempt(cx, receiver, &message)).await;
-    let result = result.unwrap_or_else(|_| {
-        Err(Error {
-            message: format!("no response within {SEND_TIMEOUT:?}"),
-            outcome: SendOutcome::Unconfirmed,
-        })
-    });
+    let result = in_time(attempt(cx, receiver, &message)).await;
     tracing::debug!(receiver = name, ?result, "{}", message.subject());
     cx.count(
         if result.is_ok() {
@@ -50,6 +44,23 @@ pub(crate) async fn probe(cx: &Context, name: &str) -> SendOutcome {
         Ok(integration) => integration.probe().await,
         Err(_) => SendOutcome::Accepted,
     }
+}
+
+/// Goes as far towards a delivery as is possible without a message.
+pub(crate) async fn reach(cx: &Context, name: &str) -> Result<(), Error> {
+    let receiver = settings::usable_receiver(cx, name)?;
+    if receiver.kind == ReceiverKind::Command {
+        return Ok(config::command(cx, receiver.target.expose()).map(drop)?);
+    }
+    in_time(integration(cx, &receiver).await?.reach()).await
+}
+
+async fn in_time<T>(attempt: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let result = tokio::time::timeout(SEND_TIMEOUT, attempt).await;
+    result.map_err(|_| Error {
+        message: format!("no response within {SEND_TIMEOUT:?}"),
+        outcome: SendOutcome::Unconfirmed,
+    })?
 }
 
 /// Describes what went wrong, even if some of the recipients got the message.

@@ -3,12 +3,12 @@
 use crate::api::{AlertReceiver, ReceiverKind};
 use crate::metrics::Metrics;
 use crate::service::{Service, revoked_nodes};
-use crate::{delivery, settings};
+use crate::{delivery, senders, settings};
 use peermon_alert::{ActiveRule, Alerter, Moment, Placement, default_rules};
 use peermon_model::Selector;
 use peermon_model::names::SOURCE_UP;
 use peermon_platform::clock::set_agreed_boot_time;
-use peermon_runtime::{Batch, Demand, DemandGuard, NodeSelector, now, system_time};
+use peermon_runtime::{Batch, Demand, DemandGuard, now, system_time};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -205,20 +205,9 @@ impl Driver {
             };
 
             if std::mem::take(&mut self.table_changed) {
-                alerter.handle_table_change(moment, |name| {
-                    let receiver = self.receivers.get(name);
-                    let mut nodes =
-                        match receiver.and_then(|r| Some((r.nodes.as_ref()?, &r.node_ids))) {
-                            Some((nodes, refs)) => nodes
-                                .parse::<NodeSelector>()
-                                .map(|nodes| nodes.select_through(refs, moment.table))
-                                .unwrap_or_default(),
-                            None => moment.table.nodes.iter().collect(),
-                        };
-                    if let Some(readers) = settings::readers(cx, name) {
-                        nodes.retain(|node| readers.includes(node, moment.table.me));
-                    }
-                    nodes
+                alerter.handle_table_change(moment, |name| match self.receivers.get(name) {
+                    Some(receiver) => senders::eligible(cx, name, receiver, moment.table),
+                    None => moment.table.nodes.iter().collect(),
                 });
             }
             alerter.handle_polled_targets(Arc::clone(&cx.polled_targets.borrow()));

@@ -4,6 +4,7 @@ use crate::api::{
     AlertChange, AlertDifference, AlertEffect, AlertReceiver, AlertSettingKind, ApplyAlerts,
     CreateSilence, RemoveAlertSetting, SilenceView,
 };
+use crate::senders::{LocalNode, describe_home};
 use crate::settings::{DRAIN_LIMIT, OWN_SILENCES, RECEIVERS, ROUTING, RULES, SILENCES};
 use crate::unmatched::Unmatched;
 use crate::{schedule, settings, validate, warnings};
@@ -66,16 +67,19 @@ async fn apply(
     check_destinations(&cx, &request, &routing)?;
 
     let mut names = BTreeSet::new();
+    let here = LocalNode::of(&cx);
     for (name, receiver) in &request.receivers {
+        let receiver = &here.place(receiver);
         validate::receiver(&cx, name, receiver, &templates)
             .map_err(|error| Error::BadRequest(format!("receiver {name}: {error}")))?;
-        names.extend(senders(receiver));
+        names.extend(senders(receiver).into_iter().chain(receiver.home.clone()));
+        warnings.extend(describe_home(name, receiver, &cx.host.table()));
     }
     // These come first, because clients shorten a long list.
     warnings.splice(..0, warnings::of_request(&cx, &request).await);
 
     let listed = Selection::of(names, &cx.host.table()).refs;
-    let differences = cx.edit(&caller, &request, &(listed, zones)).await?;
+    let differences = cx.edit(&caller, &request, &(listed, zones, here)).await?;
 
     let all = settings::rules_after(&cx, &request);
     warnings.extend(unmatched.notes(without_warning, &all).await);
@@ -86,13 +90,13 @@ async fn apply(
 }
 
 impl Edit for ApplyAlerts {
-    /// The members that have the names which the receivers list, and the time zones of the routing.
-    type Facts = (NodeRefs, BTreeMap<String, Zone>);
+    /// The members that have the names which the receivers list, the time zones of the routing, and the node that is asked.
+    type Facts = (NodeRefs, BTreeMap<String, Zone>, LocalNode);
     type Outcome = Vec<AlertDifference>;
 
     fn edit(
         &self,
-        (listed, zones): &Self::Facts,
+        (listed, zones, here): &Self::Facts,
         draft: &mut Draft<'_>,
     ) -> Result<Self::Outcome, Error> {
         let defaults = default_rules();
@@ -141,9 +145,11 @@ impl Edit for ApplyAlerts {
             let value = (defaults.get(name) != Some(&*rule)).then(|| json!(rule));
             changes.insert(format!("{RULES}{name}"), value);
         }
-        for (name, mut receiver) in self.receivers.clone() {
+        for (name, receiver) in &self.receivers {
+            let mut receiver = here.place(receiver);
             validate::keep_alive(&mut receiver);
-            receiver.node_ids = draft.refs(&senders(&receiver), listed);
+            let names = senders(&receiver).into_iter().chain(receiver.home.clone());
+            receiver.node_ids = draft.refs(&names.collect(), listed);
             changes.insert(format!("{RECEIVERS}{name}"), Some(json!(receiver)));
         }
         changes.extend(
@@ -193,7 +199,7 @@ fn check_destinations(
 }
 
 /// Returns the nodes that a receiver lists by name.
-fn senders(receiver: &AlertReceiver) -> BTreeSet<String> {
+pub(crate) fn senders(receiver: &AlertReceiver) -> BTreeSet<String> {
     let selector = receiver
         .nodes
         .as_ref()

@@ -20,8 +20,6 @@ use tokio::time::{Instant, sleep};
 
 /// How long a list waits for other nodes.
 const LIST_WAIT: Duration = Duration::from_secs(2);
-/// How long a trial message waits for a new receiver to reach its owner.
-const REPLICATION_WAIT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(10);
 
 pub(crate) fn register(service: &Arc<Service>, unmatched: &Unmatched) {
@@ -175,19 +173,7 @@ async fn test_receiver(
 ) -> Result<Vec<AlertTrial>, Error> {
     let cx = &service.cx;
     let name = request.name;
-    let key = format!("{}{name}", settings::RECEIVERS);
-    let Some(written) = cx
-        .settings
-        .watch()
-        .borrow()
-        .0
-        .get(&key)
-        .map(|setting| setting.time.0)
-    else {
-        return Err(Error::NotFound(format!(
-            "there is no receiver {name:?}; see `peermon alert receiver list`"
-        )));
-    };
+    let written = settings::receiver_time(cx, &name)?;
     let mut notifiers = service.lock().notifiers(&name);
     if notifiers.is_empty() {
         return Err(Error::Unavailable(format!(
@@ -271,7 +257,7 @@ async fn delivery_errors(
 #[derive(Serialize, Deserialize)]
 struct SendTrial {
     name: String,
-    /// The exact time of its setting. The receiver itself has secrets, which the node may not be entitled to.
+    /// See [`settings::receiver_time`].
     written: i64,
 }
 
@@ -282,30 +268,11 @@ impl Call for SendTrial {
 
 async fn send_trial(service: Arc<Service>, _: NodeId, request: SendTrial) -> Result<(), Error> {
     let cx = &service.cx;
-    let mut watch = cx.settings.watch();
-    let key = format!("{}{}", settings::RECEIVERS, request.name);
-    let replicated = watch.wait_for(|map| {
-        map.0
-            .get(&key)
-            .is_some_and(|setting| setting.time.0 == request.written)
-            && map
-                .readers(&key)
-                .is_none_or(|readers| readers.includes_local)
-    });
-    if tokio::time::timeout(REPLICATION_WAIT, replicated)
-        .await
-        .is_err()
-    {
-        return Err(not_replicated());
-    }
+    settings::wait_for_receiver(cx, &request.name, request.written).await?;
     let result = delivery::send_trial(cx, &request.name).await;
     service
         .faults
         .lock()
         .handle_trial(&request.name, &result, false);
     delivery::problem(&result).map_or(Ok(()), |problem| Err(Error::Unavailable(problem)))
-}
-
-fn not_replicated() -> Error {
-    Error::Unavailable("the receiver's settings have not reached this node yet; try again".into())
 }

@@ -3,6 +3,7 @@
 use crate::api::{AlertReceiver, ApplyAlerts, ReceiverKind};
 use peermon_alert::routing::{Router, RoutingConfig};
 use peermon_alert::{AlertRule, Policy, Routing, Silence, default_rules};
+use peermon_api::Error;
 use peermon_api::statement::{
     FORGOTTEN, NodeSetting, RECEIVER_PREFIX, ROSTER, SILENCE_PREFIX, SettingKey, UNDRAIN,
 };
@@ -20,6 +21,8 @@ pub(crate) const ROUTING: SettingKey<RoutingConfig> = SettingKey::new("alert/rou
 pub(crate) const DRAIN_LIMIT: SettingKey<usize> = SettingKey::new("alert/drain-limit");
 /// Starts a receiver's target if its URL is in a local file.
 pub(crate) const SECRET: &str = "secret:";
+/// How long a peer's request waits for a new receiver to reach this node.
+const REPLICATION_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
 
 pub(crate) fn list<T: DeserializeOwned>(
     cx: &Context,
@@ -58,6 +61,43 @@ pub(crate) fn readers(cx: &Context, name: &str) -> Option<peermon_runtime::Reade
         .watch()
         .borrow()
         .readers(&format!("{RECEIVERS}{name}"))
+}
+
+/// Returns the exact time of a receiver's setting. It identifies that version to a peer, which may not be
+/// entitled to its secrets.
+pub(crate) fn receiver_time(cx: &Context, name: &str) -> Result<i64, Error> {
+    match cx
+        .settings
+        .watch()
+        .borrow()
+        .0
+        .get(&format!("{RECEIVERS}{name}"))
+    {
+        Some(setting) => Ok(setting.time.0),
+        None => Err(Error::NotFound(format!(
+            "there is no receiver {name:?}; see `peermon alert receiver list`"
+        ))),
+    }
+}
+
+/// Waits until this node has the receiver with that time, and its secrets.
+pub(crate) async fn wait_for_receiver(cx: &Context, name: &str, time: i64) -> Result<(), Error> {
+    let mut watch = cx.settings.watch();
+    let key = format!("{RECEIVERS}{name}");
+    let replicated = watch.wait_for(|map| {
+        map.0
+            .get(&key)
+            .is_some_and(|setting| setting.time.0 == time)
+            && map
+                .readers(&key)
+                .is_none_or(|readers| readers.includes_local)
+    });
+    let result = tokio::time::timeout(REPLICATION_WAIT, replicated).await;
+    result.map(drop).map_err(|_| {
+        Error::Unavailable(
+            "the receiver's settings have not reached this node yet; try again".into(),
+        )
+    })
 }
 
 /// Returns a receiver with its secrets.
@@ -147,7 +187,12 @@ pub(crate) fn policy(cx: &Context) -> Policy {
         receivers: routings(receivers(cx)),
         named_senders: receivers(cx)
             .into_values()
-            .map(|receiver| receiver.node_ids)
+            .map(|mut receiver| {
+                // A home is not chosen as a trusted node.
+                let named = crate::edit::senders(&receiver);
+                receiver.node_ids.retain(|name| named.contains(name));
+                receiver.node_ids
+            })
             .collect(),
         routing: routing(cx),
         silences: silences(cx),

@@ -240,7 +240,15 @@ pub(crate) fn receiver(
             .require(&cx.host.table())
             .map_err(|error| error.to_string())?;
     }
-    Ok(())
+    match &receiver.home {
+        Some(home) if crate::senders::allowed(receiver, &cx.host.table()).is_empty() => {
+            Err(format!(
+                "its address is local to {home}, which may not send; add that node to --nodes, or run this \
+             on the machine that has the receiver"
+            ))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Makes the checks of a receiver that need no daemon.

@@ -10,6 +10,7 @@ use peermon_model::limits::NAME_BYTES_MAX;
 use peermon_model::names::{INSTANCE, JOB};
 use peermon_model::names::{NODE_JOB, RESERVED_LABELS};
 use peermon_model::{AllowList, Labels, Principal, rendezvous};
+use peermon_outbound::is_loopback;
 use peermon_relabel::Rule;
 use peermon_runtime::NodeSelector;
 use serde::de::DeserializeOwned;
@@ -464,12 +465,6 @@ impl Spec {
 
 fn is_name_character(c: char) -> bool {
     c.is_ascii_alphanumeric() || "._-".contains(c)
-}
-
-/// Returns whether a host name or address, as it is written, means this machine.
-pub(crate) fn is_loopback(host: &str) -> bool {
-    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    host == "localhost" || ip.is_ok_and(|ip| ip.to_canonical().is_loopback() || ip.is_unspecified())
 }
 
 /// Splits a target such as `switch1`, `10.0.0.1:161` or `[::1]:161` into its host and port.

@@ -3,11 +3,11 @@
 use crate::env::Env;
 use crate::error::RequestError;
 use crate::sample::Sample;
-use crate::spec::is_loopback;
 use peermon_localfile::Access;
 use peermon_model::{Unit, glob};
 use peermon_outbound::config::{Credential, Files, HttpConfig, web_url};
 use peermon_outbound::http;
+use peermon_outbound::is_loopback;
 use peermon_outbound::tls::{Handshake, certificates};
 use peermon_platform::clock::instant;
 use reqwest::header::{HeaderMap, LOCATION};

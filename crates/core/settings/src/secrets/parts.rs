@@ -42,7 +42,7 @@ type Placeholder = fn(&Value, &[&str], &str) -> Option<String>;
 fn in_receiver(receiver: &Value, path: &[&str], text: &str) -> Option<String> {
     match path {
         [
-            "from" | "kind" | "link" | "node_ids" | "nodes" | "routing" | "to",
+            "from" | "home" | "kind" | "link" | "node_ids" | "nodes" | "routing" | "to",
             ..,
         ]
         | [

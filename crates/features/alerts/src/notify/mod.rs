@@ -189,11 +189,27 @@ impl Integration {
             (ReceiverKind::Command | ReceiverKind::Heartbeat, ..) => SendOutcome::Accepted,
             (ReceiverKind::Smtp, Ok(url)) => Box::pin(smtp::probe(&url)).await,
             (_, Ok(url)) => match self.connect(&url).await {
-                Ok(client) => post::probe(&client, &url).await,
+                Ok(client) => match post::probe(&client, &url).await {
+Err(error) if error.outcome != SendOutcome::Unconfirmed => error.outcome,
+_ => SendOutcome::Accepted,
+},
                 Err(error) if error.outcome == SendOutcome::Unreachable => error.outcome,
                 Err(_) => SendOutcome::Accepted,
             },
             _ => SendOutcome::Accepted,
+        }
+    }
+
+    /// Like [`Integration::probe`], but also logs in to a mail server. The caller sets the time limit.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless the settings are usable and the server answers.
+    pub(crate) async fn reach(&self) -> Result<(), Error> {
+        let url = self.url()?;
+        match self.kind {
+            ReceiverKind::Smtp => Box::pin(smtp::log_in(&url, self)).await,
+            _ => post::probe(&self.connect(&url).await?, &url).await,
         }
     }
 

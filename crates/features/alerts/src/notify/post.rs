@@ -45,37 +45,35 @@ pub(crate) async fn send_text(
 pub(crate) async fn probe(
     client: &peermon_outbound::connection::Connection,
     url: &url::Url,
-) -> SendOutcome {
+) -> Result<(), Error> {
     let root = url
         .origin()
         .ascii_serialization()
         .parse()
         .expect("an HTTP origin is a URL");
-    match http::send(
-        client
-            .request(reqwest::Method::HEAD, root)
-            .timeout(PROBE_TIMEOUT),
-    )
-    .await
-    {
-        Err(http::Error::Unreachable(_)) => SendOutcome::Unreachable,
-        Ok(response) if (502..=504).contains(&response.status().as_u16()) => {
-            SendOutcome::TryLater(None)
-        }
-        _ => SendOutcome::Accepted,
+    let request = client.request(reqwest::Method::HEAD, root);
+    let response = http::send(request.timeout(PROBE_TIMEOUT)).await;
+    let status = response.map_err(|error| failure(&error))?.status();
+    match status.as_u16() {
+        // A proxy has not passed the request on.
+        407 | 502..=504 => Err(format!("the server returned {status}").into()),
+        _ => Ok(()),
     }
 }
 
 async fn attempt(request: RequestBuilder, message: &Message) -> Result<Response, Error> {
     let request = request.header("Idempotency-Key", &message.notification.id);
-    let response = http::send(request).await;
-    response.map_err(|error| Error {
+    http::send(request).await.map_err(|error| failure(&error))
+}
+
+fn failure(error: &http::Error) -> Error {
+    Error {
         outcome: match error {
             http::Error::Unreachable(_) => SendOutcome::Unreachable,
             _ => SendOutcome::Unconfirmed,
         },
         message: error.to_string(),
-    })
+    }
 }
 
 /// Ignores the body, because error pages often repeat the path of the request.

@@ -150,8 +150,10 @@ pub(crate) fn secure(mut url: Url) -> Result<Url, String> {
     Ok(url)
 }
 
-pub(crate) async fn send(server: &Url, fields: &Fields<'_>) -> Result<Delivery, Error> {
-    let mail = compose(fields)?;
+fn transport(
+    server: &Url,
+    integration: &Integration,
+) -> Result<AsyncSmtpTransport<Tokio1Executor>, Error> {
     let builder = AsyncSmtpTransport::<Tokio1Executor>::from_url(server.as_str());
     let mut builder = builder.map_err(|error| describe(&error))?;
     // The library greets with the URL's path if there is one, and otherwise as 127.0.0.1.
@@ -161,7 +163,7 @@ pub(crate) async fn send(server: &Url, fields: &Fields<'_>) -> Result<Delivery, 
         builder = builder.hello_name(ClientId::Domain(name));
     }
     let host = server.host_str().unwrap_or_default();
-    let tls = &fields.integration.http_config.tls_config;
+    let tls = &integration.http_config.tls_config;
     if *tls != TlsConfig::default() {
         let parameters = tls_parameters(tls, host).map_err(|error| describe(&error))?;
         builder = builder.tls(match (server.scheme(), server.query()) {
@@ -171,7 +173,20 @@ pub(crate) async fn send(server: &Url, fields: &Fields<'_>) -> Result<Delivery, 
             (_, None) => Tls::None,
         });
     }
-    let transport = builder.build::<Tokio1Executor>();
+    Ok(builder.build())
+}
+
+/// Opens a session with TLS and the login, and sends no mail.
+pub(crate) async fn log_in(server: &Url, integration: &Integration) -> Result<(), Error> {
+    let result = transport(server, integration)?.test_connection().await;
+    result
+        .map(drop)
+        .map_err(|error| describe_failure(server, &error).into())
+}
+
+pub(crate) async fn send(server: &Url, fields: &Fields<'_>) -> Result<Delivery, Error> {
+    let mail = compose(fields)?;
+    let transport = transport(server, fields.integration)?;
 
     // The library gives up at the first refused recipient, and does not say which it was. Halving
     // the list finds it with few connections.
@@ -286,9 +301,7 @@ fn may_concern_recipient(error: &smtp::Error, group: &[Address]) -> bool {
 /// Describes a failure for viewers. The server's text is omitted if it could repeat a credential,
 /// or come from a service that only this node can reach.
 fn describe_failure(server: &Url, error: &smtp::Error) -> String {
-    let host = server.host_str().unwrap_or_default();
-    let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
-    let is_local = host == "localhost" || address.is_ok_and(|ip| ip.to_canonical().is_loopback());
+    let is_local = server.host_str().is_some_and(peermon_outbound::is_loopback);
     match error.status() {
         Some(code) if is_local || server.password().is_some() => {
             format!("the server returned {code}")

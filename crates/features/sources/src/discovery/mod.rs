@@ -312,5 +312,5 @@ fn invalid_list(line: u64) -> String {
 }
 
 fn is_on_loopback(url: &str) -> bool {
-    url::Url::parse(url).is_ok_and(|url| url.host_str().is_some_and(crate::spec::is_loopback))
+    url::Url::parse(url).is_ok_and(|url| url.host_str().is_some_and(peermon_outbound::is_loopback))
 }

@@ -4,13 +4,13 @@
 //! evenly, and moves only those of a node that comes or goes. Where their sizes make that unfair,
 //! [`balance`](crate::balance) pins some to other nodes.
 
-use super::target::host_in;
 use super::{Job, Target};
 use crate::discovery::Pins;
-use crate::spec::{SETTINGS_PREFIX, Spec, is_loopback};
+use crate::spec::{SETTINGS_PREFIX, Spec};
 use peermon_model::{
     LabelSet, MemberState, NodeEntry, NodeId, PolledTarget, Snapshot, Value, duty,
 };
+use peermon_outbound::{host_in, is_loopback};
 use peermon_runtime::{NodeSelector, Readers};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

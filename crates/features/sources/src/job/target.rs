@@ -6,6 +6,7 @@ use crate::discovery::{EXPANDED_BYTES_MAX, Group, TooLarge};
 use crate::spec::Spec;
 use peermon_model::names::{INSTANCE, JOB, PUSHED_BY, UP};
 use peermon_model::{LabelSet, Labels, SeriesKey, glob};
+use peermon_outbound::host_in;
 use peermon_runtime::secrets::is_public_parameter;
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
@@ -400,15 +401,6 @@ impl Job {
         }
         labels.into()
     }
-}
-
-/// Returns the host of a URL, or of an address with or without a port.
-pub(crate) fn host_in(text: &str) -> Option<String> {
-    let url = match text.contains("://") {
-        true => Url::parse(text),
-        false => Url::parse(&format!("http://{text}")),
-    };
-    Some(url.ok()?.host_str()?.into())
 }
 
 fn scheme(scrape: &ScrapeConfig) -> &'static str {

@@ -5,7 +5,8 @@ use crate::cli::parse_pair;
 use crate::output::{Cell, Column, Output, Table};
 use peermon_alerts::api::{
     AlertEffect, AlertReceiver, AlertReceiverView, AlertSettingKind, ApplyAlerts,
-    ListAlertReceivers, ReceiverKind, Routing, Seconds, TestAlertReceiver,
+    CheckAlertReceivers, CheckOutcome, ListAlertReceivers, ReceiverKind, Routing,
+    Seconds, TestAlertReceiver,
 };
 use peermon_api::{AlertSeverity, Api, ConnectionExt};
 
@@ -47,6 +48,9 @@ enum Command {
         /// Also send one from each standby
         #[arg(long, short)]
         all: bool,
+        /// Send nothing, but connect from every node that could become its sender
+        #[arg(long, conflicts_with = "all")]
+        dry_run: bool,
         /// Print the result as JSON
         #[arg(long)]
         json: bool,
@@ -162,7 +166,15 @@ pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Resu
         Command::Add(args) => add(*args, client, output),
         Command::List { json } => list(json, client, output),
         Command::Remove(args) => remove::run(args, AlertSettingKind::Receiver, client, output),
-        Command::Test { name, all, json } => {
+        Command::Test {
+            name,
+            dry_run: true,
+            json,
+            ..
+        } => check(name, json, client, output),
+        Command::Test {
+            name, all, json, ..
+        } => {
             for name in receivers_named(name, client)? {
                 test(&TestAlertReceiver { name, all }, json, client, output)?;
             }
@@ -312,6 +324,35 @@ fn receivers_named(name: String, client: &dyn Api) -> Result<Vec<String>, Failur
         true => vec![name],
         false => views.into_iter().map(|view| view.name).collect(),
     })
+}
+
+fn check(
+    name: String,
+    json: bool,
+    client: &dyn Api,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let mut checks = Vec::new();
+    for name in receivers_named(name, client)? {
+        checks.extend(client.call(&CheckAlertReceivers { name: Some(name) })?);
+    }
+    if json {
+        output.json(&checks)?;
+    }
+
+    let mut errors = Vec::new();
+    for check in checks {
+        let text = crate::output::sanitise(&check.to_string());
+        match check.outcome {
+            CheckOutcome::Failed | CheckOutcome::Unchecked => errors.push(text),
+            _ if json => {}
+            _ => output.line(&text)?,
+        }
+    }
+    match errors.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::new(errors.join("\n"))),
+    }
 }
 
 fn test(

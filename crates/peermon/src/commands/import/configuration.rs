@@ -485,7 +485,11 @@ impl Site {
                 Some(_) if !view.receiver.imported => {
                     taken.push(format!("the receiver {} exists", view.name));
                 }
-                Some(new) if new.nodes.is_none() && view.receiver.nodes.is_some() => {
+                Some(new)
+                    if new.nodes.is_none()
+                        && view.receiver.nodes.is_some()
+                        && view.receiver.nodes != view.receiver.home =>
+                {
                     taken.push(format!(
                         "the receiver {} was imported with --nodes",
                         view.name

@@ -231,9 +231,7 @@ fn check_duration(text: &str) -> Result<String, units::ParseError> {
 
 /// Returns whether a URL or `HOST:PORT` means a different machine on each node.
 fn is_loopback(target: &str) -> bool {
-    let address = target.split_once("://").map_or(target, |(_, rest)| rest);
-    let host = address.split([':', '/']).next();
-    matches!(host, Some("localhost" | "127.0.0.1")) || address.starts_with("[::1]")
+    peermon_outbound::host_in(target).is_some_and(|host| peermon_outbound::is_loopback(&host))
 }
 
 /// Parses the value of `--set`. Text that TOML would alter, such as the password `0x1F`, is kept.

@@ -4,6 +4,7 @@ mod closing;
 mod defaults;
 mod delivery;
 mod episodes;
+mod home;
 mod hostile;
 mod machines;
 mod members;

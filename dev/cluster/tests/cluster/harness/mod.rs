@@ -7,7 +7,7 @@ mod isolation;
 mod site;
 mod tap;
 
-pub(crate) use site::Path;
+pub(crate) use site::{LOCAL_WEBHOOK, Path};
 pub(crate) use tap::TAP;
 
 use futures_util::FutureExt;

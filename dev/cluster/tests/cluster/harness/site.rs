@@ -14,6 +14,7 @@ use time::format_description::well_known::Rfc3339;
 use tokio::sync::Notify;
 
 pub(super) const WEBHOOK: &str = "http://10.0.1.2/hook";
+pub(crate) const LOCAL_WEBHOOK: &str = "http://localhost/hook";
 /// The time after which the daemon's HTTP client gives up connecting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -137,7 +138,7 @@ impl ScriptedSite {
             return 404;
         }
         // The daemon probes the front page.
-        if request.url != WEBHOOK {
+        if ![WEBHOOK, LOCAL_WEBHOOK].contains(&request.url.as_str()) {
             return if receiver.is_down { 503 } else { 200 };
         }
 
