@@ -218,6 +218,10 @@ impl Machine for Process {
         Poll::Ready(self.connections.pop().expect("it is ready"))
     }
 
+    fn resolve(&self, host: &str) -> Vec<std::net::IpAddr> {
+        Vec::from_iter(self.conditions(|now| now.hosts.get(host).copied()))
+    }
+
     fn http(&self, request: HttpRequest) -> BoxFuture<io::Result<(u16, Vec<u8>)>> {
         trace::note((self.node, &request.url, &request.body));
         let response = self.world.site.http(self.node, request);

@@ -27,3 +27,16 @@ pub fn random<const N: usize>() -> [u8; N] {
     }
     bytes
 }
+
+/// Returns the addresses that the system's resolver has for a host name, or none if it fails.
+pub async fn resolve(host: &str) -> Vec<std::net::IpAddr> {
+    if let Some(machine) = simulated() {
+        return machine.resolve(host);
+    }
+    let found = tokio::net::lookup_host((host, 0)).await;
+    found
+        .into_iter()
+        .flatten()
+        .map(|address| address.ip())
+        .collect()
+}

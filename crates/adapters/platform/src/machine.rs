@@ -51,6 +51,9 @@ pub trait Machine: Debug + Send + Sync {
     /// Copies the next datagram into `buffer`, and returns its length and its source.
     fn receive_datagram(&self, buffer: &mut [u8]) -> Option<(usize, SocketAddr)>;
 
+    /// Returns the addresses of a host name.
+    fn resolve(&self, host: &str) -> Vec<std::net::IpAddr>;
+
     /// Opens a TCP connection.
     fn connect(&self, to: SocketAddr) -> BoxFuture<io::Result<Box<dyn Stream>>>;
 

@@ -214,10 +214,8 @@ impl AlertReceiver {
 
     /// Returns the hosts to which a sender connects, unless only its own configuration names them.
     pub fn hosts(&self) -> Vec<String> {
-        let proxy = self.connection.proxy_url.as_ref().map(Secret::expose);
         let url = self.integration().url().ok();
-        let first = proxy.or(url.as_ref().map(url::Url::as_str));
-        Vec::from_iter(first.and_then(peermon_outbound::host_in))
+        self.http_config.hosts(url.as_ref().map(url::Url::as_str))
     }
 
     /// Returns how to reach it, with `target` as it is written.
@@ -393,7 +391,7 @@ impl std::fmt::Display for ReceiverCheck {
         let ReceiverCheck {
             receiver, detail, ..
         } = self;
-        let nodes = peermon_expr::nodeset::fold(self.nodes.iter().map(String::as_str));
+        let nodes = peermon_expr::nodeset::fold(self.nodes.iter().map(String::as_str)).text;
         match self.outcome {
             _ if self.nodes.is_empty() => {
                 write!(f, "the receiver {receiver} has no sender: {detail}")

@@ -69,9 +69,12 @@ pub(crate) fn allowed<'a>(receiver: &AlertReceiver, table: &'a Snapshot) -> Vec<
         (receiver.nodes.as_deref()).map_or_else(|| table.nodes.iter().collect(), select);
     nodes.retain(|node| !node.record.listen_only);
     if let Some(home) = receiver.home.as_deref().map(select) {
-        // A node that gossips on loopback shares its machine with all members.
+        let is_one_machine = table
+            .node(&table.me)
+            .is_some_and(|me| me.record.is_on_loopback());
         nodes.retain(|node| {
-            node.record.is_on_loopback() || home.iter().any(|home| home.record.id == node.record.id)
+            (is_one_machine && node.record.is_on_loopback())
+                || home.iter().any(|home| home.record.id == node.record.id)
         });
     }
     nodes

@@ -25,6 +25,9 @@ pub struct SourceDefinition {
     /// The node that has the files of `file_sd_configs`, and that a loopback address means.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<String>,
+    /// Host names that have their meaning only on the home, such as the services of its Compose stack.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub local_hosts: Vec<String>,
     /// Whether `peermon import` added it, and so removes it once the file no longer has it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub imported: bool,
@@ -125,6 +128,38 @@ pub struct AppliedSources {
     pub site_labels_changed: bool,
     /// Reasons why a source cannot run yet, such as a secret that no node has.
     #[serde(default)]
+    pub warnings: Vec<String>,
+}
+
+/// Resolves the host names of sources and receivers on the nodes that would use them.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct CheckHosts {
+    /// The sources. The default is those in the cluster settings.
+    pub sources: Option<Vec<SourceDefinition>>,
+    /// The hosts of each receiver.
+    pub receivers: BTreeMap<String, Vec<String>>,
+    /// The nodes that may send to those. The default is all.
+    pub senders: Option<String>,
+}
+
+impl Call for CheckHosts {
+    type Response = CheckedHosts;
+    const ROUTE: Route =
+        Route::control("sources/hosts", Role::Admin).timeout(std::time::Duration::from_secs(90));
+}
+
+/// The result of [`CheckHosts`]. A name is local if the node that was asked resolves it to a loopback
+/// address, or is the only one of several that resolves it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct CheckedHosts {
+    /// The `local_hosts` that each of the given sources needs.
+    pub local_hosts: BTreeMap<String, Vec<String>>,
+    /// The receivers that have a local name, and so need a `home`.
+    pub local_receivers: Vec<String>,
+    /// What depends on its home, and so has no standby.
+    pub notes: Vec<String>,
+    /// The other names that a node cannot resolve, and what could not be checked.
     pub warnings: Vec<String>,
 }
 

@@ -65,7 +65,7 @@ async fn remove(manager: Arc<Manager>, caller: Caller, request: RemoveSource) ->
     manager.cx.edit(&caller, &request, &()).await
 }
 
-fn validate(definition: &SourceDefinition) -> Result<Job, Error> {
+pub(crate) fn validate(definition: &SourceDefinition) -> Result<Job, Error> {
     if serde_json::to_vec(definition).is_ok_and(|json| json.len() > DEFINITION_BYTES_MAX) {
         return Err(Error::BadRequest(format!(
             "{} is larger than {} KiB; write its targets as sets, like gpu[001-500]:9100, or put \

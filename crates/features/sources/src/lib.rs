@@ -21,6 +21,7 @@ mod env;
 mod error;
 mod exposition;
 mod filter;
+mod hosts;
 mod job;
 mod kinds;
 mod leases;
@@ -75,5 +76,6 @@ fn start(cx: &Context) {
     leases::start(&manager);
     balance::start(&manager);
     edit::start(&manager);
+    hosts::start(&manager);
     query::start(&manager);
 }

@@ -88,6 +88,7 @@ impl Mechanism {
         spec: &Spec,
         lists: &Lists,
         home: Option<&NodeSelector>,
+        local_hosts: &[String],
     ) -> Result<Vec<Mechanism>, String> {
         let files = lists
             .file_sd_configs
@@ -107,11 +108,10 @@ impl Mechanism {
             let subject = method
                 .check(spec)
                 .map_err(|error| format!("{name}_sd_configs: {error}"))?;
-            let is_on_home = match &method {
-                Method::File(_) => true,
-                Method::Http(config) => home.is_some() && is_on_loopback(&config.url),
-                Method::Dns(_) => false,
-            };
+            let is_local =
+                |host: &String| peermon_outbound::is_loopback(host) || local_hosts.contains(host);
+            let is_on_home = matches!(method, Method::File(_))
+                || (home.is_some() && method.hosts().iter().any(is_local));
             let (scope, nodes) = match (spec.origin, home) {
                 (Origin::File, _) => ("local", None),
                 (Origin::Settings, Some(home)) if is_on_home => ("shared", Some(home.clone())),
@@ -177,6 +177,20 @@ impl Method {
             Method::File(_) => "file",
             Method::Dns(_) => "dns",
             Method::Http(_) => "http",
+        }
+    }
+
+    /// Returns the hosts that it connects to, or whose addresses it gets from the system's name servers.
+    pub(crate) fn hosts(&self) -> Vec<String> {
+        use crate::job::config::RecordKind::{A, Aaaa};
+        match self {
+            Method::Dns(config)
+                if config.nameserver.is_none() && matches!(config.record, A | Aaaa) =>
+            {
+                config.names.clone()
+            }
+            Method::Http(config) => config.http().hosts(Some(&config.url)),
+            Method::File(_) | Method::Dns(_) => Vec::new(),
         }
     }
 
@@ -309,8 +323,4 @@ fn invalid_list(line: u64) -> String {
     format!(
         r#"line {line} is invalid or too large; write the list like [{{"targets": ["db1:9187"], "labels": {{"rack": "a"}}}}], {limits}"#
     )
-}
-
-fn is_on_loopback(url: &str) -> bool {
-    url::Url::parse(url).is_ok_and(|url| url.host_str().is_some_and(peermon_outbound::is_loopback))
 }

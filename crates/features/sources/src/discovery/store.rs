@@ -179,7 +179,7 @@ impl Store {
         });
     }
 
-    pub(super) fn get(&self, key: &str) -> Option<Arc<List>> {
+    pub(crate) fn get(&self, key: &str) -> Option<Arc<List>> {
         let lists = self.lists.borrow();
         lists.get(key).map(|held| Arc::clone(&held.list))
     }

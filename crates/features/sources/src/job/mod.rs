@@ -46,6 +46,8 @@ pub(crate) struct Job {
     pub(crate) spec: Arc<Spec>,
     /// The nodes that have the job's files, and whose loopback addresses it means.
     pub(crate) home: Option<NodeSelector>,
+    /// The hosts that every poll needs besides its target: the proxy, the token server, and the names of DNS discovery.
+    pub(crate) common_hosts: Vec<String>,
     pub(crate) mechanisms: Vec<Mechanism>,
     /// The nodes that can read its secrets, if it has any in the settings.
     pub(crate) readers: Option<Readers>,
@@ -105,6 +107,7 @@ impl Job {
         common.targets.clear();
         // Applying the same job from elsewhere must not restart its targets.
         common.home = None;
+        common.local_hosts.clear();
         common.imported = false;
         let fields = Lists::FIELDS.iter().filter(|_| example.is_some());
         let lists = fields.filter_map(|field| common.options.remove_entry(*field));
@@ -132,10 +135,14 @@ impl Job {
         let scrape: Option<ScrapeConfig> =
             spec.scrape.is_some().then(|| spec.options()).transpose()?;
         let mut parameters = scrape.iter().flat_map(|scrape| scrape.params.keys());
+        let mechanisms = Mechanism::of(&spec, &lists, home.as_ref(), &definition.local_hosts)?;
+        let mut common_hosts = (scrape.as_ref()).map_or(Vec::new(), |scrape| scrape.http().hosts(None));
+        let dns = mechanisms.iter().filter(|one| matches!(one.method, Method::Dns(_)));
+        common_hosts.extend(dns.flat_map(|one| one.method.hosts()));
         let job = Job {
             has_credentials: secrets.are_sent || parameters.any(|name| may_be_secret(name)),
             secrets,
-            mechanisms: Mechanism::of(&spec, &lists, home.as_ref())?,
+            mechanisms, common_hosts,
             readers: None,
             static_groups: static_groups(&lists)?,
             scrape,
@@ -156,6 +163,11 @@ impl Job {
     /// Returns whether the targets that are members give their host metrics in place of a scrape.
     pub(crate) fn is_from_members(&self) -> bool {
         (self.scrape.as_ref()).is_some_and(|scrape| scrape.from_members == Some(true))
+    }
+
+    /// Returns the HTTP client of a scrape job, or else the default one.
+    pub(crate) fn http(&self) -> peermon_outbound::config::HttpConfig {
+        self.scrape.as_ref().map(ScrapeConfig::http).unwrap_or_default()
     }
 
     /// Like [`Job::readers`], for the secrets that one of its discoveries can need.

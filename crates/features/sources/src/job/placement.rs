@@ -75,7 +75,7 @@ pub(crate) enum Access {
     Direct,
     /// The target is this member, which reads its own host metrics.
     OwnHost,
-    /// The target is on the loopback address of this other node, so the poll can only fail.
+    /// The target has an address that is local to this other node, so the poll can only fail.
     Unreachable(String),
 }
 
@@ -304,6 +304,16 @@ impl<'a> Placement<'a> {
         }
     }
 
+    /// Returns the running nodes that could come to connect to `target` while its machine is up.
+    pub(crate) fn clients(&self, target: &Target) -> Vec<NodeId> {
+        match self.pollers(target) {
+            _ if self.host(target).is_some() => Vec::new(),
+            (_, Access::OwnHost | Access::Unreachable(_)) => Vec::new(),
+            (Pollers::Own(member), _) => vec![member.id],
+            (Pollers::AnyOf(nodes), _) => nodes.iter().map(|member| member.id).collect(),
+        }
+    }
+
     /// Returns the nodes that may poll each target, including those that are down and may have done so.
     pub(crate) fn allowed_pollers(&self, targets: &[Target]) -> Vec<PolledTarget> {
         let spec = &self.job.spec;
@@ -388,6 +398,10 @@ impl<'a> Placement<'a> {
             && self.running_host(target).is_none()
     }
 
+    pub(crate) fn is_on_member(&self, target: &Target) -> bool {
+        self.member(target).is_some()
+    }
+
     /// Returns whether `target` is on a member that is off.
     pub(crate) fn is_off(&self, target: &Target) -> bool {
         self.member(target).is_some_and(|member| member.is_off)
@@ -440,12 +454,16 @@ impl<'a> Placement<'a> {
         self.job.home.is_some() && is_loopback(host) && self.hosts.exact(host).is_none()
     }
 
-    /// Returns whether the target has a loopback address that means the job's home.
+    /// Returns whether a poll of the target needs an address that only the job's home can use.
     fn is_on_home(&self, target: &Target) -> bool {
-        target
-            .host
-            .as_deref()
-            .is_some_and(|host| self.means_home(host))
+        let mut hosts = target.host.iter().chain(&self.job.common_hosts);
+        hosts.any(|host| self.is_local(host))
+    }
+
+    /// Returns whether only the job's home can use a host name or address.
+    pub(crate) fn is_local(&self, host: &str) -> bool {
+        let mut listed = self.job.definition.local_hosts.iter();
+        self.means_home(host) || (self.job.home.is_some() && listed.any(|name| name == host))
     }
 }
 

@@ -23,7 +23,6 @@ use reqwest::{Response, StatusCode};
 use std::io::{self, Write};
 use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
-use tokio::net::lookup_host;
 
 pub(crate) const KIND: Kind = Kind {
     name: "prometheus",
@@ -144,10 +143,13 @@ impl Prometheus {
                 .context()
                 .is_some_and(|cx| cx.host.name().eq_ignore_ascii_case(host));
         if !is_certain && !self.is_host_confirmed {
-            let lookup = tokio::time::timeout(env.spec().timeout / 2, lookup_host((host, 0)));
-            let found = Vec::from_iter(lookup.await.into_iter().flatten().flatten());
+            let lookup =
+                tokio::time::timeout(env.spec().timeout / 2, peermon_platform::resolve(host));
+            let found = lookup.await.unwrap_or_default();
             // Only an address of this host can be bound.
-            self.is_host_confirmed = found.iter().any(|address| UdpSocket::bind(address).is_ok());
+            self.is_host_confirmed = found
+                .iter()
+                .any(|address| UdpSocket::bind((*address, 0)).is_ok());
             if !self.is_host_confirmed && !found.is_empty() {
                 env.warn(format!(
                     "{host} is not an address of this node, so it is scraped"

@@ -5,6 +5,7 @@ use crate::harness::{
     ADMIN, LOCAL_WEBHOOK, OWNER, PLAIN, Path, RECEIVER, STANDBY, pass, run, wait_until,
 };
 use peermon_alerts::api::{CheckAlertReceivers, CheckOutcome, ListAlertReceivers};
+use peermon_sources::api::{CheckHosts, ListSources};
 use serde_json::json;
 
 #[test]
@@ -59,5 +60,78 @@ fn check_covers_every_possible_sender_and_sends_nothing() {
             );
         }
         assert!(sim.receiver().attempted_ids.is_empty());
+    });
+}
+
+#[test]
+fn names_are_resolved_on_the_nodes_that_would_use_them() {
+    run(3, async |sim| {
+        let member = sim.name(OWNER);
+        for (name, address, hosts) in [
+            ("public", [10, 0, 1, 1], vec![OWNER, STANDBY, ADMIN]),
+            ("partial", [10, 0, 1, 1], vec![OWNER, ADMIN]),
+            ("service", [10, 89, 0, 2], vec![ADMIN]),
+            ("alias", [127, 0, 0, 1], vec![OWNER, STANDBY, ADMIN]),
+            (member.as_str(), [127, 0, 1, 1], vec![OWNER]),
+        ] {
+            for host in hosts {
+                sim.set_conditions(host, |conditions| {
+                    conditions.hosts.insert(name.into(), address.into());
+                });
+            }
+        }
+        let names = [
+            "public",
+            "partial",
+            "service",
+            "alias",
+            "absent",
+            member.as_str(),
+        ];
+        let job = json!({
+            "kind": "prometheus", "job": "app", "home": sim.name(ADMIN),
+            "static_configs": [{"targets": names.map(|name| format!("{name}:80"))}],
+        });
+        let request =
+            json!({"sources": [job], "receivers": {"chat": ["service"], "mail": ["public"]}});
+        let request: CheckHosts = serde_json::from_value(request).expect("a valid request");
+
+        let checked = sim.call(ADMIN, request).await;
+        assert_eq!(checked.local_hosts["app"], ["alias", "service"]);
+        assert_eq!(checked.local_receivers, ["chat"]);
+        assert!(checked.notes[0].contains("no standby"));
+        assert_eq!(checked.warnings.len(), 2, "{checked:?}");
+        let partial = format!("job app: {} cannot resolve partial;", sim.name(STANDBY));
+        for text in [partial.as_str(), "cannot resolve absent;"] {
+            assert!(checked.warnings.concat().contains(text), "{checked:?}");
+        }
+    });
+}
+
+#[test]
+fn only_the_home_polls_a_local_name_or_through_a_local_proxy() {
+    run(3, async |sim| {
+        let groups =
+            json!([{"targets": Vec::from_iter((1..9).map(|port| format!("service:{port}")))}]);
+        for (job, field, value) in [
+            ("named", "local_hosts", json!(["service"])),
+            ("proxied", "proxy_url", json!("http://localhost:3128")),
+        ] {
+            sim.add_job(
+                job,
+                STANDBY,
+                json!({"static_configs": groups, field: value}),
+            )
+            .await;
+        }
+        pass(10).await;
+
+        let sources = sim.call(ADMIN, ListSources {}).await.sources;
+        let pollers = Vec::from_iter(
+            sources
+                .into_iter()
+                .map(|source| (source.node, source.targets)),
+        );
+        assert_eq!(pollers, vec![(Some(sim.name(STANDBY)), 8); 2]);
     });
 }

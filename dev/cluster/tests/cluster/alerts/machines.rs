@@ -42,7 +42,7 @@ fn silence_of_a_drain_covers_the_targets_that_name_the_member() {
         sim.add_job("hosts", PLAIN, json!({"static_configs": groups}))
             .await;
         // What counts for a probe is not where its exporter runs.
-        for (job, exporter, probed) in [("out", PLAIN, "shop"), ("in", STANDBY, &name)] {
+        for (job, exporter, probed) in [("out", PLAIN, "shop"), ("in", STANDBY, name.as_str())] {
             let fields = json!({
                 "static_configs": [{"targets": [format!("https://{probed}.example.org/")]}],
                 "relabel_configs": [
@@ -55,7 +55,7 @@ fn silence_of_a_drain_covers_the_targets_that_name_the_member() {
         }
 
         sim.administer(drain(&sim, PLAIN)).await;
-        let expected = [other, "https://shop.example.org/".into()].into();
+        let expected = BTreeSet::from([other, "https://shop.example.org/".into()]);
         assert_eq!(paged_instances(&sim).await, expected);
         sim.crash(PLAIN);
         assert_eq!(paged_instances(&sim).await, expected);
