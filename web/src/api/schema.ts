@@ -39,6 +39,7 @@ export interface Responses {
     "alerts/receivers": ({
       http_config?: Record<string, unknown>;
       from?: string | null;
+      home?: string | null;
       imported?: boolean;
       kind:
         | "webhook"
@@ -531,6 +532,12 @@ export interface Responses {
       differences?: AlertDifference[];
       warnings: string[];
     };
+    "alerts/receivers/check": {
+      detail: string;
+      nodes: string[];
+      outcome: "reached" | "failed" | "unchecked" | "off";
+      receiver: string;
+    }[];
     "alerts/receivers/test": {
       error?: string | null;
       node: string;

@@ -53,6 +53,8 @@ export function ReceiverForm(props: {
       from: field("from") || null,
       options: kind === "telegram" ? { chat_id: Number(field("chat")) } : {},
       nodes: field("nodes") || null,
+      // The page may come from another node than the one that has the receiver.
+      home: old && hostOf(old.target) === hostOf(field("target")) ? old.home : undefined,
       link: field("link") || null,
       routing: {
         ...old?.routing,
@@ -151,3 +153,7 @@ export function ReceiverForm(props: {
 }
 
 const splitList = (text: string) => text.split(/\s*,\s*/).filter(Boolean);
+
+function hostOf(url: string): string | undefined {
+  return /:\/\/(?:[^/]*@)?(\[.*?\]|[^/:?]+)/.exec(url)?.[1];
+}

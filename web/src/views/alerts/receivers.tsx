@@ -44,13 +44,23 @@ function Row(props: { receiver: Receiver; onChange: (warnings: string[]) => void
   const { receiver, onChange } = props;
   const { name, kind, target, owner, standbys, routing } = receiver;
   const { run, busy, error } = useAction();
-  const [accepted, setAccepted] = useState(false);
+  const [success, setSuccess] = useState("");
   const [editing, setEditing] = useState(false);
 
   const test = async () => {
     const [trial] = await control("alerts/receivers/test", { name });
     if (trial?.error) throw new Error(trial.error);
   };
+  const check = async () => {
+    const checks = await control("alerts/receivers/check", { name });
+    const failures = checks.filter(
+      ({ outcome }) => outcome === "failed" || outcome === "unchecked",
+    );
+    const texts = failures.map(({ nodes, detail }) => `${nodes.join(", ") || name}: ${detail}`);
+    if (texts.length > 0) throw new Error(texts.join("; "));
+  };
+  const attempt = (action: () => Promise<void>, text: string) => () =>
+    run(action).then((hasSucceeded) => setSuccess(hasSucceeded ? text : ""));
   const remove = async () => {
     if (!confirm(`Remove the receiver ${name}? It will get no more alerts.`)) return;
     await control("alerts/remove", { kind: "receiver", name });
@@ -71,6 +81,7 @@ function Row(props: { receiver: Receiver; onChange: (warnings: string[]) => void
     routing?.routed_as && `gets the routes to ${routing.routed_as}`,
     receiver.record_only && "messages are only recorded",
     owner && `sent by ${[owner, ...standbys].join(", or else ")}`,
+    receiver.home && `its address is local to ${receiver.home}`,
   ];
   return (
     <li class="alert-row">
@@ -78,13 +89,24 @@ function Row(props: { receiver: Receiver; onChange: (warnings: string[]) => void
         <b>{name}</b> {kind} <code>{target}</code> {receiver.to?.join(", ")}
         <p class="dim">{details.filter(Boolean).join(" · ")}</p>
         <p class={problem ? "severe" : "ok"} role="status">
-          {problem ? <Prose text={problem} /> : accepted && "The trial message was accepted."}
+          {problem ? <Prose text={problem} /> : success}
         </p>
       </div>
       {mayAdminister.value && (
         <div class="alert-buttons">
-          <button type="button" disabled={busy} onClick={() => run(test).then(setAccepted)}>
+          <button
+            type="button"
+            disabled={busy}
+            onClick={attempt(test, "The trial message was accepted.")}
+          >
             Test
+          </button>
+          <button
+            type="button"
+            disabled={busy}
+            onClick={attempt(check, "Every running sender reaches it.")}
+          >
+            Check senders
           </button>
           {fitsForm && (
             <button type="button" aria-pressed={editing} onClick={() => setEditing(!editing)}>
