@@ -92,7 +92,14 @@ struct Report {
 
 pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     let options = &args.configuration;
-    let mut site = Site::read(client, &args.files, options, &local_node(client)?)?;
+    let home = local_node(client)?;
+    let mut site = Site::read(client, &args.files, options, &home)?;
+    let sources = site
+        .sources
+        .as_mut()
+        .map_or(&mut [][..], |all| &mut all.sources);
+    let notes = super::home::bind_local_names(client, &home, sources, &mut site.alerts.receivers);
+    site.notes.extend(notes.map_err(|error| fatal(&error))?);
     let stored = client.call(&ListAlertRules {})?;
     site.name_rules(&stored);
     if site.alerts.prune

@@ -2,6 +2,7 @@
 
 mod configuration;
 mod history;
+mod home;
 mod overlap;
 mod prometheus;
 mod remote_write;
