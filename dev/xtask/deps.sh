@@ -126,6 +126,9 @@ if [ "$level" = long ]; then
     need prometheus-postgres-exporter prometheus-postgres-exporter
     need catatonit catatonit # for `podman kube play`
     need runc runc           # unlike crun, it works without the right to raise limits
+    need podman-compose podman-compose
+    need iptables iptables
+    need /usr/lib/cni/dnsname golang-github-containernetworking-plugin-dnsname # resolves the names of services
     need qemu-system-x86_64 qemu-system-x86
     need smartctl smartmontools
     need ipmitool ipmitool

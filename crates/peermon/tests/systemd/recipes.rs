@@ -125,6 +125,23 @@ fn container_image_monitors_its_host() -> Result<()> {
     })
 }
 
+#[test]
+#[ignore = "release/recipes: slow, and downloads Debian packages"]
+fn prometheus_is_replaced_in_a_compose_stack() -> Result<()> {
+    follow(&Guide {
+        path: "recipes/compose",
+        nodes: &["host"],
+        programs: &[
+            ("busybox", "busybox-static"),
+            ("podman-compose", "podman-compose"),
+            ("prometheus", "prometheus"),
+            ("prometheus-alertmanager", "prometheus-alertmanager"),
+            ("runc", "runc"),
+        ],
+        formats: &["image"],
+    })
+}
+
 /// Starts the machines, and runs `recipes/run.sh` on the first.
 fn follow(guide: &Guide<'_>) -> Result<()> {
     let mut programs = PROGRAMS.iter().chain(guide.programs);

@@ -1,22 +1,7 @@
 # A host with Podman, and a cluster on node-1 for it to join.
 
 ssh node-1 'cat >/tmp/peermon.deb && dpkg -i /tmp/peermon.deb' <peermon_*.deb
-
-# This host is itself a container, which can neither raise limits nor count on cgroup controllers.
-cat >/etc/containers/storage.conf <<'END'
-[storage]
-driver = "vfs"
-runroot = "/run/containers/storage"
-graphroot = "/var/lib/containers/storage"
-END
-cat >/etc/containers/containers.conf <<'END'
-[containers]
-default_ulimits = []
-default_sysctls = []
-pids_limit = 0
-[engine]
-runtime = "runc"
-END
+configure_podman
 
 on_cluster() {
     ssh node-1 "peermon ${*@Q}"

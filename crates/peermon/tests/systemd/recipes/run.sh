@@ -37,6 +37,24 @@ start_mail_server() {
     repeat_until '' ': </dev/tcp/mail.example.org/25'
 }
 
+# This host is itself a container, which can neither raise limits nor count on cgroup controllers.
+configure_podman() {
+    cat >/etc/containers/storage.conf <<'END'
+[storage]
+driver = "vfs"
+runroot = "/run/containers/storage"
+graphroot = "/var/lib/containers/storage"
+END
+    cat >/etc/containers/containers.conf <<'END'
+[containers]
+default_ulimits = []
+default_sysctls = []
+pids_limit = 0
+[engine]
+runtime = "runc"
+END
+}
+
 # Drops all packets of a machine, a second after ssh has returned.
 unplug() { # NODE
     ssh "$1" "cat >/tmp/unplug.nft && systemd-run --quiet sh -c 'sleep 1; nft -f /tmp/unplug.nft'" <<'END'
