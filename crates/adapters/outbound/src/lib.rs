@@ -9,6 +9,7 @@ pub mod command;
 pub mod config;
 pub mod connection;
 pub mod http;
+pub mod paths;
 pub mod secret;
 pub mod tls;
 
