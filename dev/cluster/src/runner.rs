@@ -350,6 +350,7 @@ impl Runner {
 fn conditions(scenario: &Scenario, node: usize, time: u32) -> Conditions {
     let has = |fault| scenario.has_fault(node, fault, time);
     Conditions {
+        hosts: Default::default(),
         cut_from: scenario
             .all_nodes()
             .filter(|other| scenario.is_cut(node, *other, time))

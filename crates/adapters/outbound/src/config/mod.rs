@@ -233,16 +233,26 @@ const RESERVED_HEADERS: &str = "accept-encoding authorization connection content
 impl HttpConfig {
     /// Returns the hosts that the client itself needs for a request to `url`, or else for every request.
     pub fn hosts(&self, url: Option<&str>) -> Vec<String> {
-        let server = url.and_then(crate::host_in).filter(|host| self.may_connect_to(host));
-        let tokens = (self.oauth2.as_ref()).map(|oauth2| oauth2.proxy_url.as_ref().unwrap_or(&oauth2.token_url));
-        let others = self.proxy_url.iter().chain(tokens).filter_map(|url| crate::host_in(url.expose()));
+        let server = url
+            .and_then(crate::host_in)
+            .filter(|host| self.may_connect_to(host));
+        let tokens = (self.oauth2.as_ref())
+            .map(|oauth2| oauth2.proxy_url.as_ref().unwrap_or(&oauth2.token_url));
+        let others = self
+            .proxy_url
+            .iter()
+            .chain(tokens)
+            .filter_map(|url| crate::host_in(url.expose()));
         server.into_iter().chain(others).collect()
     }
 
     /// Returns whether requests to `host` may go there without the proxy.
     pub fn may_connect_to(&self, host: &str) -> bool {
-        let is_excepted = |entry: &str| entry == "*" || (!entry.is_empty() && host.ends_with(entry));
-        self.proxy_url.is_none() || crate::is_loopback(host) || self.no_proxy.split(',').map(str::trim).any(is_excepted)
+        let is_excepted =
+            |entry: &str| entry == "*" || (!entry.is_empty() && host.ends_with(entry));
+        self.proxy_url.is_none()
+            || crate::is_loopback(host)
+            || self.no_proxy.split(',').map(str::trim).any(is_excepted)
     }
 
     /// Makes the checks that need neither files nor the values of credentials.

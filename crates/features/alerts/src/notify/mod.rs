@@ -190,9 +190,9 @@ impl Integration {
             (ReceiverKind::Smtp, Ok(url)) => Box::pin(smtp::probe(&url)).await,
             (_, Ok(url)) => match self.connect(&url).await {
                 Ok(client) => match post::probe(&client, &url).await {
-Err(error) if error.outcome != SendOutcome::Unconfirmed => error.outcome,
-_ => SendOutcome::Accepted,
-},
+                    Err(error) if error.outcome != SendOutcome::Unconfirmed => error.outcome,
+                    _ => SendOutcome::Accepted,
+                },
                 Err(error) if error.outcome == SendOutcome::Unreachable => error.outcome,
                 Err(_) => SendOutcome::Accepted,
             },

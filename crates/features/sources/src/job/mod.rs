@@ -136,13 +136,17 @@ impl Job {
             spec.scrape.is_some().then(|| spec.options()).transpose()?;
         let mut parameters = scrape.iter().flat_map(|scrape| scrape.params.keys());
         let mechanisms = Mechanism::of(&spec, &lists, home.as_ref(), &definition.local_hosts)?;
-        let mut common_hosts = (scrape.as_ref()).map_or(Vec::new(), |scrape| scrape.http().hosts(None));
-        let dns = mechanisms.iter().filter(|one| matches!(one.method, Method::Dns(_)));
+        let mut common_hosts =
+            (scrape.as_ref()).map_or(Vec::new(), |scrape| scrape.http().hosts(None));
+        let dns = mechanisms
+            .iter()
+            .filter(|one| matches!(one.method, Method::Dns(_)));
         common_hosts.extend(dns.flat_map(|one| one.method.hosts()));
         let job = Job {
             has_credentials: secrets.are_sent || parameters.any(|name| may_be_secret(name)),
             secrets,
-            mechanisms, common_hosts,
+            mechanisms,
+            common_hosts,
             readers: None,
             static_groups: static_groups(&lists)?,
             scrape,
@@ -167,7 +171,10 @@ impl Job {
 
     /// Returns the HTTP client of a scrape job, or else the default one.
     pub(crate) fn http(&self) -> peermon_outbound::config::HttpConfig {
-        self.scrape.as_ref().map(ScrapeConfig::http).unwrap_or_default()
+        self.scrape
+            .as_ref()
+            .map(ScrapeConfig::http)
+            .unwrap_or_default()
     }
 
     /// Like [`Job::readers`], for the secrets that one of its discoveries can need.

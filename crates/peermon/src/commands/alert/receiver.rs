@@ -5,8 +5,8 @@ use crate::cli::parse_pair;
 use crate::output::{Cell, Column, Output, Table};
 use peermon_alerts::api::{
     AlertEffect, AlertReceiver, AlertReceiverView, AlertSettingKind, ApplyAlerts,
-    CheckAlertReceivers, CheckOutcome, ListAlertReceivers, ReceiverKind, Routing,
-    Seconds, TestAlertReceiver,
+    CheckAlertReceivers, CheckOutcome, ListAlertReceivers, ReceiverKind, Routing, Seconds,
+    TestAlertReceiver,
 };
 use peermon_api::{AlertSeverity, Api, ConnectionExt};
 
