@@ -11,6 +11,7 @@ use peermon_api::channels::Push;
 use peermon_api::query::{Evaluate, Evaluation};
 use peermon_api::{Alert, ListAlerts};
 use peermon_model::Timestamp;
+use peermon_outbound::paths::Paths;
 use peermon_scenario::record::{Answer, Listing, Record, Round};
 use peermon_scenario::steps::{Action, Question};
 use peermon_scenario::{NodeFault, Scenario, node_name};
@@ -19,7 +20,6 @@ use peermon_sources::{Additions, PrometheusFile};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -222,7 +222,7 @@ impl Runner {
 
     async fn apply_routes(&self) -> Result<()> {
         let scenario = &self.site.scenario;
-        let file = AlertmanagerFile::read(&scenario.alertmanager_file(RECEIVERS), Path::new("/"));
+        let file = AlertmanagerFile::read(&scenario.alertmanager_file(RECEIVERS), &Paths::new("/"));
         let mut file = file.map_err(|remark| anyhow!(remark.message))?;
         for receiver in &scenario.receivers {
             let webhook = file
@@ -251,7 +251,7 @@ impl Runner {
             nodes: node_set(scenario.pollers(job, time)),
             ..Additions::default()
         };
-        let file = PrometheusFile::parse(&text, Path::new("/"), &additions)
+        let file = PrometheusFile::parse(&text, &Paths::new("/"), &additions)
             .map_err(|error| anyhow!("{error}"))?;
         ensure!(file.problems.is_empty(), "{:?}", file.problems);
         let request = ApplySources {

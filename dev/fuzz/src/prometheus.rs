@@ -6,9 +6,9 @@ use peermon_alert::template::{AlertData, Data, Markup, Templates};
 use peermon_alerts::alertmanager::AlertmanagerFile;
 use peermon_backends::prometheus::{WriteRequest, read_chunks};
 use peermon_model::{Labels, Matchers};
+use peermon_outbound::paths::Paths;
 use peermon_relabel::Rule;
 use peermon_sources::{Additions, PrometheusFile};
-use std::path::Path;
 
 /// Where the files that a configuration names would be.
 const DIRECTORY: &str = "/nonexistent";
@@ -20,7 +20,7 @@ pub(crate) const PROMETHEUS_FILE: Target = Target {
             home: "n1".into(),
             ..Additions::default()
         };
-        let file = PrometheusFile::parse(text(input)?, Path::new(DIRECTORY), &additions);
+        let file = PrometheusFile::parse(text(input)?, &Paths::new(DIRECTORY), &additions);
         describe(file)?.sources.first().map(drop)
     },
     seeds: || {
@@ -51,7 +51,7 @@ pub(crate) const ALERTMANAGER_FILE: Target = Target {
         if text.contains("templates") || text.contains("_file") {
             return None;
         }
-        let file = AlertmanagerFile::read(text, Path::new(DIRECTORY)).ok()?;
+        let file = AlertmanagerFile::read(text, &Paths::new(DIRECTORY)).ok()?;
         file.routing.route.as_ref().map(drop)
     },
     seeds: || {

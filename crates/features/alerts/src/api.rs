@@ -177,7 +177,7 @@ pub struct AlertReceiver {
     /// The nodes that may send, as a node set or group. The default is all nodes.
     pub nodes: Option<String>,
     /// The node on whose machine its address has its meaning. No other machine sends. For a loopback
-    /// address, the default is the node that takes the request, unless the receiver has `nodes` and is not imported.
+    /// address, the default is the node that takes the request, unless the receiver has `nodes`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<String>,
     /// The members that had the names in `nodes` and `home`, which the receiver follows through a rename. The

@@ -31,8 +31,7 @@ impl LocalNode {
             .hosts()
             .iter()
             .any(|host| peermon_outbound::is_loopback(host));
-        // The nodes of an import are not chosen for one receiver.
-        if is_local && (receiver.imported || receiver.nodes.is_none()) {
+        if is_local && receiver.nodes.is_none() {
             receiver.home.get_or_insert_with(|| self.name.clone());
         }
         // An ephemeral node gets only the secrets of settings that name it.

@@ -131,14 +131,14 @@ pub struct AppliedSources {
     pub warnings: Vec<String>,
 }
 
-/// Resolves the host names of sources and receivers on the nodes that would use them.
+/// Resolves the host names of sources and destinations on the nodes that would use them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct CheckHosts {
     /// The sources. The default is those in the cluster settings.
     pub sources: Option<Vec<SourceDefinition>>,
-    /// The hosts of each receiver.
-    pub receivers: BTreeMap<String, Vec<String>>,
+    /// The hosts of receivers and exports, by descriptions such as `receiver ops`.
+    pub destinations: BTreeMap<String, Vec<String>>,
     /// The nodes that may send to those. The default is all.
     pub senders: Option<String>,
 }
@@ -155,8 +155,8 @@ impl Call for CheckHosts {
 pub struct CheckedHosts {
     /// The `local_hosts` that each of the given sources needs.
     pub local_hosts: BTreeMap<String, Vec<String>>,
-    /// The receivers that have a local name, and so need a `home`.
-    pub local_receivers: Vec<String>,
+    /// The destinations with a local name or a loopback address.
+    pub local_destinations: Vec<String>,
     /// What depends on its home, and so has no standby.
     pub notes: Vec<String>,
     /// The other names that a node cannot resolve, and what could not be checked.

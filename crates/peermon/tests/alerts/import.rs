@@ -101,3 +101,50 @@ fn cluster_follows_the_files_and_keeps_what_was_added_by_hand() -> Result<()> {
     )?;
     contains(&lab.shell(0, "alert rule list")?, "app.queue")
 }
+
+#[test]
+fn paths_of_a_container_are_mapped_and_local_addresses_are_named() -> Result<()> {
+    let lab = Lab::start(1)?;
+    lab.write("site/rules/lab.yml", RULES)?;
+    lab.write("site/token", "secret")?;
+    lab.write("site/url", &lab.webhook.url("key"))?;
+    lab.write(
+        "prometheus.yml",
+        "rule_files: [/deployed/rules/*.yml]
+scrape_configs:
+  - {job_name: app, bearer_token_file: /deployed/token, static_configs: [{targets: ['localhost:1']}]}
+  - {job_name: found, file_sd_configs: [{files: [/deployed/*.json]}]}",
+    )?;
+    lab.write(
+        "alertmanager.yml",
+        "route: {receiver: ops}\nreceivers: [{name: ops, webhook_configs: [{url_file: /deployed/url}]}]",
+    )?;
+
+    let import = "import prometheus.yml alertmanager.yml --record-only";
+    lab.expect_error(import, "no file has the name /deployed/rules/*.yml")?;
+    lab.expect_error(
+        &format!("{import} --map-path /deployed=typo"),
+        "No such file",
+    )?;
+    let printed = lab.shell(0, &format!("{import} --map-path /deployed=site 2>&1"))?;
+    for text in [
+        "2 jobs, 1 rule, 1 receiver",
+        "job app has no standby",
+        "receiver ops.webhook has no standby",
+        "site/*.json",
+    ] {
+        contains(&printed, text)?;
+    }
+    lab.expect(
+        0,
+        "alert receiver test ops --dry-run",
+        "reached the receiver ops.webhook",
+    )?;
+    ensure!(
+        lab.webhook
+            .requests()
+            .iter()
+            .all(|request| request.body.is_empty())
+    );
+    Ok(())
+}

@@ -6,6 +6,7 @@ use peermon_alert::routing::Router;
 use peermon_alerts::alertmanager::AlertmanagerFile;
 use peermon_api::AlertSeverity;
 use peermon_model::Labels;
+use peermon_outbound::paths::Paths;
 use peermon_testbed::{Listen, ReferenceServer, contains, eventually, http_get, require_program};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -95,7 +96,7 @@ fn thousand_generated_trees_give_the_receivers_that_amtool_finds() -> Result<()>
     let lab = Lab::start(0)?;
     let flag = format!("--config.file={}", lab.write("am.yml", &text)?);
     let file =
-        AlertmanagerFile::read(&text, Path::new("/")).map_err(|e| anyhow::anyhow!("{e:?}"))?;
+        AlertmanagerFile::read(&text, &Paths::new("/")).map_err(|e| anyhow::anyhow!("{e:?}"))?;
     ensure!(file.problems.is_empty(), "{:?}", file.problems.first());
     let router = Router::new(&file.routing, &BTreeMap::new());
 

@@ -7,9 +7,9 @@ use peermon_alert::routing::{
 };
 use peermon_alert::template::{TemplateError, Templates};
 use peermon_model::{MatchOperator, Matchers, names};
+use peermon_outbound::paths::Paths;
 use peermon_yaml::{Document, Fields, Node, Problem};
 use std::collections::BTreeMap;
-use std::path::Path;
 
 /// What peermon keeps of an Alertmanager's configuration.
 #[derive(Debug, Default)]
@@ -25,18 +25,18 @@ pub struct AlertmanagerFile {
 }
 
 impl AlertmanagerFile {
-    /// Parses the text of a file, and reads the files that it names, starting at `directory`.
+    /// Parses the text of a file, and reads the files that it names.
     ///
     /// # Errors
     ///
     /// Fails if the text is not YAML. All other mistakes are in [`AlertmanagerFile::problems`].
-    pub fn read(text: &str, directory: &Path) -> Result<AlertmanagerFile, Problem> {
+    pub fn read(text: &str, paths: &Paths) -> Result<AlertmanagerFile, Problem> {
         let document = Document::parse(text)?.of("alertmanager");
         let mut fields = document.root().fields();
         let mut file = AlertmanagerFile::default();
 
-        let templates = file.read_templates(&fields.items("templates"), directory);
-        let global = Global::read(fields.take("global").as_ref(), directory);
+        let templates = file.read_templates(&fields.items("templates"), paths);
+        let global = Global::read(fields.take("global").as_ref(), paths);
         for node in fields.items("receivers") {
             let names = &mut file.routing.receivers;
             receivers::read(&node, &global, &templates, names, &mut file.receivers);
@@ -64,24 +64,20 @@ impl AlertmanagerFile {
         Ok(file)
     }
 
-    fn read_templates(&mut self, patterns: &[Node<'_>], directory: &Path) -> Templates {
+    fn read_templates(&mut self, patterns: &[Node<'_>], paths: &Paths) -> Templates {
         let mut templates = Templates::new([].into());
         for node in patterns {
-            let escaped = glob::Pattern::escape(&directory.to_string_lossy());
-            let pattern = Path::new(&escaped).join(node.text().unwrap_or_default());
-            let paths = node.check(glob::glob(&pattern.to_string_lossy()));
-            let paths = Vec::from_iter(
-                paths
-                    .into_iter()
-                    .flatten()
-                    .filter_map(|path| node.check(path)),
-            );
-            if paths.is_empty() {
-                node.note("no file has this name");
-            }
-            for path in paths {
+            let found = match paths.find(&node.text().unwrap_or_default()) {
+                // A template that is used but missing is an error of its own.
+                Err(error @ peermon_outbound::paths::Error::NoFile(_)) => {
+                    node.note(error);
+                    continue;
+                }
+                found => node.check(found),
+            };
+            for path in found.into_iter().flatten() {
                 let name = path
-                    .strip_prefix(directory)
+                    .strip_prefix(&paths.directory)
                     .unwrap_or(&path)
                     .display()
                     .to_string();
@@ -284,7 +280,7 @@ receivers:
 
     #[test]
     fn every_problem_has_its_line_and_the_rest_is_kept() {
-        let file = AlertmanagerFile::read(SITE, Path::new("/")).expect("it is YAML");
+        let file = AlertmanagerFile::read(SITE, &Paths::new("/")).expect("it is YAML");
         let problems = file
             .problems
             .iter()

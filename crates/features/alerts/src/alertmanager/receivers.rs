@@ -3,9 +3,9 @@
 use crate::api::{AlertReceiver, ReceiverKind};
 use peermon_alert::template::Templates;
 use peermon_outbound::config::{Files, HttpConfig, TlsConfig};
+use peermon_outbound::paths::Paths;
 use peermon_yaml::{Fields, Node};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use url::Url;
 
 /// Leaves room for the kind and a number within the 64 bytes of a name.
@@ -25,7 +25,7 @@ const KINDS: [(&str, ReceiverKind, bool); 8] = [
 /// The section `global`.
 pub(super) struct Global<'a> {
     fields: BTreeMap<&'a str, Node<'a>>,
-    directory: &'a Path,
+    paths: &'a Paths,
 }
 
 /// One integration, whose missing fields have global defaults.
@@ -37,17 +37,17 @@ struct Reader<'a, 'g> {
 }
 
 impl<'a> Global<'a> {
-    pub(super) fn read(node: Option<&Node<'a>>, directory: &'a Path) -> Global<'a> {
+    pub(super) fn read(node: Option<&Node<'a>>, paths: &'a Paths) -> Global<'a> {
         let fields = BTreeMap::from_iter(node.into_iter().flat_map(Node::entries));
         fields
             .values()
             .filter(|node| !node.is_kept())
             .for_each(Node::unknown);
-        Global { fields, directory }
+        Global { fields, paths }
     }
 
     fn read_file(&self, node: &Node<'_>) -> Option<String> {
-        let path = self.directory.join(node.text()?);
+        let path = self.paths.join(node.text()?);
         let text = Files::read(&path);
         let text = text.map_err(|error| format!("cannot read {}: {error}", path.display()));
         Some(node.check(text)?.expose().into())
@@ -270,7 +270,7 @@ impl<'a> Reader<'a, '_> {
             ReceiverKind::Smtp => node.decode::<TlsConfig>()?.into(),
             _ => node.decode()?,
         };
-        node.check(config.import(&|path| self.global.directory.join(path), Files::Read))?;
+        node.check(config.import(&|path| self.global.paths.join(path), Files::Read))?;
         Some(config)
     }
 }

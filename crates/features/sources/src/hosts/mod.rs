@@ -25,7 +25,7 @@ const NODES_MAX: usize = 64;
 /// The length of a list of hosts or nodes in a message.
 const LIST_CHARS_MAX: usize = 400;
 
-/// The hosts of one job or receiver.
+/// The hosts of one job or destination.
 #[derive(Default)]
 struct Uses {
     /// The nodes that would resolve each name, as far as they are asked.
@@ -65,7 +65,7 @@ async fn check(
     };
     let senders = (request.senders.as_deref()).map_or(Ok(NodeSelector::all()), str::parse)?;
     let pollers = jobs.iter().flat_map(|job| &job.spec.nodes);
-    let selectors = pollers.chain((!request.receivers.is_empty()).then_some(&senders));
+    let selectors = pollers.chain((!request.destinations.is_empty()).then_some(&senders));
     let (asked, others) = choose_nodes(&selectors.collect(), &table);
 
     let mut of_jobs = BTreeMap::new();
@@ -77,13 +77,15 @@ async fn check(
         of_jobs.insert(name, uses);
     }
     let senders = &ids(&senders, &table) & &asked;
-    let mut of_receivers = BTreeMap::<_, Uses>::new();
-    for (name, hosts) in request.receivers {
-        let uses = of_receivers.entry(name).or_default();
+    let mut of_destinations = BTreeMap::<_, Uses>::new();
+    for (name, hosts) in request.destinations {
+        let uses = of_destinations.entry(name).or_default();
         hosts.iter().for_each(|host| uses.add(host, &senders));
+        uses.local
+            .extend(hosts.into_iter().filter(|host| is_loopback(host)));
     }
 
-    let all = Vec::from_iter(of_jobs.values().chain(of_receivers.values()));
+    let all = Vec::from_iter(of_jobs.values().chain(of_destinations.values()));
     if !others.is_empty() && all.iter().any(|uses| !uses.names.is_empty()) {
         checked.warnings.push(format!(
             "host names were not checked on {}; only running nodes are asked, and at most {NODES_MAX}",
@@ -108,13 +110,12 @@ async fn check(
             .warnings
             .extend(answers.describe(&format!("job {name}"), &uses));
     }
-    for (name, mut uses) in of_receivers {
-        if !answers.take_local(&mut uses).is_empty() {
-            checked.local_receivers.push(name.clone());
+    for (name, mut uses) in of_destinations {
+        answers.take_local(&mut uses);
+        if !uses.local.is_empty() {
+            checked.local_destinations.push(name.clone());
         }
-        checked
-            .warnings
-            .extend(answers.describe(&format!("receiver {name}"), &uses));
+        checked.warnings.extend(answers.describe(&name, &uses));
     }
     Ok(checked)
 }

@@ -8,11 +8,11 @@ use crate::spec::Origin;
 use peermon_model::names::NODE_JOB;
 use peermon_model::{Escaping, Labels};
 use peermon_outbound::config::{Files, HttpConfig};
+use peermon_outbound::paths::Paths;
 use peermon_relabel::{Rule, SiteLabels};
 use peermon_yaml::{Document, Fields, Node, Position, Problem};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use std::path::Path;
 use std::time::Duration;
 
 /// Prometheus's defaults, which differ from those of `peermon source add`.
@@ -86,12 +86,12 @@ struct Alerting {
 }
 
 impl PrometheusFile {
-    /// Parses and checks the text of a file. Relative paths in it start at the absolute `directory`.
+    /// Parses and checks the text of a file.
     ///
     /// # Errors
     ///
     /// Fails if the text is not YAML, or if a value that applies to all jobs or alerts is invalid.
-    pub fn parse(text: &str, directory: &Path, additions: &Additions) -> Result<Self, Problem> {
+    pub fn parse(text: &str, paths: &Paths, additions: &Additions) -> Result<Self, Problem> {
         let document = Document::parse(text)?.of("prometheus");
         let mut fields = document.root().fields();
         let failed = || {
@@ -130,16 +130,14 @@ impl PrometheusFile {
             notes: Vec::new(),
             global,
         };
-        file.problems = file.add_jobs(&document, fields, directory, additions);
+        file.problems = file.add_jobs(&document, fields, paths, additions);
         Ok(file)
     }
 
-    /// Adds the jobs of one of `scrape_config_files`, which is in `directory`, and returns its problems.
-    pub fn include(&mut self, text: &str, directory: &Path, additions: &Additions) -> Vec<Problem> {
+    /// Adds the jobs of one of `scrape_config_files`, and returns its problems.
+    pub fn include(&mut self, text: &str, paths: &Paths, additions: &Additions) -> Vec<Problem> {
         match Document::parse(text).map(|document| document.of("prometheus")) {
-            Ok(document) => {
-                self.add_jobs(&document, document.root().fields(), directory, additions)
-            }
+            Ok(document) => self.add_jobs(&document, document.root().fields(), paths, additions),
             Err(problem) => vec![problem],
         }
     }
@@ -149,13 +147,13 @@ impl PrometheusFile {
         &mut self,
         document: &Document<'_>,
         mut fields: Fields<'_>,
-        directory: &Path,
+        paths: &Paths,
         additions: &Additions,
     ) -> Vec<Problem> {
         for node in fields.items("scrape_configs") {
             let job = node.flawless(|| node.decode());
             let source =
-                job.map(|job| convert(job, &self.global, directory, additions, &mut self.notes));
+                job.map(|job| convert(job, &self.global, paths, additions, &mut self.notes));
             match source.and_then(|source| node.check(source)) {
                 Some(source) if self.sources.iter().any(|other| other.name == source.name) => {
                     node.fail::<()>("job_name: an earlier job has this name");
@@ -173,7 +171,7 @@ impl PrometheusFile {
 fn convert(
     mut job: ScrapeConfig,
     global: &Global,
-    directory: &Path,
+    paths: &Paths,
     additions: &Additions,
     notes: &mut Vec<String>,
 ) -> Result<SourceDefinition, String> {
@@ -237,7 +235,7 @@ fn convert(
     }
 
     let reads_files =
-        import_files(&mut job, directory, additions.secret_files).map_err(|e| e.to_string())?;
+        import_files(&mut job, paths, additions.secret_files).map_err(|e| e.to_string())?;
     let mut fields = serde_json::to_value(&job).map_err(|error| error.to_string())?;
     if reads_files && job.nodes.is_none() {
         fields["nodes"] = additions.home.clone().into();
@@ -260,7 +258,7 @@ fn convert(
 /// read credentials or certificates from files.
 fn import_files(
     job: &mut ScrapeConfig,
-    directory: &Path,
+    paths: &Paths,
     files: Files,
 ) -> Result<bool, peermon_outbound::config::Error> {
     for path in job
@@ -268,12 +266,12 @@ fn import_files(
         .iter_mut()
         .flat_map(|one| &mut one.files)
     {
-        *path = directory.join(&*path);
+        *path = paths.join(&*path);
     }
 
     let mut reads_files = false;
     let mut import = |mut http: HttpConfig| {
-        let result = http.import(&|path| directory.join(path), files);
+        let result = http.import(&|path| paths.join(path), files);
         reads_files |= !http.files().is_empty();
         result.map(|()| http)
     };

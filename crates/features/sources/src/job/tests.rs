@@ -3,6 +3,7 @@ use super::placement::{Access, Cluster, Hosts, Placement};
 use super::*;
 use crate::discovery::Pins;
 use peermon_model::{MemberState, NodeId, Snapshot};
+use peermon_outbound::paths::Paths;
 use peermon_runtime::testing;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -218,7 +219,7 @@ fn parse(text: &str) -> Result<PrometheusFile, String> {
         home: "mon".into(),
         ..Additions::default()
     };
-    let file = PrometheusFile::parse(text, "/etc/p".as_ref(), &additions);
+    let file = PrometheusFile::parse(text, &Paths::new("/etc/p"), &additions);
     let file = file.and_then(|file| file.problems.first().cloned().map_or(Ok(file), Err));
     file.map_err(|error| format!("{}: {}", error.position.line, error.message))
 }

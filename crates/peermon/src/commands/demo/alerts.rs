@@ -5,6 +5,7 @@ use crate::Failure;
 use peermon_alerts::alertmanager::AlertmanagerFile;
 use peermon_alerts::api::{AlertRule, ApplyAlerts, CreateSilence, SilenceRepeat, Weekday};
 use peermon_api::ConnectionExt;
+use peermon_outbound::paths::Paths;
 use std::time::Duration;
 
 const RUNBOOK: &str = "https://example.org/runbooks/example-queue";
@@ -58,7 +59,7 @@ pub(super) fn seed(members: &[Member]) -> Result<(), Failure> {
         ("example-unmatched".into(), unmatched),
     ]
     .into();
-    let mut routes = AlertmanagerFile::read(ROUTES, "/".as_ref()).expect("the example is YAML");
+    let mut routes = AlertmanagerFile::read(ROUTES, &Paths::new("/")).expect("the example is YAML");
     for receiver in routes.receivers.values_mut() {
         receiver.record_only = true;
     }

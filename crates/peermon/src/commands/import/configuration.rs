@@ -1,6 +1,6 @@
 //! Makes the cluster follow a `prometheus.yml`, an `alertmanager.yml` and rule files.
 
-use super::{Args, overlap, remote_write, version};
+use super::{Args, home, overlap, remote_write, version};
 use crate::Failure;
 use crate::commands::alert::files::{Diagnostic, Format, Source, locate};
 use crate::commands::alert::shared::{count, describe_difference, print_notes};
@@ -15,6 +15,7 @@ use peermon_alerts::api::{
 use peermon_api::{Api, ConnectionExt, Error};
 use peermon_export::ApplyRemoteWrites;
 use peermon_outbound::config::Files;
+use peermon_outbound::paths::Paths;
 use peermon_sources::api::{AppliedSources, ApplySources};
 use peermon_sources::{Additions, PrometheusFile, PrometheusVersion};
 use peermon_yaml::{Document, Position};
@@ -49,6 +50,9 @@ pub(super) struct Options {
     /// Pattern for the discovered hosts that may get a job's credentials, such as '*.example.org'
     #[arg(long, value_name = "PATTERN")]
     credential_hosts: Vec<String>,
+    /// Read the files that the configuration has below FROM, as in a container, from TO (repeatable)
+    #[arg(long, value_name = "FROM=TO", value_parser = parse_mapping)]
+    map_path: Vec<(PathBuf, PathBuf)>,
     /// Let jobs read their secret files at each scrape [default: store the secrets, encrypted]
     #[arg(long)]
     keep_secret_files: bool,
@@ -98,7 +102,12 @@ pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Res
         .sources
         .as_mut()
         .map_or(&mut [][..], |all| &mut all.sources);
-    let notes = super::home::bind_local_names(client, &home, sources, &mut site.alerts.receivers);
+    let destinations = home::Destinations {
+        receivers: &mut site.alerts.receivers,
+        exports: &mut site.exports.destinations,
+        senders: options.nodes.clone(),
+    };
+    let notes = home::bind_local_names(client, &home, sources, destinations);
     site.notes.extend(notes.map_err(|error| fatal(&error))?);
     let stored = client.call(&ListAlertRules {})?;
     site.name_rules(&stored);
@@ -167,15 +176,14 @@ impl Site {
         let mut errors = Vec::new();
         for path in files {
             let source = Source::read(path).map_err(|error| fatal(&error))?;
-            let absolute = std::path::absolute(path).unwrap_or(path.clone());
-            let directory = absolute.parent().unwrap_or(Path::new("/"));
+            let paths = &paths_in(path, options);
             match source.format {
                 Format::Routes if site.alerts.routing.is_none() => {
-                    site.add_alertmanager(&source, directory, options)?;
+                    site.add_alertmanager(&source, paths, options)?;
                 }
                 Format::Jobs if site.sources.is_none() => {
                     needs_alertmanager =
-                        site.add_prometheus(client, &source, directory, options, home.into())?;
+                        site.add_prometheus(client, &source, paths, options, home.into())?;
                 }
                 Format::Routes | Format::Jobs => {
                     let message = "give at most one prometheus.yml and one alertmanager.yml";
@@ -267,7 +275,7 @@ impl Site {
         &mut self,
         client: &dyn Api,
         source: &Source,
-        directory: &Path,
+        paths: &Paths,
         options: &Options,
         home: String,
     ) -> Result<bool, Failure> {
@@ -287,18 +295,17 @@ impl Site {
                 false => Files::Read,
             },
         };
-        let file = PrometheusFile::parse(&source.text, directory, &additions);
+        let file = PrometheusFile::parse(&source.text, paths, &additions);
         let mut file = file.map_err(|error| fatal(&located(error)))?;
         for included in self.read_files(
             &source.name,
             "scrape_config_files",
             &file.scrape_config_files,
-            directory,
+            paths,
         ) {
-            let path = std::path::absolute(&included.name).unwrap_or_default();
             let problems = file.include(
                 &included.text,
-                path.parent().unwrap_or(directory),
+                &paths_in(included.name.as_ref(), options),
                 &additions,
             );
             self.problems.extend(
@@ -322,7 +329,7 @@ impl Site {
         let document = Document::parse(&source.text)
             .expect("it has been parsed")
             .of("prometheus");
-        self.exports.destinations = remote_write::read(&document, directory, &additions);
+        self.exports.destinations = remote_write::read(&document, paths, &additions);
         file.problems.extend(document.problems());
         file.notes
             .extend(document.notes().into_iter().map(|note| note.message));
@@ -342,7 +349,7 @@ impl Site {
 
         self.problems.extend(file.problems.drain(..).map(located));
         self.notes.append(&mut file.notes);
-        for mut rules in self.read_files(&source.name, "rule_files", &file.rule_files, directory) {
+        for mut rules in self.read_files(&source.name, "rule_files", &file.rule_files, paths) {
             rules.format = Format::Prometheus;
             self.add_rules(&rules, &file);
         }
@@ -369,25 +376,14 @@ impl Site {
         name: &str,
         field: &str,
         patterns: &[(Position, String)],
-        directory: &Path,
+        paths: &Paths,
     ) -> Vec<Source> {
-        let escaped = glob::Pattern::escape(&directory.to_string_lossy());
         let current = std::env::current_dir().unwrap_or_default();
-        let mut paths = BTreeSet::new();
+        let mut files = BTreeSet::new();
         for (position, pattern) in patterns {
-            let found = glob::glob(&Path::new(&escaped).join(pattern).to_string_lossy());
-            let found: Result<Vec<_>, _> = found.into_iter().flatten().collect();
-            match found {
-                Ok(found) if !found.is_empty() => paths.extend(found),
-                Ok(_) => {
-                    let message = format!("{field}: no file has the name {pattern}");
-                    let diagnostic = Diagnostic::at(name, *position, message);
-                    // Prometheus accepts a pattern without files, but not a missing file.
-                    match pattern.contains(['*', '?', '[']) {
-                        true => self.notes.push(diagnostic.to_string()),
-                        false => self.problems.push(diagnostic),
-                    }
-                }
+            // Prometheus accepts a pattern without files, but here that mostly means a wrong path.
+            match paths.find(pattern) {
+                Ok(found) => files.extend(found),
                 Err(error) => {
                     let message = format!("{field}: {error}");
                     self.problems.push(Diagnostic::at(name, *position, message));
@@ -395,7 +391,7 @@ impl Site {
             }
         }
 
-        let files = paths
+        let files = files
             .iter()
             .map(|path| Source::read(path.strip_prefix(&current).unwrap_or(path)));
         files
@@ -422,11 +418,11 @@ impl Site {
     fn add_alertmanager(
         &mut self,
         source: &Source,
-        directory: &Path,
+        paths: &Paths,
         options: &Options,
     ) -> Result<(), Failure> {
         let located = |problem| Diagnostic::new(&source.name, problem);
-        let file = AlertmanagerFile::read(&source.text, directory);
+        let file = AlertmanagerFile::read(&source.text, paths);
         let mut file = file.map_err(|remark| fatal(&located(remark)))?;
         let problems = Vec::from_iter(file.problems.into_iter().map(located));
         if file.routing.route.is_none() {
@@ -554,6 +550,22 @@ impl Site {
             Some(Diagnostic::new(file, locate(rule, key, &message)?))
         });
         located.map_or(message, |diagnostic| diagnostic.to_string())
+    }
+}
+
+fn parse_mapping(text: &str) -> std::io::Result<(PathBuf, PathBuf)> {
+    let (from, to) = crate::cli::parse_pair(text).map_err(std::io::Error::other)?;
+    std::fs::metadata(&to)?;
+    Ok((from.into(), std::path::absolute(to)?))
+}
+
+/// Returns the meaning of the paths in the configuration file `file`.
+fn paths_in(file: &Path, options: &Options) -> Paths {
+    let mut directory = std::path::absolute(file).unwrap_or(file.into());
+    directory.pop();
+    Paths {
+        directory,
+        mappings: options.map_path.clone(),
     }
 }
 

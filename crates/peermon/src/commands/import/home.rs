@@ -2,24 +2,44 @@
 
 use peermon_alerts::api::AlertReceiver;
 use peermon_api::{Api, ConnectionExt, Error};
+use peermon_export::RemoteWrite;
 use peermon_sources::api::{CheckHosts, SourceDefinition};
 use std::collections::BTreeMap;
 
+/// What the files send to.
+pub(super) struct Destinations<'a> {
+    pub(super) receivers: &'a mut BTreeMap<String, AlertReceiver>,
+    pub(super) exports: &'a mut BTreeMap<String, RemoteWrite>,
+    /// The nodes that may send.
+    pub(super) senders: Option<String>,
+}
+
 /// Has the cluster resolve the host names, and binds those that are local to `home`. Returns notes about
-/// these, and about names that do not resolve. The daemon recognises loopback addresses by itself.
+/// these, and about names that do not resolve.
 pub(super) fn bind_local_names(
     client: &dyn Api,
     home: &str,
     sources: &mut [SourceDefinition],
-    receivers: &mut BTreeMap<String, AlertReceiver>,
+    Destinations {
+        receivers,
+        exports,
+        senders,
+    }: Destinations<'_>,
 ) -> Result<Vec<String>, Error> {
-    let imported = || receivers.iter().filter(|(_, receiver)| receiver.imported);
+    let mut destinations = BTreeMap::new();
+    for (name, receiver) in receivers.iter().filter(|(_, receiver)| receiver.imported) {
+        destinations.insert(format!("receiver {name}"), receiver.hosts());
+    }
+    for (name, export) in &*exports {
+        destinations.insert(
+            format!("export {name}"),
+            export.http().hosts(Some(export.url.expose())),
+        );
+    }
     let mut checked = client.call(&CheckHosts {
         sources: Some(sources.to_vec()),
-        receivers: imported()
-            .map(|(name, receiver)| (name.clone(), receiver.hosts()))
-            .collect(),
-        senders: imported().find_map(|(_, receiver)| receiver.nodes.clone()),
+        destinations,
+        senders,
     })?;
 
     for source in sources {
@@ -30,8 +50,22 @@ pub(super) fn bind_local_names(
         source.local_hosts = local.unwrap_or_default();
     }
     for (name, receiver) in receivers {
-        if checked.local_receivers.contains(name) {
+        if checked
+            .local_destinations
+            .contains(&format!("receiver {name}"))
+        {
             receiver.home = Some(home.into());
+        }
+    }
+    for (name, export) in exports {
+        if checked
+            .local_destinations
+            .contains(&format!("export {name}"))
+        {
+            export.nodes = Some(home.into());
+            checked.notes.push(format!(
+                "export {name} has no standby: its address is local, so only {home} sends to it"
+            ));
         }
     }
     Ok([checked.warnings, checked.notes].concat())

@@ -2,16 +2,15 @@
 
 use peermon_alerts::api::{AlertDifference, AlertEffect};
 use peermon_export::{AppliedRemoteWrites, RemoteWrite};
-use peermon_outbound::{host_in, is_loopback};
+use peermon_outbound::paths::Paths;
 use peermon_sources::Additions;
 use peermon_yaml::Document;
 use std::collections::BTreeMap;
-use std::path::Path;
 
 /// Returns the valid destinations of a `prometheus.yml` by name. The document gets the problems and notes.
 pub(super) fn read<'a>(
     document: &'a Document<'a>,
-    directory: &Path,
+    paths: &Paths,
     additions: &Additions,
 ) -> BTreeMap<String, RemoteWrite> {
     let mut destinations = BTreeMap::new();
@@ -19,24 +18,10 @@ pub(super) fn read<'a>(
         let Some(mut entry) = node.flawless(|| node.decode::<RemoteWrite>()) else {
             continue;
         };
-        let Some(name) = node.check(entry.import(&|path| directory.join(path))) else {
+        let Some(name) = node.check(entry.import(&|path| paths.join(path))) else {
             continue;
         };
 
-        let token_url = entry.oauth2.as_ref().map(|oauth2| &oauth2.token_url);
-        let urls = [Some(&entry.url), entry.proxy_url.as_ref(), token_url];
-        if urls
-            .iter()
-            .flatten()
-            .filter_map(|url| host_in(url.expose()))
-            .any(|host| is_loopback(&host))
-        {
-            let home = &additions.home;
-            node.note(format!(
-                "its address is local, so only {home} sends to it, without a standby"
-            ));
-            entry.nodes = Some(home.clone());
-        }
         entry.nodes = entry.nodes.or(additions.nodes.clone());
 
         let numbered = (2..).map(|number| format!("{name}.{number}"));

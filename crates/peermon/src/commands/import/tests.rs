@@ -2,10 +2,10 @@
 
 use peermon_alert::prometheus::RuleFile;
 use peermon_alerts::alertmanager::AlertmanagerFile;
+use peermon_outbound::paths::Paths;
 use peermon_sources::{Additions, PrometheusFile};
 use peermon_yaml::{Document, SECTIONS};
 use serde_json::{Value, json};
-use std::path::Path;
 
 /// Returns the problems that name a field, in a file that has little else.
 fn problems(place: &str, name: &str, value: Value) -> String {
@@ -30,10 +30,10 @@ fn problems(place: &str, name: &str, value: Value) -> String {
 
     let program = place.split('.').next().unwrap_or_default();
     let text = files[program].to_string();
-    let directory = Path::new("/nonexistent");
+    let paths = &Paths::new("/nonexistent");
     let problems = match program {
         "alertmanager" => {
-            AlertmanagerFile::read(&text, directory)
+            AlertmanagerFile::read(&text, paths)
                 .expect("it is YAML")
                 .problems
         }
@@ -44,8 +44,8 @@ fn problems(place: &str, name: &str, value: Value) -> String {
         _ => {
             let additions = Additions::default();
             let document = Document::parse(&text).expect("it is YAML").of("prometheus");
-            super::remote_write::read(&document, directory, &additions);
-            let file = PrometheusFile::parse(&text, directory, &additions);
+            super::remote_write::read(&document, paths, &additions);
+            let file = PrometheusFile::parse(&text, paths, &additions);
             [
                 document.problems(),
                 file.map_or_else(|problem| vec![problem], |file| file.problems),

@@ -93,12 +93,12 @@ fn names_are_resolved_on_the_nodes_that_would_use_them() {
             "static_configs": [{"targets": names.map(|name| format!("{name}:80"))}],
         });
         let request =
-            json!({"sources": [job], "receivers": {"chat": ["service"], "mail": ["public"]}});
+            json!({"sources": [job], "destinations": {"chat": ["service"], "mail": ["public"]}});
         let request: CheckHosts = serde_json::from_value(request).expect("a valid request");
 
         let checked = sim.call(ADMIN, request).await;
         assert_eq!(checked.local_hosts["app"], ["alias", "service"]);
-        assert_eq!(checked.local_receivers, ["chat"]);
+        assert_eq!(checked.local_destinations, ["chat"]);
         assert!(checked.notes[0].contains("no standby"));
         assert_eq!(checked.warnings.len(), 2, "{checked:?}");
         let partial = format!("job app: {} cannot resolve partial;", sim.name(STANDBY));
