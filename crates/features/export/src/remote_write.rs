@@ -205,13 +205,10 @@ impl<'a> Sender<'a> {
     /// Queries would take the sender for a poller, so it could resolve the target's alerts.
     fn is_polled_only_by_others(&self, key: &SeriesKey) -> bool {
         let targets = self.cx.polled_targets.borrow();
-        targets
-            .of(Some(&key.target))
-            .iter()
-            .any(|(labels, pollers)| {
-                labels.get(names::JOB) == Some(key.label(names::JOB))
-                    && !pollers.contains(&self.cx.host.id())
-            })
+        targets.of(Some(&key.target)).iter().any(|target| {
+            target.labels.get(names::JOB) == Some(key.label(names::JOB))
+                && !target.pollers.contains(&self.cx.host.id())
+        })
     }
 
     fn register(&self, key: SeriesKey) -> Result<std::sync::Arc<peermon_model::Series>, Error> {
