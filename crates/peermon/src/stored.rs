@@ -12,7 +12,7 @@ pub(crate) struct ScopeArgs {
     pub(crate) nodes: NodesArg,
     /// Read only the nodes' embedded stores, or only the external store (archive)
     #[arg(long, default_value = "auto")]
-    #[arg(value_parser = variant::<HistorySource>(&["auto", "embedded", "archive"]))]
+    #[arg(value_parser = variant::<HistorySource>(&["auto", "embedded", "archive", "collected"]))]
     pub(crate) source: HistorySource,
 }
 

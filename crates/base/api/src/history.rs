@@ -71,6 +71,15 @@ pub enum HistorySource {
     Embedded,
     /// Only the external store.
     Archive,
+    /// Like `embedded`, but without the history that was imported from Prometheus.
+    Collected,
+}
+
+impl HistorySource {
+    /// Returns whether the external store may be read.
+    pub fn has_archive(self) -> bool {
+        matches!(self, HistorySource::Auto | HistorySource::Archive)
+    }
 }
 
 /// The result of a history query.

@@ -26,7 +26,7 @@ pub(super) async fn call<T>(
     request: &impl Call<Response = Option<Vec<T>>>,
     failures: &mut Vec<UnansweredNode>,
 ) -> Result<Vec<T>, Error> {
-    if source == HistorySource::Embedded {
+    if !source.has_archive() {
         return Ok(Vec::new());
     }
 

@@ -231,8 +231,7 @@ impl<'a> Fetcher<'a> {
         }
 
         let has_failed = (self.report.unanswered.iter()).any(|entry| entry.node == archive::NAME);
-        if self.task.source == HistorySource::Embedded || has_failed || need.latest == Latest::Only
-        {
+        if !self.task.source.has_archive() || has_failed || need.latest == Latest::Only {
             return Ok(());
         }
         let mut end = need.times.end() + 1;

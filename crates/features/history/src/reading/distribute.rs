@@ -372,7 +372,7 @@ impl Distribution<'_> {
             .unwrap_or(0);
         let is_needed = match self.task.source {
             _ if !self.choice.is_open || end < 0 => false,
-            HistorySource::Embedded => false,
+            HistorySource::Embedded | HistorySource::Collected => false,
             HistorySource::Archive => true,
             HistorySource::Auto => {
                 !self.failed.is_empty()

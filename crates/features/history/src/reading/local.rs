@@ -15,6 +15,7 @@ use super::task::{Assignment, Holder, Task, Work};
 use super::window::{SampleRead, Window, dividing_time, messages};
 use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT};
 use peermon_api::Error;
+use peermon_api::history::HistorySource;
 use peermon_model::{Point, Selector, Series, SeriesKey, Timestamp};
 use peermon_platform::clock::instant;
 use peermon_promql::{self as promql, Budget, Millis, Partial, Read, Storage, Visitor};
@@ -66,9 +67,7 @@ impl Task {
 
     async fn find_gaps(&self, assignment: &Assignment) -> Gaps {
         let mut needs = self.work.needs().unwrap_or_default();
-        needs.retain(|need| {
-            !need.is_present() && self.source != peermon_api::history::HistorySource::Archive
-        });
+        needs.retain(|need| !need.is_present() && self.source != HistorySource::Archive);
         if needs.is_empty() {
             return Gaps::new();
         }
@@ -456,7 +455,8 @@ impl<'a> NodeStorage<'a> {
         own_start: Option<Millis>,
     ) -> Option<TieredSeries> {
         let end = *need.times.end();
-        let imported = imported::take(&mut recordings);
+        let imported = imported::take(&mut recordings)
+            .filter(|_| self.task.source != HistorySource::Collected);
         let is_orphan = self.lost.is_orphan(recordings.keys());
         let lost_at = self.lost.recorder_lost_at(&recordings);
         let mut data = match recordings.is_empty() {
