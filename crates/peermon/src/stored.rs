@@ -10,7 +10,8 @@ use peermon_api::history::{HistorySource, UnansweredNode};
 pub(crate) struct ScopeArgs {
     #[command(flatten)]
     pub(crate) nodes: NodesArg,
-    /// Read only the nodes' embedded stores, or only the external store (archive)
+    /// Read only the nodes' embedded stores, those without imported history (collected), or the
+    /// external store (archive)
     #[arg(long, default_value = "auto")]
     #[arg(value_parser = variant::<HistorySource>(&["auto", "embedded", "archive", "collected"]))]
     pub(crate) source: HistorySource,

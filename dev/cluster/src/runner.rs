@@ -171,6 +171,7 @@ impl Runner {
                             repeat: None,
                             comment: "maintenance".into(),
                             created_by: None,
+                            copy_of: None,
                         },
                     )
                     .await?;

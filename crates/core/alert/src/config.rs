@@ -195,6 +195,9 @@ pub struct Silence {
     /// The name that a client of Alertmanager's API gave as the creator. Nothing verifies it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_by: Option<String>,
+    /// The ID of the silence in an Alertmanager from which it was copied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_of: Option<String>,
     /// Why it was created.
     pub comment: String,
     /// The ID of the member that silenced itself. The silence covers no other member's alerts.

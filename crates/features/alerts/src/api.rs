@@ -27,6 +27,9 @@ pub struct ApplyAlerts {
     /// Replaces the route tree, the inhibition rules, the time intervals and the templates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub routing: Option<RoutingConfig>,
+    /// The `alertmanager_config_hash` of the file that the routing and the receivers are from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file_hash: Option<u64>,
     /// Also remove the other rules that are marked as imported.
     pub prune_imported_rules: bool,
     /// Also remove the other receivers that are marked as imported.
@@ -292,6 +295,47 @@ pub struct AlertRouteView {
     pub is_taken: bool,
 }
 
+/// Compares the cluster with what a running Prometheus or Alertmanager prints of its configuration.
+/// Only the given parts are compared.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CompareAlerting {
+    /// Prometheus's external labels.
+    pub external_labels: Option<BTreeMap<String, String>>,
+    /// Its relabelling of alerts, in which a missing separator or replacement is empty.
+    pub alert_relabel_configs: Option<Vec<peermon_relabel::RuleConfig>>,
+    /// The YAML in Alertmanager's status.
+    #[serde(serialize_with = "Secret::reveal_option")]
+    #[schema(value_type = Option<String>)]
+    pub alertmanager: Option<Secret>,
+    /// The value of its metric `alertmanager_config_hash`.
+    #[serde(default)]
+    pub file_hash: u64,
+}
+
+impl Call for CompareAlerting {
+    type Response = AlertingComparison;
+    const ROUTE: Route = Route::control("alerts/compare", Role::Admin);
+}
+
+/// The result of [`CompareAlerting`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct AlertingComparison {
+    /// The number of Alertmanager's integrations.
+    pub integrations: usize,
+    /// What differs.
+    pub differences: Vec<AlertingMismatch>,
+}
+
+/// One difference, without any secret.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct AlertingMismatch {
+    /// Such as `receiver ops`.
+    pub subject: String,
+    /// How it differs.
+    pub problem: String,
+}
+
 /// Lists the receivers, without their secrets.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -429,6 +473,9 @@ pub struct CreateSilence {
     pub comment: String,
     /// A name to show as the creator, besides the caller's.
     pub created_by: Option<String>,
+    /// The ID of the silence in an Alertmanager that it is a copy of.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_of: Option<String>,
 }
 
 /// When a silence recurs.

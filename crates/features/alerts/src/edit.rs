@@ -5,7 +5,7 @@ use crate::api::{
     CreateSilence, RemoveAlertSetting, SilenceView,
 };
 use crate::senders::{LocalNode, describe_home};
-use crate::settings::{DRAIN_LIMIT, OWN_SILENCES, RECEIVERS, ROUTING, RULES, SILENCES};
+use crate::settings::{DRAIN_LIMIT, FILE_HASH, OWN_SILENCES, RECEIVERS, ROUTING, RULES, SILENCES};
 use crate::unmatched::Unmatched;
 use crate::{schedule, settings, validate, warnings};
 use peermon_alert::routing::{Router, RoutingConfig, Zone};
@@ -139,6 +139,9 @@ impl Edit for ApplyAlerts {
             let value = (routing != RoutingConfig::default()).then(|| json!(routing));
             changes.insert(ROUTING.to_string(), value);
         }
+        if self.routing.is_some() || self.receivers.values().any(|receiver| receiver.imported) {
+            changes.insert(FILE_HASH.to_string(), self.file_hash.map(Value::from));
+        }
         for (name, rule) in &self.rules {
             let rule = validate::completed(name, rule);
             // An unchanged default is not stored, so that later versions can improve it.
@@ -222,6 +225,7 @@ fn difference(
         (Some(name), _) => ("rule", name),
         (_, Some(name)) => ("receiver", name),
         _ if key == ROUTING.as_str() => ("setting", "routing"),
+        _ if key == FILE_HASH.as_str() => return None,
         _ => ("setting", "drain_limit"),
     };
     let default = rule.and_then(|name| Some(json!(defaults.get(name)?)));
@@ -372,6 +376,7 @@ impl Edit for CreateSilence {
             author: draft.principal().clone(),
             comment: self.comment.clone(),
             created_by: self.created_by.clone(),
+            copy_of: self.copy_of.clone(),
             ..times.map_err(|error| Error::BadRequest(error.to_string()))?
         };
         if let Some(name) = silence.matched_node() {

@@ -18,6 +18,8 @@ pub(crate) const SILENCES: SettingKey<Silence> = SettingKey::new(SILENCE_PREFIX)
 /// The silences that members wrote for themselves.
 pub(crate) const OWN_SILENCES: SettingKey<Silence> = SettingKey::new(NodeSetting::SILENCE_PREFIX);
 pub(crate) const ROUTING: SettingKey<RoutingConfig> = SettingKey::new("alert/routing");
+/// See [`ApplyAlerts::file_hash`].
+pub(crate) const FILE_HASH: SettingKey<u64> = SettingKey::new("alert/file-hash");
 pub(crate) const DRAIN_LIMIT: SettingKey<usize> = SettingKey::new("alert/drain-limit");
 /// Starts a receiver's target if its URL is in a local file.
 pub(crate) const SECRET: &str = "secret:";

@@ -121,6 +121,56 @@ struct WrittenSilence {
     ends_at: String,
     created_by: String,
     comment: String,
+    /// Only a response needs it.
+    status: Option<Labels>,
+}
+
+/// A silence as an Alertmanager lists it.
+#[derive(Debug, Deserialize)]
+#[serde(try_from = "WrittenSilence")]
+pub struct ListedSilence {
+    /// Its ID there.
+    pub id: String,
+    /// What an alert must match.
+    pub matchers: Matchers,
+    /// When it starts.
+    pub start: Timestamp,
+    /// When it ends.
+    pub end: Timestamp,
+    /// Whether it is in force now.
+    pub is_active: bool,
+    /// False if it has ended, or if no alert can match it.
+    pub can_mute: bool,
+    /// Who created it.
+    pub created_by: String,
+    /// The reason.
+    pub comment: String,
+}
+
+impl TryFrom<WrittenSilence> for ListedSilence {
+    type Error = Error;
+
+    fn try_from(written: WrittenSilence) -> Result<ListedSilence, Error> {
+        let state = written
+            .status
+            .unwrap_or_default()
+            .remove("state")
+            .unwrap_or_default();
+        let matchers = match state.as_str() {
+            "expired" => Matchers::default(),
+            _ => parse_matchers(&written.matchers)?,
+        };
+        Ok(ListedSilence {
+            id: written.id.unwrap_or_default(),
+            start: parse_time(&written.starts_at)?.unwrap_or_default(),
+            end: parse_time(&written.ends_at)?.unwrap_or_default(),
+            is_active: state == "active",
+            can_mute: !matchers.is_empty() && matchers.contradiction().is_none(),
+            matchers,
+            created_by: written.created_by,
+            comment: written.comment,
+        })
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -136,6 +186,7 @@ struct WrittenMatcher {
 pub(crate) fn register(service: &Arc<Service>) {
     let cx = &service.cx;
     cx.router.call(&(cx.clone(), now()), get_status);
+    cx.router.call(cx, super::compare::serve);
     cx.router.call(cx, get_receivers);
     cx.router.call(service, get_alerts);
     cx.router.call(service, get_groups);
@@ -411,22 +462,7 @@ async fn post_silence(cx: Context, caller: Caller, request: PostSilence) -> Resu
         ));
     }
 
-    let mut matchers = Matchers::default();
-    for WrittenMatcher {
-        name,
-        value,
-        is_regex,
-        is_equal,
-    } in written.matchers
-    {
-        let operator = match (is_regex, is_equal.unwrap_or(true)) {
-            (false, true) => MatchOperator::Equal,
-            (false, false) => MatchOperator::NotEqual,
-            (true, true) => MatchOperator::Regex,
-            (true, false) => MatchOperator::NotRegex,
-        };
-        matchers.add(&name, operator, &value).map_err(bad_request)?;
-    }
+    let matchers = parse_matchers(&written.matchers)?;
     if matchers.iter().all(|matcher| matcher.matches("")) {
         return Err(bad_request(
             "a silence needs a matcher that an empty value does not meet",
@@ -470,6 +506,22 @@ async fn remove_silence(cx: Context, caller: Caller, name: String) -> Result<(),
         reset: false,
     };
     edit::remove(cx, caller, request).await.map(drop)
+}
+
+fn parse_matchers(written: &[WrittenMatcher]) -> Result<Matchers, Error> {
+    let mut matchers = Matchers::default();
+    for one in written {
+        let operator = match (one.is_regex, one.is_equal.unwrap_or(true)) {
+            (false, true) => MatchOperator::Equal,
+            (false, false) => MatchOperator::NotEqual,
+            (true, true) => MatchOperator::Regex,
+            (true, false) => MatchOperator::NotRegex,
+        };
+        matchers
+            .add(&one.name, operator, &one.value)
+            .map_err(bad_request)?;
+    }
+    Ok(matchers)
 }
 
 fn parse_filter(texts: &[String]) -> Result<Matchers, Error> {

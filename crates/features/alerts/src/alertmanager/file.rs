@@ -2,6 +2,7 @@
 
 use super::receivers::{self, Global};
 use crate::api::AlertReceiver;
+use md5::{Digest, Md5};
 use peermon_alert::routing::{
     ALL_LABELS, InhibitRule, IntervalError, Route, RoutingConfig, TimeInterval,
 };
@@ -41,27 +42,37 @@ impl AlertmanagerFile {
             let names = &mut file.routing.receivers;
             receivers::read(&node, &global, &templates, names, &mut file.receivers);
         }
+        file.read_routing(&mut fields);
+        fields.finish();
+
+        file.problems = document.problems();
+        file.notes = document.notes();
+        Ok(file)
+    }
+
+    /// Returns the `alertmanager_config_hash` of an Alertmanager that has loaded `text`.
+    pub fn hash(text: &str) -> u64 {
+        u128::from_le_bytes(Md5::digest(text).into()) as u64 % (1 << 48)
+    }
+
+    /// Reads the sections that name no files. The names of the receivers must be known.
+    pub(super) fn read_routing(&mut self, fields: &mut Fields<'_>) {
         for node in [
             fields.items("time_intervals"),
             fields.items("mute_time_intervals"),
         ]
         .concat()
         {
-            file.read_time_interval(&node);
+            self.read_time_interval(&node);
         }
         for node in fields.items("inhibit_rules") {
             let rule = node.flawless(|| Some(read_inhibit_rule(&node)));
-            file.routing.inhibit_rules.extend(rule);
+            self.routing.inhibit_rules.extend(rule);
         }
         if let Some(node) = fields.require("route") {
-            let root = file.read_route(&node);
-            file.routing.route = root.filter(|root| node.check(root.check_as_root()).is_some());
+            let root = self.read_route(&node);
+            self.routing.route = root.filter(|root| node.check(root.check_as_root()).is_some());
         }
-        fields.finish();
-
-        file.problems = document.problems();
-        file.notes = document.notes();
-        Ok(file)
     }
 
     fn read_templates(&mut self, patterns: &[Node<'_>], paths: &Paths) -> Templates {

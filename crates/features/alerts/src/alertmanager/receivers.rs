@@ -11,7 +11,7 @@ use url::Url;
 /// Leaves room for the kind and a number within the 64 bytes of a name.
 const STEM_BYTES_MAX: usize = 48;
 /// Each integration with its kind, and whether it sends resolved alerts by default.
-const KINDS: [(&str, ReceiverKind, bool); 8] = [
+pub(super) const KINDS: [(&str, ReceiverKind, bool); 8] = [
     ("discord", ReceiverKind::Discord, true),
     ("email", ReceiverKind::Smtp, false),
     ("msteams", ReceiverKind::Msteams, true),

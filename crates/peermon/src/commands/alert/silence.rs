@@ -160,7 +160,7 @@ fn add(args: AddArgs, client: &dyn Api, output: &mut Output<'_>) -> Result<(), F
         start: args.at.filter(|_| repeat.is_none()).map(|start| start.time),
         repeat,
         comment: args.reason.unwrap_or_default(),
-        created_by: None,
+        ..CreateSilence::default()
     })?;
     warn_unknown_nodes(&view.silence.nodes, client, output)?;
     if args.json {

@@ -1,6 +1,6 @@
 //! Makes the cluster follow a `prometheus.yml`, an `alertmanager.yml` and rule files.
 
-use super::{Args, home, overlap, remote_write, version};
+use super::{Args, alertmanager, home, overlap, remote_write, version};
 use crate::Failure;
 use crate::commands::alert::files::{Diagnostic, Format, Source, locate};
 use crate::commands::alert::shared::{count, describe_difference, print_notes};
@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 
 #[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Configuration")]
-#[group(id = "configuration", conflicts_with_all = ["history", "verify"])]
+#[group(id = "configuration", conflicts_with_all = ["history", "silences", "verify"])]
 pub(super) struct Options {
     /// Import the rest if something cannot be kept, or if a file is empty
     #[arg(long)]
@@ -79,6 +79,10 @@ struct Site {
     origins: BTreeMap<String, (String, FileRule)>,
     /// A rule file that defines nothing.
     empty_file: Option<String>,
+    /// The URLs of the Alertmanagers that Prometheus sends to.
+    alertmanagers: Vec<String>,
+    /// Whether only a discovery names them.
+    has_unlisted_alertmanager: bool,
     /// What cannot be kept.
     problems: Vec<Diagnostic>,
     notes: Vec<String>,
@@ -128,11 +132,19 @@ pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Res
 
     let is_refused = !site.problems.is_empty() && !options.partial;
     let dry_run = is_refused || args.dry_run || site.alerts.dry_run;
-    if site.sources.is_some() && !dry_run {
-        // Both halves are checked before either is saved.
+    if site.has_unlisted_alertmanager && args.alertmanager.is_none() {
+        site.notes
+            .push("silences are not copied; add --alertmanager URL".into());
+    }
+    let silences = alertmanager::find_silences(args, &site.alertmanagers, &mut site.notes)?;
+    if (site.sources.is_some() || !silences.is_empty()) && !dry_run {
+        // All parts are checked before any is saved.
         site.apply(client, true)?;
     }
+    // Silences come first, so that nothing which they mute is sent.
+    let copied = alertmanager::copy_silences(&silences, client, dry_run)?;
     let mut report = site.apply(client, dry_run)?;
+    report.differences.extend(copied);
     if !dry_run && (site.sources.is_some() || !site.alerts.receivers.is_empty()) {
         let secrets = client.call(&peermon_admin::api::ListSecrets {})?;
         report.notes.extend(secrets.iter().map(describe_readers));
@@ -182,6 +194,7 @@ impl Site {
                     site.add_alertmanager(&source, paths, options)?;
                 }
                 Format::Jobs if site.sources.is_none() => {
+                    site.alertmanagers = alertmanager::listed_in(&source.text);
                     needs_alertmanager =
                         site.add_prometheus(client, &source, paths, options, home.into())?;
                 }
@@ -227,7 +240,10 @@ impl Site {
                 "routes and receivers stay as they are; to import them, also give alertmanager.yml"
                     .into(),
             );
+            site.alertmanagers.clear();
         }
+        site.has_unlisted_alertmanager =
+            has_routes && needs_alertmanager && site.alertmanagers.is_empty();
         Ok(site)
     }
 
@@ -447,6 +463,7 @@ impl Site {
             );
         }
         self.alerts.routing = Some(file.routing);
+        self.alerts.file_hash = Some(AlertmanagerFile::hash(&source.text));
         self.alerts.receivers.extend(file.receivers);
         self.alerts.prune_imported_receivers = true;
         Ok(())

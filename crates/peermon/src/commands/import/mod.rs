@@ -1,5 +1,6 @@
 //! `peermon import`.
 
+mod alertmanager;
 mod configuration;
 mod history;
 mod home;
@@ -30,6 +31,7 @@ Examples:
   peermon import prometheus.yml alertmanager.yml --record-only
   peermon import rules/*.yml --prune
   peermon import --history http://prometheus:9090
+  peermon import --silences http://alertmanager:9093
   peermon import --verify http://prometheus:9090")]
 pub(crate) struct Args {
     /// prometheus.yml, alertmanager.yml and rule files in YAML or TOML; - is standard input
@@ -38,9 +40,15 @@ pub(crate) struct Args {
     /// Copy the history of the Prometheus at this address; run it again to resume
     #[arg(long, value_name = "URL", group = "step")]
     history: Option<String>,
-    /// Compare with the Prometheus at this address; fails unless it is safe to switch
+    /// Copy only the silences of the Alertmanager at this address
+    #[arg(long, value_name = "URL", group = "step")]
+    silences: Option<String>,
+    /// Compare with the Prometheus at this address and its Alertmanager; fails unless it is safe to switch
     #[arg(long, value_name = "URL", group = "step")]
     verify: Option<String>,
+    /// Alertmanager to copy silences from, or to compare with [default: those of Prometheus]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["history", "silences"])]
+    alertmanager: Option<String>,
     /// Print what would be imported, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -72,7 +80,15 @@ pub(crate) fn run(
         };
         import.run(output)
     } else if let Some(url) = &args.verify {
-        verify::run(&prometheus(url)?, client, args.json, output)
+        verify::run(
+            &prometheus(url)?,
+            args.alertmanager.as_deref(),
+            client,
+            args.json,
+            output,
+        )
+    } else if let Some(url) = &args.silences {
+        alertmanager::run(url, args, client, output)
     } else {
         configuration::run(args, client, output)
     }

@@ -96,12 +96,22 @@ impl Prometheus {
             ))
         })?;
 
-        let origin = url.origin().ascii_serialization();
         Ok(Prometheus {
-            address: format!("{origin}{}", url.path().trim_end_matches('/')),
+            address: address(&url),
             client,
             url,
             token,
+        })
+    }
+
+    /// Returns a client for another server, with the same authorities but without the credentials.
+    pub(super) fn other_server(&self, url: &str) -> Result<Prometheus, Failure> {
+        let url = parse_url(url)?;
+        Ok(Prometheus {
+            address: address(&url),
+            client: self.client.clone(),
+            url,
+            token: None,
         })
     }
 
@@ -129,9 +139,14 @@ impl Prometheus {
 
     /// Starts a request for `/api/v1/PATH`, with the credentials.
     pub(super) fn request(&self, method: Method, path: &str) -> RequestBuilder {
+        self.request_at(method, &format!("api/v1/{path}"))
+    }
+
+    /// Starts a request for `/PATH`, with the credentials.
+    pub(super) fn request_at(&self, method: Method, path: &str) -> RequestBuilder {
         let mut url = self.url.clone();
         let prefix = self.url.path().trim_end_matches('/');
-        url.set_path(&format!("{prefix}/api/v1/{path}"));
+        url.set_path(&format!("{prefix}/{path}"));
         let request = self.client.request(method, url);
         match &self.token {
             Some(token) => request.bearer_auth(token),
@@ -171,6 +186,14 @@ impl Prometheus {
     }
 }
 
+fn address(url: &Url) -> String {
+    format!(
+        "{}{}",
+        url.origin().ascii_serialization(),
+        url.path().trim_end_matches('/')
+    )
+}
+
 /// The message omits the text, which can have a password.
 fn parse_url(text: &str) -> Result<Url, Failure> {
     let url = match text.contains("://") {
@@ -179,7 +202,7 @@ fn parse_url(text: &str) -> Result<Url, Failure> {
     };
     let is_valid = |url: &Url| ["http", "https"].contains(&url.scheme()) && url.query().is_none();
     url.ok().filter(is_valid).ok_or_else(|| {
-        Failure::new("the address of Prometheus is invalid; give one like http://prometheus:9090")
+        Failure::new("the server's address is invalid; give one like http://prometheus:9090")
     })
 }
 

@@ -121,14 +121,11 @@ fn varying_labels<'a>(site: &'a Site, alert: &str) -> BTreeSet<&'a str> {
     varying.map(|(name, _)| name.as_str()).collect()
 }
 
-/// Returns whether an alert of peermon has all labels of one of Prometheus. It has more, and renames
-/// those of the series that it sets itself.
+/// Returns whether an alert of peermon has all labels of one of Prometheus. It also has `node` and `zone`.
 fn includes(ours: &Labels, theirs: &Labels, varying: &BTreeSet<&str>) -> bool {
-    theirs.iter().all(|(name, value)| {
-        ours.get(name) == Some(value)
-            || varying.contains(name.as_str())
-            || ours.get(&format!("exported_{name}")) == Some(value)
-    })
+    theirs
+        .iter()
+        .all(|(name, value)| ours.get(name) == Some(value) || varying.contains(name.as_str()))
 }
 
 #[derive(Deserialize)]

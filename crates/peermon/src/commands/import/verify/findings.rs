@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 pub(super) enum Effect {
     /// It is safe, but the administrator should know.
     Note,
+    /// It cannot be compared, so the verdict excludes it.
+    Unchecked,
     /// It is not safe, unless it has gone in a later round.
     Transient,
     /// It is not safe until the configuration changes.
@@ -54,15 +56,19 @@ impl Difference {
         Difference { item, ..self }
     }
 
+    pub(super) fn with_detail(self, detail: String) -> Difference {
+        Difference { detail, ..self }
+    }
+
     pub(super) fn is_blocking(&self) -> bool {
-        self.effect != Effect::Note
+        matches!(self.effect, Effect::Transient | Effect::Lasting)
     }
 }
 
 /// The result of one round.
 #[derive(Default)]
 pub(super) struct Round {
-    /// The number of Prometheus's targets, series, rules or alerts that were compared.
+    /// The number of targets, series, rules and so on that were compared.
     pub(super) compared: usize,
     pub(super) differences: Vec<Difference>,
 }

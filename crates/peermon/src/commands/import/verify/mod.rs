@@ -1,10 +1,11 @@
-//! `peermon import --verify`: compares the cluster with a running Prometheus.
+//! `peermon import --verify`: compares the cluster with a running Prometheus and its Alertmanagers.
 //!
 //! The two sides scrape and evaluate at different times. So a comparison is repeated while it has
 //! differences that can be transient, and only those that were in every round are reported.
 
 mod alerts;
 mod findings;
+mod notification;
 mod report;
 mod rules;
 mod series;
@@ -37,10 +38,13 @@ const RETRIES: u32 = 5;
 type Compare = fn(&Sides<'_>, &Site, &Subjects) -> Result<Round, Failure>;
 
 /// The parts of the comparison. The others depend on the first.
-const PARTS: [(&str, Compare); 4] = [
+const PARTS: [(&str, Compare); 7] = [
     ("targets", targets::compare),
     ("series", series::compare),
     ("rules", rules::compare),
+    ("receivers", notification::compare_configuration),
+    ("senders", notification::check_senders),
+    ("silences", notification::compare_silences),
     ("alerts", alerts::compare),
 ];
 
@@ -51,11 +55,12 @@ const PARTS: [(&str, Compare); 4] = [
 /// Fails unless it is safe to switch.
 pub(super) fn run(
     prometheus: &Prometheus,
+    alertmanager: Option<&str>,
     daemon: &dyn Api,
     json: bool,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let report = compare(&Sides::new(prometheus, daemon), output)?;
+    let report = compare(&Sides::new(prometheus, alertmanager, daemon), output)?;
     let printed = match json {
         true => output.json(&report),
         false => report.print(prometheus.address(), output),

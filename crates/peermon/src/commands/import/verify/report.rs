@@ -1,6 +1,6 @@
 //! The result of the comparison, for people and as JSON.
 
-use super::findings::{Difference, Findings};
+use super::findings::{Difference, Effect, Findings};
 use crate::Failure;
 use crate::output::{Output, sanitise};
 use serde::Serialize;
@@ -14,7 +14,7 @@ const ENTRIES_SHOWN: usize = 20;
 #[derive(Default, Serialize)]
 pub(super) struct Report {
     safe: bool,
-    /// The numbers of Prometheus's targets, series, rules and firing alerts.
+    /// How many items each part has compared.
     compared: BTreeMap<&'static str, usize>,
     /// Why the comparison is incomplete.
     incomplete: BTreeSet<String>,
@@ -22,6 +22,8 @@ pub(super) struct Report {
     differences: Vec<Entry>,
     /// What differs, but is safe.
     notes: Vec<Entry>,
+    /// What the verdict does not cover.
+    not_checked: Vec<Entry>,
 }
 
 /// The differences with the same subject and problem.
@@ -56,7 +58,11 @@ impl Report {
             }
 
             let all = findings.differences.into_iter();
-            let (blocking, notes) = all.partition(Difference::is_blocking);
+            let (blocking, others): (Vec<_>, _) = all.partition(Difference::is_blocking);
+            let (notes, unchecked) = others
+                .into_iter()
+                .partition(|one| one.effect == Effect::Note);
+            report.not_checked.extend(entries(kind, unchecked));
             report.differences.extend(entries(kind, blocking));
             report.notes.extend(entries(kind, notes));
             report.incomplete.extend(findings.gaps);
@@ -74,8 +80,8 @@ impl Report {
                 "it is not safe to switch (differences: {}); correct them, and verify again",
                 self.differences.len()
             ),
-            false => "it is not safe to switch, because the comparison is incomplete; see \
-                      `peermon status`, and verify again"
+            false => "it is not safe to switch, because the comparison is incomplete; correct the \
+                      causes, and verify again"
                 .into(),
         }))
     }
@@ -88,6 +94,7 @@ impl Report {
             &self.notes,
             output,
         )?;
+        print_entries("Not checked:", &self.not_checked, output)?;
         print_entries("Differences:", &self.differences, output)?;
 
         if !self.incomplete.is_empty() {
@@ -99,7 +106,10 @@ impl Report {
         }
         if self.safe {
             output.line("")?;
-            output.line("It is safe to switch.")?;
+            output.line(match self.not_checked.is_empty() {
+                true => "It is safe to switch.",
+                false => "It is safe to switch, except for what is listed as not checked.",
+            })?;
         }
         Ok(())
     }

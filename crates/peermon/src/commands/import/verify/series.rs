@@ -15,6 +15,8 @@ const BATCH_SERIES_MAX: usize = 10_000;
 const BATCH_NAMES_BYTES_MAX: usize = 3_000;
 /// Alerts are compared by themselves.
 const ALERT_METRICS: [&str; 2] = ["ALERTS", "ALERTS_FOR_STATE"];
+/// How the metrics start that describe an exporter's own process, and so end with it.
+const ABOUT_EXPORTER: [&str; 3] = ["go_", "process_", "promhttp_"];
 
 /// The number of series with each value of a label.
 type Counts = BTreeMap<String, usize>;
@@ -88,16 +90,27 @@ impl Comparison<'_> {
         let ours = self.comparable(self.sides.ours(&query, When::Now)?);
         self.round.compared += theirs.len();
 
-        let our_metrics = BTreeSet::from_iter(ours.iter().map(metric_of_instance));
+        let mut our_metrics = BTreeMap::<_, Vec<&Labels>>::new();
+        for labels in &ours {
+            our_metrics
+                .entry(metric_of_instance(labels))
+                .or_default()
+                .push(labels);
+        }
         for labels in theirs.difference(&ours) {
-            let has_metric = our_metrics.contains(&metric_of_instance(labels));
+            let kept = our_metrics
+                .get(&metric_of_instance(labels))
+                .map_or(&[][..], Vec::as_slice);
+            let has_metric = !kept.is_empty();
             // A recording rule can lack some of the exporter's devices, but not a whole host.
             let is_unrecorded = !has_metric && self.is_recorded(labels);
             let difference = match self.site.is_about_host(labels) && !is_unrecorded {
-                true => self.only_in_exporter(job, labels, has_metric),
-                false => self.missing(job, labels, has_metric),
+                true => self.only_in_exporter(job, labels, kept),
+                false => Some(self.missing(job, labels, has_metric)),
             };
-            self.add(difference, labels);
+            if let Some(difference) = difference {
+                self.add(difference, labels);
+            }
         }
         for labels in ours.difference(&theirs) {
             if !self.site.is_about_host(labels) && !self.is_recorded(labels) {
@@ -105,7 +118,7 @@ impl Comparison<'_> {
                 let advice = "check the job's metric_relabel_configs";
                 let subject = subject(job, label(labels, NAME_LABEL));
                 self.add(
-                    Difference::new(Effect::Note, &subject, problem, advice),
+                    Difference::new(Effect::Transient, &subject, problem, advice),
                     labels,
                 );
             }
@@ -114,11 +127,9 @@ impl Comparison<'_> {
     }
 
     fn comparable(&self, values: Values) -> BTreeSet<Labels> {
-        let series = values
+        values
             .into_keys()
-            .filter(|labels| !self.site.is_own(labels));
-        series
-            .map(|labels| self.site.normalise_labels(labels))
+            .filter(|labels| !self.site.is_own(labels))
             .collect()
     }
 
@@ -133,7 +144,8 @@ impl Comparison<'_> {
         let advice = if self.is_recorded(labels) {
             "a recording rule makes them; check its differences, or wait until it has run"
         } else if has_metric {
-            "peermon has this metric with other labels; check the job's relabelling and limits"
+            "peermon has this metric with other labels; check the job's relabelling and limits, \
+             --prometheus-version, and the labels of a member with the instance's name"
         } else {
             "check the job's relabelling and limits in `peermon source list`, or what writes them to Prometheus"
         };
@@ -146,36 +158,39 @@ impl Comparison<'_> {
         )
     }
 
-    /// A daemon has most of node_exporter's metrics. The others matter if a rule needs them.
-    fn only_in_exporter(&self, job: &str, labels: &Labels, has_metric: bool) -> Difference {
+    /// A daemon has most of node_exporter's series. The others matter if a rule needs them. `kept` are
+    /// the daemon's series of the same metric.
+    fn only_in_exporter(&self, job: &str, labels: &Labels, kept: &[&Labels]) -> Option<Difference> {
         const ADVICE: &str = "to keep them, add --textfile-directory if they are from text files, or \
                       scrape the exporter instead of using --from-members";
-        let set = LabelSet::from(labels.clone());
-        let reads =
-            |selector: &&Selector| selector.name().is_some() && selector.matches_labels(&set);
-        let reader = self
-            .queries
-            .iter()
-            .find(|(_, query)| query.selectors().iter().any(reads));
-        match reader.filter(|_| !has_metric) {
-            Some((rule, _)) => Difference::new(
+        let name = label(labels, NAME_LABEL);
+        let reads = |selector: &Selector, labels: &Labels| {
+            selector.name() == Some(name)
+                && selector.matches_labels(&LabelSet::from(labels.clone()))
+        };
+        let finds_nothing = |selector: &&Selector| {
+            reads(selector, labels) && !kept.iter().any(|other| reads(selector, other))
+        };
+        let mut queries = self.queries.iter();
+        match queries.find(|(_, query)| query.selectors().iter().any(finds_nothing)) {
+            Some((rule, _)) => Some(Difference::new(
                 Effect::Transient,
-                &subject(job, label(labels, NAME_LABEL)),
+                &subject(job, name),
                 format!("the rule {rule} reads series that only the exporter has"),
                 ADVICE,
-            ),
-            None => Difference::new(
+            )),
+            None if ABOUT_EXPORTER.iter().any(|start| name.starts_with(start)) => None,
+            None => Some(Difference::new(
                 Effect::Note,
                 &format!("job {job}"),
                 "the exporter has series that the daemon lacks",
                 ADVICE,
-            ),
+            )),
         }
     }
 
     fn is_recorded(&self, labels: &Labels) -> bool {
-        let name = label(labels, NAME_LABEL);
-        (self.site.rules.iter()).any(|rule| rule.is_recording() && rule.name == name)
+        self.site.is_recorded(label(labels, NAME_LABEL))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::super::prometheus::Prometheus;
 use crate::Failure;
+use peermon_api::history::HistorySource;
 use peermon_api::query::Evaluate;
 use peermon_api::{Api, Call, ConnectionExt};
 use peermon_model::names::{NAME_LABEL, Quoted};
@@ -29,16 +30,23 @@ pub(super) enum When {
 
 /// The two sides of the comparison.
 pub(super) struct Sides<'a> {
-    prometheus: &'a Prometheus,
+    pub(super) prometheus: &'a Prometheus,
+    /// The Alertmanager to compare with, in place of those that Prometheus sends to.
+    pub(super) alertmanager: Option<&'a str>,
     daemon: &'a dyn Api,
     /// Why answers were partial.
     gaps: RefCell<BTreeSet<String>>,
 }
 
 impl<'a> Sides<'a> {
-    pub(super) fn new(prometheus: &'a Prometheus, daemon: &'a dyn Api) -> Sides<'a> {
+    pub(super) fn new(
+        prometheus: &'a Prometheus,
+        alertmanager: Option<&'a str>,
+        daemon: &'a dyn Api,
+    ) -> Sides<'a> {
         Sides {
             prometheus,
+            alertmanager,
             daemon,
             gaps: RefCell::default(),
         }
@@ -98,8 +106,18 @@ impl<'a> Sides<'a> {
         })
     }
 
-    /// Evaluates a query in peermon. Each warning makes the answer count as partial.
+    /// Evaluates a query over what peermon has collected itself.
     pub(super) fn ours(&self, query: &str, when: When) -> Result<Values, Failure> {
+        self.ours_from(HistorySource::Collected, query, when)
+    }
+
+    /// Evaluates a query in peermon. Each warning makes the answer count as partial.
+    pub(super) fn ours_from(
+        &self,
+        source: HistorySource,
+        query: &str,
+        when: When,
+    ) -> Result<Values, Failure> {
         let (from, to, step) = match when {
             When::Now => (None, None, None),
             When::At(time) => (None, Some(time), None),
@@ -110,6 +128,7 @@ impl<'a> Sides<'a> {
             from: from.map(Timestamp::from_seconds),
             to: to.map(Timestamp::from_seconds),
             step,
+            source,
             ..Evaluate::default()
         })?;
         self.add_gaps(evaluation.warnings);

@@ -2,13 +2,14 @@
 
 use super::sides::{Sides, Values, When, label};
 use crate::Failure;
+use peermon_api::NodesQuery;
 use peermon_api::query::{LabelListing, ListLabels};
-use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NODE_JOB, Quoted};
+use peermon_model::names::{INSTANCE, JOB, NODE_JOB, Quoted};
 use peermon_model::{Labels, Matcher, Pattern, Selector, Timestamp};
 use peermon_promql::{LOOKBACK, Query, notation};
 use peermon_targets::{ListTargets, TargetView};
 use serde::Deserialize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -61,6 +62,11 @@ pub(super) struct Rule {
     pub(super) last_error: String,
     #[serde(skip)]
     pub(super) group: String,
+    #[serde(skip)]
+    pub(super) interval: f64,
+    /// The limit of its group, or 0.
+    #[serde(skip)]
+    pub(super) limit: usize,
 }
 
 impl Rule {
@@ -84,12 +90,12 @@ pub(super) struct Site {
     pub(super) itself: BTreeSet<TargetId>,
     /// The targets whose series are a daemon's host metrics.
     pub(super) from_daemon: BTreeSet<TargetId>,
-    /// The labels that peermon adds to the series and alerts of each member.
-    members: BTreeMap<String, Labels>,
     /// The jobs that only peermon has.
     own_jobs: BTreeSet<String>,
-    /// The instances whose series cannot be the same: Prometheus itself, members in the job `node`
+    /// The targets whose series cannot be the same: Prometheus itself, members in the job `node`
     /// that it does not scrape, and exporters that are down while a daemon stands in for them.
+    own_targets: BTreeSet<TargetId>,
+    /// Their instances, unless another target has the same one.
     own_instances: BTreeSet<String>,
 }
 
@@ -130,7 +136,7 @@ impl Site {
             time,
             itself: find_itself(sides)?,
             from_daemon,
-            members: BTreeMap::new(),
+            own_targets: BTreeSet::new(),
             own_jobs: BTreeSet::new(),
             own_instances: BTreeSet::new(),
         };
@@ -141,7 +147,10 @@ impl Site {
     /// Returns whether a series or alert is about something that differs by nature.
     pub(super) fn is_own(&self, labels: &Labels) -> bool {
         self.own_jobs.contains(label(labels, JOB))
-            || self.own_instances.contains(label(labels, INSTANCE))
+            || match labels.contains_key(JOB) {
+                true => self.own_targets.contains(&target_id(labels)),
+                false => self.own_instances.contains(label(labels, INSTANCE)),
+            }
     }
 
     /// Returns whether a series is of an instance whose host metrics come from a daemon.
@@ -150,6 +159,13 @@ impl Site {
             true => self.from_daemon.contains(&target_id(labels)),
             false => (self.from_daemon.iter()).any(|(_, one)| one == label(labels, INSTANCE)),
         }
+    }
+
+    /// Returns whether a rule of Prometheus records a metric.
+    pub(super) fn is_recorded(&self, metric: &str) -> bool {
+        self.rules
+            .iter()
+            .any(|rule| rule.is_recording() && rule.name == metric)
     }
 
     /// Returns a query that leaves out the series which differ by nature.
@@ -164,28 +180,6 @@ impl Site {
         })
     }
 
-    /// Gives the series of either side the labels by which they are compared.
-    pub(super) fn normalise(&self, values: Values) -> Values {
-        let normalise = |(labels, values)| (self.normalise_labels(labels), values);
-        values.into_iter().map(normalise).collect()
-    }
-
-    /// Removes a member's own labels, and writes bounds as Prometheus 2 and 3 can agree on.
-    pub(super) fn normalise_labels(&self, mut labels: Labels) -> Labels {
-        if let Some(added) = self.members.get(label(&labels, INSTANCE)) {
-            labels.retain(|name, value| added.get(name) != Some(value));
-        }
-        for name in ["le", "quantile"] {
-            if let Some(text) = labels.get_mut(name)
-                && let Ok(bound) = text.parse::<f64>()
-                && bound.is_finite()
-            {
-                *text = bound.to_string();
-            }
-        }
-        labels
-    }
-
     fn find_own_series(&mut self, sides: &Sides<'_>) -> Result<(), Failure> {
         let jobs = sides.call(&ListLabels {
             list: LabelListing::Values,
@@ -198,24 +192,19 @@ impl Site {
 
         let theirs = BTreeSet::from_iter(self.targets.iter().map(|one| target_id(&one.labels)));
         let ours = BTreeSet::from_iter(self.our_targets.iter().map(|one| target_id(&one.labels)));
-        let up = sides.ours(&format!("up{{{JOB}={}}}", Quoted(NODE_JOB)), When::Now)?;
-        for mut labels in up.into_keys() {
-            let id = target_id(&labels);
-            if !theirs.contains(&id) && !ours.contains(&id) {
-                labels.retain(|name, _| ![NAME_LABEL, JOB, INSTANCE].contains(&name.as_str()));
-                self.members.insert(id.1, labels);
-            }
-        }
-
-        if self.jobs.contains(NODE_JOB) {
-            let scraped = theirs.into_iter().map(|(_, instance)| instance).collect();
-            self.own_instances = &BTreeSet::from_iter(self.members.keys().cloned()) - &scraped;
-        }
+        let members = sides.call(&NodesQuery::default())?.into_iter();
+        let members = members.map(|node| (NODE_JOB.to_string(), node.name));
+        let members = members.filter(|id| !theirs.contains(id) && !ours.contains(id));
         let down = self.targets.iter().filter(|target| target.health == "down");
         let replaced = down.map(|target| target_id(&target.labels));
         let replaced = replaced.filter(|id| self.from_daemon.contains(id));
-        let ids = replaced.chain(self.itself.iter().cloned());
-        self.own_instances.extend(ids.map(|(_, instance)| instance));
+        self.own_targets = members.chain(replaced).chain(self.itself.clone()).collect();
+
+        let instances = |ids: &BTreeSet<TargetId>| {
+            BTreeSet::from_iter(ids.iter().map(|(_, instance)| instance.clone()))
+        };
+        self.own_instances =
+            &instances(&self.own_targets) - &instances(&(&theirs - &self.own_targets));
         Ok(())
     }
 }
@@ -295,6 +284,8 @@ struct Groups {
 struct Group {
     name: String,
     interval: f64,
+    #[serde(default)]
+    limit: usize,
     rules: Vec<Rule>,
 }
 
@@ -303,6 +294,8 @@ impl Group {
         let group = self.name;
         self.rules.into_iter().map(move |rule| Rule {
             group: group.clone(),
+            interval: self.interval,
+            limit: self.limit,
             ..rule
         })
     }

@@ -7,13 +7,16 @@ use crate::Failure;
 use crate::output::seconds;
 use peermon_model::Labels;
 use peermon_model::names::JOB;
+use peermon_settings::secrets::is_public_parameter;
+use peermon_sources::api::CheckHosts;
 use peermon_targets::TargetView;
+use reqwest::Url;
 use std::collections::{BTreeMap, BTreeSet};
 
-const APPLY: &str =
-    "import prometheus.yml again; `peermon source targets --dropped` shows what relabelling drops";
+const APPLY: &str = "import prometheus.yml again, with the right --prometheus-version; \
+     `peermon source targets --dropped` shows what relabelling drops";
 
-pub(super) fn compare(_: &Sides<'_>, site: &Site, _: &Subjects) -> Result<Round, Failure> {
+pub(super) fn compare(sides: &Sides<'_>, site: &Site, _: &Subjects) -> Result<Round, Failure> {
     let mut unpaired = BTreeMap::<TargetId, Vec<&TargetView>>::new();
     for view in &site.our_targets {
         unpaired
@@ -38,11 +41,22 @@ pub(super) fn compare(_: &Sides<'_>, site: &Site, _: &Subjects) -> Result<Round,
 
     let jobs = BTreeSet::from_iter(site.targets.iter().map(|target| label(&target.labels, JOB)));
     for view in unpaired.into_values().flatten() {
-        if jobs.contains(label(&view.labels, JOB)) {
-            let difference =
-                Difference::new(Effect::Transient, "", "targets are only in peermon", APPLY);
-            differences.push(about(&view.labels, difference));
-        }
+        let (effect, advice) = if jobs.contains(label(&view.labels, JOB)) {
+            (Effect::Transient, APPLY)
+        } else if view.address.contains("/federate") {
+            (
+                Effect::Transient,
+                "federated series can hide missing ones; remove the job while you verify",
+            )
+        } else {
+            (Effect::Note, "their series are left out of the comparison")
+        };
+        let difference = found(effect, "targets are only in peermon", advice, "");
+        differences.push(about(&view.labels, difference));
+    }
+    for problem in sides.call(&CheckHosts::default())?.warnings {
+        let advice = "it matters once another node takes over; choose the pollers with --nodes";
+        differences.push(Difference::new(Effect::Note, "pollers", problem, advice));
     }
     Ok(Round {
         compared: site.targets.len(),
@@ -109,25 +123,13 @@ fn check_definition(target: &Target, view: &TargetView) -> Option<Difference> {
         ));
     }
 
-    // peermon hides the parts of a URL that can be secret.
-    let [theirs, ours] = [&target.scrape_url, &view.address].map(|url| without_query(url));
-    if !view.is_from_daemon() && !is_same_address(theirs, ours) {
-        // Another node reaches Prometheus's own host by its name.
-        let is_local = ["//localhost", "//127.", "//[::1]"]
-            .iter()
-            .any(|host| theirs.contains(host));
-        let is_renamed =
-            is_local && is_same_address(&theirs.replacen(host(theirs), host(ours), 1), ours);
-        let effect = if is_renamed {
-            Effect::Note
-        } else {
-            Effect::Transient
-        };
+    let (theirs, ours) = (&target.scrape_url, &view.address);
+    if !view.is_from_daemon() && public_parts(theirs) != public_parts(ours) {
         return Some(found(
-            effect,
+            Effect::Transient,
             "targets have another address",
             APPLY,
-            &both(theirs, ours),
+            &both(&public_parts(theirs), &public_parts(ours)),
         ));
     }
 
@@ -176,13 +178,13 @@ fn check_health(target: &Target, view: &TargetView) -> Option<Difference> {
             error,
         ),
         (_, false) => (
-            Effect::Note,
+            Effect::Unchecked,
             "targets are down on both sides",
             "their series could not be compared",
             error,
         ),
         (_, true) if view.is_from_daemon() => (
-            Effect::Note,
+            Effect::Unchecked,
             "exporters are down, and daemons stand in for them",
             "their series could not be compared",
             "",
@@ -197,37 +199,22 @@ fn check_health(target: &Target, view: &TargetView) -> Option<Difference> {
     Some(found(effect, problem, advice, detail))
 }
 
-fn without_query(url: &str) -> &str {
-    url.split('?').next().unwrap_or(url)
-}
-
-/// Returns the scheme, host and port of a URL.
-fn origin(url: &str) -> &str {
-    let end = url.match_indices('/').nth(2);
-    end.map_or(url, |(end, _)| &url[..end])
-}
-
-fn host(url: &str) -> &str {
-    let authority = origin(url).rsplit('/').next().unwrap_or_default();
-    authority
-        .rsplit_once(':')
-        .map_or(authority, |(host, _)| host)
-}
-
-/// Compares two URLs. `ours` may have no path, or `...` in its place.
-fn is_same_address(theirs: &str, ours: &str) -> bool {
-    let plain = |url: &str| {
-        let default_port = if url.starts_with("https") {
-            ":443"
-        } else {
-            ":80"
-        };
-        let origin = origin(url);
-        origin
-            .strip_suffix(default_port)
-            .unwrap_or(origin)
-            .to_lowercase()
+/// Returns a URL without the user, and without the values of parameters that peermon hides.
+fn public_parts(text: &str) -> String {
+    let Ok(url) = Url::parse(text) else {
+        return text.into();
     };
-    let [their_path, our_path] = [theirs, ours].map(|url| &url[origin(url).len()..]);
-    plain(theirs) == plain(ours) && (their_path == our_path || matches!(our_path, "" | "/..."))
+    let parameters = url
+        .query_pairs()
+        .map(|(name, value)| match is_public_parameter(&name) {
+            true => format!("{name}={value}"),
+            false => name.into(),
+        });
+    let query = Vec::from_iter(parameters).join("&");
+    let text = format!(
+        "{}{}?{query}",
+        url.origin().ascii_serialization(),
+        url.path()
+    );
+    text.trim_end_matches('?').into()
 }

@@ -48,9 +48,12 @@ pub(super) fn compare(sides: &Sides<'_>, site: &Site, open: &Subjects) -> Result
         .filter(|view| view.rule.enabled && view.rule.group.is_some())
     {
         let subject = format!("rule {}", view.name);
-        let advice = "if it was removed from the rule files, import them with --prune";
+        let (effect, advice) = match view.rule.imported {
+            true => (Effect::Lasting, APPLY),
+            false => (Effect::Note, "`peermon alert rule remove` removes it"),
+        };
         differences.push(Difference::new(
-            Effect::Note,
+            effect,
             &subject,
             "it is only in peermon",
             advice,
@@ -80,26 +83,15 @@ fn check(
     let mismatches = mismatches(rule, view);
     if !mismatches.is_empty() {
         let differs = Difference::new(Effect::Lasting, subject, "its definition differs", APPLY);
-        let with_detail = |detail| Difference {
-            detail,
-            ..differs.clone()
-        };
+        let with_detail = |detail| differs.clone().with_detail(detail);
         return mismatches.into_iter().map(with_detail).collect();
     }
 
     let mut differences = Vec::new();
-    if without_empty(&rule.annotations) != without_empty(&view.rule.annotations) {
-        differences.push(Difference::new(
-            Effect::Note,
-            subject,
-            "its annotations differ",
-            APPLY,
-        ));
-    }
     if !rule.last_error.is_empty() {
         let problem = format!("it fails in Prometheus: {}", rule.last_error);
         differences.push(Difference::new(
-            Effect::Note,
+            Effect::Unchecked,
             subject,
             problem,
             "correct the rule",
@@ -138,28 +130,31 @@ fn mismatches(theirs: &Rule, view: &AlertRuleView) -> Vec<String> {
         );
     }
     for (field, theirs, ours) in [
-        ("for", theirs.duration, ours.hold),
+        ("for", theirs.duration, Some(ours.hold)),
         (
             "keep_firing_for",
             theirs.keep_firing_for,
-            ours.keep_firing_for,
+            Some(ours.keep_firing_for),
         ),
+        ("interval", theirs.interval, ours.interval),
     ] {
-        let ours = ours.get().as_secs_f64();
-        if (theirs - ours).abs() > 1e-3 {
+        let ours = ours.map(|time| time.get().as_secs_f64());
+        if let Some(ours) = ours.filter(|ours| (theirs - ours).abs() > 1e-3) {
             add(field, &seconds(theirs), &seconds(ours));
         }
     }
 
-    let their_labels = without_empty(&theirs.labels);
-    let mut our_labels = without_empty(&ours.labels);
-    if their_labels.contains_key("severity") && ours.record.is_none() {
-        our_labels
-            .entry("severity".into())
-            .or_insert(ours.severity.name().into());
+    for (field, theirs, ours) in [
+        ("labels", &theirs.labels, &ours.labels),
+        ("annotations", &theirs.annotations, &ours.annotations),
+    ] {
+        if without_empty(theirs) != without_empty(ours) {
+            add(field, &describe(theirs), &describe(ours));
+        }
     }
-    if their_labels != our_labels {
-        add("labels", &describe(&their_labels), &describe(&our_labels));
+    let limit = ours.limit.map_or(0, usize::from);
+    if theirs.limit != limit {
+        add("limit", &theirs.limit.to_string(), &limit.to_string());
     }
     if let Some(clear) = &ours.clear {
         add("clear", "unset", &format!("`{clear}`"));

@@ -5,6 +5,7 @@ use super::super::sides::{Sides, Values, When, describe};
 use super::super::site::{Rule, Site};
 use crate::Failure;
 use crate::output::seconds;
+use peermon_api::history::HistorySource::{self, Collected, Embedded};
 use peermon_model::Labels;
 use peermon_promql::{Buffer, Query};
 use std::collections::BTreeSet;
@@ -15,8 +16,6 @@ const TOLERANCE: f64 = 0.05;
 const RECENT_INTERVALS: f64 = 2.0;
 const RECENT_SECONDS_MIN: f64 = 8.0;
 const RECENT_STEPS: f64 = 4.0;
-/// Values may differ while a window of up to this many seconds fills, because that soon ends.
-const SHORT_WINDOW_SECONDS: f64 = 900.0;
 /// Parts of the expressions whose values describe the scrapes themselves.
 const ABOUT_SCRAPES: [&str; 4] = [
     "timestamp(",
@@ -52,11 +51,12 @@ fn try_compare(
     subject: &str,
     rule: &Rule,
 ) -> Result<Vec<Difference>, Failure> {
-    if mismatches(sides, site, &rule.query)?.is_empty() {
+    if mismatches(sides, site, Collected, &rule.query)?.is_empty() {
         return Ok(Vec::new());
     }
     let query = Query::parse(&rule.query).map_err(|error| Failure::new(error.to_string()))?;
-    let found = mismatches(sides, site, &site.without_own_series(&query).to_string())?;
+    let common = site.without_own_series(&query);
+    let mut found = mismatches(sides, site, Collected, &common.to_string())?;
     if found.is_empty() {
         let problem = "its result differs only in series that one side has by nature";
         let advice = "to leave out peermon's own series, select the job in the rule";
@@ -69,17 +69,25 @@ fn try_compare(
     }
 
     let window = reach(site, &query, &mut BTreeSet::new());
-    let lacks_history = window > 0.0 && lacks_history(sides, site, window)?;
-    let advice = match lacks_history {
-        true => format!(
-            "it reads the last {}, which peermon does not have yet; wait, or copy the history",
+    let mut differences = Vec::new();
+    let mut advice = String::from(
+        "run its expression with `peermon query --source collected` and in Prometheus, and compare its series",
+    );
+    if window > 0.0 && lacks_history(sides, site, window)? {
+        let problem = format!(
+            "it reads the last {}, which peermon has not collected yet",
             seconds(window)
-        ),
-        false => {
-            "run its expression with `peermon query` and in Prometheus, and compare its series"
-                .into()
+        );
+        // Copied history proves nothing about peermon. But the rule will read it, so it must be there.
+        found = mismatches(sides, site, Embedded, &common.to_string())?;
+        if found.is_empty() {
+            found = input_mismatches(sides, site, &common)?;
+            let advice = "only the current values of its series were compared; verify again later";
+            differences.push(Difference::new(Effect::Unchecked, subject, problem, advice));
+        } else {
+            advice = format!("{problem}; wait, or copy the history");
         }
-    };
+    }
     let describe = |(labels, mismatch): (Labels, Mismatch)| {
         let is_about_host = site.is_about_host(&labels);
         let (problem, detail, is_harmless) = match mismatch {
@@ -96,7 +104,7 @@ fn try_compare(
             Mismatch::Value { theirs, ours } => (
                 "results have other values",
                 format!("(Prometheus: {theirs}, peermon: {ours})"),
-                is_about_host || (lacks_history && window <= SHORT_WINDOW_SECONDS),
+                is_about_host,
             ),
         };
         let effect = if is_harmless {
@@ -104,23 +112,41 @@ fn try_compare(
         } else {
             Effect::Transient
         };
-        Difference {
-            detail,
-            ..Difference::new(effect, subject, problem, &advice).of(describe(&labels))
-        }
+        Difference::new(effect, subject, problem, &advice)
+            .of(describe(&labels))
+            .with_detail(detail)
     };
-    Ok(found.into_iter().map(describe).collect())
+    differences.extend(found.into_iter().map(describe));
+    Ok(differences)
+}
+
+/// Compares the current values of the scraped series that a query reads.
+fn input_mismatches(
+    sides: &Sides<'_>,
+    site: &Site,
+    query: &Query,
+) -> Result<Vec<(Labels, Mismatch)>, Failure> {
+    let mut found = Vec::new();
+    for selector in query.selectors() {
+        if !site.is_recorded(selector.name().unwrap_or_default()) {
+            found.extend(mismatches(sides, site, Collected, &selector.to_promql())?);
+        }
+    }
+    // Which series exist is compared elsewhere.
+    found.retain(|(_, mismatch)| matches!(mismatch, Mismatch::Value { .. }));
+    Ok(found)
 }
 
 fn mismatches(
     sides: &Sides<'_>,
     site: &Site,
+    source: HistorySource,
     query: &str,
 ) -> Result<Vec<(Labels, Mismatch)>, Failure> {
     let evaluate = |when| -> Result<_, Failure> {
         Ok((
-            site.normalise(sides.theirs(query, when)?),
-            site.normalise(sides.ours(query, when)?),
+            sides.theirs(query, when)?,
+            sides.ours_from(source, query, when)?,
         ))
     };
     let (theirs, ours) = evaluate(When::At(site.time))?;
