@@ -37,9 +37,11 @@ export interface Responses {
       warnings: string[];
     };
     "alerts/receivers": ({
-      http_config?: Record<string, unknown>;
       from?: string | null;
       home?: string | null;
+      http_config?: {
+        [k: string]: unknown;
+      };
       imported?: boolean;
       kind:
         | "webhook"
@@ -97,6 +99,7 @@ export interface Responses {
       labels?: {
         [k: string]: string;
       };
+      limit?: number | null;
       message?: string | null;
       record?: string | null;
       severity?: "info" | "warning" | "critical";
@@ -478,6 +481,12 @@ export interface Responses {
         [k: string]: string;
       };
     };
+    "targets/jobs": {
+      external_labels: {
+        [k: string]: string;
+      };
+      jobs: ScrapeJob[];
+    };
     tokens: {
       created: number;
       created_by: string;
@@ -531,6 +540,10 @@ export interface Responses {
     "alerts/apply": {
       differences?: AlertDifference[];
       warnings: string[];
+    };
+    "alerts/compare": {
+      differences: AlertingMismatch[];
+      integrations: number;
     };
     "alerts/receivers/check": {
       detail: string;
@@ -620,6 +633,11 @@ export interface Responses {
       updated: number;
     };
     drain: string[];
+    "exports/apply": {
+      added: string[];
+      changed: string[];
+      removed: string[];
+    };
     "faults/acknowledge": {
       acknowledged_by?: string | null;
       clears: string;
@@ -815,6 +833,14 @@ export interface Responses {
       unchanged: string[];
       warnings?: string[];
     };
+    "sources/hosts": {
+      local_destinations: string[];
+      local_hosts: {
+        [k: string]: string[];
+      };
+      notes: string[];
+      warnings: string[];
+    };
     "sources/remove": {
       [k: string]: unknown;
     };
@@ -969,13 +995,6 @@ export interface AlertEpisode {
   fired: number;
   resolved?: number | null;
 }
-export interface ReceiverConnection {
-  authorization?: string | null;
-  ca?: string | null;
-  identity?: string | null;
-  insecure_skip_verify?: boolean;
-  proxy_url?: string | null;
-}
 export interface NodeRefs {
   [k: string]: string;
 }
@@ -999,7 +1018,7 @@ export interface AlertRouteView {
   continue: boolean;
   depth?: number | null;
   group_by: string[];
-  group_interval?: number | null;
+  group_interval: number;
   group_wait: number;
   is_taken: boolean;
   match: string[];
@@ -1021,6 +1040,7 @@ export interface AlertAction {
 export interface Silence {
   author: string;
   comment: string;
+  copy_of?: string | null;
   created?: number;
   created_by?: string | null;
   id: string;
@@ -1934,6 +1954,13 @@ export interface TargetPort {
   tx_bytes?: number | null;
   up?: boolean | null;
 }
+export interface ScrapeJob {
+  interval: number;
+  job: string;
+  prometheus_version?: number | null;
+  source: string;
+  timeout: number;
+}
 export interface NodeUpdate {
   batch?: number | null;
   node: string;
@@ -2042,6 +2069,10 @@ export interface AlertDifference {
   fields: string[];
   kind: string;
   name: string;
+}
+export interface AlertingMismatch {
+  problem: string;
+  subject: string;
 }
 export interface UnsupportedFeature {
   places: string[];
