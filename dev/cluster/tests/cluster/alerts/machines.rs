@@ -11,6 +11,7 @@ use std::time::Duration;
 fn drain(sim: &Sim, host: usize) -> Drain {
     Drain {
         nodes: sim.name(host),
+        reason: "repair".into(),
         silence_seconds: Some(3600.0),
         ..Drain::default()
     }
