@@ -375,7 +375,7 @@ fn faults_are_found_where_udp_is_blocked() {
     });
     check(&["bottleneck"], segments(8e6, 0, 0.03), |_| {});
     check(&["bufferbloat"], segments(38e6, 0, 0.2), |_| {});
-    check(&["below_expected"], segments(38e6, 0, 0.0), |path| {
+    check(&["below_expected"; 2], segments(38e6, 0, 0.0), |path| {
         path.expected_bits_per_second = Some(1e8);
     });
     check(&["reordering"], segments(38e6, 0, 0.03), |path| {

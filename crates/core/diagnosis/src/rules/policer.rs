@@ -1,7 +1,7 @@
 //! Traffic above some rate is dropped instead of queued.
 
 use crate::flow::Flow;
-use crate::model::Limit;
+use crate::model::{CONGESTION_QUEUE_MIN, Limit};
 use crate::units::{bit_rate, delay};
 use crate::{Domain, Finding, Severity};
 use peermon_model::units::percent;
@@ -78,15 +78,15 @@ fn of_udp(flow: &Flow<'_>, limit: Limit) -> Option<Finding> {
 fn from_transfer(flow: &Flow<'_>) -> Option<Finding> {
     let tcp = flow.transfer()?;
     let info = flow.tcp_info()?;
-    // Without probes, only the lowest round trip is known, which a slower transfer exceeds too.
-    let usual = flow
-        .leg
-        .paced
-        .as_ref()
-        .and_then(|paced| flow.queueing(paced));
-    let queueing = (flow.queueing(flow.leg.loaded.as_ref().unwrap_or(tcp))?
-        - usual.unwrap_or_default())
-    .max(0.0);
+    // Without probes, a slower transfer shows the usual delay. On a long path, a queue fills only now and then.
+    let usual = flow.leg.paced.as_ref().and_then(|paced| paced.rtt.as_ref());
+    let queueing = match usual.zip(tcp.rtt.as_ref()) {
+        Some((usual, rtt)) if rtt.p95_seconds - usual.p95_seconds >= CONGESTION_QUEUE_MIN => {
+            return None;
+        }
+        Some((usual, rtt)) => (rtt.median_seconds - usual.median_seconds).max(0.0),
+        None => flow.queueing(flow.leg.loaded.as_ref().unwrap_or(tcp))?,
+    };
     let bursts_pass = flow
         .capacity()
         .is_none_or(|capacity| capacity > 2.0 * tcp.bits_per_second);
