@@ -17,7 +17,7 @@ pub(super) fn escape(
     text: String,
 ) -> Outcome<String> {
     let tail = &before[before.floor_char_boundary(before.len().saturating_sub(TAG_BYTES_MAX))..];
-    let tail = &tail[tail.rfind(['<', '>']).unwrap_or_default()..];
+    let tail = &tail[tail.rfind('<').max(tail.rfind('>')).unwrap_or_default()..];
     run.spend(tail.len())?;
     run.allocate(
         4 * text

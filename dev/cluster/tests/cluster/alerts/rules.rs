@@ -1,6 +1,6 @@
 //! Rules that span nodes, and actions.
 
-use crate::harness::{OWNER, PLAIN, STANDBY, Sim, pass, run};
+use crate::harness::{ADMIN, OWNER, PLAIN, STANDBY, Sim, pass, run};
 use peermon_api::GetNode;
 use peermon_api::channels::{Push, PushSample};
 use peermon_model::Principal;
@@ -199,12 +199,12 @@ fn first_message_has_the_queries_of_its_templates_whose_failure_changes_no_label
 fn rule_without_series_is_marked_while_nodes_and_their_holders_are_down() {
     run(5, async |sim| {
         sim.hosts()
-            .filter(|host| *host != OWNER)
+            .filter(|host| *host != ADMIN)
             .for_each(|host| sim.crash(host));
         pass(40).await;
         sim.set_rule("dead", "never_seen > 0").await;
         let rules = sim
-            .call(OWNER, peermon_alerts::api::ListAlertRules {})
+            .call(ADMIN, peermon_alerts::api::ListAlertRules {})
             .await;
         let reason = rules
             .into_iter()
