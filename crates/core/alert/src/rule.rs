@@ -95,8 +95,10 @@ impl CompiledRule {
         };
         let mut window = Duration::ZERO;
         let mut compile = |field, text: &str| {
-            let (query, reach) = parse(text).map_err(|cause| error(Some(field), cause))?;
-            window = window.max(reach);
+            let query = parse(text).map_err(|cause| error(Some(field), cause))?;
+            let buffer =
+                Buffer::new(&query, 0).map_err(|cause| error(Some(field), cause.to_string()))?;
+            window = window.max(Duration::from_millis(buffer.window().unsigned_abs()));
             Ok(Condition::new(query))
         };
         let when = compile("when", &rule.when)?;
@@ -401,8 +403,8 @@ impl CompiledRule {
     }
 }
 
-/// Returns the query of a rule's field, and how far back it reads.
-pub(crate) fn parse(text: &str) -> Result<(Query, Duration), String> {
+/// Parses the query of a rule's field or template.
+pub(crate) fn parse(text: &str) -> Result<Query, String> {
     let written = Query::parse(text).map_err(|error| error.to_string())?;
     if !matches!(written.value_type(), ValueType::Vector | ValueType::Scalar) {
         return Err("expected an instant vector, such as `rate(errors[5m]) > 0`".into());
@@ -423,9 +425,7 @@ pub(crate) fn parse(text: &str) -> Result<(Query, Duration), String> {
         return Err("the query is too long; move a part of it to a recording rule".into());
     }
 
-    let buffer = Buffer::new(&query, 0).map_err(|error| error.to_string())?;
-    let window = Duration::from_millis(buffer.window().unsigned_abs());
-    Ok((query, window))
+    Ok(query)
 }
 
 fn without_pushed(selector: &Selector) -> Result<Selector, <Selector as std::str::FromStr>::Err> {
