@@ -27,6 +27,7 @@ const FEATURES: &[Feature] = &[
     peermon_channels::FEATURE,
     peermon_alerts::FEATURE,
     peermon_sources::FEATURE,
+    peermon_export::FEATURE,
 ];
 
 /// Runs `script` in virtual time, with a cluster of `nodes` machines that are all off.
