@@ -98,7 +98,7 @@ fn state_and_silences_survive_restarting_all_nodes() -> Result<()> {
     let mut lab = Lab::start(3)?;
     lab.shell(0, "alert rule add queue --when 'app.queue > 5'")?;
     lab.shell(0, "alert silence queue --nodes n2")?;
-    lab.add_webhook("--group-wait 0")?;
+    lab.add_webhook("--group-wait 0 --group-by alertname,node")?;
     lab.shell(1, "push app.queue 9")?;
     lab.shell(2, "push app.queue 9")?;
     lab.expect_messages("queue", &[("FIRING", "n1")])?;
@@ -132,7 +132,7 @@ fn state_and_silences_survive_restarting_all_nodes() -> Result<()> {
             .context("the alerts changed")
     })?;
 
-    // Had the log been lost, this message would also name n1.
+    // Had the log been lost, there would be another message about n1.
     let silences = lab.list(1, "alert silence list")?;
     lab.shell(1, &format!("alert silence remove {}", silences[0]["id"]))?;
     lab.expect_messages("queue", &[("FIRING", "n1"), ("FIRING", "n2")])?;

@@ -101,7 +101,7 @@ fn check_reports_each_mistake_with_its_position() -> Result<()> {
         ),
         (
             "d.yml",
-            "rule_files: [none*]",
+            "rule_files: [none*]\ntests: []",
             "d.yml:1:14: no file matches none*",
         ),
     ] {

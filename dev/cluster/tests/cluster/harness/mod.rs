@@ -313,7 +313,7 @@ impl Sim {
         for message in self.messages() {
             let mut news = message.notices.clone();
             news.retain(|one| {
-                !one.is_firing() || told.insert((one.key.clone(), one.start, one.sequence))
+                !one.is_firing() || told.insert((one.fingerprint.clone(), one.start, one.sequence))
             });
             // News comes with the unchanged alerts of its group. A message without any is a duplicate.
             notices.extend(if news.is_empty() {

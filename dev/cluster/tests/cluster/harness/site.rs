@@ -88,6 +88,7 @@ pub(crate) struct Notice {
     pub(crate) text: String,
     pub(crate) start: i64,
     pub(crate) end: Option<i64>,
+    pub(super) fingerprint: String,
     pub(super) sequence: u64,
 }
 
@@ -181,6 +182,7 @@ impl Notice {
         Notice {
             key: Vec::from_iter(labels.into_iter().flatten()).join(" "),
             text: text(&alert["annotations"]["summary"]).into(),
+            fingerprint: text(&alert["fingerprint"]).into(),
             sequence: alert["sequence"].as_u64().expect("a number"),
             start: unix_seconds(&alert["startsAt"]),
             end: (alert["status"] == "resolved").then(|| unix_seconds(&alert["endsAt"])),
