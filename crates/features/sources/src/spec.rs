@@ -485,7 +485,10 @@ pub(crate) fn host_and_port(text: &str, default: Option<u16>) -> Result<(String,
 /// Refuses a URL that contains a password.
 pub(crate) fn check_url(text: &str) -> Result<(), String> {
     if url::Url::parse(text).is_ok_and(|url| url.password().is_some()) {
-        return Err("the URL contains a password; use the `password` option instead".into());
+        return Err(
+            "the URL contains a password; move it to `basic_auth` or to the option `password`"
+                .into(),
+        );
     }
     Ok(())
 }

@@ -77,7 +77,8 @@ impl Job {
             };
             return Err(format!(
                 "target {:.80}: {}{hint}",
-                dropped.address(),
+                // What precedes `@` can be a password.
+                dropped.address().rsplit('@').next().unwrap_or_default(),
                 dropped.reason
             ));
         }
