@@ -15,7 +15,6 @@ pub(crate) fn conflict(receiver: &AlertReceiver) -> Option<&'static str> {
         repeat: routing.repeat,
         ..Routing::default()
     };
-    let has_own_repeat = routing.repeat != Routing::default().repeat;
     let address = receiver
         .target
         .expose()
@@ -30,7 +29,7 @@ pub(crate) fn conflict(receiver: &AlertReceiver) -> Option<&'static str> {
         } else if *kind == ReceiverKind::Heartbeat && *routing != only_repeats {
             "a heartbeat has no alerts; leave out matchers, severity and grouping"
         } else if *kind == ReceiverKind::Alertmanager
-            && has_own_repeat
+            && routing.routed_as.is_none()
             && routing.repeat.get() >= RESOLVE_TIMEOUT
         {
             "Alertmanager ends an alert that is not repeated within 5m; shorten the repeat interval"

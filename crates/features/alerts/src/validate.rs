@@ -290,7 +290,9 @@ pub fn check_receiver(name: &str, receiver: &AlertReceiver) -> Result<(), String
     }
 
     check_routing(&receiver.routing)?;
-    crate::mistakes::conflict(receiver).map_or(Ok(()), |conflict| Err(conflict.into()))
+    let mut stored = receiver.clone();
+    keep_alive(&mut stored);
+    crate::mistakes::conflict(&stored).map_or(Ok(()), |conflict| Err(conflict.into()))
 }
 
 fn check_routing(routing: &Routing) -> Result<(), String> {

@@ -158,10 +158,9 @@ impl AlertmanagerFile {
             .iter()
             .filter_map(|child| self.read_route(child))
             .collect();
-        let mut route = Route { routes, ..route? };
-        if route.group_by.take_if(|labels| labels.is_empty()).is_some() && node.path() != "route" {
-            let message =
-                "with an empty group_by, it groups like its parent, as in Alertmanager 0.25";
+        let route = Route { routes, ..route? };
+        if route.group_by.as_ref().is_some_and(Vec::is_empty) && node.path() != "route" {
+            let message = "with an empty group_by, its alerts are one group; Alertmanager 0.25 used the parent's";
             node.note(message);
         }
         if let Some(label) = route.matchers.contradiction() {

@@ -118,7 +118,11 @@ impl Integration {
     }
 
     async fn connect(&self, url: &Url) -> Result<Connection, Error> {
-        let connection = Box::pin(self.http_config.connect(url, |client| client)).await;
+        let adjust = |client: reqwest::ClientBuilder| match self.http_config.follow_redirects {
+            Some(false) => client,
+            _ => client.redirect(post::redirects()).referer(false),
+        };
+        let connection = Box::pin(self.http_config.connect(url, adjust)).await;
         connection.map_err(|error| {
             let cause = match &error {
                 config::Error::OAuth2(cause) => cause,

@@ -5,6 +5,7 @@ use crate::notify::{Delivery, Error, PROBE_TIMEOUT};
 use peermon_alert::SendOutcome;
 use peermon_outbound::http;
 use reqwest::header::{DATE, RETRY_AFTER};
+use reqwest::redirect::Policy;
 use reqwest::{RequestBuilder, Response, StatusCode};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -19,6 +20,25 @@ const TOO_LONG: [StatusCode; 3] = [
     StatusCode::PAYLOAD_TOO_LARGE,
     StatusCode::UNPROCESSABLE_ENTITY,
 ];
+
+/// Follows the redirects that repeat a request on the same host, and keep TLS. Others would turn a POST
+/// into a GET that appears to succeed, or let the server choose where the daemon sends.
+pub(crate) fn redirects() -> Policy {
+    Policy::custom(|attempt| {
+        let to = attempt.url();
+        let is_safe = |from: &url::Url| {
+            from.host() == to.host() && ["https", from.scheme()].contains(&to.scheme())
+        };
+        match attempt.status() {
+            StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT
+                if attempt.previous().iter().all(is_safe) =>
+            {
+                Policy::default().redirect(attempt)
+            }
+            _ => attempt.stop(),
+        }
+    })
+}
 
 /// Sends one request.
 pub(crate) async fn send(request: RequestBuilder, message: &Message) -> Result<Delivery, Error> {

@@ -231,3 +231,22 @@ async fn url_of_a_webhook_is_a_template() -> Result<(), Error> {
     accepted.recv().expect("a message");
     Ok(())
 }
+
+#[tokio::test]
+async fn redirect_is_followed_if_it_keeps_the_message_and_the_host() {
+    for (status, host, arrives) in [
+        (308, "127.0.0.1", true),
+        (302, "127.0.0.1", false),
+        (307, "localhost", false),
+    ] {
+        let (last, accepted) = http_server(usize::MAX, String::new());
+        let port = last.port();
+        let (first, _) = http_server(0, format!("{status} X\r\nLocation: http://{host}:{port}/"));
+        let result = post(ReceiverKind::Webhook, first, "").await;
+        assert_eq!(
+            (result.is_ok(), accepted.try_recv().is_ok()),
+            (arrives, arrives),
+            "{status}"
+        );
+    }
+}
