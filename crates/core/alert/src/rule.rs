@@ -343,8 +343,11 @@ impl CompiledRule {
     }
 
     fn choose_scope(&self) -> Scope {
+        // In a Prometheus rule file, that job has scraped targets, which the cluster table lacks.
         let is_node_up = |selector: &Selector| {
-            selector.name() == Some(UP) && selector.required_value(JOB) == Some(NODE_JOB)
+            self.rule.group.is_none()
+                && selector.name() == Some(UP)
+                && selector.required_value(JOB) == Some(NODE_JOB)
         };
         if self.selectors().any(members::is_selected) {
             Scope::Members
@@ -497,6 +500,10 @@ mod tests {
             ("when = 'sum(up) < 3'", Scope::Cluster),
             ("when = 'sum(up{job=\"node\"}) < 3'", Scope::Members),
             ("when = 'peermon_member_age_seconds > 1m'", Scope::Members),
+            (
+                "when = 'sum(up{job=\"node\"})'\ngroup = 'a'",
+                Scope::Cluster,
+            ),
             ("when = 'vector(1)'", Scope::Members),
         ] {
             assert_eq!(compile(toml)?.scope(), scope, "{toml}");
