@@ -183,14 +183,16 @@ impl Stored {
     /// Returns its export, or reports why it has none.
     pub(crate) fn start(&self, cx: &Context) -> Option<Export> {
         let key = format!("{SETTINGS}{}", self.name);
-        self.export()
-            .inspect_err(|error| {
-                cx.settings
-                    .watch()
-                    .borrow()
-                    .report_skipped(&key, &error.to_string());
-            })
-            .ok()
+        let settings = cx.settings.watch();
+        let settings = settings.borrow();
+        let export = self
+            .export()
+            .inspect_err(|error| settings.report_skipped(&key, &error.to_string()));
+        let mut export = export.ok()?;
+        // Prometheus has sent the samples from before the import.
+        let age = peermon_runtime::now().since(settings.0.get(&key)?.time);
+        export.options.backfill = export.options.backfill.min(age);
+        Some(export)
     }
 
     fn export(&self) -> Result<Export, Error> {
