@@ -358,7 +358,7 @@ fn targets_come_from_a_real_dns_server_and_stay_when_it_fails() -> Result<()> {
         r#"controls {{}};
            options {{ directory "{}"; pid-file none; session-keyfile none; recursion no;
                       dnssec-validation no; listen-on port {} {{ 127.0.0.1; }}; listen-on-v6 {{ none; }}; }};
-           zone "example.org" {{ type primary; file "{}"; }};"#,
+           zone "example.org" {{ type primary; check-names ignore; file "{}"; }};"#,
         dns.path(""),
         server.port(),
         dns.write("zone", &zone)?,

@@ -434,7 +434,13 @@ fn scrape_address(
     } else {
         format!("{address}:{port}")
     };
-    let url = Url::parse(&format!("{}://{address}", label(SCHEME))).ok();
+    // As in Go, a port alone is on this machine.
+    let host = if address.starts_with(':') {
+        "localhost"
+    } else {
+        ""
+    };
+    let url = Url::parse(&format!("{}://{host}{address}", label(SCHEME))).ok();
     let mut url = url
         .filter(|_| !address.contains(['/', '\\', '@', '?', '#']))
         .ok_or_else(|| format!("its {ADDRESS} is not HOST:PORT; a path belongs in metrics_path"))?;

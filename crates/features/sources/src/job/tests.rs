@@ -69,6 +69,12 @@ fn only_version_2_adds_a_port_to_the_instance() {
 }
 
 #[test]
+fn port_alone_is_on_localhost() {
+    let job = web(json!({"static_configs": [{"targets": [":81"]}]}));
+    assert_eq!(targets(&job, &[]), [":81 http://localhost:81/metrics"]);
+}
+
+#[test]
 fn relabelling_builds_the_url_and_says_why_it_drops() {
     let job = web(json!({
         "metrics_path": "/probe",
