@@ -156,7 +156,8 @@ pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Res
 
     match args.json {
         true => output.json(&report)?,
-        false if is_refused && !args.dry_run => {}
+        // A note can have the cause of a problem, such as a template file that is missing.
+        false if is_refused && !args.dry_run => print_notes(&site.notes, output)?,
         false => print(&report, &site, !is_refused, output)?,
     }
     if !is_refused {

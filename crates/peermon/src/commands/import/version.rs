@@ -11,7 +11,7 @@ use serde::Deserialize;
 const LOCAL_SERVER: &str = "http://localhost:9090";
 
 /// The part of a `prometheus.yml` by which its server is recognised.
-#[derive(PartialEq, Deserialize)]
+#[derive(Deserialize)]
 struct Jobs {
     #[serde(default)]
     scrape_configs: Vec<Job>,
@@ -31,7 +31,7 @@ pub(super) fn parse(text: &str) -> Result<PrometheusVersion, peermon_sources::Un
     major.unwrap_or_default().try_into()
 }
 
-/// Returns the version of the previous import, or else that of a local server which has the jobs of `file`.
+/// Returns the version of the previous import, or else that of a local server which has a job of `file`.
 pub(super) fn find(
     client: &dyn Api,
     file: &str,
@@ -56,7 +56,12 @@ fn of_local_server(file: &str) -> Option<PrometheusVersion> {
         data[field].as_str().map(String::from)
     };
     let running: Jobs = peermon_yaml::from_str(&get("status/config", "yaml")?).ok()?;
-    let is_same = running == peermon_yaml::from_str(file).ok()?;
+    let written = peermon_yaml::from_str::<Jobs>(file).ok()?.scrape_configs;
+    // The file may have been edited for the switch, or have all its jobs in other files.
+    let is_same = running.scrape_configs == written
+        || written
+            .iter()
+            .any(|job| running.scrape_configs.contains(job));
     parse(&get("status/buildinfo", "version").filter(|_| is_same)?).ok()
 }
 
