@@ -239,10 +239,7 @@ impl<'a> Placement<'a> {
         };
         let mut domains = HashMap::new();
         let mut ambiguous = BTreeSet::new();
-        let named = targets
-            .iter()
-            .flat_map(|target| [&target.host, &target.measured_host]);
-        for host in named.flatten() {
+        for host in targets.iter().filter_map(|target| target.host.as_deref()) {
             if let Some(member) = hosts.by_short_name(host)
                 && !domains
                     .entry(member.id)
@@ -429,14 +426,34 @@ impl<'a> Placement<'a> {
         self.member_at(target.host.as_deref()?)
     }
 
-    /// Returns the member that the series of `target` describe.
+    /// Returns the member that the series of `target` describe. A wrong one would mute another machine's alerts.
     fn measured(&self, target: &Target) -> Option<&'a Member> {
-        let instance = target.instance().and_then(host_in);
-        let by_instance = instance.and_then(|host| self.hosts.exact(&host));
-        by_instance.or_else(|| match &target.measured_host {
-            Some(host) if !is_loopback(host) => self.member_at(host),
-            _ => self.member(target),
-        })
+        let instance = target.instance()?;
+        let named = host_in(instance).filter(|host| !is_loopback(host));
+        if let Some(member) = named.as_ref().and_then(|host| self.hosts.exact(host)) {
+            return Some(member);
+        }
+
+        // Probes and checks often go to other sites, whose names can start like a member's, as with `www`.
+        let checked = target
+            .host
+            .as_ref()
+            .filter(|_| self.job.spec.scrape.is_none());
+        if let Some(host) = target
+            .measured_host
+            .as_ref()
+            .or(checked)
+            .filter(|host| !is_loopback(host))
+        {
+            return self.hosts.exact(host);
+        }
+
+        // An exporter for a remote database has that database's address as its instance.
+        let member = self.member(target)?;
+        match named.filter(|_| instance.contains(['.', ':'])) {
+            Some(host) => self.member_at(&host).filter(|named| named.id == member.id),
+            None => Some(member),
+        }
     }
 
     fn member_at(&self, host: &str) -> Option<&'a Member> {

@@ -39,13 +39,18 @@ fn silence_of_a_drain_covers_the_targets_that_name_the_member() {
         ];
         let renamed =
             json!({"targets": [format!("{name}:9187")], "labels": {"instance": "database"}});
-        let groups = json!([{"targets": own}, renamed, {"targets": [other]}]);
+        let remote = json!({"targets": ["localhost:9187"], "labels": {"instance": "db:5432"}});
+        let groups = json!([{"targets": own}, renamed, remote, {"targets": [other]}]);
         sim.add_job("hosts", PLAIN, json!({"static_configs": groups}))
             .await;
+        let foreign = format!("https://{name}.example.com/");
         // What counts for a probe is not where its exporter runs.
-        for (job, exporter, probed) in [("out", PLAIN, "shop"), ("in", STANDBY, name.as_str())] {
+        for (job, exporter, probed) in [
+            ("out", PLAIN, foreign.clone()),
+            ("in", STANDBY, format!("https://{name}/")),
+        ] {
             let fields = json!({
-                "static_configs": [{"targets": [format!("https://{probed}.example.org/")]}],
+                "static_configs": [{"targets": [probed]}],
                 "relabel_configs": [
                     {"source_labels": ["__address__"], "target_label": "__param_target"},
                     {"source_labels": ["__address__"], "target_label": "instance"},
@@ -56,7 +61,7 @@ fn silence_of_a_drain_covers_the_targets_that_name_the_member() {
         }
 
         sim.administer(drain(&sim, PLAIN)).await;
-        let expected = BTreeSet::from([other, "https://shop.example.org/".into()]);
+        let expected = BTreeSet::from([other, foreign, "db:5432".into()]);
         assert_eq!(paged_instances(&sim).await, expected);
         sim.crash(PLAIN);
         assert_eq!(paged_instances(&sim).await, expected);
