@@ -143,7 +143,7 @@ const BREAKS: [(Break, &str); 16] = [
 #[test]
 #[ignore = "system: needs Prometheus and Alertmanager"]
 fn verify_accepts_a_copy_and_names_all_that_is_broken() -> Result<()> {
-    let Some(site) = Site::start()? else {
+    let Some(site) = Site::start(RULES, ALERTMANAGER)? else {
         return Ok(());
     };
     site.check_unbroken()?;
@@ -162,15 +162,32 @@ fn verify_accepts_a_copy_and_names_all_that_is_broken() -> Result<()> {
 }
 
 #[test]
+#[ignore = "release/reference: migrates another site"]
+fn verify_names_what_equal_files_do_not_keep() -> Result<()> {
+    let rules = RULES.replace("queue > 100", r#"absent(up{job="node"})"#);
+    let routes = ALERTMANAGER.replace("match: {team: db}", "match_re: {node: .+}");
+    let Some(site) = Site::start(&rules, &routes)? else {
+        return Ok(());
+    };
+    let url = format!("--alertmanager.url=http://{}", site.alertmanager.address);
+    combined_output(Command::new(find_program("amtool")?).args([&url, "alert", "add", "Cron"]))?;
+
+    let differences = site.check(&[])?;
+    contains(&differences, "rule Queue in group site: it combines")?;
+    contains(&differences, "matcher node=~")?;
+    contains(&differences, "alert Cron: another client")
+}
+
+#[test]
 #[ignore = "release/reference: migrates a site for each break"]
 fn verify_names_each_break_by_itself() -> Result<()> {
     for one in BREAKS.chunks(1) {
-        let Some(site) = Site::start()? else {
+        let Some(site) = Site::start(RULES, ALERTMANAGER)? else {
             return Ok(());
         };
         site.check(one)?;
     }
-    Site::start()?.map_or(Ok(()), |site| site.check_unbroken())
+    Site::start(RULES, ALERTMANAGER)?.map_or(Ok(()), |site| site.check_unbroken())
 }
 
 struct Site {
@@ -184,7 +201,7 @@ struct Site {
 }
 
 impl Site {
-    fn start() -> Result<Option<Site>> {
+    fn start(rules: &str, routes: &str) -> Result<Option<Site>> {
         let programs = ["prometheus", "prometheus-alertmanager"];
         if programs
             .iter()
@@ -205,12 +222,12 @@ impl Site {
 
         let mut lab = LoopbackCluster::new(PROGRAM)?;
         let old = lab.directory().join("old");
-        let routes = ALERTMANAGER.replace("RECEIVER", &receiver.to_string());
+        let routes = routes.replace("RECEIVER", &receiver.to_string());
         let alertmanager = ReferenceServer::alertmanager(Listen::Loopback, &old, &routes)?;
         let jobs = PROMETHEUS
             .replace("EXPORTER", &exporter.to_string())
             .replace("ALERTMANAGER", &alertmanager.address.to_string());
-        lab.write("old/rules.yml", RULES)?;
+        lab.write("old/rules.yml", rules)?;
         let prometheus = ReferenceServer::prometheus(Listen::Loopback, &old, &jobs, &[])?;
         lab.start("")?;
 
@@ -228,7 +245,7 @@ impl Site {
             is_version_2: get("/api/v1/status/buildinfo")?.contains(r#""version":"2."#),
             files: [
                 ("prometheus.yml", jobs),
-                ("rules.yml", RULES.into()),
+                ("rules.yml", rules.into()),
                 ("alertmanager.yml", routes),
             ],
             prometheus,
@@ -255,7 +272,7 @@ impl Site {
             ensure!(report["compared"][part] == count, "{part}: {report}");
         }
         ensure!(
-            report["safe"] == true && !report.to_string().contains("process_"),
+            report["safe"] == true && !report.to_string().contains("only in peermon"),
             "{report}"
         );
         contains(

@@ -18,7 +18,7 @@ use reqwest::Method;
 use reqwest::blocking::Response;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::time::Duration;
 
@@ -81,6 +81,19 @@ impl Alertmanager {
         self.json("api/v2/silences")
     }
 
+    /// Returns the names of its active alerts.
+    pub(super) fn alert_names(&self) -> Result<BTreeSet<String>, Failure> {
+        #[derive(Deserialize)]
+        struct Alert {
+            labels: BTreeMap<String, String>,
+        }
+
+        let alerts = self.json::<Vec<Alert>>("api/v2/alerts")?.into_iter();
+        Ok(alerts
+            .filter_map(|mut alert| alert.labels.remove("alertname"))
+            .collect())
+    }
+
     fn json<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
         serde_json::from_str(&self.text(path)?).map_err(|error| self.failure(error))
     }
@@ -96,7 +109,7 @@ impl Alertmanager {
     fn failure(&self, cause: impl std::fmt::Display) -> Failure {
         Failure::new(format!(
             "cannot read the Alertmanager at {}: {cause}; if it has another address or needs \
-             USER:PASSWORD@, use --alertmanager URL",
+             USER:PASSWORD@, give that URL to --alertmanager or --silences",
             self.address()
         ))
     }

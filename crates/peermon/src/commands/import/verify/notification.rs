@@ -2,13 +2,16 @@
 
 use super::super::alertmanager::{Alertmanager, is_copy};
 use super::findings::{Difference, Effect, Round, Subjects};
-use super::sides::Sides;
+use super::sides::{Sides, label};
 use super::site::Site;
 use crate::Failure;
 use peermon_alerts::api::{
-    CheckAlertReceivers, CheckOutcome, CompareAlerting, ListAlertReceivers, ListSilences, Silence,
+    CheckAlertReceivers, CheckOutcome, CompareAlerting, ListAlertReceivers, ListAlertRoutes,
+    ListSilences, Silence,
 };
-use peermon_model::Labels;
+use peermon_api::{ListAlerts, NodesQuery};
+use peermon_model::names::INSTANCE;
+use peermon_model::{Labels, Matcher, Matchers};
 use peermon_relabel::RuleConfig;
 use reqwest::Url;
 use serde::Deserialize;
@@ -20,7 +23,7 @@ const WRITE_PATH: &str = "/prometheus/api/v1/write";
 /// Compares the labels that alerts get, and the configuration of each Alertmanager.
 pub(super) fn compare_configuration(
     sides: &Sides<'_>,
-    _: &Site,
+    site: &Site,
     _: &Subjects,
 ) -> Result<Round, Failure> {
     let config = Config::read(sides)?;
@@ -53,14 +56,6 @@ pub(super) fn compare_configuration(
             "Prometheus has no Alertmanager",
             "to compare with one, add --alertmanager URL",
         );
-    } else if sides.call(&ListAlertReceivers {})?.is_empty() {
-        // Whether Alertmanager has any is compared below.
-        add(
-            Effect::Note,
-            "receivers",
-            "peermon has none, and notifies nobody",
-            "import alertmanager.yml",
-        );
     }
 
     let mut requests = vec![CompareAlerting {
@@ -68,11 +63,40 @@ pub(super) fn compare_configuration(
         alert_relabel_configs: Some(config.alerting.alert_relabel_configs.clone()),
         ..CompareAlerting::default()
     }];
+    let has_receivers = !sides.call(&ListAlertReceivers {})?.is_empty();
     for alertmanager in alertmanagers(sides, &config)? {
         match alertmanager.configuration() {
-            Ok(request) => requests.push(request),
-            Err(error) => sides.add_gaps([error.to_string()]),
+            Ok(request) => {
+                requests.push(request);
+                for name in foreign_alerts(sides, site, &alertmanager)? {
+                    add(
+                        Effect::Transient,
+                        &format!("alert {name}"),
+                        "another client sends it to Alertmanager",
+                        "make that client send to peermon too",
+                    );
+                }
+            }
+            Err(error) => {
+                sides.add_gaps([error.to_string()]);
+                if !has_receivers {
+                    add(
+                        Effect::Lasting,
+                        "receivers",
+                        "peermon has none",
+                        "import alertmanager.yml",
+                    );
+                }
+            }
         }
+    }
+    for matcher in matchers_of_added_labels(sides, site)? {
+        add(
+            Effect::Lasting,
+            &format!("matcher {matcher}"),
+            "peermon adds this label to alerts, so a route or inhibit rule selects other alerts",
+            "select them by another label",
+        );
     }
     // Replicas have the same configuration.
     requests.dedup();
@@ -87,9 +111,57 @@ pub(super) fn compare_configuration(
     Ok(round)
 }
 
+/// Names Alertmanager's alerts that neither Prometheus's rules nor peermon have.
+fn foreign_alerts(
+    sides: &Sides<'_>,
+    site: &Site,
+    alertmanager: &Alertmanager,
+) -> Result<Vec<String>, Failure> {
+    let mut names = alertmanager.alert_names()?;
+    for rule in &site.rules {
+        names.remove(&rule.name);
+    }
+    for alert in sides.call(&ListAlerts::default())?.alerts {
+        names.remove(label(&alert.labels, "alertname"));
+    }
+    Ok(Vec::from_iter(names))
+}
+
+/// Lists the matchers of the routing whose result changes when an alert gets `node` and `zone`.
+fn matchers_of_added_labels(sides: &Sides<'_>, site: &Site) -> Result<Vec<String>, Failure> {
+    let routing = sides.call(&ListAlertRoutes::default())?;
+    let tree = routing.routes.iter().filter(|route| route.depth.is_some());
+    let texts = tree.flat_map(|route| &route.matchers);
+    let mut all = Vec::from_iter(texts.filter_map(|text| text.parse::<Matchers>().ok()));
+    for rule in routing.inhibit_rules {
+        all.extend([rule.source_matchers, rule.target_matchers]);
+    }
+
+    let members = sides.call(&NodesQuery::default())?;
+    let is_affected = |matcher: &&Matcher| {
+        let changes = |value: &str| matcher.matches(value) != matcher.matches("");
+        let mut without = site
+            .targets
+            .iter()
+            .filter(|target| !target.labels.contains_key(matcher.label()));
+        without.any(|target| match matcher.label() {
+            "node" => changes(label(&target.labels, INSTANCE)),
+            "zone" => members.iter().any(|member| changes(&member.zone)),
+            _ => false,
+        })
+    };
+    Ok(all
+        .iter()
+        .flat_map(Matchers::iter)
+        .filter(is_affected)
+        .map(Matcher::to_string)
+        .collect())
+}
+
 /// Checks that every node which could become a sender reaches its receiver.
 pub(super) fn check_senders(sides: &Sides<'_>, _: &Site, _: &Subjects) -> Result<Round, Failure> {
     const ADVICE: &str = "correct the address or the network, or choose the senders with --nodes";
+    let routes = sides.call(&ListAlertRoutes::default())?.routes;
     let checks = sides.call(&CheckAlertReceivers::default())?;
     let mut round = Round::default();
     for check in &checks {
@@ -99,6 +171,13 @@ pub(super) fn check_senders(sides: &Sides<'_>, _: &Site, _: &Subjects) -> Result
             .filter(|other| other.receiver == check.receiver);
         let (effect, advice) = match check.outcome {
             CheckOutcome::Reached => continue,
+            CheckOutcome::Failed
+                if !routes
+                    .iter()
+                    .any(|route| route.receivers.contains(&check.receiver)) =>
+            {
+                (Effect::Note, "no route leads to it")
+            }
             CheckOutcome::Failed => (Effect::Transient, ADVICE),
             CheckOutcome::Off if same.any(|other| other.outcome == CheckOutcome::Reached) => {
                 (Effect::Unchecked, "verify again while they are on")

@@ -4,7 +4,7 @@ use super::findings::{Difference, Effect, Round, Subjects};
 use super::sides::{Sides, Values, When, describe, label};
 use super::site::{Site, target_id};
 use crate::Failure;
-use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, Quoted};
+use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, Quoted, SOURCE_UP};
 use peermon_model::{LabelSet, Labels, Selector};
 use peermon_promql::Query;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +36,12 @@ pub(super) fn compare(sides: &Sides<'_>, site: &Site, open: &Subjects) -> Result
     for job in site.jobs.iter().map(String::as_str).chain([""]) {
         comparison.job(job, open)?;
     }
+    comparison.round.differences.push(Difference::new(
+        Effect::Unchecked,
+        "jobs",
+        "relabelling and limits are compared only through the series that exist now",
+        "import the prometheus.yml that Prometheus has loaded",
+    ));
     Ok(comparison.round)
 }
 
@@ -55,6 +61,7 @@ impl Comparison<'_> {
             .map_err(|error| Failure::new(format!("job {job}: {error}")))?;
 
         let mut metrics = self.count(&all, NAME_LABEL)?;
+        self.extra_metrics(job, &all, &metrics)?;
         metrics.retain(|name, _| {
             !ALERT_METRICS.contains(&name.as_str()) && open.contains(&subject(job, name))
         });
@@ -66,6 +73,30 @@ impl Comparison<'_> {
             }
             for (instances, _) in batches(&self.count(&selector, INSTANCE)?) {
                 self.batch(job, &selector.with_one_of(INSTANCE, instances.into_iter()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes the metrics of a scraped job that Prometheus does not have at all.
+    fn extra_metrics(&mut self, job: &str, all: &Selector, theirs: &Counts) -> Result<(), Failure> {
+        let site = self.site;
+        if job.is_empty() || site.from_daemon.iter().any(|(one, _)| one == job) {
+            return Ok(());
+        }
+        let query = Query::parse(&format!("count by ({NAME_LABEL}) ({})", all.to_promql()));
+        let query =
+            site.without_own_series(&query.map_err(|error| Failure::new(error.to_string()))?);
+        for labels in self.sides.ours(&query.to_string(), When::Now)?.keys() {
+            let name = label(labels, NAME_LABEL);
+            if !theirs.contains_key(name) && name != SOURCE_UP && !ALERT_METRICS.contains(&name) {
+                let (problem, advice) = (
+                    "metrics are only in peermon",
+                    "check the job's metric_relabel_configs",
+                );
+                let difference =
+                    Difference::new(Effect::Note, &format!("job {job}"), problem, advice);
+                self.round.differences.push(difference.of(name.into()));
             }
         }
         Ok(())

@@ -2,11 +2,12 @@
 
 use super::super::findings::{Difference, Effect};
 use super::super::sides::{Sides, Values, When, describe};
-use super::super::site::{Rule, Site};
+use super::super::site::{Rule, Site, target_id};
 use crate::Failure;
 use crate::output::seconds;
 use peermon_api::history::HistorySource::{self, Collected, Embedded};
 use peermon_model::Labels;
+use peermon_model::names::JOB;
 use peermon_promql::{Buffer, Query};
 use std::collections::BTreeSet;
 
@@ -51,10 +52,17 @@ fn try_compare(
     subject: &str,
     rule: &Rule,
 ) -> Result<Vec<Difference>, Failure> {
+    let query = Query::parse(&rule.query).map_err(|error| Failure::new(error.to_string()))?;
+    if let Some(series) = find_own_input(sides, site, rule, &query)? {
+        let problem = "it combines the site's series with some that only peermon has";
+        let advice = "exclude them in the rule, or list all members in a job with --from-members";
+        return Ok(vec![
+            Difference::new(Effect::Transient, subject, problem, advice).with_detail(series),
+        ]);
+    }
     if mismatches(sides, site, Collected, &rule.query)?.is_empty() {
         return Ok(Vec::new());
     }
-    let query = Query::parse(&rule.query).map_err(|error| Failure::new(error.to_string()))?;
     let common = site.without_own_series(&query);
     let mut found = mismatches(sides, site, Collected, &common.to_string())?;
     if found.is_empty() {
@@ -118,6 +126,40 @@ fn try_compare(
     };
     differences.extend(found.into_iter().map(describe));
     Ok(differences)
+}
+
+/// Returns one of peermon's own series that can keep an alert from firing, as in `absent(up)`. Equal
+/// results do not show this while the site is healthy.
+fn find_own_input(
+    sides: &Sides<'_>,
+    site: &Site,
+    rule: &Rule,
+    query: &Query,
+) -> Result<Option<String>, Failure> {
+    let is_read = site
+        .rules
+        .iter()
+        .any(|other| other.query.contains(&rule.name));
+    if query.is_per_instance() || (rule.is_recording() && !is_read) {
+        return Ok(None);
+    }
+    let is_mixed_in = |labels: &&Labels| {
+        let id = target_id(labels);
+        site.is_own(labels)
+            && !site.itself.contains(&id)
+            && !site.from_daemon.contains(&id)
+            && (site.jobs.contains(&id.0) || !query.is_per_label(JOB))
+    };
+    for selector in query.selectors() {
+        let text = format!(
+            "count by (__name__, job, instance) ({})",
+            selector.to_promql()
+        );
+        if let Some(labels) = sides.ours(&text, When::Now)?.keys().find(is_mixed_in) {
+            return Ok(Some(describe(labels)));
+        }
+    }
+    Ok(None)
 }
 
 /// Compares the current values of the scraped series that a query reads.
