@@ -145,6 +145,8 @@ impl AsRef<[u8]> for TrackedData {
 
 impl Drop for TrackedData {
     fn drop(&mut self) {
+        // The charge must outlast the memory.
+        self.data = Bytes::new();
         self.unread.0.lock().remove(self.id);
     }
 }
