@@ -100,6 +100,10 @@ struct Report {
 
 pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     let options = &args.configuration;
+    for (_, to) in &options.map_path {
+        std::fs::metadata(to)
+            .map_err(|error| fatal(&format!("--map-path: {}: {error}", to.display())))?;
+    }
     let home = local_node(client)?;
     let mut site = Site::read(client, &args.files, options, &home)?;
     let sources = site
@@ -573,7 +577,6 @@ impl Site {
 
 fn parse_mapping(text: &str) -> std::io::Result<(PathBuf, PathBuf)> {
     let (from, to) = crate::cli::parse_pair(text).map_err(std::io::Error::other)?;
-    std::fs::metadata(&to)?;
     Ok((from.into(), std::path::absolute(to)?))
 }
 
