@@ -343,12 +343,6 @@ impl CompiledRule {
     }
 
     fn choose_scope(&self) -> Scope {
-        // In a Prometheus rule file, that job has scraped targets, which the cluster table lacks.
-        let is_node_up = |selector: &Selector| {
-            self.rule.group.is_none()
-                && selector.name() == Some(UP)
-                && selector.required_value(JOB) == Some(NODE_JOB)
-        };
         if self.selectors().any(members::is_selected) {
             Scope::Members
         } else if self.rule.limit.is_some() {
@@ -356,7 +350,7 @@ impl CompiledRule {
             Scope::Cluster
         } else if self.is_per_instance() {
             Scope::Local
-        } else if self.window.is_zero() && self.selectors().all(is_node_up) {
+        } else if self.window.is_zero() && self.selectors().next().is_none() {
             Scope::Members
         } else {
             Scope::Cluster
@@ -498,12 +492,8 @@ mod tests {
             ("when = 'x > 1'\nlimit = 5", Scope::Cluster),
             ("when = 'absent(x)'", Scope::Cluster),
             ("when = 'sum(up) < 3'", Scope::Cluster),
-            ("when = 'sum(up{job=\"node\"}) < 3'", Scope::Members),
+            ("when = 'sum(up{job=\"node\"}) < 3'", Scope::Cluster),
             ("when = 'peermon_member_age_seconds > 1m'", Scope::Members),
-            (
-                "when = 'sum(up{job=\"node\"})'\ngroup = 'a'",
-                Scope::Cluster,
-            ),
             ("when = 'vector(1)'", Scope::Members),
         ] {
             assert_eq!(compile(toml)?.scope(), scope, "{toml}");
