@@ -99,10 +99,7 @@ export function Secrets() {
       list={list}
       empty="No receiver or source has a secret."
       columns={[wrapped("Settings"), wrapped("Readable by")]}
-      row={({ settings, readers }) => [
-        settings.join(", "),
-        readers.join(", ") || "no node",
-      ]}
+      row={({ settings, readers }) => [settings.join(", "), readers.join(", ") || "no node"]}
     />
   );
 }
