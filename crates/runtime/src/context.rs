@@ -171,7 +171,10 @@ impl Context {
         request: &R,
     ) -> Result<R::Response, Error> {
         let reply = self.dispatch(caller, &R::ROUTE, codec::encode_request(request)?);
-        codec::decode_response::<R>(&receive(reply).await?)
+        // The response is charged for as long as its stream is kept.
+        let mut items = reply.await?;
+        let response = receive(&mut items).await?;
+        codec::decode_response::<R>(&response)
     }
 
     /// Subscribes to an API endpoint of this daemon, with the admin role.
@@ -478,9 +481,9 @@ pub fn system_time() -> Timestamp {
     Timestamp(0) + peermon_platform::clock::system_time()
 }
 
-async fn receive(reply: Reply) -> Result<Vec<u8>, Error> {
+async fn receive(items: &mut Stream<Vec<u8>>) -> Result<Vec<u8>, Error> {
     let closed = || Error::Unavailable("the connection closed before the response".into());
-    reply.await?.next().await.ok_or_else(closed)?
+    items.next().await.ok_or_else(closed)?
 }
 
 /// The transport limits the wait for the start of the response to `timeout`; this covers the rest.
@@ -491,7 +494,7 @@ async fn receive_from_peer(
 ) -> Result<Vec<u8>, Error> {
     let timed_out =
         |_| Error::Unavailable(format!("the response from node {} timed out", peer.short()));
-    tokio::time::timeout(timeout * 2, receive(reply))
+    tokio::time::timeout(timeout * 2, async { receive(&mut reply.await?).await })
         .await
         .map_err(timed_out)?
 }

@@ -6,6 +6,9 @@ use peermon_runtime::{Context, now};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The length of a text in an event or the log.
+const TEXT_CHARACTERS_MAX: usize = 1000;
+
 /// Starts the kinds of the events whose data is an alert.
 pub(crate) const ALERT_EVENTS: &str = "alert.";
 /// Starts the kinds of the events whose data is an [`Attempt`].
@@ -61,14 +64,25 @@ impl Attempt {
 
 /// Logs an event about an alert and stores it in history.
 pub(crate) fn record(cx: &Context, kind: &str, alert: &Alert, text: &str) {
+    // The texts can repeat the labels, and a storm queues many events at once.
+    let text = shorten(text);
+    let mut data = serde_json::json!(alert);
+    data["message"] = shorten(&alert.message).into();
     tracing::info!(rule = alert.name, "alert {kind}: {text}");
     cx.emit(JournalEvent {
         time: now(),
         kind: format!("{ALERT_EVENTS}{kind}"),
         node: alert.node.clone(),
         message: format!("{} {kind}: {text}", alert.name),
-        data: serde_json::json!(alert),
+        data,
     });
+}
+
+fn shorten(text: &str) -> String {
+    match text.char_indices().nth(TEXT_CHARACTERS_MAX) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.into(),
+    }
 }
 
 pub(crate) fn record_note(cx: &Context, alert: &Alert, note: &Note) {

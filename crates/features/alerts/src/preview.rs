@@ -351,14 +351,19 @@ impl Reader<'_> {
             .map_err(|error| Error::Conflict(error.to_string()))
     }
 
-    /// Runs `work` on another thread, where it keeps the slot even if the request is cancelled.
+    /// Runs `work` on another thread, where it keeps its slot and memory even if the request is cancelled.
     async fn run<T: Send + 'static>(
         &mut self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
         self.replay_memory.resize(replay::BYTES_MAX)?;
         let slot = Arc::clone(&self.slot);
-        let (result, _) = blocking(move || (work(), slot)).await?;
+        let memory = std::mem::replace(
+            &mut self.replay_memory,
+            self.cx.memory.for_request(&self.caller.principal),
+        );
+        let (result, _, memory) = blocking(move || (work(), slot, memory)).await?;
+        self.replay_memory = memory;
         Ok(result)
     }
 

@@ -417,6 +417,7 @@ impl StoreThread {
                 for data in waiting.appends {
                     self.append(data);
                 }
+                self.account_for_store();
             }
             job(self);
             self.account_for_store();
