@@ -253,8 +253,8 @@ impl Collector {
     }
 }
 
-/// Estimates the memory of an entry of [`Collector::found`].
-fn event_bytes(origin: &str, event: &JournalEvent) -> usize {
+/// Estimates the memory of an event and the name of its origin, with a second copy of its texts.
+pub(crate) fn event_bytes(origin: &str, event: &JournalEvent) -> usize {
     let text = event.kind.len() + event.node.len() + event.message.len();
     EVENT_BYTES + origin.len() + 2 * text + json_bytes(&event.data)
 }

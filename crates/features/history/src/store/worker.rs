@@ -184,9 +184,14 @@ impl Worker {
             self.cx.count("history.dropped.queue_full", count);
             return;
         }
-        queue.weight += 1 + data.points.len() + records * RECORD_WEIGHT;
+        let weight = 1 + data.points.len() + records * RECORD_WEIGHT;
+        let events = data
+            .events
+            .iter()
+            .map(|event| crate::reading::events::event_bytes("", event));
+        let bytes = queue.memory.bytes() + (weight * size_of::<Point>()).max(events.sum());
+        queue.weight += weight;
         queue.appends.push(data);
-        let bytes = queue.weight * size_of::<Point>();
         queue.memory.set(bytes);
     }
 
