@@ -9,8 +9,9 @@ use crate::{Content, Level, Log, Numbers, PageId, PageInfo, Tier};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The relative sizes that the tiers of a part keep at the size limit.
-const TIER_SHARES: [u64; 3] = [4, 3, 2];
+/// The relative sizes that the tiers of a part keep at the size limit. Rollups get more if they
+/// would otherwise not reach further back than the finer tier.
+const TIER_SHARES: [u64; 3] = [4, 1, 1];
 /// Milliseconds of process lists that outlast samples, because they show why a node stopped.
 const LAST_PROCESSES: i64 = 86_400_000;
 
@@ -102,26 +103,32 @@ impl<P: AsRef<PageInfo> + Clone> Log<P> {
         let Some(part) = self.parts.values().max_by_key(|part| part.bytes(..)) else {
             return Vec::new();
         };
-        let excess = |tier: &Tier| part.bytes(tier.levels()) / TIER_SHARES[*tier as usize];
-        let tier = Tier::ALL.into_iter().max_by_key(excess);
-        let is_candidate =
-            |info: &PageInfo| info.content != Content::Samples || Some(info.tier()) == tier;
-        let candidates = self.infos(part).filter(|(_, info)| is_candidate(info));
-        let age = |info: &PageInfo| (!is_far_ahead(info.first, now), info.end(now));
-        let Some((_, oldest)) = candidates.min_by_key(|(_, info)| age(info)) else {
-            return Vec::new();
-        };
-
-        let is_parent = |info: &&PageInfo| {
-            info.tier() as usize == oldest.tier() as usize + 1
-                && info.numbers.covers(&oldest.numbers)
-        };
-        let parent = self.infos(part).map(|(_, info)| info).find(is_parent);
-        let numbers = &parent.unwrap_or(oldest).numbers;
-        let family = (self.infos(part))
-            .filter(|(_, info)| info.tier() <= oldest.tier() && numbers.covers(&info.numbers));
-        let ids = Vec::from_iter(family.map(|(id, _)| id));
+        let excess = |tier: Tier| part.bytes(tier.levels()) / TIER_SHARES[tier as usize];
+        let candidates = Tier::ALL.map(|tier| Some((excess(tier), self.oldest(part, tier, now)?)));
+        let (_, ids) = candidates.into_iter().flatten().max().unwrap_or_default();
         self.remove(&ids)
+    }
+
+    /// Lists the pages that go with the oldest one of a tier, unless the tier needs them to reach
+    /// further back than the finer ones.
+    fn oldest(&self, part: &Part, tier: Tier, now: i64) -> Option<Vec<PageId>> {
+        let pages = || self.infos(part).map(|(_, info)| info);
+        let of_tier = || pages().filter(|info| info.tier() == tier);
+        let oldest =
+            of_tier().min_by_key(|info| (!is_far_ahead(info.first, now), info.end(now)))?;
+        let is_parent = |info: &&PageInfo| {
+            info.tier() as usize == tier as usize + 1 && info.numbers.covers(&oldest.numbers)
+        };
+        let numbers = &pages().find(is_parent).unwrap_or(oldest).numbers;
+
+        let kept = of_tier().filter(|info| !numbers.covers(&info.numbers));
+        let start = kept.map(|info| info.first).min().unwrap_or(i64::MAX);
+        if pages().any(|info| info.tier() < tier && info.first <= start) {
+            return None;
+        }
+        let family = (self.infos(part))
+            .filter(|(_, info)| info.tier() <= tier && numbers.covers(&info.numbers));
+        Some(family.map(|(id, _)| id).collect())
     }
 
     /// Returns how far back the samples reach in `tier`, if there are any.
@@ -179,6 +186,31 @@ impl<P: AsRef<PageInfo> + Clone> Log<P> {
     fn infos<'a>(&'a self, part: &'a Part) -> impl Iterator<Item = (PageId, &'a PageInfo)> {
         part.ids(..).map(|id| (id, self.pages[&id].as_ref()))
     }
+}
+
+/// Returns the seconds of each tier that [`Log::evict`] leaves in `bytes`, up to its `retention`.
+/// `rates` has the bytes by which each tier grows in a second.
+pub fn seconds_that_fit(bytes: f64, rates: [f64; 3], retention: [Duration; 3]) -> [f64; 3] {
+    let reach = |bytes_per_share: f64| {
+        let mut finer = 0.0_f64;
+        [0, 1, 2].map(|tier: usize| {
+            let own = bytes_per_share * TIER_SHARES[tier] as f64 / rates[tier];
+            finer = own.max(finer).min(retention[tier].as_secs_f64());
+            finer
+        })
+    };
+
+    // A bisection finds the size of one share.
+    let mut bounds = 0.0..bytes;
+    for _ in 0..f64::MANTISSA_DIGITS {
+        let middle = f64::midpoint(bounds.start, bounds.end);
+        let tiers = reach(middle).into_iter().zip(rates);
+        match tiers.map(|(seconds, rate)| seconds * rate).sum::<f64>() <= bytes {
+            true => bounds.start = middle,
+            false => bounds.end = middle,
+        }
+    }
+    reach(bounds.end)
 }
 
 /// Returns the copy that must shrink when a store is full, or `None` if its own log must.

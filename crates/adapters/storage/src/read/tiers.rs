@@ -16,7 +16,7 @@ use std::time::Instant;
 
 /// A page of results ends with the series that takes it beyond this size.
 const PAGE_BYTES: usize = 256 << 10;
-/// Buckets of one series, which take 29 MB. The default retention keeps fewer.
+/// Buckets of one series, which take 29 MB. That is 15 days of samples at 4 s.
 const SERIES_POINTS_MAX: usize = 400_000;
 /// A read also returns the imported samples up to this many milliseconds outside its times. They
 /// show whether the import has a value at its first and last moments.

@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 use crate::merge::Merge;
 use crate::page::{Author, Page, UNSIGNED};
 use peermon_api::RetentionView;
-use peermon_log::{Content, Cutoffs, Level, Log, PageInfo, Tier, largest_log};
+use peermon_log::{Content, Cutoffs, Level, Log, PageInfo, Tier, largest_log, seconds_that_fit};
 use std::time::{Duration, Instant};
 
 /// The names of the tiers in the configuration.
@@ -30,6 +30,8 @@ const CHECK_INTERVAL: i64 = 7 * 86_400;
 const CHECK_BYTES: u64 = 16 << 20;
 /// Seconds after its last page at which an import counts as interrupted.
 const IMPORT_PAUSE_MAX: u64 = 300;
+/// The usual bytes of a sample, of a minute's rollup and of an hour's, for the series of hosts.
+const ROW_BYTES: [f64; 3] = [1.0, 3.0, 6.0];
 
 /// How much a store keeps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,10 +43,36 @@ pub struct Limits {
     pub size_max: u64,
 }
 
+/// An estimate of what a store will keep.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct Forecast {
+    /// The seconds of samples, of 1-minute rollups and of 1-hour rollups.
+    pub seconds: [f64; 3],
+    /// The size limit at which each of them reaches its retention, in bytes.
+    pub size_needed: u64,
+}
+
+impl Limits {
+    /// Estimates what fits. The arguments include the copies that the store has of other nodes.
+    pub fn forecast(&self, series: f64, samples_per_second: f64) -> Forecast {
+        let rates = Tier::ALL.map(|tier| {
+            let rollups = series * 1000.0 / tier.width() as f64;
+            samples_per_second.min(rollups) * ROW_BYTES[tier as usize]
+        });
+        let usable = 1.0 - 1.0 / HEADROOM_DIVISOR as f64;
+        let tiers = rates.into_iter().zip(self.retention);
+        let needed: f64 = tiers.map(|(rate, time)| rate * time.as_secs_f64()).sum();
+        Forecast {
+            seconds: seconds_that_fit(self.size_max as f64 * usable, rates, self.retention),
+            size_needed: (needed / usable).ceil() as u64,
+        }
+    }
+}
+
 impl Default for Limits {
     fn default() -> Limits {
         Limits {
-            retention: [2, 60, 730].map(|days| Duration::from_hours(days * 24)),
+            retention: [15, 60, 730].map(|days| Duration::from_hours(days * 24)),
             size_max: 1 << 30,
         }
     }

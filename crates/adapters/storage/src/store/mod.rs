@@ -11,7 +11,7 @@ mod recorder;
 pub use copies::{Delivery, Shipment};
 pub use damage::Damage;
 pub use logs::LogSummary;
-pub use maintenance::Limits;
+pub use maintenance::{Forecast, Limits};
 pub use reading::LOCAL;
 
 use crate::error::{Error, ImportError, Result};

@@ -313,7 +313,9 @@ fn clock_steps_lose_no_samples() {
 #[test]
 fn clock_that_jumps_years_ahead_and_returns_deletes_nothing() -> Result<(), Error> {
     const FUTURE: i64 = START + 3650 * DAY;
-    let mut fixture = Fixture::new(Limits::default());
+    let mut limits = Limits::default();
+    limits.retention[0] = Duration::from_hours(48);
+    let mut fixture = Fixture::new(limits);
     let record_hours = |fixture: &mut Fixture, from: i64, hours: i64| {
         for start in (from..from + hours * HOUR).step_by(HOUR as usize) {
             fixture.record(start..start + HOUR, 600);
@@ -324,7 +326,7 @@ fn clock_that_jumps_years_ahead_and_returns_deletes_nothing() -> Result<(), Erro
     fixture.store.append_events(events);
     fixture.store.save(START + DAY)?;
 
-    fixture = Fixture::open(fixture.close(), Limits::default());
+    fixture = Fixture::open(fixture.close(), limits);
     record_hours(&mut fixture, FUTURE, 12);
     record_hours(&mut fixture, START + DAY, 1);
 

@@ -40,7 +40,7 @@ const READS_PER_NODE_MAX: usize = 1;
 /// The queue may take this fraction of what is free for recording. The store gets the rest.
 const QUEUE_DIVISOR: usize = 4;
 /// The memory that lists the pages of other nodes. Replication has the least even if the ledger is
-/// full. Two years of a log with 40 parts take 8 MB.
+/// full. Two years of a log with 40 parts take 13 MB.
 const INDEX_BYTES_MIN: usize = 8 << 20;
 const INDEX_BYTES_MAX: usize = 48 << 20;
 /// An event or a process list counts as this many queued samples.
