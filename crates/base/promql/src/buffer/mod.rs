@@ -113,12 +113,9 @@ impl Buffer {
     pub fn push(&mut self, point: &Point) -> bool {
         let mut is_selected = false;
         for index in 0..self.tracks.len() {
-            if self.selects(index, &point.series.key) {
-                is_selected = true;
-                self.update(index, &point.series, |recent, retention| {
-                    recent.push(point.time.as_millis(), point.value, retention);
-                });
-            }
+            is_selected |= self.update(index, &point.series, |recent, retention| {
+                recent.push(point.time.as_millis(), point.value, retention);
+            });
         }
         is_selected
     }
@@ -151,7 +148,7 @@ impl Buffer {
         samples: &[(Millis, f64)],
     ) {
         let position = self.tracks.iter().position(|t| t.read.index == index);
-        if let Some(position) = position.filter(|&p| self.selects(p, &series.key)) {
+        if let Some(position) = position {
             self.update(position, series, |recent, retention| {
                 recent.restore(rollups, samples, retention);
             });
@@ -215,57 +212,61 @@ impl Buffer {
         self.dropped
     }
 
-    fn selects(&self, track: usize, key: &SeriesKey) -> bool {
-        let selector = &self.tracks[track].read.selector;
-        selector.matches_name(&key.metric)
-            && matches_series(selector, key, &node_labels(&self.node, key))
-            && !self.host_targets.hides(selector, key)
-    }
-
     fn stored_selector(&self, track: &Track) -> Selector {
         (track.read.selector).filtered(|matcher| !self.node.1.contains_key(matcher.label()))
     }
 
-    /// Changes the samples of a series, and then enforces the limit.
+    /// Changes the samples of a series, and then enforces the limit. Returns whether the track selects the series.
     fn update(
         &mut self,
         position: usize,
         series: &Arc<Series>,
         change: impl FnOnce(&mut Recent, &Retention),
-    ) {
-        let is_new = !self.tracks[position].entries.contains_key(&series.key);
-        if is_new
-            && self.memory_bytes() >= self.bytes_max
-            && self.largest() == share(series)
-            && goes_first(self.large_instances(share(series)), series)
-        {
-            self.dropped += 1;
-            return;
-        }
-
+    ) -> bool {
+        let key = &series.key;
         let track = &mut self.tracks[position];
-        if is_new {
-            let entry = Entry {
-                series: series.clone(),
-                labels: series_labels(&series.key, &node_labels(&self.node, &series.key)),
-                recent: Recent::default(),
-            };
-            track.entries.insert(series.key.clone(), entry);
+        let (selector, retention) = (&track.read.selector, track.retention);
+        if !selector.matches_name(&key.metric) {
+            return false;
         }
-        let entry = track.entries.get_mut(&series.key).expect("it was added");
-        if !is_new {
+        let entry = if let Some(entry) = track.entries.get_mut(key) {
             subtract(&mut self.bytes, entry);
-        }
+            entry
+        } else {
+            let attached = node_labels(&self.node, key);
+            if !matches_series(selector, key, &attached) || self.host_targets.hides(selector, key) {
+                return false;
+            }
+            if !self.has_room_for(series) {
+                self.dropped += 1;
+                return true;
+            }
+            self.tracks[position]
+                .entries
+                .entry(key.clone())
+                .or_insert(Entry {
+                    series: series.clone(),
+                    labels: series_labels(key, &attached),
+                    recent: Recent::default(),
+                })
+        };
         // A restored series has no producer until it is measured again.
         if series.producer.is_some() && !Arc::ptr_eq(&entry.series, series) {
             entry.series = series.clone();
         }
-        change(&mut entry.recent, &track.retention);
-        *self.bytes.entry(share(&entry.series)).or_default() += entry.memory_bytes();
+        change(&mut entry.recent, &retention);
+        add(&mut self.bytes, entry);
 
         if self.memory_bytes() > self.bytes_max + self.bytes_max / 8 {
             self.evict();
         }
+        true
+    }
+
+    fn has_room_for(&mut self, series: &Series) -> bool {
+        self.memory_bytes() < self.bytes_max
+            || self.largest() != *share(series)
+            || !goes_first(self.large_instances(share(series).clone()), series)
     }
 
     /// Returns the producer that must give up memory first.
@@ -279,7 +280,7 @@ impl Buffer {
         self.large.entry(producer).or_insert_with_key(|producer| {
             let mut sizes = BTreeMap::<&str, usize>::new();
             let entries = self.tracks.iter().flat_map(|track| track.entries.values());
-            for entry in entries.filter(|entry| share(&entry.series) == *producer) {
+            for entry in entries.filter(|entry| share(&entry.series) == producer) {
                 *sizes.entry(&entry.series.key.target).or_default() += entry.memory_bytes();
             }
             sizes.retain(|_, bytes| *bytes > self.bytes_max / LARGE_DIVISOR);
@@ -293,7 +294,7 @@ impl Buffer {
         while self.memory_bytes() > self.bytes_max {
             let producer = self.largest();
             self.retain_entries(|_, _, entry| {
-                if share(&entry.series) == producer {
+                if *share(&entry.series) == producer {
                     entry.recent.roll_up(entry.series.kind);
                 }
                 true
@@ -307,7 +308,7 @@ impl Buffer {
             let large = self.large_instances(producer.clone()).to_vec();
             self.retain_entries(|_, _, entry| {
                 let is_removed = excess > 0
-                    && share(&entry.series) == producer
+                    && *share(&entry.series) == producer
                     && goes_first(&large, &entry.series);
                 if is_removed {
                     excess = excess.saturating_sub(entry.memory_bytes());
@@ -324,10 +325,13 @@ impl Buffer {
         self.bytes.clear();
         self.large.clear();
         for track in &mut self.tracks {
-            (track.entries).retain(|_, entry| keep(&track.read, &track.retention, entry));
-            for entry in track.entries.values() {
-                *self.bytes.entry(share(&entry.series)).or_default() += entry.memory_bytes();
-            }
+            track.entries.retain(|_, entry| {
+                let is_kept = keep(&track.read, &track.retention, entry);
+                if is_kept {
+                    add(&mut self.bytes, entry);
+                }
+                is_kept
+            });
         }
     }
 }
@@ -408,9 +412,12 @@ fn node_labels(node: &(String, LabelSet), key: &SeriesKey) -> LabelSet {
 }
 
 /// Returns the producer whose share a series counts against, or `None` if it comes first.
-fn share(series: &Series) -> Option<Principal> {
-    let producer = series.producer.as_ref();
-    producer.filter(|p| !p.is_built_in()).cloned()
+fn share(series: &Series) -> &Option<Principal> {
+    if series.is_built_in() {
+        &None
+    } else {
+        &series.producer
+    }
 }
 
 /// Returns whether a series is among the first to go of a producer with these `large` instances.
@@ -418,8 +425,15 @@ fn goes_first(large: &[String], series: &Series) -> bool {
     large.is_empty() || large.contains(&series.key.target)
 }
 
+fn add(bytes: &mut BTreeMap<Option<Principal>, usize>, entry: &Entry) {
+    match bytes.get_mut(share(&entry.series)) {
+        Some(total) => *total += entry.memory_bytes(),
+        None => _ = bytes.insert(share(&entry.series).clone(), entry.memory_bytes()),
+    }
+}
+
 fn subtract(bytes: &mut BTreeMap<Option<Principal>, usize>, entry: &Entry) {
-    if let Some(total) = bytes.get_mut(&share(&entry.series)) {
+    if let Some(total) = bytes.get_mut(share(&entry.series)) {
         *total = total.saturating_sub(entry.memory_bytes());
     }
 }

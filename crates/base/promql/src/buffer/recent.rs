@@ -44,8 +44,7 @@ struct Chunk {
 
 #[derive(Clone, Debug)]
 enum Data {
-    /// The samples, and their number.
-    Samples(Encoded, usize),
+    Samples(Encoded),
     /// The width and the contents of each rollup.
     Rollups(Vec<(Millis, Bucket)>),
 }
@@ -63,14 +62,13 @@ impl Recent {
     fn append(&mut self, time: Millis, value: f64, retention: &Retention) {
         self.last = Some((time, value));
         if let Some(chunk) = self.chunks.last_mut()
-            && let Data::Samples(encoded, count) = &mut chunk.data
+            && let Data::Samples(encoded) = &mut chunk.data
         {
             let is_long = time - chunk.oldest > retention.length / CHUNKS_PER_WINDOW;
-            let is_full =
-                *count >= *CHUNK_SAMPLES.end() || (is_long && *count >= *CHUNK_SAMPLES.start());
+            let is_full = encoded.len() >= *CHUNK_SAMPLES.end()
+                || (is_long && encoded.len() >= *CHUNK_SAMPLES.start());
             if time > chunk.newest && !is_full {
                 encoded.push(time, value);
-                *count += 1;
                 chunk.newest = time;
                 return;
             }
@@ -83,7 +81,7 @@ impl Recent {
         self.chunks.push(Chunk {
             oldest: time,
             newest: time,
-            data: Data::Samples(encoded, 1),
+            data: Data::Samples(encoded),
         });
     }
 
@@ -121,7 +119,7 @@ impl Recent {
     fn make_room(&mut self, stored: &[(Millis, f64)], retention: &Retention) {
         let mut own = Vec::new();
         for chunk in &self.chunks {
-            let Data::Samples(encoded, _) = &chunk.data else {
+            let Data::Samples(encoded) = &chunk.data else {
                 return;
             };
             encoded.scan(|time, value| own.push((time, value)));
@@ -145,7 +143,7 @@ impl Recent {
     /// Replaces the samples of full chunks with rollups, where these take less memory.
     pub(super) fn roll_up(&mut self, kind: Kind) {
         for chunk in self.chunks.iter_mut().rev().skip(1) {
-            let Data::Samples(encoded, _) = &chunk.data else {
+            let Data::Samples(encoded) = &chunk.data else {
                 continue;
             };
             let periods = ((chunk.newest - chunk.oldest) / ROLLUP_WIDTH + 1) as usize;
@@ -206,7 +204,7 @@ impl Recent {
         }
 
         let mut rollups = Vec::new();
-        let mut samples = Vec::new();
+        let mut samples = Vec::with_capacity(self.chunks.iter().map(Chunk::samples).sum());
         let from = match retention.detail {
             Detail::Latest => start - (LOOKBACK_MAX - LOOKBACK),
             Detail::Window => start,
@@ -214,7 +212,7 @@ impl Recent {
         for chunk in &self.chunks {
             match &chunk.data {
                 _ if chunk.newest < from || chunk.oldest > end => {}
-                Data::Samples(encoded, _) => encoded.scan(|time, value| {
+                Data::Samples(encoded) => encoded.scan(|time, value| {
                     if (from..=end).contains(&time) {
                         samples.push((time, value));
                     }
@@ -256,10 +254,19 @@ impl Recent {
 
     pub(super) fn memory_bytes(&self) -> usize {
         let data = self.chunks.iter().map(|chunk| match &chunk.data {
-            Data::Samples(encoded, _) => encoded.memory_bytes(),
+            Data::Samples(encoded) => encoded.memory_bytes(),
             Data::Rollups(rollups) => size_of_val(rollups.as_slice()),
         });
         self.chunks.capacity() * size_of::<Chunk>() + data.sum::<usize>()
+    }
+}
+
+impl Chunk {
+    fn samples(&self) -> usize {
+        match &self.data {
+            Data::Samples(encoded) => encoded.len(),
+            Data::Rollups(_) => 0,
+        }
     }
 }
 
