@@ -77,3 +77,8 @@ fn run(arguments: &[&str]) -> Result<String> {
     ensure!(output.status.success(), "{text}");
     Ok(text)
 }
+
+#[test]
+fn keep_firing_for_counts_from_a_recovery_that_a_partition_hid() -> Result<()> {
+    run(&["scenarios/recovery-during-partition.toml"]).map(drop)
+}

@@ -106,6 +106,7 @@ impl ActiveRule {
         };
         let was_hindered = self.query_error.is_some() && result.unanswered.is_empty();
         result.complete(&setting, request);
+        let ends_hold = self.tracker.has_held_alerts() && result.present.gaps.is_empty();
         self.note_gaps(&setting, &result);
         self.query_error = excess.or(self.query_error.take());
         // A takeover is about only some of the targets.
@@ -190,13 +191,14 @@ impl ActiveRule {
             },
         );
 
-        // The results that were incomplete may have hidden a recovery, after which `for` starts again.
-        if was_hindered
-            && !request.is_takeover
-            && rule.scope() == Scope::Cluster
-            && !rule.rule().hold.get().is_zero()
-            && self.tracker.is_active()
-        {
+        // The results that were incomplete may have hidden a recovery, after which `for` starts again, and from
+        // which `keep_firing_for` counts.
+        let doubts_start =
+            was_hindered && !rule.rule().hold.get().is_zero() && self.tracker.is_active();
+        let doubts_end = ends_hold
+            && !rule.rule().keep_firing_for.get().is_zero()
+            && self.tracker.has_recovering_alerts();
+        if (doubts_start || doubts_end) && !request.is_takeover && rule.scope() == Scope::Cluster {
             self.take_again(round.moment.wall, effects);
         }
     }

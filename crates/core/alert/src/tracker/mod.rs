@@ -1,13 +1,14 @@
 //! The alerts of one rule, and how the results of its queries change them.
 
+mod admission;
 mod lookup;
 mod trends;
+mod verdict;
 
 use crate::clock::ClockStep;
-use crate::describe::{self, Cause, HELD_BECAUSE, Occurrence};
+use crate::describe::{self, Cause};
 use crate::episode::alert_size;
-use crate::fairness::{Claim, interleave};
-use crate::gaps::{self, Gap, GapCause, HOLD_MAX};
+use crate::gaps::Gap;
 use crate::moment::Moment;
 use crate::observation::{Element, Observation};
 use crate::rule::{CompiledRule, Scope};
@@ -24,20 +25,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use trends::Trends;
-
-/// The alerts of a rule that are remembered, unless they are all the host's.
-const ALERTS_MAX: usize = 10_240;
-/// The memory of a rule's alerts. The least is enough for a thousand, even if the ledger is full.
-const BYTES_MIN: usize = 3 << 20;
-const BYTES_MAX: usize = 48 << 20;
-/// The least time that a restored alert waits for its data to return.
-const RESTORE_GRACE: Duration = Duration::from_mins(5);
-/// How long it waits after the first poll of its target, besides the rule's window.
-const RESTORE_GRACE_POLLED: Duration = Duration::from_secs(5);
-/// How long it waits for its node to appear in the table.
-const RESTORE_GRACE_MEMBER: Duration = Duration::from_hours(24);
-/// How long it waits if missing data looks the same as a recovery.
-const RESTORE_GRACE_WITHOUT_SUBJECT: Duration = Duration::from_mins(1);
 
 /// The size of a saved alert without its texts, and that of typical texts.
 const SAVED_BASE_BYTES: usize = 400;
@@ -184,17 +171,6 @@ impl Tracker {
             .sum()
     }
 
-    /// A rule leaves a quarter of what it could take to others, and keeps what it has.
-    fn bytes_max(&self) -> usize {
-        self.memory
-            .as_ref()
-            .map_or(self.bytes_max.unwrap_or(BYTES_MAX), |memory| {
-                (memory.limit() / 4 * 3)
-                    .max(memory.bytes())
-                    .clamp(BYTES_MIN, BYTES_MAX)
-            })
-    }
-
     /// Returns the pending, firing and flapping alerts.
     pub(crate) fn alerts(&self) -> impl Iterator<Item = &Arc<Alert>> + Clone {
         (self.alerts.values()).filter_map(|tracked| tracked.alert.as_ref())
@@ -258,6 +234,21 @@ impl Tracker {
 
     pub(crate) fn is_active(&self) -> bool {
         self.alerts().next().is_some()
+    }
+
+    /// Returns whether a gap or a failed query has kept an alert from being judged.
+    pub(crate) fn has_held_alerts(&self) -> bool {
+        self.alerts
+            .values()
+            .any(|tracked| tracked.held_since.is_some())
+    }
+
+    /// Returns whether an alert fires although the last evaluation did not return it.
+    pub(crate) fn has_recovering_alerts(&self) -> bool {
+        self.alerts.values().any(|tracked| {
+            tracked.lifecycle.is_firing()
+                && matches!(tracked.reading(), Some(Reading::Good | Reading::Unknown))
+        })
     }
 
     pub(crate) fn dropped(&self) -> u64 {
@@ -405,90 +396,6 @@ impl Tracker {
             }
         }
         fired
-    }
-
-    /// Starts to track new results. At the limit, producers get equal shares, in which the alerts
-    /// that still have a result come first.
-    fn admit(
-        &mut self,
-        setting: &Setting<'_>,
-        results: &Results<'_>,
-        changes: &mut Vec<Arc<Alert>>,
-    ) {
-        let when = &results.when;
-        // An alert that waits for its `clear` has only a subject.
-        let waiting = results
-            .subject
-            .iter()
-            .filter(|_| setting.rule.clear().is_some())
-            .flat_map(Lookup::iter);
-        let waiting =
-            waiting.filter(|(labels, element)| element.was_firing && when.get(labels).is_none());
-        let new = Vec::from_iter(
-            when.iter()
-                .chain(waiting)
-                .filter(|(labels, _)| !self.alerts.contains_key(labels)),
-        );
-        let mut refused = BTreeSet::new();
-        let size = |labels: &LabelSet| describe::memory_bytes(setting.rule, labels);
-        let added: usize = new.iter().map(|(labels, _)| size(labels)).sum();
-        if !new.is_empty()
-            && (self.alerts.len() + new.len() > ALERTS_MAX
-                || self.memory_bytes(setting.rule) + added > self.bytes_max())
-        {
-            let old = self.alerts.iter().map(|(labels, tracked)| {
-                let rank = match when.get(labels) {
-                    Some(_) => 0,
-                    None if tracked.lifecycle.is_firing() => 2,
-                    None => 3,
-                };
-                (rank, labels, tracked.producer.as_ref())
-            });
-            let added = new
-                .iter()
-                .map(|(labels, e)| (1, *labels, e.producer.as_ref()));
-            let mut candidates: Vec<_> = old.chain(added).collect();
-            candidates.sort_by_key(|(rank, ..)| *rank);
-            // The instances of a producer take turns too.
-            let mut used = BTreeMap::<_, usize>::new();
-            candidates.sort_by_cached_key(|&(rank, labels, producer)| {
-                let turn = used.entry((producer, labels.get(INSTANCE))).or_default();
-                *turn += 1;
-                (rank.max(1), *turn)
-            });
-            let candidates = interleave(candidates, |(_, labels, producer)| Claim {
-                producer: *producer,
-                weight: size(labels),
-            });
-
-            let bytes_max = self.bytes_max();
-            let mut bytes = 0;
-            for (index, (_, labels, producer)) in candidates.into_iter().enumerate() {
-                bytes += size(labels);
-                let is_refused = match producer {
-                    Some(_) => index >= ALERTS_MAX || bytes > bytes_max,
-                    // The results of queries have no producer either.
-                    None => {
-                        bytes > bytes_max
-                            && setting.rule.scope() != Scope::Members
-                            && labels.get(INSTANCE) != Some(setting.moment.name)
-                    }
-                };
-                refused.extend(is_refused.then(|| labels.clone()));
-            }
-        }
-
-        self.dropped += refused.len() as u64;
-        for labels in &refused {
-            let Some(Tracked { alert, .. }) = self.alerts.remove(labels) else {
-                continue;
-            };
-            self.removed.push(labels.clone());
-            changes.extend(alert.and_then(|alert| describe::close(&alert, Cause::Limit)));
-        }
-        for (labels, _) in new.into_iter().filter(|(l, _)| !refused.contains(*l)) {
-            self.alerts.insert(labels.clone(), Tracked::default());
-        }
     }
 
     /// Returns the alerts whose command should run now, with the number of the attempt.
@@ -691,346 +598,6 @@ impl<'a> Results<'a> {
             lacks_input: observation.lacks_input,
             time: observation.time,
             gaps: &observation.gaps,
-        }
-    }
-}
-
-impl Tracked {
-    fn reading(&self) -> Option<Reading> {
-        self.last.map(|verdict| verdict.reading)
-    }
-
-    fn is_observed(&self) -> bool {
-        // A change of the rule clears the last verdict until the next evaluation.
-        self.restored.is_none()
-            && self.held_since.is_none()
-            && (self.can_move || self.reading() != Some(Reading::Unknown))
-    }
-
-    /// Returns since when the alert has been active, if the last evaluation has confirmed that.
-    fn active_since(&self) -> Option<Timestamp> {
-        if self.can_move {
-            return self.is_observed().then(|| self.lifecycle.since());
-        }
-        // What was restored may be from an earlier episode, whose end was not saved.
-        let since = self
-            .lifecycle
-            .holds_since()
-            .filter(|_| self.reading() == Some(Reading::Bad))?;
-        Some(since.max(self.resumed.unwrap_or(since)))
-    }
-
-    /// Returns `None` if the evaluation says nothing about the alert.
-    fn judge(
-        &mut self,
-        setting: &Setting<'_>,
-        labels: &LabelSet,
-        results: &Results<'_>,
-    ) -> Option<Verdict> {
-        let rule = setting.rule;
-        let undecided = Verdict {
-            reading: Reading::Between,
-            value: None,
-            cause: None,
-        };
-        let isolated_from = setting.isolated_from;
-        if rule.scope() == Scope::Members
-            && !isolated_from.is_empty()
-            && (!rule.is_per_instance()
-                || isolated_from.contains(labels.get(INSTANCE).unwrap_or_default()))
-        {
-            return Some(undecided);
-        }
-
-        let may_lack_any = rule.scope() != Scope::Members && setting.moment.is_in_safe_mode();
-        let mut gaps = Vec::from_iter(results.gaps.iter().filter(|gap| gap.affects(labels)));
-        self.old_gaps
-            .retain(|name| gaps.iter().any(|gap| gap.name == *name));
-        // Old values confirm nothing, and another side of a partition may be polling the targets.
-        let result = results
-            .when
-            .get(labels)
-            .filter(|_| !gaps.iter().any(|gap| gap.is_only_input));
-        self.is_unpolled =
-            result.is_none() && gaps.iter().any(|gap| gap.cause == GapCause::Unpolled);
-        if let Some(element) = result {
-            let is_unproven = (may_lack_any || gaps.iter().any(|gap| gap.cause != GapCause::Down))
-                && rule.when().query.can_follow_from_missing_data();
-            if is_unproven && !self.lifecycle.is_firing() && !element.was_firing {
-                return None;
-            }
-            if self.lifecycle.state().is_none() && !element.was_firing {
-                self.old_gaps = gaps
-                    .iter()
-                    .filter(|gap| gap.cause != GapCause::Unpolled && !gap.has_last_values)
-                    .map(|gap| gap.name.clone())
-                    .collect();
-            }
-            self.note_result(setting, labels, element, results);
-            return Some(Verdict {
-                reading: Reading::Bad,
-                value: Some(element.value),
-                cause: None,
-            });
-        }
-        if setting.is_incomplete || (may_lack_any && self.lifecycle.is_firing()) {
-            return Some(undecided);
-        }
-
-        let series = self.subject.as_ref().unwrap_or(labels);
-        let subject = results.subject.as_ref().and_then(|all| all.get(series));
-        if let Some(element) =
-            subject.filter(|element| element.was_firing && self.element.is_none())
-        {
-            self.note_result(setting, labels, element, results);
-        }
-        let reading = self.read_absence(rule, labels, subject, results);
-
-        // A pending alert whose node is down starts again, as it does in Prometheus. So does one that the last
-        // values do not confirm.
-        gaps.retain(|gap| {
-            !self.old_gaps.contains(&gap.name)
-                && !rule.when().query.is_absence()
-                && (self.lifecycle.is_firing()
-                    || gap.is_only_input
-                    || (gap.cause != GapCause::Down && !gap.has_last_values))
-        });
-        let may_wait = gaps.iter().any(|gap| {
-            gap.cause == GapCause::Unpolled
-                || self
-                    .held_since
-                    .is_none_or(|since| results.time.since(since) < HOLD_MAX)
-        });
-        if may_wait {
-            self.hold(
-                results.time,
-                gaps::describe(gaps.iter().map(|gap| gap.name.as_str())),
-            );
-            return None;
-        }
-        if gaps.is_empty() {
-            self.end_hold();
-        }
-
-        let cause = match reading {
-            _ if !gaps.is_empty() => Some(Cause::MissingNode),
-            Reading::Unknown if setting.was_incomplete => Some(Cause::Limit),
-            Reading::Unknown => Some(Cause::MissingData),
-            Reading::Good if subject.is_none() && setting.was_incomplete => Some(Cause::Limit),
-            Reading::Good if subject.is_none() && self.is_outdated => Some(Cause::RuleChanged),
-            _ => None,
-        };
-        Some(Verdict {
-            reading,
-            value: subject.map(|element| element.value),
-            cause,
-        })
-    }
-
-    fn hold(&mut self, now: Timestamp, reason: String) {
-        self.held_since.get_or_insert(now);
-        if let Some(alert) = self
-            .alert
-            .as_mut()
-            .filter(|alert| alert.annotations.get(HELD_BECAUSE) != Some(&reason))
-        {
-            Arc::make_mut(alert)
-                .annotations
-                .insert(HELD_BECAUSE.into(), reason);
-        }
-    }
-
-    fn end_hold(&mut self) {
-        if let (Some(_), Some(alert)) = (self.held_since.take(), &mut self.alert) {
-            Arc::make_mut(alert).annotations.remove(HELD_BECAUSE);
-        }
-    }
-
-    /// Remembers the alert's result, and where it came from.
-    fn note_result(
-        &mut self,
-        setting: &Setting<'_>,
-        labels: &LabelSet,
-        element: &Element,
-        results: &Results<'_>,
-    ) {
-        let instance = labels.get(INSTANCE).unwrap_or_default();
-        self.member = setting.member(instance).map(|node| node.record.id);
-        self.producer.clone_from(&element.producer);
-        self.can_move = setting.placement.can_move(
-            setting.rule,
-            instance == setting.moment.name,
-            element.producer.as_ref(),
-        );
-        self.is_outdated |= self.is_from_listener != element.is_from_listener;
-        self.is_from_listener = element.is_from_listener;
-        if self.element.as_ref().is_none_or(|old| {
-            old.value.to_bits() != element.value.to_bits() || old.texts != element.texts
-        }) {
-            self.element = Some(element.clone());
-            self.has_new_value = true;
-        }
-        if element.was_firing {
-            self.lifecycle.resume(results.time);
-        }
-        self.end_hold();
-
-        if let Some(subject) = &results.subject
-            && self
-                .subject
-                .as_ref()
-                .is_none_or(|known| subject.get(known).is_none())
-        {
-            self.subject = subject.related(labels).cloned();
-        }
-    }
-
-    /// Decides what it means that `when` did not return the alert's series.
-    fn read_absence(
-        &self,
-        rule: &CompiledRule,
-        labels: &LabelSet,
-        subject: Option<&Element>,
-        results: &Results<'_>,
-    ) -> Reading {
-        // A sample of NaN is a failed measurement, whereas `errors / requests` is NaN when idle.
-        let is_measured = (rule.when().subject.as_ref()).is_some_and(|s| s.as_selector().is_some());
-        // Rules from Prometheus's files behave as they do there.
-        if is_measured
-            && rule.rule().group.is_none()
-            && subject.is_some_and(|element| element.value.is_nan())
-        {
-            return Reading::Between;
-        }
-
-        let is_missing = match results.subject {
-            Some(_) => self.subject.is_some() && subject.is_none(),
-            None => results.lacks_input && rule.when().query.is_conditional(),
-        };
-        let has_series = |all: &Lookup<'_>| all.related(labels).is_some();
-        match rule.clear() {
-            Some(_) if has_series(&results.clear) => Reading::Good,
-            _ if is_missing => Reading::Unknown,
-            None => Reading::Good,
-            Some(_) if results.clear_subject.as_ref().is_none_or(has_series) => Reading::Between,
-            Some(_) => Reading::Unknown,
-        }
-    }
-
-    /// Returns whether the alert was restored while its condition held, and its data may still arrive.
-    fn awaits_data(&self, setting: &Setting<'_>, verdict: &Verdict) -> bool {
-        let grace = match (verdict.reading, setting.rule.scope()) {
-            (Reading::Unknown, Scope::Members) => RESTORE_GRACE_MEMBER,
-            (Reading::Unknown, _) => RESTORE_GRACE + setting.rule.window(),
-            (Reading::Good, _) if setting.rule.when().query.is_absence() => return false,
-            (Reading::Good | Reading::Between, _) if verdict.value.is_none() => {
-                RESTORE_GRACE_WITHOUT_SUBJECT
-            }
-            _ => return false,
-        };
-        let now = setting.moment.wall;
-        let grace_polled = RESTORE_GRACE_POLLED + setting.rule.window();
-        self.lifecycle.holds_since().is_some()
-            && self.restored.is_some_and(|time| now < time + grace)
-            && self.polled.is_none_or(|time| now < time + grace_polled)
-    }
-
-    /// Applies a verdict. Returns the alert if the change is worth recording.
-    fn update(
-        &mut self,
-        setting: &Setting<'_>,
-        labels: &LabelSet,
-        now: Timestamp,
-        verdict: Verdict,
-        trends: &Trends,
-    ) -> Option<Arc<Alert>> {
-        let before = self.alert.as_ref().map(|alert| alert.state);
-        let held_since = self.lifecycle.holds_since();
-        if verdict.reading == Reading::Bad && self.lifecycle.state().is_none() {
-            self.backdate(setting, labels);
-        }
-        self.last = Some(verdict);
-        self.lifecycle
-            .update(now, verdict.reading, setting.rule.rule());
-        self.is_saved &=
-            before == self.lifecycle.state() && held_since == self.lifecycle.holds_since();
-
-        let Some(state) = self.lifecycle.state() else {
-            return self.resolve(now, verdict, trends);
-        };
-        self.describe(setting, labels, now, state, trends);
-        self.alert
-            .clone()
-            .filter(|_| state.is_firing() && before != Some(state))
-    }
-
-    /// Lets `for` count from when the member went, if that was before this node started.
-    fn backdate(&mut self, setting: &Setting<'_>, labels: &LabelSet) {
-        let node = setting.uptime.and_then(|uptime| {
-            let node = setting.member(labels.get(INSTANCE)?)?;
-            (!node.state.is_live() && node.in_state > uptime).then_some(node)
-        });
-        if let Some(node) = node {
-            self.lifecycle.begin_at(setting.moment.wall - node.in_state);
-        }
-    }
-
-    /// Removes the alert, and returns its end if it was firing.
-    fn resolve(&mut self, now: Timestamp, verdict: Verdict, trends: &Trends) -> Option<Arc<Alert>> {
-        self.end_hold();
-        let mut alert = self.alert.take().filter(|alert| alert.state.is_firing())?;
-        if let Some(cause) = verdict.cause {
-            return describe::close(&alert, cause);
-        }
-        let resolved = Arc::make_mut(&mut alert);
-        resolved.state = AlertState::Resolved;
-        if let Some(value) = verdict.value {
-            resolved.value = Some(value).filter(|value| value.is_finite());
-            resolved.evidence.trend = trends.get(self.subject.as_ref(), now, value);
-        }
-        Some(alert)
-    }
-
-    /// Brings the alert's state, value and texts up to date.
-    fn describe(
-        &mut self,
-        setting: &Setting<'_>,
-        labels: &LabelSet,
-        now: Timestamp,
-        state: AlertState,
-        trends: &Trends,
-    ) {
-        let is_remediating =
-            !self.is_from_listener && self.lifecycle.is_remediating(&setting.rule.rule().action);
-        let suppressed = is_remediating.then(|| "action in progress".to_string());
-        let has_state = self
-            .alert
-            .as_ref()
-            .is_some_and(|alert| alert.state == state && alert.suppressed == suppressed);
-        let has_new_rule = self.is_outdated && self.reading() == Some(Reading::Bad);
-        if has_state && !has_new_rule && (!self.has_new_value || setting.is_past) {
-            return;
-        }
-        self.is_saved &= has_state && !has_new_rule;
-        self.is_outdated &= !has_new_rule;
-        self.has_new_value = false;
-
-        if let Some(element) = &self.element {
-            let occurrence = Occurrence {
-                labels,
-                element,
-                trend: trends.get(self.subject.as_ref(), now, element.value),
-                is_withheld: self.is_from_listener,
-            };
-            self.alert = Some(Arc::new(Alert {
-                since: self.lifecycle.since(),
-                producer: self.producer.clone(),
-                ..describe::alert(setting, occurrence)
-            }));
-        }
-        if let Some(alert) = self.alert.as_mut().map(Arc::make_mut) {
-            alert.state = state;
-            alert.suppressed = suppressed;
         }
     }
 }

@@ -1,0 +1,116 @@
+//! The limits on the alerts of one rule, and who gets room within them.
+
+use super::lookup::Lookup;
+use super::{Results, Tracked, Tracker};
+use crate::describe::{self, Cause};
+use crate::fairness::{Claim, interleave};
+use crate::rule::Scope;
+use crate::setting::Setting;
+use peermon_api::Alert;
+use peermon_model::LabelSet;
+use peermon_model::names::INSTANCE;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The alerts of a rule that are remembered, unless they are all the host's.
+const ALERTS_MAX: usize = 10_240;
+/// The memory of a rule's alerts. The least is enough for a thousand, even if the ledger is full.
+const BYTES_MIN: usize = 3 << 20;
+const BYTES_MAX: usize = 48 << 20;
+
+impl Tracker {
+    /// A rule leaves a quarter of what it could take to others, and keeps what it has.
+    pub(super) fn bytes_max(&self) -> usize {
+        self.memory
+            .as_ref()
+            .map_or(self.bytes_max.unwrap_or(BYTES_MAX), |memory| {
+                (memory.limit() / 4 * 3)
+                    .max(memory.bytes())
+                    .clamp(BYTES_MIN, BYTES_MAX)
+            })
+    }
+
+    /// Starts to track new results. At the limit, producers get equal shares, in which the alerts
+    /// that still have a result come first.
+    pub(super) fn admit(
+        &mut self,
+        setting: &Setting<'_>,
+        results: &Results<'_>,
+        changes: &mut Vec<Arc<Alert>>,
+    ) {
+        let when = &results.when;
+        // An alert that waits for its `clear` has only a subject.
+        let waiting = results
+            .subject
+            .iter()
+            .filter(|_| setting.rule.clear().is_some())
+            .flat_map(Lookup::iter);
+        let waiting =
+            waiting.filter(|(labels, element)| element.was_firing && when.get(labels).is_none());
+        let new = Vec::from_iter(
+            when.iter()
+                .chain(waiting)
+                .filter(|(labels, _)| !self.alerts.contains_key(labels)),
+        );
+        let mut refused = BTreeSet::new();
+        let size = |labels: &LabelSet| describe::memory_bytes(setting.rule, labels);
+        let added: usize = new.iter().map(|(labels, _)| size(labels)).sum();
+        if !new.is_empty()
+            && (self.alerts.len() + new.len() > ALERTS_MAX
+                || self.memory_bytes(setting.rule) + added > self.bytes_max())
+        {
+            let old = self.alerts.iter().map(|(labels, tracked)| {
+                let rank = match when.get(labels) {
+                    Some(_) => 0,
+                    None if tracked.lifecycle.is_firing() => 2,
+                    None => 3,
+                };
+                (rank, labels, tracked.producer.as_ref())
+            });
+            let added = new
+                .iter()
+                .map(|(labels, e)| (1, *labels, e.producer.as_ref()));
+            let mut candidates: Vec<_> = old.chain(added).collect();
+            candidates.sort_by_key(|(rank, ..)| *rank);
+            // The instances of a producer take turns too.
+            let mut used = BTreeMap::<_, usize>::new();
+            candidates.sort_by_cached_key(|&(rank, labels, producer)| {
+                let turn = used.entry((producer, labels.get(INSTANCE))).or_default();
+                *turn += 1;
+                (rank.max(1), *turn)
+            });
+            let candidates = interleave(candidates, |(_, labels, producer)| Claim {
+                producer: *producer,
+                weight: size(labels),
+            });
+
+            let bytes_max = self.bytes_max();
+            let mut bytes = 0;
+            for (index, (_, labels, producer)) in candidates.into_iter().enumerate() {
+                bytes += size(labels);
+                let is_refused = match producer {
+                    Some(_) => index >= ALERTS_MAX || bytes > bytes_max,
+                    // The results of queries have no producer either.
+                    None => {
+                        bytes > bytes_max
+                            && setting.rule.scope() != Scope::Members
+                            && labels.get(INSTANCE) != Some(setting.moment.name)
+                    }
+                };
+                refused.extend(is_refused.then(|| labels.clone()));
+            }
+        }
+
+        self.dropped += refused.len() as u64;
+        for labels in &refused {
+            let Some(Tracked { alert, .. }) = self.alerts.remove(labels) else {
+                continue;
+            };
+            self.removed.push(labels.clone());
+            changes.extend(alert.and_then(|alert| describe::close(&alert, Cause::Limit)));
+        }
+        for (labels, _) in new.into_iter().filter(|(l, _)| !refused.contains(*l)) {
+            self.alerts.insert(labels.clone(), Tracked::default());
+        }
+    }
+}
