@@ -247,7 +247,7 @@ impl Alerter {
         self.rules.placement = Arc::new(placement);
     }
 
-    /// Takes samples of this node's series, and returns whether any rule reads them.
+    /// Takes samples of this node's series, and returns whether they call for a step before the next regular one.
     pub fn handle_points(&mut self, points: &[Point]) -> bool {
         points
             .iter()

@@ -18,6 +18,14 @@ pub(crate) struct Dependence {
 }
 
 impl Dependence {
+    /// Returns that of a rule that reads no recording rule.
+    pub(crate) fn none(rule: &CompiledRule) -> Dependence {
+        Dependence {
+            reach: rule.window(),
+            depth: 0,
+        }
+    }
+
     /// Returns how long after its scheduled time a rule with this `interval` is evaluated. That has the effect of the
     /// order of rules in a Prometheus group, wherever they run. It is less than the interval.
     pub(crate) fn delay(self, interval: Duration) -> Duration {
@@ -33,10 +41,7 @@ pub(crate) fn of_rules(rules: &[&CompiledRule]) -> BTreeMap<String, Dependence> 
         *unvisited_inputs.entry(*reader).or_default() += 1;
     }
 
-    let mut all = Vec::from_iter(rules.iter().map(|rule| Dependence {
-        reach: rule.window(),
-        depth: 0,
-    }));
+    let mut all = Vec::from_iter(rules.iter().map(|rule| Dependence::none(rule)));
     // The fewest are none, except in a cycle.
     while let Some((&next, _)) = unvisited_inputs.iter().min_by_key(|(_, count)| **count) {
         unvisited_inputs.remove(&next);

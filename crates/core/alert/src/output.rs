@@ -121,6 +121,9 @@ impl WrittenAlerts {
         alerts: impl Iterator<Item = &'a Arc<Alert>> + Clone,
         coverage: impl FnOnce() -> Coverage,
     ) -> Option<Recording> {
+        if self.states.is_empty() && self.previous.is_none() && alerts.clone().next().is_none() {
+            return None;
+        }
         let mut recording = Recording::new(rule, now, Coverage::ALL);
         let states = alerts
             .clone()
@@ -128,8 +131,7 @@ impl WrittenAlerts {
         let is_same = states
             .clone()
             .eq(self.states.iter().map(|(id, is_firing)| (id, *is_firing)));
-        let is_recent =
-            self.states.is_empty() || (self.time..self.time + recording.interval).contains(&now);
+        let is_recent = (self.time..self.time + recording.interval).contains(&now);
         if is_same && is_recent && self.previous.is_none() {
             return None;
         }

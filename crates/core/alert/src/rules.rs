@@ -3,6 +3,7 @@
 use crate::active::{ActiveRule, Duty, Effects, Round, Site};
 use crate::clock::ClockStep;
 use crate::config::{AlertRule, Policy};
+use crate::dependence::{self, Dependence};
 use crate::describe::Cause;
 use crate::moment::{Moment, is_live};
 use crate::query::{EvaluateRule, RuleResult};
@@ -85,21 +86,30 @@ struct Route {
 /// The metric names that rules can select.
 #[derive(Debug, Default)]
 struct SelectedNames {
-    exact: BTreeSet<String>,
+    /// By their length, which rules out most names without a comparison of texts.
+    exact: BTreeMap<usize, BTreeSet<String>>,
     /// The selectors whose names cannot be listed.
     others: Vec<Selector>,
 }
 
 impl SelectedNames {
     fn add(&mut self, selector: Selector) {
-        match selector.possible_values(NAME_LABEL) {
-            Some(names) => self.exact.extend(names.iter().cloned()),
-            None => self.others.push(selector),
+        let Some(names) = selector.possible_values(NAME_LABEL) else {
+            return self.others.push(selector);
+        };
+        for name in names {
+            self.exact
+                .entry(name.len())
+                .or_default()
+                .insert(name.clone());
         }
     }
 
     fn contains(&self, name: &str) -> bool {
-        self.exact.contains(name) || self.others.iter().any(|one| one.matches_name(name))
+        self.exact
+            .get(&name.len())
+            .is_some_and(|names| names.contains(name))
+            || self.others.iter().any(|one| one.matches_name(name))
     }
 }
 
@@ -157,6 +167,13 @@ impl Rules {
 
     pub(crate) fn set_site(&mut self, policy: &Policy) {
         let has_new_targets = self.site.host_targets != policy.host_targets;
+        let rules = Vec::from_iter(self.rules.iter().map(|active| &**active.rule()));
+        let mut dependences = dependence::of_rules(&rules);
+        for rule in rules {
+            if dependences.get(rule.name()) == Some(&Dependence::none(rule)) {
+                dependences.remove(rule.name());
+            }
+        }
         self.site = Arc::new(Site {
             context: template::Context {
                 external_labels: policy.site_labels.external_labels.clone(),
@@ -164,9 +181,7 @@ impl Rules {
             },
             host_targets: policy.host_targets.clone(),
             rule_times: policy.rule_times.clone(),
-            dependences: crate::dependence::of_rules(&Vec::from_iter(
-                self.rules.iter().map(|active| &**active.rule()),
-            )),
+            dependences,
         });
         if has_new_targets {
             self.reroute();
@@ -260,8 +275,8 @@ impl Rules {
         std::mem::take(&mut self.needs_samples)
     }
 
-    /// Passes a sample or the end of a series to the rules that read it, and returns whether there
-    /// are any.
+    /// Passes a sample or the end of a series to the rules that read it, and returns whether one
+    /// [has news](ActiveRule::has_news).
     pub(crate) fn push(&mut self, point: &Point) -> bool {
         if !self.names.contains(&point.series.key.metric) {
             return false;
@@ -291,11 +306,15 @@ impl Rules {
                     .collect(),
             );
         }
-        let is_read = route.readers.as_ref().is_some_and(|r| !r.is_empty());
+        let has_news = route
+            .readers
+            .iter()
+            .flatten()
+            .any(|index| self.rules[*index].has_news());
         if point.is_end() {
             self.routes.remove(&point.series.id);
         }
-        is_read
+        has_news
     }
 
     /// Ends the series whose end markers were lost.
@@ -305,7 +324,8 @@ impl Rules {
         let ended: Vec<_> = ended.map(|(_, route)| Arc::clone(&route.series)).collect();
         for series in ended {
             // The marker also ends a newer series with the same key.
-            self.needs_samples |= self.push(&Point::end(series, now));
+            self.needs_samples |= self.routes[&series.id].readers.as_deref() != Some(&[]);
+            self.push(&Point::end(series, now));
         }
     }
 

@@ -210,6 +210,25 @@ impl Targets {
         self.all.get(target)
     }
 
+    /// Returns whether targets or series have come or gone since the last review.
+    pub(crate) fn has_changed(&self) -> bool {
+        self.reviewed.is_none()
+    }
+
+    /// Returns whether [`Targets::poll_query`] can have a result.
+    pub(crate) fn has_work(&self) -> bool {
+        self.has_work
+    }
+
+    /// Counts the selected series on the bus whose instance is not `name`.
+    pub(crate) fn series_besides(&self, name: &str) -> usize {
+        let others = self
+            .all
+            .iter()
+            .filter(|(target, _)| target.instance != name);
+        others.map(|(_, progress)| progress.series).sum()
+    }
+
     pub(crate) fn is_live(&self, series: SeriesId) -> bool {
         self.live.contains(&series)
     }

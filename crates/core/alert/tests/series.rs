@@ -963,3 +963,51 @@ fn alerts_with_many_labels_stop_at_the_memory_limit() {
     assert!((1_000..6_500).contains(&firing.len()), "{}", firing.len());
     assert!(firing.iter().any(|alert| alert.labels.contains_key("b")));
 }
+
+/// Counts the evaluations in a minute in which `targets` are scraped every 15 s, and the host every second.
+fn count_evaluations(rule: &str, targets: u64) -> usize {
+    let mut node = Node::with_rules(rule);
+    let mut values = Vec::new();
+    for second in 0..90 {
+        let due = (0..targets).filter(|target| target % 15 == second % 15);
+        for target in due {
+            node.push(SOURCE, &format!("x{{instance=t{target}}}"), 0.0);
+        }
+        // The alert's value shows which sample was evaluated last.
+        node.push(HOST, "x", (second + 1) as f64);
+        node.run_without_data(1);
+        if second >= 30 {
+            values.push(node.firing()[0].value);
+        }
+    }
+    values.dedup();
+    values.len()
+}
+
+#[test]
+fn samples_of_some_targets_do_not_cause_an_evaluation_of_all() {
+    let without_interval = "a = { when = 'x > 0' }";
+    assert_eq!(count_evaluations(without_interval, 0), 60);
+    assert!((20..=21).contains(&count_evaluations(without_interval, 60)));
+    assert!((4..=5).contains(&count_evaluations(
+        "a = { when = 'x > 0', interval = '15s' }",
+        60
+    )));
+}
+
+#[test]
+fn recovery_that_waits_for_its_evaluation_keeps_an_alert_from_firing() {
+    let mut node = Node::with_rules("a = { when = 'x > 0', for = '2s' }");
+    for value in [0.0, 1.0] {
+        node.run_without_data(20);
+        node.push(SOURCE, "x{instance=a}", value);
+        node.push(SOURCE, "x{instance=b}", 0.0);
+    }
+    node.run(1);
+    node.push(SOURCE, "x{instance=a}", 0.0);
+
+    for _ in 0..5 {
+        node.run(1);
+        assert!(node.firing().is_empty());
+    }
+}

@@ -5,7 +5,7 @@ use peermon_model::Principal;
 use peermon_model::names::{MISSING_LABEL, RECORD_LABEL, RULE_INCOMPLETE};
 use peermon_model::{Metric, Point, Unit};
 use peermon_runtime::{Context, SeriesSpec};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 const TTL: Duration = Duration::from_secs(30);
@@ -145,17 +145,17 @@ impl Metrics {
 
     fn measure(alerter: &Alerter, moment: &Moment<'_>) -> Metrics {
         let mut metrics = Metrics::default();
-        let mut names = BTreeSet::new();
+        let mut previous = None;
         for active in alerter.rules() {
             let rule = active.rule();
-            names.insert(rule.name());
+            // The two parts of one rule are neighbours.
+            metrics.rules += usize::from(previous.replace(rule.name()) != Some(rule.name()));
             let alerts = active.alerts().filter(|alert| alert.state.is_firing());
             if let count @ 1.. = alerts.count() {
                 let labels = [rule.alert_name(), rule.rule().severity.name()];
                 *metrics.firing.entry(labels.map(Into::into)).or_default() += count;
             }
         }
-        metrics.rules = names.len();
 
         let me = moment.table.node(&moment.table.me);
         for finding in me.iter().flat_map(|me| me.record.findings()) {

@@ -41,7 +41,7 @@ pub(crate) struct Site {
     pub(crate) context: template::Context,
     pub(crate) host_targets: HostTargets,
     pub(crate) rule_times: BTreeMap<String, Timestamp>,
-    /// By the name of the rule.
+    /// By name, for the rules that read recording rules.
     pub(crate) dependences: BTreeMap<String, Dependence>,
 }
 
@@ -74,7 +74,7 @@ impl Round<'_> {
             .dependences
             .get(rule.name())
             .copied()
-            .unwrap_or_default()
+            .unwrap_or_else(|| Dependence::none(rule))
     }
 
     /// Returns the time of the rule's last scheduled evaluation that is due. It is the same on every node.
@@ -174,6 +174,10 @@ struct Schedule {
     /// The earliest evaluation that new data can cause.
     earliest: Instant,
     has_new_data: bool,
+    /// The samples since the last evaluation, and how many count as new data: one for each series of other instances.
+    /// An evaluation reads all targets, so one for each scrape would make the cost quadratic in their number.
+    samples: usize,
+    samples_awaited: usize,
     timers_due: Instant,
     /// The time of the last evaluation.
     last: Option<Timestamp>,
@@ -345,8 +349,16 @@ impl ActiveRule {
                 }
                 _ => false,
             };
-        self.schedule.has_new_data |= is_selected && !waits;
+        if is_selected && !waits {
+            self.schedule.samples += 1;
+            self.schedule.has_new_data |= self.schedule.samples >= self.schedule.samples_awaited;
+        }
         true
+    }
+
+    /// Returns whether it has got samples that should not wait for the next regular step.
+    pub(crate) fn has_news(&self) -> bool {
+        (self.schedule.has_new_data && !self.rule.is_recording()) || self.targets.has_changed()
     }
 
     /// Takes the targets that have moved to the node `name`, without waiting for their samples.
@@ -461,7 +473,8 @@ impl ActiveRule {
             _ => {}
         }
 
-        if !round.is_joining()
+        if self.targets.has_work()
+            && !round.is_joining()
             && let Some(mut request) = self.targets.poll_query(&setting, &rule, round.tick(&rule))
         {
             request.is_active =

@@ -53,8 +53,11 @@ impl ActiveRule {
         let is_due = now >= schedule.due && (is_new_tick || !has_ticks);
         let has_news = schedule.has_new_data && now >= schedule.earliest && !rule.is_recording();
         let is_between_ticks = has_ticks && schedule.last == Some(tick);
+        // A sample that has not been evaluated may be a recovery.
+        let is_collecting = (1..schedule.samples_awaited).contains(&schedule.samples);
         let are_timers_due = now >= schedule.timers_due
             && !is_between_ticks
+            && !is_collecting
             && self.error.is_none()
             && !self.tracker.is_empty();
         if schedule.is_expanding || (!is_due && !has_news && !are_timers_due) {
@@ -84,7 +87,12 @@ impl ActiveRule {
         if self.schedule.is_expanding {
             return;
         }
-        let idle = (rule.window() / 60).clamp(IDLE_INTERVAL_MIN, IDLE_INTERVAL_MAX);
+        self.schedule.samples = 0;
+        self.schedule.samples_awaited = self.targets.series_besides(round.moment.name);
+        let mut idle = (rule.window() / 60).clamp(IDLE_INTERVAL_MIN, IDLE_INTERVAL_MAX);
+        if self.schedule.samples_awaited > 0 {
+            idle = idle.min(rule.interval());
+        }
         self.schedule.last = Some(time);
         self.schedule.tick = Some(tick);
         self.schedule.has_new_data = false;
