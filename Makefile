@@ -196,138 +196,16 @@ licences: ## Check the licences of all dependencies
 audit: ## Check dependencies against the RustSec advisories (needs internet access)
 	dev/xtask/cargo-deny.sh --workspace --locked check advisories
 
-.PHONY: bench
-bench: bench-build ## Compare CPU, memory and queries with other monitors, in one table (14 min); PEERMON=FILE OPTIONS="--help"
-	@dev/xtask/deps.sh monitors
-	@dev/bench/summary.py "$(or $(PEERMON),$(TARGET)/release/peermon)" --bench "$(TARGET)/release/peermon-bench" $(OPTIONS)
-
-.PHONY: bench-build
-bench-build:
-	@dev/xtask/deps.sh test
-	@$(CARGO) build --release --locked -p peermon -p peermon-bench
-
-.PHONY: bench-footprint
-bench-footprint: bench-build ## Compare CPU and memory use with node_exporter, gmond and Netdata (100 s)
-	@dev/xtask/deps.sh monitors
-	@"$(TARGET)/release/peermon-bench" footprint --peermon "$(TARGET)/release/peermon"
-
-.PHONY: bench-dashboard
-bench-dashboard: ## Compare metrics with node_exporter and count those of Node Exporter Full
-	@dev/xtask/deps.sh test
-	cargo test --locked -p peermon --test integration -- --include-ignored prometheus::node_exporter
-
-.PHONY: bench-install
-bench-install: build deps ## Measure the time from the .deb to a secured three-node cluster (1 min, root)
-	PACKAGE_COMPRESSED=1 PACKAGED_BINARY="$(abspath $(TARGET))/release/peermon" \
-		cargo test --locked -p peermon --test integration -- --ignored packages_form_a_cluster
-
-.PHONY: bench-path
-bench-path: bench-build ## Compare the throughput of path tests with iperf3 (60 s, root)
-	@"$(TARGET)/release/peermon-bench" path --peermon "$(TARGET)/release/peermon"
-
-.PHONY: bench-diagnosis
-bench-diagnosis: bench-build ## Score path diagnosis under random faults (14 min, root); OPTIONS="--seed 500"
-	@"$(TARGET)/release/peermon-bench" diagnosis --peermon "$(TARGET)/release/peermon" $(OPTIONS)
-
-.PHONY: bench-history
-bench-history: bench-build ## Compare history with Prometheus and VictoriaMetrics (2 min); OPTIONS="--seconds 3600"
-	@"$(TARGET)/release/peermon-bench" history --peermon "$(TARGET)/release/peermon" $(OPTIONS)
-
-.PHONY: bench-query
-bench-query: bench-build ## Compare PromQL with Prometheus and VictoriaMetrics, and query 100 daemons (5 min); OPTIONS="--help"
-	@"$(TARGET)/release/peermon-bench" query --peermon "$(TARGET)/release/peermon" $(OPTIONS)
-
-.PHONY: bench-large
-bench-large: bench-build ## Compare many series and a large host with other monitors (12 min); OPTIONS="--help"
-	@dev/xtask/deps.sh monitors
-	@"$(TARGET)/release/peermon-bench" large --peermon "$(TARGET)/release/peermon" $(OPTIONS)
-
-.PHONY: bench-loaded
-bench-loaded: bench-build ## Measure delays on an overloaded host, with and without real-time priority (100 s, root)
-	@"$(TARGET)/release/peermon-bench" loaded --peermon "$(TARGET)/release/peermon"
-
-.PHONY: bench-read
-bench-read: bench-build ## Compare shared memory, FUSE and the API with /proc/loadavg (40 s, root)
-	@"$(TARGET)/release/peermon-bench" read --peermon "$(TARGET)/release/peermon"
-
-.PHONY: bench-channels
-bench-channels: bench-build ## Measure the latency, throughput and cost of subscriptions (60 s)
-	@"$(TARGET)/release/peermon-bench" channels --peermon "$(TARGET)/release/peermon"
-
-.PHONY: bench-modules
-bench-modules: bench-build ## Measure the cost per sample of WebAssembly modules (5 s)
-	@"$(TARGET)/release/peermon-bench" modules
-
 # Large simulations access gigabytes at random. These settings make glibc use huge pages for the heap.
 HUGE_PAGES := GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.top_pad=0x4000000:glibc.malloc.mmap_threshold=0x1000000
-.PHONY: bench-gossip
-bench-gossip: ## Simulate gossip and update docs/internals; OPTIONS="--nodes 500 --only wave"
-	@cargo build --profile sim --locked -p peermon-bench
-	@$(HUGE_PAGES) "$(TARGET)/sim/peermon-bench" gossip $(OPTIONS)
-
-.PHONY: bench-placement
-bench-placement: ## Simulate placement policies and update docs/internals (6 min); OPTIONS="--nodes 50"
-	@cargo build --release --locked -p peermon-bench
-	@"$(TARGET)/release/peermon-bench" placement $(OPTIONS)
-
-.PHONY: bench-speedup
-bench-speedup: bench-build ## Time real jobs placed by `best` and at random (13 min, root); OPTIONS="--seconds 60"
-	@"$(TARGET)/release/peermon-bench" speedup --peermon "$(TARGET)/release/peermon" $(OPTIONS)
-
-.PHONY: bench-alerts
-bench-alerts: bench-build ## Compare alert latency and cost with Prometheus and Alertmanager (90 s)
-	@dev/xtask/deps.sh test
-	@"$(TARGET)/release/peermon-bench" alerts --peermon "$(TARGET)/release/peermon"
-
-.PHONY: bench-storm
-bench-storm: bench-build ## Deliver 10,000 alerts at once, ten times, and measure the cost of a notification (5 min, root)
-	@"$(TARGET)/release/peermon-bench" storm --peermon "$(TARGET)/release/peermon"
-
-.PHONY: bench-sources
-bench-sources: bench-build ## Measure the loss and cost of pushed datagrams and of SNMP polls (3 min, root)
-	@"$(TARGET)/release/peermon-bench" sources --peermon "$(TARGET)/release/peermon"
-	@"$(TARGET)/release/peermon-bench" snmp --peermon "$(TARGET)/release/peermon"
-
-.PHONY: bench-targets
-bench-targets: $(if $(PEERMON),,build) ## Compare 2,000 targets on five nodes with Prometheus, and kill a poller (9 min); OPTIONS="--help"
-	@dev/xtask/deps.sh test
-	@dev/bench/targets.py "$(or $(PEERMON),$(TARGET)/release/peermon)" $(OPTIONS)
-
-.PHONY: bench-import
-bench-import: $(if $(PEERMON),,build) ## Measure the rate and memory of importing 14 million samples from Prometheus; OPTIONS="--help"
-	@dev/xtask/deps.sh test
-	@dev/bench/history_import.py "$(or $(PEERMON),$(TARGET)/release/peermon)" $(OPTIONS)
-
-.PHONY: bench-settings
-bench-settings: bench-build ## Measure the time for a setting to reach 100 local daemons (60 s)
-	@"$(TARGET)/release/peermon-bench" settings --peermon "$(TARGET)/release/peermon"
-
-.PHONY: bench-services
-bench-services: bench-build ## Measure the gossip traffic that 1,000 services add to 100 local daemons (2 min)
-	@"$(TARGET)/release/peermon-bench" services --peermon "$(TARGET)/release/peermon"
-
-.PHONY: bench-scale
-bench-scale: bench-build ## Compare NODES (300) real daemons with the simulator (4 min)
-	@"$(TARGET)/release/peermon-bench" scale --peermon "$(TARGET)/release/peermon" --nodes "$(or $(NODES),300)"
-
-.PHONY: bench-hybrid
-bench-hybrid: bench-build ## Measure one real daemon among simulated nodes (3 min); OPTIONS="--nodes 500"
-	@"$(TARGET)/release/peermon-bench" hybrid --peermon "$(TARGET)/release/peermon" $(OPTIONS)
-
-.PHONY: bench-comparisons
-bench-comparisons: bench-build ## Compare gossip with chitchat and Serf at NODES (50,100,200) nodes (20 min, root)
-	@dev/xtask/deps.sh comparisons
-	@cargo build --release --locked --manifest-path dev/bench/comparisons/Cargo.toml --target-dir "$(TARGET)/comparisons"
-	@"$(TARGET)/comparisons/release/peermon-comparisons" --peermon "$(TARGET)/release/peermon" --nodes "$(or $(NODES),50,100,200)"
-
-.PHONY: bench-web
-bench-web: $(if $(PEERMON),,build) ## Measure the web UI with NODES (2200) nodes in Chromium (4 min); DASHBOARD=FILE PEERMON=FILE
-	@dev/xtask/deps.sh test
-	@$(MAKE) --no-print-directory web
-	@cargo build --release --locked -p peermon-bench
-	@"$(TARGET)/release/peermon-bench" table --nodes "$(or $(NODES),2200)" --socket "$(TARGET)/bench-web.sock" --http 127.0.0.1:19899 & \
-	trap "kill $$!" EXIT; sleep 5; cd web && node e2e/measure.mjs http://127.0.0.1:19899
-	@node web/e2e/measure-pages.mjs "$(abspath $(or $(PEERMON),$(TARGET)/release/peermon))" $(DASHBOARD)
+BENCH_PROFILE := $(if $(filter gossip,$(NAME)),sim,release)
+BENCH_RUNS_DAEMONS := $(filter-out gossip placement,$(NAME))
+.PHONY: bench
+bench: $(if $(BENCH_RUNS_DAEMONS),$(RELEASE_BUILD)) ## Run a benchmark, or list them; NAME=site OPTIONS=--help PEERMON=FILE
+	@dev/xtask/deps.sh $(if $(BENCH_RUNS_DAEMONS),bench,build)
+	@$(CARGO) build --locked --profile $(BENCH_PROFILE) -p peermon-bench
+	@$(if $(filter gossip,$(NAME)),$(HUGE_PAGES)) "$(TARGET)/$(BENCH_PROFILE)/peermon-bench" \
+		--peermon "$(RELEASE_BINARY)" $(or $(NAME),--help) $(OPTIONS)
 
 .PHONY: deps
 deps: ## Install the Debian packages that the system tests need, or list them if not root

@@ -6,12 +6,11 @@
 #   dist         `web` plus the packaging tools
 #   test         programs that the tests run against
 #   long         `test` plus an emulator and its kernel, for `make test-release`
-#   comparisons  `test` plus other gossip implementations
+#   bench        `test` plus the other programs that benchmarks compare with
 #   fuzz         `build` plus a C++ compiler for libFuzzer
-#   monitors     other monitors, for the footprint benchmark
 set -euo pipefail
 
-level=${1:?usage: dev/xtask/deps.sh build|web|dist|test|long|comparisons|fuzz|monitors}
+level=${1:?usage: dev/xtask/deps.sh build|web|dist|test|long|bench|fuzz}
 export PATH="$PATH:/usr/sbin:/sbin:$HOME/.cargo/bin"
 
 missing=()
@@ -52,7 +51,7 @@ if [ "$level" = dist ] && [ "$(uname -m)" != aarch64 ]; then
     need qemu-aarch64 qemu-user # tries the aarch64 package
     [ -d /usr/aarch64-linux-gnu/lib ] || missing+=(libc6-arm64-cross libgcc-s1-arm64-cross)
 fi
-if [ "$level" = test ] || [ "$level" = long ] || [ "$level" = comparisons ]; then
+if [ "$level" = test ] || [ "$level" = long ] || [ "$level" = bench ]; then
     need git git
     need openssl openssl
     need systemctl systemd # runs the packaged unit
@@ -135,12 +134,8 @@ if [ "$level" = long ]; then
     need ipmi_sim openipmi
     need busybox busybox-static
 fi
-if [ "$level" = comparisons ]; then
+if [ "$level" = bench ]; then
     need serf serf
-fi
-if [ "$level" = monitors ]; then
-    need prometheus-node-exporter prometheus-node-exporter
-    need gmond ganglia-monitor
     need netdata netdata-core
 fi
 if [ ${#missing[@]} = 0 ]; then

@@ -1,10 +1,10 @@
 //! Measures one real daemon in a cluster of thousands of simulated peers, connected over real
 //! sockets.
 
-use crate::table;
 use anyhow::{Context, Result, ensure};
 use peermon_api::Service;
 use peermon_bench::fleet::{Cost, costs};
+use peermon_bench::table::Table;
 use peermon_sim::ClusterEmulator;
 use peermon_testbed::{Daemon, DaemonSpec, TestDir};
 use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
@@ -16,15 +16,6 @@ use std::time::{Duration, Instant};
 const KEY: [u8; 32] = [2; 32];
 /// Time for the link to the seed to close and for on-demand collectors to go idle.
 const SETTLE: Duration = Duration::from_secs(40);
-/// The configurations measured: the defaults, and one with no self-probes, no process tracking and
-/// minimal history.
-const PROFILES: [(&str, &str); 2] = [
-    ("default", ""),
-    (
-        "minimal",
-        "sparklines.retention = \"1min\"\nprocesses = \"off\"\nprobes.without = [\"all\"]\n",
-    ),
-];
 
 pub(crate) fn run(peermon: &Path, sizes: &[usize], duration: Duration) -> Result<()> {
     let hard_limit = getrlimit(Resource::Nofile).maximum;
@@ -37,24 +28,14 @@ pub(crate) fn run(peermon: &Path, sizes: &[usize], duration: Duration) -> Result
     )
     .context("raising the open file limit")?;
 
-    let runs: Vec<_> = sizes
-        .iter()
-        .flat_map(|nodes| PROFILES.map(|profile| (*nodes, profile)))
-        .collect();
     let rows: Result<Vec<_>> = std::thread::scope(|scope| {
-        let start = |&(nodes, (profile, config)): &(usize, (&'static str, &'static str))| {
+        let start = |&nodes: &usize| {
             // Stagger the clusters so that their waves do not coincide.
-            std::thread::sleep(Duration::from_secs(1) / runs.len() as u32);
+            std::thread::sleep(Duration::from_secs(1) / sizes.len() as u32);
             let epoch = Instant::now();
-            scope.spawn(move || {
-                Ok(row(
-                    nodes,
-                    profile,
-                    &measure(peermon, nodes, config, epoch, duration)?,
-                ))
-            })
+            scope.spawn(move || Ok(row(nodes, &measure(peermon, nodes, epoch, duration)?)))
         };
-        let threads: Vec<_> = runs.iter().map(start).collect();
+        let threads: Vec<_> = sizes.iter().map(start).collect();
         threads
             .into_iter()
             .map(|t| t.join().expect("measurement thread panicked"))
@@ -62,7 +43,6 @@ pub(crate) fn run(peermon: &Path, sizes: &[usize], duration: Duration) -> Result
     });
 
     let headers = [
-        "",
         "nodes",
         "% of a core",
         "resident, MB",
@@ -72,11 +52,13 @@ pub(crate) fn run(peermon: &Path, sizes: &[usize], duration: Duration) -> Result
         "datagrams/s",
         "rows / new",
     ];
-    table::print(&headers, &rows?);
+    let mut table = Table::new("", &headers);
+    table.rows = rows?;
+    println!("{}", table.markdown());
     Ok(())
 }
 
-fn row(nodes: usize, profile: &str, cost: &Cost) -> Vec<String> {
+fn row(nodes: usize, cost: &Cost) -> Vec<String> {
     let figures = [
         (nodes as f64, 0),
         (cost.cpu * 100.0, 2),
@@ -87,18 +69,12 @@ fn row(nodes: usize, profile: &str, cost: &Cost) -> Vec<String> {
         (cost.datagrams, 0),
         (cost.redundancy, 2),
     ];
-    std::iter::once(profile.into())
-        .chain(figures.map(|(value, digits)| format!("{value:.digits$}")))
-        .collect()
+    figures
+        .map(|(value, digits)| format!("{value:.digits$}"))
+        .into()
 }
 
-fn measure(
-    peermon: &Path,
-    nodes: usize,
-    config: &str,
-    epoch: Instant,
-    duration: Duration,
-) -> Result<Cost> {
+fn measure(peermon: &Path, nodes: usize, epoch: Instant, duration: Duration) -> Result<Cost> {
     // Each peer gets its own loopback address to avoid running out of ports.
     let bind = |i| {
         UdpSocket::bind((
@@ -125,7 +101,7 @@ fn measure(
     let spec = DaemonSpec::new("guest", daemon_address)
         .with_seeds([addresses[0]])
         .with_key(KEY)
-        .with_config(&format!("log.level = \"warn\"\nbudget = \"0\"\n{config}"));
+        .with_config("log.level = 'warn'\nbudget = '0'");
     let directory = TestDir::new()?;
     let daemon = Daemon::start(peermon, None, &directory, spec)?;
 

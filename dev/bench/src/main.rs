@@ -1,4 +1,4 @@
-//! Benchmarks of real daemons and simulated clusters, run by the `make bench-*` targets.
+//! The benchmark runner, which `make bench NAME=...` builds and runs.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 #![expect(
@@ -7,91 +7,165 @@
     reason = "benchmarks print their results"
 )]
 
-mod alert_storm;
 mod alerts;
 mod channels;
+mod comparison;
 mod diagnosis;
 mod footprint;
 mod gossip;
-mod history;
 mod hybrid;
 mod large;
-mod loaded;
-mod modules;
+mod load;
 mod path;
 mod placement;
+mod plot;
 mod query;
 mod read;
+mod rig;
 mod scale;
 mod services;
-mod settings;
-mod snmp;
-mod sources;
+mod site;
 mod speedup;
 mod synthetic;
+mod working_set;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::Result;
 use clap::builder::RangedU64ValueParser;
+use clap::{Args, Parser, Subcommand};
 use peermon_bench::table;
+use std::num::{NonZeroU64, ParseIntError};
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
-const USAGE: &str = "\
-usage: peermon-bench BENCHMARK [--peermon FILE] [--seconds N] [--nodes N]
-
-Benchmarks:
-  footprint  CPU and memory at 1 Hz, compared with node_exporter, gmond and Netdata
-  loaded     Latency with 8 busy loops per core, with and without real-time priority (needs root)
-  read       Shared memory, FUSE and the API compared with /proc/loadavg (needs root)
-  channels   Latency, throughput and cost of subscriptions, compared with bare TCP (60 s)
-  alerts     Alert latency and the cost of rules, compared with Prometheus and Alertmanager
-  storm      10,000 alerts at once, and the cost of a notification after 100,000 (needs root)
-  modules    Cost per sample of the example WebAssembly modules
-  sources    Loss and cost of 50,000 StatsD or ApMon datagrams per second
-  snmp       Cost of polling 500 SNMP targets (130 s, needs root)
-  services   Gossip traffic with and without ten services per node, and time to appear
-  settings   Time for a cluster setting to reach every daemon
-  scale      Real daemons compared with the simulator; two cores can run 300
-  history    Size, ingestion and queries, compared with Prometheus and VictoriaMetrics
-  hybrid     One real daemon in simulated clusters of 500 and 2,200 nodes
-  path       Throughput of path tests compared with iperf3 (needs root)
-  diagnosis  Findings of path tests under random faults (needs root; see diagnosis --help)
-  large      Many series, a large host and churn, compared with others (see large --help)
-  query      PromQL on one node and on many, compared with others (see query --help)
-  gossip     Simulated gossip compared with other protocols (see gossip --help)
-  placement  Job slowdown under each placement policy (see placement --help)
-  speedup    Real jobs placed by `best` and at random (see speedup --help, needs root)
-  table      Serve the API of a large synthetic cluster (see table --help)
-
-Options:
-  --peermon FILE  Binary to measure [default: target/release/peermon]
-  --store DIR     For history: use the samples in the store of a stopped daemon
-  --seconds N     Duration [default: footprint 60, loaded 20, hybrid 120, others 30]
-  --nodes N       Cluster size, 2 to 1000, or up to 10000 for hybrid [default: 100, scale 300]";
-
-/// The most daemons that are practical on one machine.
-const NODES_MAX: u64 = 1000;
-/// The design size of a single zone.
-const HYBRID_NODES_MAX: u64 = 10_000;
-
-/// Command-line options.
-struct Options {
+/// Compares peermon with other programs, or repeats a measurement of one of its papers
+#[derive(Parser)]
+#[command(after_help = "Example: make bench NAME=site OPTIONS='--targets 50 --seconds 60'")]
+struct Cli {
+    /// Binary to measure
+    #[arg(long, global = true, default_value = "target/release/peermon")]
+    #[arg(value_parser = |path: &str| std::path::absolute(path))]
     peermon: PathBuf,
-    store: Option<PathBuf>,
-    seconds: Option<u64>,
-    nodes: Option<usize>,
+    #[command(subcommand)]
+    benchmark: Benchmark,
 }
 
-fn main() -> ExitCode {
-    match run() {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(e) => {
-            eprintln!("peermon-bench: {e:#}");
-            ExitCode::FAILURE
-        }
+#[derive(Subcommand)]
+enum Benchmark {
+    /// Targets, rules and queries on three daemons, against Prometheus (root)
+    Site(site::Options),
+    /// CPU and writes of an idle member, against Netdata, gmond and node_exporter (root)
+    Footprint(footprint::Options),
+    /// Memory charged to a member, against node_exporter with Prometheus (root)
+    WorkingSet(working_set::Options),
+    /// Queries over a day, against Prometheus and VictoriaMetrics, and on many daemons
+    Query(query::Options),
+    /// A large exporter and a large host, against Prometheus and VictoriaMetrics
+    Large(large::Options),
+    /// The delay of alerts, against Prometheus and Alertmanager
+    Alerts(Length<30>),
+    /// The throughput of path tests, against iperf3 (root)
+    Path(Length<60>),
+    /// Gossip of real daemons, against chitchat and Serf (root)
+    #[command(disable_help_flag = true)]
+    Comparisons(Forwarded),
+    /// One real daemon among thousands of simulated nodes
+    Hybrid {
+        /// Cluster sizes, which run at the same time
+        #[arg(long, value_delimiter = ',', default_value = "500,2200", value_parser = within(2..=10_000))]
+        nodes: Vec<usize>,
+        #[command(flatten)]
+        length: Length<120>,
+    },
+    /// Real daemons, against the simulator
+    Scale {
+        /// Cluster size
+        #[arg(long, default_value_t = 300, value_parser = within(2..=1000))]
+        nodes: usize,
+        #[command(flatten)]
+        length: Length<30>,
+    },
+    /// PeerMon: simulated gossip, against other protocols; updates docs/internals
+    Gossip(gossip::Options),
+    /// PeerMon: simulated jobs under each placement policy; updates docs/internals
+    Placement(placement::Options),
+    /// PeerMon: real jobs placed by `best` and at random (root)
+    Speedup(speedup::Options),
+    /// dproc: shared memory, FUSE and the API, against /proc/loadavg (root)
+    Read(Length<30>),
+    /// dproc: the latency and cost of subscriptions, against bare TCP
+    Channels(Length<60>),
+    /// MonALISA: the findings of path tests under random faults (root)
+    Diagnosis(diagnosis::Options),
+    /// MonALISA: the time and traffic of service discovery
+    Services {
+        /// Cluster size
+        #[arg(long, default_value_t = 100, value_parser = within(2..=1000))]
+        nodes: usize,
+        #[command(flatten)]
+        length: Length<30>,
+    },
+    /// Serve the API of a large synthetic cluster
+    Table(synthetic::Options),
+    #[command(hide = true)]
+    SpeedupWorker(Forwarded),
+}
+
+#[derive(Args)]
+struct Length<const DEFAULT: u64> {
+    /// Seconds to measure for
+    #[arg(long, value_parser = parse_seconds)]
+    seconds: Option<Duration>,
+}
+
+impl<const DEFAULT: u64> Length<DEFAULT> {
+    fn get(&self) -> Duration {
+        self.seconds.unwrap_or(Duration::from_secs(DEFAULT))
     }
+}
+
+#[derive(Args)]
+struct Forwarded {
+    #[arg(allow_hyphen_values = true)]
+    args: Vec<String>,
+}
+
+fn main() -> Result<()> {
+    let Cli { peermon, benchmark } = Cli::parse();
+    match benchmark {
+        Benchmark::Site(options) => rig::isolated(move || site::run(&peermon, &options)),
+        Benchmark::Footprint(options) => rig::isolated(move || footprint::run(&peermon, &options)),
+        Benchmark::WorkingSet(options) => {
+            rig::isolated(move || working_set::run(&peermon, &options))
+        }
+        Benchmark::Query(options) => query::run(&options),
+        Benchmark::Large(options) => large::run(&options),
+        Benchmark::Alerts(length) => alerts::run(&peermon, length.get()),
+        Benchmark::Path(length) => path::run(&peermon, length.get()),
+        Benchmark::Comparisons(Forwarded { args }) => run_comparisons(&peermon, &args),
+        Benchmark::Hybrid { nodes, length } => hybrid::run(&peermon, &nodes, length.get()),
+        Benchmark::Scale { nodes, length } => scale::run(&peermon, nodes, length.get()),
+        Benchmark::Gossip(options) => gossip::run(&options),
+        Benchmark::Placement(options) => placement::run(&options),
+        Benchmark::Speedup(options) => speedup::run(&options),
+        Benchmark::Read(length) => read::run(&peermon, length.get()),
+        Benchmark::Channels(length) => channels::run(&peermon, length.get()),
+        Benchmark::Diagnosis(options) => diagnosis::run(&options),
+        Benchmark::Services { nodes, length } => services::run(&peermon, nodes, length.get()),
+        Benchmark::Table(options) => synthetic::run(&options),
+        Benchmark::SpeedupWorker(Forwarded { args }) => speedup::run_worker(args.into_iter()),
+    }
+}
+
+/// Builds and runs `dev/bench/comparisons`, which keeps chitchat out of this workspace.
+fn run_comparisons(peermon: &Path, args: &[String]) -> Result<()> {
+    let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/comparisons/Cargo.toml");
+    let mut cargo = Command::new("cargo");
+    cargo.args(["run", "--release", "--locked", "--manifest-path", manifest]);
+    cargo.args(["--", "--peermon"]).arg(peermon).args(args);
+    Err(cargo.exec().into())
 }
 
 /// Returns a parser for a number in `range`.
@@ -99,95 +173,27 @@ fn within(range: RangeInclusive<u64>) -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(range)
 }
 
-fn run() -> Result<()> {
-    let mut args = std::env::args().skip(1);
-    let bench = args.next().unwrap_or_default();
-    match bench.as_str() {
-        "diagnosis" => return diagnosis::run(args),
-        "gossip" => return gossip::run(args),
-        "large" => return large::run(args),
-        "placement" => return placement::run(args),
-        "query" => return query::run(args),
-        "speedup" => return speedup::run(args),
-        "speedup-worker" => return speedup::run_worker(args),
-        "table" => return synthetic::run(args),
-        _ if std::env::args().any(|arg| arg == "--help") => {
-            println!("{USAGE}");
-            return Ok(());
-        }
-        "modules" => return modules::run(),
-        _ => {}
-    }
+fn parse_seconds(text: &str) -> Result<Duration, ParseIntError> {
+    Ok(Duration::from_secs(text.parse::<NonZeroU64>()?.get()))
+}
 
-    let mut options = Options {
-        peermon: "target/release/peermon".into(),
-        store: None,
-        seconds: None,
-        nodes: None,
-    };
-    while let Some(arg) = args.next() {
-        let value = args
-            .next()
-            .with_context(|| format!("{arg} needs a value\n{USAGE}"))?;
-        let number = || {
-            value
-                .parse::<u64>()
-                .ok()
-                .filter(|n| *n > 0)
-                .with_context(|| format!("{arg} {value:?} is not a positive integer"))
-        };
-        match arg.as_str() {
-            "--peermon" => options.peermon = value.into(),
-            "--store" => options.store = Some(value.into()),
-            "--seconds" => options.seconds = Some(number()?),
-            "--nodes" => {
-                let n = number()?;
-                let max = if bench == "hybrid" {
-                    HYBRID_NODES_MAX
-                } else {
-                    NODES_MAX
-                };
-                ensure!(
-                    (2..=max).contains(&n),
-                    "--nodes {n}: must be from 2 to {max}"
-                );
-                options.nodes = Some(n as usize);
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn documented_commands_are_accepted() {
+        let pages = [
+            include_str!("../../../docs/benchmarks.md"),
+            include_str!("../../../docs/origins.md"),
+            include_str!("../../../docs/sizing.md"),
+        ];
+        for rest in pages.concat().split("make bench NAME=").skip(1) {
+            let line = rest.split(['`', '#', '\n']).next().unwrap();
+            let line = format!("bench {}", line.replace("OPTIONS=", "").replace('"', ""));
+            if let Err(error) = Cli::try_parse_from(line.split_whitespace()) {
+                assert!(!error.use_stderr(), "{line}: {error}");
             }
-            _ => bail!("unknown option {arg}\n{USAGE}"),
         }
-    }
-
-    let peermon = &options.peermon;
-    // Use an absolute path, because the daemons run in other directories.
-    options.peermon = peermon
-        .canonicalize()
-        .with_context(|| format!("{}: build it with `make build`", peermon.display()))?;
-
-    let seconds = |default| Duration::from_secs(options.seconds.unwrap_or(default));
-    match bench.as_str() {
-        "footprint" => footprint::run(&options.peermon, seconds(60)),
-        "path" => path::run(&options.peermon, seconds(60)),
-        "channels" => channels::run(&options.peermon, seconds(60)),
-        "history" => history::run(
-            &options.peermon,
-            options.nodes.unwrap_or(100),
-            seconds(60),
-            options.store.as_deref(),
-        ),
-        "alerts" => alerts::run(&options.peermon, seconds(30)),
-        "storm" => alert_storm::run(&options.peermon),
-        "sources" => sources::run(&options.peermon, seconds(30)),
-        "snmp" => snmp::run(&options.peermon, seconds(60)),
-        "loaded" => loaded::run(&options.peermon, seconds(20)),
-        "read" => read::run(&options.peermon, seconds(30)),
-        "services" => services::run(&options.peermon, options.nodes.unwrap_or(100), seconds(30)),
-        "settings" => settings::run(&options.peermon, options.nodes.unwrap_or(100), seconds(30)),
-        "scale" => scale::run(&options.peermon, options.nodes.unwrap_or(300), seconds(30)),
-        "hybrid" => hybrid::run(
-            &options.peermon,
-            &options.nodes.map_or(vec![500, 2_200], |n| vec![n]),
-            seconds(120),
-        ),
-        _ => bail!("{USAGE}"),
     }
 }

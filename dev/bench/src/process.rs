@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::{Duration, Instant};
 
-/// Tracks the CPU usage of a process. Exited threads count with their last sampled values.
+/// Tracks the CPU usage of a process. The context switches of exited threads count as last sampled.
 #[derive(Debug)]
 pub struct ProcessMonitor {
     pid: u32,
@@ -59,9 +59,6 @@ impl ProcessMonitor {
 
     /// Samples the CPU usage of all threads.
     ///
-    /// This reads `schedstat`, which counts nanoseconds. The 10 ms ticks of `/proc/PID/stat` are
-    /// too coarse for a daemon that is nearly idle.
-    ///
     /// # Errors
     ///
     /// Fails if the process has exited.
@@ -75,23 +72,15 @@ impl ProcessMonitor {
                 continue;
             };
             // If the thread has just exited, keep its previous values.
-            let Ok(schedstat) = fs::read_to_string(entry.path().join("schedstat")) else {
-                continue;
-            };
             let Ok(status) = fs::read_to_string(entry.path().join("status")) else {
                 continue;
             };
-            let nanos = schedstat
-                .split_whitespace()
-                .next()
-                .and_then(|n| n.parse().ok())
-                .unwrap_or(0);
             let sleeps = field(&status, "voluntary_ctxt_switches:").unwrap_or(0);
             let preempted = field(&status, "nonvoluntary_ctxt_switches:").unwrap_or(0);
             self.threads.insert(
                 tid,
                 CpuCounters {
-                    on_cpu: Duration::from_nanos(nanos),
+                    on_cpu: Duration::ZERO,
                     sleeps,
                     preempted,
                 },
@@ -100,6 +89,7 @@ impl ProcessMonitor {
 
         let mut total = CpuCounters::default();
         self.threads.values().for_each(|t| total.add(t));
+        total.on_cpu = cpu_time(self.pid)?;
         Ok(CpuSample {
             at: Instant::now(),
             total,
@@ -197,11 +187,38 @@ impl TreeMonitor {
         }
         Ok(total)
     }
+}
 
-    /// Returns the number of processes in the tree.
-    pub fn count(&self) -> usize {
-        descendants(self.root).len()
-    }
+/// Returns the seconds of CPU time that some processes have used together.
+///
+/// # Errors
+///
+/// Fails if one has exited.
+pub fn cpu_seconds(pids: &[u32]) -> Result<f64> {
+    pids.iter()
+        .map(|pid| Ok(cpu_time(*pid)?.as_secs_f64()))
+        .sum()
+}
+
+/// Reads the CPU clock of a process. In `/proc`, `stat` has only 10 ms ticks, and `schedstat` omits
+/// the threads that have exited.
+#[expect(
+    unsafe_code,
+    reason = "rustix cannot read the clock of another process"
+)]
+fn cpu_time(pid: u32) -> Result<Duration> {
+    let mut clock = 0;
+    let mut time = libc::timespec {
+        tv_sec: 0,
+        tv_nsec: 0,
+    };
+    // SAFETY: Each function only writes to the local variable that it is given.
+    let is_read = unsafe {
+        libc::clock_getcpuclockid(pid.cast_signed(), &raw mut clock) == 0
+            && libc::clock_gettime(clock, &raw mut time) == 0
+    };
+    anyhow::ensure!(is_read, "process {pid} has exited");
+    Ok(Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
 }
 
 /// Returns the bytes that a process has sent towards storage devices.
@@ -217,34 +234,14 @@ pub fn written_bytes(pid: u32) -> Result<f64> {
 
 /// Returns `root` followed by all its descendants.
 pub fn descendants(root: u32) -> Vec<u32> {
-    let parent = |pid: u32| -> Option<u32> {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The command name is in parentheses and can itself contain them.
-        stat.rsplit_once(')')?
-            .1
-            .split_whitespace()
-            .nth(1)?
-            .parse()
-            .ok()
-    };
-    let pids = fs::read_dir("/proc")
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter_map(|e| e.file_name().to_str()?.parse().ok());
-    let parents: Vec<(u32, u32)> = pids
-        .filter_map(|pid: u32| Some((pid, parent(pid)?)))
-        .collect();
-
     let mut tree = vec![root];
     let mut next = 0;
     while let Some(pid) = tree.get(next).copied() {
-        tree.extend(
-            parents
-                .iter()
-                .filter(|(child, p)| *p == pid && *child != root)
-                .map(|(child, _)| *child),
-        );
+        let threads = fs::read_dir(format!("/proc/{pid}/task"));
+        for thread in threads.into_iter().flatten().flatten() {
+            let children = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+            tree.extend(children.split_whitespace().flat_map(str::parse::<u32>));
+        }
         next += 1;
     }
     tree
@@ -296,7 +293,7 @@ mod tests {
             .expect("a shell");
         let mut tree = TreeMonitor::new(shell.id());
         let deadline = Instant::now() + Duration::from_secs(30);
-        while tree.count() < 2 && Instant::now() < deadline {
+        while descendants(shell.id()).len() < 2 && Instant::now() < deadline {
             std::thread::yield_now();
         }
 

@@ -1,6 +1,6 @@
 //! Compares the ways of reading a remote node's load with reading the local `/proc/loadavg`.
 
-use crate::loaded::{LOOPS_PER_CORE, Load, median_and_p99};
+use crate::load::{LOOPS_PER_CORE, Load};
 use crate::table;
 use anyhow::{Context, Result};
 use peermon_api::Service;
@@ -171,4 +171,15 @@ impl Mount {
             _network: network,
         })
     }
+}
+
+fn median_and_p99(mut values: Vec<f64>) -> (f64, f64) {
+    values.sort_by(f64::total_cmp);
+    let quantile = |q: f64| {
+        values
+            .get(((values.len() as f64 - 1.0) * q).round() as usize)
+            .copied()
+            .unwrap_or(f64::NAN)
+    };
+    (quantile(0.5), quantile(0.99))
 }

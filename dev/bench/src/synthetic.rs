@@ -27,8 +27,7 @@ const SEED: u64 = 1;
 /// Serves a synthetic cluster that replays recorded load, until interrupted. Connect to it with
 /// `peermon --api FILE` or PEERMON_API=FILE.
 #[derive(Parser)]
-#[command(name = "peermon-bench table", no_binary_name = true)]
-struct Options {
+pub(crate) struct Options {
     /// Cluster size, 1 to 20000
     #[arg(long, default_value_t = 2_200, value_parser = within(1..=20_000))]
     nodes: usize,
@@ -42,12 +41,11 @@ struct Options {
     #[arg(long, value_parser = within(1..=1_000_000))]
     time: Option<usize>,
     /// Binary to time
-    #[arg(long, default_value = "target/release/peermon")]
+    #[arg(from_global)]
     peermon: PathBuf,
 }
 
-pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
-    let options = Options::parse_from(args);
+pub(crate) fn run(options: &Options) -> Result<()> {
     let machines = machines(options.nodes);
     let service =
         SnapshotService::new(machines[0].record.id).context("creating the snapshot service")?;

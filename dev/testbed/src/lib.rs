@@ -26,6 +26,7 @@
 
 mod cgroup;
 mod cli;
+pub mod clickhouse;
 mod cluster;
 mod containers;
 mod daemon;

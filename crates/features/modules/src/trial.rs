@@ -1,4 +1,4 @@
-//! Runs a module outside the daemon, for `peermon module test` and benchmarks.
+//! Runs a module outside the daemon, for `peermon module test`.
 
 use crate::api::{ModuleKind, ModuleUsage};
 use crate::manifest::{Manifest, check_name};

@@ -1,7 +1,7 @@
 //! What goes in is what comes out: generated series are read back on every route.
 
 use super::fixture::{block_on, daemon, isolated};
-use super::stores::{POSTGRES_URL, clickhouse, postgres};
+use super::stores::{POSTGRES_URL, postgres};
 use super::writers::{query, start_prometheus};
 use anyhow::{Context, Result, ensure};
 use peermon_api::ConnectionExt;
@@ -43,14 +43,14 @@ fn generated_series_are_the_same_on_every_route() -> Result<()> {
         ("clickhouse-server", "clickhouse-server"),
         ("prometheus", "prometheus"),
     ];
-    let [Some(pg_config), Some(clickhouse_server), Some(_)] =
+    let [Some(pg_config), Some(_), Some(_)] =
         programs.map(|(program, package)| require_program(program, package))
     else {
         return Ok(());
     };
     isolated(move |directory| {
         let _postgres = postgres(&pg_config, directory)?;
-        let _clickhouse = clickhouse(&clickhouse_server, directory, 0)?;
+        let _clickhouse = peermon_testbed::clickhouse::start_shard(directory.path(), 0)?;
         let _prometheus = start_prometheus(directory, "")?;
 
         let [scraped, written, pushed] = generate()?;

@@ -7,7 +7,7 @@ use peermon_api::archive::{ArchivedBucket, LogPage, RawSeries, ReadArchive, Read
 use peermon_api::history::HistorySource;
 use peermon_backends::{Access, Endpoint, Store, read};
 use peermon_model::{Kind, MatchOperator, Selector, SeriesKey, Timestamp, Unit, float};
-use peermon_testbed::{Process, TestDir, eventually, require_program};
+use peermon_testbed::{Process, TestDir, clickhouse, eventually, require_program};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -73,14 +73,13 @@ pub(crate) fn postgres(pg_config: &Path, directory: &TestDir) -> Result<Process>
 #[test]
 #[ignore = "system: needs the database and network namespaces"]
 fn two_clickhouse_shards_pass_the_store_suite() -> Result<()> {
-    let Some(program) = require_program("clickhouse-server", "clickhouse-server") else {
+    if require_program("clickhouse-server", "clickhouse-server").is_none() {
         return Ok(());
-    };
+    }
     isolated(move |directory| {
-        let _first = clickhouse(&program, directory, 0)?;
-        let mut second = clickhouse(&program, directory, 1)?;
-        let url = "clickhouse://127.0.0.1/metrics?cluster=pair&server=127.0.0.1:8124";
-        check_store(directory, url, &mut second)?;
+        let _first = clickhouse::start_shard(directory.path(), 0)?;
+        let mut second = clickhouse::start_shard(directory.path(), 1)?;
+        check_store(directory, clickhouse::URL, &mut second)?;
 
         for port in [8123, 8124] {
             let count = get(
@@ -92,42 +91,6 @@ fn two_clickhouse_shards_pass_the_store_suite() -> Result<()> {
         }
         check_reader("clickhouse://reader@127.0.0.1/metrics")
     })
-}
-
-pub(crate) fn clickhouse(program: &Path, directory: &TestDir, index: u16) -> Result<Process> {
-    let http = 8123 + index;
-    let native = 8200 + index;
-    let shard = |port| {
-        format!("<shard><replica><host>127.0.0.1</host><port>{port}</port></replica></shard>")
-    };
-    let shards = [8200, 8201].map(shard).concat();
-    let config = format!(
-        "<yandex>
-           <path>./</path>
-           <listen_host>127.0.0.1</listen_host>
-           <http_port>{http}</http_port>
-           <tcp_port>{native}</tcp_port>
-           <keep_alive_timeout>1</keep_alive_timeout>
-           <mark_cache_size>10000000</mark_cache_size>
-           <logger><level>fatal</level><console>1</console></logger>
-           <remote_servers><pair>{shards}</pair></remote_servers>
-           <profiles><default><poll_interval>1</poll_interval></default>
-             <reading><readonly>1</readonly></reading></profiles>
-           <quotas><default/></quotas>
-           <users><default>
-             <profile>default</profile><quota>default</quota><password/>
-             <networks><ip>127.0.0.1</ip></networks>
-           </default><reader>
-             <profile>reading</profile><quota>default</quota><password/>
-             <networks><ip>127.0.0.1</ip></networks>
-           </reader></users>
-         </yandex>"
-    );
-
-    let home = directory.path().join(format!("shard{index}"));
-    std::fs::create_dir(&home)?;
-    std::fs::write(home.join("config.xml"), config)?;
-    Process::serve(command(program, &home, "--config-file=config.xml"), http)
 }
 
 fn open_store(url: &str, access: Access) -> Result<Arc<dyn Store>> {

@@ -48,7 +48,6 @@ fn wait_for_cluster(nodes: &[Container]) -> Result<()> {
     Ok(())
 }
 
-/// `make bench-install` runs this test with the release binary.
 #[test]
 #[ignore = "release/packages: slow"]
 fn packages_form_a_cluster() -> Result<()> {

@@ -26,12 +26,11 @@ pub(super) fn output(command: &mut Command) -> Result<String> {
 /// Packages `$PACKAGED_BINARY` or the binary under test in the directory `dist`.
 pub(super) fn package(dist: &Path, formats: &[&str], release: u32) -> Result<()> {
     let binary = std::env::var_os("PACKAGED_BINARY");
-    // Compression takes a minute for each package, and matters only to `make bench-install`.
-    let is_fast = std::env::var_os("PACKAGE_COMPRESSED").is_none();
     output(
         Command::new(Path::new(PACKAGING).join("package.sh"))
             .args(["--release", &release.to_string()])
-            .args(is_fast.then_some("--fast"))
+            // Compression takes a minute for each package.
+            .arg("--fast")
             .arg(binary.unwrap_or_else(|| env!("CARGO_BIN_EXE_peermon").into()))
             .arg(dist)
             .args(formats),

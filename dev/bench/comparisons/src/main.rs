@@ -1,4 +1,4 @@
-//! Compares peermon with chitchat and Serf. Run it with `make bench-comparisons`; the README
+//! Compares peermon with chitchat and Serf. Run it with `make bench NAME=comparisons`; the README
 //! describes the method.
 
 mod chitchat;

@@ -8,4 +8,3 @@ pub(crate) const SETTLE: Duration = Duration::from_secs(20);
 pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time allowed for all nodes to detect a crash.
 pub(crate) const DETECTION_TIMEOUT: Duration = Duration::from_secs(180);
-

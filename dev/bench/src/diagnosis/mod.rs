@@ -17,10 +17,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Runs path tests with zero, one or two random faults, and prints a confusion matrix.
 #[derive(Parser)]
-#[command(name = "peermon-bench diagnosis", no_binary_name = true)]
-struct Options {
+pub(crate) struct Options {
     /// Binary to measure
-    #[arg(long, default_value = "target/release/peermon")]
+    #[arg(from_global)]
     peermon: PathBuf,
     /// Seed of the first scenario; each further one adds 1
     #[arg(long, default_value_t = 1)]
@@ -55,11 +54,10 @@ struct Recording {
     measurements: Measurements,
 }
 
-pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
-    let options = Options::parse_from(args);
+pub(crate) fn run(options: &Options) -> Result<()> {
     let recordings = match &options.replay {
         Some(directory) => replay(directory)?,
-        None => measure(&options)?,
+        None => measure(options)?,
     };
     score::summarise(&recordings)
 }

@@ -1,34 +1,21 @@
 //! Starts and stops the Debian builds of the monitors used for comparison.
 
-use super::TIMEOUT;
-use super::hosts::Hosts;
 use anyhow::{Context, Result, bail};
 use peermon_bench::process::descendants;
-use peermon_testbed::{find_program, free_address, wait_for};
+use peermon_testbed::{find_program, wait_for};
 use rustix::process::{Pid, Signal, kill_process};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// Starts a monitor on the given host, with its files in the given directory.
-type Start = fn(&Hosts, usize, &Path) -> Result<Monitor>;
-
-/// All monitors, in table order.
-pub(super) const ALL: [Start; 3] = [node_exporter, gmond, netdata];
-
 /// Time between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-const READY_POLL_INTERVAL: Duration = Duration::from_millis(300);
-const GANGLIA_PORT: u16 = 8649;
 const NETDATA_PORT: u16 = 19999;
 
 /// A running monitor. Dropping it stops the process and its children.
 pub(super) struct Monitor {
-    pub(super) name: String,
-    /// The address to scrape, for monitors that collect only on request.
-    pub(super) scrape_address: Option<SocketAddr>,
     child: Child,
 }
 
@@ -81,43 +68,13 @@ fn installed(program: &str, package: &str) -> Result<PathBuf> {
     })
 }
 
-/// Starts node_exporter, which collects only when scraped.
-fn node_exporter(hosts: &Hosts, i: usize, _: &Path) -> Result<Monitor> {
-    let name = "prometheus-node-exporter";
-    let scrape_address = SocketAddr::new(hosts.address(i), free_address()?.port());
-    let mut command = hosts.command(i, &installed(name, name)?);
-    command.arg(format!("--web.listen-address={scrape_address}"));
-    let monitor = Monitor {
-        name: "node_exporter, scraped at 1 Hz".into(),
-        scrape_address: Some(scrape_address),
-        child: start(command, name)?,
-    };
-
-    wait_for("node_exporter to respond", TIMEOUT, || {
-        let scraper = hosts
-            .start_scraper(super::SCRAPER_HOST, scrape_address)
-            .map_err(|e| format!("{e:#}"))?;
-        std::thread::sleep(READY_POLL_INTERVAL);
-        scraper.stop().map_err(|e| format!("{e:#}"))
-    })?;
-    Ok(monitor)
-}
-
 /// Starts gmond, collecting all default groups every second and sending them by unicast.
-fn gmond(hosts: &Hosts, i: usize, directory: &Path) -> Result<Monitor> {
+pub(super) fn gmond(directory: &Path, receiver: SocketAddr) -> Result<Monitor> {
     let program = installed("gmond", "ganglia-monitor")?;
     let default = Command::new(&program)
         .arg("-t")
         .output()
         .context("reading gmond's default configuration")?;
-    let receiver = SocketAddr::new(
-        hosts.address(0),
-        if hosts.host(0).is_some() {
-            GANGLIA_PORT
-        } else {
-            free_address()?.port()
-        },
-    );
     let path = directory.join("gmond.conf");
     let text = gmond_at_1_hz(
         &String::from_utf8_lossy(&default.stdout),
@@ -126,12 +83,9 @@ fn gmond(hosts: &Hosts, i: usize, directory: &Path) -> Result<Monitor> {
     )?;
     std::fs::write(&path, text).context("writing gmond.conf")?;
 
-    start_sink(hosts, receiver)?;
-    let mut command = hosts.command(i, &program);
+    let mut command = Command::new(program);
     command.arg("-c").arg(&path);
     Ok(Monitor {
-        name: "gmond, sending at 1 Hz".into(),
-        scrape_address: None,
         child: start(command, "gmond")?,
     })
 }
@@ -148,25 +102,6 @@ fn gmond_modules() -> Result<PathBuf> {
         .into_iter()
         .find(|p| p.join("modcpu.so").exists())
         .context("cannot find gmond's modules under /usr/lib")
-}
-
-/// Discards gmond's datagrams, which would otherwise trigger ICMP errors.
-fn start_sink(hosts: &Hosts, receiver: SocketAddr) -> Result<()> {
-    let drain = move || {
-        let Ok(socket) = UdpSocket::bind(receiver) else {
-            return;
-        };
-        let mut bytes = [0; 2048];
-        // Runs until the benchmark exits.
-        while socket.recv(&mut bytes).is_ok() {}
-    };
-    match hosts.host(0) {
-        Some(host) => host.spawn_thread(drain).map(drop),
-        None => std::thread::Builder::new()
-            .spawn(drain)
-            .map(drop)
-            .context("starting a thread"),
-    }
 }
 
 /// Rewrites gmond's default configuration to collect and send every second.
@@ -210,7 +145,7 @@ fn gmond_at_1_hz(default: &str, receiver: SocketAddr, modules: &Path) -> Result<
 }
 
 /// Starts Netdata with its default collectors and storage, and no dashboard open.
-pub(super) fn netdata(hosts: &Hosts, i: usize, directory: &Path) -> Result<Monitor> {
+pub(super) fn netdata(directory: &Path) -> Result<Monitor> {
     let program = installed("netdata", "netdata-core")?;
     let root = directory.join("netdata");
     for name in ["etc", "cache", "lib", "log"] {
@@ -237,11 +172,9 @@ pub(super) fn netdata(hosts: &Hosts, i: usize, directory: &Path) -> Result<Monit
     let path = root.join("etc/netdata.conf");
     std::fs::write(&path, text).context("writing netdata.conf")?;
 
-    let mut command = hosts.command(i, &program);
+    let mut command = Command::new(program);
     command.arg("-D").arg("-c").arg(&path);
     Ok(Monitor {
-        name: "Netdata, idle".into(),
-        scrape_address: None,
         child: start(command, "netdata")?,
     })
 }

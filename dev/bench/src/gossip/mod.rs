@@ -25,8 +25,7 @@ use std::time::{Duration, Instant};
 /// Updates gossip-figures.tsv, gossip-figures.md and the plots. Results that are not measured again
 /// are kept. Above 5000 nodes, only the run `losses` is available.
 #[derive(Debug, Parser)]
-#[command(name = "peermon-bench gossip", no_binary_name = true)]
-struct Options {
+pub(crate) struct Options {
     /// Cluster sizes, 10 to 10000
     #[arg(long, value_delimiter = ',', default_value = "50,500", value_parser = within(10..=10_000))]
     nodes: Vec<usize>,
@@ -73,8 +72,7 @@ impl Options {
     }
 }
 
-pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
-    let options = Options::parse_from(args);
+pub(crate) fn run(options: &Options) -> Result<()> {
     let tsv_path = options.out.join("gossip-figures.tsv");
     ensure!(
         options.out.is_dir(),
@@ -84,7 +82,7 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
 
     let mut figures = Figures::read(&tsv_path)?;
     println!("seed {}; nodes {:?}", options.seed, options.nodes);
-    measure(&mut figures, &options, &options.plan(), &tsv_path)?;
+    measure(&mut figures, options, &options.plan(), &tsv_path)?;
 
     write(&figures, &options.out)?;
     for table in report::tables(&figures, &options.nodes) {

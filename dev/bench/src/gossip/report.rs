@@ -221,7 +221,7 @@ pub(crate) fn markdown(figures: &Figures) -> String {
         })
         .collect();
     page += &format!(
-        "Measured with `make bench-gossip`; {}.\n\n",
+        "Measured with `make bench NAME=gossip`; {}.\n\n",
         seeds.join("; ")
     );
     page += "![age against bytes sent](gossip-age-bytes.svg)\n\n![age against \

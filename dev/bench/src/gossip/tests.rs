@@ -1,7 +1,7 @@
 use super::*;
 
 fn options(line: &str) -> Options {
-    Options::try_parse_from(line.split_whitespace()).unwrap()
+    Options::try_parse_from(format!("gossip {line}").split_whitespace()).unwrap()
 }
 
 fn measure_briefly(options: &Options, tsv_path: &Path) -> Result<Figures> {

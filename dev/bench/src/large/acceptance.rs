@@ -3,7 +3,7 @@
 use super::Options;
 use super::exporter::{self, Exporter};
 use super::host::{Size, SyntheticHost};
-use super::setup::{self, Node, SCRAPE_INTERVAL, Setup, TIMEOUT};
+use super::setup::{Node, SCRAPE_INTERVAL, Setup, TIMEOUT};
 use anyhow::{Context, Result, anyhow, ensure};
 use peermon_api::select::Select;
 use peermon_api::{ConnectionExt, FindProcesses, ProcessView};
@@ -108,7 +108,7 @@ pub(super) fn churn(options: &Options) -> Result<()> {
 
         // Without a subscriber, so many interfaces are read only every 15 s.
         let physical = r#"node_network_receive_bytes_total{device="eth0"}"#;
-        let watch = setup::spawn(&mut node.command(&["watch", physical, "--interval=1s"]))?;
+        let watch = crate::rig::spawn(&mut node.command(&["watch", physical, "--interval=1s"]))?;
         for started in (0..options.containers).step_by(CONTAINERS_AT_ONCE) {
             host.replace_containers(CONTAINERS_AT_ONCE.min(options.containers - started))?;
             wait_for_interface(node, &host, None)?;
@@ -199,11 +199,11 @@ pub(super) fn mounts(options: &Options) -> Result<()> {
 
 /// Lets an old process grow, and starts a busy one, among many that sleep.
 pub(super) fn processes(options: &Options) -> Result<()> {
-    let sleeper = |_| setup::spawn(Command::new("sleep").arg("900"));
+    let sleeper = |_| crate::rig::spawn(Command::new("sleep").arg("900"));
     let half = 0..options.processes / 2;
     let mut sleepers = half.map(sleeper).collect::<Result<Vec<_>>>()?;
     // `tail` keeps an unfinished line in memory.
-    let mut growing = setup::spawn(Command::new("tail").stdin(Stdio::piped()))?;
+    let mut growing = crate::rig::spawn(Command::new("tail").stdin(Stdio::piped()))?;
     for index in sleepers.len()..options.processes {
         sleepers.push(sleeper(index)?);
     }
@@ -220,7 +220,7 @@ pub(super) fn processes(options: &Options) -> Result<()> {
         let has_grown = |view: &ProcessView| view.mem >= (GROWTH_STEPS / 2) << 20;
         let growth_delay = wait_for_process(node, &growing, has_grown)?;
 
-        let hog = setup::spawn(Command::new("sh").args(["-c", "while :; do :; done"]))?;
+        let hog = crate::rig::spawn(Command::new("sh").args(["-c", "while :; do :; done"]))?;
         let hog_delay = wait_for_process(node, &hog, |view| view.cpus >= Some(0.2))?;
 
         let result = format!(

@@ -2,16 +2,17 @@
 
 use super::Options;
 use super::exporter::Exporter;
+use crate::rig::{scrape_config, spawn};
 use anyhow::{Context, Result, ensure};
 use peermon_api::ConnectionExt;
 use peermon_sources::api::ListSources;
 use peermon_testbed::{
     Daemon, DaemonSpec, Listen, Process, ReferenceServer, TestDir, free_address, http_body, stdout,
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 pub(super) const TIMEOUT: Duration = Duration::from_mins(1);
@@ -30,7 +31,6 @@ pub(super) struct Node {
 pub(super) struct Setup<'a> {
     pub(super) exporter: Option<&'a Exporter>,
     pub(super) host_root: Option<&'a Path>,
-    pub(super) seed: Option<&'a Node>,
     /// Lines with top-level options.
     pub(super) config: &'a str,
 }
@@ -50,7 +50,6 @@ impl Node {
         let host_root = |root: &Path| format!("--host-root={}", root.display());
         let spec = DaemonSpec::new(format!("large-{}", listen.port()), listen)
             .with_http(free_address()?)
-            .with_seeds(setup.seed.map(|seed| seed.daemon.spec().listen))
             .with_config(&config)
             .with_flags(setup.host_root.map(host_root));
         let directory = TestDir::new()?;
@@ -131,17 +130,4 @@ impl Scraper {
         let value = response["data"]["result"][0]["value"][1].as_str();
         Ok(value.context("nothing was scraped")?.parse()?)
     }
-}
-
-/// Starts a program without output.
-pub(super) fn spawn(command: &mut Command) -> Result<Process> {
-    Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()))
-}
-
-fn scrape_config(target: SocketAddr, interval: Duration) -> String {
-    let config = json!({
-        "global": {"scrape_interval": format!("{}s", interval.as_secs())},
-        "scrape_configs": [{"job_name": "app", "static_configs": [{"targets": [target]}]}],
-    });
-    config.to_string()
 }

@@ -148,8 +148,7 @@ impl Results {
 /// Simulates jobs on shared machines under each placement policy. Prints the results and writes
 /// placement-figures.md and its plot.
 #[derive(Debug, Parser)]
-#[command(name = "peermon-bench placement", no_binary_name = true)]
-struct Options {
+pub(crate) struct Options {
     /// Cluster sizes, 50 to 2000
     #[arg(long, value_delimiter = ',', default_value = "50,500", value_parser = within(50..=2_000))]
     nodes: Vec<usize>,
@@ -164,8 +163,7 @@ struct Options {
     out: PathBuf,
 }
 
-pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
-    let options = Options::parse_from(args);
+pub(crate) fn run(options: &Options) -> Result<()> {
     let out = &options.out;
     ensure!(
         out.is_dir(),
@@ -173,7 +171,7 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
         out.display()
     );
 
-    let results = measure(&options);
+    let results = measure(options);
     for table in results.iter().map(report::table) {
         table.print();
     }

@@ -3,12 +3,14 @@
 use super::agreement::{Difference, Points};
 use super::panels::{self, Target};
 use super::samples::{self, INTERVAL, Walk};
-use super::{DAY, DAY_STEP, HOUR, Options, TIMEOUT, median, verdict, wait_until_idle};
-use crate::history::server::{Product, Server};
+use super::server::{Product, Server, size};
+use super::{DAY, DAY_STEP, HOUR, Options, TIMEOUT, median, wait_until_idle};
+use crate::comparison::{Comparison, milliseconds};
 use anyhow::{Context, Result, ensure};
 use peermon_api::archive::{LogPage, RawSeries};
 use peermon_api::select::Select;
 use peermon_api::{ConnectionExt, Service};
+use peermon_bench::process::cpu_seconds;
 use peermon_bench::table::Table;
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL};
 use peermon_model::{Kind, Selector, SeriesKey, Unit, units};
@@ -33,8 +35,6 @@ struct View {
     name: &'static str,
     span: i64,
     step: i64,
-    /// Whether peermon reads samples and not rollups, and so must agree with Prometheus.
-    is_exact: bool,
 }
 
 const VIEWS: [View; 2] = [
@@ -42,13 +42,11 @@ const VIEWS: [View; 2] = [
         name: "an hour",
         span: HOUR,
         step: INTERVAL,
-        is_exact: true,
     },
     View {
         name: "a day",
         span: DAY,
         step: DAY_STEP,
-        is_exact: false,
     },
 ];
 
@@ -56,6 +54,8 @@ const VIEWS: [View; 2] = [
 struct Replay {
     /// The median of the total time.
     seconds: f64,
+    /// The mean CPU time of the server.
+    cpu_seconds: f64,
     results: Vec<Points>,
 }
 
@@ -78,6 +78,11 @@ pub(super) fn run(options: &Options) -> Result<()> {
     let store = directory.path().join("store");
     let end = samples::query_end();
     fill(series, end, &store, &[&prometheus, &victoria])?;
+    let mut costs = Comparison::new("Disk space, and the CPU time of all queries", "The other");
+    for (name, server) in [("Prometheus", &prometheus), ("VictoriaMetrics", &victoria)] {
+        let sizes = [size(&store) as f64, server.compact()? as f64];
+        costs.add(&format!("Disk, against {name}"), sizes, units::bytes, None);
+    }
 
     let daemon = start_daemon(
         options,
@@ -97,23 +102,34 @@ pub(super) fn run(options: &Options) -> Result<()> {
     };
     let mut disagreements = 0;
     for view in &VIEWS {
-        let peermon = client.replay(&format!("http://{address}/prometheus"), view)?;
-        let reference = client.replay(&format!("http://{prometheus_address}"), view)?;
-        let other = client.replay(&format!("http://{victoria_address}"), view)?;
+        let peermon = client.replay(&format!("http://{address}/prometheus"), pid, view)?;
+        let reference = client.replay(
+            &format!("http://{prometheus_address}"),
+            prometheus.pid(),
+            view,
+        )?;
+        let other = client.replay(&format!("http://{victoria_address}"), victoria.pid(), view)?;
         print_table(view, &peermon, &reference, &other);
-
-        let count = print_examples(view, &client.targets, &differences(&peermon, &reference));
-        if view.is_exact {
-            disagreements += count;
+        for (name, other) in [("Prometheus", &reference), ("VictoriaMetrics", &other)] {
+            let name = format!("Queries over {}, against {name}", view.name);
+            costs.add(
+                &name,
+                [peermon.cpu_seconds, other.cpu_seconds],
+                milliseconds,
+                Some(1.0),
+            );
         }
+
+        disagreements += print_examples(view, &client.targets, &differences(&peermon, &reference));
     }
     println!(
         "\nThe deviation of a query is its mean absolute error, relative to its mean absolute value.\n\
          Unmatched points are missing on one side. VictoriaMetrics runs without its result cache."
     );
+    costs.print();
     ensure!(
         disagreements == 0,
-        "{disagreements} results over an hour differ from Prometheus's"
+        "{disagreements} results differ from Prometheus's"
     );
     Ok(())
 }
@@ -184,8 +200,7 @@ fn fill(series: Vec<RawSeries>, end: i64, store: &Path, servers: &[&Server]) -> 
         };
         servers.iter().try_for_each(|server| server.write(&page))?;
         Ok(page.series)
-    })?;
-    (servers.iter()).try_for_each(|server| server.compact().map(drop))
+    })
 }
 
 fn start_server(product: Product, address: SocketAddr) -> Result<Server> {
@@ -221,13 +236,14 @@ struct Client {
 }
 
 impl Client {
-    fn replay(&self, url: &str, view: &View) -> Result<Replay> {
+    fn replay(&self, url: &str, pid: u32, view: &View) -> Result<Replay> {
         // This first run also fills the caches.
         let mut results = Vec::new();
         for target in &self.targets {
             results.push(Points::parse(&self.ask(url, target, view)?)?);
         }
 
+        let before = cpu_seconds(&[pid])?;
         let mut totals = Vec::new();
         for _ in 0..self.repeats {
             let started = Instant::now();
@@ -238,6 +254,7 @@ impl Client {
         }
         Ok(Replay {
             seconds: median(totals),
+            cpu_seconds: (cpu_seconds(&[pid])? - before) / self.repeats as f64,
             results,
         })
     }
@@ -304,8 +321,6 @@ fn print_table(view: &View, peermon: &Replay, prometheus: &Replay, victoria: &Re
         ]);
     }
     table.print();
-    let is_fastest = peermon.seconds < prometheus.seconds.min(victoria.seconds);
-    println!("Faster than both: {}", verdict(is_fastest));
 }
 
 /// Prints the largest differences, and returns the number of results that disagree.

@@ -5,9 +5,11 @@ mod cluster;
 mod dashboard;
 mod panels;
 mod samples;
+mod server;
 
+use crate::comparison::median;
 use crate::within;
-use anyhow::{Context, Result};
+use anyhow::Result;
 use clap::{Parser, ValueEnum};
 use peermon_bench::process::ProcessMonitor;
 use std::path::PathBuf;
@@ -21,10 +23,9 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Measures PromQL queries over a generated day of samples.
 #[derive(Parser)]
-#[command(name = "peermon-bench query", no_binary_name = true)]
-struct Options {
+pub(crate) struct Options {
     /// Binary to measure
-    #[arg(long, default_value = "target/release/peermon")]
+    #[arg(from_global)]
     peermon: PathBuf,
     /// Parts to run
     #[arg(long, value_delimiter = ',', default_value = "dashboard,cluster")]
@@ -52,22 +53,11 @@ enum Part {
     Cluster,
 }
 
-pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
-    let mut options = Options::parse_from(args);
-    let peermon = &options.peermon;
-    options.peermon = peermon
-        .canonicalize()
-        .with_context(|| format!("{}: build it with `make build`", peermon.display()))?;
-
+pub(crate) fn run(options: &Options) -> Result<()> {
     options.only.iter().try_for_each(|part| match part {
-        Part::Dashboard => dashboard::run(&options),
-        Part::Cluster => cluster::run(&options),
+        Part::Dashboard => dashboard::run(options),
+        Part::Cluster => cluster::run(options),
     })
-}
-
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
 fn verdict(is_met: bool) -> &'static str {

@@ -91,10 +91,9 @@ const KINDS: [Kind; 3] = [
 
 /// Compare the run times of real jobs placed by `best` and at random (needs root)
 #[derive(Parser)]
-#[command(name = "peermon-bench speedup", no_binary_name = true)]
-struct Options {
+pub(crate) struct Options {
     /// Binary to measure
-    #[arg(long, default_value = "target/release/peermon")]
+    #[arg(from_global)]
     peermon: PathBuf,
     /// Start no round after this many seconds; 1 gives a single round
     #[arg(long, default_value_t = 720)]
@@ -114,8 +113,7 @@ struct Times {
     random: Vec<f64>,
 }
 
-pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
-    let options = Options::parse_from(args);
+pub(crate) fn run(options: &Options) -> Result<()> {
     let peermon = options.peermon.canonicalize();
     let peermon = peermon.context("cannot find the binary; build it with `make build`")?;
     let host_cpus = std::thread::available_parallelism()?.get() as f64;

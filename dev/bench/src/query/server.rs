@@ -6,7 +6,6 @@ use peermon_backends::prometheus::RemoteWrite;
 use peermon_backends::{Endpoint, Writer};
 use peermon_outbound::http;
 use peermon_testbed::{Listen, Process, ReferenceServer, TestDir};
-use serde_json::Value;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -18,13 +17,13 @@ const RESPONSE_BYTES_MAX: usize = 16 << 20;
 const MERGE_WAIT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Product {
+pub(super) enum Product {
     Prometheus,
     VictoriaMetrics,
 }
 
 /// The server is killed on drop.
-pub(crate) struct Server {
+pub(super) struct Server {
     product: Product,
     child: Process,
     address: SocketAddr,
@@ -35,7 +34,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub(crate) fn start(product: Product, address: SocketAddr) -> Result<Server> {
+    pub(super) fn start(product: Product, address: SocketAddr) -> Result<Server> {
         let endpoint = Endpoint::new(format!("http://{address}/api/v1/write").parse()?, None);
         let writer = RemoteWrite::new(endpoint, peermon_model::Escaping::default());
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -71,22 +70,22 @@ impl Server {
         })
     }
 
-    pub(crate) fn pid(&self) -> u32 {
+    pub(super) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    pub(crate) fn check_ready(&self) -> Result<()> {
+    pub(super) fn check_ready(&self) -> Result<()> {
         self.post("api/v1/query?query=1").map(drop)
     }
 
-    pub(crate) fn write(&self, page: &LogPage) -> Result<()> {
+    pub(super) fn write(&self, page: &LogPage) -> Result<()> {
         let report = self.runtime.block_on(self.writer.write(page))?;
         anyhow::ensure!(report.rejection.is_none(), "{report:?}");
         Ok(())
     }
 
     /// Moves all samples to their final form on disk, and returns its size in bytes.
-    pub(crate) fn compact(&self) -> Result<u64> {
+    pub(super) fn compact(&self) -> Result<u64> {
         let store = self.directory.path().join("data");
         match self.product {
             Product::Prometheus => {
@@ -108,18 +107,6 @@ impl Server {
         }
     }
 
-    /// Queries the mean of `cpu.busy` in each step, and returns the number of points.
-    pub(crate) fn query(&self, start: i64, end: i64, step: i64) -> Result<usize> {
-        let body = self.post(&format!(
-            "api/v1/query_range?query=avg_over_time(peermon_cpu_busy_ratio[{step}s])\
-             &start={start}&end={end}&step={step}"
-        ))?;
-        let response: Value = serde_json::from_slice(&body)?;
-        Ok(response["data"]["result"][0]["values"]
-            .as_array()
-            .map_or(0, Vec::len))
-    }
-
     fn post(&self, path: &str) -> Result<Vec<u8>> {
         let request = self.client.post(format!("http://{}/{path}", self.address));
         Ok(self
@@ -128,7 +115,8 @@ impl Server {
     }
 }
 
-fn size(path: &Path) -> u64 {
+/// Returns the bytes of a file, or of all files below a directory.
+pub(super) fn size(path: &Path) -> u64 {
     match std::fs::read_dir(path) {
         Ok(entries) => entries.flatten().map(|entry| size(&entry.path())).sum(),
         Err(_) => path.metadata().map_or(0, |metadata| metadata.len()),

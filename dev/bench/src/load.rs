@@ -1,0 +1,44 @@
+//! Overloads the machine.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Number of spinning threads per core.
+pub(crate) const LOOPS_PER_CORE: usize = 8;
+/// Size of the buffer that another thread rewrites continuously.
+const MEMORY_BYTES: usize = 1 << 30;
+
+/// Background CPU and memory load that stops on drop.
+pub(crate) struct Load(Arc<AtomicBool>);
+
+impl Load {
+    pub(crate) fn start(loops: usize) -> Self {
+        let stop = Arc::new(AtomicBool::new(false));
+        for _ in 0..loops {
+            let stop = Arc::clone(&stop);
+            std::thread::spawn(move || {
+                while !stop.load(Ordering::Relaxed) {
+                    std::hint::spin_loop();
+                }
+            });
+        }
+
+        let writer_stop = Arc::clone(&stop);
+        std::thread::spawn(move || {
+            let mut memory = vec![0_u8; MEMORY_BYTES];
+            let mut n = 0_u8;
+            while !writer_stop.load(Ordering::Relaxed) {
+                n = n.wrapping_add(1);
+                memory.chunks_mut(4096).for_each(|page| page[0] = n);
+                std::hint::black_box(&memory);
+            }
+        });
+        Load(stop)
+    }
+}
+
+impl Drop for Load {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
