@@ -117,6 +117,9 @@ impl Default for Bus {
 }
 
 impl Bus {
+    /// The bytes that the ledger counts for a series with a few short labels.
+    pub const SERIES_BYTES: usize = quota::WEIGHT_MIN * quota::BYTES_PER_WEIGHT;
+
     /// Creates a bus without series, whose series and batches draw on `memory`.
     pub fn new(memory: Ledger) -> Bus {
         Bus {
@@ -288,6 +291,11 @@ impl Bus {
     pub fn latest(&self, keep: impl Fn(&Series) -> bool) -> Vec<Point> {
         let points = self.registry.lock().latest(keep);
         sorted_by_target(points)
+    }
+
+    /// Calls `visit` with each series and the time between its last two samples. It must not use the bus.
+    pub fn for_each_interval(&self, visit: impl FnMut(&Series, Option<Duration>)) {
+        self.registry.lock().for_each_interval(visit);
     }
 
     /// Returns the first `count` metric names in order.

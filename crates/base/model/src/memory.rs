@@ -305,6 +305,25 @@ impl Ledger {
         self.books().total
     }
 
+    /// Returns the total that fits what the node records and evaluates, with `added` more bytes of series.
+    /// It leaves room for half as much again, which a node of three needs when another fails.
+    pub fn total_needed(&self, added: usize) -> usize {
+        let mut sum = 0;
+        let mut total = 0;
+        for pool in Pool::ALL.into_iter().filter(|pool| !pool.terms().is_capped) {
+            let used = self.usage(pool).used + if pool == Pool::Series { added } else { 0 };
+            sum += used;
+            total = total.max(used * 100 / pool.terms().ceiling_percent);
+        }
+        // Together they get no more than series alone, so that the guarantees of the others remain.
+        total.max(sum * 100 / Pool::Series.terms().ceiling_percent) * 3 / 2
+    }
+
+    /// Returns a limit with which [`Ledger::within`] has at least this total, and the default one.
+    pub fn limit_for(total: usize) -> usize {
+        total.max(DEFAULT_TOTAL) + UNCOUNTED_BYTES.max(total.div_ceil(3))
+    }
+
     /// Returns the state of a pool.
     pub fn usage(&self, pool: Pool) -> PoolUsage {
         let books = self.books();
@@ -524,6 +543,18 @@ fn change_entry<K: Clone + Ord>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn needed_limit_has_room_for_half_as_many_series_again() {
+        static HEAP: Heap = Heap::new();
+        for bytes in [MIB, 130 * MIB, 1300 * MIB] {
+            let limit = Ledger::limit_for(Ledger::new(DEFAULT_TOTAL).total_needed(bytes));
+            let room = Ledger::within(Some(limit), usize::MAX, &HEAP)
+                .usage(Pool::Series)
+                .limit;
+            assert!(room >= bytes * 3 / 2 && (room < bytes * 2 || limit == 256 * MIB));
+        }
+    }
 
     fn exhaust(ledger: &Ledger, principal: Principal) -> Reservation {
         let mut reservation = ledger.reservation(Pool::Requests, principal);

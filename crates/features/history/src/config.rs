@@ -36,6 +36,15 @@ options! {
     }
 }
 
+impl Config {
+    pub(crate) fn limits(&self) -> Limits {
+        Limits {
+            retention: self.retention,
+            size_max: self.size_max as u64,
+        }
+    }
+}
+
 type Period = Time<0, { 10_000 * DAY }>;
 
 #[derive(Serialize, Deserialize)]

@@ -13,6 +13,7 @@ pub mod import;
 mod reading;
 mod recording;
 mod replication;
+pub mod sizing;
 mod store;
 
 pub use reading::scope::warnings;
@@ -47,6 +48,7 @@ fn start(cx: &Context) {
     let worker = Worker::start(cx, &config, recorder::main_metrics());
     let held = Held::start(cx, &worker);
     import::register(cx, &config, &worker, &held);
+    sizing::register(cx, &config);
     replication::export::register(cx, &worker);
     let present_since = recorder::PresentSince::new(peermon_runtime::now().into());
     analyses::register(reading::register(cx, &worker, &held, present_since.clone()));

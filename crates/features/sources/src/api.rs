@@ -161,6 +161,20 @@ pub struct CheckedHosts {
     pub notes: Vec<String>,
     /// The other names that a node cannot resolve, and what could not be checked.
     pub warnings: Vec<String>,
+    /// The size of each source.
+    #[serde(default)]
+    pub sizes: BTreeMap<String, JobSize>,
+}
+
+/// The targets of a source that are known so far, without those that members stand in for.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct JobSize {
+    /// Their number.
+    pub targets: usize,
+    /// Their polls per second.
+    pub polls_per_second: f64,
+    /// The number of nodes that share them.
+    pub pollers: usize,
 }
 
 /// Removes a source from the cluster settings.

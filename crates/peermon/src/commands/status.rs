@@ -9,6 +9,7 @@ use crate::output::{Cell, Column, Output, Table, age, bytes, rate, sanitise, sec
 use owo_colors::Style;
 use peermon_api::{Api, ConnectionExt, CopiesView, ListAlerts, NodeView, RetentionView, Status};
 use peermon_history::api::StoredCopiesQuery;
+use peermon_history::sizing::{Sizing, SizingQuery};
 use std::path::PathBuf;
 
 /// Show a node's condition: its state, health, alerts and daemon
@@ -120,6 +121,9 @@ fn print_overview(
         Err(error) => output.entry("state", &format!("unknown: {error}"))?,
     }
     print_summary(&status, output)?;
+    if !status.retention.is_empty() {
+        print_sizing(node, service, output)?;
+    }
     for (component, problem) in &status.problems {
         output.entry("problem", &format!("{component}: {problem}"))?;
     }
@@ -287,6 +291,47 @@ fn print_summary(status: &Status, output: &mut Output<'_>) -> Result<(), Failure
         )?;
     }
     Ok(())
+}
+
+fn print_sizing(
+    node: Option<&str>,
+    service: &dyn Api,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let query = SizingQuery {
+        node: node.map(String::from),
+        ..SizingQuery::default()
+    };
+    let [fits, needs] = match service.call(&query) {
+        Ok(sizing) => describe_sizing(&sizing),
+        Err(error) => return output.entry("capacity", &format!("unknown: {error}")),
+    };
+    output.entry("capacity", &fits)?;
+    output.entry("needs", &needs)
+}
+
+/// Says what fits on a node, and what it needs.
+pub(super) fn describe_sizing(sizing: &Sizing) -> [String; 2] {
+    let days = |seconds: f64| (seconds / 864.0).round() / 100.0;
+    let advice = |is_enough, text| if is_enough { "" } else { text };
+    let fits = format!(
+        "about {} of {} days of samples fit in {}, for {} series including copies",
+        days(sizing.fitting_seconds),
+        days(sizing.retention_seconds),
+        bytes(sizing.disk_limit_bytes as f64),
+        sizing.series
+    );
+    let needs = format!(
+        "{} of disk for all samples and rollups{}, and a memory limit of {}{}",
+        bytes(sizing.disk_needed_bytes as f64),
+        advice(
+            sizing.disk_needed_bytes <= sizing.disk_limit_bytes,
+            " (raise history.size_max)"
+        ),
+        bytes(sizing.memory_needed_bytes as f64),
+        advice(sizing.has_enough_memory, " (raise MemoryMax)")
+    );
+    [fits, needs]
 }
 
 /// Prints the pools of the memory ledger that are in use or have refused something.

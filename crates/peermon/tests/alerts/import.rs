@@ -65,10 +65,12 @@ fn cluster_follows_the_files_and_keeps_what_was_added_by_hand() -> Result<()> {
         "Added receiver ops.webhook",
         "not kept: prometheus.yml:4:",
         "node-down overlaps Down",
+        "Estimate for each poller, with 1 known target",
     ] {
         contains(&printed, text)?;
     }
     lab.expect(0, "alert why Down", "would have sent a firing alert")?;
+    lab.expect(0, "status", "of 15 days of samples fit")?;
     lab.expect(0, "alert route team=ops", "ops.webhook")?;
     ensure!(lab.webhook.requests().is_empty());
     ensure!(!lab.shell(0, "alert receiver list --json")?.contains("/key"));

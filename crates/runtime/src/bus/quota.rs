@@ -9,10 +9,10 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 /// The least that a series counts, in bytes. It is the memory of one with about five short labels.
-const WEIGHT_MIN: usize = 336;
+pub(super) const WEIGHT_MIN: usize = 336;
 /// The memory of a series per byte of its weight. Its producer, the store and the consumers of the
 /// bus each keep about as much as the bus.
-const BYTES_PER_WEIGHT: usize = 4;
+pub(super) const BYTES_PER_WEIGHT: usize = 4;
 /// The fraction of the pool that all users together may have. The rest is for sources and modules.
 const USERS_DIVISOR: usize = 4;
 /// The most weight that all users together may have, however large the pool is.

@@ -51,6 +51,8 @@ struct Entry {
     /// Its time in [`Registry::checks`].
     check: Instant,
     latest: Option<(Timestamp, f64)>,
+    /// The microseconds between its last two samples, or 0.
+    interval: i64,
 }
 
 /// The series that have one metric name.
@@ -165,6 +167,7 @@ impl Registry {
             updated: now,
             check: now + spec.ttl,
             latest: None,
+            interval: 0,
         });
         Ok(series)
     }
@@ -182,6 +185,9 @@ impl Registry {
             return false;
         };
         entry.updated = now;
+        entry.interval = entry
+            .latest
+            .map_or(0, |(time, _)| point.time.0.saturating_sub(time.0));
         entry.latest = Some((point.time, point.value));
         true
     }
@@ -263,6 +269,16 @@ impl Registry {
 
     pub(super) fn names(&self) -> impl Iterator<Item = &String> {
         self.families.keys()
+    }
+
+    pub(super) fn for_each_interval(&self, mut visit: impl FnMut(&Series, Option<Duration>)) {
+        for ByKey(series) in self.families.values().flat_map(|family| &family.series) {
+            let micros = self.entries[&series.id].interval;
+            visit(
+                series,
+                (micros > 0).then(|| Duration::from_micros(micros as u64)),
+            );
+        }
     }
 
     pub(super) fn contains(&self, id: SeriesId) -> bool {

@@ -18,7 +18,30 @@ export function HistoryCopies({ node }: { node: Node }) {
       {data?.map((log) => (
         <Copies key={log.id} log={log} isFormer={log.id !== node.view.id} />
       ))}
+      {node.up && <Sizing id={node.view.id} />}
     </section>
+  );
+}
+
+function Sizing({ id }: { id: string }) {
+  const { data, error } = useQuery("history/sizing", { node: id }, POLL_INTERVAL_MS);
+  if (!data) return error ? <p class="dim">No estimate of its needs is available.</p> : null;
+  return (
+    <dl class="pairs">
+      <dt>samples that fit</dt>
+      <dd class={data.fitting_seconds < data.retention_seconds ? "warn" : ""}>
+        about {u.seconds(data.fitting_seconds)} of {u.seconds(data.retention_seconds)}
+      </dd>
+      <dt>disk needed</dt>
+      <dd>
+        {u.bytes(data.disk_needed_bytes)}, limit {u.bytes(data.disk_limit_bytes)}
+      </dd>
+      <dt>memory limit needed</dt>
+      <dd class={data.has_enough_memory ? "" : "warn"}>
+        {u.bytes(data.memory_needed_bytes)}
+        {!data.has_enough_memory && ", more than it has"}
+      </dd>
+    </dl>
   );
 }
 

@@ -29,8 +29,6 @@ const SIZES: (readonly [number, number])[] = [
 const SQUEEZE = 0.85;
 /** Factor by which large cells may grow to fill a row. */
 const STRETCH = 1.5;
-/** Number of draw timings retained for e2e/measure.mjs. */
-const DRAW_TIMINGS_MAX = 100;
 /** In a lower cell, the sparkline would cross the text. */
 const SPARKLINE_CELL_HEIGHT_MIN = 72;
 /** A narrower cell has no room for the word that names its problem. */
@@ -333,12 +331,7 @@ export function NodeMap({ groups, column }: { groups: [string, Node[]][]; column
     cancelAnimationFrame(frame.current);
     frame.current = requestAnimationFrame(() => {
       if (!canvas.current || !layout.current) return;
-      performance.mark("map");
       draw(canvas.current, layout.current, column, selection?.id ?? null);
-      performance.measure("map.draw", "map");
-      performance.clearMarks("map");
-      if (performance.getEntriesByName("map.draw").length > DRAW_TIMINGS_MAX)
-        performance.clearMeasures("map.draw");
     });
   }, [revision, groups, column, size, selection]);
 

@@ -143,10 +143,7 @@ impl Worker {
             directory,
             main_metrics,
             signals: Arc::clone(&worker.signals),
-            limits: Limits {
-                retention: config.retention,
-                size_max: config.size_max as u64,
-            },
+            limits: config.limits(),
             store: None,
             memory: cx.memory.reservation(Pool::Recording, Principal::Daemon),
             index: cx.memory.reservation(Pool::Series, Principal::Daemon),

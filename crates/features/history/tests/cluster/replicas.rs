@@ -7,6 +7,7 @@ use futures_util::TryStreamExt;
 use peermon_api::history::{HistoryQuery, StoredEventsQuery};
 use peermon_history::FEATURE;
 use peermon_history::api::StoredCopiesQuery;
+use peermon_history::sizing::SizingQuery;
 use peermon_model::{Kind, Point, Principal, SeriesKey, Unit};
 use peermon_runtime::testing::{Cluster, eventually};
 use peermon_runtime::{Context, SeriesSpec, now};
@@ -240,5 +241,38 @@ async fn first_query_after_a_crash_has_what_only_the_holders_had() -> TestResult
     cluster.crash(0);
     let response = cluster.restart(0).call(&query("mem.available")).await?;
     assert_eq!(values(&response), [1.0, 2.0]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn sizing_counts_copies_and_planned_series() -> TestResult {
+    let cluster = Cluster::new(2, &[FEATURE]);
+    let cx = cluster.node(0);
+    for index in 0..100 {
+        publish(&cx, &format!("app_x n={index}"), ago(5), &[1.0, 2.0]).await;
+    }
+    let mut query = SizingQuery {
+        node: Some("n1".into()),
+        ..SizingQuery::default()
+    };
+    let small = eventually("the series of the copy", async || {
+        cx.call(&query).await.ok().filter(|one| one.series >= 100)
+    })
+    .await;
+    assert!(
+        (100.0..110.0).contains(&small.samples_per_second),
+        "{small:?}"
+    );
+    assert!(small.fitting_seconds == small.retention_seconds && small.has_enough_memory);
+
+    query.added_series = 1e6;
+    query.added_stored_series = 1e6;
+    query.added_samples_per_second = 1e5;
+    let large = cx.call(&query).await?;
+    assert!(large.fitting_seconds < large.retention_seconds && !large.has_enough_memory);
+    assert!(large.disk_needed_bytes > large.disk_limit_bytes);
+
+    query.added_series = 1e300;
+    assert!(cx.call(&query).await.is_err());
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 mod lookup;
 
-use crate::api::{CheckHosts, CheckedHosts};
+use crate::api::{CheckHosts, CheckedHosts, JobSize};
 use crate::buffer::Jobs;
 use crate::discovery::{Group, Method};
 use crate::env::Env;
@@ -34,6 +34,7 @@ struct Uses {
     local: BTreeSet<String>,
     /// The names of members. They are not local, although a machine often resolves its own to loopback.
     members: BTreeSet<String>,
+    size: JobSize,
 }
 
 /// What the names mean on each node that has answered.
@@ -74,6 +75,7 @@ async fn check(
         let name = job.name().to_string();
         let (table, asked) = (Arc::clone(&table), asked.clone());
         let uses = blocking(move || Uses::of_job(&job, &groups, &table, &asked)).await?;
+        checked.sizes.insert(name.clone(), uses.size);
         of_jobs.insert(name, uses);
     }
     let senders = &ids(&senders, &table) & &asked;
@@ -200,8 +202,15 @@ impl Uses {
             uses.add(host, &(nodes & asked));
         };
         let http = job.http();
+        let mut size = JobSize::default();
+        let mut pollers = BTreeSet::<NodeId>::new();
         for target in &targets {
             let clients = BTreeSet::from_iter(placement.clients(target));
+            if !clients.is_empty() {
+                pollers.extend(&clients);
+                size.targets += 1;
+                size.polls_per_second += 1.0 / target.interval.as_secs_f64();
+            }
             let own = target.host.iter().filter(|host| http.may_connect_to(host));
             own.chain(&job.common_hosts)
                 .for_each(|host| add(host, &clients));
@@ -218,7 +227,8 @@ impl Uses {
                 .iter()
                 .for_each(|host| add(host, &nodes));
         }
-        uses
+        size.pollers = pollers.len().min(size.targets);
+        Uses { size, ..uses }
     }
 
     fn add(&mut self, host: &str, nodes: &BTreeSet<NodeId>) {

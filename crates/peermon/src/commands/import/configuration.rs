@@ -1,5 +1,6 @@
 //! Makes the cluster follow a `prometheus.yml`, an `alertmanager.yml` and rule files.
 
+use super::sizing::Estimate;
 use super::{Args, alertmanager, home, overlap, remote_write, version};
 use crate::Failure;
 use crate::commands::alert::files::{Diagnostic, Format, Source, locate};
@@ -95,6 +96,7 @@ struct Report {
     differences: Vec<AlertDifference>,
     problems: Vec<Diagnostic>,
     overlaps: Vec<overlap::Overlap>,
+    sizing: Option<Estimate>,
     notes: Vec<String>,
 }
 
@@ -115,8 +117,16 @@ pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Res
         exports: &mut site.exports.destinations,
         senders: options.nodes.clone(),
     };
-    let notes = home::bind_local_names(client, &home, sources, destinations);
-    site.notes.extend(notes.map_err(|error| fatal(&error))?);
+    let checked = home::bind_local_names(client, &home, sources, destinations);
+    let checked = checked.map_err(|error| fatal(&error))?;
+    site.notes
+        .extend([checked.warnings, checked.notes].concat());
+    let sizing = (!checked.sizes.is_empty()).then(|| Estimate::new(client, &checked.sizes));
+    let sizing = sizing.transpose().unwrap_or_else(|error| {
+        site.notes
+            .push(format!("disk and memory were not estimated: {error}"));
+        None
+    });
     let stored = client.call(&ListAlertRules {})?;
     site.name_rules(&stored);
     if site.alerts.prune
@@ -156,6 +166,7 @@ pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Res
     if site.sources.is_some() {
         report.overlaps = overlap::find(&stored, &site.alerts.rules);
     }
+    report.sizing = sizing;
     report.problems = std::mem::take(&mut site.problems);
 
     match args.json {
@@ -660,6 +671,9 @@ fn print(
         true => format!("Imported {}: {changes}.", parts.join(", ")),
         false => format!("Checked {}: {changes} to apply.", parts.join(", ")),
     })?;
+    if let Some(sizing) = &report.sizing {
+        output.paragraph(&sizing.describe())?;
+    }
 
     for problem in report.problems.iter().filter(|_| lists_problems) {
         output.hint(&sanitise(&format!("warning: not kept: {problem}")))?;

@@ -3,7 +3,7 @@
 use peermon_alerts::api::AlertReceiver;
 use peermon_api::{Api, ConnectionExt, Error};
 use peermon_export::RemoteWrite;
-use peermon_sources::api::{CheckHosts, SourceDefinition};
+use peermon_sources::api::{CheckHosts, CheckedHosts, SourceDefinition};
 use std::collections::BTreeMap;
 
 /// What the files send to.
@@ -14,7 +14,7 @@ pub(super) struct Destinations<'a> {
     pub(super) senders: Option<String>,
 }
 
-/// Has the cluster resolve the host names, and binds those that are local to `home`. Returns notes about
+/// Has the cluster resolve the host names, and binds those that are local to `home`. The result has notes about
 /// these, and about names that do not resolve.
 pub(super) fn bind_local_names(
     client: &dyn Api,
@@ -25,7 +25,7 @@ pub(super) fn bind_local_names(
         exports,
         senders,
     }: Destinations<'_>,
-) -> Result<Vec<String>, Error> {
+) -> Result<CheckedHosts, Error> {
     let mut destinations = BTreeMap::new();
     for (name, receiver) in receivers.iter().filter(|(_, receiver)| receiver.imported) {
         destinations.insert(format!("receiver {name}"), receiver.hosts());
@@ -68,5 +68,5 @@ pub(super) fn bind_local_names(
             ));
         }
     }
-    Ok([checked.warnings, checked.notes].concat())
+    Ok(checked)
 }

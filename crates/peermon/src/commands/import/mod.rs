@@ -7,6 +7,7 @@ mod home;
 mod overlap;
 mod prometheus;
 mod remote_write;
+mod sizing;
 #[cfg(test)]
 mod tests;
 mod verify;
