@@ -6,6 +6,7 @@ use peermon_model::NodeId;
 use peermon_runtime::{Bus, Context, blocking};
 use peermon_storage::Limits;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 use std::time::Duration;
 use utoipa::ToSchema;
 
@@ -84,11 +85,15 @@ struct Load {
     samples_per_second: f64,
 }
 
+/// One measurement runs at a time, so that many requests cannot keep producers from the bus.
+type Turns = Arc<tokio::sync::Mutex<()>>;
+
 pub(crate) fn register(cx: &Context, config: &Config) {
     let limits = config.enabled.then(|| config.limits());
     cx.router.call(cx, serve);
     cx.router.peer_call(&(cx.clone(), limits), estimate);
-    cx.router.peer_call(cx, measure);
+    cx.router
+        .peer_call(&(cx.clone(), Turns::default()), measure);
 }
 
 async fn serve(cx: Context, _: Caller, query: SizingQuery) -> Result<Sizing, Error> {
@@ -143,9 +148,11 @@ async fn estimate(
     })
 }
 
-async fn measure(cx: Context, _: NodeId, _: GetLoad) -> Result<Load, Error> {
+async fn measure((cx, turns): (Context, Turns), _: NodeId, _: GetLoad) -> Result<Load, Error> {
+    let turn = turns.lock_owned().await;
     let idle_intervals = cx.idle_intervals.borrow().clone();
     blocking(move || {
+        let _turn = turn;
         let mut load = Load::default();
         cx.bus.for_each_interval(|series, interval| {
             // History keeps these at their idle interval, however often they are read.
