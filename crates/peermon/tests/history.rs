@@ -165,8 +165,8 @@ fn damaged_page_is_reported_and_repaired_from_a_holder() -> Result<()> {
     write_day(&directory, now())?;
     let holder = start(&directory, "n2", None)?;
     let mut daemon = start(&directory, "n1", Some(&holder))?;
-    wait_for_output(&daemon, "status", "of 2 d, minute")?;
-    ensure!(json(&daemon, "status")?["retention"][0]["configured_seconds"] == 172_800.0);
+    wait_for_output(&daemon, "status", "of 15 d, minute")?;
+    ensure!(json(&daemon, "status")?["retention"][0]["configured_seconds"] == 1_296_000.0);
     wait_for_output(&daemon, "status", "1 of 1, on n2")?;
     daemon.stop()?;
     wait_for_output(&holder, "status", "not running): from ")?;

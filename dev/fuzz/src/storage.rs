@@ -23,12 +23,12 @@ pub(crate) const CHUNK: Target = Target {
     },
 };
 
-/// A page as a peer sends it: the length of its header in one byte, the header and the body.
+/// A page as a peer sends it: the length of its header in two bytes, the header and the body.
 pub(crate) const PAGE: Target = Target {
     name: "history-page",
     run: |input| {
-        let (length, rest) = input.split_first()?;
-        let (header, body) = rest.split_at_checked(usize::from(*length))?;
+        let (length, rest) = input.split_first_chunk()?;
+        let (header, body) = rest.split_at_checked(u16::from_le_bytes(*length).into())?;
         decode_page(header, body).ok().map(drop)
     },
     seeds: || pages().expect("a store in a temporary directory"),
@@ -57,10 +57,10 @@ fn pages() -> Result<Vec<Vec<u8>>, peermon_storage::Error> {
         );
         pieces = shipment.pieces;
     }
-    let encode = |(header, _, body): (Vec<u8>, u64, Vec<u8>)| {
-        [vec![header.len() as u8], header, body].concat()
-    };
-    Ok(pieces.into_iter().map(encode).collect())
+    let pages = pieces
+        .iter()
+        .map(|(header, _, body)| [&(header.len() as u16).to_le_bytes()[..], header, body].concat());
+    Ok(pages.collect())
 }
 
 pub(crate) const ROSTER: Target = Target {

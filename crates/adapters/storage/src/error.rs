@@ -9,9 +9,9 @@ pub enum Error {
     /// Another process has opened the store.
     #[error("another daemon is using the directory")]
     Locked,
-    /// A newer version of peermon wrote a file.
-    #[error("a file has the newer format {0}; upgrade peermon or move the directory away")]
-    NewerFormat(u8),
+    /// Another version of peermon wrote a file.
+    #[error("a file has the unknown format {0}; upgrade peermon or move the directory away")]
+    UnknownFormat(u8),
     /// A page on the disk has a wrong checksum. [`Store::maintain`](crate::Store::maintain) removes it.
     #[error("a page is damaged")]
     Damaged,

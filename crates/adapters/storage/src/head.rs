@@ -2,19 +2,24 @@
 //!
 //! Queries read them here instead of in those pages, until the head is replaced by an empty one.
 
-use crate::page::{PageWriter, SeriesType, encode_key};
+use crate::page::key::{LabelIndex, encode_key};
+use crate::page::{KeyList, PageWriter, Rows, SeriesType};
+use foldhash::fast::RandomState;
 use peermon_log::{Number, PageInfo};
-use peermon_model::{Point, Principal, Series};
+use peermon_model::{Point, Principal, Series, float};
 use peermon_timeseries::{Bucket, Buffer, Throttle};
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::ops::Range;
-use std::sync::Arc;
+use std::ops::{Range, RangeInclusive};
+use std::sync::{Arc, OnceLock};
 
 /// The part with the host's series that holders get every two seconds.
 pub(crate) const MAIN: &str = "main";
 /// The parts with the other series of the host and the daemon, and with those of small producers.
 pub(crate) const HOST: &str = "host";
 const OTHERS: &str = "others";
+/// The start of the name of a part that has one producer.
+const OF_PRODUCER: &str = "of ";
 /// A producer with this many series gets its own part, so that it cannot shorten others' history.
 const LARGE_PRODUCER_SERIES: usize = 1000;
 /// Holders get a part with more series only when it is saved, because they would write it twice.
@@ -44,15 +49,14 @@ pub(crate) struct Head {
     /// The time of the oldest sample, in Unix milliseconds.
     pub(crate) first: i64,
     entries: Vec<Entry>,
-    /// The index of each series in `entries`, by part and key.
-    pub(crate) parts: BTreeMap<String, BTreeMap<Box<[u8]>, u32>>,
-    /// The same by the address of the series, which is unique because its entry keeps it alive.
-    by_address: HashMap<usize, u32>,
+    /// For each entry, all that most saves need of it. This is small enough for the CPU's cache.
+    latest: Vec<Latest>,
+    parts: Vec<Part>,
+    /// The index of each series by its address, which is unique because its entry keeps it alive.
+    by_address: HashMap<usize, u32, RandomState>,
     /// The index after that of the last sample. A producer publishes its series in a fixed order.
     next: u32,
-    series_of_producer: HashMap<Principal, usize>,
-    /// For each part in the order of creation, its name and the number of its newest sample.
-    newest: Vec<(String, Number)>,
+    series_of_producer: HashMap<Principal, usize, RandomState>,
     bytes: usize,
     rows: u64,
 }
@@ -63,10 +67,47 @@ struct Entry {
     buffer: Buffer,
     throttle: Throttle,
     /// For each sample, the distance of its number from the head's first.
-    numbers: Vec<u8>,
-    /// The index of its part in [`Head::newest`].
+    numbers: SmallVec<[u8; 24]>,
+    /// The index of its part.
     part: u16,
+    /// Whether its key has the author as the target.
+    is_own: bool,
     has_ended: bool,
+}
+
+/// The last sample of a series.
+#[derive(Clone, Copy, Debug, Default)]
+struct Latest {
+    time: i64,
+    value: f64,
+    /// Its entry in [`Entry::numbers`], and that of the sample before it.
+    number: Option<u8>,
+    previous: Option<u8>,
+}
+
+/// The series of one part of the log.
+#[derive(Debug, Default)]
+struct Part {
+    name: String,
+    /// The number of the newest sample.
+    newest: Option<Number>,
+    /// The series of the list with which its pages begin. Without a list, the next page makes one.
+    listed: Arc<SortedKeys>,
+    list: Option<KeyList>,
+    /// The series that have appeared since, and the same for readers. Each page has their keys.
+    added: BTreeMap<Arc<[u8]>, u32>,
+    sorted_added: OnceLock<Arc<SortedKeys>>,
+    /// How many of those keys the pages have had.
+    written_keys: usize,
+    /// The series whose throttle may hold a sample.
+    holding: BTreeSet<u32>,
+}
+
+/// Keys in ascending order, each with the index of its series in the head.
+#[derive(Debug, Default)]
+pub(crate) struct SortedKeys {
+    pub(crate) keys: Vec<(Arc<[u8]>, u32)>,
+    labels: OnceLock<LabelIndex>,
 }
 
 impl Head {
@@ -78,14 +119,48 @@ impl Head {
             start,
             first: i64::MAX,
             entries: Vec::new(),
-            parts: BTreeMap::new(),
-            by_address: HashMap::new(),
+            latest: Vec::new(),
+            parts: Vec::new(),
+            by_address: HashMap::default(),
             next: 0,
-            series_of_producer: HashMap::new(),
-            newest: Vec::new(),
+            series_of_producer: HashMap::default(),
             bytes: 0,
             rows: 0,
         }
+    }
+
+    /// Returns an empty head that knows the series which are likely to continue. This one can then
+    /// only be read.
+    pub(crate) fn successor(&mut self, start: Number, naming: &Naming) -> Head {
+        let mut next = Head::new(start);
+        next.by_address = std::mem::take(&mut self.by_address);
+        next.by_address.clear();
+
+        let mut indices = Vec::with_capacity(self.entries.len());
+        for entry in &self.entries {
+            let part = &self.parts[usize::from(entry.part)].name;
+            let continues = entry
+                .buffer
+                .last()
+                .is_some_and(|(_, value)| !float::is_stale(value))
+                && entry.is_own == naming.is_own(&entry.series)
+                && (part.starts_with(OF_PRODUCER)
+                    || *part == self.choose_part(&entry.series, naming));
+            indices.push(continues.then(|| {
+                let part = next.part_index(part);
+                next.add_entry(&entry.series, part, entry.is_own)
+            }));
+        }
+        next.by_address.shrink_to_fit();
+
+        for part in &mut next.parts {
+            let old = self.parts.iter().filter(|old| old.name == part.name);
+            let kept = old
+                .flat_map(Part::all_keys)
+                .filter_map(|(key, index)| Some((key, indices[index as usize]?)));
+            part.listed = SortedKeys::new(kept.collect());
+        }
+        next
     }
 
     /// Appends a sample or end marker, as far as the series' [`Throttle`] allows.
@@ -102,47 +177,84 @@ impl Head {
         self.rows += 1;
 
         let entry = &mut self.entries[index as usize];
-        self.newest[usize::from(entry.part)].1 = number;
         self.bytes += entry.throttle.push(&mut entry.buffer, time, point.value);
-        self.bytes += entry.number_new_samples((number - self.start) as u8);
+        if entry.throttle.held().next().is_some() {
+            self.parts[usize::from(entry.part)].holding.insert(index);
+        }
         if point.is_end() && !std::mem::replace(&mut entry.has_ended, true) {
             self.bytes += SERIES_BYTES + 2 * entry.series.key.memory_bytes();
         }
+        self.number_new_samples(index, number);
     }
 
-    /// Lists the parts that have samples from the number `from` on, and that holders get at once.
-    /// The bulk of the host's series can wait for the next save.
-    pub(crate) fn live_parts(&self, from: Number) -> Vec<String> {
-        let changed = self.newest.iter().filter(|(_, newest)| *newest >= from);
-        let names = changed.map(|(name, _)| name.clone());
-        let is_live = |name: &String| name != HOST && self.parts[name].len() <= LIVE_SERIES_MAX;
-        names.filter(is_live).collect()
+    /// Lists the parts that have samples from the number `from` on. Unless it `is_save`, it lists only
+    /// those that holders get at once. The bulk of the host's series can wait.
+    pub(crate) fn changed_parts(&self, from: Number, is_save: bool) -> Vec<String> {
+        let is_live = |part: &Part| {
+            part.name != HOST && part.listed.keys.len() + part.added.len() <= LIVE_SERIES_MAX
+        };
+        let changed = self
+            .parts
+            .iter()
+            .filter(|part| part.newest >= Some(from) && (is_save || is_live(part)));
+        changed.map(|part| part.name.clone()).collect()
     }
 
     /// Gives the samples that the throttles of a part hold the open `number`.
     pub(crate) fn flush(&mut self, part: &str, number: Number) {
-        for index in self.parts.get(part).into_iter().flat_map(BTreeMap::values) {
-            let entry = &mut self.entries[*index as usize];
+        let part = self.part_index(part);
+        for index in std::mem::take(&mut self.parts[part].holding) {
+            let entry = &mut self.entries[index as usize];
             self.bytes += entry.throttle.flush(&mut entry.buffer);
-            self.bytes += entry.number_new_samples((number - self.start) as u8);
+            self.number_new_samples(index, number);
         }
     }
 
     /// Writes the samples that a part has from the number `from` on.
-    pub(crate) fn write(&self, info: PageInfo, from: Number) -> PageWriter {
-        let series = self.parts.get(&info.part).into_iter().flatten();
-        let mut writer = PageWriter::new(info);
-        let (mut buckets, mut numbers) = (Vec::new(), Vec::new());
-        for (key, index) in series {
-            buckets.clear();
-            numbers.clear();
-            self.rows(*index, &(from..Number::MAX), |number, bucket| {
-                numbers.push(number);
-                buckets.push(bucket);
+    pub(crate) fn write(&mut self, info: PageInfo, from: Number) -> PageWriter {
+        let position = self.part_index(&info.part);
+        let list = self.parts[position].update_list(&self.entries, from);
+        let part = &self.parts[position];
+        let read = |index: u32, rows: &mut Rows| {
+            rows.clear();
+            self.rows(index, &(from..Number::MAX), |number, bucket| {
+                rows.push(number, bucket);
             });
-            writer.add_series(key, &self.series_type(*index), &buckets, &numbers);
+        };
+        let mut writer = PageWriter::with_list(info, &list, |position, rows| {
+            read(part.listed.keys[position].1, rows);
+        });
+
+        let mut rows = Rows::default();
+        let mut written_keys = 0;
+        for (key, &index) in &part.added {
+            read(index, &mut rows);
+            if !rows.buckets.is_empty() {
+                writer.add_series(
+                    key,
+                    &SeriesType::of(&self.entries[index as usize].series),
+                    &rows,
+                );
+                written_keys += 1;
+            }
         }
+        self.parts[position].written_keys += written_keys;
         writer
+    }
+
+    /// Returns the keys of one part, or of all.
+    pub(crate) fn keys(&self, only: Option<&str>) -> Vec<Arc<SortedKeys>> {
+        let parts = self
+            .parts
+            .iter()
+            .filter(|part| only.is_none_or(|name| part.name == name));
+        parts.flat_map(Part::sorted).cloned().collect()
+    }
+
+    /// Returns a series, unless it has no sample yet.
+    pub(crate) fn series(&self, index: u32) -> Option<Arc<Series>> {
+        let entry = &self.entries[index as usize];
+        (entry.sample_count() > 0).then(|| Arc::clone(&entry.series))
     }
 
     /// Visits the samples that a series has at some numbers.
@@ -152,36 +264,42 @@ impl Head {
         wanted: &Range<Number>,
         mut visit: impl FnMut(Number, Bucket),
     ) {
-        let entry = &self.entries[index as usize];
-        let mut numbers = entry.numbers.iter().map(|n| self.start + Number::from(*n));
-        if numbers
-            .clone()
-            .next_back()
-            .is_some_and(|last| last >= wanted.start)
-        {
-            entry.buffer.scan(|time, value| {
-                if let Some(number) = numbers.next().filter(|number| wanted.contains(number)) {
-                    visit(number, Bucket::sample(time, value));
-                }
-            });
+        let to_number = |distance: u8| self.start + Number::from(distance);
+        let latest = &self.latest[index as usize];
+        if latest.previous.map(to_number) < Some(wanted.start) {
+            if let Some(number) = latest.number.map(to_number).filter(|n| wanted.contains(n)) {
+                visit(number, Bucket::sample(latest.time, latest.value));
+            }
+            return;
         }
+
+        let entry = &self.entries[index as usize];
+        let mut numbers = entry.numbers.iter().copied().map(to_number);
+        entry.buffer.scan(|time, value| {
+            if let Some(number) = numbers.next().filter(|number| wanted.contains(number)) {
+                visit(number, Bucket::sample(time, value));
+            }
+        });
     }
 
-    /// Visits the times and values of a series, including those that its throttle holds.
-    pub(crate) fn samples(&self, index: u32, mut visit: impl FnMut(i64, f64)) {
+    /// Appends the samples that a series has within `times`, including those that its throttle holds.
+    pub(crate) fn samples(
+        &self,
+        index: u32,
+        times: &RangeInclusive<i64>,
+        samples: &mut Vec<(i64, f64)>,
+    ) {
         let entry = &self.entries[index as usize];
-        entry.buffer.scan(&mut visit);
-        (entry.throttle.held()).for_each(|(time, value)| visit(time, value));
-    }
-
-    pub(crate) fn series_type(&self, index: u32) -> SeriesType {
-        let series = &self.entries[index as usize].series;
-        SeriesType {
-            unit: series.unit,
-            kind: series.kind,
-            producer: series.producer.clone(),
-            flags: u32::from(series.has_own_time) * SeriesType::OWN_TIME,
-        }
+        samples.reserve(entry.sample_count());
+        entry
+            .buffer
+            .scan(|time, value| samples.extend(times.contains(&time).then_some((time, value))));
+        samples.extend(
+            entry
+                .throttle
+                .held()
+                .filter(|(time, _)| times.contains(time)),
+        );
     }
 
     /// Returns the size of the samples, plus the memory of the series that have ended.
@@ -202,35 +320,67 @@ impl Head {
     }
 
     fn register(&mut self, series: &Arc<Series>, naming: &Naming) -> u32 {
-        let is_own = series.key.target == naming.name || naming.is_former(series);
-        let part = self.choose_part(series, naming);
-        let position = self.newest.iter().position(|(name, _)| *name == part);
-        let position = position.unwrap_or_else(|| {
-            self.newest.push((part.clone(), self.start));
-            self.newest.len() - 1
-        });
-        let keys = self.parts.entry(part).or_default();
-        let next = self.entries.len() as u32;
-        let index = *keys.entry(encode_key(&series.key, is_own)).or_insert(next);
+        let is_own = naming.is_own(series);
+        let key = encode_key(&series.key, is_own);
+        let part = self.part_index(&self.choose_part(series, naming));
+        let Some(index) = self.parts[part].find(&key) else {
+            let index = self.add_entry(series, part, is_own);
+            self.parts[part].added.insert(key.into(), index);
+            self.parts[part].sorted_added.take();
+            return index;
+        };
 
-        if let Some(entry) = self.entries.get_mut(index as usize) {
-            let old = std::mem::replace(&mut entry.series, Arc::clone(series));
-            self.by_address.remove(&address(&old));
-        } else {
-            self.entries.push(Entry {
-                series: Arc::clone(series),
-                buffer: Buffer::default(),
-                throttle: Throttle::default(),
-                numbers: Vec::new(),
-                part: position as u16,
-                has_ended: false,
-            });
-            if let Some(producer) = &series.producer {
-                *self.series_of_producer.entry(producer.clone()).or_default() += 1;
-            }
+        let old = std::mem::replace(&mut self.entries[index as usize].series, Arc::clone(series));
+        if SeriesType::of(&old) != SeriesType::of(series) {
+            self.parts[part].list = None;
         }
+        self.by_address.remove(&address(&old));
         self.by_address.insert(address(series), index);
         index
+    }
+
+    fn add_entry(&mut self, series: &Arc<Series>, part: usize, is_own: bool) -> u32 {
+        let index = self.entries.len() as u32;
+        self.entries.push(Entry {
+            series: Arc::clone(series),
+            buffer: Buffer::default(),
+            throttle: Throttle::default(),
+            numbers: SmallVec::new(),
+            part: part as u16,
+            is_own,
+            has_ended: false,
+        });
+        self.latest.push(Latest::default());
+        self.by_address.insert(address(series), index);
+        if let Some(producer) = &series.producer {
+            *self.series_of_producer.entry(producer.clone()).or_default() += 1;
+        }
+        index
+    }
+
+    /// Returns the index of a part, which it creates if necessary.
+    fn part_index(&mut self, name: &str) -> usize {
+        let found = self.parts.iter().position(|part| part.name == name);
+        found.unwrap_or_else(|| {
+            self.parts.push(Part {
+                name: name.into(),
+                ..Part::default()
+            });
+            self.parts.len() - 1
+        })
+    }
+
+    fn number_new_samples(&mut self, index: u32, number: Number) {
+        let entry = &mut self.entries[index as usize];
+        let latest = &mut self.latest[index as usize];
+        let distance = (number - self.start) as u8;
+        while entry.numbers.len() < entry.buffer.len() {
+            entry.numbers.push(distance);
+            latest.previous = latest.number.replace(distance);
+            self.bytes += 1;
+        }
+        (latest.time, latest.value) = entry.buffer.last().unwrap_or_default();
+        self.parts[usize::from(entry.part)].newest = Some(number);
     }
 
     fn choose_part(&self, series: &Series, naming: &Naming) -> String {
@@ -238,10 +388,10 @@ impl Head {
             let is_main = naming.main_metrics.contains(&series.key.metric);
             return if is_main { MAIN } else { HOST }.into();
         };
-        let own = format!("of {producer}");
+        let own = format!("{OF_PRODUCER}{producer}");
         let is_large = self.series_of_producer.get(producer) >= Some(&LARGE_PRODUCER_SERIES);
         let has_room = naming.parts.len().max(self.parts.len()) < PARTS_MAX;
-        let exists = naming.parts.contains(&own) || self.parts.contains_key(&own);
+        let exists = naming.parts.contains(&own) || self.parts.iter().any(|part| part.name == own);
         match exists || (is_large && has_room) {
             true => own,
             false => OTHERS.into(),
@@ -250,15 +400,85 @@ impl Head {
 }
 
 impl Entry {
-    /// Returns how many samples had no number.
-    fn number_new_samples(&mut self, number: u8) -> usize {
-        let added = self.buffer.len() - self.numbers.len();
-        self.numbers.resize(self.buffer.len(), number);
-        added
+    fn sample_count(&self) -> usize {
+        self.buffer.len() + self.throttle.held().count()
+    }
+}
+
+impl Part {
+    fn find(&self, key: &[u8]) -> Option<u32> {
+        let listed = &self.listed.keys;
+        match listed.binary_search_by(|(other, _)| other[..].cmp(key)) {
+            Ok(position) => Some(listed[position].1),
+            Err(_) => self.added.get(key).copied(),
+        }
+    }
+
+    fn sorted(&self) -> [&Arc<SortedKeys>; 2] {
+        let added = self
+            .added
+            .iter()
+            .map(|(key, index)| (Arc::clone(key), *index));
+        [
+            &self.listed,
+            self.sorted_added
+                .get_or_init(|| SortedKeys::new(added.collect())),
+        ]
+    }
+
+    fn all_keys(&self) -> Vec<(Arc<[u8]>, u32)> {
+        let mut keys = self.sorted().map(|sorted| sorted.keys.as_slice()).concat();
+        keys.sort();
+        keys
+    }
+
+    /// Returns the list for the next page. It makes a new one once repeating the keys of the added
+    /// series has cost as much as that does.
+    fn update_list(&mut self, entries: &[Entry], number: Number) -> KeyList {
+        if let Some(list) = &self.list
+            && self.written_keys + self.added.len() < self.listed.keys.len()
+        {
+            return list.clone();
+        }
+        let mut keys = self.all_keys();
+        let series = keys
+            .iter()
+            .map(|(key, index)| (&key[..], SeriesType::of(&entries[*index as usize].series)));
+        let list = KeyList::new(series, number);
+        self.added = keys.drain(list.key_count()..).collect();
+        self.listed = SortedKeys::new(keys);
+        self.sorted_added.take();
+        self.written_keys = 0;
+        self.list.insert(list).clone()
+    }
+}
+
+impl SortedKeys {
+    /// The keys in each group of [`SortedKeys::labels`].
+    pub(crate) const GROUP: usize = 64;
+
+    fn new(keys: Vec<(Arc<[u8]>, u32)>) -> Arc<SortedKeys> {
+        let labels = OnceLock::new();
+        Arc::new(SortedKeys { keys, labels })
+    }
+
+    /// Returns the index of labels, which the first call builds.
+    pub(crate) fn labels(&self) -> &LabelIndex {
+        self.labels.get_or_init(|| {
+            let mut labels = LabelIndex::default();
+            for (position, (key, _)) in self.keys.iter().enumerate() {
+                labels.insert((position / SortedKeys::GROUP) as u32, key);
+            }
+            labels
+        })
     }
 }
 
 impl Naming {
+    fn is_own(&self, series: &Series) -> bool {
+        series.key.target == self.name || self.is_former(series)
+    }
+
     fn is_former(&self, series: &Series) -> bool {
         series.is_built_in()
             && series.key.target == self.former_name

@@ -1,7 +1,8 @@
 //! Encodes the history of another system as pages. It needs no access to the store meanwhile.
 
 use crate::error::{ImportError, Result};
-use crate::page::{Author, NewFile, Page, PageWriter, SeriesType, digest, encode_key};
+use crate::page::key::encode_key;
+use crate::page::{Author, NewFile, Page, PageWriter, Rows, SeriesType, digest};
 use peermon_log::{Content, ImportId, Level, Number, PageInfo, Tier};
 use peermon_model::names::IMPORT_SOURCE;
 use peermon_model::{Kind, Principal, SeriesKey, Unit};
@@ -115,6 +116,7 @@ impl Encoder {
             rows: 0,
             bytes: 0,
             follows: 0,
+            list: None,
         };
         Encoder {
             millis: i64::from(seconds.start) * 1000..i64::from(seconds.end) * 1000,
@@ -153,7 +155,7 @@ impl Encoder {
             producer: Some(Principal::Source(IMPORT_SOURCE.into())),
             flags: 0,
         };
-        (self.writer).add_series(&encoded, &series_type, &buckets, &numbers);
+        (self.writer).add_series(&encoded, &series_type, &Rows { buckets, numbers });
         self.last_key = encoded;
         Ok(count)
     }

@@ -1,12 +1,15 @@
 //! Writes one page from several smaller or finer ones, in short steps.
 
 use crate::error::Result;
-use crate::page::{Author, NewFile, Page, PageWriter};
-use crate::read::{Group, Scan, Snapshot, records_of};
-use peermon_log::{Choice, Content, Number, PageInfo};
+use crate::head::Head;
+use crate::page::{Author, NewFile, Page, PageWriter, Rows, Selection};
+use crate::read::{Group, Snapshot, Walk, records_of};
+use parking_lot::Mutex;
+use peermon_log::{Choice, Content, Number, Numbers, PageInfo};
 use peermon_platform::clock::instant;
 use peermon_timeseries::{Bucket, Mode, Resampler};
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Instant;
 
 /// A merge in progress. Dropping it deletes its file.
@@ -16,25 +19,35 @@ pub(crate) struct Merge {
     input: Input,
     /// The width of the rollups to make in milliseconds, or zero.
     width: i64,
+    numbers: Numbers,
+    rows: Rows,
     writer: PageWriter,
     file: NewFile,
 }
 
 #[derive(Debug)]
 enum Input {
-    Series(Scan),
+    Series(Box<Walk>),
     Records(VecDeque<Choice<Page>>),
 }
 
 impl Merge {
-    pub(crate) fn new(info: PageInfo, pages: Vec<Choice<Page>>, file: NewFile) -> Result<Merge> {
+    /// Starts to merge `pages`. If a `head` has their samples, it reads that instead.
+    pub(crate) fn new(
+        info: PageInfo,
+        pages: Vec<Choice<Page>>,
+        head: Option<Arc<Mutex<Head>>>,
+        file: NewFile,
+    ) -> Result<Merge> {
         let sources = Vec::from_iter(pages.iter().map(|choice| choice.page.clone()));
         let input = if info.content == Content::Samples {
             let snapshot = Snapshot {
-                pages,
+                pages: if head.is_some() { Vec::new() } else { pages },
+                head,
                 ..Snapshot::default()
             };
-            Input::Series(Scan::new(snapshot, None, i64::MIN)?)
+            let walk = Walk::new(&snapshot, Some(&info.part), Selection::all(), i64::MIN)?;
+            Input::Series(Box::new(walk))
         } else {
             Input::Records(pages.into())
         };
@@ -42,6 +55,8 @@ impl Merge {
             sources,
             input,
             width: info.tier().width(),
+            numbers: info.numbers.clone(),
+            rows: Rows::default(),
             writer: PageWriter::new(info),
             file,
         })
@@ -60,9 +75,10 @@ impl Merge {
     pub(crate) fn advance(&mut self, deadline: Instant) -> Result<bool> {
         loop {
             match &mut self.input {
-                Input::Series(scan) => match scan.next_stored()? {
+                Input::Series(walk) => match walk.next()? {
                     Some(group) => self.add_series(&group)?,
-                    None => return Ok(true),
+                    None if walk.is_done() => return Ok(true),
+                    None => {}
                 },
                 Input::Records(pages) => match pages.pop_front() {
                     Some(page) => records_of(&page, |record| self.writer.add_record(&record))?,
@@ -89,28 +105,34 @@ impl Merge {
 
     /// Only one series is decoded at a time.
     fn add_series(&mut self, group: &Group) -> Result<()> {
-        let mode = Mode::Rollup(group.series_type.kind);
+        let series_type = group.series_type();
+        let mode = Mode::Rollup(series_type.kind);
         let mut rollups =
             (self.width > 0).then(|| Resampler::new(mode, self.width, i64::MIN..i64::MAX));
-        let mut samples: Vec<Bucket> = Vec::new();
-        let mut numbers: Vec<Number> = Vec::new();
+        let rows = &mut self.rows;
+        rows.clear();
         for hit in &group.hits {
             hit.rows(&(0..Number::MAX), |number, bucket| match &mut rollups {
                 Some(rollups) => {
                     rollups.push(bucket);
-                    numbers.truncate(rollups.bucket_count().saturating_sub(1));
-                    numbers.push(number);
+                    rows.numbers
+                        .truncate(rollups.bucket_count().saturating_sub(1));
+                    rows.numbers.push(number);
                 }
+                // A large head becomes several pages.
+                None if !self.numbers.contains(number) => {}
                 // A new head does not know the last sample of the one before it.
-                None if samples.last().is_some_and(|last| is_repeat(last, &bucket)) => {}
-                None => {
-                    samples.push(bucket);
-                    numbers.push(number);
-                }
+                None if rows
+                    .buckets
+                    .last()
+                    .is_some_and(|last| is_repeat(last, &bucket)) => {}
+                None => rows.push(number, bucket),
             })?;
         }
-        let buckets = rollups.map_or(samples, Resampler::finish);
-        (self.writer).add_series(&group.key, &group.series_type, &buckets, &numbers);
+        if let Some(rollups) = rollups {
+            rows.buckets = rollups.finish();
+        }
+        self.writer.add_series(&group.key, &series_type, rows);
         Ok(())
     }
 }

@@ -83,14 +83,24 @@ struct Column<'a> {
 
 /// Compresses buckets, without their `time`.
 pub fn encode(buckets: &[Bucket]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    append(buckets, &mut bytes);
+    bytes
+}
+
+/// Like [`encode`], at the end of `output`.
+pub fn append(buckets: &[Bucket], output: &mut Vec<u8>) {
     let chunk = Chunk {
-        values: Floats::encode(&Vec::from_iter(buckets.iter().map(|b| b.last))),
+        values: match buckets {
+            [only] => Floats::encode(&[only.last]),
+            _ => Floats::encode(&Vec::from_iter(buckets.iter().map(|b| b.last))),
+        },
         layout: match buckets.iter().all(|bucket| bucket.count == 1) {
             true => Layout::Samples,
             false => Layout::Rollups(encode_columns(buckets)),
         },
     };
-    postcard::to_stdvec(&chunk).expect("chunks are serialisable")
+    postcard::to_io(&chunk, output).expect("a vector accepts all writes");
 }
 
 /// Returns the sum that a rollup has if its values change evenly. Such sums take no space.
@@ -202,7 +212,7 @@ enum Integers<'a> {
 
 impl Integers<'_> {
     fn encode(values: &[i64]) -> Integers<'static> {
-        let mut runs: Vec<(i64, u32)> = Vec::new();
+        let mut runs: Vec<(i64, u32)> = Vec::with_capacity(RUNS_MAX + 1);
         let mut previous = 0;
         for &value in values {
             let difference = value.wrapping_sub(previous);
@@ -247,10 +257,13 @@ enum Floats<'a> {
     /// Values with few digits and repeats are then small numbers.
     Changes(Vec<u64>),
     Pco(#[serde(borrow)] Cow<'a, [u8]>),
+    /// The number of values, their decimal places, and the one value without its decimal point.
+    Constant(usize, u8, i64),
 }
 
 impl Floats<'_> {
     fn encode(values: &[f64]) -> Floats<'static> {
+        let is_constant = values.is_sorted_by(|a, b| a.to_bits() == b.to_bits());
         for decimals in DECIMALS {
             let scale = 10u64.pow(decimals.into()) as f64;
             let exact = |value: &f64| {
@@ -258,6 +271,12 @@ impl Floats<'_> {
                 // Comparing bits tells -0 from 0.
                 ((scaled as f64 / scale).to_bits() == value.to_bits()).then_some(scaled)
             };
+            let Some(first) = values.first().and_then(exact) else {
+                continue;
+            };
+            if is_constant {
+                return Floats::Constant(values.len(), decimals, first);
+            }
             if let Some(scaled) = values.iter().map(exact).collect::<Option<Vec<_>>>() {
                 return Floats::Decimal(decimals, Integers::encode(&scaled));
             }
@@ -283,6 +302,10 @@ impl Floats<'_> {
                         .map(|n| n as f64 / scale)
                         .collect(),
                 )
+            }
+            Floats::Constant(count, decimals, scaled) => {
+                let scale = 10u64.checked_pow((*decimals).into())? as f64;
+                (*count <= BUCKETS_MAX).then(|| vec![*scaled as f64 / scale; *count])
             }
             Floats::Changes(changes) => {
                 let mut bits = 0;

@@ -165,6 +165,7 @@ fn record(log: &mut Log<PageInfo>, step: i64) {
         rows: 1,
         bytes: PAGE_BYTES,
         follows: 0,
+        list: None,
     });
     while let Some((mut page, sources)) = log.next_merge(now, u64::MAX, |_| false) {
         page.last = sources

@@ -24,6 +24,6 @@ pub use import::ImportId;
 pub use link::{Link, OFFERS_MAX, Piece, Plan, Receipt};
 pub use log::{Choice, Log, PageId};
 pub use numbers::{Epoch, Number, Numbers};
-pub use page::{Content, Level, PageInfo, Tier};
+pub use page::{Content, Level, ListInfo, PageInfo, Tier};
 pub use retention::{Cutoffs, Reach, largest_log, seconds_that_fit};
 pub use ring::{COPIES, Duty, LOGS_PER_HOLDER, Member, Ring};

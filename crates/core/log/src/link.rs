@@ -3,10 +3,10 @@
 //! The sender offers each page once, and sends those that the receiver wants. A receiver that may
 //! have lost pages changes its *generation*, and is then offered all of them again.
 
-use crate::{Level, Log, PageId, PageInfo};
+use crate::{Level, ListInfo, Log, PageId, PageInfo};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// The offers of one request.
@@ -24,6 +24,8 @@ pub struct Link {
     wanted: BTreeSet<Wanted>,
     /// The page of which some pieces have been sent, and their size.
     upload: Option<(Wanted, u64)>,
+    /// The list of series that the receiver got last in each part. Later pages are sent without it.
+    lists: BTreeMap<String, ListInfo>,
     /// For a stand-in, the Unix millisecond before which it needs no data.
     since: Option<i64>,
     is_caught_up: bool,
@@ -46,6 +48,7 @@ pub struct Plan {
     pub pieces: Vec<Piece>,
     offered: PageId,
     upload: Option<(Wanted, u64)>,
+    lists: BTreeMap<String, ListInfo>,
     /// The wanted pages that are complete after this request, or no longer exist.
     finished: Vec<Wanted>,
     /// How to queue each offer.
@@ -58,7 +61,8 @@ pub struct Plan {
 pub struct Piece {
     /// The page.
     pub page: PageId,
-    /// The range within [`PageInfo::bytes`].
+    /// The range within [`PageInfo::bytes`]. The first piece starts after the list of series if an
+    /// earlier page had that. A receiver that no longer has it fails the request.
     pub bytes: Range<u64>,
 }
 
@@ -82,6 +86,7 @@ impl Link {
             offered: PageId::default(),
             wanted: BTreeSet::new(),
             upload: None,
+            lists: BTreeMap::new(),
             since: None,
             is_caught_up: false,
         }
@@ -130,6 +135,7 @@ impl Link {
             pieces: Vec::new(),
             offered: log.newest(),
             upload: None,
+            lists: self.lists.clone(),
             finished: Vec::new(),
             queue: Vec::new(),
             has_all_offers: true,
@@ -146,9 +152,10 @@ impl Link {
             }
             let is_expected =
                 self.is_only_source && self.is_caught_up && info.level <= Level::Recent;
-            if is_expected && info.bytes <= room {
-                room -= info.bytes;
-                plan.add_piece(id, 0..info.bytes);
+            let start = plan.start_of(info);
+            if is_expected && info.bytes - start <= room {
+                room -= info.bytes - start;
+                plan.add_piece(id, info, start..info.bytes);
                 continue;
             }
             plan.offers.push(id);
@@ -166,16 +173,18 @@ impl Link {
 
         let started = self.upload.map(|(wanted, _)| wanted);
         let waiting = (self.wanted.iter()).filter(|wanted| Some(**wanted) != started);
-        for (wanted, start) in self.upload.into_iter().chain(waiting.map(|w| (*w, 0))) {
+        for (wanted, sent) in self.upload.into_iter().chain(waiting.map(|w| (*w, 0))) {
             if let Some(page) = log.get(wanted.id) {
-                let size = page.as_ref().bytes;
+                let info = page.as_ref();
+                let size = info.bytes;
+                let start = if sent > 0 { sent } else { plan.start_of(info) };
                 let end = size.min(start + room);
                 room -= end - start;
                 if end > start {
-                    plan.add_piece(wanted.id, start..end);
+                    plan.add_piece(wanted.id, info, start..end);
                 }
                 if end < size {
-                    plan.upload = (end > 0).then_some((wanted, end));
+                    plan.upload = (sent > 0 || end > start).then_some((wanted, end));
                     break;
                 }
             }
@@ -197,6 +206,7 @@ impl Link {
 
         self.offered = plan.offered;
         self.upload = plan.upload;
+        self.lists.clone_from(&plan.lists);
         for wanted in &plan.finished {
             self.wanted.remove(wanted);
         }
@@ -208,12 +218,24 @@ impl Link {
     /// Takes the failure of a request. What it had is offered or sent again.
     pub fn handle_failure(&mut self) {
         self.upload = None;
+        self.lists.clear();
         self.is_caught_up = false;
     }
 }
 
 impl Plan {
-    fn add_piece(&mut self, page: PageId, bytes: Range<u64>) {
+    /// Returns the first byte of a page that the receiver lacks.
+    fn start_of(&self, info: &PageInfo) -> u64 {
+        match self.lists.get(&info.part) == info.list.as_ref() {
+            true => info.list_bytes(),
+            false => 0,
+        }
+    }
+
+    fn add_piece(&mut self, page: PageId, info: &PageInfo, bytes: Range<u64>) {
+        if let Some(list) = info.list.filter(|_| bytes.end == info.bytes) {
+            self.lists.insert(info.part.clone(), list);
+        }
         self.pieces.push(Piece { page, bytes });
     }
 }

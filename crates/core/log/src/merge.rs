@@ -88,6 +88,7 @@ fn plan<P: AsRef<PageInfo> + Clone>(
     let info = PageInfo {
         level,
         numbers,
+        list: None,
         ..oldest.clone()
     };
     is_due.then_some((info, chosen))

@@ -10,7 +10,7 @@ const CLOCK_LEAD_MAX: i64 = 86_400;
 /// Ranges of numbers in a page. Each restart of its author adds one.
 pub(crate) const RANGES_MAX: usize = 4096;
 /// The memory of a page in a store, without its name, numbers and data.
-const PAGE_BYTES: usize = 400;
+const PAGE_BYTES: usize = 450;
 
 /// The description of a page.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -38,6 +38,19 @@ pub struct PageInfo {
     /// the author was off from one that a copy lacks.
     #[serde(default)]
     pub follows: i64,
+    /// The start of the data, if other pages can have the same.
+    #[serde(default)]
+    pub list: Option<ListInfo>,
+}
+
+/// The list of series with which consecutive small pages of a part begin. A file has it once, and a
+/// [`Link`](crate::Link) sends it once.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct ListInfo {
+    /// Its size, which [`PageInfo::bytes`] includes.
+    pub bytes: u32,
+    /// Its SHA-256.
+    pub digest: [u8; 32],
 }
 
 /// The kinds of data.
@@ -128,6 +141,11 @@ impl PageInfo {
     /// Estimates the memory that a store needs to list the page, in bytes.
     pub fn memory_bytes(&self) -> usize {
         PAGE_BYTES + self.part.len() + 2 * size_of_val(self.numbers.ranges())
+    }
+
+    /// Returns the size of the list of series, or zero if it has none.
+    pub fn list_bytes(&self) -> u64 {
+        self.list.map_or(0, |list| list.bytes.into())
     }
 
     /// Returns the resolution of the data.

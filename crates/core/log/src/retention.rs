@@ -228,3 +228,59 @@ pub fn largest_log<K: Copy + Ord>(own_bytes: u64, copies: &[(K, K, u64)]) -> Opt
     let largest = (copies.iter()).max_by_key(|(_, node, bytes)| (charged[node], *bytes));
     largest.map(|(log, ..)| *log)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: i64 = 86_400;
+    const RETENTION: [Duration; 3] = [Duration::from_hours(1 << 20); 3];
+
+    fn page(level: Level, end: i64, rate: f64) -> PageInfo {
+        let start = end - level.span();
+        PageInfo {
+            part: "host".into(),
+            content: Content::Samples,
+            level,
+            numbers: (start as u128..end as u128).into(),
+            first: start * 1000,
+            last: end * 1000 - 1,
+            created: start,
+            rows: 1,
+            bytes: (rate * level.span() as f64) as u64,
+            follows: 0,
+            list: None,
+        }
+    }
+
+    #[test]
+    fn coarser_tiers_reach_further_and_samples_as_far_as_forecast() {
+        const BYTES: u64 = 4 << 30;
+        for rates in [[1000.0, 2000.0, 50.0], [2000.0, 100.0, 5.0], [500.0; 3]] {
+            let mut log = Log::default();
+            let now = 64 * DAY;
+            for end in (3600..=now).step_by(3600) {
+                for (level, rate) in Level::ALL[Level::Block as usize..].iter().zip(rates) {
+                    if end % level.span() == 0 {
+                        log.insert(page(*level, end, rate));
+                    }
+                }
+                while log.bytes() > BYTES {
+                    assert!(!log.evict(end).is_empty());
+                }
+            }
+
+            let cutoffs = Cutoffs::new(&log, RETENTION, now);
+            let since = Tier::ALL.map(|tier| log.reach(tier, &cutoffs).expect("data").since);
+            assert!(
+                since.is_sorted_by(|finer, coarser| coarser < finer || *finer == 0),
+                "{since:?}"
+            );
+            let forecast = seconds_that_fit(BYTES as f64, rates, RETENTION)[0] as i64;
+            assert!(
+                (now - since[0] - forecast).abs() <= Level::Hours.span(),
+                "{since:?} {forecast}"
+            );
+        }
+    }
+}

@@ -5,8 +5,8 @@
 //! all its surviving samples.
 
 use peermon_log::{
-    Choice, Content, Cutoffs, Epoch, Level, Link, Log, Member, Number, PageId, PageInfo, Receipt,
-    Ring,
+    Choice, Content, Cutoffs, Epoch, Level, Link, ListInfo, Log, Member, Number, PageId, PageInfo,
+    Receipt, Ring,
 };
 use peermon_model::NodeId;
 use rand_xoshiro::SplitMix64;
@@ -386,6 +386,10 @@ impl Node {
             rows: 0,
             bytes: 0,
             follows: 0,
+            list: Some(ListInfo {
+                bytes: 10,
+                digest: [(self.open / 8) as u8; 32],
+            }),
         };
         let page = page(
             info,
@@ -414,7 +418,9 @@ impl Node {
     ) -> Option<Receipt> {
         let log = self.logs.entry(transfer.0).or_default();
         for (page, bytes) in pieces {
-            let is_resumed = bytes.start > 0;
+            let info = page.as_ref();
+            let has_list = log.pages().any(|other| other.as_ref().list == info.list);
+            let is_resumed = bytes.start > 0 && !(has_list && bytes.start == info.list_bytes());
             if self.is_disk_full
                 || (is_resumed && self.uploads.remove(&transfer) != Some(bytes.start))
             {
@@ -438,7 +444,7 @@ impl Node {
 }
 
 fn page(info: PageInfo, rows: Vec<(Number, Sample)>) -> Page {
-    let bytes = 1 + rows.len() as u64;
+    let bytes = 1 + info.list_bytes() + rows.len() as u64;
     Page(Rc::new((PageInfo { bytes, ..info }, rows)))
 }
 

@@ -13,8 +13,8 @@ const BYTES_MAX: usize = 3 << 20;
 /// The memory of an entry besides its block.
 const ENTRY_BYTES: usize = 200;
 
-/// The serial number of a page, and the offset of a block in it.
-type Key = (u64, u64);
+/// The SHA-256 of a segment of a page, and the offset and size of a block in it.
+type Key = ([u8; 32], u32, u32);
 
 /// A handle to a cache. The default one keeps nothing, for reads that need each block once.
 #[derive(Clone, Debug, Default)]
@@ -93,7 +93,7 @@ mod tests {
         let is_loaded = |offset| {
             let mut is_loaded = false;
             let load = || Ok((std::mem::replace(&mut is_loaded, true), BYTES_MAX / 3));
-            cache.get((0, offset), load).expect("a block");
+            cache.get(([0; 32], offset, 1), load).expect("a block");
             is_loaded
         };
         assert_eq!(

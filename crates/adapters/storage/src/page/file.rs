@@ -2,14 +2,17 @@
 //!
 //! A file is a sequence of frames, each a prefix with the lengths, the body of a page and its signed
 //! header. Small pages are appended to a shared file, and each large one has its own. A file is
-//! deleted with its last page.
+//! deleted with its last page. A frame omits its page's list of series if an earlier one in the same file
+//! has it.
 
 use super::header::HEADER_BYTES_MAX;
-use super::{Author, Header, Page, Place, UNSIGNED, checksum};
+use super::{Author, Header, Page, Place, Segment, UNSIGNED, checksum};
 use crate::error::{Error, Result};
+use peermon_log::{ListInfo, PageInfo};
 use peermon_model::NodeId;
 use peermon_platform::clock::instant;
 use peermon_platform::disk;
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::ops::Range;
@@ -20,7 +23,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 const MAGIC: [u8; 3] = *b"PMP";
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
 /// The magic number and format, the lengths of the body and the header, and the CRC-32 of the header
 /// and of the prefix itself.
 const PREFIX_BYTES: u64 = 20;
@@ -60,14 +63,20 @@ pub(crate) struct Unreadable {
     pub(crate) own: u64,
 }
 
-/// Where a page is in a file.
+/// Where a segment of a page is in a file.
 #[derive(Clone, Debug)]
-pub(super) struct Extent {
+pub(crate) struct Extent {
     file: Arc<PageFile>,
-    /// The start of the prefix.
-    start: u64,
-    /// The length of the body and the header.
-    bytes: u64,
+    /// The start of the frame.
+    frame: u64,
+    range: Range<u64>,
+}
+
+/// A file whose frames are being written or listed, and the lists of series that those have.
+#[derive(Debug)]
+struct Frames {
+    file: Arc<PageFile>,
+    lists: BTreeMap<Option<ListInfo>, Extent>,
 }
 
 #[derive(Debug)]
@@ -81,7 +90,7 @@ struct PageFile {
 #[derive(Debug)]
 pub(crate) struct Appender {
     file: File,
-    shared: Arc<PageFile>,
+    frames: Frames,
     end: u64,
 }
 
@@ -159,14 +168,14 @@ impl Files {
         appender: &mut Option<Appender>,
         author: NodeId,
         page: &Page,
-    ) -> io::Result<()> {
+    ) -> Result<()> {
         let appender = match appender {
             Some(open) if open.end < SHARED_FILE_BYTES => open,
             other => {
                 let path = self.next_path(author).with_extension(SHARED);
                 other.insert(Appender {
                     file: File::create_new(&path)?,
-                    shared: Arc::new(PageFile::new(path)),
+                    frames: Frames::new(path),
                     end: 0,
                 })
             }
@@ -195,22 +204,24 @@ impl Appender {
         disk::sync_data(&self.file)
     }
 
-    fn append(&mut self, page: &Page) -> io::Result<()> {
-        let mut place = page.0.place.lock();
-        let Place::Memory(bytes) = &*place else {
+    fn append(&mut self, page: &Page) -> Result<()> {
+        let Place::Memory(rest) = page.place(Segment::Rest) else {
             return Ok(());
         };
-        let body_bytes = page.info().bytes;
-        let frame = [
-            &prefix(body_bytes, &bytes[body_bytes as usize..]),
-            &bytes[..],
-        ]
-        .concat();
+        let info = page.info();
+        let list = match self.frames.lists.contains_key(&info.list) {
+            true => Vec::new(),
+            false => page.read_list()?,
+        };
+        let signed = page.signed_header()?;
+        let body_bytes = (list.len() + rest.len() - signed.len()) as u64;
+        let frame = [&prefix(body_bytes, &signed), &list, &rest[..]].concat();
         if let Err(error) = disk::write_all_at(&self.file, &frame, self.end) {
             self.file.set_len(self.end).ok();
-            return Err(error);
+            return Err(error.into());
         }
-        *place = Place::File(Extent::new(&self.shared, self.end, bytes.len() as u64));
+        let places = self.frames.add(info, self.end, body_bytes, &signed);
+        *page.0.places.lock() = places.expect("the file has the list");
         self.end += frame.len() as u64;
         Ok(())
     }
@@ -243,9 +254,8 @@ impl NewFile {
         }
         let path = self.temporary.path.with_extension(PAGES);
         fs::rename(&self.temporary.path, &path)?;
-        let bytes = self.body_bytes + signed.len() as u64;
-        let extent = Extent::new(&Arc::new(PageFile::new(path)), 0, bytes);
-        Ok(Page::new(header, Place::File(extent)))
+        let places = Frames::new(path).add(&header.info, 0, self.body_bytes, signed);
+        Ok(Page::new(header, places.expect("the body is complete")))
     }
 }
 
@@ -255,52 +265,78 @@ impl Page {
         let mut header = Header::decode(&self.signed_header()?)?;
         header.author = author.id;
         let signed = header.sign(&*author.keys);
-        let body_bytes = self.info().bytes;
-        match &mut *self.0.place.lock() {
+        let (rest_bytes, _) = self.describe(Segment::Rest);
+        match &mut self.0.places.lock()[Segment::Rest as usize] {
             Place::Memory(bytes) => {
-                *bytes = [&bytes[..body_bytes as usize], &signed].concat().into();
+                *bytes = [&bytes[..rest_bytes as usize], &signed].concat().into();
             }
-            Place::File(Extent { file, start, .. }) => {
+            Place::File(Extent { file, frame, range }) => {
+                let end = range.start + rest_bytes;
                 let file = OpenOptions::new().write(true).open(&file.path)?;
-                disk::write_all_at(&file, &signed, *start + PREFIX_BYTES + body_bytes)?;
-                disk::write_all_at(&file, &prefix(body_bytes, &signed), *start)?;
+                disk::write_all_at(&file, &signed, end)?;
+                disk::write_all_at(&file, &prefix(end - *frame - PREFIX_BYTES, &signed), *frame)?;
             }
         }
         Ok(())
     }
 }
 
-impl Extent {
-    fn new(file: &Arc<PageFile>, start: u64, bytes: u64) -> Extent {
-        file.pages.fetch_add(1, Ordering::Relaxed);
-        let file = Arc::clone(file);
-        Extent { file, start, bytes }
+impl Frames {
+    fn new(path: PathBuf) -> Frames {
+        Frames {
+            file: Arc::new(PageFile::new(path)),
+            lists: BTreeMap::new(),
+        }
     }
 
+    /// Counts the page that starts at `frame`, and returns the places of its segments. Returns `None`
+    /// if the file has lost its list.
+    fn add(
+        &mut self,
+        info: &PageInfo,
+        frame: u64,
+        body_bytes: u64,
+        signed: &[u8],
+    ) -> Option<[Place; 2]> {
+        let extent = |range| Extent {
+            file: Arc::clone(&self.file),
+            frame,
+            range,
+        };
+        let body = frame + PREFIX_BYTES;
+        let mut rest = body..body + body_bytes + signed.len() as u64;
+        if body_bytes == info.bytes {
+            rest.start += info.list_bytes();
+            self.lists.insert(info.list, extent(body..rest.start));
+        }
+        let list = self.lists.get(&info.list)?.clone();
+        self.file.pages.fetch_add(1, Ordering::Relaxed);
+        Some([list, extent(rest)].map(Place::File))
+    }
+}
+
+impl Extent {
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+        self.range.end - self.range.start
     }
 
     pub(super) fn discard(&self) {
         self.file.pages.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Reads a range of the body and header. Returns `None` if the file has lost it.
+    /// Reads a range of the segment. Returns `None` if the file has lost it.
     pub(super) fn read(&self, range: Range<u64>) -> io::Result<Option<Vec<u8>>> {
-        let start = self.start + PREFIX_BYTES + range.start;
+        let start = self.range.start + range.start;
         let file = File::open(&self.file.path);
         unless_lost(file.and_then(|file| read_at(&file, start, range.end - range.start)))
     }
 
-    /// Returns the header, or `None` if it or the prefix is damaged.
-    pub(super) fn header(&self) -> Result<Option<Header>> {
+    /// Returns false if the frame's prefix or header is damaged.
+    pub(super) fn has_header(&self) -> Result<bool> {
         let Some(file) = unless_lost(File::open(&self.file.path))? else {
-            return Ok(None);
+            return Ok(false);
         };
-        match read_frame(&file, self.start)? {
-            Frame::Page(header, _) => Ok(Some(*header)),
-            Frame::Damaged | Frame::Unfinished => Ok(None),
-        }
+        Ok(matches!(read_frame(&file, self.frame)?, Frame::Page(..)))
     }
 }
 
@@ -321,8 +357,8 @@ impl Drop for PageFile {
 }
 
 enum Frame {
-    /// The header, decoded and as it was signed.
-    Page(Box<Header>, Vec<u8>),
+    /// The header, decoded and as it was signed, and the bytes of the body that the frame has.
+    Page(Box<Header>, Vec<u8>, u64),
     Damaged,
     /// The file ends within it, as it can after a power failure.
     Unfinished,
@@ -341,11 +377,11 @@ fn scan_file(path: PathBuf, author: &Author, contents: &mut Contents) -> Result<
     while start < size {
         match read_frame(&file, start)? {
             // After damage, a frame could be the value of a label that only looks like one.
-            Frame::Page(header, signed)
+            Frame::Page(header, signed, body_bytes)
                 if is_aligned || Header::verify(&signed, &*author.keys).is_ok() =>
             {
-                let bytes = header.info.bytes + signed.len() as u64;
-                frames.push((*header, start, bytes));
+                let bytes = body_bytes + signed.len() as u64;
+                frames.push((*header, start, body_bytes, signed));
                 start += PREFIX_BYTES + bytes;
                 is_aligned = true;
             }
@@ -359,13 +395,16 @@ fn scan_file(path: PathBuf, author: &Author, contents: &mut Contents) -> Result<
         }
     }
 
-    let shared = Arc::new(PageFile::new(path));
-    for (header, start, bytes) in frames {
-        let (author, name) = (header.author, header.name.clone());
-        let place = Place::File(Extent::new(&shared, start, bytes));
-        contents
-            .pages
-            .push((author, name, Page::new(header, place)));
+    let mut file = Frames::new(path);
+    for (header, start, body_bytes, signed) in frames {
+        // A list is missing only after a damaged frame, which has been counted.
+        if let Some(places) = file.add(&header.info, start, body_bytes, &signed) {
+            contents.pages.push((
+                header.author,
+                header.name.clone(),
+                Page::new(header, places),
+            ));
+        }
     }
     Ok(())
 }
@@ -383,7 +422,7 @@ fn read_frame(file: &File, start: u64) -> Result<Frame> {
     let (body_bytes, header_bytes) = (field(1), field(2));
     let is_valid = prefix[..3] == MAGIC && checksum(&prefix[..16]) == field(4);
     if is_valid && prefix[3] != FORMAT {
-        return Err(Error::NewerFormat(prefix[3]));
+        return Err(Error::UnknownFormat(prefix[3]));
     }
     if !is_valid || header_bytes as usize > HEADER_BYTES_MAX {
         return Ok(Frame::Damaged);
@@ -396,9 +435,11 @@ fn read_frame(file: &File, start: u64) -> Result<Frame> {
     };
     let signed = signed.filter(|signed| checksum(signed) == field(3));
     let header = signed.as_deref().and_then(|s| Header::decode(s).ok());
+    let fits =
+        |info: &PageInfo| [info.bytes, info.bytes - info.list_bytes()].contains(&body_bytes.into());
     Ok(match header.zip(signed) {
-        Some((header, signed)) if header.info.bytes == u64::from(body_bytes) => {
-            Frame::Page(Box::new(header), signed)
+        Some((header, signed)) if fits(&header.info) => {
+            Frame::Page(Box::new(header), signed, body_bytes.into())
         }
         _ => Frame::Damaged,
     })

@@ -13,6 +13,8 @@ pub(crate) const UNSIGNED: NodeId = NodeId([0xff; 32]);
 pub(super) const HEADER_BYTES_MAX: usize = 192 << 10;
 /// The length of the names of nodes and parts.
 const NAME_BYTES_MAX: usize = 320;
+/// A list of series is copied through memory. It normally has a quarter of this size at most.
+pub(super) const LIST_BYTES_MAX: u64 = 16 << 20;
 const SIGNATURE_BYTES: usize = 64;
 /// Keeps the signature of a page from being valid for anything else.
 const CONTEXT: &[u8] = b"peermon history page\0";
@@ -46,7 +48,7 @@ pub(crate) struct Header {
     pub(crate) info: PageInfo,
     /// The end of the body.
     pub(super) directory: Block,
-    /// The SHA-256 of the body.
+    /// The SHA-256 of the body, after its list of series.
     pub(crate) digest: [u8; 32],
 }
 
@@ -82,7 +84,8 @@ impl Header {
         let header: Header = postcard::from_bytes(encoded)?;
         let is_valid = header.name.len().max(header.info.part.len()) <= NAME_BYTES_MAX
             && header.info.numbers.count() <= i64::MAX as u128
-            && (1..=u32::MAX.into()).contains(&header.info.bytes);
+            && header.info.list_bytes() <= LIST_BYTES_MAX
+            && (header.info.list_bytes() + 1..=u32::MAX.into()).contains(&header.info.bytes);
         is_valid.then_some(header).ok_or(Error::Malformed)
     }
 
@@ -141,6 +144,7 @@ mod tests {
                 rows: 1,
                 bytes: 1,
                 follows: 0,
+                list: None,
             };
             let header = Header {
                 author: UNSIGNED,

@@ -1,17 +1,20 @@
 //! The sections of a page. Each has some series, in the order of their keys, or some records.
 //!
 //! A section of series has two blocks, so that a listing reads no samples. The first has the keys,
-//! each without the start that it shares with the one before. The second has a chunk of values for
-//! each, and the columns of times and numbers, which series that are sampled together share.
+//! each without the start and the end that it shares with the one before. It can be in the page's list.
+//! The second has a chunk of values for each key, and names its *timeline*: the times and numbers of
+//! the values. A page has each timeline once, for all series that are sampled together.
 
-use super::{Block, Cache, Page};
+use super::key::LabelIndex;
+use super::{Block, Cache, Page, Seek, Segment, Selection};
 use crate::error::{Error, Result};
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
 use peermon_log::Number;
-use peermon_model::{Kind, Principal, Timestamp, Unit};
+use peermon_model::{Kind, Principal, Series, Timestamp, Unit};
 use peermon_timeseries::{Bucket, chunk};
 use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -20,11 +23,15 @@ pub(super) const BLOCK_BYTES_MAX: usize = 8 << 20;
 /// The same for a block of keys, which ends with the first key beyond 32 KiB.
 const KEY_BLOCK_BYTES_MAX: usize = 512 << 10;
 pub(super) const SECTION_SERIES_MAX: usize = 1024;
+pub(super) const BLOCK_TIMELINES_MAX: usize = 256;
+/// Fewer sections are read without the index of labels.
+pub(super) const INDEXED_SECTIONS_MIN: usize = 3;
 /// A section of records ends with the first one beyond this size. They compress better together.
 pub(super) const RECORD_BYTES: usize = 256 << 10;
-/// The first byte of a block. If it is compressed, its plain length follows in four bytes.
+/// The first byte of a block. If it is deflated, its plain length follows in four bytes.
 const PLAIN: u8 = 0;
 const DEFLATED: u8 = 1;
+const SNAPPY: u8 = 2;
 /// A shorter block gains less from compression than starting it costs.
 const DEFLATE_BYTES_MIN: usize = 256;
 
@@ -33,26 +40,49 @@ thread_local! {
     static COMPRESSOR: RefCell<Compress> = RefCell::new(Compress::new(Compression::new(4), false));
 }
 
-/// A section in the directory of its page.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Entry<'a> {
-    /// The first and the last metric, as [`metric_of`](super::metric_of) returns them.
-    pub(crate) first: &'a [u8],
-    pub(crate) last: &'a [u8],
+/// The last block of a segment. Its tables are sequences of encoded entries.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Directory<'a> {
+    /// A [`KeyEntry`] for each block of keys, and their [`LabelIndex`].
+    pub(super) keys: &'a [u8],
+    pub(super) labels: Option<Block>,
+    /// A [`DataEntry`] for each section with those keys, or with records.
+    pub(super) data: &'a [u8],
+    /// The directory of the list, and a [`DataEntry`] for each section with its keys.
+    #[serde(borrow)]
+    pub(super) listed: Option<(Block, &'a [u8])>,
+    /// A [`Block`] for each block of timelines.
+    pub(super) timelines: &'a [u8],
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct KeyEntry<'a> {
+    /// The stems of the first and the last key.
+    pub(super) first: &'a [u8],
+    pub(super) last: &'a [u8],
+    pub(super) block: Block,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct DataEntry {
+    /// The index of the block of keys, and the positions of the section's series in it.
+    pub(super) keys: u32,
+    pub(super) series: Range<u16>,
     /// Whether a series has few samples or long pauses. Only those matter to a later query.
-    pub(crate) has_slow_series: bool,
-    pub(super) keys: Block,
-    pub(super) data: Block,
+    pub(super) has_slow_series: bool,
+    pub(super) block: Block,
 }
 
 /// A section that has not been read yet.
 #[derive(Clone, Debug)]
 pub(crate) struct Section {
     pub(crate) page: Page,
+    /// Where the keys are. Those in the list can be without samples.
+    pub(crate) segment: Segment,
     cache: Cache,
-    start: u64,
     keys: Block,
-    data: Block,
+    data: DataEntry,
+    timelines: Arc<[Block]>,
 }
 
 /// What a series has besides its key and samples.
@@ -67,8 +97,17 @@ pub(crate) struct SeriesType {
 }
 
 impl SeriesType {
-    /// The flag for [`Series::has_own_time`](peermon_model::Series::has_own_time).
+    /// The flag for [`Series::has_own_time`].
     pub(crate) const OWN_TIME: u32 = 1;
+
+    pub(crate) fn of(series: &Series) -> SeriesType {
+        SeriesType {
+            unit: series.unit,
+            kind: series.kind,
+            producer: series.producer.clone(),
+            flags: u32::from(series.has_own_time) * SeriesType::OWN_TIME,
+        }
+    }
 }
 
 /// Reads the position of a unit. One that a later version has appended is no unit.
@@ -79,11 +118,11 @@ fn unit_or_none<'de, D: serde::Deserializer<'de>>(
     Ok(Unit::deserialize(position).unwrap_or(Unit::None))
 }
 
-/// Reads a list with at most two elements for each series of a section.
+/// Reads a list with at most one element for each series of a section.
 fn rows<'de, T: Deserialize<'de>, D: serde::Deserializer<'de>>(
     decoder: D,
 ) -> std::result::Result<Vec<T>, D::Error> {
-    peermon_model::limits::at_most::<{ 2 * SECTION_SERIES_MAX }, T, D>(decoder)
+    peermon_model::limits::at_most::<SECTION_SERIES_MAX, T, D>(decoder)
 }
 
 /// The start of the first block, with a row for each series. The rest of each key follows it.
@@ -93,22 +132,17 @@ pub(super) struct KeyTable {
     pub(super) types: Vec<SeriesType>,
     #[serde(deserialize_with = "rows")]
     pub(super) type_indices: Vec<u16>,
+    /// The lengths of the shared start, of the rest, and of the shared end.
     #[serde(deserialize_with = "rows")]
-    pub(super) shared_lengths: Vec<u32>,
-    #[serde(deserialize_with = "rows")]
-    pub(super) rest_lengths: Vec<u32>,
+    pub(super) lengths: Vec<[u32; 3]>,
 }
 
-/// The start of the second block. The columns and then the chunks follow it.
+/// The start of the second block, which the chunks follow. A block of timelines has the same form,
+/// with a chunk of times and one of numbers for each.
 #[derive(Default, Debug, Serialize, Deserialize)]
 pub(super) struct DataTable {
     #[serde(deserialize_with = "rows")]
-    pub(super) column_lengths: Vec<u32>,
-    /// For each series, the indices of its columns, and the length of its chunk.
-    #[serde(deserialize_with = "rows")]
-    pub(super) times: Vec<u16>,
-    #[serde(deserialize_with = "rows")]
-    pub(super) numbers: Vec<u16>,
+    pub(super) timelines: Vec<u32>,
     #[serde(deserialize_with = "rows")]
     pub(super) chunk_lengths: Vec<u32>,
 }
@@ -132,9 +166,9 @@ struct KeyBlock {
 /// The second block of a section.
 #[derive(Debug)]
 struct DataBlock {
-    table: DataTable,
+    timelines: Vec<u32>,
     bytes: Vec<u8>,
-    /// Where each column and each chunk starts, and where the last one ends.
+    /// Where each chunk starts, and where the last one ends.
     offsets: Vec<u32>,
 }
 
@@ -142,6 +176,7 @@ struct DataBlock {
 #[derive(Debug)]
 pub(crate) struct SectionKeys {
     block: Arc<KeyBlock>,
+    series: Range<u16>,
     offset: usize,
     next: usize,
     key: Vec<u8>,
@@ -151,76 +186,119 @@ pub(crate) struct SectionKeys {
 #[derive(Debug)]
 pub(crate) struct SectionData {
     block: Arc<DataBlock>,
-    /// The columns that were decoded last.
-    times: (Option<u16>, Vec<i64>),
-    numbers: (Option<u16>, Vec<i64>),
+    section: Section,
+    /// The block of timelines that was read last, and its index.
+    timelines: Option<(usize, Arc<DataBlock>)>,
+    /// The times and the numbers that were decoded last, each with its timeline.
+    columns: [(Option<usize>, Vec<i64>); 2],
 }
 
-pub(super) fn list(
-    page: &Page,
-    cache: &Cache,
-    directory: &[u8],
-    is_wanted: impl Fn(&Entry<'_>) -> bool,
-) -> Result<Vec<Section>> {
-    let mut sections = Vec::new();
-    let mut start = 0;
-    let mut rest = directory;
-    while !rest.is_empty() {
-        let entry: Entry<'_>;
-        (entry, rest) = postcard::take_from_bytes(rest)?;
-        sections.extend(is_wanted(&entry).then(|| Section {
-            page: page.clone(),
-            cache: cache.clone(),
-            start,
-            keys: entry.keys,
-            data: entry.data,
-        }));
-        start += u64::from(entry.keys.bytes) + u64::from(entry.data.bytes);
-    }
-    Ok(sections)
-}
+/// The chunks of a timeline.
+const TIMES: usize = 0;
+const NUMBERS: usize = 1;
 
-impl Section {
-    pub(crate) fn keys(&self) -> Result<SectionKeys> {
-        let block = self.cache.get((self.page.0.serial, self.start), || {
-            let bytes = unpack(
-                self.page.read_block(self.start, self.keys)?,
-                KEY_BLOCK_BYTES_MAX,
-            )?;
-            let (table, rest) = postcard::take_from_bytes(&bytes)?;
-            let start = bytes.len() - rest.len();
-            let block = KeyBlock {
-                table,
-                bytes,
-                start,
-            };
-            let size = block.memory_bytes();
-            Ok((block, size))
-        })?;
-        Ok(SectionKeys {
-            offset: block.start,
-            block,
-            next: 0,
-            key: Vec::new(),
-        })
-    }
+impl Page {
+    /// Lists the sections that may have selected series: those with their own keys, and those with
+    /// the keys of the list. Each sequence is in the order of its keys.
+    pub(crate) fn sections(
+        &self,
+        cache: &Cache,
+        selection: &mut Selection,
+        is_slow_only: bool,
+    ) -> Result<Vec<VecDeque<Section>>> {
+        let bytes = self.load(cache, Segment::Rest, self.0.directory, plain)?;
+        let own: Directory<'_> = postcard::from_bytes(&bytes)?;
+        let timelines: Arc<[Block]> = entries(own.timelines).collect::<Result<_>>()?;
+        let mut find = |segment, directory: &Directory<'_>, data: &[u8]| -> Result<_> {
+            let keys = self.key_blocks(cache, segment, directory, selection)?;
+            let mut sections = VecDeque::new();
+            let mut end = 0;
+            let mut next_key = (0, 0);
+            for data in entries::<DataEntry>(data).take_while(|_| !keys.is_empty()) {
+                let data = data?;
+                data.block.follow(&mut end)?;
+                if data.series.is_empty() || (data.keys, data.series.start) < next_key {
+                    return Err(Error::Malformed);
+                }
+                next_key = (data.keys, data.series.end);
 
-    pub(crate) fn data(&self) -> Result<SectionData> {
-        let start = self.start + u64::from(self.keys.bytes);
-        let block = self.cache.get((self.page.0.serial, start), || {
-            let block = DataBlock::parse(self.data_block()?)?;
-            let size = block.memory_bytes();
-            Ok((block, size))
-        })?;
-        Ok(SectionData {
-            block,
-            times: Default::default(),
-            numbers: Default::default(),
-        })
+                if let Ok(found) = keys.binary_search_by_key(&data.keys, |(index, _)| *index)
+                    && (data.has_slow_series || !is_slow_only)
+                {
+                    sections.push_back(Section {
+                        page: self.clone(),
+                        segment,
+                        cache: cache.clone(),
+                        keys: keys[found].1,
+                        data,
+                        timelines: Arc::clone(&timelines),
+                    });
+                }
+            }
+            Ok(sections)
+        };
+
+        let mut found = vec![find(Segment::Rest, &own, own.data)?];
+        if let Some((directory, data)) = own.listed {
+            let bytes = self.load(cache, Segment::List, directory, plain)?;
+            found.push(find(Segment::List, &postcard::from_bytes(&bytes)?, data)?);
+        }
+        Ok(found)
     }
 
-    pub(crate) fn records(&self) -> Result<Vec<Record>> {
-        let block = self.data_block()?;
+    /// Lists the blocks that may have selected keys, each with its index.
+    fn key_blocks(
+        &self,
+        cache: &Cache,
+        segment: Segment,
+        directory: &Directory<'_>,
+        selection: &mut Selection,
+    ) -> Result<Vec<(u32, Block)>> {
+        let mut found = Vec::new();
+        let mut from = Vec::new();
+        let mut end = 0;
+        for (index, entry) in (0..).zip(entries::<KeyEntry<'_>>(directory.keys)) {
+            let entry = entry?;
+            entry.block.follow(&mut end)?;
+            if entry.first >= from.as_slice() {
+                match selection.seek(entry.first) {
+                    Seek::Here => {}
+                    Seek::To(next) => from = next,
+                    Seek::End => break,
+                }
+            }
+            found.extend((entry.last >= from.as_slice()).then_some((index, entry.block)));
+        }
+
+        if let Some(block) = directory.labels
+            && found.len() >= INDEXED_SECTIONS_MIN
+            && selection.requires_labels()
+        {
+            let labels = self.load(cache, segment, block, |bytes| {
+                let set = roaring::RoaringBitmap::deserialize_from(bytes.as_slice());
+                Ok((
+                    LabelIndex(set.map_err(|_| Error::Malformed)?),
+                    4 * bytes.len(),
+                ))
+            })?;
+            found.retain(|(index, _)| selection.may_be_in(&labels, *index));
+        }
+        Ok(found)
+    }
+
+    /// Lists the sections of a page of events or process lists.
+    pub(crate) fn record_blocks(&self) -> Result<Vec<Block>> {
+        let bytes = self.load(&Cache::default(), Segment::Rest, self.0.directory, plain)?;
+        let directory: Directory<'_> = postcard::from_bytes(&bytes)?;
+        let mut end = 0;
+        entries::<DataEntry>(directory.data)
+            .map(|entry| entry?.block.follow(&mut end))
+            .collect()
+    }
+
+    pub(crate) fn records(&self, block: Block) -> Result<Vec<Record>> {
+        let parse = |packed| plain(unpack(packed, BLOCK_BYTES_MAX)?);
+        let block = self.load(&Cache::default(), Segment::Rest, block, parse)?;
         let mut records = Vec::new();
         let mut rest = block.as_slice();
         while !rest.is_empty() {
@@ -229,7 +307,7 @@ impl Section {
             }
             let ((index, micros, json), next) =
                 postcard::take_from_bytes::<(u64, i64, &[u8])>(rest)?;
-            let number = self.page.info().numbers.at(index.into());
+            let number = self.info().numbers.at(index.into());
             records.push(Record {
                 number: number.ok_or(Error::Malformed)?,
                 time: Timestamp(micros),
@@ -239,59 +317,113 @@ impl Section {
         }
         Ok(records)
     }
+}
 
-    fn data_block(&self) -> Result<Vec<u8>> {
-        let start = self.start + u64::from(self.keys.bytes);
-        unpack(self.page.read_block(start, self.data)?, BLOCK_BYTES_MAX)
+fn plain(bytes: Vec<u8>) -> Result<(Vec<u8>, usize)> {
+    let size = bytes.len();
+    Ok((bytes, size))
+}
+
+fn entries<'a, T: Deserialize<'a>>(mut table: &'a [u8]) -> impl Iterator<Item = Result<T>> {
+    std::iter::from_fn(move || {
+        (!table.is_empty()).then(|| {
+            let entry;
+            (entry, table) = postcard::take_from_bytes(std::mem::take(&mut table))?;
+            Ok(entry)
+        })
+    })
+}
+
+impl Section {
+    pub(crate) fn keys(&self) -> Result<SectionKeys> {
+        let block = self
+            .page
+            .load(&self.cache, self.segment, self.keys, KeyBlock::parse)?;
+        Ok(SectionKeys {
+            offset: block.start,
+            block,
+            series: self.data.series.clone(),
+            next: 0,
+            key: Vec::new(),
+        })
+    }
+
+    pub(crate) fn data(&self) -> Result<SectionData> {
+        Ok(SectionData {
+            block: self.data_block(self.data.block)?,
+            section: self.clone(),
+            timelines: None,
+            columns: Default::default(),
+        })
+    }
+
+    fn data_block(&self, block: Block) -> Result<Arc<DataBlock>> {
+        self.page
+            .load(&self.cache, Segment::Rest, block, DataBlock::parse)
     }
 }
 
 impl KeyBlock {
+    fn parse(packed: Vec<u8>) -> Result<(KeyBlock, usize)> {
+        let bytes = unpack(packed, KEY_BLOCK_BYTES_MAX)?;
+        let (table, rest) = postcard::take_from_bytes(&bytes)?;
+        let start = bytes.len() - rest.len();
+        let block = KeyBlock {
+            table,
+            bytes,
+            start,
+        };
+        let size = block.memory_bytes();
+        Ok((block, size))
+    }
+
     fn memory_bytes(&self) -> usize {
-        self.bytes.len() + 10 * self.table.type_indices.len()
+        self.bytes.len() + 14 * self.table.lengths.len()
     }
 }
 
 impl DataBlock {
-    fn parse(bytes: Vec<u8>) -> Result<DataBlock> {
+    fn parse(packed: Vec<u8>) -> Result<(DataBlock, usize)> {
+        let bytes = unpack(packed, BLOCK_BYTES_MAX)?;
         let (table, rest) = postcard::take_from_bytes::<DataTable>(&bytes)?;
         let mut offset = (bytes.len() - rest.len()) as u32;
         let mut offsets = vec![offset];
-        for length in table.column_lengths.iter().chain(&table.chunk_lengths) {
-            offset = offset.checked_add(*length).ok_or(Error::Malformed)?;
+        for length in table.chunk_lengths {
+            offset = offset.checked_add(length).ok_or(Error::Malformed)?;
             offsets.push(offset);
         }
-        Ok(DataBlock {
-            table,
+        let block = DataBlock {
+            timelines: table.timelines,
             bytes,
             offsets,
-        })
+        };
+        let size = block.memory_bytes();
+        Ok((block, size))
+    }
+
+    fn chunk(&self, index: usize) -> Result<&[u8]> {
+        let range = match self.offsets.get(index..index + 2) {
+            Some(&[start, end]) => start as usize..end as usize,
+            _ => return Err(Error::Malformed),
+        };
+        self.bytes.get(range).ok_or(Error::Malformed)
     }
 
     fn memory_bytes(&self) -> usize {
-        self.bytes.len() + 12 * self.table.times.len()
+        self.bytes.len() + 4 * (self.offsets.len() + self.timelines.len())
     }
 }
 
 impl SectionKeys {
-    /// Moves to the next series, and returns its index and its type.
-    pub(crate) fn advance(&mut self) -> Result<Option<(usize, &SeriesType)>> {
-        let index = self.next;
-        let Some(&shared) = self.block.table.shared_lengths.get(index) else {
-            return Ok(None);
-        };
-        let length = *self
-            .block
-            .table
-            .rest_lengths
-            .get(index)
-            .ok_or(Error::Malformed)? as usize;
-        let rest = self.block.bytes.get(self.offset..self.offset + length);
-        self.key.truncate(shared as usize);
-        self.key.extend(rest.ok_or(Error::Malformed)?);
-        self.offset += length;
-        self.next += 1;
-        Ok(Some((index, self.series_type().ok_or(Error::Malformed)?)))
+    /// Moves to the next series, and returns whether there is one.
+    pub(crate) fn advance(&mut self) -> Result<bool> {
+        while self.next < usize::from(self.series.end) {
+            self.decode_next().ok_or(Error::Malformed)?;
+            if self.next > usize::from(self.series.start) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the key of the current series.
@@ -299,38 +431,62 @@ impl SectionKeys {
         &self.key
     }
 
+    /// Returns the position of the current series in the [`SectionData`].
+    pub(crate) fn index(&self) -> usize {
+        self.next - 1 - usize::from(self.series.start)
+    }
+
     /// Returns the type of the current series.
-    pub(crate) fn series_type(&self) -> Option<&SeriesType> {
-        let index = self
-            .block
-            .table
+    pub(crate) fn series_type(&self) -> Result<&SeriesType> {
+        let table = &self.block.table;
+        let index = table
             .type_indices
-            .get(self.next.checked_sub(1)?)?;
-        self.block.table.types.get(usize::from(*index))
+            .get(self.next - 1)
+            .ok_or(Error::Malformed)?;
+        table.types.get(usize::from(*index)).ok_or(Error::Malformed)
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
         self.block.memory_bytes()
     }
+
+    fn decode_next(&mut self) -> Option<()> {
+        let [start, length, end] = self.block.table.lengths.get(self.next)?.map(|n| n as usize);
+        let rest = self.block.bytes.get(self.offset..)?.get(..length)?;
+        let end = self
+            .key
+            .len()
+            .checked_sub(end)
+            .filter(|end| start <= *end)?;
+        self.key.splice(start..end, rest.iter().copied());
+        self.offset += length;
+        self.next += 1;
+        Some(())
+    }
 }
 
 impl SectionData {
+    pub(crate) fn has_rows(&self, series: usize) -> Result<bool> {
+        Ok(!self.block.chunk(series)?.is_empty())
+    }
+
     /// Visits the samples or rollups of a series.
     pub(crate) fn buckets(&mut self, series: usize, visit: impl FnMut(Bucket)) -> Result<()> {
-        self.load_times(series)?;
-        chunk::decode(&self.times.1, self.chunk(series)?, visit).ok_or(Error::Malformed)
+        self.load_column(series, TIMES)?;
+        let times = &self.columns[TIMES].1;
+        chunk::decode(times, self.block.chunk(series)?, visit).ok_or(Error::Malformed)
     }
 
     /// Appends the samples of a series that are within `times`. The page must have no rollups.
     pub(crate) fn samples(
         &mut self,
-        page: &peermon_log::PageInfo,
         series: usize,
         times: &std::ops::RangeInclusive<i64>,
         samples: &mut Vec<(i64, f64)>,
     ) -> Result<()> {
-        self.load_times(series)?;
-        let all = &self.times.1;
+        self.load_column(series, TIMES)?;
+        let all = &self.columns[TIMES].1;
+        let page = self.section.page.info();
         let is_within = times.contains(&page.first) && times.contains(&page.last);
         let wanted = match is_within {
             true => all.len(),
@@ -339,7 +495,7 @@ impl SectionData {
         if wanted == 0 {
             return Ok(());
         }
-        let values = chunk::decode_samples(self.chunk(series)?).ok_or(Error::Malformed)?;
+        let values = chunk::decode_samples(self.block.chunk(series)?).ok_or(Error::Malformed)?;
         let rows = all.iter().copied().zip(values);
         match wanted == all.len() {
             true => samples.extend(rows),
@@ -350,42 +506,43 @@ impl SectionData {
 
     /// Returns the number of each row of a series, as an index into the numbers of the page.
     pub(crate) fn numbers(&mut self, series: usize) -> Result<&[i64]> {
-        let column = self.block.table.numbers.get(series).copied();
-        if column.is_none() || column != self.numbers.0 {
-            self.numbers = (column, self.column(column)?);
-        }
-        Ok(&self.numbers.1)
+        self.load_column(series, NUMBERS)?;
+        Ok(&self.columns[NUMBERS].1)
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        let columns = self.times.1.len() + self.numbers.1.len();
-        self.block.memory_bytes() + 8 * columns
+        let timelines = self
+            .timelines
+            .as_ref()
+            .map_or(0, |(_, block)| block.memory_bytes());
+        let columns = self.columns[TIMES].1.len() + self.columns[NUMBERS].1.len();
+        self.block.memory_bytes() + timelines + 8 * columns
     }
 
-    fn load_times(&mut self, series: usize) -> Result<()> {
-        let column = self.block.table.times.get(series).copied();
-        if column.is_none() || column != self.times.0 {
-            self.times = (column, self.column(column)?);
+    fn load_column(&mut self, series: usize, column: usize) -> Result<()> {
+        let timeline = *self.block.timelines.get(series).ok_or(Error::Malformed)? as usize;
+        if self.columns[column].0 == Some(timeline) {
+            return Ok(());
         }
+        let index = timeline / BLOCK_TIMELINES_MAX;
+        let (_, block) = match &mut self.timelines {
+            Some(last) if last.0 == index => last,
+            other => {
+                let block = self.section.timelines.get(index).ok_or(Error::Malformed)?;
+                other.insert((index, self.section.data_block(*block)?))
+            }
+        };
+        let values =
+            chunk::decode_integers(block.chunk(timeline % BLOCK_TIMELINES_MAX * 2 + column)?);
+        self.columns[column] = (Some(timeline), values.ok_or(Error::Malformed)?);
         Ok(())
     }
+}
 
-    fn column(&self, index: Option<u16>) -> Result<Vec<i64>> {
-        let bytes = self.part(index.ok_or(Error::Malformed)?.into())?;
-        chunk::decode_integers(bytes).ok_or(Error::Malformed)
-    }
-
-    fn chunk(&self, series: usize) -> Result<&[u8]> {
-        self.part(self.block.table.column_lengths.len() + series)
-    }
-
-    fn part(&self, index: usize) -> Result<&[u8]> {
-        let range: Range<usize> = match self.block.offsets.get(index..index + 2) {
-            Some(&[start, end]) => start as usize..end as usize,
-            _ => return Err(Error::Malformed),
-        };
-        self.block.bytes.get(range).ok_or(Error::Malformed)
-    }
+/// Compresses a block that is replaced within seconds, in a fraction of the time of [`pack`].
+pub(super) fn pack_quickly(plain: &[u8]) -> Vec<u8> {
+    let packed = snap::raw::Encoder::new().compress_vec(plain);
+    [vec![SNAPPY], packed.expect("a block has less than 4 GiB")].concat()
 }
 
 /// Compresses a block if that saves `saving_min` bytes, which must be worth the time of each read.
@@ -411,6 +568,10 @@ fn unpack(mut block: Vec<u8>, bytes_max: usize) -> Result<Vec<u8>> {
         Some(&PLAIN) if block.len() <= bytes_max => {
             block.remove(0);
             Ok(block)
+        }
+        Some(&SNAPPY) if snap::raw::decompress_len(&block[1..]).is_ok_and(|n| n <= bytes_max) => {
+            let plain = snap::raw::Decoder::new().decompress_vec(&block[1..]);
+            plain.map_err(|_| Error::Malformed)
         }
         Some(&DEFLATED) => {
             let (length, packed) = block[1..].split_first_chunk().ok_or(Error::Malformed)?;

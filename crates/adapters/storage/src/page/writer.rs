@@ -1,55 +1,147 @@
 //! Encodes a page.
 
+use super::header::LIST_BYTES_MAX;
+use super::key::{LabelIndex, stem_of};
 use super::section::{
-    DataTable, Entry, KeyTable, RECORD_BYTES, Record, SECTION_SERIES_MAX, SeriesType, pack,
+    BLOCK_TIMELINES_MAX, DataEntry, DataTable, Directory, INDEXED_SECTIONS_MIN, KeyEntry, KeyTable,
+    RECORD_BYTES, Record, SECTION_SERIES_MAX, SeriesType, pack, pack_quickly,
 };
-use super::{Author, Block, Header, Page, digest, metric_of};
-use peermon_log::{Content, Level, Number, PageInfo};
+use super::{Author, Block, Header, Page, Place, checksum, digest};
+use foldhash::fast::RandomState;
+use peermon_log::{Content, Level, ListInfo, Number, Numbers, PageInfo};
 use peermon_timeseries::{Bucket, LOOKBACK, chunk};
 use std::collections::HashMap;
+use std::sync::Arc;
 
 /// A section ends at one of these sizes. A query for one series reads a whole section of each page.
 const KEY_BYTES: usize = 4 << 10;
 const DATA_BYTES: usize = 16 << 10;
-/// Queries rarely read the smallest pages, which consist mostly of keys and must compress well.
-const SMALL_PAGE_KEY_BYTES: usize = 32 << 10;
+const TIMELINE_BYTES: usize = 4 << 10;
+/// Queries rarely read the smallest pages, which must compress well.
+const LIST_KEY_BYTES: usize = 32 << 10;
 /// A series with such pauses can need more than the usual lookback.
 const SLOW_PAUSE: i64 = LOOKBACK / 3;
-/// The columns whose encoding is remembered. A page has about two for each collector or target.
-const CACHED_COLUMNS_MAX: usize = 32;
+/// The memory of the timelines that a writer can recognise: those of an hour of 3,000 targets.
+const KNOWN_BYTES_MAX: usize = 4 << 20;
+const KNOWN_ENTRY_BYTES: usize = 80;
 
 /// Takes series in the order of their keys, or records.
 pub(crate) struct PageWriter {
     info: PageInfo,
-    /// The end of the body that the caller has not taken yet.
-    output: Vec<u8>,
-    hash: digest::Context,
-    directory: Vec<u8>,
-    section: OpenSection,
-    encoded_columns: HashMap<Vec<i64>, Vec<u8>>,
-}
-
-#[derive(Default)]
-struct OpenSection {
-    keys: KeyTable,
-    key_bytes: Vec<u8>,
-    first_metric: Vec<u8>,
-    last_key: Vec<u8>,
+    output: Output,
+    keys: KeyWriter,
+    section: Chunks,
     has_slow_series: bool,
-    data: DataTable,
-    column_indices: HashMap<Vec<u8>, u16>,
-    columns: Vec<u8>,
-    /// The chunks of values, or the records.
-    chunks: Vec<u8>,
-    last_rows: Rows,
+    /// The [`DataEntry`] of each finished section.
+    entries: Vec<u8>,
+    /// The list of series, and the entries of its sections.
+    listed: Option<(KeyList, Vec<u8>)>,
+    timelines: Timelines,
 }
 
-/// The times and numbers of a series, and the indices of their columns in the section.
+/// The samples or rollups of one series, and the number of each.
+#[derive(Debug, Default)]
+pub(crate) struct Rows {
+    pub(crate) buckets: Vec<Bucket>,
+    pub(crate) numbers: Vec<Number>,
+}
+
+/// The encoded keys with which several small pages begin.
+#[derive(Clone, Debug)]
+pub(crate) struct KeyList {
+    info: ListInfo,
+    bytes: Arc<[u8]>,
+    directory: Block,
+    /// The number of keys in each block.
+    counts: Vec<u16>,
+}
+
+/// A segment that is being written.
+struct Output {
+    /// The end that the caller has not taken yet.
+    pending: Vec<u8>,
+    bytes: u64,
+    hash: digest::Context,
+}
+
 #[derive(Default)]
-struct Rows {
-    times: Vec<i64>,
-    numbers: Vec<Number>,
-    columns: (u16, u16),
+struct KeyWriter {
+    /// The open block.
+    table: KeyTable,
+    bytes: Vec<u8>,
+    first_stem: Vec<u8>,
+    last_key: Vec<u8>,
+    /// The [`KeyEntry`] of each finished block, and its number of keys.
+    entries: Vec<u8>,
+    counts: Vec<u16>,
+    labels: LabelIndex,
+}
+
+/// An open block of values, timelines or records.
+#[derive(Default)]
+struct Chunks {
+    table: DataTable,
+    bytes: Vec<u8>,
+}
+
+#[derive(Default)]
+struct Timelines {
+    open: Chunks,
+    blocks: Vec<Block>,
+    /// The index of each timeline, by the differences between its rows.
+    known: HashMap<Vec<u8>, u32, RandomState>,
+    known_bytes: usize,
+    differences: Vec<u8>,
+}
+
+impl Rows {
+    pub(crate) fn clear(&mut self) {
+        self.buckets.clear();
+        self.numbers.clear();
+    }
+
+    pub(crate) fn push(&mut self, number: Number, bucket: Bucket) {
+        self.numbers.push(number);
+        self.buckets.push(bucket);
+    }
+}
+
+impl KeyList {
+    /// Encodes as many of the ascending keys as fit. `number` makes the list differ from earlier ones
+    /// with the same keys, which a holder may no longer have.
+    pub(crate) fn new<'a>(
+        series: impl Iterator<Item = (&'a [u8], SeriesType)>,
+        number: Number,
+    ) -> KeyList {
+        let mut output = Output::new();
+        let mut keys = KeyWriter::default();
+        for (key, series_type) in series {
+            keys.add(key, &series_type);
+            if keys.is_full(LIST_KEY_BYTES) {
+                keys.end_block(&mut output, 0);
+                let index_bytes = keys.entries.len() + keys.labels.0.serialized_size();
+                if output.bytes + index_bytes as u64 >= LIST_BYTES_MAX / 4 {
+                    break;
+                }
+            }
+        }
+        keys.end_block(&mut output, 0);
+        let directory = keys.directory(&mut output);
+        let directory = output.write(&encode(&(directory, number), &[]));
+        KeyList {
+            info: ListInfo {
+                bytes: output.bytes as u32,
+                digest: digest::finish(output.hash),
+            },
+            bytes: output.pending.into(),
+            directory,
+            counts: keys.counts,
+        }
+    }
+
+    pub(crate) fn key_count(&self) -> usize {
+        self.counts.iter().copied().map(usize::from).sum()
+    }
 }
 
 impl PageWriter {
@@ -60,69 +152,55 @@ impl PageWriter {
                 first: i64::MAX,
                 last: i64::MIN,
                 rows: 0,
-                bytes: 0,
                 ..info
             },
-            output: Vec::new(),
-            hash: digest::start(),
-            directory: Vec::new(),
-            section: OpenSection::default(),
-            encoded_columns: HashMap::new(),
+            output: Output::new(),
+            keys: KeyWriter::default(),
+            section: Chunks::default(),
+            has_slow_series: false,
+            entries: Vec::new(),
+            listed: None,
+            timelines: Timelines::default(),
         }
+    }
+
+    /// Starts a page for [`PageWriter::finish_in_memory`] with the series of a list. `read` sets the
+    /// rows of the one at a position.
+    pub(crate) fn with_list(
+        info: PageInfo,
+        list: &KeyList,
+        mut read: impl FnMut(usize, &mut Rows),
+    ) -> PageWriter {
+        let mut writer = PageWriter::new(info);
+        let mut rows = Rows::default();
+        let mut position = 0;
+        for (block, &count) in list.counts.iter().enumerate() {
+            for end in 1..=count {
+                read(position, &mut rows);
+                position += 1;
+                writer.add_rows(&rows);
+                if end == count || writer.section.bytes.len() >= DATA_BYTES {
+                    writer.end_data(block, end);
+                }
+            }
+        }
+        writer.info.list = Some(list.info);
+        writer.listed = Some((list.clone(), std::mem::take(&mut writer.entries)));
+        writer
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.info.rows == 0
     }
 
-    /// Adds a series. `numbers` has the number of each of the `buckets`.
-    pub(crate) fn add_series(
-        &mut self,
-        key: &[u8],
-        series_type: &SeriesType,
-        buckets: &[Bucket],
-        numbers: &[Number],
-    ) {
-        if buckets.is_empty() {
+    /// Adds a series with its key.
+    pub(crate) fn add_series(&mut self, key: &[u8], series_type: &SeriesType, rows: &Rows) {
+        if rows.buckets.is_empty() {
             return;
         }
-        for bucket in buckets {
-            self.note_time(bucket.first_time, bucket.time);
-        }
-        // Series that are sampled together have the columns of the one before.
-        let times = buckets.iter().map(|bucket| bucket.time);
-        let last = &self.section.last_rows;
-        if !times.clone().eq(last.times.iter().copied()) || numbers != last.numbers {
-            let indices = numbers
-                .iter()
-                .map(|n| self.info.numbers.index_of(*n) as i64);
-            let indices = indices.collect();
-            self.section.last_rows = Rows {
-                columns: (self.column(times.clone().collect()), self.column(indices)),
-                times: times.collect(),
-                numbers: numbers.into(),
-            };
-        }
-        let (times, numbers) = self.section.last_rows.columns;
-
-        let section = &mut self.section;
-        section.add_key(key, series_type);
-        section.has_slow_series |= is_slow(buckets);
-        let chunk = chunk::encode(buckets);
-        section.data.times.push(times);
-        section.data.numbers.push(numbers);
-        section.data.chunk_lengths.push(chunk.len() as u32);
-        section.chunks.extend(chunk);
-
-        let key_bytes_max = match self.info.level {
-            Level::Live | Level::Saved => SMALL_PAGE_KEY_BYTES,
-            _ => KEY_BYTES,
-        };
-        if section.key_bytes.len() >= key_bytes_max
-            || section.chunks.len() >= DATA_BYTES
-            || section.columns.len() >= DATA_BYTES
-            || section.data.times.len() >= SECTION_SERIES_MAX
-        {
+        self.keys.add(key, series_type);
+        self.add_rows(rows);
+        if self.keys.is_full(KEY_BYTES) || self.section.bytes.len() >= DATA_BYTES {
             self.end_section();
         }
     }
@@ -130,42 +208,86 @@ impl PageWriter {
     pub(crate) fn add_record(&mut self, record: &Record) {
         self.note_time(record.time.as_millis(), record.time.as_millis());
         let index = self.info.numbers.index_of(record.number) as u64;
-        let start = (index, record.time.0, record.json.len());
-        let chunks = &mut self.section.chunks;
-        postcard::to_io(&start, &mut *chunks).expect("a vector accepts all writes");
-        chunks.extend(&record.json);
-        if chunks.len() >= RECORD_BYTES {
+        append(
+            &(index, record.time.0, record.json.len()),
+            &mut self.section.bytes,
+        );
+        self.section.bytes.extend(&record.json);
+        if self.section.bytes.len() >= RECORD_BYTES {
             self.end_section();
         }
     }
 
-    /// Returns the finished sections that have not been taken yet.
+    /// Returns the finished blocks that have not been taken yet.
     pub(crate) fn take_output(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.output)
+        std::mem::take(&mut self.output.pending)
     }
 
     /// Returns the header and the rest of the body.
     pub(crate) fn finish(mut self, author: &Author) -> (Header, Vec<u8>) {
         self.end_section();
-        let directory = std::mem::take(&mut self.directory);
-        let directory = self.write(&directory);
+        self.end_timelines();
+        let mut timelines = Vec::new();
+        self.timelines
+            .blocks
+            .iter()
+            .for_each(|block| append(block, &mut timelines));
+        let directory = Directory {
+            data: &self.entries,
+            listed: self
+                .listed
+                .as_ref()
+                .map(|(list, entries)| (list.directory, entries.as_slice())),
+            timelines: &timelines,
+            ..self.keys.directory(&mut self.output)
+        };
+        let directory = self.output.write(&encode(&directory, &[]));
+        self.info.bytes = self.info.list_bytes() + self.output.bytes;
         let header = Header {
             author: author.id,
             name: author.name.clone(),
             info: self.info,
             directory,
-            digest: digest::finish(self.hash),
+            digest: digest::finish(self.output.hash),
         };
-        (header, self.output)
+        (header, self.output.pending)
     }
 
     /// Returns the page, unless it is empty. No output may have been taken.
     pub(crate) fn finish_in_memory(self, author: &Author) -> Option<Page> {
         (!self.is_empty()).then(|| {
-            let (header, body) = self.finish(author);
+            let list = self
+                .listed
+                .as_ref()
+                .map(|(list, _)| Arc::clone(&list.bytes));
+            let (header, rest) = self.finish(author);
             let signed = header.sign(&*author.keys);
-            Page::in_memory(header, &body, &signed)
+            Page::in_memory(
+                header,
+                Place::Memory(list.unwrap_or_default()),
+                &rest,
+                &signed,
+            )
         })
+    }
+
+    fn add_rows(&mut self, rows: &Rows) {
+        let start = self.section.bytes.len();
+        let mut timeline = 0;
+        if !rows.buckets.is_empty() {
+            for bucket in &rows.buckets {
+                self.note_time(bucket.first_time, bucket.time);
+            }
+            self.has_slow_series |= is_slow(&rows.buckets);
+            chunk::append(&rows.buckets, &mut self.section.bytes);
+            timeline = self.timelines.add(rows, &self.info.numbers);
+            if self.timelines.is_full() {
+                self.end_timelines();
+            }
+        }
+        let Chunks { table, bytes } = &mut self.section;
+        table.timelines.push(timeline);
+        table.chunk_lengths.push((bytes.len() - start) as u32);
     }
 
     fn note_time(&mut self, first: i64, last: i64) {
@@ -174,82 +296,196 @@ impl PageWriter {
         self.info.rows += 1;
     }
 
-    /// Adds a column to the section unless it is there, and returns its index.
-    fn column(&mut self, values: Vec<i64>) -> u16 {
-        if self.encoded_columns.len() > CACHED_COLUMNS_MAX {
-            self.encoded_columns.clear();
-        }
-        let encoded = self.encoded_columns.entry(values);
-        let encoded = encoded.or_insert_with_key(|values| chunk::encode_integers(values));
-
-        let section = &mut self.section;
-        if let Some(index) = section.column_indices.get(encoded) {
-            return *index;
-        }
-        let index = section.data.column_lengths.len() as u16;
-        section.data.column_lengths.push(encoded.len() as u32);
-        section.columns.extend(&*encoded);
-        section.column_indices.insert(encoded.clone(), index);
-        index
-    }
-
     fn end_section(&mut self) {
-        let section = std::mem::take(&mut self.section);
-        if section.chunks.is_empty() {
-            return;
-        }
-        let (keys, data) = if self.info.content == Content::Samples {
-            let keys = postcard::to_stdvec(&section.keys).expect("tables are serialisable");
-            let data = postcard::to_stdvec(&section.data).expect("tables are serialisable");
-            let keys = [keys, section.key_bytes].concat();
-            let data = [data, section.columns, section.chunks].concat();
-            // Queries read many large pages, whose chunks are compressed already.
-            let saving_min = match self.info.level >= Level::Block {
-                true => (keys.len() + data.len()) / 5,
-                false => 0,
-            };
-            (pack(&keys, saving_min), pack(&data, saving_min))
-        } else {
-            (Vec::new(), pack(&section.chunks, 0))
-        };
-        let entry = Entry {
-            first: &section.first_metric,
-            last: metric_of(&section.last_key),
-            has_slow_series: section.has_slow_series,
-            keys: self.write(&keys),
-            data: self.write(&data),
-        };
-        postcard::to_io(&entry, &mut self.directory).expect("a vector accepts all writes");
+        let saving_min = self.saving_min(self.section.bytes.len());
+        self.end_data(self.keys.counts.len(), self.keys.table.lengths.len() as u16);
+        self.keys.end_block(&mut self.output, saving_min);
     }
 
-    fn write(&mut self, block: &[u8]) -> Block {
-        self.hash.update(block);
-        self.output.extend(block);
-        self.info.bytes += block.len() as u64;
-        Block::of(block)
+    /// Writes the open section, whose series precede the position `end` in a block of keys.
+    fn end_data(&mut self, keys: usize, end: u16) {
+        let section = std::mem::take(&mut self.section);
+        if let Some(block) = self.write_chunks(&section) {
+            let entry = DataEntry {
+                keys: keys as u32,
+                series: end - section.table.timelines.len() as u16..end,
+                has_slow_series: std::mem::take(&mut self.has_slow_series),
+                block,
+            };
+            append(&entry, &mut self.entries);
+        }
+    }
+
+    fn end_timelines(&mut self) {
+        let open = std::mem::take(&mut self.timelines.open);
+        let block = self.write_chunks(&open);
+        self.timelines.blocks.extend(block);
+    }
+
+    fn write_chunks(&mut self, Chunks { table, bytes }: &Chunks) -> Option<Block> {
+        let packed = match (self.info.content, self.info.level) {
+            _ if bytes.is_empty() => return None,
+            (Content::Samples, Level::Live) => pack_quickly(&encode(table, bytes)),
+            (Content::Samples, _) => pack(&encode(table, bytes), self.saving_min(bytes.len())),
+            _ => pack(bytes, 0),
+        };
+        Some(self.output.write(&packed))
+    }
+
+    /// Queries read many large pages, whose chunks are compressed already.
+    fn saving_min(&self, chunk_bytes: usize) -> usize {
+        match self.info.level >= Level::Block {
+            true => chunk_bytes / 5,
+            false => 0,
+        }
     }
 }
 
-impl OpenSection {
-    fn add_key(&mut self, key: &[u8], series_type: &SeriesType) {
-        if self.last_key.is_empty() {
-            self.first_metric = metric_of(key).into();
+impl Output {
+    fn new() -> Output {
+        Output {
+            pending: Vec::new(),
+            bytes: 0,
+            hash: digest::start(),
         }
-        let pairs = key.iter().zip(&self.last_key);
-        let shared = pairs.take_while(|(a, b)| a == b).count();
-        self.keys.shared_lengths.push(shared as u32);
-        self.keys.rest_lengths.push((key.len() - shared) as u32);
-        self.key_bytes.extend(&key[shared..]);
+    }
+
+    fn write(&mut self, data: &[u8]) -> Block {
+        let start = self.bytes as u32;
+        self.hash.update(data);
+        self.pending.extend(data);
+        self.bytes += data.len() as u64;
+        Block {
+            start,
+            bytes: data.len() as u32,
+            checksum: checksum(data),
+        }
+    }
+}
+
+impl KeyWriter {
+    fn add(&mut self, key: &[u8], series_type: &SeriesType) {
+        if self.last_key.is_empty() {
+            self.first_stem = stem_of(key).into();
+        }
+        let start = key
+            .iter()
+            .zip(&self.last_key)
+            .take_while(|(a, b)| a == b)
+            .count();
+        let ends = key[start..]
+            .iter()
+            .rev()
+            .zip(self.last_key[start..].iter().rev());
+        let end = ends.take_while(|(a, b)| a == b).count();
+        let rest = &key[start..key.len() - end];
+        self.table
+            .lengths
+            .push([start, rest.len(), end].map(|n| n as u32));
+        self.bytes.extend(rest);
+        self.labels.insert(self.counts.len() as u32, key);
         key.clone_into(&mut self.last_key);
 
-        let types = &mut self.keys.types;
+        let types = &mut self.table.types;
         let index = types.iter().rposition(|known| known == series_type);
         let index = index.unwrap_or_else(|| {
             types.push(series_type.clone());
             types.len() - 1
         });
-        self.keys.type_indices.push(index as u16);
+        self.table.type_indices.push(index as u16);
     }
+
+    fn is_full(&self, bytes_max: usize) -> bool {
+        self.bytes.len() >= bytes_max || self.table.lengths.len() >= SECTION_SERIES_MAX
+    }
+
+    fn end_block(&mut self, output: &mut Output, saving_min: usize) {
+        let table = std::mem::take(&mut self.table);
+        if table.lengths.is_empty() {
+            return;
+        }
+        let entry = KeyEntry {
+            first: &self.first_stem,
+            last: stem_of(&self.last_key),
+            block: output.write(&pack(&encode(&table, &self.bytes), saving_min)),
+        };
+        append(&entry, &mut self.entries);
+        self.counts.push(table.lengths.len() as u16);
+        self.bytes.clear();
+        self.last_key.clear();
+    }
+
+    /// Writes the index of labels, and returns the directory of the finished blocks.
+    fn directory(&self, output: &mut Output) -> Directory<'_> {
+        let labels = (self.counts.len() >= INDEXED_SECTIONS_MIN).then(|| {
+            let mut bytes = Vec::new();
+            self.labels
+                .0
+                .serialize_into(&mut bytes)
+                .expect("a vector accepts all writes");
+            output.write(&bytes)
+        });
+        Directory {
+            keys: &self.entries,
+            labels,
+            ..Directory::default()
+        }
+    }
+}
+
+impl Timelines {
+    /// Returns the index of the timeline of `rows`, and adds it unless the page has it.
+    fn add(&mut self, rows: &Rows, numbers: &Numbers) -> u32 {
+        let times = rows.buckets.iter().map(|bucket| bucket.time);
+        let indices = rows
+            .numbers
+            .iter()
+            .map(|number| numbers.index_of(*number) as i64);
+        self.differences.clear();
+        let mut previous = (0, 0);
+        for row in times.clone().zip(indices.clone()) {
+            append(
+                &(row.0.wrapping_sub(previous.0), row.1 - previous.1),
+                &mut self.differences,
+            );
+            previous = row;
+        }
+        if let Some(index) = self.known.get(&self.differences) {
+            return *index;
+        }
+
+        let lengths = &mut self.open.table.chunk_lengths;
+        let index = (self.blocks.len() * BLOCK_TIMELINES_MAX + lengths.len() / 2) as u32;
+        for column in [Vec::from_iter(times), Vec::from_iter(indices)] {
+            let encoded = chunk::encode_integers(&column);
+            lengths.push(encoded.len() as u32);
+            self.open.bytes.extend(encoded);
+        }
+        if self.known_bytes > KNOWN_BYTES_MAX {
+            self.known.clear();
+            self.known_bytes = 0;
+        }
+        self.known_bytes += KNOWN_ENTRY_BYTES + self.differences.len();
+        self.known.insert(self.differences.clone(), index);
+        index
+    }
+
+    fn is_full(&self) -> bool {
+        self.open.bytes.len() >= TIMELINE_BYTES
+            || self.open.table.chunk_lengths.len() == 2 * BLOCK_TIMELINES_MAX
+    }
+}
+
+fn append(value: &impl serde::Serialize, output: &mut Vec<u8>) {
+    postcard::to_io(value, output).expect("a vector accepts all writes");
+}
+
+/// Returns the encoded `table`, followed by `rest`.
+fn encode(table: &impl serde::Serialize, rest: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(2 * rest.len());
+    append(table, &mut bytes);
+    bytes.extend(rest);
+    bytes
 }
 
 /// Returns whether the samples can be those of a series that is rarely measured.

@@ -5,7 +5,7 @@ use crate::error::Result;
 use crate::page::Page;
 use peermon_api::archive::{LogPage, RawSeries, ReadLog};
 use peermon_log::{Choice, Number};
-use peermon_model::{Kind, Timestamp};
+use peermon_model::{Kind, Principal, Timestamp};
 use peermon_platform::clock::instant;
 use peermon_timeseries::Bucket;
 use std::ops::Range;
@@ -120,8 +120,7 @@ impl ExportCursor {
                 }
             })?;
         }
-        let selectors = Some(self.filter.selectors.as_slice());
-        self.scan = Some(Scan::new(self.samples.clone(), selectors, i64::MIN)?);
+        self.scan = Some(Scan::new(&self.samples, &self.filter, i64::MIN)?);
         Ok(bytes <= EVENT_BYTES_MAX)
     }
 
@@ -129,14 +128,13 @@ impl ExportCursor {
     fn read_series(&mut self) -> Result<bool> {
         let scan = self.scan.as_mut().expect("the batch has begun");
         let Some(group) = scan.next()? else {
-            self.is_done = true;
+            self.is_done = scan.is_done();
             return Ok(true);
         };
-        let series = scan.describe(&group, &self.filter)?;
-        let Some(series) = series.filter(|series| !(self.omits_built_in && series.is_built_in()))
-        else {
+        if self.omits_built_in && group.producer().is_some_and(Principal::is_built_in) {
             return Ok(true);
-        };
+        }
+        let series = scan.describe(&group)?;
 
         let mut points = Vec::new();
         for hit in &group.hits {
@@ -150,8 +148,8 @@ impl ExportCursor {
         self.points += points.len();
         self.batch
             .series
-            .extend((!points.is_empty()).then_some(RawSeries {
-                key: series.key,
+            .extend((!points.is_empty()).then(|| RawSeries {
+                key: series.key.clone(),
                 unit: series.unit,
                 kind: series.kind,
                 points,

@@ -2,10 +2,11 @@
 
 use super::{Scan, SeriesFilter, Snapshot};
 use crate::error::Result;
-use crate::page::metric_of;
+use crate::page::key::metric_of;
 use peermon_model::{NodeId, Series, Timestamp};
 use peermon_platform::clock::instant;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Series in one slice of a listing.
@@ -95,20 +96,20 @@ impl Listing {
             (Some(scan), _) => scan,
             (unstarted, log) => {
                 let log = log.map(Snapshot::take).unwrap_or_default();
-                unstarted.insert(Scan::new(log, Some(&self.filter.selectors), self.from)?)
+                unstarted.insert(Scan::new(&log, &self.filter, self.from)?)
             }
         };
         let Some(group) = scan.next()? else {
-            self.next_log();
+            if scan.is_done() {
+                self.next_log();
+            }
             return Ok(None);
         };
         let metric = metric_of(&group.key);
         if is_per_metric && metric == self.last_metric {
             return Ok(None);
         }
-        let Some(series) = scan.describe(&group, &self.filter)? else {
-            return Ok(None);
-        };
+        let series = Arc::unwrap_or_clone(scan.describe(&group)?);
         metric.clone_into(&mut self.last_metric);
         let ends = (group.hits.iter()).map(|hit| hit.page().map_or(i64::MAX, |info| info.last));
         Ok(ends.max().map(|end| (series, end)))

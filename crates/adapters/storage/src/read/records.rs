@@ -1,7 +1,6 @@
 //! Reads events and process lists.
 
 use crate::error::Result;
-use crate::page::Cache;
 use crate::page::{Page, Record};
 use peermon_api::{JournalEvent, ProcessesResponse};
 use peermon_log::Choice;
@@ -82,8 +81,8 @@ impl ProcessList {
 
 /// Visits the records of a page, one section at a time.
 pub(crate) fn records_of(choice: &Choice<Page>, mut visit: impl FnMut(Record)) -> Result<()> {
-    for section in choice.page.sections(&Cache::default(), |_| true)? {
-        let records = section.records()?.into_iter();
+    for block in choice.page.record_blocks()? {
+        let records = choice.page.records(block)?.into_iter();
         (records.filter(|record| !choice.repeated.contains(record.number))).for_each(&mut visit);
     }
     Ok(())

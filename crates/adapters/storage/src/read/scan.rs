@@ -2,19 +2,22 @@
 
 use super::{IMPORT_MARGIN, SeriesFilter};
 use crate::error::{Error, Result};
-use crate::head::Head;
+use crate::head::{Head, SortedKeys};
+use crate::page::key::{decode_key, target_of, with_target};
 use crate::page::{
-    Cache, Page, Section, SectionData, SectionKeys, SeriesType, decode_key, is_own, metric_of,
-    without_target,
+    Cache, Page, Section, SectionData, SectionKeys, Seek, Segment, Selection, SeriesType,
 };
 use parking_lot::Mutex;
 use peermon_log::{Choice, ImportId, Number, Numbers, PageInfo, Tier};
-use peermon_model::{NodeId, Principal, Selector, Series, SeriesId, SeriesKey};
+use peermon_model::{NodeId, Principal, Series, SeriesId};
 use peermon_timeseries::Bucket;
 use std::collections::VecDeque;
-use std::ops::{Bound, Range, RangeInclusive};
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// The keys that one step of a [`Walk`] can reject.
+const REJECTED_MAX: usize = 128;
 
 /// What a read needs of one log.
 #[derive(Clone, Debug, Default)]
@@ -29,15 +32,29 @@ pub(crate) struct Snapshot {
     pub(crate) cache: Cache,
 }
 
-/// A position among the series of a [`Snapshot`].
+/// A position among the selected series of a [`Snapshot`], in the order of metric, target and labels.
 #[derive(Debug)]
 pub(crate) struct Scan {
     name: String,
     copy_of: Option<NodeId>,
-    names: Names,
+    /// The series about the author, and those that name their target.
+    own: Walk,
+    named: Walk,
+    /// The next series of each.
+    next_own: Option<Group>,
+    next_named: Option<Group>,
+}
+
+/// A position among the selected keys of a [`Snapshot`], as they are stored.
+#[derive(Debug)]
+pub(crate) struct Walk {
+    selection: Selection,
     sources: Vec<Source>,
-    /// A series about the author, and those that follow it with the same metric and labels.
-    ready: VecDeque<Group>,
+    /// The key that was judged last.
+    key: Vec<u8>,
+    /// How many keys in a row have had the wrong labels.
+    mismatches: usize,
+    keys_read: u64,
     memory: Arc<AtomicUsize>,
 }
 
@@ -45,9 +62,16 @@ pub(crate) struct Scan {
 #[derive(Debug)]
 pub(crate) struct Group {
     pub(crate) key: Vec<u8>,
-    pub(crate) series_type: SeriesType,
+    newest: Description,
     /// In the order of recording.
     pub(crate) hits: Vec<Hit>,
+}
+
+/// What a page or the head knows about a series.
+#[derive(Debug)]
+enum Description {
+    Page(SeriesType),
+    Head(Arc<Series>),
 }
 
 /// The samples of one series in one page or in the head.
@@ -66,17 +90,7 @@ pub(crate) struct OpenSection {
     memory: Arc<AtomicUsize>,
 }
 
-/// The metrics that a scan is for.
-#[derive(Debug)]
-struct Names {
-    /// In ascending order. None starts with another.
-    prefixes: Vec<Vec<u8>>,
-    /// `None` accepts all.
-    selectors: Option<Vec<Selector>>,
-    /// The last metric that was asked about, and the answer.
-    last: (Vec<u8>, bool),
-}
-
+/// Keys in ascending order.
 #[derive(Debug)]
 enum Source {
     Page(Box<PageSource>),
@@ -86,148 +100,82 @@ enum Source {
 #[derive(Debug)]
 struct PageSource {
     sections: VecDeque<Section>,
-    repeated: Numbers,
-    /// The current section, its keys and the index of the current one.
-    current: Option<(Arc<OpenSection>, SectionKeys, usize)>,
+    /// The current section.
+    open: Arc<OpenSection>,
+    keys: SectionKeys,
 }
 
 #[derive(Debug)]
 struct HeadSource {
     head: Arc<Mutex<Head>>,
-    part: String,
-    key: Vec<u8>,
-    index: u32,
+    sorted: Arc<SortedKeys>,
+    position: usize,
 }
 
 impl Scan {
-    /// Starts a scan of the metrics that `selectors` can match, or of all. In pages that end before
-    /// the Unix millisecond `start`, it looks only for series that are rarely measured.
-    pub(crate) fn new(
-        snapshot: Snapshot,
-        selectors: Option<&[Selector]>,
-        start: i64,
-    ) -> Result<Scan> {
-        let mut scan = Scan {
-            name: snapshot.name,
+    /// Starts a scan of the series that match `filter`. See [`Walk::new`] for `start`.
+    pub(crate) fn new(snapshot: &Snapshot, filter: &SeriesFilter, start: i64) -> Result<Scan> {
+        let [own, named] =
+            Selection::of(&filter.selectors, filter.targets.as_deref(), &snapshot.name);
+        Ok(Scan {
+            name: snapshot.name.clone(),
             copy_of: snapshot.copy_of,
-            names: Names::new(selectors),
-            sources: Vec::new(),
-            ready: VecDeque::new(),
-            memory: Arc::default(),
-        };
-        for Choice { page, repeated } in snapshot.pages {
-            if let Some(selectors) = selectors
-                && !page.may_match(selectors)?
-            {
-                continue;
-            }
-            let margin = page.info().import().map_or(0, |_| IMPORT_MARGIN);
-            let is_earlier = page.info().last < start.saturating_sub(margin);
-            let sections = page.sections(&snapshot.cache, |entry| {
-                scan.names.may_be_within(entry.first, entry.last)
-                    && (entry.has_slow_series || !is_earlier)
-            });
-            scan.add(Source::Page(Box::new(PageSource {
-                sections: sections?.into(),
-                repeated,
-                current: None,
-            })))?;
-        }
-
-        if let Some(head) = snapshot.head {
-            let parts = Vec::from_iter(head.lock().parts.keys().cloned());
-            for part in parts {
-                scan.add(Source::Head(HeadSource {
-                    head: Arc::clone(&head),
-                    part,
-                    key: Vec::new(),
-                    index: 0,
-                }))?;
-            }
-        }
-        Ok(scan)
+            own: Walk::new(snapshot, None, own, start)?,
+            named: Walk::new(snapshot, None, named, start)?,
+            next_own: None,
+            next_named: None,
+        })
     }
 
-    /// Returns the next series as it is stored.
-    pub(crate) fn next_stored(&mut self) -> Result<Option<Group>> {
-        let Some(key) = self.sources.iter().map(Source::key).min() else {
-            return Ok(None);
-        };
-        let key = key.to_vec();
-        let mut hits = Vec::new();
-        let mut newest = None;
-        for source in self.sources.iter().filter(|source| source.key() == key) {
-            hits.push(source.hit());
-            newest = Some(source);
-        }
-        let series_type = newest.and_then(Source::series_type);
-        let series_type = series_type.ok_or(Error::Malformed)?;
-
-        let mut failure = None;
-        self.sources.retain_mut(|source| {
-            let remains = match source.key() == key {
-                true => source.advance(&self.names, &self.memory),
-                false => Ok(true),
-            };
-            remains.map_err(|error| failure = Some(error)) == Ok(true)
-        });
-        let group = Group {
-            key,
-            series_type,
-            hits,
-        };
-        failure.map_or(Ok(Some(group)), Err)
-    }
-
-    /// Returns the next series. It may not match the selectors; see [`Scan::describe`].
+    /// Like [`Walk::next`]. Each key names its target.
     ///
-    /// Samples that name the author as their target, as after a rename to a name that the node had
-    /// polled, are returned with the author's own.
+    /// Samples that name the author, as after a rename to a name that the node had polled, are
+    /// returned with the author's own.
     pub(crate) fn next(&mut self) -> Result<Option<Group>> {
-        if let Some(group) = self.ready.pop_front() {
-            return Ok(Some(group));
+        if self.next_own.is_none() {
+            self.next_own = self.own.next()?.map(|group| Group {
+                key: with_target(&group.key, &self.name),
+                ..group
+            });
         }
-        let Some(mut own) = self.next_stored()? else {
-            return Ok(None);
-        };
-        let start = without_target(&own.key);
-        while is_own(&own.key)
-            && (self.sources.iter()).any(|source| without_target(source.key()) == start)
-            && let Some(mut other) = self.next_stored()?
-        {
-            if other.key.get(start.len() + 1..) == Some(self.name.as_bytes()) {
-                other.hits.append(&mut own.hits);
-                own.hits = other.hits;
-            } else {
-                self.ready.push_back(other);
+        if self.next_named.is_none() {
+            self.next_named = self.named.next()?;
+        }
+        Ok(match (&mut self.next_own, &mut self.next_named) {
+            (own, None) => own.take_if(|_| self.named.is_done()),
+            (None, named) => named.take_if(|_| self.own.is_done()),
+            (Some(own), Some(named)) if named.key < own.key => self.next_named.take(),
+            (Some(own), named) => {
+                if let Some(same) = named.take_if(|named| named.key == own.key) {
+                    own.hits.splice(..0, same.hits);
+                }
+                self.next_own.take()
             }
-        }
-        Ok(Some(own))
+        })
     }
 
-    /// Returns the series of a group if it matches `filter`.
-    pub(crate) fn describe(
-        &mut self,
-        group: &Group,
-        filter: &SeriesFilter,
-    ) -> Result<Option<Series>> {
-        if !self.names.accepts(metric_of(&group.key)) {
-            return Ok(None);
+    pub(crate) fn is_done(&self) -> bool {
+        self.next_own.is_none()
+            && self.next_named.is_none()
+            && self.own.is_done()
+            && self.named.is_done()
+    }
+
+    /// Returns the series of a group.
+    pub(crate) fn describe(&self, group: &Group) -> Result<Arc<Series>> {
+        if let Description::Head(series) = &group.newest
+            && series.key.target.as_bytes() == target_of(&group.key)
+        {
+            return Ok(Arc::clone(series));
         }
-        let key: SeriesKey = decode_key(&group.key, &self.name)?;
-        let SeriesType {
-            unit,
-            kind,
-            producer,
-            flags,
-        } = &group.series_type;
-        Ok(filter.matches(&key).then(|| Series {
+        let stored = group.series_type();
+        Ok(Arc::new(Series {
             id: SeriesId(0),
-            key,
-            unit: *unit,
-            kind: *kind,
-            has_own_time: flags & SeriesType::OWN_TIME != 0,
-            producer: (self.copy_of.map(Principal::Peer)).or_else(|| producer.clone()),
+            key: decode_key(&group.key)?,
+            unit: stored.unit,
+            kind: stored.kind,
+            has_own_time: stored.flags & SeriesType::OWN_TIME != 0,
+            producer: self.copy_of.map(Principal::Peer).or(stored.producer),
         }))
     }
 
@@ -237,142 +185,241 @@ impl Scan {
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
+        self.own.memory_bytes() + self.named.memory_bytes()
+    }
+
+    pub(crate) fn keys_read(&self) -> u64 {
+        self.own.keys_read + self.named.keys_read
+    }
+}
+
+impl Walk {
+    /// Starts to read the pages, and one `part` of the head or all. In pages that end before the Unix
+    /// millisecond `start`, it looks only for series that are rarely measured.
+    pub(crate) fn new(
+        snapshot: &Snapshot,
+        part: Option<&str>,
+        selection: Selection,
+        start: i64,
+    ) -> Result<Walk> {
+        let mut walk = Walk {
+            selection,
+            sources: Vec::new(),
+            key: Vec::new(),
+            mismatches: 0,
+            keys_read: 0,
+            memory: Arc::default(),
+        };
+        if walk.selection.is_empty() {
+            return Ok(walk);
+        }
+        for Choice { page, repeated } in &snapshot.pages {
+            let margin = page.info().import().map_or(0, |_| IMPORT_MARGIN);
+            let is_earlier = page.info().last < start.saturating_sub(margin);
+            for sections in page.sections(&snapshot.cache, &mut walk.selection, is_earlier)? {
+                let source = PageSource::new(sections, repeated, &walk.memory)?;
+                walk.sources.extend(source.map(Box::new).map(Source::Page));
+            }
+        }
+        if let Some(head) = &snapshot.head {
+            let all = head.lock().keys(part);
+            for sorted in all.into_iter().filter(|sorted| !sorted.keys.is_empty()) {
+                walk.sources.push(Source::Head(HeadSource {
+                    head: Arc::clone(head),
+                    sorted,
+                    position: 0,
+                }));
+            }
+        }
+        Ok(walk)
+    }
+
+    /// Returns the next series, if one is near. Otherwise call it again until [`Walk::is_done`].
+    pub(crate) fn next(&mut self) -> Result<Option<Group>> {
+        for _ in 0..REJECTED_MAX {
+            let Some(key) = self.sources.iter().map(Source::key).min() else {
+                break;
+            };
+            key.clone_into(&mut self.key);
+            match self.selection.seek(&self.key) {
+                Seek::End => self.sources.clear(),
+                Seek::To(from) => self.advance(&from)?,
+                Seek::Here if self.selection.matches_labels(&self.key) => {
+                    let group = self.group()?;
+                    self.mismatches = 0;
+                    self.advance(&[])?;
+                    return Ok(group);
+                }
+                Seek::Here => {
+                    self.mismatches += 1;
+                    self.advance(&[])?;
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    pub(crate) fn is_done(&self) -> bool {
+        self.sources.is_empty()
+    }
+
+    /// Returns the series of the current key, unless it has no sample.
+    fn group(&self) -> Result<Option<Group>> {
+        let mut hits = Vec::new();
+        let mut in_page = None;
+        let mut in_head = None;
+        for source in self
+            .sources
+            .iter()
+            .filter(|source| source.key() == self.key)
+        {
+            match source {
+                Source::Page(page) if page.has_rows()? => {
+                    hits.push(Hit::Page(Arc::clone(&page.open), page.keys.index()));
+                    in_page = Some(page.keys.series_type()?);
+                }
+                Source::Page(_) => {}
+                Source::Head(source) => {
+                    let index = source.sorted.keys[source.position].1;
+                    if let Some(series) = source.head.lock().series(index) {
+                        hits.push(Hit::Head(Arc::clone(&source.head), index));
+                        in_head = Some(Description::Head(series));
+                    }
+                }
+            }
+        }
+        let newest = in_head.or_else(|| in_page.cloned().map(Description::Page));
+        Ok(newest.map(|newest| Group {
+            key: self.key.clone(),
+            newest,
+            hits,
+        }))
+    }
+
+    /// Moves all sources past the current key, and on to `from` or to their next section.
+    fn advance(&mut self, from: &[u8]) -> Result<()> {
+        // Building the index of the head is worthwhile only for a rare label.
+        let is_rare = self.mismatches >= SortedKeys::GROUP && self.selection.requires_labels();
+        let mut index = 0;
+        while let Some(source) = self.sources.get_mut(index) {
+            if source.key() != self.key && source.key() >= from {
+                index += 1;
+                continue;
+            }
+            self.keys_read += 1;
+            let remains = match source {
+                Source::Page(page) => page.advance()?,
+                Source::Head(head) => head.advance(from, is_rare.then_some(&self.selection)),
+            };
+            if !remains {
+                self.sources.remove(index);
+            } else if matches!(source, Source::Page(page) if page.keys.index() == 0) {
+                index += 1;
+            }
+        }
+        Ok(())
+    }
+
+    fn memory_bytes(&self) -> usize {
         let keys = self.sources.iter().map(|source| match source {
-            Source::Page(page) => page
-                .current
-                .as_ref()
-                .map_or(0, |(_, k, _)| k.memory_bytes()),
+            Source::Page(page) => page.keys.memory_bytes(),
             Source::Head(_) => 0,
         });
         keys.sum::<usize>() + self.memory.load(Ordering::Relaxed)
     }
+}
 
-    fn add(&mut self, mut source: Source) -> Result<()> {
-        if source.advance(&self.names, &self.memory)? {
-            self.sources.push(source);
+impl Group {
+    pub(crate) fn series_type(&self) -> SeriesType {
+        match &self.newest {
+            Description::Page(series_type) => series_type.clone(),
+            Description::Head(series) => SeriesType::of(series),
         }
-        Ok(())
+    }
+
+    /// Returns the producer as the author has recorded it.
+    pub(crate) fn producer(&self) -> Option<&Principal> {
+        match &self.newest {
+            Description::Page(series_type) => series_type.producer.as_ref(),
+            Description::Head(series) => series.producer.as_ref(),
+        }
     }
 }
 
 impl Source {
     fn key(&self) -> &[u8] {
         match self {
-            Source::Page(page) => page.current.as_ref().map_or(&[], |(_, keys, _)| keys.key()),
-            Source::Head(head) => &head.key,
-        }
-    }
-
-    fn hit(&self) -> Hit {
-        match self {
-            Source::Page(page) => {
-                let (section, _, index) = page.current.as_ref().expect("sources have a series");
-                Hit::Page(Arc::clone(section), *index)
-            }
-            Source::Head(source) => Hit::Head(Arc::clone(&source.head), source.index),
-        }
-    }
-
-    fn series_type(&self) -> Option<SeriesType> {
-        match self {
-            Source::Page(page) => page.current.as_ref()?.1.series_type().cloned(),
-            Source::Head(source) => Some(source.head.lock().series_type(source.index)),
-        }
-    }
-
-    /// Moves to the next series with one of the prefixes, and returns whether there is one.
-    fn advance(&mut self, names: &Names, memory: &Arc<AtomicUsize>) -> Result<bool> {
-        match self {
-            Source::Page(page) => page.advance(names, memory),
-            Source::Head(head) => Ok(head.advance(names)),
+            Source::Page(page) => page.keys.key(),
+            Source::Head(head) => &head.sorted.keys[head.position].0,
         }
     }
 }
 
 impl PageSource {
-    fn advance(&mut self, names: &Names, memory: &Arc<AtomicUsize>) -> Result<bool> {
-        loop {
-            if let Some((_, keys, current)) = &mut self.current {
-                while let Some((index, _)) = keys.advance()? {
-                    *current = index;
-                    match names.next_prefix(keys.key()) {
-                        Some(prefix) if keys.key().starts_with(prefix) => return Ok(true),
-                        Some(_) => {}
-                        None => return Ok(false),
-                    }
-                }
-            }
-            let Some(section) = self.sections.pop_front() else {
-                return Ok(false);
-            };
-            let keys = section.keys()?;
-            let open = OpenSection {
-                section,
-                repeated: self.repeated.clone(),
-                data: Mutex::new(None),
-                memory: Arc::clone(memory),
-            };
-            self.current = Some((Arc::new(open), keys, 0));
+    /// Starts at the first key, if there is a section.
+    fn new(
+        mut sections: VecDeque<Section>,
+        repeated: &Numbers,
+        memory: &Arc<AtomicUsize>,
+    ) -> Result<Option<PageSource>> {
+        let Some(section) = sections.pop_front() else {
+            return Ok(None);
+        };
+        let mut keys = section.keys()?;
+        keys.advance()?;
+        let open = Arc::new(OpenSection {
+            section,
+            repeated: repeated.clone(),
+            data: Mutex::new(None),
+            memory: Arc::clone(memory),
+        });
+        Ok(Some(PageSource {
+            sections,
+            open,
+            keys,
+        }))
+    }
+
+    /// Moves to the next key, and returns whether there is one.
+    fn advance(&mut self) -> Result<bool> {
+        if self.keys.advance()? {
+            return Ok(true);
+        }
+        let sections = std::mem::take(&mut self.sections);
+        let Some(next) = PageSource::new(sections, &self.open.repeated, &self.open.memory)? else {
+            return Ok(false);
+        };
+        *self = next;
+        Ok(true)
+    }
+
+    fn has_rows(&self) -> Result<bool> {
+        match self.open.section.segment {
+            Segment::List => self.open.with_data(|data| data.has_rows(self.keys.index())),
+            Segment::Rest => Ok(true),
         }
     }
 }
 
 impl HeadSource {
-    fn advance(&mut self, names: &Names) -> bool {
-        let head = self.head.lock();
-        let keys = &head.parts[&self.part];
-        let mut from = Bound::Excluded(self.key.as_slice());
-        while let Some((key, index)) = keys.range::<[u8], _>((from, Bound::Unbounded)).next()
-            && let Some(prefix) = names.next_prefix(key)
+    /// Moves to the next key that is not before `from`, and returns whether there is one. It skips
+    /// the groups that lack the labels of `selection`.
+    fn advance(&mut self, from: &[u8], selection: Option<&Selection>) -> bool {
+        let keys = &self.sorted.keys;
+        self.position += 1;
+        if !from.is_empty() {
+            self.position += keys[self.position..].partition_point(|(key, _)| key[..] < *from);
+        }
+        while let Some(selection) = selection
+            && self.position < keys.len()
+            && !selection.may_be_in(
+                self.sorted.labels(),
+                (self.position / SortedKeys::GROUP) as u32,
+            )
         {
-            if key.starts_with(prefix) {
-                key[..].clone_into(&mut self.key);
-                self.index = *index;
-                return true;
-            }
-            from = Bound::Included(prefix);
+            self.position = (self.position + 1).next_multiple_of(SortedKeys::GROUP);
         }
-        false
-    }
-}
-
-impl Names {
-    fn new(selectors: Option<&[Selector]>) -> Names {
-        let mut prefixes = match selectors {
-            Some(all) => {
-                Vec::from_iter(all.iter().flat_map(Selector::name_prefixes).map(Vec::from))
-            }
-            None => vec![Vec::new()],
-        };
-        prefixes.sort();
-        prefixes.dedup_by(|later, earlier| later.starts_with(earlier));
-        Names {
-            prefixes,
-            selectors: selectors.map(Vec::from),
-            last: Default::default(),
-        }
-    }
-
-    /// Returns the first prefix that `key` or a later key can have.
-    fn next_prefix(&self, key: &[u8]) -> Option<&[u8]> {
-        let is_passed = |prefix: &Vec<u8>| prefix.as_slice() < key && !key.starts_with(prefix);
-        let index = self.prefixes.partition_point(is_passed);
-        self.prefixes.get(index).map(Vec::as_slice)
-    }
-
-    fn may_be_within(&self, first: &[u8], last: &[u8]) -> bool {
-        self.next_prefix(first).is_some_and(|prefix| prefix <= last)
-    }
-
-    fn accepts(&mut self, metric: &[u8]) -> bool {
-        if self.last.0 != metric {
-            let name =
-                str::from_utf8(&metric[..metric.len().saturating_sub(1)]).unwrap_or_default();
-            let selectors = self.selectors.as_ref();
-            let matches = selectors.is_none_or(|all| all.iter().any(|one| one.matches_name(name)));
-            self.last = (metric.into(), matches);
-        }
-        self.last.1
+        self.position < keys.len()
     }
 }
 
@@ -403,7 +450,12 @@ impl Hit {
     ) -> Result<()> {
         match self {
             Hit::Head(head, index) => {
-                (head.lock()).samples(*index, |time, value| visit(Bucket::sample(time, value)));
+                let mut samples = Vec::new();
+                head.lock()
+                    .samples(*index, &(i64::MIN..=i64::MAX), &mut samples);
+                samples
+                    .into_iter()
+                    .for_each(|(time, value)| visit(Bucket::sample(time, value)));
                 Ok(())
             }
             Hit::Page(open, _) if !open.section.page.info().overlaps(times) => Ok(()),
@@ -423,13 +475,15 @@ impl Hit {
         match self {
             Hit::Page(open, index) if open.repeated.is_empty() => {
                 match open.section.page.info().overlaps(times) {
-                    true => open.with_data(|data| {
-                        data.samples(open.section.page.info(), *index, times, samples)
-                    }),
+                    true => open.with_data(|data| data.samples(*index, times, samples)),
                     false => Ok(()),
                 }
             }
-            _ => self.buckets(times, |sample| {
+            Hit::Head(head, index) => {
+                head.lock().samples(*index, times, samples);
+                Ok(())
+            }
+            Hit::Page(..) => self.buckets(times, |sample| {
                 if times.contains(&sample.time) {
                     samples.push((sample.time, sample.last));
                 }

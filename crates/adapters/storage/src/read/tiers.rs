@@ -5,7 +5,7 @@ use super::{Scan, SeriesFilter, Snapshot};
 use crate::error::{Error, Result};
 use peermon_log::{ImportId, Tier};
 use peermon_model::Principal;
-use peermon_model::{Selector, Series, SeriesKey};
+use peermon_model::{Series, SeriesKey};
 use peermon_platform::clock::instant;
 use peermon_timeseries::{Bucket, EARLIER_SAMPLES_MAX, LOOKBACK, Mode, Resampler, sort_samples};
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// A page of results ends with the series that takes it beyond this size.
-const PAGE_BYTES: usize = 256 << 10;
+const PAGE_BYTES: usize = 32 << 10;
+/// The steps of a read for each look at the clock.
+const CLOCK_STEPS: usize = 8;
 /// Buckets of one series, which take 29 MB. That is 15 days of samples at 4 s.
 const SERIES_POINTS_MAX: usize = 400_000;
 /// A read also returns the imported samples up to this many milliseconds outside its times. They
@@ -149,6 +151,7 @@ pub struct TierCursor {
     /// The logs that remain.
     pub(crate) logs: VecDeque<Snapshot>,
     scan: Option<Scan>,
+    keys_read: u64,
 }
 
 impl TierQuery {
@@ -170,12 +173,18 @@ impl TierCursor {
             is_wanted: Box::new(is_wanted),
             logs: VecDeque::new(),
             scan: None,
+            keys_read: 0,
         }
     }
 
     /// Returns whether all pages have been read.
     pub fn is_done(&self) -> bool {
         self.logs.is_empty()
+    }
+
+    /// Counts the keys that the read has looked at in the logs that it has finished, selected or not.
+    pub fn keys_read(&self) -> u64 {
+        self.keys_read
     }
 
     /// Estimates the memory of the sections that are being read, in bytes.
@@ -193,6 +202,7 @@ impl TierCursor {
     pub fn read(&mut self, deadline: Instant) -> Result<Vec<TieredSeries>> {
         let mut page = Vec::new();
         let mut bytes = 0;
+        let mut steps: usize = 0;
         while let Some(log) = self.logs.front() {
             let copy_of = log.copy_of;
             match self.next_series() {
@@ -203,9 +213,10 @@ impl TierCursor {
                 Err(error) if Scan::can_skip(copy_of, &error) => self.next_log(),
                 Err(error) => return Err(error),
             }
-            if bytes >= PAGE_BYTES || instant() >= deadline {
+            if bytes >= PAGE_BYTES || (steps.is_multiple_of(CLOCK_STEPS) && instant() >= deadline) {
                 break;
             }
+            steps += 1;
         }
         Ok(page)
     }
@@ -216,22 +227,26 @@ impl TierCursor {
             (Some(scan), _) => scan,
             (unstarted, log) => {
                 let log = log.map(Snapshot::take).unwrap_or_default();
-                let selectors: &[Selector] = &self.query.filter.selectors;
-                unstarted.insert(Scan::new(log, Some(selectors), *self.query.times.start())?)
+                unstarted.insert(Scan::new(
+                    &log,
+                    &self.query.filter,
+                    *self.query.times.start(),
+                )?)
             }
         };
         let Some(mut group) = scan.next()? else {
-            self.next_log();
+            if scan.is_done() {
+                self.next_log();
+            }
             return Ok(Vec::new());
         };
-        let series = scan.describe(&group, &self.query.filter)?;
-        let Some(series) = series.filter(|series| (self.is_wanted)(&series.key)) else {
+        let series = scan.describe(&group)?;
+        if !(self.is_wanted)(&series.key) {
             return Ok(Vec::new());
-        };
+        }
 
-        let series = Arc::new(series);
         let is_result = matches!(
-            group.series_type.producer,
+            group.producer(),
             Some(Principal::Rule(_) | Principal::UntrustedRule(_))
         );
         let read = |hits: &[Hit]| {
@@ -253,7 +268,7 @@ impl TierCursor {
     }
 
     fn next_log(&mut self) {
-        self.scan = None;
+        self.keys_read += self.scan.take().map_or(0, |scan| scan.keys_read());
         self.logs.pop_front();
     }
 }

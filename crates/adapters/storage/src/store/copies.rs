@@ -4,10 +4,11 @@ use super::damage::Losses;
 use super::logs::{Logs, StoredLog};
 use super::maintenance::Maintenance;
 use crate::error::{Error, Result};
-use crate::page::{Author, Header, NewFile, Page, digest};
+use crate::page::{Author, Header, NewFile, Page, Place, Segment, digest};
 use peermon_log::{Level, Link, OFFERS_MAX, PageId, PageInfo, Plan, Receipt};
 use peermon_model::NodeId;
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 use std::collections::BTreeMap;
 
 /// Small pages of a running author stay in memory up to this size. It soon replaces them with a
@@ -23,6 +24,7 @@ const PARTS_MAX: usize = 64;
 const UPLOADS_MAX: usize = peermon_log::LOGS_PER_HOLDER;
 /// A page may take this fraction of the store.
 const PAGE_DIVISOR: u64 = 4;
+const CHANGED: Error = Error::Refused("it has changed since it was signed");
 
 /// One request from the sender of a log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -38,7 +40,7 @@ pub struct Shipment {
     /// Pages that the sender has.
     pub offers: Vec<PageInfo>,
     /// For each piece of a page: its signed header, the offset in the body, and the bytes.
-    pub pieces: Vec<(Vec<u8>, u64, Vec<u8>)>,
+    pub pieces: Vec<(ByteBuf, u64, ByteBuf)>,
 }
 
 /// What the receiver of a [`Shipment`] knows about it.
@@ -59,9 +61,15 @@ pub(super) struct Uploads(BTreeMap<(NodeId, NodeId), Upload>);
 struct Upload {
     signed: Vec<u8>,
     file: NewFile,
-    hash: digest::Context,
+    hashes: Hashes,
     /// The Unix second of the last piece.
     updated: i64,
+}
+
+/// The SHA-256 of what has arrived of each segment of a page.
+struct Hashes {
+    list: Option<digest::Context>,
+    rest: digest::Context,
 }
 
 /// Returns the next request of a link that sends `log` from a store of this `generation`.
@@ -78,14 +86,14 @@ pub(super) fn ship(
     let mut pieces = Vec::new();
     for piece in &plan.pieces {
         let page = page(piece.page);
-        if piece.bytes.start == 0 {
+        if [0, page.info().list_bytes()].contains(&piece.bytes.start) {
             // The receiver would refuse a damaged page for ever.
-            page.check()?;
+            page.check(piece.bytes.start)?;
         }
         pieces.push((
-            page.signed_header()?,
+            page.signed_header()?.into(),
             piece.bytes.start,
-            page.read(piece.bytes.clone())?,
+            page.read(piece.bytes.clone())?.into(),
         ));
     }
     let shipment = Shipment {
@@ -114,18 +122,18 @@ pub(super) fn write_copy(logs: &mut Logs, losses: &mut Losses, author: NodeId) -
         let written = logs.write(author, Level::Live);
         if written.is_err() && logs.all[&author].memory_bytes() > 4 * UNWRITTEN_BYTES_MAX {
             // The sender's request fails, so it still has these.
-            logs.discard(author, |log| log.remove_if(|page| page.memory_bytes() > 0));
+            logs.discard(author, |log| log.remove_if(|page| !page.is_written()));
             losses.change_generation();
         }
         written
     } else {
         // Rules continue from these series on whichever node is first to return after a power failure. Pages
         // that cannot be written stay in memory, and fail above once they are too many.
-        logs.write_if(author, |page| {
-            page.level == Level::Saved && crate::head::can_move(page)
-        })
-        .ok();
-        Ok(())
+        let is_due = |page: &PageInfo| page.level == Level::Saved && crate::head::can_move(page);
+        match logs.write_if(author, is_due) {
+            Err(Error::Io(_)) => Ok(()),
+            result => result,
+        }
     }
 }
 
@@ -165,7 +173,7 @@ impl<'s> Receiver<'s> {
             self.create_copy(&shipment, delivery)?;
         }
         for (signed, offset, bytes) in shipment.pieces {
-            self.receive_piece(author, signed, offset, &bytes, delivery)?;
+            self.receive_piece(author, signed.into_vec(), offset, &bytes, delivery)?;
         }
         write_copy(self.logs, self.losses, author)?;
         if author == self.author.id && shipment.caught_up_with == Some(self.losses.generation()) {
@@ -229,34 +237,55 @@ impl<'s> Receiver<'s> {
     ) -> Result<()> {
         let header = Header::verify(&signed, &*self.author.keys)?;
         self.admit(author, &header)?;
-        let is_whole = offset == 0 && bytes.len() as u64 == header.info.bytes;
-        if is_whole && self.logs.all[&author].pages.has(&header.info) {
+        let info = &header.info;
+        let end = offset.saturating_add(bytes.len() as u64);
+        let key = (delivery.sender, author);
+        let resumed = self.uploads.resume(key, &signed, offset);
+        let is_whole = resumed.is_none() && end == info.bytes;
+        let log = &self.logs.all[&author];
+        if end > info.bytes {
+            return Err(CHANGED);
+        } else if is_whole && log.pages.has(info) {
             return Ok(());
         }
+        // A page that has the list which the sender has left out.
+        let mut sibling = None;
+        if offset > 0 && resumed.is_none() {
+            let found = log
+                .with_list_of(info)
+                .next()
+                .filter(|_| offset == info.list_bytes());
+            sibling = Some(found.ok_or(Error::Refused("its start is missing"))?.clone());
+        }
         let name = header.name.clone();
-        let numbers = header.info.numbers.last();
+        let numbers = info.numbers.last();
+        self.maintenance.make_room(self.logs, end, delivery.now);
 
-        let page = if is_whole && header.info.level <= Level::Saved {
-            let mut hash = digest::start();
-            hash.update(bytes);
-            check_digest(hash, &header)?;
-            Page::in_memory(header, bytes, &signed)
+        let page = if is_whole && info.level <= Level::Saved {
+            let mut hashes = Hashes::new();
+            let (list, rest) = hashes.update(info, offset, bytes);
+            hashes.check(&header)?;
+            let list = sibling.map_or_else(
+                || Place::Memory(list.into()),
+                |page| page.place(Segment::List),
+            );
+            Page::in_memory(header, list, rest, &signed)
         } else {
-            let key = (delivery.sender, author);
-            let mut upload = match (offset, is_whole) {
-                (0, _) => Upload::new(signed, self.logs.files.create(author)?),
-                _ => self.uploads.resume(key, &signed, offset)?,
+            let mut upload = match resumed {
+                Some(upload) => upload,
+                None => Upload::new(signed, self.logs.files.create(author)?),
             };
-            self.maintenance
-                .make_room(self.logs, offset + bytes.len() as u64, delivery.now);
+            if let Some(sibling) = sibling {
+                upload.file.write(&sibling.read_list()?)?;
+            }
             upload.file.write(bytes)?;
-            upload.hash.update(bytes);
-            if upload.file.body_bytes() < header.info.bytes {
+            upload.hashes.update(info, offset, bytes);
+            if end < info.bytes {
                 upload.updated = delivery.now;
                 self.uploads.keep(key, upload);
                 return Ok(());
             }
-            check_digest(upload.hash, &header)?;
+            upload.hashes.check(&header)?;
             if author != self.author.id {
                 self.logs.start_shared_file(author);
             }
@@ -295,10 +324,10 @@ impl Uploads {
         self.0.retain(|(_, of), _| *of != author);
     }
 
-    fn resume(&mut self, key: (NodeId, NodeId), signed: &[u8], offset: u64) -> Result<Upload> {
-        let upload = self.0.remove(&key);
-        let upload = upload.filter(|one| one.signed == signed && one.file.body_bytes() == offset);
-        upload.ok_or(Error::Refused("its start is missing"))
+    fn resume(&mut self, key: (NodeId, NodeId), signed: &[u8], offset: u64) -> Option<Upload> {
+        let upload = self.0.get(&key)?;
+        let continues = upload.signed == signed && upload.file.body_bytes() == offset;
+        continues.then(|| self.0.remove(&key))?
     }
 
     fn keep(&mut self, key: (NodeId, NodeId), upload: Upload) {
@@ -315,7 +344,7 @@ impl Upload {
         Upload {
             signed,
             file,
-            hash: digest::start(),
+            hashes: Hashes::new(),
             updated: 0,
         }
     }
@@ -327,9 +356,35 @@ impl std::fmt::Debug for Upload {
     }
 }
 
-fn check_digest(hash: digest::Context, header: &Header) -> Result<()> {
-    match digest::finish(hash) == header.digest {
-        true => Ok(()),
-        false => Err(Error::Refused("it has changed since it was signed")),
+impl Hashes {
+    fn new() -> Hashes {
+        Hashes {
+            list: None,
+            rest: digest::start(),
+        }
+    }
+
+    /// Takes the next piece, and returns its bytes of the list and of the rest.
+    fn update<'a>(
+        &mut self,
+        info: &PageInfo,
+        offset: u64,
+        bytes: &'a [u8],
+    ) -> (&'a [u8], &'a [u8]) {
+        let in_list = info.list_bytes().saturating_sub(offset) as usize;
+        let (list, rest) = bytes.split_at(in_list.min(bytes.len()));
+        if !list.is_empty() {
+            self.list.get_or_insert_with(digest::start).update(list);
+        }
+        self.rest.update(rest);
+        (list, rest)
+    }
+
+    /// Fails unless the header has the hashes. A list that was not sent has been checked before.
+    fn check(self, header: &Header) -> Result<()> {
+        let list = self.list.zip(header.info.list);
+        let is_signed = list.is_none_or(|(hash, list)| digest::finish(hash) == list.digest)
+            && digest::finish(self.rest) == header.digest;
+        is_signed.then_some(()).ok_or(CHANGED)
     }
 }

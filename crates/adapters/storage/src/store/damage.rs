@@ -4,6 +4,7 @@ use super::logs::Logs;
 use crate::page::{Page, Unreadable};
 use peermon_log::PageInfo;
 use peermon_model::NodeId;
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 /// Seconds for which damage is reported after it was found, and for which a loss is.
@@ -15,7 +16,7 @@ const LOST_MAX: usize = 1024;
 /// The damage that a store has found recently.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Damage {
-    /// The number of damaged pages.
+    /// The number of damaged pages. Those that are lost with one list of series count once.
     pub found: u64,
     /// How many of them are still missing.
     pub missing: u64,
@@ -55,7 +56,7 @@ impl Losses {
     pub(super) fn damage(&self) -> Damage {
         Damage {
             found: self.found,
-            missing: self.lost.len() as u64 + self.unknown,
+            missing: self.found.min(self.lost.len() as u64 + self.unknown),
         }
     }
 
@@ -79,7 +80,18 @@ impl Losses {
     /// Removes the pages that reads have marked as damaged.
     pub(super) fn collect(&mut self, logs: &mut Logs, now: i64) {
         for author in Vec::from_iter(logs.all.keys().copied()) {
+            let log = &logs.all[&author];
+            for page in Vec::from_iter(log.pages.pages().filter(|page| page.is_damaged())) {
+                // This marks them too if the damage is in the list.
+                log.with_list_of(page.info())
+                    .for_each(|other| drop(other.read_list()));
+            }
+
+            let mut lists = BTreeSet::new();
             for info in logs.discard(author, |log| log.remove_if(Page::is_damaged)) {
+                // A later page must not rely on a list in that file.
+                logs.start_shared_file(author);
+                self.found += u64::from(info.list.is_none_or(|list| lists.insert(list)));
                 tracing::warn!(
                     author = %author.short(),
                     from_ms = info.first,
@@ -91,7 +103,6 @@ impl Losses {
                     true => self.lost.push((author, info)),
                     false => self.unknown += 1,
                 }
-                self.found += 1;
                 self.found_at = now;
                 self.change_generation();
             }

@@ -2,13 +2,14 @@
 
 use crate::error::Result;
 use crate::head::{HOST, MAIN};
-use crate::page::{Appender, Author, Files, Page, Unreadable};
+use crate::page::{Appender, Author, Files, Page, Place, Segment, Unreadable};
 use peermon_log::Coverage;
 use peermon_log::{Level, Log, PageId, PageInfo};
 use peermon_model::NodeId;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
+use std::sync::OnceLock;
 
 /// The pages that one store has of one author.
 #[derive(Debug, Default)]
@@ -22,6 +23,8 @@ pub(super) struct StoredLog {
     /// Whether small pages may stay in memory, because the author is running and has them.
     pub(super) is_author_running: bool,
     appender: Option<Appender>,
+    /// The result of [`StoredLog::memory_bytes`], until a page is added, written or removed.
+    memory_bytes: OnceLock<usize>,
 }
 
 /// What a store has of one author.
@@ -59,8 +62,33 @@ impl StoredLog {
 
     /// Returns the size of the pages that are not on the disk.
     pub(super) fn memory_bytes(&self) -> usize {
-        let small = self.pages.at_levels(Level::Live..=Level::Saved);
-        small.map(Page::memory_bytes).sum()
+        *self.memory_bytes.get_or_init(|| {
+            // Pages share their lists.
+            let mut by_address = BTreeMap::new();
+            for page in self.small_pages().filter(|page| !page.is_written()) {
+                for segment in [Segment::List, Segment::Rest] {
+                    if let Place::Memory(bytes) = page.place(segment) {
+                        by_address.insert(bytes.as_ptr(), bytes.len());
+                    }
+                }
+            }
+            by_address.values().sum()
+        })
+    }
+
+    /// Lists the pages that begin with the same list of series as `info`.
+    pub(super) fn with_list_of(&self, info: &PageInfo) -> impl Iterator<Item = &Page> {
+        self.small_pages()
+            .filter(|page| info.list.is_some() && page.info().list == info.list)
+    }
+
+    fn small_pages(&self) -> impl Iterator<Item = &Page> {
+        self.pages.at_levels(Level::Live..=Level::Saved)
+    }
+
+    fn pages_mut(&mut self) -> &mut Log<Page> {
+        self.memory_bytes.take();
+        &mut self.pages
     }
 
     /// A full store deletes the bulk of the host's series first, so the copy counts from where those begin.
@@ -123,7 +151,7 @@ impl Logs {
     /// Adds a page, and discards those that are no longer needed.
     pub(super) fn insert(&mut self, author: NodeId, page: Page) {
         let log = self.all.entry(author).or_default();
-        log.pages.insert(page).iter().for_each(Page::discard);
+        log.pages_mut().insert(page).iter().for_each(Page::discard);
     }
 
     /// Discards the pages that `remove` takes from a log, and returns their descriptions.
@@ -132,7 +160,7 @@ impl Logs {
         author: NodeId,
         remove: impl FnOnce(&mut Log<Page>) -> Vec<Page>,
     ) -> Vec<PageInfo> {
-        let removed = self.all.get_mut(&author).map(|log| remove(&mut log.pages));
+        let removed = self.all.get_mut(&author).map(|log| remove(log.pages_mut()));
         let removed = removed.unwrap_or_default();
         removed.iter().for_each(Page::discard);
         removed.iter().map(|page| page.info().clone()).collect()
@@ -161,7 +189,7 @@ impl Logs {
             return Ok(());
         };
         log.appender = None;
-        let pages = log.pages.remove_if(|page| is_adopted(page.info()));
+        let pages = log.pages_mut().remove_if(|page| is_adopted(page.info()));
         if log.pages.pages().len() == 0 {
             self.all.remove(&former);
         }
@@ -187,7 +215,8 @@ impl Logs {
             return Ok(());
         };
         let small = log.pages.at_levels(Level::Live..=Level::Saved);
-        for page in small.filter(|page| page.memory_bytes() > 0 && is_due(page.info())) {
+        for page in small.filter(|page| is_due(page.info()) && !page.is_written()) {
+            log.memory_bytes.take();
             self.files.append(&mut log.appender, author, page)?;
         }
         Ok(())

@@ -240,7 +240,7 @@ impl Maintenance {
             return Ok(false);
         };
         self.check_allowance = self.check_allowance.saturating_sub(page.info().bytes);
-        page.check().map(|()| true)
+        page.check(0).map(|()| true)
     }
 
     /// See [`Store::retention`](super::Store::retention).
@@ -272,7 +272,7 @@ impl Maintenance {
         &mut self,
         logs: &mut Logs,
         author: &Author,
-        recorder: &Recorder,
+        recorder: &mut Recorder,
         now: i64,
         deadline: Instant,
     ) -> Result<bool> {
@@ -291,19 +291,26 @@ impl Maintenance {
         Ok(true)
     }
 
-    fn start_merge(&mut self, logs: &mut Logs, recorder: &Recorder, now: i64) -> Result<()> {
+    fn start_merge(&mut self, logs: &mut Logs, recorder: &mut Recorder, now: i64) -> Result<()> {
         let bytes_max = MERGE_BYTES_MAX.min(self.budget / MERGE_DIVISOR);
         let own = &logs.own().pages;
         let is_in_head = recorder.is_in_head();
         let is_open = |info: &PageInfo| is_in_head(info) || self.awaits_import(info, now);
-        let Some((info, sources)) = own.next_merge(now, bytes_max, is_open) else {
+        let next = own.next_merge(now, bytes_max, is_open);
+        if next
+            .as_ref()
+            .is_none_or(|(info, _)| info.level > Level::Recent)
+        {
+            recorder.free_retired();
+        }
+        let Some((info, sources)) = next else {
             self.is_merge_due = false;
             return Ok(());
         };
         let pages = Vec::from_iter(sources.iter().map(|choice| choice.page.clone()));
         let author = logs.own_id();
         let file = logs.files.create(author)?;
-        let merge = Merge::new(info, sources, file);
+        let merge = Merge::new(info, sources, recorder.retired_with(&pages), file);
         self.merge = Some(merge.map_err(|error| blame(error, &pages))?);
         Ok(())
     }

@@ -480,7 +480,7 @@ impl Store {
         let logs = &mut self.logs;
         if self
             .maintenance
-            .step(logs, &self.author, &self.recorder, now, deadline)?
+            .step(logs, &self.author, &mut self.recorder, now, deadline)?
         {
             return Ok(true);
         }

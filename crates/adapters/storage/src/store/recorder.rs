@@ -33,6 +33,8 @@ pub(super) struct Recorder {
     open: Number,
     is_open_used: bool,
     head: Arc<Mutex<Head>>,
+    /// The head before that, until its pages have been merged.
+    retired: Option<Arc<Mutex<Head>>>,
     /// The Unix second of the head's first page, or of its creation.
     head_created: Option<i64>,
     /// The first number that is in no saved page, and the first that is in no page at all.
@@ -67,6 +69,7 @@ impl Recorder {
             open: start,
             is_open_used: false,
             head: Arc::new(Mutex::new(Head::new(start))),
+            retired: None,
             head_created: None,
             unsaved: start,
             unsent: start,
@@ -85,6 +88,25 @@ impl Recorder {
 
     pub(super) fn head(&self) -> &Arc<Mutex<Head>> {
         &self.head
+    }
+
+    /// Returns the previous head if it has all samples of these pages, which are slower to read.
+    pub(super) fn retired_with(&self, pages: &[Page]) -> Option<Arc<Mutex<Head>>> {
+        let numbers = self.retired.as_ref()?.lock().start..self.head.lock().start;
+        let is_within = |info: &PageInfo| {
+            info.level <= Level::Saved
+                && info
+                    .numbers
+                    .last()
+                    .is_some_and(|last| numbers.contains(&last))
+        };
+        self.retired
+            .clone()
+            .filter(|_| pages.iter().map(Page::info).all(is_within))
+    }
+
+    pub(super) fn free_retired(&mut self) {
+        self.retired = None;
     }
 
     /// Returns the final numbers of the head.
@@ -121,8 +143,10 @@ impl Recorder {
         }
         let mut head = self.head.lock();
         for point in points {
-            let reserve = BUILT_IN_RESERVE_BYTES * usize::from(point.series.is_built_in());
-            match head.bytes() + unwritten < self.memory_max + reserve {
+            let used = head.bytes() + unwritten;
+            let has_room = used < self.memory_max
+                || (point.series.is_built_in() && used < self.memory_max + BUILT_IN_RESERVE_BYTES);
+            match has_room {
                 true => head.push(point, self.open, &self.naming),
                 false => self.dropped += 1,
             }
@@ -159,11 +183,10 @@ impl Recorder {
         }
         let head = Arc::clone(&self.head);
         let mut head = head.lock();
-        let parts = match level {
-            Some(Level::Saved) => head.parts.keys().cloned().collect(),
-            Some(_) => head.live_parts(self.unsent),
-            None => Vec::new(),
-        };
+        let from = if is_save { self.unsaved } else { self.unsent };
+        let parts = level
+            .map(|_| head.changed_parts(from, is_save))
+            .unwrap_or_default();
         parts.iter().for_each(|part| head.flush(part, self.open));
         // A throttle may have released a sample.
         if std::mem::take(&mut self.is_open_used) || level.is_some() {
@@ -175,7 +198,6 @@ impl Recorder {
             writers.push(self.write_records(part, Content::Events, Level::Saved, &records, now));
         }
         if let Some(level) = level {
-            let from = if is_save { self.unsaved } else { self.unsent };
             let created = *self.head_created.get_or_insert(now);
             for part in parts {
                 let info = self.describe(&part, Content::Samples, level, created);
@@ -214,8 +236,13 @@ impl Recorder {
         let is_due = self.head_created.map(period) != Some(period(now))
             || self.is_head_full(bytes_max)
             || self.head_numbers().count() as Number >= HEAD_NUMBERS;
+        self.free_retired();
         if is_due {
-            self.head = Arc::new(Mutex::new(Head::new(self.open)));
+            let next = self.head.lock().successor(self.open, &self.naming);
+            self.retired = Some(std::mem::replace(
+                &mut self.head,
+                Arc::new(Mutex::new(next)),
+            ));
             self.head_created = Some(now);
         }
         is_due
@@ -289,6 +316,7 @@ impl Recorder {
             rows: 0,
             bytes: 0,
             follows,
+            list: None,
         }
     }
 }

@@ -3,10 +3,10 @@
 use crate::{event, series};
 use peermon_api::ProcessesResponse;
 use peermon_log::Link;
-use peermon_model::{Kind, NodeId, Point, Principal, Series, Timestamp};
+use peermon_model::{Kind, NodeId, Point, Principal, Series, SeriesKey, Timestamp};
 use peermon_storage::{
     Author, Delivery, Error, EventFilter, Keys, Limits, ProcessList, RangeQuery, SeriesFilter,
-    Shipment, Store,
+    Shipment, Store, TierCursor, TierQuery,
 };
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -140,6 +140,35 @@ impl Node {
             }
         }
         Ok(totals)
+    }
+
+    /// Returns the matching series of all logs, and the number of keys that the read looked at.
+    fn select(&self, selector: &str) -> Result<(Vec<SeriesKey>, u64), Error> {
+        let query = TierQuery {
+            filter: SeriesFilter {
+                selectors: vec![selector.parse().expect("a selector")],
+                targets: None,
+                replicas: true,
+            },
+            times: 0..=i64::MAX,
+            resolution: 0,
+            lookback: 0,
+        };
+        let mut cursor = self.store.start_read(TierCursor::new(query, |_| true));
+        let mut keys = Vec::new();
+        while !cursor.is_done() {
+            let page = cursor.read(peermon_platform::clock::instant())?;
+            keys.extend(page.iter().map(|data| data.series.key.clone()));
+        }
+        keys.sort();
+        Ok((keys, cursor.keys_read()))
+    }
+
+    fn file_bytes(&self) -> u64 {
+        self.files()
+            .iter()
+            .map(|file| fs::metadata(file).expect("stat").len())
+            .sum()
     }
 
     fn events(&self) -> Result<usize, Error> {
@@ -503,5 +532,186 @@ fn pages_of_one_member_leave_memory_for_others() -> Result<(), Error> {
     small.send(3, &mut holder)?;
     holder.store.withdraw(&[id(1), id(3)].into());
     assert_eq!(holder.store.index_bytes(), 0);
+    Ok(())
+}
+
+fn polled(key: SeriesKey) -> Arc<Series> {
+    Arc::new(Series {
+        key,
+        producer: Some(Principal::Source("fleet".into())),
+        ..Series::clone(&series("", Kind::Gauge))
+    })
+}
+
+/// Returns two metrics of each host, with four series each. A host has a label that no other has.
+fn fleet(hosts: Range<u32>) -> Vec<Arc<Series>> {
+    let mut all = Vec::new();
+    for host in hosts {
+        for index in 0..8 {
+            let key = SeriesKey::new(format!("h{host}"), ["cpu", "disk"][index / 4]);
+            let key = key.with_label("device", &index.to_string());
+            all.push(polled(key.with_label("serial", &format!("s{host}"))));
+        }
+    }
+    all
+}
+
+/// Records the series, and calls `check` with each place that a read can find them in.
+fn in_each_place(
+    all: &[Arc<Series>],
+    mut check: impl FnMut(&str, &Node) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let [mut node, mut holder] = [1, 2].map(|number| Node::new(number, Limits::default()));
+    // Some series are not in the list.
+    node.record(&all[..all.len() * 3 / 4], START..START + 10, 10);
+    node.record(all, START + 10..START + 20, 10);
+    node.send(1, &mut holder)?;
+    check("the head", &node)?;
+    check("copies of saved pages", &holder)?;
+
+    node.record(&[], START..START + 300, 10);
+    node.send(1, &mut holder)?;
+    check("merged pages", &node)?;
+    check("copies of merged pages", &holder)
+}
+
+#[test]
+fn read_of_one_host_does_not_grow_with_the_other_hosts() -> Result<(), Error> {
+    const SECTION_KEYS: u64 = 1024;
+    for hosts in [500, 5000] {
+        in_each_place(&fleet(0..hosts), |place, node| {
+            for (selector, metrics) in [
+                ("cpu{instance=h377}", 1),
+                ("{instance=h377}", 2),
+                ("cpu{serial=s377}", 1),
+            ] {
+                let (found, keys_read) = node.select(selector)?;
+                assert_eq!(found.len() as u64, 4 * metrics, "{selector} in {place}");
+                // There are up to five sequences of sections.
+                let limit = if place == "the head" {
+                    300
+                } else {
+                    5 * metrics * SECTION_KEYS
+                };
+                assert!(
+                    keys_read < limit,
+                    "{keys_read} keys for {selector} in {place} of {hosts} hosts"
+                );
+            }
+            // No index helps here, so the count can exceed those limits.
+            assert!(node.select("cpu{serial=~\".*x\"}")?.1 >= u64::from(4 * hosts));
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn indexes_find_what_the_selectors_match() -> Result<(), Error> {
+    let mut all = fleet(0..600);
+    for target in ["n1", "n10", "*", "h1:80"] {
+        for (metric, job) in [
+            ("cpu", ""),
+            ("cpu", "*"),
+            ("cpu_total", "web"),
+            ("c", "web"),
+        ] {
+            all.push(polled(
+                SeriesKey::new(target, metric).with_label("job", job),
+            ));
+        }
+    }
+    in_each_place(&all, |place, node| {
+        for text in [
+            "cpu",
+            "c*{instance=n1}",
+            r#"{instance=~"h1|h10|h599|n1|n10|none"}"#,
+            r#"cpu{instance=""}"#,
+            r#"{__name__=~"c|disk",instance!~"h...?"}"#,
+            r#"{__name__=~".*l|.*k",instance=~".1.*"}"#,
+            "{job=web}",
+            "{job=node,device=5}",
+            r#"cpu{job=""}"#,
+            r#"{serial=~"s9|s450",device!="1"}"#,
+            r#"cpu{serial=~"s99|"}"#,
+        ] {
+            let selector: peermon_model::Selector = text.parse().expect("a selector");
+            let keys = all.iter().map(|series| &series.key);
+            let mut expected = Vec::from_iter(keys.filter(|key| selector.matches(key)).cloned());
+            expected.sort();
+            assert!(
+                !expected.is_empty() && node.select(text)?.0 == expected,
+                "{text} in {place}"
+            );
+        }
+        Ok(())
+    })
+}
+
+/// Returns series whose keys take far more space than a sample.
+fn with_long_keys(count: u64) -> Vec<Arc<Series>> {
+    let name = |index| String::from_iter((0..10).map(|part| hash((index, part)).to_string()));
+    Vec::from_iter((0..count).map(|index| polled(SeriesKey::new("h", name(index)))))
+}
+
+#[test]
+fn save_neither_writes_nor_sends_its_series_again() -> Result<(), Error> {
+    let [mut node, mut holder] = [1, 2].map(|number| Node::new(number, Limits::default()));
+    let all = with_long_keys(200);
+    node.record(&all[..190], START..START + 10, 10);
+    let first = node.file_bytes();
+    // Each save has a new series, and lacks an old one.
+    for save in 1..5 {
+        node.record(&all[save..190 + save], node.now..node.now + 10, 10);
+    }
+    let sent = node.send(1, &mut holder)? as u64;
+
+    for bytes in [node.file_bytes(), sent] {
+        assert!(bytes < first * 3 / 2, "{bytes} after {first}");
+    }
+    for store in [&node, &holder] {
+        assert_eq!(store.restored(store.backup()).totals(1)?, node.totals(1)?);
+    }
+    Ok(())
+}
+
+#[test]
+fn holder_returns_a_page_whose_predecessors_have_been_merged() -> Result<(), Error> {
+    let [mut node, mut holder] = [1, 2].map(|number| Node::new(number, Limits::default()));
+    let all = with_long_keys(10);
+    node.record(&all, START..START + 10, 10);
+    let backup = node.backup();
+    node.record(&all, START + 10..START + 20, 10);
+    node.send(1, &mut holder)?;
+
+    let mut restarted = node.restored(backup);
+    restarted.store.save(node.now)?;
+    restarted.send(1, &mut holder)?;
+    holder.restored(holder.backup()).send(1, &mut restarted)?;
+    assert_eq!(restarted.totals(1)?, node.totals(1)?);
+    Ok(())
+}
+
+#[test]
+fn damaged_list_is_repaired_with_all_its_pages() -> Result<(), Error> {
+    let [mut node, mut holder] = [1, 2].map(|number| Node::new(number, Limits::default()));
+    let all = with_long_keys(10);
+    for _ in 0..3 {
+        node.record(&all, node.now..node.now + 10, 10);
+    }
+    node.send(1, &mut holder)?;
+    let file = &holder.files()[0];
+    let mut bytes = fs::read(file)?;
+    bytes[100] ^= 1;
+    fs::write(file, bytes)?;
+
+    assert!(matches!(holder.totals(1), Err(Error::Damaged)));
+    holder.store.remove_damaged(node.now);
+    assert_eq!(
+        (holder.totals(1)?.len(), holder.store.damage().missing),
+        (0, 1)
+    );
+    node.send(1, &mut holder)?;
+    assert_eq!(holder.restored(holder.backup()).totals(1)?, node.totals(1)?);
     Ok(())
 }

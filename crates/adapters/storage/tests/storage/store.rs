@@ -376,7 +376,7 @@ fn newer_format_is_refused_and_left_alone() {
     fs::write(&file, prefix).expect("write");
 
     let result = Store::open(directory.path(), Limits::default());
-    assert!(matches!(result, Err(Error::NewerFormat(99))) && file.exists());
+    assert!(matches!(result, Err(Error::UnknownFormat(99))) && file.exists());
 }
 
 #[test]
