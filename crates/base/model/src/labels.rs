@@ -5,6 +5,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::iter::zip;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
@@ -105,6 +106,7 @@ impl LabelSet {
     }
 
     /// Returns the names and values, sorted by name.
+    #[inline]
     pub fn iter(&self) -> LabelPairs<'_> {
         LabelPairs(&self.0)
     }
@@ -120,6 +122,7 @@ impl LabelSet {
     }
 
     /// Returns the value of a label.
+    #[inline]
     pub fn get(&self, name: &str) -> Option<&str> {
         let (_, value) = self.iter().find(|(own, _)| *own == name)?;
         Some(value)
@@ -156,8 +159,14 @@ impl LabelSet {
 
     /// Keeps the labels whose name and value `keep` accepts.
     pub fn retain(&mut self, mut keep: impl FnMut(&str, &str) -> bool) {
-        let kept = self.iter().filter(|(name, value)| keep(name, value));
-        *self = kept.collect();
+        let mut encoded = String::with_capacity(self.0.len());
+        for (name, value) in self.iter().filter(|(name, value)| keep(name, value)) {
+            push_text(&mut encoded, name);
+            push_text(&mut encoded, value);
+        }
+        if encoded.len() < self.0.len() {
+            self.0 = encoded.into();
+        }
     }
 
     /// Copies the labels into a map.
@@ -173,20 +182,40 @@ impl LabelSet {
 }
 
 impl<'a> LabelPairs<'a> {
+    #[inline]
     fn next_text(&mut self) -> Option<&'a str> {
-        let mut length = 0;
-        let mut weight = 1;
-        for (index, digit) in self.0.bytes().map(usize::from).enumerate() {
-            length += digit % LENGTH_BASE * weight;
-            if digit < LENGTH_BASE {
-                let (text, rest) = self.0[index + 1..].split_at(length);
-                self.0 = rest;
-                return Some(text);
-            }
-            weight *= LENGTH_BASE;
-        }
-        None
+        let (digits, length) = match usize::from(*self.0.as_bytes().first()?) {
+            length @ ..LENGTH_BASE => (1, length),
+            _ => long_length(self.0.as_bytes()),
+        };
+        let (text, rest) = self.0[digits..].split_at(length);
+        self.0 = rest;
+        Some(text)
     }
+}
+
+/// Returns the number of digits of the length at the start of `encoded`, and its value.
+#[cold]
+fn long_length(encoded: &[u8]) -> (usize, usize) {
+    let digits = encoded.iter().map(|digit| usize::from(*digit));
+    let count = 1 + digits
+        .clone()
+        .take_while(|digit| *digit >= LENGTH_BASE)
+        .count();
+    let length = digits.take(count).rfold(0, |length, digit| {
+        length * LENGTH_BASE + digit % LENGTH_BASE
+    });
+    (count, length)
+}
+
+/// Returns the number of equal bytes at the start of two texts.
+fn common_prefix(a: &[u8], b: &[u8]) -> usize {
+    let words = zip(a.as_chunks::<8>().0, b.as_chunks::<8>().0);
+    let start = 8 * words.take_while(|(a, b)| a == b).count();
+    start
+        + zip(&a[start..], &b[start..])
+            .take_while(|(a, b)| a == b)
+            .count()
 }
 
 fn add_size(
@@ -212,6 +241,7 @@ fn push_text(encoded: &mut String, text: &str) {
 impl<'a> Iterator for LabelPairs<'a> {
     type Item = (&'a str, &'a str);
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         Some((self.next_text()?, self.next_text()?))
     }
@@ -232,9 +262,14 @@ impl<N: AsRef<str>, V: AsRef<str>> FromIterator<(N, V)> for LabelSet {
         if pairs.is_empty() {
             return LabelSet::new();
         }
-        pairs.reverse();
         pairs.sort_by(|a, b| a.0.as_ref().cmp(b.0.as_ref()));
-        pairs.dedup_by(|a, b| a.0.as_ref() == b.0.as_ref());
+        pairs.dedup_by(|later, kept| {
+            let is_repeated = later.0.as_ref() == kept.0.as_ref();
+            if is_repeated {
+                std::mem::swap(later, kept);
+            }
+            is_repeated
+        });
 
         let length = |(name, value): &(N, V)| name.as_ref().len() + value.as_ref().len() + 2;
         let mut encoded = String::with_capacity(pairs.iter().map(length).sum());
@@ -279,7 +314,19 @@ impl From<LabelSet> for Labels {
 
 impl Ord for LabelSet {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.iter().cmp(other)
+        if Arc::ptr_eq(&self.0, &other.0) {
+            return Ordering::Equal;
+        }
+        // The text that has the first different byte decides.
+        let common = common_prefix(self.0.as_bytes(), other.0.as_bytes());
+        let mut rest = self.iter();
+        loop {
+            let start = self.0.len() - rest.0.len();
+            let text = rest.next_text();
+            if text.is_none() || self.0.len() - rest.0.len() > common {
+                return text.cmp(&LabelPairs(&other.0[start..]).next_text());
+            }
+        }
     }
 }
 
@@ -367,8 +414,23 @@ mod tests {
 
     #[test]
     fn order_is_that_of_the_texts() {
-        assert!(LabelSet::from([("a", "aa")]) < LabelSet::from([("a", "b")]));
-        assert!(LabelSet::from([("a", "b")]) < LabelSet::from([("a", "b"), ("c", "d")]));
+        let long = "a".repeat(64);
+        let texts = ["", "a", "aa", "b", "é", "è", &long[1..], &long].map(String::from);
+        let mut maps = vec![Labels::new()];
+        for name in &texts {
+            for value in &texts {
+                let pair = (name.clone(), value.clone());
+                maps.extend([
+                    [pair.clone()].into(),
+                    [("a".into(), "aa".into()), pair].into(),
+                ]);
+            }
+        }
+        for a in &maps {
+            for b in &maps {
+                assert_eq!(LabelSet::from(a).cmp(&b.into()), a.cmp(b), "{a:?} {b:?}");
+            }
+        }
     }
 
     #[test]

@@ -142,6 +142,7 @@ impl SeriesKey {
 
     /// Returns the value of any label, including `__name__`, `instance` and `job`. It is empty if
     /// the series does not have the label.
+    #[inline]
     pub fn label(&self, name: &str) -> &str {
         match name {
             NAME_LABEL => &self.metric,
@@ -194,19 +195,21 @@ pub struct SeriesId(pub u64);
 
 /// A registered series.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+// What is read for each sample comes first, in the CPU cache line of the `Arc`'s count.
+#[repr(C)]
 pub struct Series {
     /// A cheap key for per-series state.
     pub id: SeriesId,
-    /// The target, metric and labels.
-    pub key: SeriesKey,
-    /// The base unit of the values.
-    pub unit: Unit,
-    /// Gauge or counter.
-    pub kind: Kind,
     /// Whether the samples have a target's own timestamps, instead of the times of its polls. As in
     /// Prometheus, such a series does not end with its target, but lasts for the lookback.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_own_time: bool,
+    /// The base unit of the values.
+    pub unit: Unit,
+    /// Gauge or counter.
+    pub kind: Kind,
+    /// The target, metric and labels.
+    pub key: SeriesKey,
     /// The owner, or `None` if it is not known, as for a series that was received from a peer.
     #[serde(skip)]
     pub producer: Option<Principal>,
@@ -256,6 +259,7 @@ impl Point {
     }
 
     /// Returns whether this is the marker that ends the series, and not a measurement.
+    #[inline]
     pub fn is_end(&self) -> bool {
         float::is_stale(self.value)
     }
@@ -271,6 +275,7 @@ impl Point {
     }
 
     /// Returns whether this is the marker of [`Point::moved`].
+    #[inline]
     pub fn is_moved(&self) -> bool {
         self.value.to_bits() == float::MOVED.to_bits()
     }
@@ -303,11 +308,13 @@ impl Timestamp {
 
     /// Rounds down to the millisecond, which is the precision of samples.
     #[must_use]
+    #[inline]
     pub fn whole_millis(self) -> Self {
         Timestamp::from_millis(self.as_millis())
     }
 
     /// Returns the time since `earlier`, or zero if `earlier` is later.
+    #[inline]
     pub fn since(self, earlier: Timestamp) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0).max(0) as u64)
     }
