@@ -9,8 +9,8 @@ use std::sync::{Arc, Weak};
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 
-/// Batches that a consumer may fall behind by before it loses the oldest.
-const BATCHES_MAX: usize = 256;
+/// Batches that a consumer may fall behind by before it loses the oldest. Hundreds of scrapes can end together.
+const BATCHES_MAX: usize = 1024;
 /// The fraction of the memory for recording that those batches may take. With the default total,
 /// that is enough for several of the largest scrapes.
 const MEMORY_DIVISOR: usize = 4;

@@ -32,7 +32,10 @@ pub(super) struct Registry {
     entries: IdMap<Entry>,
     families: BTreeMap<String, Family>,
     /// When to check each series for expiry. Samples do not move these times, which keeps them cheap.
-    checks: BTreeSet<(Instant, SeriesId)>,
+    /// The series of a scrape share one. A check is void if its series has ended or has another time.
+    checks: BTreeMap<Instant, Vec<SeriesId>>,
+    /// The checks that have become void since all of those were last removed.
+    void_checks: usize,
     claims: HashMap<String, Claim>,
     pub(super) quotas: Quotas,
     /// Series that have ended, and whose consumers are yet to be told.
@@ -88,7 +91,8 @@ impl Registry {
         Registry {
             entries: IdMap::default(),
             families: BTreeMap::new(),
-            checks: BTreeSet::new(),
+            checks: BTreeMap::new(),
+            void_checks: 0,
             claims: HashMap::new(),
             quotas: Quotas::new(ledger),
             ended: Vec::new(),
@@ -180,6 +184,7 @@ impl Registry {
     }
 
     /// Records the latest sample of a series. Returns `false` if the series has ended.
+    #[inline]
     pub(super) fn record(&mut self, point: &Point, now: Instant) -> bool {
         let Some(entry) = self.entries.get_mut(&point.series.id) else {
             return false;
@@ -196,7 +201,7 @@ impl Registry {
     pub(super) fn remove(&mut self, id: SeriesId, now: Instant) -> Option<Arc<Series>> {
         let entry = self.entries.remove(&id)?;
         let series = entry.series;
-        self.checks.remove(&(entry.check, id));
+        self.count_void_check();
         self.quotas.remove(&series, entry.charge, now);
 
         let name = &series.key.metric;
@@ -216,15 +221,22 @@ impl Registry {
 
     /// Ends the series that have had no sample for their lifetime.
     pub(super) fn expire(&mut self, now: Instant) {
-        while let Some(&(check, id)) = self.checks.first()
-            && check < now
-        {
-            let entry = &self.entries[&id];
-            let deadline = entry.updated + entry.ttl;
-            if deadline < now {
-                self.end(id, now);
-            } else {
-                self.move_check(id, deadline);
+        while let Some(due) = self.checks.first_entry().filter(|first| *first.key() < now) {
+            let (check, ids) = due.remove_entry();
+            for id in ids {
+                let Some(entry) = self
+                    .entries
+                    .get_mut(&id)
+                    .filter(|entry| entry.check == check)
+                else {
+                    continue;
+                };
+                entry.check = entry.updated + entry.ttl;
+                if entry.check < now {
+                    self.end(id, now);
+                } else {
+                    self.checks.entry(entry.check).or_default().push(id);
+                }
             }
         }
         if now.since(self.cleaned) >= CLEANUP_INTERVAL {
@@ -315,7 +327,7 @@ impl Registry {
         });
         family.series.insert(ByKey(Arc::clone(series)));
         family.help = Arc::clone(&entry.help);
-        self.checks.insert((entry.check, series.id));
+        self.checks.entry(entry.check).or_default().push(series.id);
         self.entries.insert(series.id, entry);
     }
 
@@ -327,16 +339,28 @@ impl Registry {
         entry.ttl = ttl;
         entry.updated = now;
         if now + ttl < entry.check {
-            self.move_check(id, now + ttl);
+            entry.check = now + ttl;
+            self.checks.entry(entry.check).or_default().push(id);
+            self.count_void_check();
         }
         true
     }
 
-    fn move_check(&mut self, id: SeriesId, time: Instant) {
-        let entry = self.entries.get_mut(&id).expect("an indexed series");
-        self.checks.remove(&(entry.check, id));
-        self.checks.insert((time, id));
-        entry.check = time;
+    /// Keeps the void checks fewer than the series.
+    fn count_void_check(&mut self) {
+        self.void_checks += 1;
+        if self.void_checks > self.entries.len() {
+            self.void_checks = 0;
+            self.checks.retain(|check, ids| {
+                ids.retain(|id| {
+                    self.entries
+                        .get(id)
+                        .is_some_and(|entry| entry.check == *check)
+                });
+                ids.shrink_to_fit();
+                !ids.is_empty()
+            });
+        }
     }
 
     fn end(&mut self, id: SeriesId, now: Instant) {
