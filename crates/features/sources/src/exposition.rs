@@ -1,15 +1,19 @@
 //! Parses the Prometheus text format, versions 0.0.4 and 1.0.0, and OpenMetrics. Dots need no quotes in a name.
 
+use crate::buffer::Buffer;
 use crate::env::Env;
 use crate::sample::Sample;
+use memchr::{memchr, memchr_iter, memchr2, memrchr};
+use parking_lot::MutexGuard;
 use peermon_model::{Kind, Labels, Timestamp, Unit};
 use std::borrow::Cow;
-use std::io::BufRead;
 
 /// Bounds the work and memory for one sample.
 const LINE_BYTES_MAX: usize = 64 << 10;
 /// Each sample gets a copy of its family's help text.
 const HELP_CHARACTERS_MAX: usize = 256;
+/// The part of a comment that is read. It is enough for the longest name and help text.
+const COMMENT_BYTES_MAX: usize = 2 << 10;
 
 /// A value, and its timestamp as it was written.
 type Reading = (f64, Option<f64>);
@@ -26,7 +30,7 @@ pub(crate) fn push_all(env: &Env, text: &[u8]) -> Result<(), String> {
 /// Like [`push_all`], for text that arrives in pieces. It keeps at most one line of the text.
 pub(crate) struct Reader<'a> {
     env: &'a Env,
-    family: Family,
+    comments: Comments,
     /// The start of a line whose end has not arrived.
     partial: Vec<u8>,
     line_number: usize,
@@ -42,7 +46,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn new(env: &'a Env) -> Reader<'a> {
         Reader {
             env,
-            family: Family::default(),
+            comments: Comments::default(),
             partial: Vec::new(),
             line_number: 0,
             has_samples: false,
@@ -60,30 +64,23 @@ impl<'a> Reader<'a> {
 
     /// Reads the next piece of the text.
     pub(crate) fn push(&mut self, mut text: &[u8]) -> Result<(), String> {
-        while !text.is_empty() {
-            let rest = text;
-            let length = text.skip_until(b'\n').expect("reading a slice cannot fail");
-            let piece = &rest[..length];
-            let line_end = piece.strip_suffix(b"\n");
-            if let Some(line) = line_end.filter(|_| self.partial.is_empty()) {
-                self.read_line(line)?;
-                continue;
+        let mut buffer = self.env.buffer();
+        while let Some(length) = memchr(b'\n', text) {
+            if self.partial.is_empty() {
+                self.read_line(&mut buffer, &text[..length])?;
+            } else {
+                self.extend_partial(&text[..length]);
+                self.read_partial(&mut buffer)?;
             }
-
-            // One more byte than the limit shows that the line is too long.
-            let room = LINE_BYTES_MAX + 1 - self.partial.len();
-            let piece = line_end.unwrap_or(piece);
-            (self.partial).extend_from_slice(&piece[..piece.len().min(room)]);
-            if line_end.is_some() {
-                self.read_partial()?;
-            }
+            text = &text[length + 1..];
         }
+        self.extend_partial(text);
         Ok(())
     }
 
     /// Reads the last line, which need not end with a line break.
     pub(crate) fn finish(mut self) -> Result<(), String> {
-        self.read_partial()?;
+        self.read_partial(&mut self.env.buffer())?;
         match self.first_error {
             _ if self.awaits_end => Err("the OpenMetrics text does not end with # EOF".into()),
             Some(error) if !self.has_samples => {
@@ -93,14 +90,24 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn read_partial(&mut self) -> Result<(), String> {
-        let line = std::mem::take(&mut self.partial);
-        self.read_line(&line)
+    fn extend_partial(&mut self, piece: &[u8]) {
+        // One more byte than the limit shows that the line is too long.
+        let room = LINE_BYTES_MAX + 1 - self.partial.len();
+        self.partial.extend(&piece[..piece.len().min(room)]);
     }
 
-    fn read_line(&mut self, line: &[u8]) -> Result<(), String> {
+    fn read_partial(&mut self, buffer: &mut MutexGuard<'_, Buffer>) -> Result<(), String> {
+        let line = std::mem::take(&mut self.partial);
+        self.read_line(buffer, &line)
+    }
+
+    fn read_line(
+        &mut self,
+        buffer: &mut MutexGuard<'_, Buffer>,
+        line: &[u8],
+    ) -> Result<(), String> {
         self.line_number += 1;
-        let Some(line) = self.family.sample_line(line) else {
+        let Some(line) = self.comments.sample_line(line) else {
             self.awaits_end &= line.trim_ascii() != b"# EOF";
             return Ok(());
         };
@@ -108,21 +115,18 @@ impl<'a> Reader<'a> {
         let own_time =
             |time: Option<f64>| Some(Timestamp::from_millis((time? * time_unit?).round() as i64));
         if let Some((series_text, (value, time))) = split_line(line)
-            && self
-                .env
-                .buffer()
-                .record_known_line(series_text, value, own_time(time))
+            && buffer.record_known_line(series_text, value, own_time(time))
         {
             self.has_samples = true;
             return Ok(());
         }
 
-        match parse_line(line) {
+        MutexGuard::unlocked(buffer, || match parse_line(line) {
             Ok((series_text, mut sample, time)) => {
                 self.has_samples = true;
                 sample.time = own_time(time);
                 sample.has_own_time = sample.time.is_some();
-                (self.env).push_line(series_text, self.family.describe(sample))
+                (self.env).push_line(series_text, self.comments.family().describe(sample))
             }
             Err(error) => {
                 let error = format!("line {}: {error}", self.line_number);
@@ -134,7 +138,7 @@ impl<'a> Reader<'a> {
                 self.first_error.get_or_insert(error);
                 Ok(())
             }
-        }
+        })
     }
 }
 
@@ -142,16 +146,28 @@ impl<'a> Reader<'a> {
 ///
 /// Reasons never quote the text. Every viewer can read them, and the text may not be metrics.
 pub(crate) fn samples(text: &[u8]) -> impl Iterator<Item = (usize, Result<Sample, String>)> {
-    let mut family = Family::default();
+    let mut comments = Comments::default();
     let lines = text.split(|byte| *byte == b'\n');
     lines.zip(1..).filter_map(move |(line, number)| {
-        let parsed = parse_line(family.sample_line(line)?);
-        Some((number, parsed.map(|(_, sample, _)| family.describe(sample))))
+        let parsed = parse_line(comments.sample_line(line)?);
+        Some((
+            number,
+            parsed.map(|(_, sample, _)| comments.family().describe(sample)),
+        ))
     })
 }
 
-/// The metric that the latest comments describe.
+/// The latest comments. They are most of a page, so they are parsed only when a new series needs them.
 #[derive(Default)]
+struct Comments {
+    /// What follows `HELP`, `TYPE` and `UNIT`.
+    texts: [Vec<u8>; 3],
+    /// The index of the last one.
+    last: usize,
+    family: Option<Family>,
+}
+
+/// The metric that the latest comments describe.
 struct Family {
     name: String,
     kind: String,
@@ -161,12 +177,12 @@ struct Family {
     bound_label: Option<&'static str>,
 }
 
-impl Family {
+impl Comments {
     /// Reads a comment, or returns a line that should be a sample.
     fn sample_line<'a>(&mut self, line: &'a [u8]) -> Option<&'a [u8]> {
         let trimmed = line.trim_ascii();
         if let Some(comment) = trimmed.strip_prefix(b"#") {
-            self.read_comment(&String::from_utf8_lossy(comment));
+            self.read_comment(comment.trim_ascii_start());
             return None;
         }
         // A line that was cut must stay too long.
@@ -176,37 +192,51 @@ impl Family {
         (!trimmed.is_empty()).then_some(trimmed)
     }
 
-    fn read_comment(&mut self, comment: &str) {
-        let words = comment.trim_start().split_once([' ', '\t']);
-        let Some((keyword @ ("HELP" | "TYPE" | "UNIT"), rest)) = words else {
+    fn read_comment(&mut self, comment: &[u8]) {
+        let Some((keyword, [b' ' | b'\t', text @ ..])) = comment.split_first_chunk::<4>() else {
             return;
         };
-        let mut rest = rest.trim_start();
-        let Some(name) = take_name(&mut rest) else {
-            return;
+        self.last = match keyword {
+            b"HELP" => 0,
+            b"TYPE" => 1,
+            b"UNIT" => 2,
+            _ => return,
         };
-        if name != self.name {
-            *self = Family {
-                name: name.into(),
-                bound_label: self.bound_label,
-                ..Family::default()
-            };
-        }
-        let text = rest.trim();
-        match keyword {
-            "HELP" => self.help = unescape(text).chars().take(HELP_CHARACTERS_MAX).collect(),
-            "TYPE" => {
-                self.kind = text.into();
-                self.bound_label = match text {
+        text[..text.len().min(COMMENT_BYTES_MAX)].clone_into(&mut self.texts[self.last]);
+        self.family = None;
+    }
+
+    fn family(&mut self) -> &Family {
+        self.family.get_or_insert_with(|| {
+            let texts = self
+                .texts
+                .each_ref()
+                .map(|text| String::from_utf8_lossy(text));
+            let comments = texts.each_ref().map(|text| {
+                let mut rest = text.trim_start();
+                (take_name(&mut rest).unwrap_or_default(), rest.trim())
+            });
+            let (name, _) = &comments[self.last];
+            let [_, (_, latest_kind), _] = comments;
+            let [help, kind, unit] = comments
+                .each_ref()
+                .map(|(own, text)| if own == name { *text } else { "" });
+            Family {
+                name: name.to_string(),
+                kind: kind.into(),
+                unit: (!unit.is_empty()).then(|| base_unit(unit)),
+                help: unescape(help).chars().take(HELP_CHARACTERS_MAX).collect(),
+                bound_label: match latest_kind {
                     "histogram" => Some("le"),
                     "summary" => Some("quantile"),
                     _ => None,
-                };
+                },
             }
-            _ => self.unit = Some(base_unit(text)),
-        }
+        })
     }
+}
 
+impl Family {
     fn describe(&self, mut sample: Sample) -> Sample {
         sample.bound_label = self.bound_label;
         let name = &sample.metric;
@@ -253,9 +283,10 @@ fn split_line(line: &[u8]) -> Option<(&[u8], Reading)> {
     if line.len() > LINE_BYTES_MAX {
         return None;
     }
-    let end = match line.iter().rposition(|byte| *byte == b'}') {
+    let exemplar = memchr_iter(b'#', line).find(|start| line[*start..].starts_with(b"# {"));
+    let end = match memrchr(b'}', &line[..exemplar.unwrap_or(line.len())]) {
         Some(brace) => brace + 1,
-        None => line.iter().position(|byte| matches!(byte, b' ' | b'\t'))?,
+        None => memchr2(b' ', b'\t', line)?,
     };
     let (series_text, rest) = line.split_at(end);
     Some((series_text, parse_value(str::from_utf8(rest).ok()?).ok()?))
@@ -285,6 +316,9 @@ fn parse_line(line: &[u8]) -> Result<(&[u8], Sample, Option<f64>), String> {
 
 /// Parses the value and the timestamp after the labels. An exemplar may follow them.
 fn parse_value(text: &str) -> Result<Reading, &'static str> {
+    if let Ok(value) = text.trim_ascii_start().parse() {
+        return Ok((value, None));
+    }
     let mut words = text.split_whitespace().take_while(|word| *word != "#");
     let value = words.next().ok_or("the value is missing")?;
     let value = (value.parse()).map_err(|_| "the value is not a number")?;
@@ -483,6 +517,44 @@ mod tests {
             first.contains(r#"["c{job=\"x\"} 3"] ["line 1: it is longer"#),
             "{first}"
         );
+    }
+
+    /// Counts the allocations from the text to the bus, for a scrape of known series and `new` others.
+    fn allocations(families: usize, new: usize) -> u64 {
+        let rules = json!([{"source_labels": ["__name__"], "regex": ".*_sum", "action": "drop"}]);
+        let definition = json!({"kind": "prometheus", "target": "http://db/", "honor_labels": true, "metric_relabel_configs": rules});
+        let (_, env) = crate::trial::testing::source(definition);
+        let bus = peermon_runtime::Bus::default();
+        let [.., last] = [1, 2, 3].map(|value| {
+            let new = (0..new).map(|n| format!("b{{n=\"{n}.{value}\"}} 1\n"));
+            let known = (1000..1000 + families).map(|n| {
+                format!(
+                    "# HELP a{n} Text.\n# TYPE a{n} histogram\na{n}_sum {value}\n\
+                     a{n}_bucket{{le=\"1\"}} {value} # {{trace=\"{value}\"}} 1\n\
+                     a{n}_count{{instance=\"other\"}} {value}\n"
+                )
+            });
+            let text = String::from_iter(new.chain(known));
+            allocation_counter::measure(|| {
+                env.buffer().begin_poll(Timestamp::from_millis(value));
+                push_all(&env, text.as_bytes()).unwrap();
+                env.buffer().publish(&bus, None);
+            })
+        });
+
+        let points = bus.latest(|series| series.key.metric.starts_with('a'));
+        let values = Vec::from_iter(points.iter().map(|point| point.value));
+        assert_eq!(values, vec![3.0; 2 * families]);
+        last.count_total
+    }
+
+    /// Making the key of even one series takes more allocations than are allowed here.
+    #[test]
+    fn only_new_series_cause_work_on_labels() {
+        let unchanged = [1, 1000].map(|families| allocations(families, 0));
+        assert!(unchanged.iter().all(|count| *count <= 12), "{unchanged:?}");
+        let changed = allocations(1000, 2);
+        assert!((13..300).contains(&changed), "{changed}");
     }
 
     proptest::proptest! {

@@ -5,7 +5,7 @@ use crate::protocol::format_bound;
 use crate::sample::Sample;
 use crate::spec::Spec;
 use parking_lot::RwLock;
-use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NO_JOB, NODE_JOB, VIA_LABEL};
+use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NO_JOB, NODE_JOB, SOURCE_LABEL, VIA_LABEL};
 use peermon_model::{Escaping, Labels, Metric, Registry, SeriesKey, glob};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -120,6 +120,9 @@ impl Keys {
     pub(super) fn report_key(&self, target: &str, metric: &Metric) -> SeriesKey {
         let mut labels = self.target_labels(target);
         labels.insert(NAME_LABEL.into(), metric.name.to_string());
+        if metric.name == SOURCE_UP.name {
+            labels.insert(SOURCE_LABEL.into(), self.spec.name.clone());
+        }
         SeriesKey::from_labels(labels)
     }
 

@@ -3,7 +3,7 @@
 use super::order::Position;
 use super::table::KeyHash;
 use indexmap::IndexMap;
-use std::hash::BuildHasher;
+use std::hash::{BuildHasher, Hash};
 
 /// The lines that are remembered for each series that a source may have. Those of two polls are
 /// held at once, and filters may drop more series than they keep.
@@ -37,14 +37,14 @@ impl Lines {
         }
     }
 
-    pub(super) fn get(&mut self, series_text: &[u8]) -> Option<Outcome> {
+    pub(super) fn get(&mut self, series_text: impl Hash) -> Option<Outcome> {
         let hash = self.outcomes.hasher().hash_one(series_text);
         let line = self.position.find(&mut self.outcomes, &hash)?;
         line.is_in_poll = true;
         Some(line.outcome)
     }
 
-    pub(super) fn insert(&mut self, series_text: &[u8], outcome: Outcome) {
+    pub(super) fn insert(&mut self, series_text: impl Hash, outcome: Outcome) {
         if self.outcomes.len() < self.count_max {
             let hash = self.outcomes.hasher().hash_one(series_text);
             let line = Line {

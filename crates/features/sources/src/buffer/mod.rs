@@ -19,14 +19,14 @@ use lines::{Lines, Outcome};
 use peermon_api::JournalEvent;
 use peermon_model::Principal;
 use peermon_model::memory::{Pool, Reservation};
-use peermon_model::names::{self, JOB, SOURCE_LABEL, UP};
+use peermon_model::names::{self, JOB, UP};
 use peermon_model::{Metric, SeriesKey, Timestamp, Unit};
 use peermon_runtime::{Bus, FirstPoll};
 use peermon_targets::Summary;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use table::Table;
+use table::{KeyHash, Outbox, Table};
 use tokio::time::Instant;
 
 pub(crate) static SOURCE_UP: Metric = Metric::gauge(
@@ -99,6 +99,10 @@ pub(crate) struct Buffer {
     /// The series of [`REPORTS`], to which filters and limits do not apply.
     reports: Table,
     lines: Lines,
+    /// The series in `reports`, by target and metric.
+    report_lines: Lines,
+    /// The [digest](Table::waiting_digest) of the previous scrape, and the reports on its other instances.
+    indirect_reports: (u64, Vec<KeyHash>),
     /// The facts, and the lines that have no series.
     memory: Reservation,
     pub(crate) targets: BTreeMap<String, Target>,
@@ -168,6 +172,8 @@ impl Buffer {
             reports: Table::new(&spec, source, usize::MAX, None),
             memory: ledger.reservation(Pool::Series, spec.producer()),
             lines: Lines::new(spec.series_max),
+            report_lines: Lines::new(TARGETS_MAX),
+            indirect_reports: (0, Vec::new()),
             spec,
             targets: BTreeMap::new(),
             other_instances: Summary::default(),
@@ -393,8 +399,19 @@ impl Buffer {
             self.report_other_instances();
         }
         // The reports come first, so that the samples cannot take their room on the node.
-        self.reports.publish(bus, time, ttl, &mut self.warnings);
-        self.series.publish(bus, time, ttl, &mut self.warnings);
+        let mut outbox = Outbox::new(bus);
+        self.reports
+            .publish(&mut outbox, time, ttl, &mut self.warnings);
+        if self.spec.is_listener() {
+            // A batch has one producer, and a listener's samples are less trusted than its reports.
+            outbox.flush();
+        }
+        self.series
+            .publish(&mut outbox, time, ttl, &mut self.warnings);
+        outbox.flush();
+        self.reports.retry(&outbox, &mut self.warnings);
+        self.series.retry(&outbox, &mut self.warnings);
+        self.report_lines.end_poll();
         self.lines.end_poll();
 
         let facts = self.targets.values().flat_map(|target| &target.facts);
@@ -461,20 +478,16 @@ impl Buffer {
         }
 
         for (name, value) in states {
-            self.report(self.source_up_key(&name), &SOURCE_UP, value);
+            self.report(Some(&name), &SOURCE_UP, value);
             if !self.spec.is_listener() {
-                self.report(self.keys.report_key(&name, &TARGET_UP), &TARGET_UP, value);
+                self.report(Some(&name), &TARGET_UP, value);
             }
         }
     }
 
     /// Adds to the next publication that the target's machine is off.
     pub(crate) fn report_off(&mut self) {
-        self.report(
-            self.keys.report_key(&self.target_name(None), &SOURCE_OFF),
-            &SOURCE_OFF,
-            1.0,
-        );
+        self.report(None, &SOURCE_OFF, 1.0);
     }
 
     fn report_scrape(&mut self) {
@@ -484,8 +497,7 @@ impl Buffer {
             (&SAMPLES_KEPT, self.poll.samples_kept as f64),
             (&SERIES_ADDED, self.poll.series_added as f64),
         ] {
-            let key = self.keys.report_key(self.keys.target(None), metric);
-            self.report(key, metric, value);
+            self.report(None, metric, value);
         }
     }
 
@@ -495,31 +507,52 @@ impl Buffer {
         if !self.spec.may_scrape_others() {
             return;
         }
-        let others = self
-            .series
-            .waiting()
-            .filter(|key| !self.keys.is_of_target(key));
+        let digest = self.series.waiting_digest();
+        let (previous, hashes) = &self.indirect_reports;
+        if digest == *previous && hashes.iter().all(|hash| self.reports.contains(*hash)) {
+            for hash in hashes {
+                self.reports.set_known(*hash, 1.0, None, false);
+            }
+            return;
+        }
+
+        self.indirect_reports = (digest, Vec::new());
+        let keys = self.series.waiting().map(|(_, entry)| entry.key());
+        let others = keys.filter(|key| !self.keys.is_of_target(key));
         let others = BTreeSet::from_iter(others.map(|key| (key.target.as_str(), key.label(JOB))));
         let own = self.source_up_key(self.keys.target(None));
         let others = others.into_iter().take(TARGETS_MAX);
         let keys = Vec::from_iter(others.map(|(instance, job)| indirect_key(&own, instance, job)));
         for key in keys {
             self.other_instances.insert(&key.target);
-            self.report(key, &SOURCE_UP, 1.0);
+            let hash = self.add_report(key, &SOURCE_UP, 1.0);
+            self.indirect_reports.1.push(hash);
         }
     }
 
     /// Returns the key of a target's `source.up`.
     pub(crate) fn source_up_key(&self, target: &str) -> SeriesKey {
-        let key = self.keys.report_key(target, &SOURCE_UP);
-        key.with_label(SOURCE_LABEL, &self.spec.name)
+        self.keys.report_key(target, &SOURCE_UP)
     }
 
-    fn report(&mut self, key: SeriesKey, metric: &Metric, value: f64) {
+    fn report(&mut self, target: Option<&str>, metric: &Metric, value: f64) {
+        let line = (target, &metric.name);
+        if let Some(Outcome::Recorded(hash)) = self.report_lines.get(line)
+            && self.reports.set_known(hash, value, None, false)
+        {
+            return;
+        }
+        let key = self.keys.report_key(self.keys.target(target), metric);
+        let hash = self.add_report(key, metric, value);
+        self.report_lines.insert(line, Outcome::Recorded(hash));
+    }
+
+    fn add_report(&mut self, key: SeriesKey, metric: &Metric, value: f64) -> KeyHash {
         let sample = Sample::gauge("", metric.unit, value).help(metric.help.clone());
         let hash = self.reports.hash(&key);
         let result = (self.reports).record(key, hash, &sample, Update::Set, &mut self.warnings);
         result.unwrap_or_else(|error| self.warn(&error));
+        hash
     }
 
     /// Marks a target as reported.

@@ -134,6 +134,14 @@ struct Registrar {
     ttl: Duration,
 }
 
+/// Collects the points of a poll into one batch, so that the consumers wake once.
+pub(super) struct Outbox<'a> {
+    bus: &'a Bus,
+    points: Vec<Point>,
+    /// The samples whose series the bus had ended.
+    refused: Vec<Point>,
+}
+
 impl Table {
     pub(super) fn new(
         spec: &Spec,
@@ -193,11 +201,15 @@ impl Table {
     }
 
     /// Lists the series that have a sample to publish.
-    pub(super) fn waiting(&self) -> impl Iterator<Item = &SeriesKey> {
-        let entries = self.entries.values();
-        entries
-            .filter(|entry| entry.published.is_none())
-            .map(Entry::key)
+    pub(super) fn waiting(&self) -> impl Iterator<Item = (&KeyHash, &Entry)> {
+        self.entries
+            .iter()
+            .filter(|(_, entry)| entry.published.is_none())
+    }
+
+    /// Returns a number that is the same for the same waiting series.
+    pub(super) fn waiting_digest(&self) -> u64 {
+        self.waiting().fold(0, |digest, (hash, _)| digest ^ hash.0)
     }
 
     /// Removes and returns all series, sorted by key.
@@ -378,17 +390,22 @@ impl Table {
         }
     }
 
-    /// Ends the series that have had no sample for `ttl`, and publishes the waiting samples.
+    /// Ends the series that have had no sample for `ttl`, and adds the waiting samples to `outbox`.
     pub(super) fn publish(
         &mut self,
-        bus: &Bus,
+        outbox: &mut Outbox<'_>,
         time: Timestamp,
         ttl: Duration,
         warnings: &mut Warnings,
     ) {
         let time = time.whole_millis();
         let now = Instant::now();
+        let bus = outbox.bus;
+        let count = outbox.points.len();
         let expired = self.entries.extract_if(.., |_, entry| {
+            if entry.published.is_none() {
+                entry.leave_if_timing_changed(&mut outbox.points);
+            }
             entry
                 .published
                 .is_some_and(|then| match entry.has_own_time && !self.tracks_staleness {
@@ -397,39 +414,37 @@ impl Table {
                 })
         });
         let expired = expired.collect();
-        self.remove(bus, expired, time, warnings);
+        self.remove(&mut outbox.points, expired, time, warnings);
+        if outbox.points.len() > count {
+            // New series may need the room or the keys of those that have ended.
+            outbox.flush();
+        }
 
-        let mut points = Vec::new();
+        let points = &mut outbox.points;
+        points.reserve(self.entries.len());
         let mut earlier = std::mem::take(&mut self.earlier);
         let refused = self.entries.extract_if(.., |hash, entry| {
             if entry.published.is_some() {
                 return false;
             }
-            entry.leave_if_timing_changed(bus);
             if entry.has_own_time {
                 entry.published = Some(now);
                 let earlier = earlier.remove(hash).unwrap_or_default();
-                return !self.registrar.take_timed_points(
-                    bus,
-                    entry,
-                    earlier,
-                    time,
-                    &mut points,
-                    warnings,
-                );
+                return !self
+                    .registrar
+                    .take_timed_points(bus, entry, earlier, time, points, warnings);
             }
             let is_new = matches!(entry.identity, Identity::New(_));
             let Some(series) = self.registrar.register(bus, entry, warnings) else {
                 return true;
             };
-            if entry.take_points(series, time, is_new, &mut points) {
+            if entry.take_points(series, time, is_new, points) {
                 entry.published = Some(now);
             }
             false
         });
         let refused = refused.collect();
-        self.send(bus, points, warnings);
-        self.remove(bus, refused, time, warnings);
+        self.remove(points, refused, time, warnings);
         self.entries.shrink_to(2 * self.entries.len());
         if self.has_reserved {
             self.settle(bus);
@@ -454,10 +469,11 @@ impl Table {
         }
     }
 
-    /// Publishes samples. The bus may have ended their series, which are then registered again.
-    fn send(&mut self, bus: &Bus, points: Vec<Point>, warnings: &mut Warnings) {
+    /// Publishes the samples of this table that the bus has refused, after registering their series again.
+    pub(super) fn retry(&mut self, outbox: &Outbox<'_>, warnings: &mut Warnings) {
+        let bus = outbox.bus;
         let mut retries = Vec::new();
-        for point in publish_any(bus, points) {
+        for point in &outbox.refused {
             let mut key = point.series.key.clone();
             key.labels.remove(PUSHED_BY);
             let hash = self.hash(&key);
@@ -466,7 +482,7 @@ impl Table {
                     entry.identity = Identity::New(Box::new(key));
                 }
                 let series = self.registrar.register(bus, entry, warnings);
-                retries.extend(series.map(|series| Point { series, ..point }));
+                retries.extend(series.map(|series| Point { series, ..*point }));
             }
         }
         for point in publish_any(bus, retries) {
@@ -478,12 +494,11 @@ impl Table {
     /// Ends series that have been taken out of `entries`.
     fn remove(
         &mut self,
-        bus: &Bus,
+        markers: &mut Vec<Point>,
         entries: Vec<(KeyHash, Entry)>,
         time: Timestamp,
         warnings: &mut Warnings,
     ) {
-        let mut markers = Vec::new();
         for (hash, mut entry) in entries {
             markers.extend(entry.end(time, self.tracks_staleness));
             if self.is_listener() {
@@ -492,7 +507,6 @@ impl Table {
                 self.remember(hash, &entry, warnings);
             }
         }
-        publish_any(bus, markers);
     }
 
     fn remember(&mut self, hash: KeyHash, entry: &Entry, warnings: &mut Warnings) {
@@ -544,7 +558,7 @@ impl Table {
     }
 
     fn labels_bytes_max(&self) -> usize {
-        LABELS_BYTES_BASE + self.series_max * MEAN_LABELS_BYTES_MAX
+        LABELS_BYTES_BASE.saturating_add(self.series_max.saturating_mul(MEAN_LABELS_BYTES_MAX))
     }
 }
 
@@ -655,11 +669,10 @@ impl Entry {
     }
 
     /// Has the series registered again if its target has started or stopped sending timestamps.
-    fn leave_if_timing_changed(&mut self, bus: &Bus) {
+    fn leave_if_timing_changed(&mut self, markers: &mut Vec<Point>) {
         let series = self.series();
         if let Some(series) = series.filter(|series| series.has_own_time != self.has_own_time) {
-            let end = Point::moved(Arc::clone(series), self.last + RESOLUTION);
-            publish_any(bus, vec![end]);
+            markers.push(Point::moved(Arc::clone(series), self.last + RESOLUTION));
             self.identity = Identity::New(Box::new(self.key().clone()));
         }
     }
@@ -765,6 +778,21 @@ impl Registrar {
             help: entry.help.to_string().into(),
             ttl: self.ttl + LOOKBACK * u32::from(entry.has_own_time) * 3,
         }
+    }
+}
+
+impl Outbox<'_> {
+    pub(super) fn new(bus: &Bus) -> Outbox<'_> {
+        Outbox {
+            bus,
+            points: Vec::new(),
+            refused: Vec::new(),
+        }
+    }
+
+    pub(super) fn flush(&mut self) {
+        self.refused
+            .extend(publish_any(self.bus, std::mem::take(&mut self.points)));
     }
 }
 
