@@ -34,6 +34,13 @@ const LATE_POLL_MAX: Duration = Duration::from_secs(4);
 
 /// Spreads the phases of targets with similar names, by Fibonacci hashing.
 const PHASE_MIXER: u64 = 0x9e37_79b9_7f4a_7c15;
+/// Scrapes start in groups, because waking the threads for each would cost more than reading its page. An interval has
+/// one group for each second, and at least this many.
+const PHASES_MIN: u32 = 15;
+/// A scrape that starts within this time and this part of an interval gets the time at which it was due. Equal
+/// steps compress better.
+const JITTER_MAX: Duration = Duration::from_millis(50);
+const JITTER_DIVISOR: u32 = 100;
 /// The time between publications of a listener's samples.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for a listener to bind before it is reported as working.
@@ -262,20 +269,22 @@ impl Runner {
     }
 
     /// Returns the time until the next poll, if the last one began `elapsed` ago.
+    fn time_until_next_poll(&self, elapsed: Duration) -> Duration {
+        let interval = self.env.spec().interval;
+        interval
+            - self
+                .time_since_due(peermon_runtime::now())
+                .unwrap_or(remainder(elapsed, interval))
+    }
+
+    /// Returns the time since a scrape was last due, or `None` for another kind of poll.
     ///
     /// A scrape has the same phase on every node, so that a change of poller does not move its samples.
-    fn time_until_next_poll(&self, elapsed: Duration) -> Duration {
+    fn time_since_due(&self, now: Timestamp) -> Option<Duration> {
         let spec = self.env.spec();
-        let position = match spec.scrape {
-            Some(_) => {
-                let phase = rendezvous::hash(self.target.instance().unwrap_or(&spec.name));
-                let phase = Duration::from_millis(phase.wrapping_mul(PHASE_MIXER) >> 32);
-                peermon_runtime::now().since(Timestamp(0)) + phase
-            }
-            None => elapsed,
-        };
-        spec.interval
-            - Duration::from_nanos((position.as_nanos() % spec.interval.as_nanos()) as u64)
+        let phase = phase(self.target.instance().unwrap_or(&spec.name), spec.interval);
+        spec.scrape
+            .map(|_| remainder(now.since(Timestamp(0)) + phase, spec.interval))
     }
 
     /// Has the series ended that an earlier poll left, and that this one lacks.
@@ -293,7 +302,16 @@ impl Runner {
 
     async fn poll_once(&self, source: &mut dyn Source) -> Result<(), String> {
         let start = Instant::now();
-        self.env.buffer().begin_poll(peermon_runtime::now());
+        let now = peermon_runtime::now();
+        let jitter_max = JITTER_MAX.min(self.env.spec().interval / JITTER_DIVISOR);
+        // The first samples must not precede the end of the target's previous series.
+        let has_polled = self.status.lock().view.last_run.is_some();
+        let jitter = self
+            .time_since_due(now)
+            .filter(|jitter| has_polled && *jitter <= jitter_max);
+        self.env
+            .buffer()
+            .begin_poll(now - jitter.unwrap_or_default());
         let result = source::poll(source, &self.env).await;
         self.env.buffer().end_poll(start.elapsed());
 
@@ -380,6 +398,19 @@ impl Drop for Runner {
     }
 }
 
+/// Returns how long before each multiple of its interval an instance is scraped.
+fn phase(instance: &str, interval: Duration) -> Duration {
+    let count = (interval.as_secs() as u32).max(PHASES_MIN);
+    let hash = (rendezvous::hash(instance).wrapping_mul(PHASE_MIXER) >> 32) as u32;
+    let step = interval / count;
+    // At a whole second, jitter would decide whether a query's window has the sample.
+    step * (hash % count) + step / 2
+}
+
+fn remainder(time: Duration, interval: Duration) -> Duration {
+    Duration::from_nanos((time.as_nanos() % interval.as_nanos()) as u64)
+}
+
 /// Returns the load of a target, in series at the usual interval.
 fn load(series: usize, interval: Duration) -> u64 {
     let frequency = USUAL_INTERVAL.div_duration_f64(interval).max(1.0);
@@ -417,6 +448,20 @@ mod tests {
     async fn targets_that_die_together_give_way_before_they_time_out() {
         let (waited, _) = poll_dead_targets(3 * POLLS_MAX, false).await;
         assert!(waited < 4 * SLOW_POLL, "{waited:?}");
+    }
+
+    #[test]
+    fn scrapes_start_in_groups_of_similar_size() {
+        let mut sizes = std::collections::BTreeMap::<_, usize>::new();
+        for host in 0..1_500 {
+            *sizes
+                .entry(phase(&format!("n{host}:9100"), USUAL_INTERVAL))
+                .or_default() += 1;
+        }
+        assert!(
+            sizes.values().all(|size| (60..140).contains(size)),
+            "{sizes:?}"
+        );
     }
 
     #[test]
