@@ -64,13 +64,24 @@ impl HttpConfig {
     ) -> Result<Connection, Error> {
         self.clone().check_read()?;
         let mut connection = self.connect_without_token(url, adjust).await?;
+        self.renew_token(&mut connection).await?;
+        Ok(connection)
+    }
+
+    /// Gives a connection that was made with this configuration a current OAuth 2 token, if it needs one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if OAuth 2 gives no token.
+    pub async fn renew_token(&self, connection: &mut Connection) -> Result<(), Error> {
         if let Some(oauth2) = &self.oauth2 {
             let token = Box::pin(oauth2.current_token()).await;
             let token = token.map_err(|error| Error::OAuth2(error.into()))?;
             let value = format!("Bearer {}", token.expose());
+            connection.headers.remove("Authorization");
             append(&mut connection.headers, "Authorization", &value)?;
         }
-        Ok(connection)
+        Ok(())
     }
 
     async fn connect_without_token(

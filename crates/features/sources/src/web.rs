@@ -4,29 +4,55 @@ use crate::env::Env;
 use crate::error::RequestError;
 use crate::sample::Sample;
 use peermon_localfile::Access;
-use peermon_model::{Unit, glob};
+use peermon_model::memory::{Pool, Reservation};
+use peermon_model::{Principal, Unit, glob};
 use peermon_outbound::config::{Credential, Files, HttpConfig, web_url};
+use peermon_outbound::connection::Connection;
 use peermon_outbound::http;
 use peermon_outbound::is_loopback;
 use peermon_outbound::tls::{Handshake, certificates};
 use peermon_platform::clock::instant;
 use reqwest::header::{HeaderMap, LOCATION};
 use reqwest::{ClientBuilder, Method, RequestBuilder, Response};
+use rustix::process::{Resource, getrlimit};
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+use std::sync::LazyLock;
 use std::time::Duration;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use url::Url;
 
 /// The redirects that one request follows, as in Prometheus.
 const REDIRECTS_MAX: usize = 10;
+/// The memory of an open connection, with TLS, that has had only small responses.
+const CONNECTION_BYTES: usize = 48 << 10;
+/// The most that the HTTP library reads at once. Its buffer can stay at twice the size of a read.
+const READ_BYTES_MAX: usize = 408 << 10;
+
+/// The connections that may stay open between polls: a quarter of the process's file descriptors.
+static OPEN_CONNECTIONS: LazyLock<Semaphore> = LazyLock::new(|| {
+    let files = getrlimit(Resource::Nofile)
+        .current
+        .and_then(|files| usize::try_from(files).ok());
+    Semaphore::new((files.unwrap_or(usize::MAX) / 4).min(Semaphore::MAX_PERMITS))
+});
 
 /// A URL, and how to connect to it.
 pub(crate) struct Server {
     url: Url,
     config: HttpConfig,
     timeout: Duration,
+}
+
+/// A connection to a server, which closes when this and its response are dropped.
+pub(crate) struct Client {
+    connection: Connection,
+    /// What it was made with, including the contents of files.
+    config: HttpConfig,
+    /// What it pays for staying open.
+    charge: Option<(Reservation, SemaphorePermit<'static>)>,
 }
 
 impl Server {
@@ -71,22 +97,32 @@ impl Server {
 
     /// Starts a GET request. Each uses a new connection and TLS session, as a new client would.
     pub(crate) async fn get(&self, env: &Env) -> Result<(RequestBuilder, Handshake), RequestError> {
-        self.request(env, &self.url, None).await
+        let client = self.connect(env, &self.url, None, None).await?;
+        Ok((client.get(&self.url), client.connection.handshake))
     }
 
     /// Sends a GET request, and follows redirects to the same host or to those that match a pattern
-    /// in `other_hosts`.
+    /// in `other_hosts`. Without a redirect, it also returns a client that can be `open` in the next call.
     pub(crate) async fn follow(
         &self,
         env: &Env,
         headers: &HeaderMap,
         other_hosts: &[String],
-    ) -> Result<Response, RequestError> {
+        mut open: Option<Box<Client>>,
+    ) -> Result<(Response, Option<Box<Client>>), RequestError> {
         let mut url = self.url.clone();
         let mut address = None;
-        for _ in 0..=REDIRECTS_MAX {
-            let (request, _) = self.request(env, &url, address).await?;
-            let response = http::send(request.headers(headers.clone())).await;
+        let start = instant();
+        for redirects in 0..=REDIRECTS_MAX {
+            let (response, client) = loop {
+                let was_open = open.is_some();
+                let client = self.connect(env, &url, address, open.take()).await?;
+                let response = http::send(client.get(&url).headers(headers.clone())).await;
+                // The server or a firewall may have dropped the connection without notice.
+                if response.is_ok() || !was_open || instant() - start >= self.timeout {
+                    break (response, client);
+                }
+            };
             let response = response.map_err(|error| match self.config.proxy_url {
                 Some(_) => RequestError::SendThroughProxy(error),
                 None => RequestError::Send(error),
@@ -95,7 +131,7 @@ impl Server {
             let is_redirect =
                 self.config.follow_redirects != Some(false) && response.status().is_redirection();
             let Some(location) = location.filter(|_| is_redirect) else {
-                return Ok(response);
+                return Ok((response, (redirects == 0).then_some(client)));
             };
 
             address = address.or(response.remote_addr().map(|server| server.ip()));
@@ -130,14 +166,17 @@ impl Server {
         Ok(())
     }
 
-    /// Starts a request. The server's own name resolves to `address`, if that is given, so that its
+    /// Returns the `open` client unless a credential or certificate has changed, or else a new one.
+    ///
+    /// The server's own name resolves to `address`, if that is given, so that its
     /// DNS server cannot send a redirect to another machine.
-    async fn request(
+    async fn connect(
         &self,
         env: &Env,
         url: &Url,
         address: Option<IpAddr>,
-    ) -> Result<(RequestBuilder, Handshake), RequestError> {
+        open: Option<Box<Client>>,
+    ) -> Result<Box<Client>, RequestError> {
         let mut config = self.config.clone();
         if url.origin() != self.url.origin() {
             config = config.anonymous();
@@ -147,7 +186,8 @@ impl Server {
             let client = client
                 .connect_timeout(self.timeout)
                 .timeout(self.timeout)
-                .pool_max_idle_per_host(0);
+                .pool_max_idle_per_host(1)
+                .pool_idle_timeout(None);
             match self.host().zip(address) {
                 Some((host, ip)) if config.proxy_url.is_none() => {
                     client.resolve(host, SocketAddr::new(ip, 0))
@@ -155,15 +195,56 @@ impl Server {
                 _ => client,
             }
         };
-        let connection = Box::pin(config.connect(url, adjust)).await?;
-        if let Some(token) = config.oauth2.and_then(|oauth2| oauth2.token.latest()) {
+        let client = match open.filter(|client| client.config == config) {
+            Some(mut client) => {
+                config.renew_token(&mut client.connection).await?;
+                client
+            }
+            None => Box::new(Client {
+                connection: Box::pin(config.connect(url, adjust)).await?,
+                config,
+                charge: None,
+            }),
+        };
+        if let Some(token) = self
+            .config
+            .oauth2
+            .as_ref()
+            .and_then(|oauth2| oauth2.token.latest())
+        {
             env.hide(token.expose());
         }
+        Ok(client)
+    }
+}
 
+impl Client {
+    /// Pays for staying open after a response of `bytes`. Connections give way to series, so this
+    /// returns `None` once half of their pool is in use.
+    pub(crate) fn keep(mut self: Box<Self>, env: &Env, bytes: usize) -> Option<Box<Client>> {
+        let ledger = &env.context()?.memory;
+        let (mut memory, permit) = match self.charge.take() {
+            Some(charge) => charge,
+            None => (
+                ledger.reservation(Pool::Series, Principal::Daemon),
+                OPEN_CONNECTIONS.try_acquire().ok()?,
+            ),
+        };
+        memory.set(
+            memory
+                .bytes()
+                .max(CONNECTION_BYTES + 2 * bytes.min(READ_BYTES_MAX)),
+        );
+        self.charge = Some((memory, permit));
+        let pool = ledger.usage(Pool::Series);
+        (pool.used <= pool.limit / 2).then_some(self)
+    }
+
+    fn get(&self, url: &Url) -> RequestBuilder {
         let mut url = url.clone();
         url.set_username("").ok();
         url.set_password(None).ok();
-        Ok((connection.request(Method::GET, url), connection.handshake))
+        self.connection.request(Method::GET, url)
     }
 }
 

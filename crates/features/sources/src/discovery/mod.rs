@@ -280,7 +280,7 @@ async fn fetch(config: &HttpSdConfig, interval: Duration, env: &Env) -> Result<G
         "x-prometheus-refresh-interval-seconds",
         interval.as_secs().into(),
     );
-    let response = server.follow(env, &headers, &[]).await?;
+    let (response, _) = server.follow(env, &headers, &[], None).await?;
     let body = http::read(response, LIST_BYTES_MAX)
         .await
         .map_err(|error| error.to_string())?;

@@ -10,7 +10,7 @@ use crate::response::{Meter, TURN_BYTES};
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
-use crate::web::Server;
+use crate::web::{Client, Server};
 use async_trait::async_trait;
 use flate2::write::MultiGzDecoder;
 use peermon_model::{Escaping, NODE_EXPORTER_PREFIX, Point, Selector};
@@ -44,6 +44,8 @@ const READER_BYTES: usize = 128 << 10;
 
 struct Prometheus {
     server: Server,
+    /// The connection of the previous scrape, if that succeeded.
+    client: Option<Box<Client>>,
     redirect_hosts: Vec<String>,
     accept: HeaderValue,
     /// The format of a response without a known `Content-Type`.
@@ -92,6 +94,7 @@ fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
         .filter(|bytes| *bytes > 0);
     Ok(Box::new(Prometheus {
         server: Server::new(spec.target(), options.http(), spec.timeout)?,
+        client: None,
         redirect_hosts: options.redirect_hosts,
         is_host_confirmed: false,
         text_files: options.textfile_directory.map(textfile::Reader::new),
@@ -160,7 +163,7 @@ impl Prometheus {
         true
     }
 
-    async fn request(&self, env: &Env) -> Result<(), String> {
+    async fn request(&mut self, env: &Env) -> Result<(), String> {
         let mut headers = HeaderMap::new();
         headers.insert(ACCEPT, self.accept.clone());
         if self.accepts_gzip {
@@ -169,8 +172,17 @@ impl Prometheus {
         let timeout = env.spec().timeout.as_secs();
         headers.insert("x-prometheus-scrape-timeout-seconds", timeout.into());
 
-        let response = (self.server.follow(env, &headers, &self.redirect_hosts)).await?;
-        read_body(env, response, self.fallback, self.bytes_max).await
+        let sent = self
+            .server
+            .follow(env, &headers, &self.redirect_hosts, self.client.take());
+        let (response, client) = sent.await?;
+        let head = response.headers().iter();
+        let head_bytes: usize = head
+            .map(|(name, value)| name.as_str().len() + value.len())
+            .sum();
+        let body_bytes = read_body(env, response, self.fallback, self.bytes_max).await?;
+        self.client = client.and_then(|client| client.keep(env, head_bytes + body_bytes));
+        Ok(())
     }
 }
 
@@ -201,23 +213,28 @@ async fn read_host(env: &Env) -> Result<(), String> {
     env.fact(None, "description", peermon_targets::FROM_DAEMON);
     let points = bus.select(&selectors);
     for Point { series, value, .. } in points.iter().filter(|point| point.series.is_from_host()) {
+        // The ID stands for the name and labels.
+        let line = series.id.0.to_be_bytes();
+        if env.buffer().record_known_line(&line, *value, None) {
+            continue;
+        }
         let sample = Sample {
             kind: series.kind,
             help: bus.help(series.id).unwrap_or_default(),
             ..Sample::gauge(&series.key.metric, series.unit, *value)
         };
-        env.push(sample.labels(series.key.labels.to_map()))?;
+        env.push_line(&line, sample.labels(series.key.labels.to_map()))?;
     }
     Ok(())
 }
 
-/// Pushes the samples of a response while it arrives.
+/// Pushes the samples of a response while it arrives, and returns the bytes that were received.
 async fn read_body(
     env: &Env,
     mut response: Response,
     fallback: Option<Protocol>,
     bytes_max: usize,
-) -> Result<(), String> {
+) -> Result<usize, String> {
     if response.status() != StatusCode::OK {
         let status = response.status();
         return Err(http::Error::Status(status, String::new()).to_string());
@@ -271,7 +288,7 @@ async fn read_body(
         decoder.get_mut().clear();
         reader.push(&decoder.finish().map_err(invalid)?)?;
     }
-    reader.finish()
+    reader.finish().map(|()| received_bytes)
 }
 
 /// Adds the size of a piece of the response to `total`, within the limit.
@@ -287,6 +304,7 @@ fn count(total: &mut usize, piece: &[u8], bytes_max: usize) -> Result<(), String
 mod tests {
     use super::*;
     use crate::api::SourceTest;
+    use crate::buffer::Jobs;
     use crate::trial::testing::{lines, poll};
     use flate2::write::GzEncoder;
     use parking_lot::Mutex;
@@ -346,6 +364,50 @@ mod tests {
             let (test, requests) = scrape(|_, _| (head.into(), body.into())).await;
             assert!(requests[0].contains("accept: application/openmetrics-text"));
             assert_eq!(test.error.is_none(), is_complete);
+        }
+    }
+
+    #[tokio::test]
+    async fn connection_lasts_until_it_breaks_its_credential_changes_or_memory_is_short() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let requests_by_connection = Mutex::new(Vec::new());
+        let serve = async {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                requests_by_connection.lock().push(0);
+                // The fourth request finds the connection broken.
+                let mut count = 0;
+                while stream.read(&mut [0; 4096]).await.unwrap() > 0 && count < 3 {
+                    count += 1;
+                    *requests_by_connection.lock().last_mut().unwrap() = count;
+                    let response = b"HTTP/1.1 200 X\r\nContent-Length: 0\r\n\r\n";
+                    stream.write_all(response).await.unwrap();
+                }
+            }
+        };
+
+        let token = tempfile::NamedTempFile::new().unwrap();
+        let target = format!("http://{}/", listener.local_addr().unwrap());
+        let definition =
+            json!({"kind": "prometheus", "target": target, "bearer_token_file": token.path()});
+        let (mut source, env) = crate::trial::testing::source(definition);
+        let cluster = peermon_runtime::testing::Cluster::new(0, &[]);
+        let env = Env::new(
+            env.spec().clone().into(),
+            "here",
+            Some(cluster.add("")),
+            Jobs::default(),
+        );
+        let mut series = env.reservation(peermon_model::memory::Pool::Series);
+        let scrape = async {
+            for text in ["a", "a", "a", "a", "b", "b", "full", "full"] {
+                std::fs::write(&token, text).unwrap();
+                series.set(if text == "full" { series.limit() } else { 0 });
+                source.run(&env).await.unwrap();
+            }
+        };
+        tokio::select! {
+            () = scrape => assert_eq!(*requests_by_connection.lock(), [3, 1, 2, 1, 1]),
+            () = serve => panic!("the server stopped"),
         }
     }
 
