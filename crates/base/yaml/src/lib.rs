@@ -17,6 +17,12 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use std::collections::BTreeMap;
 use std::fmt;
 
+/// The values, and the bytes of text, by which aliases may make a file larger than it could be without them.
+const ALIAS_VALUES_MAX: usize = 50_000;
+const ALIAS_BYTES_MAX: usize = 4 << 20;
+/// The values of any file. Each takes about 100 bytes in a [`Document`].
+const VALUES_MAX: usize = 250_000;
+
 /// A place in a file. Lines and columns count from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 pub struct Position {
@@ -78,8 +84,25 @@ impl Problem {
 ///
 /// Returns the first mistake. Its message can quote the text.
 pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, Problem> {
-    serde_saphyr::from_str(text).map_err(|error| {
-        let message = error.without_snippet().to_string();
+    let values = (text.len() + ALIAS_VALUES_MAX).min(VALUES_MAX);
+    let bytes = text.len() + ALIAS_BYTES_MAX;
+    let options = serde_saphyr::options! {
+        budget: serde_saphyr::budget! {
+            max_nodes: values,
+            max_recorded_anchor_events: values,
+            max_total_scalar_bytes: bytes,
+            max_recorded_anchor_bytes: bytes,
+            // Hundreds of jobs may share one anchor.
+            enforce_alias_anchor_ratio: false,
+        },
+    };
+    serde_saphyr::from_str_with_options(text, options).map_err(|error| {
+        let message = match error.budget_breach() {
+            Some(_) => {
+                "the file is too large or too deeply nested, with its aliases expanded".into()
+            }
+            None => error.without_snippet().to_string(),
+        };
         // The rest repeats the place, or is advice for programmers.
         let ends = [" at line ", ", set Duplicate"].map(|part| message.find(part));
         let end = ends.into_iter().flatten().min().unwrap_or(message.len());

@@ -51,3 +51,16 @@ fn mistake_is_reported_once_at_its_field_and_is_not_quoted() {
         assert!(!problems[0].contains("hunter2"));
     }
 }
+
+#[test]
+fn aliases_are_limited_by_what_they_expand_to() {
+    let check = |anchored: &str, is_refused: bool| {
+        let text = format!("a: &a {anchored}\nb: [{}]", "*a,".repeat(300));
+        let problem = Document::parse(&text).err();
+        assert_eq!(problem.is_some(), is_refused, "{problem:?}");
+        assert!(problem.is_none_or(|problem| problem.message.contains("too large")));
+    };
+    check("{action: drop, regex: x}", false);
+    check(&format!("[{}]", "x,".repeat(200)), true);
+    check(&"x".repeat(20_000), true);
+}
