@@ -18,7 +18,7 @@ use std::task::{Context, Poll};
 pub(crate) struct Unread(Arc<Mutex<Chunks>>);
 
 struct Chunks {
-    /// Oldest first.
+    /// Oldest first. An evicted chunk is not listed, but stays charged until its connection has freed it.
     by_id: BTreeMap<u64, Chunk>,
     last_id: u64,
     memory: Reservation,
@@ -64,7 +64,10 @@ impl Unread {
         };
         chunks.by_id.insert(id, chunk);
 
-        while let Some(chunk) = chunks.choose_eviction().and_then(|id| chunks.remove(id)) {
+        while let Some(chunk) = chunks
+            .choose_eviction()
+            .and_then(|id| chunks.by_id.remove(&id))
+        {
             chunks.memory.note_refusal(&chunk.client);
             if let Some(connection) = chunk.connection.upgrade() {
                 connection.evict();
@@ -79,16 +82,11 @@ impl Unread {
 }
 
 impl Chunks {
-    fn remove(&mut self, id: u64) -> Option<Chunk> {
-        let chunk = self.by_id.remove(&id)?;
-        self.memory.shrink(chunk.bytes);
-        Some(chunk)
-    }
-
     /// Returns the oldest chunk of the client with the most bytes, if the pool is over its limit
     /// even without its largest chunk.
     fn choose_eviction(&self) -> Option<u64> {
-        let excess = self.memory.bytes().checked_sub(self.memory.limit())?;
+        let kept: usize = self.by_id.values().map(|chunk| chunk.bytes).sum();
+        let excess = kept.checked_sub(self.memory.limit())?;
         if self.by_id.values().any(|chunk| chunk.bytes >= excess) {
             return None;
         }
@@ -146,7 +144,9 @@ impl AsRef<[u8]> for TrackedData {
 impl Drop for TrackedData {
     fn drop(&mut self) {
         // The charge must outlast the memory.
-        self.data = Bytes::new();
-        self.unread.0.lock().remove(self.id);
+        let bytes = std::mem::take(&mut self.data).len();
+        let mut chunks = self.unread.0.lock();
+        chunks.by_id.remove(&self.id);
+        chunks.memory.shrink(bytes);
     }
 }
