@@ -3,6 +3,9 @@
 use crate::Principal;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+/// The precision of the peak, which spares most allocations a second locked instruction.
+const PEAK_STEP_BYTES: usize = 16 << 10;
+
 /// The counters of an allocator, in bytes.
 #[derive(Debug, Default)]
 pub struct Heap {
@@ -27,10 +30,16 @@ impl Heap {
     #[inline]
     pub fn add(&self, bytes: usize) {
         let allocated = self.allocated.fetch_add(bytes, Relaxed) + bytes;
-        // The peak is only reported, so it is not worth a second locked instruction.
-        if allocated > self.peak.load(Relaxed) {
-            self.peak.store(allocated, Relaxed);
+        if allocated > self.peak.load(Relaxed) + PEAK_STEP_BYTES {
+            self.raise_peak();
         }
+    }
+
+    /// Reads the heap again, so that a thread that was preempted cannot report memory that has since been freed with its charge.
+    #[cold]
+    fn raise_peak(&self) {
+        let raise = |peak: usize| Some(peak.max(self.allocated()));
+        self.peak.fetch_update(Relaxed, Relaxed, raise).ok();
     }
 
     /// Counts the end of an allocation.
