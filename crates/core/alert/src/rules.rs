@@ -133,12 +133,22 @@ impl Rules {
 
         let mut errors = BTreeMap::new();
         for (name, rule) in rules.iter().filter(|(_, rule)| rule.enabled) {
-            let rule = match CompiledRule::new(name, rule) {
-                Ok(rule) => rule,
-                Err(error) => {
+            // A rule sorts before its twin, which lacks the action.
+            let old = previous.values().find(|old| old.rule().name() == name);
+            let is_unchanged = old.is_some_and(|old| old.rule().rule() == rule);
+            let rule = match (!is_unchanged)
+                .then(|| CompiledRule::new(name, rule))
+                .transpose()
+            {
+                Ok(Some(rule)) => rule,
+                unchanged_or_invalid => {
                     let kept = previous.extract_if(.., |_, old| old.rule().name() == name);
                     self.rules.extend(kept.map(|(_, old)| old));
-                    errors.insert(name.clone(), error.to_string());
+                    errors.extend(
+                        unchanged_or_invalid
+                            .err()
+                            .map(|error| (name.clone(), error.to_string())),
+                    );
                     continue;
                 }
             };
