@@ -53,6 +53,6 @@ pub use router::{Encoded, Router};
 pub use settings::{Change, EditFn, Setting, Settings, SettingsMap};
 pub use slots::{Slot, Slots};
 pub use table::serve_table;
-pub use task::blocking;
+pub use task::{blocking, on_runtime};
 pub use tick::{Rounds, Ticker};
 pub use tolerant::decode_tolerantly;

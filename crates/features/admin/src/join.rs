@@ -9,7 +9,7 @@ use peermon_api::statement::TOKEN_PREFIX;
 use peermon_api::{Call, Caller, Error, JournalEvent, Route};
 use peermon_model::Principal;
 use peermon_model::{Backoff, NodeId};
-use peermon_runtime::live_peers;
+use peermon_runtime::{live_peers, on_runtime};
 use peermon_settings::InvitationState;
 use peermon_settings::{
     Admission, Body, Replica, SignedEntry, Spent, Statement, Token, admission_request,
@@ -106,7 +106,10 @@ async fn join(admin: Admin, caller: Caller, request: Join) -> Result<Joined, Err
 
     let contacting = addresses.iter().map(ToString::to_string).collect();
     match token {
-        Some(token) => use_token(&admin, &Token { addresses, ..token }).await?,
+        Some(token) => {
+            let token = Token { addresses, ..token };
+            on_runtime(async move { use_token(&admin, &token).await }).await??;
+        }
         None => admin.agent.contact(addresses).await?,
     }
     Ok(Joined {

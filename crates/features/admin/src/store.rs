@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use peermon_api::{Caller, Error, JournalEvent, Role};
 use peermon_model::NodeId;
 use peermon_model::Principal;
-use peermon_runtime::{Context, EditFn, Host, Settings, SettingsMap, now};
+use peermon_runtime::{Context, EditFn, Host, Settings, SettingsMap, now, on_runtime};
 use peermon_settings::secrets::DataKeys;
 use peermon_settings::{
     Authority, Basis, Body, Draft, Person, Replica, SignedEntry, Statement, Summary, Terms,
@@ -33,6 +33,7 @@ const EVENTS_MAX: usize = 16;
 
 /// The daemon's implementation of [`Settings`].
 pub struct Store {
+    this: Weak<Store>,
     /// Provides the table, once the feature has started.
     pub(crate) host: OnceLock<Weak<dyn Host>>,
     keys: parking_lot::Mutex<DataKeys>,
@@ -45,7 +46,7 @@ pub struct Store {
     settings: watch::Sender<SettingsMap>,
     events: broadcast::Sender<JournalEvent>,
     /// The digest of the stored state, if known. The lock also orders writers.
-    saved: Mutex<Option<u64>>,
+    saved: Arc<Mutex<Option<u64>>>,
 }
 
 /// Who signs a change.
@@ -60,7 +61,8 @@ impl Store {
     pub fn new(agent: Arc<dyn Agent>, state: State) -> Arc<Store> {
         let mut keys = DataKeys::default();
         let settings = state.settings(&agent.node_key(), &mut keys);
-        Arc::new(Store {
+        Arc::new_cyclic(|this| Store {
+            this: Weak::clone(this),
             agent,
             host: OnceLock::new(),
             keys: keys.into(),
@@ -68,7 +70,7 @@ impl Store {
             run: NodeId(crate::random()),
             settings: watch::Sender::new(settings),
             events: broadcast::Sender::new(EVENTS_MAX),
-            saved: Mutex::new(state.replica.digest()),
+            saved: Arc::new(Mutex::new(state.replica.digest())),
             state: watch::Sender::new(Arc::new(state)),
         })
     }
@@ -352,7 +354,7 @@ impl Settings for Store {
 
     async fn commit(&self, caller: &Caller, facts: String, edit: EditFn<'_>) -> Result<(), Error> {
         caller.require(Role::Admin)?;
-        let mut saved = self.saved.lock().await;
+        let mut saved = Arc::clone(&self.saved).lock_owned().await;
         let state = self.complete_state()?;
         let (terms, signer) = self.terms(&caller.principal, &state)?;
         let mut draft = Draft::new(&state.replica, &terms).with_keys(self.data_keys());
@@ -374,7 +376,7 @@ impl Settings for Store {
                 drop(saved);
                 let signed = self.sign_in_client(client, (&terms, &state), facts, readers, &bodies);
                 let entries = signed.await?;
-                saved = self.saved.lock().await;
+                saved = Arc::clone(&self.saved).lock_owned().await;
                 entries
             }
         };
@@ -392,10 +394,8 @@ impl Settings for Store {
             ));
         }
         self.save_ahead(&mut saved, &state).await?;
-        self.merge(entries, KEY_OVERLAP);
 
-        let author = &bodies[0].author;
-        tracing::info!(author, action, detail, "administrative action");
+        let author = bodies[0].author.clone();
         let event = JournalEvent {
             time: terms.time,
             kind: format!("admin.{action}"),
@@ -403,8 +403,14 @@ impl Settings for Store {
             message: format!("{detail} (by {author})"),
             data: serde_json::json!({ "author": author }),
         };
-        self.events.send(event).ok();
-        Ok(())
+        let store = self.this.upgrade().expect("the caller holds the store");
+        on_runtime(async move {
+            let _writing = saved;
+            store.merge(entries, KEY_OVERLAP);
+            tracing::info!(author, action, detail, "administrative action");
+            store.events.send(event).ok();
+        })
+        .await
     }
 
     fn root_proof(&self) -> Option<Vec<u8>> {

@@ -189,7 +189,7 @@ impl FromRequestParts<()> for Scope {
     }
 }
 
-pub(crate) fn stopping() -> Error {
+fn stopping() -> Error {
     Error::Unavailable("the daemon is stopping".into())
 }
 

@@ -1,6 +1,6 @@
 //! Serves the daemon's typed endpoints below `/api/v1/`.
 
-use crate::app::{Scope, accept, json_response, stopping};
+use crate::app::{Scope, accept, json_response};
 use crate::error::ApiError;
 use crate::limits;
 use crate::metrics::{self, Format};
@@ -87,12 +87,7 @@ async fn serve(
     let request = read_request(&scope, route, shape, request).await?;
     let dispatch = || {
         let endpoints = &scope.app.endpoints;
-        let reply = endpoints.dispatch(scope.caller.clone(), route.method, route.path, request);
-        if route.is_costly || scope.caller.role < Role::Admin {
-            reply
-        } else {
-            on_runtime(reply)
-        }
+        endpoints.dispatch(scope.caller.clone(), route.method, route.path, request)
     };
     if endpoint.streaming {
         let permit = StreamPermit::acquire(&scope, &route)?;
@@ -104,12 +99,6 @@ async fn serve(
     let response = scope.receive(dispatch()).await?;
     let content_type = format.map(|format| [(header::CONTENT_TYPE, format.content_type())]);
     Ok((content_type, respond(&route, response)?).into_response())
-}
-
-/// Serves an administrator's change between the steps of the daemon's tasks, which then never see a part of it.
-fn on_runtime(reply: peermon_api::Reply) -> peermon_api::Reply {
-    let task = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(reply));
-    Box::pin(async { task.await.map_err(|_| stopping())? })
 }
 
 /// Returns the encoded request.

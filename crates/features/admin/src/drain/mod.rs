@@ -12,7 +12,7 @@ use crate::{Admin, Drains};
 use peermon_api::statement::{SettingKey, UNDRAIN};
 use peermon_api::{Caller, Error};
 use peermon_model::{Extension, NodeId, NodeRefs, Timestamp, units};
-use peermon_runtime::{CLOCK_LEAD_MAX, NodeSelector, Selection, SettingsMap};
+use peermon_runtime::{CLOCK_LEAD_MAX, NodeSelector, Selection, SettingsMap, on_runtime};
 use peermon_settings::{Authority, Draft, Edit, NodeSetting};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,7 +92,9 @@ fn reasons<K: Ord>(drains: BTreeMap<K, DrainView>) -> BTreeMap<K, String> {
 
 /// Waits until the local table shows the current drains.
 async fn apply_now(admin: &Admin) -> Result<(), Error> {
-    apply(admin);
+    // On another thread, this could overwrite a later result of `follow`.
+    let shared = admin.clone();
+    on_runtime(async move { apply(&shared) }).await?;
     admin.agent.contact(Vec::new()).await
 }
 
