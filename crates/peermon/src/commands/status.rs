@@ -348,7 +348,7 @@ fn print_pools(ledger: &peermon_api::LedgerView, output: &mut Output<'_>) -> Res
     .map(|count| bytes(count as f64));
     output.entry(
         "memory limit",
-        &format!("{process} of {limit} in use, {heap} on the heap"),
+        &format!("{process} of {limit} in use without code, {heap} on the heap"),
     )?;
 
     let used: u64 = ledger.pools.iter().map(|pool| pool.used_bytes).sum();

@@ -88,8 +88,9 @@ function Row(props: { receiver: Receiver; onChange: (warnings: string[]) => void
       <div class="alert-text">
         <b>{name}</b> {kind} <code>{target}</code> {receiver.to?.join(", ")}
         <p class="dim">{details.filter(Boolean).join(" · ")}</p>
-        <p class={problem ? "severe" : "ok"} role="status">
-          {problem ? <Prose text={problem} /> : success}
+        <p role="status">
+          <span class="ok">{success}</span>{" "}
+          <span class="severe">{problem && <Prose text={problem} />}</span>
         </p>
       </div>
       {mayAdminister.value && (

@@ -48,12 +48,10 @@ export function Daemon() {
         </div>
         <div class="card">
           <h2>Memory</h2>
-          <p class="big">{u.optional(status.resident_bytes, u.bytes)}</p>
+          <p class="big">{u.optional(status.memory?.process_bytes, u.bytes)}</p>
           <p class="dim">
-            resident
-            {status.counters["history.bytes"]
-              ? `, including ${u.bytes(status.counters["history.bytes"])} of history`
-              : ""}
+            of a limit of {u.optional(status.memory?.process_limit_bytes, u.bytes)};{" "}
+            {u.optional(status.resident_bytes, u.bytes)} resident, with the program's code
           </p>
         </div>
         <div class="card">
@@ -120,13 +118,7 @@ export function Daemon() {
           />
         </section>
         <section class="panel" aria-label="Memory pools">
-          <div class="panel-head">
-            <h2>Memory pools</h2>
-            <span class="dim">
-              the process uses {u.optional(status.memory?.process_bytes, u.bytes)} of{" "}
-              {u.optional(status.memory?.process_limit_bytes, u.bytes)}
-            </span>
-          </div>
+          <h2>Memory pools</h2>
           <DataTable
             columns={["Name", numeric("Used"), numeric("Limit"), wrapped("Last refused")]}
             rows={status.memory?.pools?.map((pool) => [
