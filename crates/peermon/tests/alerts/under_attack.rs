@@ -16,7 +16,7 @@ use peermon_transport::testing::{HostilePeer, Session, error_frame, item_frame, 
 use serde_json::json;
 use std::io;
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
@@ -140,17 +140,39 @@ fn add_hostile_servers(lab: &Lab) -> Result<()> {
 /// For five minutes, checks in each round that the honest target is scraped, and that an alert fires or ends within the round.
 fn follow_honest_target(lab: &Lab) -> Result<()> {
     let mut longest = Duration::ZERO;
+    let mut next_round = Instant::now();
     // One alert that changed so often would count as flapping.
     for name in (0..FAULTS).map(|number| format!("fault{number}")) {
         lab.shell(0, &format!("alert rule add {name} --when 'app.{name} > 5'"))?;
         let mut expected = Vec::new();
+        let mut titles = Vec::new();
         for (value, status) in [(9, "FIRING"), (0, "RESOLVED")] {
-            std::thread::sleep(ROUND);
-            let started = std::time::Instant::now();
+            next_round += ROUND;
+            std::thread::sleep(next_round.saturating_duration_since(Instant::now()));
+            let started = Instant::now();
             lab.shell(0, &format!("push app.{name} {value} --ttl 1h"))?;
-            expected.push((status, "n0"));
-            lab.expect_messages(&name, &expected)?;
-            longest = longest.max(started.elapsed());
+            expected.push(format!("[{status}] {name}: n0"));
+
+            // The hostile alerts cause large messages, and the time that this test takes to read them is not a delay.
+            let mut arrival = started;
+            eventually("the message", || {
+                for request in lab
+                    .webhook
+                    .take_requests()
+                    .iter()
+                    .filter(|request| request.body.contains(&name))
+                {
+                    let payload: serde_json::Value = serde_json::from_str(&request.body)?;
+                    if payload["commonLabels"]["alertname"] == name {
+                        titles.push(payload["title"].clone());
+                        arrival = request.time;
+                    }
+                }
+                ensure!(titles == expected, "got {titles:?} instead of {expected:?}");
+                Ok(())
+            })?;
+            report(&format!("{name} {status} after {:.1?}", arrival - started));
+            longest = longest.max(arrival - started);
         }
     }
     let scrapes = lab.json(0, "query count_over_time(honest[5m])")?;
