@@ -190,9 +190,15 @@ fn keys_and_duties_pass_to_new_servers_but_not_to_workstations() -> Result<()> {
     ))?;
 
     let mut new = start_invited(&dir, "new", &old.run(&signed("invite"))?)?;
-    eventually("the stored keys", || {
-        Ok(std::fs::metadata(new.state_dir().join("data-keys.json"))?)
-    })?;
+    let keys = new.state_dir().join("data-keys.json");
+    eventually("the stored keys", || Ok(std::fs::metadata(&keys)?))?;
+
+    // It is restored from a backup that is older than its keys.
+    new.stop()?;
+    std::fs::remove_file(&keys)?;
+    new.restart()?;
+    new.shows("config export", MARK)?;
+    eventually("the keys again", || Ok(std::fs::metadata(&keys)?))?;
     ensure!(!new.run("config export")?.contains("NARROW"));
     desk.shows("source list", "web")?;
     old.stop()?;
