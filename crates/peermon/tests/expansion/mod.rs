@@ -29,7 +29,7 @@ const LIST_BYTES: usize = 1300;
 const DEPTH_MAX: usize = 9;
 
 #[test]
-#[ignore = "release/daemons: can fail, because the ledger briefly misses memory of hostile rules"]
+#[ignore = "system: sends thousands of requests"]
 fn no_client_request_allocates_much_more_than_it_is_charged() -> Result<()> {
     let mut victim = Victim::start(Lab::start(1)?)?;
     let address = victim.lab.daemons[0]
