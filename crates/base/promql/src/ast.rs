@@ -2,8 +2,8 @@
 
 use crate::functions::Function;
 use crate::{Error, Grid, Millis};
+use peermon_model::Selector;
 use peermon_model::names::NAME_LABEL;
-use peermon_model::{LabelSet, Selector};
 use std::ops::Range;
 
 /// The type of an expression.
@@ -209,10 +209,6 @@ impl Grouping {
                 label != NAME_LABEL && names.iter().all(|name| name != label)
             }
         }
-    }
-
-    pub(crate) fn apply(&self, labels: &LabelSet) -> LabelSet {
-        labels.iter().filter(|(name, _)| self.keeps(name)).collect()
     }
 }
 

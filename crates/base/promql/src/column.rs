@@ -1,5 +1,6 @@
 //! Intermediate results: the values of one series at every step.
 
+use crate::ast::Grouping;
 use crate::budget::Held;
 use crate::{Budget, Error};
 use peermon_model::float::{STALE, is_stale};
@@ -26,6 +27,7 @@ pub(crate) struct Column {
     /// Whether the result omits `__name__`. Until then, `label_replace` can still use the name.
     pub(crate) drops_name: bool,
     pub(crate) unit: Unit,
+    #[serde(with = "peermon_api::packed")]
     pub(crate) values: Vec<f64>,
 }
 
@@ -63,7 +65,7 @@ impl Column {
     /// Removes `__name__` if an operation dropped it.
     pub(crate) fn apply_name_drop(&mut self) {
         if std::mem::take(&mut self.drops_name) {
-            self.labels.remove(NAME_LABEL);
+            self.labels.retain(|name, _| name != NAME_LABEL);
         }
     }
 
@@ -87,7 +89,7 @@ impl Columns {
         mut column: Column,
         both: impl Fn(f64, f64) -> Option<f64>,
     ) -> Result<usize, Error> {
-        column.drops_name &= column.labels.contains_key(NAME_LABEL);
+        column.drops_name = column.drops_name && column.labels.contains_key(NAME_LABEL);
         let earlier = match self
             .positions
             .entry((column.labels.clone(), column.drops_name))
@@ -159,50 +161,67 @@ impl<'a> Table<'a> {
 /// Values of type `T` by group, in the order of arrival, whose memory counts against a budget.
 pub(crate) struct Groups<'a, T> {
     pub(crate) list: Vec<(LabelSet, T)>,
-    positions: BTreeMap<LabelSet, usize>,
+    /// The labels of a series that decide its group, or `None` for all.
+    grouping: Option<&'a Grouping>,
+    positions: BTreeMap<Box<[u8]>, usize>,
+    /// The key in `positions` that was last looked up. Finding a group allocates nothing.
+    key: Vec<u8>,
     pub(crate) held: Held<'a>,
 }
 
 impl<'a, T> Groups<'a, T> {
-    pub(crate) fn new(budget: &'a dyn Budget) -> Groups<'a, T> {
+    pub(crate) fn new(grouping: Option<&'a Grouping>, budget: &'a dyn Budget) -> Groups<'a, T> {
         Groups {
             list: Vec::new(),
+            grouping,
             positions: BTreeMap::new(),
+            key: Vec::new(),
             held: Held::new(budget),
         }
     }
 
-    /// Returns the value of a group. If it is new, `create` makes one that uses `bytes` of heap.
+    /// Returns the value for the group of a series. If it is new, `create` makes one that uses `bytes` of heap.
     pub(crate) fn entry(
         &mut self,
-        labels: LabelSet,
+        labels: &LabelSet,
         bytes: usize,
         create: impl FnOnce() -> T,
     ) -> Result<&mut T, Error> {
-        let position = match self.positions.entry(labels) {
-            Entry::Occupied(entry) => *entry.get(),
-            Entry::Vacant(entry) => {
-                let fixed = size_of::<T>() + ENTRY_BYTES + entry.key().memory_bytes();
-                self.held.grow(fixed + bytes)?;
-                self.list.push((entry.key().clone(), create()));
-                *entry.insert(self.list.len() - 1)
-            }
-        };
+        let position = self.position(labels).unwrap_or(self.list.len());
+        if position == self.list.len() {
+            let mut labels = labels.clone();
+            labels.retain(|name, _| self.keeps(name));
+            let fixed = size_of::<T>() + ENTRY_BYTES + labels.memory_bytes() + self.key.len();
+            self.held.grow(fixed + bytes)?;
+            self.positions.insert(self.key.as_slice().into(), position);
+            self.list.push((labels, create()));
+        }
         Ok(&mut self.list[position].1)
     }
 
-    pub(crate) fn get_mut(&mut self, labels: &LabelSet) -> Option<&mut T> {
-        let position = *self.positions.get(labels)?;
-        Some(&mut self.list[position].1)
+    /// Returns the labels and the value of the group of a series.
+    pub(crate) fn get_mut(&mut self, labels: &LabelSet) -> Option<&mut (LabelSet, T)> {
+        let position = self.position(labels)?;
+        Some(&mut self.list[position])
     }
-}
 
-impl Groups<'_, Vec<Column>> {
-    /// Adds a column to a group.
-    pub(crate) fn push(&mut self, labels: LabelSet, column: Column) -> Result<(), Error> {
-        self.held.grow(column.memory_bytes())?;
-        self.entry(labels, 0, Vec::new)?.push(column);
-        Ok(())
+    fn keeps(&self, label: &str) -> bool {
+        self.grouping.is_none_or(|grouping| grouping.keeps(label))
+    }
+
+    fn position(&mut self, labels: &LabelSet) -> Option<usize> {
+        /// No text contains this byte.
+        const END: u8 = 0xff;
+        self.key.clear();
+        for (name, value) in labels {
+            if self.keeps(name) {
+                for text in [name, value] {
+                    self.key.extend_from_slice(text.as_bytes());
+                    self.key.push(END);
+                }
+            }
+        }
+        self.positions.get(self.key.as_slice()).copied()
     }
 }
 

@@ -38,6 +38,11 @@ impl Plan {
         self.root.to_string()
     }
 
+    /// Returns whether anything remains to be evaluated once the parts are combined.
+    pub fn has_rest(&self) -> bool {
+        !matches!(self.root, Expr::Part(..))
+    }
+
     /// Lists the samples that the rest reads itself. It does so only for a range selector that is the
     /// whole query, or whose function has an argument that depends on other series.
     ///

@@ -8,9 +8,17 @@ use peermon_model::Selector;
 use peermon_model::names::{INSTANCE, aliases, resolve_alias};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// The [estimated](Query::memory_bytes) memory of [`RECENT`], which is enough for a large dashboard, and of each query in it.
+const RECENT_BYTES_MAX: usize = 2 << 20;
+const RECENT_QUERY_BYTES_MAX: usize = 32 << 10;
+
+/// The results of [`Query::parse_cached`], and their memory.
+static RECENT: Mutex<(BTreeMap<Arc<str>, Query>, usize)> = Mutex::new((BTreeMap::new(), 0));
 
 /// A checked PromQL query. It is displayed, compared and serialised as its text, and is cheap to
 /// clone.
@@ -37,6 +45,31 @@ impl Query {
             expr: Arc::new(parse(text)?),
             text: text.into(),
         })
+    }
+
+    /// Like [`Query::parse`], for the texts that dashboards and rules repeat. Parsing takes as long as
+    /// reading dozens of series.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Query::parse`].
+    pub fn parse_cached(text: &str) -> Result<Query, Error> {
+        let recent = || RECENT.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(query) = recent().0.get(text) {
+            return Ok(query.clone());
+        }
+
+        let query = Query::parse(text)?;
+        if let bytes @ ..=RECENT_QUERY_BYTES_MAX = query.memory_bytes() {
+            let (queries, total) = &mut *recent();
+            if *total + bytes > RECENT_BYTES_MAX {
+                queries.clear();
+                *total = 0;
+            }
+            queries.insert(Arc::clone(&query.text), query.clone());
+            *total += bytes;
+        }
+        Ok(query)
     }
 
     /// Like [`Query::parse`], for a command whose argument is usually a selector. It reads
@@ -309,7 +342,7 @@ impl TryFrom<String> for Query {
     type Error = Error;
 
     fn try_from(text: String) -> Result<Query, Error> {
-        Query::parse(&text)
+        Query::parse_cached(&text)
     }
 }
 

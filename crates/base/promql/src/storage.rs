@@ -215,10 +215,20 @@ impl StoredSeries {
 /// Returns the labels that queries see: those of the series, and those of its node that the series
 /// does not have itself.
 pub fn series_labels(key: &SeriesKey, node_labels: &LabelSet) -> LabelSet {
-    let reserved = [NAME_LABEL, INSTANCE, JOB].map(|name| (name, key.label(name)));
-    let own = key.labels.iter().filter(|(name, _)| *name != JOB);
-    let pairs = node_labels.iter().chain(own).chain(reserved);
-    pairs.filter(|(_, value)| !value.is_empty()).collect()
+    let [name, instance, job] = [NAME_LABEL, INSTANCE, JOB].map(|name| (name, key.label(name)));
+
+    // This order is nearly sorted. Of labels with one name, the last is kept.
+    let mut pairs = Vec::with_capacity(16);
+    pairs.push(name);
+    pairs.extend(
+        node_labels
+            .iter()
+            .chain(&key.labels)
+            .filter(|(name, _)| *name != JOB && *name != NAME_LABEL),
+    );
+    pairs.extend([instance, job]);
+    pairs.retain(|(_, value)| !value.is_empty());
+    LabelSet::from_iter(pairs)
 }
 
 /// Returns whether `selector` matches the [`series_labels`], without building them.

@@ -66,10 +66,9 @@ impl Evaluator<'_> {
         sink: &mut Sink<'_>,
     ) -> Result<(), Error> {
         let bytes = size_of::<Option<S>>() * grid.steps();
-        let mut groups = Groups::new(self.budget);
+        let mut groups = Groups::new(Some(&aggregate.grouping), self.budget);
         self.vector(&aggregate.expr, grid, &mut |column| {
-            let labels = aggregate.grouping.apply(&column.labels);
-            let group = groups.entry(labels, bytes, || Folded {
+            let group = groups.entry(&column.labels, bytes, || Folded {
                 drops_name: false,
                 unit: column.unit,
                 steps: vec![None::<S>; grid.steps()],
@@ -112,14 +111,13 @@ impl Evaluator<'_> {
         }
 
         let steps = grid.steps();
-        let mut groups = Groups::new(self.budget);
+        let mut groups = Groups::new(Some(&grouping), self.budget);
         self.vector(&aggregate.expr, grid, &mut |column| {
             for (step, value) in column.present() {
                 self.budget.spend(super::SERIES_WORK)?;
                 let mut labels = column.labels.clone();
                 labels.insert(label, &format_number(value));
-                let labels = grouping.apply(&labels);
-                let count = &mut groups.entry(labels, 8 * steps, || vec![ABSENT; steps])?[step];
+                let count = &mut groups.entry(&labels, 8 * steps, || vec![ABSENT; steps])?[step];
                 *count = if is_present(*count) {
                     *count + 1.0
                 } else {
@@ -213,10 +211,16 @@ impl Evaluator<'_> {
     }
 
     /// Collects the series of each group.
-    fn members(&self, aggregate: &Aggregate, grid: Grid) -> Result<Groups<'_, Vec<Column>>, Error> {
-        let mut groups = Groups::new(self.budget);
+    fn members<'s>(
+        &'s self,
+        aggregate: &'s Aggregate,
+        grid: Grid,
+    ) -> Result<Groups<'s, Vec<Column>>, Error> {
+        let mut groups = Groups::new(Some(&aggregate.grouping), self.budget);
         self.vector(&aggregate.expr, grid, &mut |column| {
-            groups.push(aggregate.grouping.apply(&column.labels), column)
+            groups.held.grow(column.memory_bytes())?;
+            groups.entry(&column.labels, 0, Vec::new)?.push(column);
+            Ok(())
         })?;
         Ok(groups)
     }

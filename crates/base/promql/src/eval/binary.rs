@@ -62,10 +62,10 @@ impl Evaluator<'_> {
         let many_side = binary.many.as_ref().map_or(Side::Left, |(side, _)| *side);
         let (many, one) = binary.sides(many_side);
 
-        let mut groups = Groups::new(self.budget);
+        let mut groups = Groups::new(Some(&binary.matching), self.budget);
         self.vector(one, grid, &mut |column| {
             groups.held.grow(column.memory_bytes())?;
-            let partners = groups.entry(binary.matching.apply(&column.labels), steps, || {
+            let partners = groups.entry(&column.labels, steps, || {
                 let columns = Vec::new();
                 let is_used = vec![false; steps];
                 Partners { columns, is_used }
@@ -76,18 +76,17 @@ impl Evaluator<'_> {
 
         let mut results = Table::new(self.budget);
         self.vector(many, grid, &mut |column| {
-            let signature = binary.matching.apply(&column.labels);
-            let Some(partners) = groups.get_mut(&signature) else {
+            let Some((signature, partners)) = groups.get_mut(&column.labels) else {
                 return Ok(());
             };
             self.budget.spend(partners.columns.len() * steps)?;
-            check_partners(&column, &partners.columns, &signature, many_side)?;
+            check_partners(&column, &partners.columns, signature, many_side)?;
 
             for partner in &partners.columns {
                 let result = binary.join(many_side, &column, partner);
                 for (step, _) in result.present().filter(|_| binary.many.is_none()) {
                     if std::mem::replace(&mut partners.is_used[step], true) {
-                        return Err(several_matches(Side::Left, &signature));
+                        return Err(several_matches(Side::Left, signature));
                     }
                 }
                 results.add(result)?;
@@ -100,26 +99,24 @@ impl Evaluator<'_> {
 
     /// Evaluates `and` or `unless`.
     fn filter(&self, binary: &Binary, grid: Grid, sink: &mut Sink<'_>) -> Result<(), Error> {
-        let mut right = Groups::new(self.budget);
-        self.vector(&binary.right, grid, &mut |column| {
-            mark(&mut right, &binary.matching, &column)
-        })?;
+        let mut right = Groups::new(Some(&binary.matching), self.budget);
+        self.vector(&binary.right, grid, &mut |column| mark(&mut right, &column))?;
         self.vector(&binary.left, grid, &mut |mut column| {
             let is_wanted = binary.operator == Operator::And;
-            mask(&mut right, &binary.matching, &mut column, is_wanted);
+            mask(&mut right, &mut column, is_wanted);
             sink(column)
         })
     }
 
     fn union(&self, binary: &Binary, grid: Grid, sink: &mut Sink<'_>) -> Result<(), Error> {
-        let mut left = Groups::new(self.budget);
+        let mut left = Groups::new(Some(&binary.matching), self.budget);
         let mut results = Table::new(self.budget);
         self.vector(&binary.left, grid, &mut |column| {
-            mark(&mut left, &binary.matching, &column)?;
+            mark(&mut left, &column)?;
             results.add(column)
         })?;
         self.vector(&binary.right, grid, &mut |mut column| {
-            mask(&mut left, &binary.matching, &mut column, false);
+            mask(&mut left, &mut column, false);
             results.add(column)
         })?;
         results.drain(sink)
@@ -127,26 +124,17 @@ impl Evaluator<'_> {
 }
 
 /// Records the steps at which the group of `column` has a value.
-fn mark(
-    groups: &mut Groups<'_, Vec<bool>>,
-    matching: &Grouping,
-    column: &Column,
-) -> Result<(), Error> {
+fn mark(groups: &mut Groups<'_, Vec<bool>>, column: &Column) -> Result<(), Error> {
     let steps = column.values.len();
-    let marks = groups.entry(matching.apply(&column.labels), steps, || vec![false; steps])?;
+    let marks = groups.entry(&column.labels, steps, || vec![false; steps])?;
     column.present().for_each(|(step, _)| marks[step] = true);
     Ok(())
 }
 
 /// Keeps the values at the steps that [`mark`] recorded for the group, or at the other steps.
-fn mask(
-    groups: &mut Groups<'_, Vec<bool>>,
-    matching: &Grouping,
-    column: &mut Column,
-    keeps_marked: bool,
-) {
-    let marks = groups.get_mut(&matching.apply(&column.labels));
-    let is_marked = |step: usize| marks.as_ref().is_some_and(|marks| marks[step]);
+fn mask(groups: &mut Groups<'_, Vec<bool>>, column: &mut Column, keeps_marked: bool) {
+    let marks = groups.get_mut(&column.labels);
+    let is_marked = |step: usize| marks.as_ref().is_some_and(|(_, marks)| marks[step]);
     column.update(|step, value| (is_marked(step) == keeps_marked).then_some(value));
 }
 
@@ -220,7 +208,8 @@ impl Binary {
             (_, None, Grouping::Only(_)) => self.matching.keeps(name),
             (_, None, Grouping::Except(names)) => names.iter().all(|ignored| ignored != name),
         };
-        let mut labels: LabelSet = column.labels.iter().filter(|(n, _)| keeps(n)).collect();
+        let mut labels = column.labels.clone();
+        labels.retain(|name, _| keeps(name));
         for name in self.many.iter().flat_map(|(_, names)| names) {
             let value = partner.labels.get(name).unwrap_or_default();
             labels::set(&mut labels, name, value);

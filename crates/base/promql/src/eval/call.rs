@@ -244,7 +244,7 @@ impl Evaluator<'_> {
         expr: &Expr,
         grid: Grid,
     ) -> Result<Groups<'_, Vec<(f64, Column)>>, Error> {
-        let mut groups = Groups::new(self.budget);
+        let mut groups = Groups::new(None, self.budget);
         self.vector(expr, grid, &mut |column| {
             let mut labels = column.labels.clone();
             let bound = labels.remove(BOUND_LABEL).and_then(|le| le.parse().ok());
@@ -255,7 +255,7 @@ impl Evaluator<'_> {
                 return Ok(());
             };
             groups.held.grow(column.memory_bytes())?;
-            groups.entry(labels, 0, Vec::new)?.push((bound, column));
+            groups.entry(&labels, 0, Vec::new)?.push((bound, column));
             Ok(())
         })?;
         Ok(groups)

@@ -20,6 +20,8 @@ use std::cell::RefCell;
 
 /// The work that each series costs besides its samples, for its labels.
 const SERIES_WORK: usize = 64;
+/// Labels in this much memory are within their limit, even if each counts 64 bytes for one.
+const UNCHECKED_LABEL_BYTES: usize = LabelSet::BYTES_MAX / 64;
 
 /// Receives the series of a vector.
 pub(crate) type Sink<'a> = dyn FnMut(Column) -> Result<(), Error> + 'a;
@@ -125,7 +127,9 @@ impl<'a> Evaluator<'a> {
                 return Ok(());
             }
             // Every function, join and aggregation passes its results through here.
-            LabelSet::check(&column.labels)?;
+            if column.labels.memory_bytes() > UNCHECKED_LABEL_BYTES {
+                LabelSet::check(&column.labels)?;
+            }
             sink(column)
         };
 
@@ -218,7 +222,9 @@ fn samples(column: &Column, grid: Grid) -> Vec<Sample> {
         time: grid.start() + index as i64 * step,
         value,
     };
-    column.present().map(sample).collect()
+    let mut samples = Vec::with_capacity(column.present().count());
+    samples.extend(column.present().map(sample));
+    samples
 }
 
 /// Returns the time of each step in seconds.

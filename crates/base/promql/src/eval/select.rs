@@ -31,10 +31,10 @@ impl Evaluator<'_> {
     ) -> Result<(), Error> {
         let read = reads::instant(selection, grid);
         self.select(&read, &mut |series| {
-            let mut next = 0;
+            let mut position = Position::default();
             let values = grid.times().map(|time| {
                 let time = selection.timing.apply(time);
-                next = advance(&series.samples, next, time);
+                let next = position.advance(&series.samples, time);
                 latest(&series, next, time).map_or(ABSENT, |sample| match field {
                     Field::Value => sample.value,
                     Field::Time => sample.time as f64 / 1000.0,
@@ -174,13 +174,14 @@ impl Evaluator<'_> {
 
         let mut clipped = Clipped::default();
         let mut values = Vec::with_capacity(slide.grid.steps());
-        let mut inside = 0..0;
+        let mut first = Position::default();
+        let mut after = Position::default();
         let mut work = 0;
         for (step, time) in slide.grid.times().enumerate() {
             let end = slide.timing.apply(time);
             let start = end - slide.range;
-            inside.start = advance(samples, inside.start, start);
-            inside.end = advance(samples, inside.end.max(inside.start), end);
+            let inside = first.advance(samples, start)..after.advance(samples, end);
+            let inside = inside.start..inside.end.max(inside.start);
 
             let mut window = Window {
                 samples: &samples[inside.clone()],
@@ -228,14 +229,29 @@ struct Slide<'a> {
     parameters: &'a [f64],
 }
 
-/// Returns the index of the first sample after `time`, which is not before `index`.
-#[inline]
-fn advance(samples: &[Sample], index: usize, time: Millis) -> usize {
-    index
-        + samples[index..]
-            .iter()
-            .take_while(|s| s.time <= time)
-            .count()
+/// A place among the samples of a series, which moves forward with the steps.
+#[derive(Default)]
+struct Position {
+    index: usize,
+    /// How far it moved last. Steps and samples are evenly spaced, so the next move is usually as far.
+    stride: usize,
+}
+
+impl Position {
+    /// Moves to the first sample after `time`, and returns its index.
+    #[inline]
+    fn advance(&mut self, samples: &[Sample], time: Millis) -> usize {
+        let rest = &samples[self.index..];
+        let is_passed = |index: usize| rest.get(index).is_some_and(|sample| sample.time <= time);
+        if !is_passed(self.stride.wrapping_sub(1)) {
+            self.stride = 0;
+        }
+        while is_passed(self.stride) {
+            self.stride += 1;
+        }
+        self.index += self.stride;
+        self.index
+    }
 }
 
 /// Returns the sample that is the value of a series at `time`. `next` is the first sample after it.
