@@ -279,6 +279,7 @@ impl Dispatch for Router {
             role,
             timeout,
             is_costly,
+            opens_with_item,
             ..
         } = entry.route;
         if let Err(error) = caller.require(role) {
@@ -304,6 +305,12 @@ impl Dispatch for Router {
             let offload = self.offload.clone();
             let ledger = self.memory.clone();
             reply = async move { offload.run(&principal, &ledger, reply).await }.boxed();
+        }
+        if opens_with_item {
+            reply = Box::pin(async move {
+                let (first, rest) = reply.await?.fuse().into_future().await;
+                Ok(stream::iter(first).chain(rest).boxed())
+            });
         }
         let reply = async move {
             tokio::time::timeout(timeout, reply).await.map_err(|_| {

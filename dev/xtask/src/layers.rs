@@ -65,6 +65,7 @@ const SANS_IO_LIBRARIES: &[&str] = &[
     "futures-core",
     "gotmpl",
     "ipnet",
+    "itoa",
     "md-5",
     "miniz_oxide",
     "pco",
@@ -89,6 +90,7 @@ const SANS_IO_LIBRARIES: &[&str] = &[
     "time",
     "toml",
     "utoipa",
+    "zmij",
 ];
 
 /// The clippy configuration that every sans-IO crate links to.

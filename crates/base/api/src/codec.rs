@@ -141,19 +141,27 @@ pub fn to_json_within<T: serde::Serialize>(
     message: &T,
     memory: Option<&mut Reservation>,
 ) -> Result<Vec<u8>, Error> {
+    write_within(memory, |output| Ok(serde_json::to_writer(output, message)?))
+}
+
+/// Returns what `write` writes, and charges it to `memory` as it grows.
+pub(crate) fn write_within(
+    memory: Option<&mut Reservation>,
+    write: impl FnOnce(&mut Output<'_>) -> io::Result<()>,
+) -> Result<Vec<u8>, Error> {
     let mut output = Output {
         bytes: Vec::with_capacity(128),
         memory,
         charged: FREE_BYTES,
         refusal: None,
     };
-    let written = serde_json::to_writer(&mut output, message);
+    let written = write(&mut output);
     written.map_err(|cause| output.refusal.unwrap_or_else(|| cannot_encode(cause)))?;
     Ok(output.bytes)
 }
 
 /// A buffer whose growth is charged.
-struct Output<'a> {
+pub(crate) struct Output<'a> {
     bytes: Vec<u8>,
     memory: Option<&'a mut Reservation>,
     /// The length that needs no further charge.

@@ -57,6 +57,8 @@ pub struct Route {
     /// Whether the caller chooses what the request costs, for example by a pattern. Its handler then
     /// runs on worker threads. This holds for every request by which a client reads.
     pub is_costly: bool,
+    /// Whether the stream opens only once its first item is ready, so that a short answer wakes the caller once.
+    pub opens_with_item: bool,
 }
 
 /// How a request is sent.
@@ -123,6 +125,7 @@ impl Route {
             timeout: Duration::from_secs(10),
             host_parameter: None,
             is_table_stream: false,
+            opens_with_item: false,
             is_costly: true,
         }
     }
@@ -187,6 +190,14 @@ impl Route {
     pub const fn costly(self) -> Route {
         Route {
             is_costly: true,
+            ..self
+        }
+    }
+
+    /// Sets [`Route::opens_with_item`].
+    pub const fn open_with_item(self) -> Route {
+        Route {
+            opens_with_item: true,
             ..self
         }
     }

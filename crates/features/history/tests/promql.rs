@@ -148,6 +148,31 @@ impl Fixture {
         Ok(found)
     }
 
+    /// Checks a query on the node `index`, and returns the assignments, catalogues and series that it took on all nodes.
+    async fn cost(&self, index: usize, request: &Evaluate) -> [u64; 3] {
+        let nodes = self.cluster.node(index).host.table().nodes.len();
+        let total = |name| {
+            let counts =
+                (0..nodes).filter_map(|node| self.cluster.node(node).counters().remove(name));
+            counts.sum::<u64>()
+        };
+        let before = [
+            "query.assignments",
+            "query.catalogues_sent",
+            "query.series_read",
+        ]
+        .map(|name| (name, total(name)));
+        let found = self.compare(index, request).await.expect("the same result");
+        assert_eq!(found.warnings, [""; 0]);
+        before.map(|(name, count)| total(name) - count)
+    }
+
+    /// Waits until the nodes have started and n0 has their catalogues, so that a query has this cost.
+    async fn wait_for_cost(&self, request: &Evaluate, expected: [u64; 3]) {
+        let has_cost = async || (self.cost(0, request).await == expected).then_some(());
+        eventually(&format!("{expected:?} for {}", request.query), has_cost).await;
+    }
+
     async fn check(&self, index: usize, request: &Evaluate) -> Evaluation {
         let compared = self.compare(index, request).await;
         let found = compared.unwrap_or_else(|problem| panic!("{problem}"));
@@ -398,6 +423,85 @@ async fn series_has_no_gap_when_its_poller_changes() -> TestResult {
     Ok(())
 }
 
+#[tokio::test]
+async fn cost_for_one_host_does_not_grow_with_other_hosts_or_nodes() {
+    // With 200 hosts, a node's holdings match most other names too.
+    let check = async |nodes: usize, hosts: usize| {
+        let mut fixture = Fixture::new(nodes);
+        let start = ago(100, 10);
+        for host in 0..nodes * hosts {
+            fixture.publish(
+                host % nodes,
+                &format!("h{host}"),
+                "g{job='web'}",
+                [(start, 1.0)],
+            );
+        }
+        let query = |text| range(text, start, start + 60, 15);
+        fixture
+            .wait_for_cost(&query("g{instance='h1'}"), [1, 0, 1])
+            .await;
+        fixture
+            .wait_for_cost(&query("other{instance='h1'}"), [0, 0, 0])
+            .await;
+        fixture
+            .wait_for_cost(
+                &query("sum(g)"),
+                [nodes, 0, nodes * hosts].map(|count| count as u64),
+            )
+            .await;
+    };
+    future::join(check(2, 1), check(6, 200)).await;
+}
+
+#[tokio::test]
+async fn new_series_are_found_before_gossip_announces_them() {
+    let mut fixture = Fixture::new(3);
+    let start = ago(100, 10);
+    let query = |text| range(text, start, start + 60, 10);
+    fixture.publish(1, "a", "g{job='web'}", [(start, 1.0)]);
+    fixture
+        .wait_for_cost(&query("other{instance='a'}"), [0, 0, 0])
+        .await;
+
+    for (index, instance, series, text) in [
+        (1, "a", "other{job='web'}", "other{instance='a'}"),
+        (2, "b", "g{job='web'}", "g"),
+        (2, "a", "g{job='pushed'}", "sum(g{instance='a'})"),
+        (2, "a", "g{job='web'}", "g{instance='a',job='web'}"),
+        (2, "n1", "result", "result{instance='n1'}"),
+    ] {
+        let known = fixture.cluster.node(0).host.table().nodes[index]
+            .record
+            .extensions
+            .clone();
+        fixture.publish(index, instance, series, [(start + 20, 2.0)]);
+        tokio::task::yield_now().await;
+        fixture
+            .cluster
+            .edit_record(index, |record| record.extensions = known);
+        assert_eq!(fixture.check(0, &query(text)).await.warnings, [""; 0]);
+    }
+}
+
+#[tokio::test]
+async fn rules_share_a_result_until_a_sample_changes_it() {
+    let mut fixture = Fixture::new(2);
+    let start = ago(100, 10);
+    fixture.publish(1, "n1", "g", [(start, 1.0)]);
+    let request = instant("sum(g) > 0", Some(start + 20));
+    eventually("a shared result", async || {
+        fixture
+            .check(1, &instant("sum(g) < 9", Some(start + 20)))
+            .await;
+        (fixture.cost(0, &request).await[2] == 0).then_some(())
+    })
+    .await;
+
+    fixture.publish(1, "n1", "g", [(start + 10, 2.0)]);
+    assert_eq!(values(&fixture.check(0, &request).await), [2.0]);
+}
+
 /// Replaces the store of n0 with one that has `hours` of samples every 10 s from `start` on.
 fn fill_store(cluster: &Cluster, start: i64, hours: i64, limits: Limits) -> Context {
     let directory = cluster.node(0).host.state_dir().join("filled");
@@ -609,11 +713,10 @@ async fn external_store_supplies_what_the_nodes_lack() -> TestResult {
     let mut fixture = Fixture::new(2);
     let start = ago(900, 1);
     for index in 0..2 {
-        fixture
-            .cluster
-            .node(index)
-            .router
-            .peer_call(&start, archive);
+        let cx = fixture.cluster.node(index);
+        cx.router.peer_call(&start, archive);
+        cx.host
+            .advertise(peermon_model::Extension::ARCHIVE, Some(Vec::new()));
     }
     fixture.publish(1, "n1", "g", (1..4).map(|index| (start + 10 * index, 1.0)));
     for (source, expected) in [

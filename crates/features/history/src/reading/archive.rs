@@ -7,7 +7,7 @@ use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive};
 use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_api::{Call, Error};
 use peermon_model::names::INSTANCE;
-use peermon_model::{Kind, Selector, Series, SeriesId, SeriesKey, Timestamp};
+use peermon_model::{Extension, Kind, Selector, Series, SeriesId, SeriesKey, Timestamp};
 use peermon_runtime::Context;
 use peermon_storage::{RangeQuery, SeriesData};
 use peermon_timeseries::Bucket;
@@ -18,6 +18,16 @@ use std::time::Duration;
 /// The name of the external store in lists of nodes.
 pub(super) const NAME: &str = "archive";
 
+/// Returns whether `source` requires the external store, or allows it and some node has one.
+pub(super) fn is_used(cx: &Context, source: HistorySource) -> bool {
+    let table = cx.host.table();
+    let exists = table
+        .nodes
+        .iter()
+        .any(|node| node.record.extensions.contains_key(&Extension::ARCHIVE));
+    source == HistorySource::Archive || (source.has_archive() && exists)
+}
+
 /// Sends a request if `source` allows it. Unless the external store is the only source, a failure
 /// is added to `failures` and the result is empty. A request that is too large always fails.
 pub(super) async fn call<T>(
@@ -26,7 +36,7 @@ pub(super) async fn call<T>(
     request: &impl Call<Response = Option<Vec<T>>>,
     failures: &mut Vec<UnansweredNode>,
 ) -> Result<Vec<T>, Error> {
-    if !source.has_archive() {
+    if !is_used(cx, source) {
         return Ok(Vec::new());
     }
 

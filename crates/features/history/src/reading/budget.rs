@@ -8,16 +8,20 @@ use peermon_platform::thread::block_on;
 use peermon_promql::{self as promql, Budget};
 use peermon_runtime::{Context, Reservation, blocking};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 /// Memory is reserved in multiples of this, because all queries share the lock of the ledger.
 const STEP_BYTES: usize = 64 << 10;
+/// The work between two checks, which is that of a few short series. A check costs as much as a hundred samples.
+const UNCHECKED_WORK_MAX: usize = 4096;
 
 /// A [`Budget`] that counts against the daemon's memory until its last clone is dropped.
 #[derive(Clone)]
 pub(super) struct QueryBudget {
     memory: Arc<Mutex<Memory>>,
+    unchecked_work: Arc<AtomicUsize>,
     deadline: Instant,
     cancelled: CancellationToken,
     ledger: Ledger,
@@ -39,6 +43,7 @@ impl QueryBudget {
         };
         QueryBudget {
             memory: Arc::new(Mutex::new(memory)),
+            unchecked_work: Arc::new(UNCHECKED_WORK_MAX.into()),
             deadline,
             cancelled: CancellationToken::new(),
             ledger: cx.memory.clone(),
@@ -48,6 +53,19 @@ impl QueryBudget {
 
     pub(super) fn deadline(&self) -> Instant {
         self.deadline
+    }
+
+    /// Returns the memory that is in use, in bytes.
+    pub(super) fn used(&self) -> usize {
+        self.memory.lock().used
+    }
+
+    /// Fails if the time is over, the caller has gone, or the daemon is short of memory.
+    pub(super) fn check(&self) -> Result<(), promql::Error> {
+        if Instant::now() >= self.deadline || self.cancelled.is_cancelled() {
+            return Err(promql::Error::Timeout);
+        }
+        self.ledger.admit(&self.caller).map_err(engine_error)
     }
 
     /// Runs `work` on a blocking thread. Dropping the future makes the budget fail, which ends it.
@@ -95,11 +113,17 @@ impl Budget for QueryBudget {
         }
     }
 
-    fn spend(&self, _samples: usize) -> Result<(), promql::Error> {
-        if Instant::now() >= self.deadline || self.cancelled.is_cancelled() {
-            return Err(promql::Error::Timeout);
+    fn spend(&self, samples: usize) -> Result<(), promql::Error> {
+        let work = self
+            .unchecked_work
+            .load(Ordering::Relaxed)
+            .saturating_add(samples);
+        self.unchecked_work
+            .store(work % UNCHECKED_WORK_MAX, Ordering::Relaxed);
+        if work < UNCHECKED_WORK_MAX {
+            return Ok(());
         }
-        self.ledger.admit(&self.caller).map_err(engine_error)
+        self.check()
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) struct Choice {
     /// The names of all members in the scope, chosen or not.
     members: BTreeSet<String>,
     /// The time of the oldest sample that matters.
-    since: Timestamp,
+    pub(super) since: Timestamp,
 }
 
 impl Choice {
@@ -113,10 +113,14 @@ fn node_matchers<'a>(
     })
 }
 
-/// Returns the members by name. Of several with one name, it is the most recently live one.
-fn by_name(table: &Snapshot) -> HashMap<&str, &NodeEntry> {
+/// Returns the wanted members by name. Of several with one name, it is the most recently live one.
+fn by_name(table: &Snapshot, is_wanted: impl Fn(&str) -> bool) -> HashMap<&str, &NodeEntry> {
     let mut nodes = HashMap::new();
-    for node in &table.nodes {
+    for node in table
+        .nodes
+        .iter()
+        .filter(|node| is_wanted(node.record.name.as_str()))
+    {
         let best = nodes.entry(node.record.name.as_str()).or_insert(node);
         *best = std::cmp::min_by_key(*best, node, |node| (!is_live(node), node.in_state));
     }
@@ -136,12 +140,10 @@ impl NodeLabels {
     /// Collects the labels of the members for whose names `is_wanted` is true.
     pub(crate) fn new(table: &Snapshot, is_wanted: impl Fn(&str) -> bool) -> NodeLabels {
         let mut all = NodeLabels::default();
-        for (name, node) in by_name(table) {
-            if is_wanted(name) {
-                let labels = node.record.target_labels();
-                all.names.extend(labels.keys().map(String::from));
-                all.by_instance.insert(name.into(), labels);
-            }
+        for (name, node) in by_name(table, is_wanted) {
+            let labels = node.record.target_labels();
+            all.names.extend(labels.keys().map(String::from));
+            all.by_instance.insert(name.into(), labels);
         }
         all
     }
@@ -179,6 +181,16 @@ impl NodeLabels {
 
     pub(crate) fn matches(&self, selector: &Selector, key: &SeriesKey) -> bool {
         matches_series(selector, key, self.of_node(key)) && !self.host_targets.hides(selector, key)
+    }
+
+    /// Like [`NodeLabels::matches`] for any of `selectors`, if one of them is known to match [in a store](NodeLabels::for_store).
+    pub(super) fn matches_stored(&self, selectors: &[Selector], key: &SeriesKey) -> bool {
+        match selectors {
+            [only] if !self.names.iter().any(|name| only.mentions(name)) => {
+                !self.host_targets.hides(only, key)
+            }
+            _ => selectors.iter().any(|one| self.matches(one, key)),
+        }
     }
 
     /// Returns all labels of a series, as queries see them.

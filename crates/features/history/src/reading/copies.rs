@@ -77,8 +77,12 @@ impl TargetRuns {
     ///
     /// Relabelling can remove labels of the target from a series, so only the job must be the same.
     pub(super) fn of(&self, key: &SeriesKey) -> Vec<&Runs> {
-        let targets = self.0.get(&key.target).into_iter().flatten();
-        let of_job = targets.filter(|(labels, _)| labels.get(JOB) == key.labels.get(JOB));
+        let Some(targets) = self.0.get(&key.target) else {
+            return Vec::new();
+        };
+        let of_job = targets
+            .iter()
+            .filter(|(labels, _)| labels.get(JOB) == key.labels.get(JOB));
         let mut of_job = Vec::from_iter(of_job);
         let has_all =
             |labels: &LabelSet| labels.iter().all(|(name, value)| key.label(name) == value);
@@ -231,7 +235,10 @@ impl<'a> Fetcher<'a> {
         }
 
         let has_failed = (self.report.unanswered.iter()).any(|entry| entry.node == archive::NAME);
-        if !self.task.source.has_archive() || has_failed || need.latest == Latest::Only {
+        if !archive::is_used(&self.task.evaluator.cx, self.task.source)
+            || has_failed
+            || need.latest == Latest::Only
+        {
             return Ok(());
         }
         let mut end = need.times.end() + 1;

@@ -3,6 +3,7 @@
 use super::absence::Absences;
 use super::archive;
 use super::budget::{api_error, before};
+use super::catalogues::Places;
 use super::choice::{Choice, NodeLabels};
 use super::copies::PROBE_TIMEOUT;
 use super::need::{self, Latest, Need};
@@ -20,14 +21,14 @@ use peermon_promql as promql;
 use peermon_runtime::is_live;
 use peermon_storage::{RangeQuery, SeriesFilter};
 use peermon_targets::{Holdings, Summary};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// With more nodes than this, each other zone combines its own results.
-const DIRECT_NODES_MAX: usize = 64;
+pub(super) const DIRECT_NODES_MAX: usize = 64;
 /// Instances without an evaluator whose copies this node fetches together.
 const BATCH_INSTANCES: usize = 16;
 /// The shares of the remaining time for a survey, and for an evaluation that has a fallback.
@@ -48,10 +49,11 @@ pub(super) async fn distribute(
     let mut distribution = Distribution {
         choice: Choice::new(scope, &selectors, need::since(&needs)),
         total: task.combination(deadline),
+        places: Places::default(),
         holders: BTreeMap::new(),
         with_series: BTreeSet::new(),
         failed: BTreeMap::new(),
-        done: BTreeSet::new(),
+        done: HashSet::new(),
         task: task.clone(),
         scope,
         needs,
@@ -62,8 +64,7 @@ pub(super) async fn distribute(
     }
 
     if task.source != HistorySource::Archive {
-        let holders = distribution.choice.holders(scope);
-        distribution.survey(holders, Origin::Own).await?;
+        distribution.locate().await?;
         let surveyed = distribution.survey_replicas(&BTreeSet::new()).await?;
         distribution.evaluate_at_holders().await?;
         distribution.survey_replicas(&surveyed).await?;
@@ -122,6 +123,7 @@ struct Distribution<'a> {
     deadline: Instant,
     choice: Choice,
     total: Combination,
+    places: Places,
     /// The stores that surveys found, by instance. A member's own store is not listed.
     holders: BTreeMap<String, BTreeSet<Holder>>,
     /// The instances for which one of those stores has matching series, and not only runs.
@@ -129,10 +131,26 @@ struct Distribution<'a> {
     /// The nodes that have failed, and are not asked again.
     failed: BTreeMap<NodeId, String>,
     /// The instances that are in `total`.
-    done: BTreeSet<String>,
+    done: HashSet<String>,
 }
 
 impl Distribution<'_> {
+    /// Finds the running nodes that have series of other instances, by surveys where their catalogues do not decide it.
+    async fn locate(&mut self) -> Result<(), Error> {
+        self.task.catch_up().await;
+        let deadline = before(self.deadline, SURVEY_SHARE);
+        self.places = Places::find(
+            self.scope,
+            &self.choice,
+            &self.needs,
+            deadline,
+            &mut self.failed,
+        )
+        .await;
+        let surveys = std::mem::take(&mut self.places.surveys);
+        self.survey(surveys, Origin::Own).await
+    }
+
     /// Finds the replicas of what missing nodes held of other instances. It skips the nodes in
     /// `known`, and returns all that are missing.
     async fn survey_replicas(
@@ -156,7 +174,11 @@ impl Distribution<'_> {
 
         let earlier = self.holders.clone();
         let holders = ring::holders(table, &names);
-        (self.survey(holders.into_iter().collect(), Origin::Any)).await?;
+        (self.survey(
+            holders.into_iter().map(|node| (node, None)).collect(),
+            Origin::Any,
+        ))
+        .await?;
 
         // The holders also list their replicas of members and of running pollers.
         let since = need::since(&self.needs);
@@ -173,12 +195,37 @@ impl Distribution<'_> {
     /// recorded it.
     async fn evaluate_at_holders(&mut self) -> Result<(), Error> {
         let mut assignments = BTreeMap::new();
+        let origin = Origin::Own;
+        for (node, mut names) in std::mem::take(&mut self.places.sole) {
+            // A node without a catalogue can have more than its holdings have said so far.
+            for name in names
+                .extract_if(.., |name| {
+                    self.failed.contains_key(&node) || self.holders.contains_key(name)
+                })
+                .collect::<Vec<_>>()
+            {
+                self.with_series.insert(name.clone());
+                self.holders
+                    .entry(name)
+                    .or_default()
+                    .insert(Holder { origin, node });
+            }
+            if !names.is_empty() {
+                let instances = Arc::new(names.into_iter().collect());
+                assignments.insert(
+                    node,
+                    Assignment {
+                        instances,
+                        is_recorder: true,
+                        ..Assignment::new(node)
+                    },
+                );
+            }
+        }
         for (name, &node) in &self.choice.live {
-            let origin = Origin::Own;
-            let mut assignment = Assignment::new(node);
+            let assignment = assignments.entry(node).or_insert(Assignment::new(node));
             assignment.add(name, [Holder { origin, node }]);
             assignment.add(name, self.holders_of(name));
-            assignments.insert(node, assignment);
         }
         assignments.retain(|node, _| !self.failed.contains_key(node));
 
@@ -306,7 +353,9 @@ impl Distribution<'_> {
         let found = (self.with_series.iter()).filter(|name| self.choice.is_other(name));
         let chosen = self.choice.chosen_members().chain(&self.choice.named);
         remaining.extend(chosen.chain(found).cloned());
-        remaining.retain(|name| !self.done.contains(name));
+        let has_archive = archive::is_used(&self.scope.cx, self.task.source);
+        remaining
+            .retain(|name| !self.done.contains(name) && (has_archive || !self.lacks_series(name)));
 
         let remaining = Vec::from_iter(remaining);
         let mut batches: Vec<_> = remaining.chunks(BATCH_INSTANCES).collect();
@@ -331,6 +380,11 @@ impl Distribution<'_> {
         Ok(())
     }
 
+    /// Returns whether an instance is known, and no node has a series of it for the query.
+    fn lacks_series(&self, name: &str) -> bool {
+        self.places.without_series.contains(name) && !self.with_series.contains(name)
+    }
+
     fn fallback(&self, instances: &[String]) -> Assignment {
         let table = &self.scope.table;
         let mut nodes = BTreeSet::new();
@@ -342,6 +396,7 @@ impl Distribution<'_> {
                     .absences
                     .is_off_since(name, self.times_of(name).start)
             });
+            recorded.retain(|name| !self.lacks_series(name));
             nodes.extend(ring::holders(table, &recorded));
             let known = instances.iter().flat_map(|name| self.holders_of(name));
             nodes.extend(known.map(|holder| holder.node));
@@ -372,9 +427,9 @@ impl Distribution<'_> {
             .unwrap_or(0);
         let is_needed = match self.task.source {
             _ if !self.choice.is_open || end < 0 => false,
-            HistorySource::Embedded | HistorySource::Collected => false,
+            source if !archive::is_used(&self.scope.cx, source) => false,
             HistorySource::Archive => true,
-            HistorySource::Auto => {
+            _ => {
                 !self.failed.is_empty()
                     || !self.scope.down.is_empty()
                     || start < self.task.evaluator.recorded_since().await
@@ -413,10 +468,27 @@ impl Distribution<'_> {
         Ok(names.cloned().collect())
     }
 
-    async fn survey(&mut self, mut nodes: BTreeSet<NodeId>, origin: Origin) -> Result<(), Error> {
-        nodes.retain(|node| !self.failed.contains_key(node));
-        let deadline = before(self.deadline, SURVEY_SHARE);
-        self.run(surveys(nodes, origin), deadline).await
+    /// Has each node survey some instances, or all.
+    async fn survey(
+        &mut self,
+        nodes: BTreeMap<NodeId, Option<Vec<String>>>,
+        origin: Origin,
+    ) -> Result<(), Error> {
+        let nodes = nodes
+            .into_iter()
+            .filter(|(node, _)| !self.failed.contains_key(node));
+        let surveys = nodes.map(|(node, survey_only)| {
+            (
+                node,
+                Assignment {
+                    survey: Some(origin),
+                    survey_only,
+                    ..Assignment::new(node)
+                },
+            )
+        });
+        let surveys = surveys.collect();
+        self.run(surveys, before(self.deadline, SURVEY_SHARE)).await
     }
 
     async fn evaluate(&mut self, assignments: BTreeMap<NodeId, Assignment>) -> Result<(), Error> {
@@ -454,8 +526,12 @@ impl Distribution<'_> {
 
         self.failed.append(&mut self.total.report.failed);
         for assignment in assignments.into_values() {
-            if !self.failed.contains_key(&assignment.node) {
-                self.done.extend(assignment.instances);
+            let names = Arc::unwrap_or_clone(assignment.instances).into_iter();
+            if self.failed.contains_key(&assignment.node) {
+                self.with_series
+                    .extend(names.filter(|name| self.choice.is_other(name)));
+            } else {
+                self.done.extend(names);
             }
         }
         for (node, instances) in std::mem::take(&mut self.total.report.surveyed) {
@@ -506,7 +582,10 @@ impl Distribution<'_> {
                     None if !is_live(node) && !node.hidden => format!("state: {}", node.state),
                     None => continue,
                 };
-                if chosen.contains(id) || self.choice.may_hold(node) {
+                if chosen.contains(id)
+                    || self.places.nodes.contains(id)
+                    || self.choice.may_hold(node)
+                {
                     missing.push(unanswered(node.record.name.as_str(), error));
                 }
             }
@@ -523,7 +602,9 @@ impl Distribution<'_> {
         // A name that only a matcher has is not a mistake if it has no series.
         let report = &mut self.total.report;
         for name in &self.scope.unknown {
-            let is_found = self.with_series.contains(name) || report.covered.contains_key(name);
+            let is_found = self.done.contains(name)
+                || self.with_series.contains(name)
+                || report.covered.contains_key(name);
             if self.choice.named.contains(name) && !is_found {
                 missing.push(unanswered(name, "not a member".into()));
             }
@@ -542,12 +623,4 @@ impl Distribution<'_> {
         }
         self.total
     }
-}
-
-fn surveys(nodes: BTreeSet<NodeId>, origin: Origin) -> BTreeMap<NodeId, Assignment> {
-    let survey = |node| Assignment {
-        survey: Some(origin),
-        ..Assignment::new(node)
-    };
-    nodes.into_iter().map(|node| (node, survey(node))).collect()
 }

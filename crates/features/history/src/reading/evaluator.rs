@@ -1,5 +1,7 @@
 //! What all reads on one node share.
 
+use super::catalogues::Catalogues;
+use super::shared::SharedResults;
 use crate::recording::holdings::Held;
 use crate::recording::recorder::PresentSince;
 use crate::recording::renames::first_heartbeat;
@@ -33,6 +35,8 @@ pub(super) struct Evaluator {
     pub(super) cx: Context,
     pub(super) worker: Worker,
     pub(super) held: Held,
+    pub(super) catalogues: Catalogues,
+    pub(super) results: SharedResults,
     pub(super) present_since: PresentSince,
     pub(super) evaluations: Slots,
     pub(super) scans: Slots,
@@ -55,6 +59,8 @@ impl Evaluator {
             worker: worker.clone(),
             evaluations: Slots::new(EVALUATIONS_MAX, EVALUATIONS_PER_CALLER_MAX),
             held: held.clone(),
+            catalogues: Catalogues::default(),
+            results: SharedResults::default(),
             present_since,
             scans: Slots::new(SCANS_MAX, SCANS_PER_CALLER_MAX),
             relays: Slots::new(RELAYS_MAX, RELAYS_PER_PEER_MAX),

@@ -54,7 +54,14 @@ pub(super) async fn find_gaps(
     let mut expected = Vec::new();
     let mut authors = Vec::new();
     let settings = cx.settings.watch();
-    for name in instances {
+    let prefix = INSTALLATIONS.as_str();
+    let has_any = settings
+        .borrow()
+        .0
+        .range(prefix.to_string()..)
+        .next()
+        .is_some_and(|(key, _)| key.starts_with(prefix));
+    for name in instances.iter().filter(|_| has_any) {
         let mut start = 0;
         for former in settings
             .borrow()

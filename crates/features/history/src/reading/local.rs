@@ -8,15 +8,16 @@ use super::imported;
 use super::lost::Lost;
 use super::need::{self, Latest, Need};
 use super::outcome::{Origin, Outcome, Report, Survey};
-use super::runs::{self, Recorder, Recordings};
+use super::runs::{self, Logged, Recorder, Recordings};
 use super::scope::unanswered;
 use super::series::{merge, to_stored};
-use super::task::{Assignment, Holder, Task, Work};
+use super::shared::Turn;
+use super::task::{Assignment, Task, Work};
 use super::window::{SampleRead, Window, dividing_time, messages};
 use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT};
 use peermon_api::Error;
 use peermon_api::history::HistorySource;
-use peermon_model::{Point, Selector, Series, SeriesKey, Timestamp};
+use peermon_model::{Point, Selector, SeriesKey, Timestamp};
 use peermon_platform::clock::instant;
 use peermon_promql::{self as promql, Budget, Millis, Partial, Read, Storage, Visitor};
 use peermon_runtime::{Reservation, now};
@@ -26,12 +27,15 @@ use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 /// The memory of a latest value and of its entry in an index.
 const POINT_BYTES: usize = 64;
 /// The share of the remaining time that one read of the other stores may take.
 const FETCH_SHARE: f64 = 0.5;
+/// The longest time between two checks of the budget while a read finds nothing.
+const READ_SLICE: Duration = Duration::from_millis(5);
 pub(super) const SAFE_MODE: &str = "it is in safe mode";
 const DAMAGED: &str = "a page of its history was damaged";
 
@@ -48,21 +52,32 @@ impl Task {
         };
         let gaps = self.find_gaps(&assignment).await;
         let slot = slots.acquire(&self.caller).await;
-        // Let the recorder queue what has just been published.
-        tokio::task::yield_now().await;
+        let budget = self.budget(deadline);
+        self.evaluator.cx.count("query.assignments", 1);
+        let waiting = match self
+            .evaluator
+            .results
+            .join(self, &assignment, &budget)
+            .await?
+        {
+            Turn::Done(outcome) => return Ok(*outcome),
+            Turn::Evaluate(waiting) => waiting,
+        };
 
         let task = self.clone();
         let work = move |budget: &QueryBudget| {
             let _slot = slot;
             let mut storage = NodeStorage::new(&task, &assignment, budget);
             storage.lost.gaps = gaps;
-            Ok(Outcome {
+            let outcome = Outcome {
                 partials: storage.work()?,
                 report: storage.finish()?,
                 budget: budget.clone(),
-            })
+            };
+            waiting.offer(&task.evaluator.cx, &outcome);
+            Ok(outcome)
         };
-        self.budget(deadline).run(work).await
+        budget.run(work).await
     }
 
     async fn find_gaps(&self, assignment: &Assignment) -> Gaps {
@@ -75,6 +90,7 @@ impl Task {
             .holders
             .keys()
             .map(|holder| holder.node)
+            .chain(assignment.is_recorder.then_some(assignment.node))
             .collect();
         former::find_gaps(
             &self.evaluator.cx,
@@ -95,15 +111,13 @@ struct NodeStorage<'a> {
     lost: Lost,
     /// The damage of the store before the first read.
     damage: Damage,
-    /// Whether the instances have series that this node recorded.
-    is_holder: bool,
     fetcher: RefCell<Fetcher<'a>>,
     metrics: RefCell<BTreeSet<String>>,
 }
 
 /// The instances and the labels of their nodes.
 struct Wanted {
-    instances: BTreeSet<String>,
+    instances: Arc<BTreeSet<String>>,
     labels: NodeLabels,
 }
 
@@ -125,14 +139,8 @@ impl<'a> NodeStorage<'a> {
             true => labels,
             false => labels.with_host_targets(&task.evaluator.cx),
         };
-        let own = Holder {
-            origin: Origin::Own,
-            node: assignment.node,
-        };
-        let mut others = assignment.holders.clone();
         NodeStorage {
-            is_holder: others.remove(&own).is_some(),
-            fetcher: RefCell::new(Fetcher::new(task, others)),
+            fetcher: RefCell::new(Fetcher::new(task, assignment.holders.clone())),
             lost: Lost::new(table, &instances, Arc::clone(&task.absences), now()),
             wanted: Arc::new(Wanted { instances, labels }),
             damage: task.evaluator.worker.damage(),
@@ -194,7 +202,8 @@ impl<'a> NodeStorage<'a> {
         let evaluator = &self.task.evaluator;
         let mut report = self.fetcher.into_inner().into_report();
         report.metrics = self.metrics.into_inner();
-        let is_needed = self.is_holder || found.values().any(|finding| finding.has_series);
+        let is_needed =
+            self.assignment.is_recorder || found.values().any(|finding| finding.has_series);
         if is_needed && !evaluator.worker.is_enabled() && !needs.iter().all(Need::is_present) {
             let reason = if evaluator.cx.is_in_safe_mode {
                 SAFE_MODE
@@ -248,8 +257,14 @@ impl<'a> NodeStorage<'a> {
         let start = starts.min().unwrap_or(since);
         let is_stored = needs.iter().any(|need| need.latest != Latest::Only);
 
-        let mut parts = vec![(Origin::Own, None)];
-        match evaluator.held.exposed_instances(since) {
+        let only = &self.assignment.survey_only;
+        let mut exposed = evaluator.held.exposed_instances(since);
+        exposed.retain(|name| {
+            only.as_ref()
+                .is_none_or(|only| only.binary_search(name).is_ok())
+        });
+        let mut parts = vec![(Origin::Own, only.clone())];
+        match exposed {
             _ if origin == Origin::Any => parts.push((Origin::Any, None)),
             targets if targets.is_empty() => {}
             targets => parts.push((Origin::Any, Some(targets))),
@@ -397,30 +412,40 @@ impl<'a> NodeStorage<'a> {
         }
         let me = Recorder::Node(self.assignment.node);
         let mut emit = |key: &SeriesKey, own: Option<TieredSeries>, mut recordings: Recordings| {
-            let point = latest.remove(key);
+            let point = if latest.is_empty() {
+                None
+            } else {
+                latest.remove(key)
+            };
             if own.is_none() && point.is_none() && recordings.is_empty() {
                 return Ok(());
             }
-            if let Some(own) = with_point(own, point) {
-                if own.series.is_built_in() && key.target == own_name {
-                    keep_former_installations(&mut recordings, me, &own);
-                }
-                add_recording(&mut recordings, me, own);
+            let own = with_point(own, point);
+            if let Some(own) = own
+                .as_ref()
+                .filter(|own| own.series.is_built_in() && key.target == own_name)
+            {
+                keep_former_installations(&mut recordings, me, own);
             }
             lost_up.retain(|series| series.key != *key);
 
             let is_live = point.is_some();
-            let data = self.combine(need, recordings, &runs.of(key), own_start);
+            let data = self.combine(need, own, recordings, &runs.of(key), own_start);
             data.map_or(Ok(()), |data| visit(Found { data, is_live }))
         };
         if self.has_store(need) {
             let selectors = need.selectors.clone();
             let wanted = Arc::clone(&self.wanted);
-            let cursor = TierCursor::new(query, move |key| wanted.matches(&selectors, key));
-            self.scan(cursor, &mut |(series, mut stored)| {
-                let own = stored.remove(&me);
+            let cursor = TierCursor::new(query, move |key| {
+                wanted.labels.matches_stored(&selectors, key)
+            });
+            self.scan(cursor, &mut |Logged {
+                                        series,
+                                        own,
+                                        imports,
+                                    }| {
                 let mut others = copies.remove(&series.key).unwrap_or_default();
-                for (import, data) in stored {
+                for (import, data) in imports {
                     add_recording(&mut others, import, data);
                 }
                 emit(&series.key, own, others)
@@ -450,6 +475,7 @@ impl<'a> NodeStorage<'a> {
     fn combine(
         &self,
         need: &Need,
+        mut own: Option<TieredSeries>,
         mut recordings: Recordings,
         targets: &[&runs::Runs],
         own_start: Option<Millis>,
@@ -457,14 +483,21 @@ impl<'a> NodeStorage<'a> {
         let end = *need.times.end();
         let imported = imported::take(&mut recordings)
             .filter(|_| self.task.source != HistorySource::Collected);
-        let is_orphan = self.lost.is_orphan(recordings.keys());
+        // Most series have one recording, and so there are no runs to choose.
+        if let Some(own) = own.take_if(|_| !recordings.is_empty() || !targets.is_empty()) {
+            add_recording(&mut recordings, Recorder::Node(self.assignment.node), own);
+        }
+        let is_orphan = own.is_none() && self.lost.is_orphan(recordings.keys());
         let lost_at = self.lost.recorder_lost_at(&recordings);
-        let mut data = match recordings.is_empty() {
-            true => TieredSeries::new(Arc::clone(&imported.as_ref()?.series)),
-            false => runs::combine(recordings, targets),
+        let mut data = match own {
+            Some(own) => own,
+            None if recordings.is_empty() => {
+                TieredSeries::new(Arc::clone(&imported.as_ref()?.series))
+            }
+            None => runs::combine(recordings, targets),
         };
         if need.latest != Latest::Only {
-            data = runs::end_abandoned_alerts(data, now().as_millis().min(end));
+            data = runs::end_abandoned_alerts(data, self.lost.now.min(end));
             self.lost.end_partial_result(&mut data, lost_at);
             data = self
                 .lost
@@ -479,7 +512,9 @@ impl<'a> NodeStorage<'a> {
     }
 
     fn has_store(&self, need: &Need) -> bool {
-        self.is_holder && self.task.evaluator.worker.is_enabled() && need.latest != Latest::Only
+        self.assignment.is_recorder
+            && self.task.evaluator.worker.is_enabled()
+            && need.latest != Latest::Only
     }
 
     /// Reads the other stores. If they have polls of a target, it adds those of this node.
@@ -492,7 +527,13 @@ impl<'a> NodeStorage<'a> {
         let mut copies = Copies::new(self.reservation(), is_wanted);
         let deadline = before(self.budget.deadline(), FETCH_SHARE);
         let mut fetcher = self.fetcher.borrow_mut();
-        (self.budget).wait(fetcher.fetch(need, query, self.is_holder, deadline, &mut copies))?;
+        (self.budget).wait(fetcher.fetch(
+            need,
+            query,
+            self.assignment.is_recorder,
+            deadline,
+            &mut copies,
+        ))?;
 
         let targets = copies.polled_instances();
         if !targets.is_empty() && self.has_store(need) {
@@ -500,8 +541,8 @@ impl<'a> NodeStorage<'a> {
             query.filter.selectors = polls_selectors();
             query.filter.targets = Some(targets);
             let me = Recorder::Node(self.assignment.node);
-            self.scan(TierCursor::new(query, |_| true), &mut |(_, mut stored)| {
-                let added = stored.remove(&me).map(|own| copies.add_polls(me, own));
+            self.scan(TierCursor::new(query, |_| true), &mut |logged| {
+                let added = logged.own.map(|own| copies.add_polls(me, own));
                 added.unwrap_or(Ok(())).map_err(engine_error)
             })?;
         }
@@ -516,7 +557,7 @@ impl<'a> NodeStorage<'a> {
             Latest::WithoutStore => !evaluator.worker.is_enabled(),
             Latest::Also | Latest::Only => true,
         };
-        if !self.is_holder || !is_needed {
+        if !self.assignment.is_recorder || !is_needed {
             return Vec::new();
         }
         let mut points = evaluator.cx.bus.select(&query.filter.selectors);
@@ -535,18 +576,13 @@ impl<'a> NodeStorage<'a> {
     }
 
     /// Passes series of the own store to `visit`, one at a time.
-    fn scan(
-        &self,
-        cursor: TierCursor,
-        visit: &mut Visit<'_, (Arc<Series>, Recordings)>,
-    ) -> Result<(), promql::Error> {
+    fn scan(&self, cursor: TierCursor, visit: &mut Visit<'_, Logged>) -> Result<(), promql::Error> {
         let mut memory = self.reservation();
         let worker = &self.task.evaluator.worker;
         let mut cursor = self.wait_for_store(worker.start_read(cursor))?;
         while !cursor.is_done() {
-            self.budget.spend(1)?;
-            // With one series at a time, the next one can use its memory.
-            let page = match cursor.read(instant()) {
+            self.budget.check()?;
+            let page = match cursor.read(instant() + READ_SLICE) {
                 Ok(page) => page,
                 Err(error) => self.wait_for_store(worker.handle_failed_read(error))?,
             };
@@ -556,7 +592,11 @@ impl<'a> NodeStorage<'a> {
             if bytes > memory.bytes() {
                 memory.resize(bytes).map_err(engine_error)?;
             }
-            runs::by_series(page, self.assignment.node).try_for_each(&mut *visit)?;
+            self.task
+                .evaluator
+                .cx
+                .count("query.series_read", page.len() as u64);
+            runs::by_series(page).try_for_each(&mut *visit)?;
         }
         Ok(())
     }

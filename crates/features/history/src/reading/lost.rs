@@ -34,7 +34,7 @@ pub(super) struct Lost {
     /// What is unknown of the former installations of members, whether or not those are running.
     pub(super) gaps: super::former::Gaps,
     table: Arc<Snapshot>,
-    now: Millis,
+    pub(super) now: Millis,
 }
 
 impl Lost {
@@ -122,6 +122,9 @@ impl Lost {
         is_orphan: bool,
         own_start: Option<Millis>,
     ) -> TieredSeries {
+        if !is_orphan && self.gaps.is_empty() && data.series.key.metric != UP {
+            return data;
+        }
         let series = Arc::clone(&data.series);
         let key = &series.key;
         let is_up = key.metric == UP;

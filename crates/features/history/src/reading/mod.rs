@@ -3,13 +3,13 @@
 mod absence;
 mod archive;
 mod budget;
-mod former;
-
+mod catalogues;
 pub(crate) mod choice;
 mod copies;
 mod distribute;
 mod evaluator;
 pub(crate) mod events;
+mod former;
 mod holders;
 mod imported;
 mod incomplete;
@@ -28,6 +28,7 @@ mod runs;
 pub(crate) mod scope;
 pub(crate) mod select;
 mod series;
+mod shared;
 mod task;
 pub(crate) mod window;
 

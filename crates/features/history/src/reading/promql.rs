@@ -1,11 +1,11 @@
 //! Evaluates PromQL on the nodes that have the data. `docs/internals/queries.md` describes how.
 
-use super::budget::{api_error, engine_error};
+use super::budget::{QueryBudget, api_error, engine_error};
 use super::choice::Choice;
 use super::distribute::{distribute, group_by_zone};
 use super::evaluator::TIMEOUT_MAX;
 use super::incomplete::{self, Check};
-use super::outcome::{Combination, Report};
+use super::outcome::{Combination, INLINE_BYTES_MAX, Report};
 use super::rest::Rest;
 use super::scope::{Scope, duration, warnings};
 use super::task::{Task, Work};
@@ -57,8 +57,12 @@ pub(crate) async fn evaluate(
 }
 
 async fn serve(queries: Queries, caller: Caller, request: Evaluate) -> Result<Encoded, Error> {
-    run(&queries, &caller, &request, |evaluation, memory| {
-        encode(&evaluation, memory)
+    run(&queries, &caller, &request, |evaluation, mut memory| {
+        let bytes = codec::to_json_within(&evaluation, Some(&mut memory))?;
+        Ok(Encoded {
+            bytes,
+            memory: Some(memory),
+        })
     })
     .await
 }
@@ -68,20 +72,17 @@ async fn serve_as_prometheus(
     caller: Caller,
     EvaluateAsPrometheus(request): EvaluateAsPrometheus,
 ) -> Result<Encoded, Error> {
-    run(&queries, &caller, &request, |evaluation, memory| {
-        encode(&prometheus::Response(&evaluation), memory)
+    run(&queries, &caller, &request, |evaluation, mut memory| {
+        let bytes = prometheus::encode(&evaluation, Some(&mut memory))?;
+        Ok(Encoded {
+            bytes,
+            memory: Some(memory),
+        })
     })
     .await
 }
 
-fn encode(response: &impl serde::Serialize, mut memory: Reservation) -> Result<Encoded, Error> {
-    Ok(Encoded {
-        bytes: codec::to_json_within(response, Some(&mut memory))?,
-        memory: Some(memory),
-    })
-}
-
-/// The last step of a query, which runs on its blocking thread.
+/// The last step of a query.
 type Output<T> = fn(Evaluation, Reservation) -> Result<T, Error>;
 
 const UNCHANGED: Output<Evaluation> = |evaluation, _| Ok(evaluation);
@@ -193,13 +194,19 @@ async fn attempt<T: Send + 'static>(
     let cx = scope.cx.clone();
     let prepared = Arc::clone(prepared);
     let memory = scope.reservation();
-    let finish = budget.run(move |budget| {
+    // A client's request is on a worker thread already. Only long work needs one on which it can be cancelled.
+    let is_quick =
+        scope.owner.is_client() && !prepared.plan.has_rest() && budget.used() <= INLINE_BYTES_MAX;
+    let finish = move |budget: &QueryBudget| {
         let answer = prepared.plan.finish(combiners, &rest, budget)?;
         drop(rest);
         let evaluation = prepared.present(&cx, answer, report, budget)?;
         output(evaluation, memory).map_err(engine_error)
-    });
-    finish.await
+    };
+    match is_quick {
+        true => finish(&budget).map_err(api_error),
+        false => budget.run(finish).await,
+    }
 }
 
 /// A query that is ready to run.
@@ -215,7 +222,7 @@ impl Prepared {
         let grid = grid(request)?;
         let text = request.query.clone();
         let prepare = move || {
-            let query = Query::parse(&text)?;
+            let query = Query::parse_cached(&text)?;
             let plan = query.plan(grid)?;
             Ok(Prepared {
                 query,

@@ -98,15 +98,15 @@ pub(super) async fn serve_window(
         resolution: 0,
         lookback: 0,
     };
-    let (me, times) = (evaluator.cx.host.id(), query.times.clone());
+    let times = query.times.clone();
     let pages = store_pages(&evaluator, from, query).map_ok(move |page| {
-        let all = runs::by_series(page, me).filter_map(|(series, mut recordings)| {
-            let imported = imported::take(&mut recordings);
-            let own = recordings.pop_first().map(|(_, own)| own);
-            let Some(imported) = imported else {
-                return own;
+        let all = runs::by_series(page).filter_map(|mut logged| {
+            let Some(imported) = imported::take(&mut logged.imports) else {
+                return logged.own;
             };
-            let own = own.unwrap_or_else(|| TieredSeries::new(series));
+            let own = logged
+                .own
+                .unwrap_or_else(|| TieredSeries::new(logged.series));
             Some(imported::combine(imported, own, &times)).filter(|data| !data.is_empty())
         });
         all.collect()

@@ -59,19 +59,34 @@ impl Recorder {
 /// The recordings of one series.
 pub(super) type Recordings = BTreeMap<Recorder, TieredSeries>;
 
-/// Groups the results of a read of the log of `author` by their series.
-pub(super) fn by_series(
-    page: Vec<TieredSeries>,
-    author: NodeId,
-) -> impl Iterator<Item = (Arc<Series>, Recordings)> {
+/// What one log has of a series.
+pub(super) struct Logged {
+    pub(super) series: Arc<Series>,
+    /// The recording of the log's author.
+    pub(super) own: Option<TieredSeries>,
+    pub(super) imports: Recordings,
+}
+
+/// Groups the results of a read of one log by their series.
+pub(super) fn by_series(page: Vec<TieredSeries>) -> impl Iterator<Item = Logged> {
     let mut page = page.into_iter().peekable();
     std::iter::from_fn(move || {
         let series = Arc::clone(&page.peek()?.series);
-        let mut recordings = Recordings::new();
-        while let Some(data) = page.next_if(|data| data.series.key == series.key) {
-            recordings.insert(Recorder::of(&data, author), data);
+        let mut own = None;
+        let mut imports = Recordings::new();
+        while let Some(data) =
+            page.next_if(|data| Arc::ptr_eq(&data.series, &series) || data.series.key == series.key)
+        {
+            match data.import {
+                Some(id) => imports.insert(Recorder::Import(id), data),
+                None => own.replace(data),
+            };
         }
-        Some((series, recordings))
+        Some(Logged {
+            series,
+            own,
+            imports,
+        })
     })
 }
 

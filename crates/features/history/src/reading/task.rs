@@ -32,7 +32,7 @@ const CONCURRENT_SCANS_MAX: usize = 24;
 /// A node that is working or waiting for its turn says so at this interval.
 const KEEPALIVE: Duration = Duration::from_secs(1);
 /// A node that is silent for this long counts as hung.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// A larger difference between two nodes' clocks can move samples out of a query's windows. It is
 /// well above the time that a request can take to arrive.
 const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(15);
@@ -44,15 +44,19 @@ const PARTS_MAX: usize = 128;
 const WORK_SHARE: f64 = 0.9;
 
 /// What one node is to do for a query.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Assignment {
     pub(super) node: NodeId,
     /// The instances to evaluate. No other assignment of the query has them.
-    pub(super) instances: BTreeSet<String>,
-    /// The stores that have their series, which can include that of `node`.
+    pub(super) instances: Arc<BTreeSet<String>>,
+    /// Whether the node has recorded any of their series.
+    pub(super) is_recorder: bool,
+    /// The other stores that have their series.
     pub(super) holders: Holders,
     /// If set, the node lists the other instances that it has matching series of.
     pub(super) survey: Option<Origin>,
+    /// The only instances to survey, in order.
+    pub(super) survey_only: Option<Vec<String>>,
 }
 
 impl Assignment {
@@ -60,7 +64,9 @@ impl Assignment {
     pub(super) fn new(node: NodeId) -> Assignment {
         Assignment {
             node,
-            instances: BTreeSet::new(),
+            instances: Arc::default(),
+            is_recorder: false,
+            survey_only: None,
             holders: Holders::new(),
             survey: None,
         }
@@ -68,8 +74,12 @@ impl Assignment {
 
     /// Adds an instance, whose series these stores have.
     pub(super) fn add(&mut self, instance: &str, holders: impl IntoIterator<Item = Holder>) {
-        self.instances.insert(instance.into());
+        Arc::make_mut(&mut self.instances).insert(instance.into());
         for holder in holders {
+            if holder.node == self.node && holder.origin == Origin::Own {
+                self.is_recorder = true;
+                continue;
+            }
             let instances = self.holders.entry(holder).or_default();
             instances.insert(instance.into());
         }
@@ -148,6 +158,7 @@ impl Subscribe for Assignments {
     type Item = Progress;
     const ROUTE: Route = Route::peer_binary("history/evaluate")
         .costly()
+        .open_with_item()
         .timeout(SILENCE_MAX);
 }
 
@@ -173,6 +184,13 @@ impl Task {
             probes: scope.probes.clone(),
             absences: Arc::default(),
             output: None,
+        }
+    }
+
+    /// Lets the recorder and the holdings take what this thread has just published. A client has no such samples.
+    pub(super) async fn catch_up(&self) {
+        if self.caller.client().is_none() {
+            tokio::task::yield_now().await;
         }
     }
 
@@ -272,7 +290,10 @@ impl Task {
                     let part = self.work.parts().get(index);
                     if part.ok_or_else(|| invalid("unknown part"))?.combine == Combine::Union {
                         let names = piece.labels().map(|labels| labels.get(INSTANCE));
-                        instances.extend(names.map(|name| name.unwrap_or(NO_INSTANCE).to_string()));
+                        let mut names =
+                            Vec::from_iter(names.map(|name| name.unwrap_or(NO_INSTANCE)));
+                        names.dedup();
+                        instances.extend(names.into_iter().map(String::from));
                     }
                     let added = answer.combiners[index].add(piece);
                     let bytes = added.map_err(|error| invalid(&error.to_string()))?;
@@ -308,7 +329,7 @@ fn check_authority(
     }
 
     let included = (group.iter()).filter(|one| !report.failed.contains_key(&one.node));
-    for name in included.flat_map(|one| &one.instances) {
+    for name in included.flat_map(|one| &*one.instances) {
         instances.remove(name);
     }
     match instances.first() {
@@ -390,12 +411,14 @@ async fn combine(
     assignments: Vec<Assignment>,
     deadline: Instant,
 ) -> Result<Outcome, Error> {
+    if assignments.len() == 1 {
+        return task
+            .run_group(&assignments, before(deadline, WORK_SHARE))
+            .await;
+    }
     let mut total = task.combination(deadline);
     // The requests that it passes on take no such slot, so nodes cannot wait for each other.
-    let _slot = match assignments.len() {
-        0 | 1 => None,
-        _ => Some(task.evaluator.relays.acquire(&task.caller).await),
-    };
+    let _slot = task.evaluator.relays.acquire(&task.caller).await;
     let groups = assignments.into_iter().map(|one| vec![one]).collect();
     (task.run(groups, before(deadline, WORK_SHARE), &mut total)).await?;
     Ok(total.finish())
@@ -435,10 +458,8 @@ mod tests {
     fn answer_may_only_be_about_what_was_assigned() {
         let id = |number| NodeId([number; 32]);
         let group = [1, 2].map(|number| Assignment {
-            node: id(number),
-            instances: [format!("n{number}")].into(),
-            holders: Holders::new(),
-            survey: None,
+            instances: Arc::new([format!("n{number}")].into()),
+            ..Assignment::new(id(number))
         });
         for (instance, failed, is_valid) in [
             ("n1", 2, true),

@@ -3,8 +3,8 @@
 use crate::store::worker::{Arrivals, Worker};
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
-use peermon_api::{Call, Error, Route};
-use peermon_model::names::{JOB, RECORD_LABEL, RULES_INSTANCE, SOURCE_UP};
+use peermon_api::{Call, Error, Route, Stream, Subscribe};
+use peermon_model::names::{JOB, NAME_LABEL, RECORD_LABEL, RULES_INSTANCE, SOURCE_UP};
 use peermon_model::{Extension, NodeId, Point, Principal, Selector, SeriesKey, Timestamp};
 use peermon_runtime::{BatchReceiver, Context, blocking, is_live, now};
 use peermon_storage::{Listing, SeriesFilter, Store};
@@ -30,6 +30,11 @@ const RELOAD_INTERVAL: Duration = Duration::from_hours(24);
 const RELOAD_RETRY: Duration = Duration::from_secs(10);
 /// The memory of the names. Beyond it, the node counts as holding every instance.
 const BYTES_MAX: usize = 4 << 20;
+/// A node with more names than fit in this has no catalogue.
+const CATALOGUE_BYTES_MAX: usize = 1 << 20;
+/// The batches that are remembered, and the instances and jobs in each. A target has one batch.
+const KNOWN_BATCHES_MAX: usize = 8192;
+const BATCH_TARGETS_MAX: usize = 4;
 /// The memory of a name besides its text.
 const NAME_BYTES: usize = 64;
 /// How long and how often other nodes are asked whether gossip has brought them the holdings, and
@@ -45,6 +50,45 @@ struct KnownVersion {}
 impl Call for KnownVersion {
     type Response = Option<u32>;
     const ROUTE: Route = Route::peer("history/known-holdings");
+}
+
+/// Asks a node for its catalogue, if it has one. The stream ends when that changes.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct WatchCatalogue {}
+
+impl Subscribe for WatchCatalogue {
+    type Item = Option<Arc<Catalogue>>;
+    const ROUTE: Route = Route::peer_binary("history/catalogue");
+}
+
+/// All that a node holds of other instances, by job. Its [`Holdings`] are a summary of this.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Catalogue {
+    own: BTreeMap<String, Job>,
+    /// One entry for each copy that it serves in place of the author.
+    copies: Vec<BTreeMap<String, Job>>,
+}
+
+impl Catalogue {
+    /// Lists the jobs with their names, and whether they are from a copy.
+    pub(crate) fn jobs(&self) -> impl Iterator<Item = (&str, &Job, bool)> {
+        let own = self
+            .own
+            .iter()
+            .map(|(name, job)| (name.as_str(), job, false));
+        own.chain(
+            self.copies
+                .iter()
+                .flatten()
+                .map(|(name, job)| (name.as_str(), job, true)),
+        )
+    }
+
+    /// Estimates its memory, in bytes.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let jobs = self.jobs().map(|(name, job, _)| job.memory_bytes(name));
+        jobs.sum::<usize>() + size_of_val(self.copies.as_slice())
+    }
 }
 
 /// The names in a page of imported history.
@@ -68,6 +112,8 @@ struct Shared {
     changed: Notify,
     /// Locked while the own log is listed, because the result replaces the index.
     listing: tokio::sync::Mutex<()>,
+    /// Says that a holder has returned pages of the own log.
+    returned: watch::Sender<()>,
     /// The authors of the copies that belong in the index.
     exposed: watch::Sender<BTreeSet<NodeId>>,
     /// Makes the version. Its keys are random, so versions do not repeat after a restart.
@@ -83,6 +129,12 @@ struct Index {
     incomplete: Summary,
     bytes: usize,
     is_loading: bool,
+    /// Whether the whole log has been listed.
+    is_complete: bool,
+    /// The catalogue, once it has been asked for. A change drops it, which tells its receivers.
+    catalogue: Option<watch::Sender<Option<Arc<Catalogue>>>>,
+    /// When each batch of series last came, and the position of one point of each of its targets, by the hash of the series' IDs.
+    batches: BTreeMap<u64, (Timestamp, Vec<usize>)>,
     /// Counts the times that a target or a rule's result has come to this node or left it.
     moves: u64,
     /// The highest ID among the series that have counted as such an arrival.
@@ -93,17 +145,20 @@ struct Index {
     version: Option<u32>,
 }
 
-#[derive(Default)]
-struct Job {
-    instances: BTreeMap<String, Seen>,
+/// The series with one value of `job`. Not every instance needs to have each metric.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Job {
+    pub(crate) instances: BTreeMap<String, Seen>,
     metrics: BTreeSet<String>,
 }
 
-#[derive(Clone, Copy)]
-struct Seen {
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Seen {
     /// No sample is later.
     last: Timestamp,
-    is_current: bool,
+    pub(crate) is_current: bool,
+    /// Whether the node has handed the target over to another.
+    pub(crate) has_moved: bool,
 }
 
 impl Held {
@@ -117,12 +172,14 @@ impl Held {
             index: Mutex::new(index),
             changed: Notify::new(),
             listing: tokio::sync::Mutex::default(),
+            returned: watch::Sender::default(),
             exposed: watch::Sender::default(),
             hasher: RandomState::new(),
         }));
         held.advertise(&mut held.0.index.lock());
         cx.router.peer_call(&held, Held::serve);
         cx.router.peer_call(&held, Held::serve_version);
+        cx.router.peer_subscribe(&held, Held::serve_catalogue);
         // Subscribing here misses no sample that the listing of the log can miss.
         let batches = Arc::new(tokio::sync::Mutex::new(cx.bus.subscribe()));
         cx.supervise(
@@ -149,6 +206,43 @@ impl Held {
         index.is_loading || index.all_jobs().next().is_some()
     }
 
+    /// Returns a channel that has the catalogue, and closes when that changes. There is none while it
+    /// would be incomplete or too large, or if history is off.
+    pub(crate) fn catalogue(&self) -> watch::Receiver<Option<Arc<Catalogue>>> {
+        let index = &mut *self.0.index.lock();
+        let exists = index.is_complete && index.total_bytes() <= CATALOGUE_BYTES_MAX;
+        let create = || {
+            Arc::new(Catalogue {
+                own: index.jobs.clone(),
+                copies: index
+                    .copies
+                    .values()
+                    .map(|copy| copy.jobs.clone())
+                    .collect(),
+            })
+        };
+        index
+            .catalogue
+            .get_or_insert_with(|| watch::Sender::new(exists.then(create)))
+            .subscribe()
+    }
+
+    async fn serve_catalogue(
+        self,
+        _: NodeId,
+        _: WatchCatalogue,
+    ) -> Result<Stream<Option<Arc<Catalogue>>>, Error> {
+        self.0.cx.count("query.catalogues_sent", 1);
+        let mut channel = self.catalogue();
+        channel.mark_changed();
+        let items = stream::unfold(channel, |mut channel| async {
+            channel.changed().await.ok()?;
+            let catalogue = channel.borrow().clone();
+            Some((Ok(catalogue), channel))
+        });
+        Ok(items.boxed())
+    }
+
     /// Lists the instances of which an exposed copy has samples at or after `since`.
     pub(crate) fn exposed_instances(&self, since: Timestamp) -> Vec<String> {
         let index = self.0.index.lock();
@@ -164,11 +258,20 @@ impl Held {
         self.0.exposed.send_replace(authors);
     }
 
+    /// Withdraws the catalogue until the own log has been listed again, because it is getting lost pages back.
+    pub(crate) fn list_again(&self) {
+        let mut index = self.0.index.lock();
+        index.is_complete = false;
+        index.catalogue = None;
+        self.0.returned.send_replace(());
+    }
+
     /// Advertises the series of a page that has been added to the own log.
     pub(crate) async fn add_imported(&self, ImportedNames(names): ImportedNames) {
         let _listing = self.0.listing.lock().await;
         let mut index = self.0.index.lock();
         index.extend(names, &self.0.cx.host.name());
+        index.catalogue = None;
         self.advertise(&mut index);
     }
 
@@ -247,34 +350,50 @@ impl Held {
 
     fn note_samples(&self, batch: &peermon_runtime::Batch) {
         let name = self.0.cx.host.name();
-        let mut others = batch
-            .iter()
-            .filter(|point| point.series.key.target != name)
-            .peekable();
-        if others.peek().is_none() {
-            return;
-        }
-
         let seen = Seen {
-            last: now(),
             is_current: true,
+            ..Seen::former(now())
         };
+        let ids = Vec::from_iter(
+            batch
+                .iter()
+                .map(|point| point.series.id.0 << 1 | u64::from(point.is_end())),
+        );
+        let hash = self.0.hasher.hash_one((&name, ids));
+
+        // If the same series have come before, only the times of their targets are new.
         let mut index = self.0.index.lock();
+        let known = index.batches.remove(&hash).map(|(_, positions)| positions);
+        let mut positions = known.unwrap_or_else(|| {
+            let others = (0..batch.len()).filter(|&at| batch[at].series.key.target != name);
+            others.collect()
+        });
         let mut previous = None;
         let mut is_urgent = false;
-        for point in others {
-            if index.follow_moves(point) {
-                self.0.changed.notify_one();
-            }
+        positions.retain(|&at| {
+            let point = &batch[at];
             let key = &point.series.key;
+            let target = (&key.target, key.label(JOB));
+            let before = previous.replace((target, &key.metric));
             // A scrape lists the series of each metric together.
-            let names = Some((&key.metric, &key.target, key.label(JOB)));
-            if std::mem::replace(&mut previous, names) != names && index.add(key, seen) {
-                is_urgent |=
-                    !index.advertised.may_contain(&key.target) || key.target == RULES_INSTANCE;
+            let is_new = before != previous && index.add(key, seen);
+            is_urgent |= is_new
+                && (!index.advertised.may_contain(&key.target) || key.target == RULES_INSTANCE);
+            if is_new {
+                index.catalogue = None;
+            }
+            if index.follow_moves(point) || is_new {
                 self.0.changed.notify_one();
             }
+            before.is_none_or(|(other, _)| other != target)
+        });
+        if (1..=BATCH_TARGETS_MAX).contains(&positions.len())
+            && index.batches.len() < KNOWN_BATCHES_MAX
+        {
+            positions.shrink_to_fit();
+            index.batches.insert(hash, (seen.last, positions));
         }
+
         // Queries do not find an instance until then. Each time sets a bit, so it is soon rare.
         if is_urgent && !index.is_loading {
             self.advertise(&mut index);
@@ -284,6 +403,7 @@ impl Held {
     async fn follow_own_log(self, worker: Worker) {
         loop {
             let listing = self.0.listing.lock().await;
+            let mut returned = self.0.returned.subscribe();
             let was_restored = worker.is_restored();
             let stored = self.read_log(&worker, None).await;
             let pause = match stored {
@@ -296,13 +416,19 @@ impl Held {
                 index.is_loading = false;
                 if let Ok(stored) = stored {
                     index.replace(stored, now() - RELOAD_INTERVAL);
+                    index.is_complete = was_restored
+                        && worker.is_enabled()
+                        && !returned.has_changed().unwrap_or(true);
                 }
                 self.advertise(&mut index);
             }
             drop(listing);
             self.0.changed.notify_one();
             if was_restored {
-                sleep(pause).await;
+                if timeout(pause, returned.changed()).await.is_ok() {
+                    // More pages usually follow.
+                    sleep(RELOAD_RETRY).await;
+                }
             } else {
                 // The pages that holders return can have further instances.
                 timeout(pause, worker.restored()).await.ok();
@@ -331,6 +457,7 @@ impl Held {
             }
             let mut index = self.0.index.lock();
             index.copies.retain(|author, _| wanted.contains_key(author));
+            index.catalogue = None;
             self.advertise(&mut index);
         }
     }
@@ -417,6 +544,14 @@ impl Index {
     /// Returns whether a point shows such a move.
     fn follow_moves(&mut self, point: &Point) -> bool {
         let series = &point.series;
+        if series.key.metric == SOURCE_UP
+            && let Some(job) = self.jobs.get_mut(series.key.label(JOB))
+            && let Some(seen) = job.instances.get_mut(&series.key.target)
+            && seen.has_moved != point.is_moved()
+        {
+            seen.has_moved = point.is_moved();
+            self.catalogue = None;
+        }
 
         let can_move =
             series.key.metric == SOURCE_UP || (is_result(series) && series.key.metric != "ALERTS");
@@ -428,8 +563,8 @@ impl Index {
         is_move
     }
 
-    fn is_any_full(&self) -> bool {
-        self.bytes + self.copies.values().map(|copy| copy.bytes).sum::<usize>() > BYTES_MAX
+    fn total_bytes(&self) -> usize {
+        self.bytes + self.copies.values().map(|copy| copy.bytes).sum::<usize>()
     }
 
     /// Lists the jobs of the own log and of each copy.
@@ -442,7 +577,11 @@ impl Index {
     fn replace(&mut self, mut stored: Index, recent: Timestamp) {
         for (name, old) in std::mem::take(&mut self.jobs) {
             let job = stored.jobs.entry(name).or_default();
-            for (instance, seen) in old.instances {
+            for (instance, mut seen) in old.instances {
+                // The time in the store is less exact, but only it includes the pages that were missing.
+                if let Some(listed) = job.instances.get(&instance).filter(|_| !self.is_complete) {
+                    seen.last = seen.last.max(listed.last);
+                }
                 if seen.last >= recent || job.instances.contains_key(&instance) {
                     job.instances.insert(instance, seen);
                 }
@@ -488,8 +627,7 @@ impl Index {
     fn recount(&mut self) {
         self.jobs.retain(|_, job| !job.instances.is_empty());
         let jobs = self.jobs.iter();
-        let names = jobs.flat_map(|(name, job)| job.names().chain([name]));
-        self.bytes = names.map(|name| name.len() + NAME_BYTES).sum();
+        self.bytes = jobs.map(|(name, job)| job.memory_bytes(name)).sum();
     }
 
     /// Ends the instances that have had no sample for a while, and returns the value to advertise.
@@ -504,8 +642,13 @@ impl Index {
             .values_mut()
             .flat_map(|job| job.instances.values_mut())
         {
-            seen.is_current &= time.since(seen.last) < CURRENT;
+            if seen.is_current && time.since(seen.last) >= CURRENT {
+                seen.is_current = false;
+                self.catalogue = None;
+            }
         }
+        self.batches
+            .retain(|_, (last, _)| time.since(*last) < CURRENT);
         for (name, job) in self.all_jobs() {
             version = version.wrapping_add(hasher.hash_one((name, &job.metrics)));
             for (instance, seen) in &job.instances {
@@ -525,7 +668,7 @@ impl Index {
         for index in self.copies.values().chain([&*self]) {
             holdings.incomplete.merge(&index.incomplete);
         }
-        if self.is_any_full() {
+        if self.total_bytes() > BYTES_MAX {
             holdings.current = Summary::ALL;
         }
         self.advertised = holdings.current;
@@ -545,8 +688,20 @@ pub(crate) fn is_result(series: &peermon_model::Series) -> bool {
 }
 
 impl Job {
-    fn names(&self) -> impl Iterator<Item = &String> {
-        self.instances.keys().chain(&self.metrics)
+    /// Returns whether `selector` matches the name of one of its metrics.
+    pub(crate) fn has_metric(&self, selector: &Selector) -> bool {
+        match selector.possible_values(NAME_LABEL) {
+            Some(names) => names.iter().any(|name| self.metrics.contains(name)),
+            None => self.metrics.iter().any(|name| selector.matches_name(name)),
+        }
+    }
+
+    fn memory_bytes(&self, name: &str) -> usize {
+        let lengths = self.instances.keys().chain(&self.metrics).map(String::len);
+        lengths
+            .chain([name.len()])
+            .map(|length| length + NAME_BYTES)
+            .sum()
     }
 }
 
@@ -555,10 +710,12 @@ impl Seen {
         Seen {
             last,
             is_current: false,
+            has_moved: false,
         }
     }
 
-    fn until(&self) -> Option<Timestamp> {
+    /// Returns a time after which there is no sample, unless more are coming.
+    pub(crate) fn until(&self) -> Option<Timestamp> {
         (!self.is_current).then_some(self.last)
     }
 }
@@ -574,8 +731,8 @@ mod tests {
 
     fn sample(index: &mut Index, instance: &str, minute: i64) -> bool {
         let seen = Seen {
-            last: minutes(minute),
             is_current: true,
+            ..Seen::former(minutes(minute))
         };
         index.add(&SeriesKey::new(instance, "x"), seen)
     }
@@ -611,6 +768,7 @@ mod tests {
         let mut stored = Index::default();
         stored.add(&SeriesKey::new("stored", "x"), Seen::former(minutes(100)));
 
+        index.is_complete = true;
         index.replace(stored, minutes(50));
         assert_eq!(untils(&index), [Some(minutes(1)), None]);
     }

@@ -34,12 +34,10 @@ const STOP_POLL: Duration = Duration::from_millis(10);
 /// Starts to send and to receive pages if replication `is_enabled`. Queries find the copies that the
 /// store already has in any case.
 pub(crate) fn start(cx: &Context, worker: &Worker, held: &Held, is_enabled: bool) {
-    let shared = Replication::new(cx, worker, is_enabled);
-    cx.supervise(
-        "history replication",
-        &(shared.clone(), held.clone()),
-        |(shared, held)| Duties::new(shared, held).run(),
-    );
+    let shared = Replication::new(cx, worker, held, is_enabled);
+    cx.supervise("history replication", &shared, |shared| {
+        Duties::new(shared).run()
+    });
     cx.on_shutdown(async move {
         timeout(STOP_TIMEOUT, send_last_pages(&shared)).await.ok();
     });
@@ -63,7 +61,6 @@ async fn send_last_pages(shared: &Replication) {
 
 struct Duties {
     shared: Replication,
-    held: Held,
     senders: BTreeMap<(Transfer, Target), AbortOnDropHandle<()>>,
     /// Since when each copy has not been this node's duty.
     unneeded: BTreeMap<NodeId, Instant>,
@@ -98,10 +95,9 @@ struct Entry {
 }
 
 impl Duties {
-    fn new(shared: Replication, held: Held) -> Duties {
+    fn new(shared: Replication) -> Duties {
         Duties {
             shared,
-            held,
             senders: BTreeMap::new(),
             unneeded: BTreeMap::new(),
             sends_from: None,
@@ -191,7 +187,7 @@ impl Duties {
             state.kept = kept;
             false
         });
-        self.held.expose(exposed.clone());
+        self.shared.held.expose(exposed.clone());
         Ok(exposed)
     }
 

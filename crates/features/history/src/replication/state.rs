@@ -1,5 +1,6 @@
 //! What this node knows about the transfers of each log, and the receiving end of them.
 
+use crate::recording::holdings::Held;
 use crate::seconds;
 use crate::store::worker::{READ_TIMEOUT, Worker};
 use peermon_api::{Call, Error, Route};
@@ -68,16 +69,18 @@ pub(super) struct Incoming {
 pub(super) struct Replication {
     pub(super) cx: Context,
     pub(super) worker: Worker,
+    pub(super) held: Held,
     pub(super) state: watch::Sender<State>,
     pub(super) is_enabled: bool,
     requests: Slots,
 }
 
 impl Replication {
-    pub(super) fn new(cx: &Context, worker: &Worker, is_enabled: bool) -> Replication {
+    pub(super) fn new(cx: &Context, worker: &Worker, held: &Held, is_enabled: bool) -> Replication {
         let replication = Replication {
             cx: cx.clone(),
             worker: worker.clone(),
+            held: held.clone(),
             state: watch::Sender::default(),
             is_enabled,
             requests: Slots::new(REQUESTS_MAX, REQUESTS_PER_PEER_MAX),
@@ -106,9 +109,14 @@ impl Replication {
             now: seconds(now()),
         };
         let (generation, caught_up_with) = (shipment.generation, shipment.caught_up_with);
-        let receipt = self
-            .worker
-            .run(move |store| store.receive(shipment, delivery));
+        let is_returned = author == self.cx.host.id() && !shipment.pieces.is_empty();
+        let held = self.held.clone();
+        let receipt = self.worker.run(move |store| {
+            if is_returned {
+                held.list_again();
+            }
+            store.receive(shipment, delivery)
+        });
         let receipt = receipt.await?;
 
         let incoming = Incoming {

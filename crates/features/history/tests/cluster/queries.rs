@@ -240,6 +240,8 @@ async fn archive_supplies_what_the_embedded_store_lacks() -> TestResult {
     let cluster = Cluster::new(1, &[FEATURE]);
     let cx = cluster.node(0);
     cx.router.peer_call(&(), archive);
+    cx.host
+        .advertise(peermon_model::Extension::ARCHIVE, Some(Vec::new()));
     publish(&cx, "cpu.busy", ago(100), &[0.5]).await;
     for (source, expected) in [
         (HistorySource::Auto, vec![1.0, 0.5]),

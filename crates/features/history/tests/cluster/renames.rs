@@ -95,6 +95,8 @@ async fn external_store_is_read_under_former_names() {
     let cx = cluster.node(0);
     let start = ago(100);
     cx.router.peer_call(&start, archive);
+    cx.host
+        .advertise(peermon_model::Extension::ARCHIVE, Some(Vec::new()));
     let heartbeat = [start.as_seconds()];
     publish(&cx, "peermon_history_heartbeat_seconds", start, &heartbeat).await;
     publish(&cx, "cpu.busy", start, &[0.5]).await;

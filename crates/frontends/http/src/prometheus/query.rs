@@ -3,9 +3,8 @@
 use super::parameters::missing;
 use super::request::Request;
 use super::{Answer, success};
-use crate::app::to_json;
 use peermon_api::Error;
-use peermon_api::prometheus::{EvaluateAsPrometheus, Response};
+use peermon_api::prometheus::{EvaluateAsPrometheus, encode};
 use peermon_api::query::Evaluate;
 use peermon_promql::{LOOKBACK, Query, format_duration};
 
@@ -68,7 +67,7 @@ async fn evaluate(request: &Request, times: Evaluate) -> Answer {
                 format_duration(LOOKBACK)
             ));
         }
-        to_json(&Response(&evaluation))
+        encode(&evaluation, None).expect("there is no limit on memory")
     });
     answer.await
 }

@@ -118,7 +118,7 @@ async fn evaluate_as_prometheus(
     EvaluateAsPrometheus(request): EvaluateAsPrometheus,
 ) -> Result<PrometheusResult, Error> {
     let evaluation = evaluate(calls, caller, request).await?;
-    let json = serde_json::value::to_raw_value(&prometheus::Response(&evaluation));
+    let json = serde_json::from_slice(&prometheus::encode(&evaluation, None)?);
     Ok(PrometheusResult(json.unwrap()))
 }
 

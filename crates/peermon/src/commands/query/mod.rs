@@ -95,7 +95,10 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
     }
 
     if args.json {
-        output.json_line(&prometheus::Response(&evaluation))?;
+        output.line(&String::from_utf8_lossy(&prometheus::encode(
+            &evaluation,
+            None,
+        )?))?;
         return print_notes(&evaluation.warnings, &evaluation.infos, output);
     }
     let node_labels = node_labels(client, &evaluation)?;

@@ -1,0 +1,321 @@
+//! Finds the nodes that have the series of a query without asking them each time.
+//!
+//! A node's [`Catalogue`] comes on a stream that ends when it changes, like a callback in AFS (Howard et al., 1988).
+
+use super::choice::Choice;
+use super::copies::PROBE_TIMEOUT;
+use super::distribute::DIRECT_NODES_MAX;
+use super::need::Need;
+use super::runs;
+use super::scope::Scope;
+use super::task::SILENCE_MAX;
+use crate::recording::holdings::{Catalogue, Seen, WatchCatalogue};
+use crate::replication::ring;
+use futures_util::{FutureExt, StreamExt, future};
+use parking_lot::Mutex;
+use peermon_api::{Error, Stream};
+use peermon_model::memory::Pool;
+use peermon_model::names::JOB;
+use peermon_model::{NodeId, Principal};
+use peermon_runtime::{Reservation, is_live};
+use peermon_targets::{Holdings, Summary};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
+
+/// A catalogue is dropped after this time, so that a node without queries keeps no connection for it.
+const LIFETIME: Duration = Duration::from_mins(5);
+
+/// The nodes that a query has consulted, each with its catalogue if it has one.
+type Consulted = BTreeMap<NodeId, Option<Arc<Catalogue>>>;
+
+/// Where the series of a query are, apart from those that members have about themselves.
+#[derive(Default)]
+pub(super) struct Places {
+    /// The instances that only one node has recorded, by that node.
+    pub(super) sole: BTreeMap<NodeId, Vec<String>>,
+    /// The instances that each node must survey, or `None` for all.
+    pub(super) surveys: BTreeMap<NodeId, Option<Vec<String>>>,
+    /// The nodes whose catalogues have anything for the query.
+    pub(super) nodes: BTreeSet<NodeId>,
+    /// The named instances that catalogues list, but only with other jobs or metrics.
+    pub(super) without_series: BTreeSet<String>,
+    /// Whether some series must be on a node that has not been consulted, if they exist.
+    is_in_doubt: bool,
+}
+
+/// An instance in one job of a catalogue.
+struct Listed<'a> {
+    instance: &'a String,
+    seen: &'a Seen,
+    job: &'a str,
+    node: NodeId,
+    is_copy: bool,
+}
+
+impl Places {
+    /// Consults the running nodes' catalogues, and adds the nodes that do not answer to `failed`.
+    pub(super) async fn find(
+        scope: &Scope,
+        choice: &Choice,
+        needs: &[Need],
+        deadline: Instant,
+        failed: &mut BTreeMap<NodeId, String>,
+    ) -> Places {
+        let catalogues = &scope.evaluator.catalogues;
+        let holders = choice.holders(scope);
+        if holders.len() > DIRECT_NODES_MAX {
+            // Zones combine surveys, whereas each catalogue takes a connection.
+            return Places::new(
+                scope,
+                choice,
+                needs,
+                &holders.into_iter().map(|node| (node, None)).collect(),
+            );
+        }
+
+        let mut nodes = holders.clone();
+        nodes.insert(scope.table.me);
+        nodes.extend(
+            catalogues
+                .0
+                .lock()
+                .keys()
+                .filter(|id| scope.table.node(id).is_some_and(is_live)),
+        );
+        let within = |limit| deadline.min(Instant::now() + limit);
+        let mut consulted = catalogues
+            .consult(scope, nodes, within(SILENCE_MAX), failed)
+            .await;
+        consulted.retain(|node, catalogue| catalogue.is_some() || holders.contains(node));
+        let places = Places::new(scope, choice, needs, &consulted);
+        if !places.is_in_doubt {
+            return places;
+        }
+
+        let mut others = BTreeSet::from_iter(ring::live_nodes(&scope.table));
+        if others.len() > DIRECT_NODES_MAX {
+            return places;
+        }
+        others.retain(|node| !consulted.contains_key(node) && !failed.contains_key(node));
+        consulted.extend(
+            catalogues
+                .consult(scope, others, within(PROBE_TIMEOUT), failed)
+                .await,
+        );
+        Places::new(scope, choice, needs, &consulted)
+    }
+
+    fn new(scope: &Scope, choice: &Choice, needs: &[Need], consulted: &Consulted) -> Places {
+        let mut places = Places::default();
+        let without_catalogue = consulted
+            .iter()
+            .filter(|(_, catalogue)| catalogue.is_none());
+        places
+            .surveys
+            .extend(without_catalogue.map(|(node, _)| (*node, None)));
+        let mut unlisted = Summary::default();
+        for node in &scope.table.nodes {
+            if !is_live(node) || places.surveys.contains_key(&node.record.id) {
+                unlisted.merge(&Holdings::since(node, choice.since));
+            }
+        }
+
+        let (mut all, jobs) = list(consulted, choice, needs);
+        let named = all
+            .iter()
+            .map(|one| one.instance)
+            .filter(|name| choice.named.contains(*name));
+        places.without_series.extend(named.cloned());
+        // A poller without the metric matters too, because its run ends the series of another.
+        all.retain(|one| jobs.contains(one.job) || unlisted.may_contain(one.instance));
+        all.sort_by_key(|one| one.instance);
+
+        let mut named_count = 0;
+        for group in all.chunk_by(|a, b| a.instance == b.instance) {
+            let Listed { instance, node, .. } = group[0];
+            named_count += usize::from(places.without_series.remove(instance));
+            places.nodes.extend(group.iter().map(|one| one.node));
+            places.is_in_doubt |= lacks_next_poller(group);
+
+            let is_sole = group.iter().all(|one| one.node == node && !one.is_copy);
+            if is_sole && choice.is_other(instance) && !unlisted.may_contain(instance) {
+                places.sole.entry(node).or_default().push(instance.clone());
+                continue;
+            }
+            for of_node in group.chunk_by(|a, b| a.node == b.node) {
+                let names = places.surveys.entry(of_node[0].node).or_default();
+                names.get_or_insert_default().push(instance.clone());
+            }
+        }
+        places.is_in_doubt |= named_count < choice.named.len();
+        places
+    }
+}
+
+/// Lists the chosen instances that can have samples for the query, in order of their nodes, and
+/// the jobs in which any node has a matching metric.
+fn list<'a>(
+    consulted: &'a Consulted,
+    choice: &Choice,
+    needs: &[Need],
+) -> (Vec<Listed<'a>>, BTreeSet<&'a str>) {
+    let names = BTreeSet::from_iter(choice.chosen_members().chain(&choice.named));
+    let is_chosen = |name: &String| {
+        names.contains(name)
+            || (choice.is_other(name) && needs.iter().any(|need| need.selects_instance(name)))
+    };
+    let since = choice.since.as_millis() - runs::MARGIN;
+
+    let mut all = Vec::new();
+    let mut matching = BTreeSet::new();
+    for (&node, catalogue) in consulted {
+        for (job, held, is_copy) in catalogue.iter().flat_map(|catalogue| catalogue.jobs()) {
+            let mut found: Vec<_> = match choice.is_open {
+                true => held
+                    .instances
+                    .iter()
+                    .filter(|(name, _)| is_chosen(name))
+                    .collect(),
+                false => names
+                    .iter()
+                    .filter_map(|name| held.instances.get_key_value(*name))
+                    .collect(),
+            };
+            found.retain(|(_, seen)| seen.until().is_none_or(|until| until.as_millis() >= since));
+
+            let mut selectors = needs.iter().flat_map(|need| &need.selectors);
+            if !found.is_empty()
+                && selectors.any(|one| one.matches_label(JOB, job) && held.has_metric(one))
+            {
+                matching.insert(job);
+            }
+            all.extend(found.into_iter().map(|(instance, seen)| Listed {
+                instance,
+                seen,
+                job,
+                node,
+                is_copy,
+            }));
+        }
+    }
+    (all, matching)
+}
+
+/// Returns whether a target of one instance has just been handed over, and its new poller is not among `entries`.
+fn lacks_next_poller(entries: &[Listed<'_>]) -> bool {
+    let current = || entries.iter().filter(|one| one.seen.is_current);
+    let is_polled = |job| current().any(|one| one.job == job && !one.seen.has_moved);
+    current().any(|one| one.seen.has_moved && !is_polled(one.job))
+}
+
+/// The catalogues that this node has fetched. Clones share them.
+#[derive(Clone, Default)]
+pub(super) struct Catalogues(Arc<Mutex<BTreeMap<NodeId, Kept>>>);
+
+struct Kept {
+    catalogue: Option<Arc<Catalogue>>,
+    /// `None` once the catalogue has changed.
+    stream: Option<Stream<Option<Arc<Catalogue>>>>,
+    /// The version of the node's holdings before the request. Gossip can arrive while a connection hangs.
+    version: Option<u32>,
+    _memory: Reservation,
+    _expiry: AbortOnDropHandle<()>,
+}
+
+impl Catalogues {
+    async fn consult(
+        &self,
+        scope: &Scope,
+        nodes: BTreeSet<NodeId>,
+        deadline: Instant,
+        failed: &mut BTreeMap<NodeId, String>,
+    ) -> Consulted {
+        let mut consulted = Consulted::new();
+        let mut requests = Vec::new();
+        for node in nodes {
+            let version = scope
+                .table
+                .node(&node)
+                .and_then(Holdings::of)
+                .map(|holdings| holdings.version);
+            if node == scope.table.me {
+                consulted.insert(node, scope.evaluator.held.catalogue().borrow().clone());
+            } else if let Some(kept) = self.0.lock().get_mut(&node)
+                && kept.is_valid(version)
+            {
+                consulted.insert(node, kept.catalogue.clone());
+            } else {
+                requests.push(async move {
+                    (
+                        node,
+                        timeout_at(deadline, self.fetch(scope, node, version)).await,
+                    )
+                });
+            }
+        }
+
+        for (node, answer) in future::join_all(requests).await {
+            let answer = answer.unwrap_or_else(|_| Err(Error::Unavailable("timed out".into())));
+            if answer.is_err() {
+                self.0.lock().remove(&node);
+            }
+            // After any other error, such as a lack of memory, a survey can still succeed.
+            if let Err(error @ Error::Unavailable(_)) = &answer {
+                failed.insert(node, error.to_string());
+            }
+            consulted.insert(node, answer.ok().flatten());
+        }
+        consulted
+    }
+
+    async fn fetch(
+        &self,
+        scope: &Scope,
+        node: NodeId,
+        version: Option<u32>,
+    ) -> Result<Option<Arc<Catalogue>>, Error> {
+        scope.probe(node).await?;
+        let mut stream = scope.cx.peer_subscribe(node, &WatchCatalogue {}).await?;
+        let catalogue = stream.next().await.ok_or_else(|| {
+            Error::Unavailable("the connection closed before the response".into())
+        })??;
+        let mut memory = scope
+            .cx
+            .memory
+            .reservation(Pool::Series, Principal::Peer(node));
+        memory.grow(catalogue.as_deref().map_or(0, Catalogue::memory_bytes))?;
+
+        let all = Arc::downgrade(&self.0);
+        let expiry = scope.cx.spawn(async move {
+            sleep(LIFETIME).await;
+            all.upgrade().and_then(|all| all.lock().remove(&node));
+        });
+        let kept = Kept {
+            catalogue: catalogue.clone(),
+            stream: Some(stream),
+            version,
+            _memory: memory,
+            _expiry: AbortOnDropHandle::new(expiry),
+        };
+        let mut all = self.0.lock();
+        if all.len() < DIRECT_NODES_MAX || all.contains_key(&node) {
+            all.insert(node, kept);
+        }
+        Ok(catalogue)
+    }
+}
+
+impl Kept {
+    fn is_valid(&mut self, version: Option<u32>) -> bool {
+        // A task that has had its share of the runtime would otherwise not see the end.
+        self.stream.take_if(|stream| {
+            tokio::task::unconstrained(stream.next())
+                .now_or_never()
+                .is_some()
+        });
+        self.stream.is_some() && self.version == version
+    }
+}
