@@ -6,7 +6,7 @@ use super::quota::{Charge, Quotas, Share};
 use peermon_api::Error;
 use peermon_model::Principal;
 use peermon_model::memory::Ledger;
-use peermon_model::names::{NAME_LABEL, PUSHED_BY};
+use peermon_model::names::{INSTANCE, NAME_LABEL, PUSHED_BY};
 use peermon_model::{Instant, Point, Selector, Series, SeriesId, SeriesKey, Timestamp};
 use std::borrow::{Borrow, Cow};
 use std::cmp::Ordering;
@@ -275,7 +275,18 @@ impl Registry {
             families.extend(following.take_while(|(name, _)| name.starts_with(prefix)));
         }
 
-        let series = families.values().flat_map(|family| &family.series);
+        // A family is sorted by instance.
+        let instance = match selectors {
+            [only] => only
+                .required_value(INSTANCE)
+                .filter(|name| !name.is_empty()),
+            _ => None,
+        };
+        let first = SeriesKey::new(instance.unwrap_or_default(), "");
+        let series = families.values().flat_map(|family| {
+            let following = family.series.range::<SeriesKey, _>(&first..);
+            following.take_while(|series| instance.is_none_or(|name| series.0.key.target == name))
+        });
         series.filter_map(|series| self.point(series)).collect()
     }
 
