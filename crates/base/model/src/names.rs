@@ -12,6 +12,9 @@ pub const INSTANCE: &str = "instance";
 pub const JOB: &str = "job";
 /// The label that holds the unprivileged user or listener that pushed a series.
 pub const PUSHED_BY: &str = "pushed_by";
+/// No series has this label. A selector with `__daemon__=""` sees what Prometheus would: neither the
+/// daemons' own series nor the labels of nodes.
+pub const DAEMON_LABEL: &str = "__daemon__";
 /// The labels that only the daemon may set.
 pub const RESERVED_LABELS: [&str; 4] = [NAME_LABEL, INSTANCE, JOB, PUSHED_BY];
 

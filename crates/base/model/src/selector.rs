@@ -9,7 +9,7 @@ mod tests;
 pub use matcher::{MatchOperator, Matcher, glob};
 pub use matchers::{Matchers, ParseMatcherError};
 
-use crate::names::{NAME_LABEL, Quoted, is_bare_in_query};
+use crate::names::{DAEMON_LABEL, NAME_LABEL, Quoted, is_bare_in_query};
 use crate::{LabelSet, SeriesKey};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 /// Enough for a list of 2,000 long host names.
 const TEXT_BYTES_MAX: usize = 128 << 10;
 /// Together, these bound the cost of matching one series.
-const MATCHERS_MAX: usize = 17;
+const MATCHERS_MAX: usize = 18;
 const PATTERN_BYTES_MAX: usize = 1024;
 /// The memory of the compiled patterns.
 const COMPILED_BYTES_MAX: usize = 3 << 19;
@@ -208,6 +208,11 @@ impl Selector {
     /// Returns whether the selector has a matcher for `label`.
     pub fn mentions(&self, label: &str) -> bool {
         self.matchers_of(label).next().is_some()
+    }
+
+    /// Returns whether the selector has the [`DAEMON_LABEL`].
+    pub fn ignores_daemons(&self) -> bool {
+        self.mentions(DAEMON_LABEL)
     }
 
     /// Returns the most memory that the selector and its searches use, in bytes.

@@ -94,6 +94,10 @@ pub struct AlertRule {
     /// Whether `peermon import` added it, and so removes it once the files no longer have it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub imported: bool,
+    /// Whether it was imported with scrape jobs, and so sees what Prometheus would: neither the daemons' own
+    /// series nor the labels of nodes. This has no effect if `when` names one of peermon's metrics.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ignores_daemons: bool,
     /// The time between evaluations of a recording rule, or of a rule that spans nodes.
     pub interval: Option<Seconds>,
     /// An evaluation fails if it returns more series than this in the whole cluster. Its alerts then end.
@@ -124,6 +128,7 @@ impl Default for AlertRule {
             alert_name: None,
             group: None,
             imported: false,
+            ignores_daemons: false,
             interval: None,
             limit: None,
             flap_limit: 6,

@@ -239,7 +239,7 @@ impl Expansion {
                 "the rule's templates need too many queries".into(),
             ));
         }
-        let query = rule::parse(text).map_err(TemplateError::Query)?;
+        let query = rule::parse(text, self.rule.ignores_daemons()).map_err(TemplateError::Query)?;
         wanted.insert(text.into(), query);
         Ok(())
     }

@@ -83,7 +83,10 @@ impl Storage for MemberSeries<'_> {
             if name == UP && self.host_targets.hides(&read.selector, &key()) {
                 continue;
             }
-            let node_labels = node.record.target_labels();
+            let node_labels = match read.selector.ignores_daemons() {
+                true => LabelSet::new(),
+                false => node.record.target_labels(),
+            };
             for state in &states {
                 let own = [
                     (NAME_LABEL, name),

@@ -5,7 +5,9 @@ use crate::observation::Condition;
 use crate::probes::PROBE_FAILING;
 use crate::targets::Target;
 use crate::{members, template};
-use peermon_model::names::{self, INSTANCE, JOB, NO_INSTANCE, NODE_JOB, PUSHED_BY, UP};
+use peermon_model::names::{
+    self, DAEMON_LABEL, INSTANCE, JOB, NO_INSTANCE, NODE_JOB, PUSHED_BY, UP,
+};
 use peermon_model::{LabelSet, Selector};
 use peermon_promql::{Buffer, Query, ValueType};
 use std::fmt;
@@ -73,6 +75,7 @@ pub struct CompiledRule {
     clear: Option<Condition>,
     window: Duration,
     keeps_names: bool,
+    ignores_daemons: bool,
     is_per_job: bool,
     is_per_series: bool,
     /// The first selector as it was written.
@@ -93,9 +96,16 @@ impl CompiledRule {
             field,
             cause,
         };
+        let written = Query::parse(&rule.when).ok();
+        let mut names = written
+            .iter()
+            .flat_map(Query::selectors)
+            .filter_map(Selector::name);
+        let ignores_daemons =
+            rule.ignores_daemons && !names.any(|name| name.starts_with(RESERVED_PREFIX));
         let mut window = Duration::ZERO;
         let mut compile = |field, text: &str| {
-            let query = parse(text).map_err(|cause| error(Some(field), cause))?;
+            let query = parse(text, ignores_daemons).map_err(|cause| error(Some(field), cause))?;
             let buffer =
                 Buffer::new(&query, 0).map_err(|cause| error(Some(field), cause.to_string()))?;
             window = window.max(Duration::from_millis(buffer.window().unsigned_abs()));
@@ -113,6 +123,7 @@ impl CompiledRule {
             clear,
             window,
             keeps_names: false,
+            ignores_daemons,
             is_per_job: false,
             is_per_series: false,
             charted_metric: None,
@@ -130,8 +141,8 @@ impl CompiledRule {
             .queries()
             .all(|query| query.is_per_series() && query.selectors() == first);
         compiled.is_per_series = is_per_series;
-        let written = Query::parse(&rule.when)
-            .ok()
+        let written = written
+            .as_ref()
             .filter(|_| compiled.scope != Scope::Members);
         compiled.charted_metric =
             written.and_then(|query| query.selectors().first().map(ToString::to_string));
@@ -182,6 +193,11 @@ impl CompiledRule {
         let selectors = self.when.query.selectors();
         let can_cause_action = self.has_action() || self.rule.record.is_some();
         can_cause_action && !selectors.iter().any(|selector| selector.mentions(JOB))
+    }
+
+    /// Returns whether [`AlertRule::ignores_daemons`] has an effect.
+    pub(crate) fn ignores_daemons(&self) -> bool {
+        self.ignores_daemons
     }
 
     /// Returns whether a selector can match several metrics, so that names tell results apart.
@@ -401,7 +417,7 @@ impl CompiledRule {
 }
 
 /// Parses the query of a rule's field or template.
-pub(crate) fn parse(text: &str) -> Result<Query, String> {
+pub(crate) fn parse(text: &str, ignores_daemons: bool) -> Result<Query, String> {
     let written = Query::parse(text).map_err(|error| error.to_string())?;
     if !matches!(written.value_type(), ValueType::Vector | ValueType::Scalar) {
         return Err("expected an instant vector, such as `rate(errors[5m]) > 0`".into());
@@ -409,10 +425,15 @@ pub(crate) fn parse(text: &str) -> Result<Query, String> {
 
     let mut failure = None;
     let query = written.map_selectors(|selector| {
-        without_pushed(selector).unwrap_or_else(|error| {
-            failure = Some(error.to_string());
-            selector.clone()
-        })
+        let mut labels = [PUSHED_BY]
+            .into_iter()
+            .chain(ignores_daemons.then_some(DAEMON_LABEL));
+        labels
+            .try_fold(selector.clone(), without_label)
+            .unwrap_or_else(|error| {
+                failure = Some(error.to_string());
+                selector.clone()
+            })
     });
     if let Some(failure) = failure {
         return Err(failure);
@@ -425,14 +446,17 @@ pub(crate) fn parse(text: &str) -> Result<Query, String> {
     Ok(query)
 }
 
-fn without_pushed(selector: &Selector) -> Result<Selector, <Selector as std::str::FromStr>::Err> {
-    if selector.mentions(PUSHED_BY) {
-        return Ok(selector.clone());
+fn without_label(
+    selector: Selector,
+    label: &str,
+) -> Result<Selector, <Selector as std::str::FromStr>::Err> {
+    if selector.mentions(label) {
+        return Ok(selector);
     }
     let text = selector.to_promql();
     match text.strip_suffix('}') {
-        Some(start) => format!("{start},{PUSHED_BY}=\"\"}}").parse(),
-        None => format!("{text}{{{PUSHED_BY}=\"\"}}").parse(),
+        Some(start) => format!("{start},{label}=\"\"}}").parse(),
+        None => format!("{text}{{{label}=\"\"}}").parse(),
     }
 }
 

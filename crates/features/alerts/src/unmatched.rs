@@ -8,7 +8,7 @@ use crate::{settings, validate};
 use parking_lot::Mutex;
 use peermon_alert::{AlertRule, CompiledRule, MEMBER_METRICS, default_rules};
 use peermon_api::query::{Evaluate, LabelList, LabelListing, ListLabels};
-use peermon_model::names::{NAME_LABEL, PUSHED_BY, Quoted};
+use peermon_model::names::{DAEMON_LABEL, NAME_LABEL, PUSHED_BY, Quoted};
 use peermon_model::{LabelSet, Matcher, Selector, Timestamp};
 use peermon_promql::matches_series;
 use peermon_runtime::{Context, blocking, is_live, now};
@@ -309,7 +309,13 @@ impl<'a> Search<'a> {
         }
 
         let mut labels = Vec::from_iter(selector.matchers().iter().map(Matcher::label));
-        labels.sort_by_key(|label| (*label != NAME_LABEL, *label == PUSHED_BY));
+        labels.sort_by_key(|label| {
+            (
+                *label != NAME_LABEL,
+                *label == DAEMON_LABEL,
+                *label == PUSHED_BY,
+            )
+        });
         let mut matched = Selector::all();
         for (index, label) in labels.iter().enumerate() {
             let narrower = selector.filtered(|matcher| labels[..=index].contains(&matcher.label()));
@@ -340,6 +346,10 @@ impl<'a> Search<'a> {
                 .name()
                 .map_or_else(|| at_fault.to_promql(), String::from);
             return Verdict::Unmatched(format!("no node has the metric {name:.200}"));
+        }
+
+        if label == DAEMON_LABEL {
+            return Verdict::Unmatched("only the daemons have its series, and it sees those of the imported jobs; list the members in a job with --from-members".into());
         }
 
         let Some(list) = self.values(matched, label, from, VALUES_SHOWN + 1).await else {

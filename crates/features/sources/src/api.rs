@@ -157,6 +157,8 @@ pub struct CheckedHosts {
     pub local_hosts: BTreeMap<String, Vec<String>>,
     /// The destinations with a local name or a loopback address.
     pub local_destinations: Vec<String>,
+    /// What would not work as it does in Prometheus.
+    pub problems: Vec<String>,
     /// What depends on its home, and so has no standby.
     pub notes: Vec<String>,
     /// The other names that a node cannot resolve, and what could not be checked.

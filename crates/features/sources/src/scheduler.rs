@@ -12,7 +12,7 @@ use crate::runner::{Assignment, Pool, Runner};
 use crate::spec::Spec;
 use peermon_model::memory;
 use peermon_model::names::{INSTANCE, JOB};
-use peermon_model::{Extension, HostTargets, PolledTargets};
+use peermon_model::{Extension, HostTargets, LabelSet, PolledTargets};
 use peermon_platform::Executor;
 use peermon_runtime::{NodeSelector, Reservation};
 use peermon_targets::Summary;
@@ -43,6 +43,11 @@ const NAMED_MAX: usize = 3;
 /// Starts running what is placed on this node.
 pub(crate) fn start(manager: &Arc<Manager>) {
     let cx = &manager.cx;
+    // Rules can run before the first plan.
+    let members = Cluster::new(&cx.host.table(), std::iter::empty()).without_targets();
+    cx.host_targets
+        .send_replace(HostTargets::new(members, cx.bus.builtin()));
+
     let stop = CancellationToken::new();
     let stopped = stop.clone();
     let task = cx.supervise("sources", manager, move |manager| {
@@ -105,7 +110,8 @@ struct Plan {
     off: BTreeSet<TargetId>,
     /// The instance and job of each target that no running node may poll.
     unpolled: BTreeSet<(String, String)>,
-    host_targets: HostTargets,
+    /// The labels of the targets that stand for each member.
+    host_targets: BTreeMap<String, Vec<LabelSet>>,
     polled: Arc<PolledTargets>,
 }
 
@@ -270,12 +276,15 @@ impl Scheduler {
                     .map(|Assignment { target, .. }| instance_and_job(target)),
             );
         }
+        let mut members = cluster.without_targets();
+        members.append(&mut plan.host_targets);
+        let host_targets = HostTargets::new(members, cx.bus.builtin());
         self.cluster = Some(cluster);
         cx.polled_targets.send_replace(Arc::clone(&plan.polled));
         cx.unpolled_targets
             .send_replace(std::mem::take(&mut plan.unpolled));
         cx.host_targets
-            .send_if_modified(|old| std::mem::replace(old, plan.host_targets.clone()) != *old);
+            .send_if_modified(|old| std::mem::replace(old, host_targets) != *old);
 
         self.retry = (!plan.refused.is_empty()).then(|| Instant::now() + SELECTION_INTERVAL);
         let cut = self
@@ -576,14 +585,20 @@ impl Plan {
         mut reserve: impl FnMut(&TargetId, &Target) -> Option<Arc<Reservation>>,
     ) -> Plan {
         let mut plan = Plan::default();
-        let mut host_targets = Vec::new();
         let mut polled = Vec::new();
         for (name, Known { job, resolved, .. }) in jobs {
             let placement = Placement::new(job, &resolved.targets, hosts);
             polled.extend(placement.allowed_pollers(&resolved.targets));
             for target in &resolved.targets {
-                let member = placement.host_of(target);
-                host_targets.extend(member.map(|member| (member.into(), target.labels.clone())));
+                if let Some(member) = placement
+                    .host_of(target)
+                    .or_else(|| placement.shadowing_member(target))
+                {
+                    plan.host_targets
+                        .entry(member.into())
+                        .or_default()
+                        .push(target.labels.clone());
+                }
                 let id = (name.clone(), target.labels.clone());
                 if let Some(access) = placement.access(target, me) {
                     let Some(memory) = reserve(&id, target) else {
@@ -609,7 +624,6 @@ impl Plan {
             }
         }
         plan.polled = Arc::new(PolledTargets::new(polled));
-        plan.host_targets = host_targets.into_iter().collect();
         plan
     }
 }

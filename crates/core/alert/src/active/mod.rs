@@ -277,6 +277,12 @@ impl ActiveRule {
 
     pub(crate) fn set_node(&mut self, name: &str, labels: &LabelSet, targets: &HostTargets) {
         if let Some(live) = &mut self.live {
+            let none = LabelSet::new();
+            let labels = if self.rule.ignores_daemons() {
+                &none
+            } else {
+                labels
+            };
             live.set_node(name, labels, targets);
         }
     }

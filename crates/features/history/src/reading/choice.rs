@@ -107,6 +107,7 @@ fn node_matchers<'a>(
     builtin: &Registry,
 ) -> impl Iterator<Item = &'a Matcher> + use<'a> {
     let metric = selector.name().and_then(|name| builtin.find(name));
+    let metric = metric.filter(|_| !selector.ignores_daemons());
     selector.matchers().iter().filter(move |matcher| {
         let label = matcher.label();
         !RESERVED_LABELS.contains(&label) && metric.is_some_and(|m| !m.labels.contains(&label))

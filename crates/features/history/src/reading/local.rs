@@ -134,7 +134,8 @@ impl<'a> NodeStorage<'a> {
     fn new(task: &'a Task, assignment: &'a Assignment, budget: &'a QueryBudget) -> Self {
         let instances = assignment.instances.clone();
         let table = task.evaluator.cx.host.table();
-        let labels = NodeLabels::new(&table, |name| instances.contains(name));
+        let has_labels = !task.work.ignores_daemons();
+        let labels = NodeLabels::new(&table, |name| has_labels && instances.contains(name));
         let labels = match task.has_nodes {
             true => labels,
             false => labels.with_host_targets(&task.evaluator.cx),

@@ -113,6 +113,12 @@ impl Work {
         }
     }
 
+    /// Returns whether the query is to see no labels of nodes.
+    pub(super) fn ignores_daemons(&self) -> bool {
+        let mut selectors = self.parts().iter().flat_map(|part| part.query.selectors());
+        selectors.any(peermon_model::Selector::ignores_daemons)
+    }
+
     pub(super) fn needs(&self) -> Result<Vec<Need>, promql::Error> {
         let mut needs = Vec::new();
         if let Work::Samples(read) = self {

@@ -35,6 +35,8 @@ struct Uses {
     /// The names of members. They are not local, although a machine often resolves its own to loopback.
     members: BTreeSet<String>,
     size: JobSize,
+    /// The members whose own series would replace those of a target, although the job does not ask for that.
+    shadowing: BTreeSet<String>,
 }
 
 /// What the names mean on each node that has answered.
@@ -96,6 +98,10 @@ async fn check(
     }
     let answers = Answers::collect(&manager.cx, &table, &all).await;
     for (name, mut uses) in of_jobs {
+        checked.problems.extend((!uses.shadowing.is_empty()).then(|| format!(
+"job {name}: the daemons' own series have the same labels as the targets {}, so a failed exporter \
+                 would go unnoticed; give the targets another label, or add --from-members {name}",
+list(uses.shadowing.iter().map(String::as_str)))));
         if request.sources.is_some() {
             checked
                 .local_hosts
@@ -193,6 +199,11 @@ impl Uses {
         let mut uses = Uses {
             members: on_members
                 .filter_map(|target| target.host.clone())
+                .collect(),
+            shadowing: targets
+                .iter()
+                .filter(|_| !job.is_from_members())
+                .filter_map(|target| Some(placement.shadowing_member(target)?.into()))
                 .collect(),
             ..Uses::default()
         };

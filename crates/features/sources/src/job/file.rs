@@ -229,8 +229,8 @@ fn convert(
 
     if name == NODE_JOB && job.from_members != Some(true) {
         notes.push(format!(
-            "the daemons' own series also have the job {NODE_JOB}, and take precedence over a target's \
-             with the same labels; to count each host once, add --from-members {NODE_JOB}"
+            "the daemons' own series also have the job {NODE_JOB}, so dashboards show them, although \
+             the imported rules do not see them; to count each host once, add --from-members {NODE_JOB}"
         ));
     }
 

@@ -7,6 +7,7 @@
 use super::{Job, Target};
 use crate::discovery::Pins;
 use crate::spec::{SETTINGS_PREFIX, Spec};
+use peermon_model::names::{INSTANCE, JOB, NODE_JOB};
 use peermon_model::{
     LabelSet, MemberState, NodeEntry, NodeId, PolledTarget, Snapshot, Value, duty,
 };
@@ -119,6 +120,14 @@ impl Cluster {
             without_key,
             pins: Arc::default(),
         }
+    }
+
+    /// Returns the name of each member, with an empty list for the targets that stand for it.
+    pub(crate) fn without_targets(&self) -> BTreeMap<String, Vec<LabelSet>> {
+        self.members
+            .iter()
+            .map(|member| (member.name.clone(), Vec::new()))
+            .collect()
     }
 
     pub(crate) fn with_pins(self, pins: Arc<Pins>) -> Cluster {
@@ -407,6 +416,12 @@ impl<'a> Placement<'a> {
     /// Returns the name of the member whose host metrics `target` stands for.
     pub(crate) fn host_of(&self, target: &Target) -> Option<&'a str> {
         Some(&self.host(target)?.name)
+    }
+
+    /// Returns the name of the member whose own series have exactly the labels of `target`, and so replace its series.
+    pub(crate) fn shadowing_member(&self, target: &Target) -> Option<&'a str> {
+        let name = self.hosts.exact(target.instance()?)?.name.as_str();
+        (target.labels == LabelSet::from([(INSTANCE, name), (JOB, NODE_JOB)])).then_some(name)
     }
 
     /// Returns the member that reads its own host metrics for `target`, which needs no secret.

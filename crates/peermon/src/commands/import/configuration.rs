@@ -127,6 +127,12 @@ pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Res
             .push(format!("disk and memory were not estimated: {error}"));
         None
     });
+    site.problems.extend(
+        checked
+            .problems
+            .into_iter()
+            .map(|text| Diagnostic::without_position("scrape_configs", text)),
+    );
     let stored = client.call(&ListAlertRules {})?;
     site.name_rules(&stored);
     if site.alerts.prune
@@ -437,6 +443,7 @@ impl Site {
             .extend(contents.errors.into_iter().chain(contents.warnings));
         for mut written in contents.rules.into_iter().filter(Source::accepts) {
             written.rule.imported = true;
+            written.rule.ignores_daemons = !file.sources.is_empty();
             written
                 .rule
                 .interval

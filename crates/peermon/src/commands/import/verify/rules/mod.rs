@@ -101,7 +101,7 @@ fn check(
         let advice = format!("see `peermon alert rule list {}`", view.name);
         differences.push(Difference::new(Effect::Transient, subject, problem, advice));
     } else {
-        differences.extend(results::compare(sides, site, subject, rule));
+        differences.extend(results::compare(sides, site, subject, rule, view));
     }
     differences
 }

@@ -5,6 +5,8 @@ use super::super::sides::{Sides, Values, When, describe};
 use super::super::site::{Rule, Site, target_id};
 use crate::Failure;
 use crate::output::seconds;
+use peermon_alert::CompiledRule;
+use peermon_alerts::api::AlertRuleView;
 use peermon_api::history::HistorySource::{self, Collected, Embedded};
 use peermon_model::Labels;
 use peermon_model::names::JOB;
@@ -38,8 +40,9 @@ pub(super) fn compare(
     site: &Site,
     subject: &str,
     rule: &Rule,
+    ours: &AlertRuleView,
 ) -> Vec<Difference> {
-    try_compare(sides, site, subject, rule).unwrap_or_else(|error| {
+    try_compare(sides, site, subject, rule, ours).unwrap_or_else(|error| {
         let problem = format!("its expression cannot be evaluated: {error}");
         let advice = "try it with `peermon query`, and in Prometheus";
         vec![Difference::new(Effect::Transient, subject, problem, advice)]
@@ -51,16 +54,20 @@ fn try_compare(
     site: &Site,
     subject: &str,
     rule: &Rule,
+    ours: &AlertRuleView,
 ) -> Result<Vec<Difference>, Failure> {
-    let query = Query::parse(&rule.query).map_err(|error| Failure::new(error.to_string()))?;
+    // The matchers that peermon adds to a rule make no difference to Prometheus.
+    let compiled = CompiledRule::new(&ours.name, &ours.rule)
+        .map_err(|error| Failure::new(error.to_string()))?;
+    let query = compiled.when().query.clone();
     if let Some(series) = find_own_input(sides, site, rule, &query)? {
         let problem = "it combines the site's series with some that only peermon has";
-        let advice = "exclude them in the rule, or list all members in a job with --from-members";
+        let advice = "exclude them in the rule, or remove their source";
         return Ok(vec![
             Difference::new(Effect::Transient, subject, problem, advice).with_detail(series),
         ]);
     }
-    if mismatches(sides, site, Collected, &rule.query)?.is_empty() {
+    if mismatches(sides, site, Collected, &query.to_string())?.is_empty() {
         return Ok(Vec::new());
     }
     let common = site.without_own_series(&query);
