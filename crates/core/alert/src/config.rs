@@ -46,6 +46,13 @@ pub struct Policy {
 }
 
 impl Policy {
+    /// Returns whether an alert is from a rule that was written for peermon, and not for Prometheus.
+    pub(crate) fn is_native(&self, alert: &Alert) -> bool {
+        self.rules
+            .get(&alert.name)
+            .is_some_and(|rule| rule.group.is_none())
+    }
+
     /// Returns the names of the alerts of the enabled rules.
     pub(crate) fn alert_names(&self) -> impl Iterator<Item = &String> {
         let enabled = self.rules.iter().filter(|(_, rule)| rule.enabled);
@@ -55,11 +62,12 @@ impl Policy {
 
 /// Returns the rules that apply until an administrator replaces them.
 pub fn default_rules() -> BTreeMap<String, AlertRule> {
-    static RULES: LazyLock<BTreeMap<String, AlertRule>> = LazyLock::new(|| {
-        toml::from_str(include_str!("defaults.toml")).expect("the default rules are valid")
-    });
-    RULES.clone()
+    DEFAULT_RULES.clone()
 }
+
+pub(crate) static DEFAULT_RULES: LazyLock<BTreeMap<String, AlertRule>> = LazyLock::new(|| {
+    toml::from_str(include_str!("defaults.toml")).expect("the default rules are valid")
+});
 
 /// A condition to alert on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -269,7 +277,10 @@ impl Silence {
         let has_labels = self.matchers.iter().all(|matcher| {
             let value = alert.labels.get(matcher.label()).map_or("", String::as_str);
             match node_name(matcher).filter(|name| self.matched_node() == Some(name)) {
-                Some(name) => has_id || value == self.node_ids.current_name(name, table),
+                Some(name) => {
+                    (has_id && value == alert.node)
+                        || value == self.node_ids.current_name(name, table)
+                }
                 None => matcher.matches(value),
             }
         });

@@ -103,8 +103,7 @@ impl Cause {
 /// Returns the labels by which results belong to the same series. An alert continues when its node gets
 /// other labels.
 pub(crate) fn series_identity(setting: &Setting<'_>, labels: &LabelSet) -> LabelSet {
-    let node = labels.get(INSTANCE).and_then(|name| setting.member(name));
-    let attached = node
+    let attached = labelling_node(setting, labels)
         .map(|node| node.record.target_labels())
         .unwrap_or_default();
     let is_own = |&(name, value): &(&str, &str)| {
@@ -202,17 +201,6 @@ pub(crate) fn alert(setting: &Setting<'_>, occurrence: Occurrence<'_>) -> Alert 
         ..Alert::default()
     };
 
-    // An external label must not lose to one that only peermon adds.
-    let is_own = |name: &str| labels.get(name).is_some() || rule.rule().labels.contains_key(name);
-    let gives_way = |name: &&str| {
-        rule.rule().group.is_some()
-            && setting.context.external_labels.contains_key(*name)
-            && !is_own(name)
-    };
-    for name in ["node", "zone"].into_iter().filter(gives_way) {
-        alert.labels.remove(name);
-    }
-
     let text = message(rule, &alert, labels, &expander);
     alert.message = truncate(text.trim(), MESSAGE_BYTES_MAX).replace(char::is_control, " ");
     alert
@@ -236,12 +224,21 @@ pub(crate) fn mark_closed(alert: &mut Alert, reason: &str) {
     alert.annotations.insert(CLOSED_BECAUSE.into(), reason);
 }
 
+/// Returns the member whose labels the rule sees on a series.
+fn labelling_node<'a>(setting: &'a Setting<'_>, labels: &LabelSet) -> Option<&'a NodeEntry> {
+    setting
+        .member(labels.get(INSTANCE)?)
+        .filter(|_| !setting.rule.ignores_daemons())
+}
+
 /// Returns the labels of the node and of the series, which take precedence.
-fn series_labels(labels: &LabelSet, node: Option<&NodeEntry>) -> Labels {
+fn series_labels(setting: &Setting<'_>, labels: &LabelSet) -> Labels {
     let mut all = Labels::new();
-    if let Some(node) = node {
+    if let Some(node) = labelling_node(setting, labels) {
         all = node.record.target_labels().to_map();
-        all.insert("zone".into(), node.record.zone.to_string());
+        if setting.rule.rule().group.is_none() {
+            all.insert("zone".into(), node.record.zone.to_string());
+        }
     }
     all.extend(labels.to_map());
     all
@@ -266,7 +263,7 @@ fn alert_labels(rule: &CompiledRule, series: &Labels, own: Labels) -> Labels {
     }
     labels.extend(own);
     labels.insert("alertname".into(), rule.alert_name().into());
-    if !is_from_prometheus || !labels.contains_key("node") {
+    if !is_from_prometheus {
         let instance = series.get(INSTANCE).cloned();
         labels.insert("node".into(), instance.unwrap_or_default());
     }
@@ -303,7 +300,7 @@ pub(crate) struct Expander {
 impl Expander {
     pub(crate) fn new(setting: &Setting<'_>, labels: &LabelSet, element: &Element) -> Expander {
         let instance = labels.get(INSTANCE).unwrap_or_default();
-        let series = series_labels(labels, setting.member(instance));
+        let series = series_labels(setting, labels);
         let mut variables = series.clone();
         variables.extend(
             element

@@ -180,7 +180,7 @@ fn full_file_system_fires_an_imported_rule() -> Result<()> {
             alert["annotations"]["description"] == "0% of the tmpfs is free",
             "{alert}"
         );
-        ensure!(alert["labels"]["node"] == "n0", "{alert}");
+        ensure!(alert["labels"]["node"].is_null(), "{alert}");
         ensure!(alert["labels"]["severity"] == "page", "{alert}");
         Ok(())
     })?;

@@ -173,8 +173,7 @@ fn verify_names_what_equal_files_do_not_keep() -> Result<()> {
     combined_output(Command::new(find_program("amtool")?).args([&url, "alert", "add", "Cron"]))?;
 
     let differences = site.check(&[])?;
-    contains(&differences, "rule Queue in group site: it combines")?;
-    contains(&differences, "matcher node=~")?;
+    ensure!(!differences.contains("rule Queue"), "{differences}");
     contains(&differences, "alert Cron: another client")
 }
 

@@ -72,7 +72,7 @@ pub(crate) fn identity(labels: &Labels) -> Labels {
             labels.retain(|name, _| name == "alertname" || name == "instance");
         }
         Some(_) => labels.retain(|name, _| {
-            !["__name__", "alertstate", "severity", "node", "zone"].contains(&name.as_str())
+            !["__name__", "alertstate", "severity", "zone"].contains(&name.as_str())
         }),
         None => drop(labels.remove("zone")),
     }

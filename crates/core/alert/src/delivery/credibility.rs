@@ -142,9 +142,7 @@ impl View<'_> {
 || (own.contains_key(name) && target.values().any(|given| given == value))
                     || !self.is_known_instance(value)
             }
-            None => {
-                instance.is_empty() || self.policy.site_labels.external_labels.contains_key(name)
-            }
+            None => instance.is_empty() || (name == NODE && rule.rule().group.is_some()),
         };
         rule.selectors().any(selects)
             && identity().all(agrees)

@@ -28,7 +28,7 @@ pub(super) fn list(
     let mut alerts = BTreeMap::<String, Alert>::new();
     let inhibitions = view.inhibitions(&delivery.log, &mut delivery.credited.clone());
     let mut add = |alert: &Alert, origin: NodeId, muting: Option<String>| {
-        let source = inhibitions.source_of(&view.policy.routing.inhibit_rules, alert, origin);
+        let source = inhibitions.source_of(view.policy, alert, origin);
         let muting = muting.or_else(|| Some(format!("inhibited by {}", source?)));
         let mut alert = Alert {
             suppressed: alert.suppressed.clone().or(muting),

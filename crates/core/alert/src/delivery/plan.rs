@@ -133,9 +133,8 @@ impl<'a> Planner<'a, '_> {
     }
 
     fn is_inhibited(&self, episode: &Episode) -> bool {
-        let rules = &self.view.policy.routing.inhibit_rules;
         self.inhibitions
-            .source_of(rules, &episode.alert, episode.id.origin)
+            .source_of(self.view.policy, &episode.alert, episode.id.origin)
             .is_some()
     }
 

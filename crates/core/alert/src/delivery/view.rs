@@ -149,7 +149,7 @@ impl<'a> View<'a> {
             credited.extend(credit.map(|credit| (episode.id, credit)));
             (&*episode.alert, confined_to)
         });
-        Inhibitions::new(rules, sources)
+        Inhibitions::new(self.policy, sources)
     }
 
     /// Returns whether the end of `other` shows that `episode` is over.

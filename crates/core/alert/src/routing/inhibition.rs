@@ -1,5 +1,6 @@
 //! Alerts that keep others from being sent.
 
+use crate::config::{DEFAULT_RULES, Policy};
 use peermon_api::Alert;
 use peermon_model::{Matchers, NodeId};
 use serde::{Deserialize, Serialize};
@@ -21,9 +22,18 @@ pub struct InhibitRule {
 }
 
 /// The names of the alerts that inhibit, by their rule's position, the values of its equal labels, and
-/// the node to whose alerts they are confined, if they are.
+/// the alerts that they are confined to.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Inhibitions(BTreeMap<(usize, Vec<String>, Option<NodeId>), Sources>);
+pub(crate) struct Inhibitions(BTreeMap<(usize, Vec<String>, Reach), Sources>);
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Reach {
+    /// The only node whose alerts are inhibited.
+    origin: Option<NodeId>,
+    /// A site wrote `severity=critical` without peermon's default rules in mind. Unless they are named,
+    /// they therefore inhibit only [native](Policy::is_native) alerts.
+    is_only_native: bool,
+}
 
 #[derive(Debug, PartialEq)]
 struct Sources {
@@ -34,16 +44,21 @@ struct Sources {
 
 impl Inhibitions {
     pub(crate) fn new<'a>(
-        rules: &[InhibitRule],
+        policy: &Policy,
         firing: impl Iterator<Item = (&'a Alert, Option<NodeId>)>,
     ) -> Self {
         let mut found = BTreeMap::new();
-        for (alert, only) in firing {
-            let all = rules.iter().enumerate();
+        for (alert, origin) in firing {
+            let is_default = DEFAULT_RULES.contains_key(&alert.name) && policy.is_native(alert);
+            let all = policy.routing.inhibit_rules.iter().enumerate();
             for (index, rule) in all.filter(|(_, rule)| rule.source_matchers.matches(&alert.labels))
             {
+                let reach = Reach {
+                    origin,
+                    is_only_native: is_default && !rule.names_source(),
+                };
                 let sources = found
-                    .entry((index, rule.values(alert), only))
+                    .entry((index, rule.values(alert), reach))
                     .or_insert_with(|| Sources {
                         any: alert.name.clone(),
                         one_sided: None,
@@ -58,28 +73,40 @@ impl Inhibitions {
 
     /// Returns the name of an alert that inhibits this one. Alerts that match both sides of a rule do
     /// not inhibit each other, or themselves.
-    pub(crate) fn source_of(
-        &self,
-        rules: &[InhibitRule],
-        alert: &Alert,
-        origin: NodeId,
-    ) -> Option<&str> {
-        let all = rules.iter().enumerate().take_while(|_| !self.0.is_empty());
+    pub(crate) fn source_of(&self, policy: &Policy, alert: &Alert, origin: NodeId) -> Option<&str> {
+        let all = policy
+            .routing
+            .inhibit_rules
+            .iter()
+            .enumerate()
+            .take_while(|_| !self.0.is_empty());
         let mut applying = all.filter(|(_, rule)| rule.target_matchers.matches(&alert.labels));
         applying.find_map(|(index, rule)| {
-            let found =
-                [None, Some(origin)].map(|only| self.0.get(&(index, rule.values(alert), only)));
-            found.into_iter().flatten().find_map(|sources| {
-                match rule.source_matchers.matches(&alert.labels) {
+            let reaches = [None, Some(origin)].into_iter().flat_map(|origin| {
+                [false, policy.is_native(alert)].map(|is_only_native| Reach {
+                    origin,
+                    is_only_native,
+                })
+            });
+            let mut found =
+                reaches.filter_map(|reach| self.0.get(&(index, rule.values(alert), reach)));
+            found.find_map(
+                |sources| match rule.source_matchers.matches(&alert.labels) {
                     true => sources.one_sided.as_deref(),
                     false => Some(sources.any.as_str()),
-                }
-            })
+                },
+            )
         })
     }
 }
 
 impl InhibitRule {
+    fn names_source(&self) -> bool {
+        self.source_matchers
+            .iter()
+            .any(|matcher| matcher.label() == "alertname" && matcher.possible_values().is_some())
+    }
+
     fn values(&self, alert: &Alert) -> Vec<String> {
         let value = |name| alert.labels.get(name).cloned().unwrap_or_default();
         self.equal.iter().map(value).collect()

@@ -497,7 +497,9 @@ impl Tracker {
                 alert.id = describe::id(rule, &labels);
                 alert.node = moment.name.into();
                 for name in [INSTANCE, "node"] {
-                    alert.labels.insert(name.into(), moment.name.into());
+                    if let Some(value) = alert.labels.get_mut(name).filter(|value| *value == old) {
+                        *value = moment.name.into();
+                    }
                 }
             }
             tracked.subject = tracked.subject.as_ref().map(relabel);

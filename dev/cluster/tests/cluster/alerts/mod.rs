@@ -6,6 +6,7 @@ mod delivery;
 mod episodes;
 mod home;
 mod hostile;
+mod imported;
 mod machines;
 mod members;
 mod probes;

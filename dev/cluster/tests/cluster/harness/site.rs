@@ -86,6 +86,7 @@ pub(crate) struct Notice {
     /// The rule, the node and the unit, as far as it has them, separated by spaces.
     pub(crate) key: String,
     pub(crate) text: String,
+    pub(crate) labels: Value,
     pub(crate) start: i64,
     pub(crate) end: Option<i64>,
     pub(super) fingerprint: String,
@@ -182,6 +183,7 @@ impl Notice {
         Notice {
             key: Vec::from_iter(labels.into_iter().flatten()).join(" "),
             text: text(&alert["annotations"]["summary"]).into(),
+            labels: alert["labels"].clone(),
             fingerprint: text(&alert["fingerprint"]).into(),
             sequence: alert["sequence"].as_u64().expect("a number"),
             start: unix_seconds(&alert["startsAt"]),

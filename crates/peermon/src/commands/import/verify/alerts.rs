@@ -6,7 +6,7 @@ use super::site::Site;
 use crate::Failure;
 use peermon_api::{Alert, ListAlerts, NodesQuery};
 use peermon_model::Labels;
-use peermon_model::names::{INSTANCE, JOB};
+use peermon_model::names::{INSTANCE, JOB, NAME_LABEL};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,7 @@ pub(super) fn compare(sides: &Sides<'_>, site: &Site, _: &Subjects) -> Result<Ro
         let partner = unpaired
             .get_mut(&key(&alert.labels))
             .and_then(|candidates| {
-                let fits = |ours: &&Alert| includes(&ours.labels, &alert.labels, &varying);
+                let fits = |ours: &&Alert| has_same_labels(&ours.labels, &alert.labels, &varying);
                 Some(candidates.swap_remove(candidates.iter().position(fits)?))
             });
         let (effect, problem, advice) =
@@ -121,11 +121,13 @@ fn varying_labels<'a>(site: &'a Site, alert: &str) -> BTreeSet<&'a str> {
     varying.map(|(name, _)| name.as_str()).collect()
 }
 
-/// Returns whether an alert of peermon has all labels of one of Prometheus. It also has `node` and `zone`.
-fn includes(ours: &Labels, theirs: &Labels, varying: &BTreeSet<&str>) -> bool {
-    theirs
-        .iter()
-        .all(|(name, value)| ours.get(name) == Some(value) || varying.contains(name.as_str()))
+/// Returns whether an alert of peermon has the labels of one of Prometheus.
+fn has_same_labels(ours: &Labels, theirs: &Labels, varying: &BTreeSet<&str>) -> bool {
+    let mut names = theirs
+        .keys()
+        .chain(ours.keys())
+        .filter(|name| *name != NAME_LABEL);
+    names.all(|name| ours.get(name) == theirs.get(name) || varying.contains(name.as_str()))
 }
 
 #[derive(Deserialize)]

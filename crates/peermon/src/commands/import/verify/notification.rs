@@ -9,9 +9,8 @@ use peermon_alerts::api::{
     CheckAlertReceivers, CheckOutcome, CompareAlerting, ListAlertReceivers, ListAlertRoutes,
     ListSilences, Silence,
 };
-use peermon_api::{ListAlerts, NodesQuery};
-use peermon_model::names::INSTANCE;
-use peermon_model::{Labels, Matcher, Matchers};
+use peermon_api::ListAlerts;
+use peermon_model::Labels;
 use peermon_relabel::RuleConfig;
 use reqwest::Url;
 use serde::Deserialize;
@@ -90,14 +89,6 @@ pub(super) fn compare_configuration(
             }
         }
     }
-    for matcher in matchers_of_added_labels(sides, site)? {
-        add(
-            Effect::Lasting,
-            &format!("matcher {matcher}"),
-            "peermon adds this label to alerts, so a route or inhibit rule selects other alerts",
-            "select them by another label",
-        );
-    }
     // Replicas have the same configuration.
     requests.dedup();
     for request in &requests {
@@ -125,37 +116,6 @@ fn foreign_alerts(
         names.remove(label(&alert.labels, "alertname"));
     }
     Ok(Vec::from_iter(names))
-}
-
-/// Lists the matchers of the routing whose result changes when an alert gets `node` and `zone`.
-fn matchers_of_added_labels(sides: &Sides<'_>, site: &Site) -> Result<Vec<String>, Failure> {
-    let routing = sides.call(&ListAlertRoutes::default())?;
-    let tree = routing.routes.iter().filter(|route| route.depth.is_some());
-    let texts = tree.flat_map(|route| &route.matchers);
-    let mut all = Vec::from_iter(texts.filter_map(|text| text.parse::<Matchers>().ok()));
-    for rule in routing.inhibit_rules {
-        all.extend([rule.source_matchers, rule.target_matchers]);
-    }
-
-    let members = sides.call(&NodesQuery::default())?;
-    let is_affected = |matcher: &&Matcher| {
-        let changes = |value: &str| matcher.matches(value) != matcher.matches("");
-        let mut without = site
-            .targets
-            .iter()
-            .filter(|target| !target.labels.contains_key(matcher.label()));
-        without.any(|target| match matcher.label() {
-            "node" => changes(label(&target.labels, INSTANCE)),
-            "zone" => members.iter().any(|member| changes(&member.zone)),
-            _ => false,
-        })
-    };
-    Ok(all
-        .iter()
-        .flat_map(Matchers::iter)
-        .filter(is_affected)
-        .map(Matcher::to_string)
-        .collect())
 }
 
 /// Checks that every node which could become a sender reaches its receiver.
