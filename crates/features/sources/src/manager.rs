@@ -10,8 +10,9 @@ use crate::spec::SETTINGS_PREFIX;
 use parking_lot::Mutex;
 use peermon_model::{LabelSet, NodeId, Snapshot};
 use peermon_runtime::Context;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// Identifies a target: the name of its source, and its labels.
 pub(crate) type TargetId = (String, LabelSet);
@@ -29,6 +30,8 @@ pub(crate) struct Manager {
     pub(crate) resolved: Mutex<BTreeMap<String, WithTargets>>,
     /// The targets that this node polls.
     pub(crate) running: Mutex<BTreeMap<TargetId, Arc<Runner>>>,
+    /// The domain names of targets that start with this node's name.
+    pub(crate) similar_names: watch::Sender<BTreeSet<String>>,
     /// Spares compiling all jobs again after each change of the settings.
     checked: Mutex<BTreeMap<String, (SourceDefinition, Stored)>>,
 }
@@ -41,6 +44,7 @@ impl Manager {
             resolved: Mutex::default(),
             running: Mutex::default(),
             checked: Mutex::default(),
+            similar_names: watch::Sender::default(),
         })
     }
 

@@ -4,6 +4,7 @@ use crate::api::SourceState;
 use crate::discovery::{List, Mechanism, PINS_KEY};
 use crate::endings::RETENTION;
 use crate::env::Env;
+use crate::hosts::own_names::OwnNames;
 use crate::job::placement::{Access, Cluster, Hosts, Placement};
 use crate::job::{Job, Resolved, Target};
 use crate::manager::{Manager, TargetId};
@@ -79,6 +80,7 @@ struct Scheduler {
     /// The thread of all polls and discoveries.
     pollers: Weak<Executor>,
     advertised: Option<Summary>,
+    own_names: BTreeMap<peermon_model::NodeId, OwnNames>,
     /// The node's name when the tasks were started.
     name: String,
     started: Instant,
@@ -113,6 +115,7 @@ struct Plan {
     /// The labels of the targets that stand for each member.
     host_targets: BTreeMap<String, Vec<LabelSet>>,
     polled: Arc<PolledTargets>,
+    similar_names: BTreeSet<String>,
 }
 
 impl Scheduler {
@@ -133,6 +136,7 @@ impl Scheduler {
             discoveries: BTreeMap::new(),
             pollers: Weak::new(),
             advertised: None,
+            own_names: BTreeMap::new(),
             started: Instant::now(),
         }
     }
@@ -260,7 +264,8 @@ impl Scheduler {
         }
         let jobs = self.jobs.values().map(|known| &*known.job);
         let cluster = Cluster::new(&cx.host.table(), jobs.chain(self.removed.jobs()));
-        let cluster = cluster.with_pins(self.manager.discovery.pins());
+        let mut cluster = cluster.with_pins(self.manager.discovery.pins());
+        cluster.remember_names(&mut self.own_names);
         if self.cluster.as_ref() == Some(&cluster)
             && self.retry.is_none_or(|time| Instant::now() < time)
         {
@@ -280,6 +285,9 @@ impl Scheduler {
         members.append(&mut plan.host_targets);
         let host_targets = HostTargets::new(members, cx.bus.builtin());
         self.cluster = Some(cluster);
+        self.manager.similar_names.send_if_modified(|old| {
+            std::mem::replace(old, std::mem::take(&mut plan.similar_names)) != *old
+        });
         cx.polled_targets.send_replace(Arc::clone(&plan.polled));
         cx.unpolled_targets
             .send_replace(std::mem::take(&mut plan.unpolled));
@@ -590,6 +598,7 @@ impl Plan {
             let placement = Placement::new(job, &resolved.targets, hosts);
             polled.extend(placement.allowed_pollers(&resolved.targets));
             for target in &resolved.targets {
+                plan.similar_names.extend(hosts.similar_names(target));
                 if let Some(member) = placement
                     .host_of(target)
                     .or_else(|| placement.shadowing_member(target))

@@ -1,6 +1,7 @@
 //! Finds the host names that the nodes which would use them cannot resolve, and those that are local.
 
 mod lookup;
+pub(crate) mod own_names;
 
 use crate::api::{CheckHosts, CheckedHosts, JobSize};
 use crate::buffer::Jobs;
@@ -48,6 +49,7 @@ struct Answers<'a> {
 pub(crate) fn start(manager: &Arc<Manager>) {
     manager.cx.router.call(manager, check);
     lookup::start(&manager.cx);
+    manager.cx.supervise("own names", manager, own_names::run);
 }
 
 async fn check(

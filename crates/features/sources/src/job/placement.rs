@@ -6,6 +6,7 @@
 
 use super::{Job, Target};
 use crate::discovery::Pins;
+use crate::hosts::own_names::OwnNames;
 use crate::spec::{SETTINGS_PREFIX, Spec};
 use peermon_model::names::{INSTANCE, JOB, NODE_JOB};
 use peermon_model::{
@@ -43,6 +44,7 @@ struct Member {
     gossip_addresses: Vec<IpAddr>,
     /// The name and the addresses of its host.
     aliases: Vec<String>,
+    own_names: Option<OwnNames>,
 }
 
 /// Finds the member that a host name or address means.
@@ -130,6 +132,15 @@ impl Cluster {
             .collect()
     }
 
+    /// Keeps the domain names of members that have restarted, until they have resolved them again.
+    pub(crate) fn remember_names(&mut self, known: &mut BTreeMap<NodeId, OwnNames>) {
+        let mut previous = std::mem::take(known);
+        for member in &mut self.members {
+            member.own_names = member.own_names.take().or(previous.remove(&member.id));
+            known.extend(member.own_names.clone().map(|names| (member.id, names)));
+        }
+    }
+
     pub(crate) fn with_pins(self, pins: Arc<Pins>) -> Cluster {
         Cluster { pins, ..self }
     }
@@ -187,6 +198,7 @@ impl Member {
                 .map(|address| address.ip().to_canonical())
                 .collect(),
             aliases,
+            own_names: OwnNames::of(record),
         }
     }
 
@@ -230,6 +242,26 @@ impl<'a> Hosts<'a> {
     fn exact(&self, host: &str) -> Option<&'a Member> {
         let host = host.trim_matches(['[', ']', '.']).to_ascii_lowercase();
         *self.tables.iter().find_map(|table| table.get(&host))?
+    }
+
+    /// Like [`Hosts::exact`], but also by the domain names that members have found to be theirs.
+    fn confirmed(&self, host: &str) -> Option<&'a Member> {
+        let has_name = |member: &&Member| member.own_names.iter().any(|names| names.contains(host));
+        self.exact(host)
+            .or_else(|| self.by_short_name(host).filter(has_name))
+    }
+
+    /// Lists the domain names of a target that start with this node's name.
+    pub(crate) fn similar_names(&self, target: &Target) -> impl Iterator<Item = String> {
+        let names = [
+            target.host.clone(),
+            target.measured_host.clone(),
+            target.instance().and_then(host_in),
+        ];
+        names.into_iter().flatten().filter(|name| {
+            self.by_short_name(name)
+                .is_some_and(|member| member.id == self.cluster.me)
+        })
     }
 
     /// Returns the member whose name is the first part of a domain name.
@@ -410,7 +442,8 @@ impl<'a> Placement<'a> {
 
     /// Returns whether `target` is on a member that is off.
     pub(crate) fn is_off(&self, target: &Target) -> bool {
-        self.member(target).is_some_and(|member| member.is_off)
+        self.confirmed_member(target)
+            .is_some_and(|member| member.is_off)
     }
 
     /// Returns the name of the member whose host metrics `target` stands for.
@@ -441,34 +474,33 @@ impl<'a> Placement<'a> {
         self.member_at(target.host.as_deref()?)
     }
 
-    /// Returns the member that the series of `target` describe. A wrong one would mute another machine's alerts.
+    /// Like [`Placement::member`], but a similar name is not enough: a wrong member would mute another machine's alerts.
+    fn confirmed_member(&self, target: &Target) -> Option<&'a Member> {
+        let host = target.host.as_deref()?;
+        match self.means_home(host) || self.job.is_from_members() {
+            true => self.member_at(host),
+            false => self.hosts.confirmed(host),
+        }
+    }
+
+    /// Returns the member that the series of `target` describe.
     fn measured(&self, target: &Target) -> Option<&'a Member> {
         let instance = target.instance()?;
         let named = host_in(instance).filter(|host| !is_loopback(host));
-        if let Some(member) = named.as_ref().and_then(|host| self.hosts.exact(host)) {
-            return Some(member);
-        }
-
-        // Probes and checks often go to other sites, whose names can start like a member's, as with `www`.
-        let checked = target
-            .host
-            .as_ref()
-            .filter(|_| self.job.spec.scrape.is_none());
-        if let Some(host) = target
-            .measured_host
-            .as_ref()
-            .or(checked)
-            .filter(|host| !is_loopback(host))
-        {
-            return self.hosts.exact(host);
-        }
-
-        // An exporter for a remote database has that database's address as its instance.
-        let member = self.member(target)?;
-        match named.filter(|_| instance.contains(['.', ':'])) {
-            Some(host) => self.member_at(&host).filter(|named| named.id == member.id),
-            None => Some(member),
-        }
+        let member = named.as_ref().and_then(|host| self.hosts.confirmed(host));
+        member
+            .or_else(|| self.host(target))
+            .or_else(|| match &target.measured_host {
+                Some(host) if !is_loopback(host) => self.hosts.confirmed(host),
+                // An exporter for a remote database has that database's address as its instance.
+                _ if self.job.spec.scrape.is_some()
+                    && named.is_some()
+                    && instance.contains(['.', ':']) =>
+                {
+                    None
+                }
+                _ => self.confirmed_member(target),
+            })
     }
 
     fn member_at(&self, host: &str) -> Option<&'a Member> {

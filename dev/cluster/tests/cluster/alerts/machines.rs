@@ -31,6 +31,24 @@ fn silence_of_a_drain_covers_the_targets_that_name_the_member() {
     run(4, async |sim| {
         let name = sim.name(PLAIN);
         let other = format!("{}:9100", sim.name(STANDBY));
+        let similar = format!("{name}.other.com:9100");
+        for (domain, address) in [
+            ("example.org", sim.address(PLAIN)),
+            ("other.com", "10.0.1.1".into()),
+        ] {
+            sim.set_conditions(PLAIN, |conditions| {
+                conditions.hosts.insert(
+                    format!("{name}.{domain}"),
+                    address.parse().expect("an address"),
+                );
+            });
+        }
+        sim.add_job(
+            "other",
+            PLAIN,
+            json!({"static_configs": [{"targets": [similar]}]}),
+        )
+        .await;
         let own = [
             format!("{name}:9100"),
             format!("{name}.example.org:9400"),
@@ -61,7 +79,7 @@ fn silence_of_a_drain_covers_the_targets_that_name_the_member() {
         }
 
         sim.administer(drain(&sim, PLAIN)).await;
-        let expected = BTreeSet::from([other, foreign, "db:5432".into()]);
+        let expected = BTreeSet::from([other, similar, foreign, "db:5432".into()]);
         assert_eq!(paged_instances(&sim).await, expected);
         sim.crash(PLAIN);
         assert_eq!(paged_instances(&sim).await, expected);
