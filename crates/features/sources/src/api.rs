@@ -25,6 +25,10 @@ pub struct SourceDefinition {
     /// The node that has the files of `file_sd_configs`, and that a loopback address means.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<String>,
+    /// The ID of that node, by which the job follows a rename. The daemon sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub home_id: Option<peermon_model::NodeId>,
     /// Host names that have their meaning only on the home, such as the services of its Compose stack.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub local_hosts: Vec<String>,

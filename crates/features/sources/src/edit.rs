@@ -8,8 +8,9 @@ use crate::manager::Manager;
 use crate::spec::{Origin, SETTINGS_PREFIX};
 use futures_util::future::join_all;
 use peermon_api::{Caller, Error};
+use peermon_model::NodeRefs;
 use peermon_relabel::SITE_LABELS;
-use peermon_runtime::{Draft, Edit};
+use peermon_runtime::{Draft, Edit, Selection};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -32,7 +33,14 @@ async fn add(
 ) -> Result<SourceView, Error> {
     let job = validate(&request.source)?;
     check_here(&manager, &job)?;
-    manager.cx.edit(&caller, &request, &()).await?;
+    manager
+        .cx
+        .edit(
+            &caller,
+            &request,
+            &homes(&manager, std::slice::from_ref(&request.source)),
+        )
+        .await?;
 
     let warnings = job.warnings(&manager.cx).await;
     Ok(SourceView {
@@ -52,7 +60,10 @@ async fn apply(
         check_here(&manager, &job)?;
         jobs.push(job);
     }
-    let applied = manager.cx.edit(&caller, &request, &()).await?;
+    let applied = manager
+        .cx
+        .edit(&caller, &request, &homes(&manager, &request.sources))
+        .await?;
 
     let warnings = join_all(jobs.iter().map(|job| job.warnings(&manager.cx))).await;
     Ok(AppliedSources {
@@ -92,6 +103,23 @@ fn check_here(manager: &Manager, job: &Job) -> Result<(), Error> {
     }
 }
 
+fn homes(manager: &Manager, sources: &[SourceDefinition]) -> NodeRefs {
+    let names = sources.iter().filter_map(|source| source.home.clone());
+    Selection::of(names.collect(), &manager.cx.host.table()).refs
+}
+
+fn with_home_id(
+    source: &SourceDefinition,
+    homes: &NodeRefs,
+    draft: &Draft<'_>,
+) -> SourceDefinition {
+    let id = |name: &String| draft.refs(&[name.clone()].into(), homes).id(name);
+    SourceDefinition {
+        home_id: source.home.as_ref().and_then(id),
+        ..source.clone()
+    }
+}
+
 fn name_is_taken(name: &str, hint: &str) -> Error {
     Error::Conflict(format!(
         "a source named {name} exists; choose another with --name{hint}"
@@ -111,10 +139,10 @@ fn check_room(draft: &Draft<'_>, added: usize) -> Result<(), Error> {
 }
 
 impl Edit for AddSource {
-    type Facts = ();
+    type Facts = NodeRefs;
     type Outcome = ();
 
-    fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<(), Error> {
+    fn edit(&self, homes: &NodeRefs, draft: &mut Draft<'_>) -> Result<(), Error> {
         let job = validate(&self.source)?;
         let key = format!("{SETTINGS_PREFIX}{}", job.name());
         let exists = draft.replica().value(&key).is_some();
@@ -122,20 +150,25 @@ impl Edit for AddSource {
             return Err(name_is_taken(job.name(), ", or add --replace"));
         }
         check_room(draft, usize::from(!exists))?;
-        draft.set(key, &self.source)
+        draft.set(key, &with_home_id(&self.source, homes, draft))
     }
 }
 
 impl Edit for ApplySources {
-    type Facts = ();
+    type Facts = NodeRefs;
     type Outcome = AppliedSources;
 
-    fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<AppliedSources, Error> {
+    fn edit(&self, homes: &NodeRefs, draft: &mut Draft<'_>) -> Result<AppliedSources, Error> {
         let existing = draft.list(SETTINGS_PREFIX);
         let mut applied = AppliedSources::default();
         let mut names = BTreeSet::new();
         let mut writes = Vec::new();
-        for source in &self.sources {
+        let sources = Vec::from_iter(
+            self.sources
+                .iter()
+                .map(|source| with_home_id(source, homes, draft)),
+        );
+        for source in &sources {
             let name = validate(source)?.name().to_string();
             if !names.insert(name.clone()) {
                 return Err(Error::BadRequest(format!(

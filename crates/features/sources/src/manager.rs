@@ -59,7 +59,14 @@ impl Manager {
         let settings = settings.borrow();
         let checked = &mut *self.checked.lock();
         let mut previous = std::mem::take(checked);
-        for (name, definition) in settings.list(SETTINGS_PREFIX) {
+        for (name, mut definition) in settings.list(SETTINGS_PREFIX) {
+            if let Some(home) = self.renamed_home(&definition) {
+                // A job that reads files at each scrape is limited to its home.
+                if definition.nodes == definition.home {
+                    definition.nodes = Some(home.clone());
+                }
+                definition.home = Some(home);
+            }
             let key = format!("{SETTINGS_PREFIX}{name}");
             let readers = settings.readers(&key);
             let job = match previous.remove(&name) {
@@ -83,6 +90,19 @@ impl Manager {
             .iter()
             .map(|(name, (_, job))| (name.clone(), job.clone()))
             .collect()
+    }
+
+    /// Returns the present name of a source's home, if the definition has another.
+    pub(crate) fn renamed_home(&self, definition: &SourceDefinition) -> Option<String> {
+        let name = self
+            .cx
+            .host
+            .table()
+            .node(&definition.home_id?)?
+            .record
+            .name
+            .to_string();
+        (definition.home.as_ref() != Some(&name)).then_some(name)
     }
 
     /// Returns the sources in the local configuration.

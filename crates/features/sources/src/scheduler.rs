@@ -154,7 +154,9 @@ impl Scheduler {
         }));
         let mut has_new_jobs = true;
         loop {
-            if has_new_jobs {
+            let is_renamed =
+                |known: &Known| self.manager.renamed_home(&known.job.definition).is_some();
+            if has_new_jobs || self.jobs.values().any(is_renamed) {
                 self.load().await;
             }
             self.assign().await;

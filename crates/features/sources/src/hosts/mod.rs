@@ -38,6 +38,8 @@ struct Uses {
     size: JobSize,
     /// The members whose own series would replace those of a target, although the job does not ask for that.
     shadowing: BTreeSet<String>,
+    /// Whether no node on the home's machine may poll.
+    excludes_home: bool,
 }
 
 /// What the names mean on each node that has answered.
@@ -108,6 +110,15 @@ list(uses.shadowing.iter().map(String::as_str)))));
             checked
                 .local_hosts
                 .insert(name.clone(), answers.take_local(&mut uses));
+            checked
+                .warnings
+                .extend((!uses.local.is_empty() && uses.excludes_home).then(|| {
+                format!(
+                    "job {name}: only {} can reach {}; add it to --nodes, or use another address",
+                    manager.cx.host.name(),
+                    list(uses.local.iter().map(String::as_str))
+                )
+            }));
             checked.notes.extend((!uses.local.is_empty()).then(|| {
                 format!(
                     "job {name} has no standby for the addresses that are local to {}: {}",
@@ -207,6 +218,7 @@ impl Uses {
                 .filter(|_| !job.is_from_members())
                 .filter_map(|target| Some(placement.shadowing_member(target)?.into()))
                 .collect(),
+            excludes_home: placement.excludes_home(),
             ..Uses::default()
         };
         let mut add = |host: &String, nodes: &BTreeSet<NodeId>| {
@@ -256,7 +268,8 @@ impl<'a> Answers<'a> {
     async fn collect(cx: &Context, table: &'a Snapshot, all: &[&Uses]) -> Answers<'a> {
         let mut requests = BTreeMap::<NodeId, Resolve>::new();
         for (name, nodes) in all.iter().flat_map(|uses| &uses.names) {
-            for node in nodes {
+            // Only the home can tell that a name is local to it, even if it would not use the name.
+            for node in nodes.iter().chain([&table.me]) {
                 let names = &mut requests.entry(*node).or_default().names;
                 names.extend((names.len() < NAMES_MAX).then(|| name.clone()));
             }
@@ -278,7 +291,7 @@ impl<'a> Answers<'a> {
         let local = uses.names.extract_if(.., |name, nodes| {
             let others = nodes.iter().filter(|node| **node != me);
             let others = Vec::from_iter(others.filter_map(|node| self.meaning(*node, name)));
-            match self.meaning(me, name).filter(|_| nodes.contains(&me)) {
+            match self.meaning(me, name) {
                 _ if uses.members.contains(name) => false,
                 Some(Meaning::Loopback) => true,
                 Some(Meaning::Network) => {

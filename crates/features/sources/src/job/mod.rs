@@ -108,6 +108,7 @@ impl Job {
         common.targets.clear();
         // Applying the same job from elsewhere must not restart its targets.
         common.home = None;
+        common.home_id = None;
         common.local_hosts.clear();
         common.imported = false;
         let fields = Lists::FIELDS.iter().filter(|_| example.is_some());

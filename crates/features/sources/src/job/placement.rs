@@ -436,6 +436,13 @@ impl<'a> Placement<'a> {
             && self.running_host(target).is_none()
     }
 
+    pub(crate) fn excludes_home(&self) -> bool {
+        !self
+            .home
+            .iter()
+            .any(|home| self.candidates.iter().any(|one| home.shares_host(one)))
+    }
+
     pub(crate) fn is_on_member(&self, target: &Target) -> bool {
         self.member(target).is_some()
     }

@@ -96,6 +96,14 @@ fn names_are_resolved_on_the_nodes_that_would_use_them() {
             json!({"sources": [job], "destinations": {"chat": ["service"], "mail": ["public"]}});
         let request: CheckHosts = serde_json::from_value(request).expect("a valid request");
 
+        let mut elsewhere = request.clone();
+        elsewhere.sources.as_mut().expect("a job")[0].nodes = Some(member.clone());
+        let checked = sim.call(ADMIN, elsewhere).await;
+        assert!(
+            checked.warnings[0].contains("can reach alias, service; add it to --nodes"),
+            "{checked:?}"
+        );
+
         let checked = sim.call(ADMIN, request).await;
         assert_eq!(checked.local_hosts["app"], ["alias", "service"]);
         assert_eq!(checked.local_destinations, ["chat"]);
@@ -124,6 +132,7 @@ fn only_the_home_polls_a_local_name_or_through_a_local_proxy() {
             )
             .await;
         }
+        sim.rename(STANDBY, "renamed").await;
         pass(10).await;
 
         let sources = sim.call(ADMIN, ListSources {}).await.sources;
