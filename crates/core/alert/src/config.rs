@@ -29,6 +29,8 @@ pub struct Policy {
     pub named_senders: Vec<NodeRefs>,
     /// The route tree, the inhibition rules and the time intervals.
     pub routing: RoutingConfig,
+    /// The time zone that `.Local` means in the templates of rules.
+    pub local_zone: Option<crate::routing::Zone>,
     /// The silences by ID.
     pub silences: BTreeMap<String, Silence>,
     /// How many nodes rules may drain. The default is a tenth of the cluster, and at least one.

@@ -317,8 +317,7 @@ impl Expander {
             next_step,
             unit: Some(element.unit),
             unreachable: nodeset::fold(setting.isolated_from.iter().copied()).text,
-            external_labels: setting.context.external_labels.clone(),
-            external_url: setting.context.external_url.clone(),
+            ..setting.context.clone()
         };
         Expander {
             series,

@@ -158,6 +158,8 @@ pub struct Notification {
     pub group: Labels,
     /// Identifies the route and the group, as in Alertmanager.
     pub group_key: String,
+    /// The templates of the route's labels.
+    pub route_labels: Labels,
     /// The alerts that are news, or are due to be repeated. One that has had several episodes since
     /// the last message appears once for each.
     pub alerts: Vec<NotifiedAlert>,

@@ -185,10 +185,7 @@ impl Rules {
             }
         }
         self.site = Arc::new(Site {
-            context: template::Context {
-                external_labels: policy.site_labels.external_labels.clone(),
-                ..template::Context::default()
-            },
+            context: template::Context::of(policy),
             host_targets: policy.host_targets.clone(),
             rule_times: policy.rule_times.clone(),
             dependences,

@@ -56,7 +56,9 @@ async fn apply(
         .unwrap_or_else(|| settings::routing(&cx));
     let templates = routing.check().and_then(|()| routing.compile_templates());
     let templates = templates.map_err(|error| Error::BadRequest(format!("routing: {error}")))?;
+    let routes = json!(routing.route);
     let mut fields = Vec::new();
+    collect_templates(&routes, &mut fields);
     let options = request
         .receivers
         .values()
@@ -65,6 +67,7 @@ async fn apply(
     let zones = schedule::zones(&request.routing.clone().unwrap_or_default(), &fields).await;
     let zones = zones.map_err(|error| Error::BadRequest(format!("routing: {error}")))?;
     check_destinations(&cx, &request, &routing)?;
+    let local_zone = local_zone(&request).await?;
 
     let mut names = BTreeSet::new();
     let here = LocalNode::of(&cx);
@@ -79,7 +82,9 @@ async fn apply(
     warnings.splice(..0, warnings::of_request(&cx, &request).await);
 
     let listed = Selection::of(names, &cx.host.table()).refs;
-    let differences = cx.edit(&caller, &request, &(listed, zones, here)).await?;
+    let differences = cx
+        .edit(&caller, &request, &(listed, zones, local_zone, here))
+        .await?;
 
     let all = settings::rules_after(&cx, &request);
     warnings.extend(unmatched.notes(without_warning, &all).await);
@@ -90,13 +95,13 @@ async fn apply(
 }
 
 impl Edit for ApplyAlerts {
-    /// The members that have the names which the receivers list, the time zones of the routing, and the node that is asked.
-    type Facts = (NodeRefs, BTreeMap<String, Zone>, LocalNode);
+    /// The members that have the names which the receivers list, the time zones of the routing and of the rules, and the node that is asked.
+    type Facts = (NodeRefs, BTreeMap<String, Zone>, Option<Zone>, LocalNode);
     type Outcome = Vec<AlertDifference>;
 
     fn edit(
         &self,
-        (listed, zones, here): &Self::Facts,
+        (listed, zones, local_zone, here): &Self::Facts,
         draft: &mut Draft<'_>,
     ) -> Result<Self::Outcome, Error> {
         let defaults = default_rules();
@@ -160,6 +165,12 @@ impl Edit for ApplyAlerts {
                 .map(|limit| (DRAIN_LIMIT.to_string(), Some(json!(limit)))),
         );
 
+        changes.extend(
+            local_zone
+                .as_ref()
+                .map(|zone| (settings::LOCAL_ZONE.to_string(), Some(json!(zone)))),
+        );
+
         check_limits(draft, &changes)?;
         changes.retain(|key, value| draft.value(key) != *value);
         let mut differences = Vec::from_iter(
@@ -172,6 +183,24 @@ impl Edit for ApplyAlerts {
         }
         Ok(differences)
     }
+}
+
+/// Returns this node's time zone, if the template of a rule may use it.
+async fn local_zone(request: &ApplyAlerts) -> Result<Option<Zone>, Error> {
+    let uses_it = |rule: &AlertRule| {
+        let mut texts = rule
+            .labels
+            .values()
+            .chain(rule.annotations.values())
+            .chain(&rule.message);
+        texts.any(|text| text.contains(".Local"))
+    };
+    if !request.rules.values().any(uses_it) {
+        return Ok(None);
+    }
+    let zone = schedule::zone("Local".into()).await;
+    zone.map(Some)
+        .map_err(|error| Error::BadRequest(error.to_string()))
 }
 
 fn collect_templates<'a>(value: &'a Value, found: &mut Vec<&'a str>) {
@@ -225,6 +254,7 @@ fn difference(
         (Some(name), _) => ("rule", name),
         (_, Some(name)) => ("receiver", name),
         _ if key == ROUTING.as_str() => ("setting", "routing"),
+        _ if key == settings::LOCAL_ZONE.as_str() => ("setting", "time zone of rules"),
         _ if key == FILE_HASH.as_str() => return None,
         _ => ("setting", "drain_limit"),
     };

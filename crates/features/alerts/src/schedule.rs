@@ -80,23 +80,27 @@ pub(crate) async fn zones(
 
     let mut zones = BTreeMap::new();
     for name in names {
-        let rules = read_zone(&name).await;
-        let zone = rules.and_then(|rules| {
-            let offsets = offsets(&rules, ROUTING_PERIOD)?;
-            let kinds = offsets
-                .iter()
-                .filter_map(|offset| rules.find_local_time_type(offset.0).ok());
-            let named =
-                kinds.map(|kind| (kind.ut_offset(), kind.time_zone_designation().to_string()));
-            let abbreviations = BTreeMap::from_iter(named.filter(|(_, name)| !name.is_empty()));
-            Some(Zone {
-                offsets,
-                abbreviations: abbreviations.into_iter().collect(),
-            })
-        });
-        zones.insert(name.clone(), zone.ok_or(Error::UnknownZone(name))?);
+        zones.insert(name.clone(), zone(name).await?);
     }
     Ok(zones)
+}
+
+/// Returns the rules of a time zone, for time intervals and templates.
+pub(crate) async fn zone(name: String) -> Result<Zone, Error> {
+    let rules = read_zone(&name).await;
+    let zone = rules.and_then(|rules| {
+        let offsets = offsets(&rules, ROUTING_PERIOD)?;
+        let kinds = offsets
+            .iter()
+            .filter_map(|offset| rules.find_local_time_type(offset.0).ok());
+        let named = kinds.map(|kind| (kind.ut_offset(), kind.time_zone_designation().to_string()));
+        let abbreviations = BTreeMap::from_iter(named.filter(|(_, name)| !name.is_empty()));
+        Some(Zone {
+            offsets,
+            abbreviations: abbreviations.into_iter().collect(),
+        })
+    });
+    zone.ok_or(Error::UnknownZone(name))
 }
 
 /// Returns a silence in which only the times are set.

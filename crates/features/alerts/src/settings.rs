@@ -1,7 +1,7 @@
 //! The layout of alerting in cluster settings.
 
 use crate::api::{AlertReceiver, ApplyAlerts, ReceiverKind};
-use peermon_alert::routing::{Router, RoutingConfig};
+use peermon_alert::routing::{Router, RoutingConfig, Zone};
 use peermon_alert::{AlertRule, Policy, Routing, Silence, default_rules};
 use peermon_api::Error;
 use peermon_api::statement::{
@@ -20,6 +20,8 @@ pub(crate) const OWN_SILENCES: SettingKey<Silence> = SettingKey::new(NodeSetting
 pub(crate) const ROUTING: SettingKey<RoutingConfig> = SettingKey::new("alert/routing");
 /// See [`ApplyAlerts::file_hash`].
 pub(crate) const FILE_HASH: SettingKey<u64> = SettingKey::new("alert/file-hash");
+/// See [`Policy::local_zone`].
+pub(crate) const LOCAL_ZONE: SettingKey<Zone> = SettingKey::new("alert/local-zone");
 pub(crate) const DRAIN_LIMIT: SettingKey<usize> = SettingKey::new("alert/drain-limit");
 /// Starts a receiver's target if its URL is in a local file.
 pub(crate) const SECRET: &str = "secret:";
@@ -198,6 +200,7 @@ pub(crate) fn policy(cx: &Context) -> Policy {
             .collect(),
         routing: routing(cx),
         silences: silences(cx),
+        local_zone: cx.settings.watch().borrow().get(LOCAL_ZONE, ""),
         drain_limit: cx.settings.watch().borrow().get(DRAIN_LIMIT, ""),
         site_labels: site_labels(cx),
         host_targets: cx.host_targets.borrow().clone(),

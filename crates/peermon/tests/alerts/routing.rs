@@ -204,7 +204,7 @@ pub(super) fn post(address: SocketAddr, token: &str, alerts: &[Value]) -> Result
 }
 
 /// Returns the requests below a path, in order for each receiver and group.
-fn requests(lab: &Lab, side: &str) -> Result<BTreeMap<String, Vec<Value>>> {
+fn requests(lab: &Lab, side: &str, is_current: bool) -> Result<BTreeMap<String, Vec<Value>>> {
     let mut all = BTreeMap::<_, Vec<_>>::new();
     for request in lab.webhook.requests() {
         let path = request.head.split(' ').nth(1).context("no path")?;
@@ -220,6 +220,13 @@ fn requests(lab: &Lab, side: &str) -> Result<BTreeMap<String, Vec<Value>>> {
             .and_then(|line| line.split_once(':'))
             .map(|(_, text)| text)
             .into();
+        if !is_current {
+            // An older Alertmanager has no reason, and its default details are texts.
+            body["notification_reason"] = Value::Null;
+            for name in ["firing", "resolved", "num_firing", "num_resolved"] {
+                body["payload"]["custom_details"][name] = Value::Null;
+            }
+        }
         // These are peermon's additions, or depend on the program and the moment.
         let fields = body.as_object_mut().context("not an object")?;
         fields.retain(|name, _| !["id", "title", "externalURL"].contains(&name.as_str()));
@@ -260,6 +267,7 @@ fn receivers_get_the_requests_that_alertmanager_sends_although_their_sender_dies
     if require_program(PACKAGE, PACKAGE).is_none() {
         return Ok(());
     }
+    let is_current = super::templates::is_current(&peermon_testbed::find_program("amtool")?);
     let (mut lab, token) = start_nodes(3)?;
     lab.write("lab.tmpl", TEMPLATES)?;
     lab.write("secret", "hunter2\n")?;
@@ -277,7 +285,10 @@ fn receivers_get_the_requests_that_alertmanager_sends_although_their_sender_dies
             .iter()
             .try_for_each(|address| post(*address, &token, alerts))?;
         eventually("the same requests", || {
-            let (ours, theirs) = (requests(lab, "ours")?, requests(lab, "theirs")?);
+            let (ours, theirs) = (
+                requests(lab, "ours", is_current)?,
+                requests(lab, "theirs", is_current)?,
+            );
             for (name, expected) in &theirs {
                 ensure!(
                     ours.get(name) == Some(expected),

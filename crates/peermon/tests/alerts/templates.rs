@@ -41,7 +41,7 @@ fn render(program: &Path, arguments: &[&str]) -> Option<String> {
     .ok()
 }
 
-fn is_current(program: &Path) -> bool {
+pub(super) fn is_current(program: &Path) -> bool {
     render(program, &["--template.text={{ now }}"]).is_some()
 }
 
@@ -104,7 +104,7 @@ fn templates_give_what_amtool_renders() -> Result<()> {
     Ok(())
 }
 
-/// Returns an `alertmanager.yml` with two integrations below `url`, or seven for a current version.
+/// Returns an `alertmanager.yml` with two integrations below `url`, or eight for a current version.
 fn site(url: &str, is_current: bool) -> String {
     let long = "{{ printf `%5000s` .Status }}";
     let reason = "{{ .NotificationReason }}";
@@ -120,6 +120,19 @@ fn site(url: &str, is_current: bool) -> String {
                 "webhook_url": format!("{url}/2"), "title": long, "message": long, "content": long,
                 "username": "{{ .Status }}", "avatar_url": "https://lab/a.png",
             }));
+        let values = [
+            "{{ len .Alerts }}",
+            "{{ toJson .CommonLabels }}",
+            "a: {{ .Status }}",
+            "",
+            "yes",
+            "'a'",
+            "[a] b",
+            "1.50",
+            reason,
+        ];
+        receiver["webhook_configs"] =
+            json!([{"url": format!("{url}/7"), "payload": {"{{ .Status }}": values, "n": 1}}]);
         receiver["msteams_configs"] = json!([
             {"webhook_url": format!("{url}/3")},
             {"webhook_url": format!("{url}/4"), "title": "", "summary": "s", "text": reason},
@@ -129,7 +142,11 @@ fn site(url: &str, is_current: bool) -> String {
             {"webhook_url": format!("{url}/6"), "title": "t", "text": reason},
         ]);
     }
-    let route = json!({"receiver": "chat", "group_by": ["alertname"], "group_wait": "1s", "group_interval": "1s"});
+    let mut route = json!({"receiver": "chat", "group_by": ["alertname"], "group_wait": "1s", "group_interval": "1s"});
+
+    if is_current {
+        route["routes"] = json!([{"group_by": []}]);
+    }
     json!({"route": route, "receivers": [receiver]}).to_string()
 }
 
@@ -167,7 +184,7 @@ fn discord_and_teams_get_the_requests_that_alertmanager_sends() -> Result<()> {
             &token,
             &alerts,
         )?;
-        for number in 0..if is_current { 7 } else { 2 } {
+        for number in 0..if is_current { 8 } else { 2 } {
             eventually("the same requests", || {
                 let [ours, theirs] =
                     ["ours", "theirs"].map(|side| bodies(format!("/{side}/{number}")));

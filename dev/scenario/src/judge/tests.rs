@@ -122,7 +122,7 @@ fn episode_that_ends_in_an_outage_is_still_owed() {
 }
 
 #[test]
-fn alerts_may_gain_only_the_labels_node_and_zone() {
+fn alerts_may_gain_only_the_label_zone() {
     let check = |name: &str, expected: &[&str]| {
         check("", expected, |record| {
             for notification in &mut record.notifications {
@@ -132,7 +132,7 @@ fn alerts_may_gain_only_the_labels_node_and_zone() {
             }
         });
     };
-    check("node", &[]);
+    check("node", &["false-message", "lost-message"]);
     check("zone", &[]);
     check("rack", &["false-message", "lost-message"]);
 }

@@ -128,7 +128,7 @@ impl Matcher {
         (matches!(self.test, Test::Equal(_)) && !self.negated).then_some(&self.value)
     }
 
-    pub(super) fn possible_values(&self) -> Option<&[String]> {
+    pub fn possible_values(&self) -> Option<&[String]> {
         match &self.test {
             Test::Equal(values) | Test::OneOf(values) if !self.negated => Some(values),
             _ => None,

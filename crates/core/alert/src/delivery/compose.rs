@@ -103,6 +103,7 @@ pub(super) fn compose(
         reason: reason(batch, &alerts, !others.is_empty()),
         group: route.group(&first.labels),
         group_key: route.group_key(first),
+        route_labels: route.labels(),
         // A message for people describes only its first alerts.
         alerts: interleave(alerts, |notified| Claim::from(&*notified.alert)),
         unchanged,

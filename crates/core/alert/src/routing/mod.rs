@@ -14,7 +14,7 @@ pub use time_interval::{IntervalError, TimeInterval};
 use crate::Seconds;
 use crate::template::{TemplateError, Templates};
 use peermon_api::AlertSeverity;
-use peermon_model::Matchers;
+use peermon_model::{Labels, Matchers};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,6 +24,8 @@ use utoipa::ToSchema;
 pub const ALL_LABELS: &str = "...";
 /// The routes of a tree. Each alert is matched against them about once a second.
 const ROUTES_MAX: usize = 2_000;
+/// The labels of one route. They are expanded for each message.
+const LABELS_MAX: usize = 32;
 /// The levels of a tree, which is walked recursively.
 const DEPTH_MAX: usize = 24;
 
@@ -81,6 +83,9 @@ pub struct Route {
     /// If there are any, the only time intervals in which it sends.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub active_time_intervals: Vec<String>,
+    /// Templates whose results a message reads with `routeLabels`. Its children inherit them.
+    #[serde(skip_serializing_if = "Labels::is_empty")]
+    pub labels: BTreeMap<String, String>,
     /// Its children, in the order in which they are matched.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(no_recursion)]
@@ -165,7 +170,10 @@ pub enum RoutingError {
     /// The tree is too large.
     #[error("the tree has more than {ROUTES_MAX} routes or {DEPTH_MAX} levels; combine some")]
     TooLarge,
-    /// A template file is invalid.
+    /// A route has too many labels.
+    #[error("a route can have {LABELS_MAX} labels; remove some")]
+    TooManyLabels,
+    /// A template file, or the label of a route, is invalid.
     #[error("{0}: {1}")]
     Template(String, TemplateError),
 }
@@ -177,7 +185,7 @@ impl RoutingConfig {
     ///
     /// Returns the first mistake.
     pub fn check(&self) -> Result<(), RoutingError> {
-        self.compile_templates()?;
+        let templates = self.compile_templates()?;
         if self.time_intervals.contains_key("") {
             return Err(RoutingError::UnnamedInterval);
         }
@@ -190,6 +198,11 @@ impl RoutingConfig {
         for _ in 0..DEPTH_MAX {
             count += level.len();
             level.iter().try_for_each(|route| self.check_route(route))?;
+            for (name, text) in level.iter().flat_map(|route| &route.labels) {
+                templates
+                    .check(text)
+                    .map_err(|error| RoutingError::Template(format!("label {name}"), error))?;
+            }
             level = level.iter().flat_map(|route| &route.routes).collect();
         }
         match level.is_empty() && count <= ROUTES_MAX {
@@ -214,6 +227,9 @@ impl RoutingConfig {
         }
         if [route.group_interval, route.repeat_interval].contains(&Some(Seconds::default())) {
             return Err(RoutingError::ZeroInterval);
+        }
+        if route.labels.len() > LABELS_MAX {
+            return Err(RoutingError::TooManyLabels);
         }
         check_group_by(route.group_by.as_deref().unwrap_or_default())
     }

@@ -5,7 +5,7 @@ use peermon_api::{Alert, AlertSeverity};
 use peermon_model::names::Quoted;
 use peermon_model::{Labels, Matchers, Timestamp};
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 /// Alertmanager's defaults.
@@ -53,6 +53,8 @@ pub struct ResolvedRoute {
     pub mute_time_intervals: Vec<String>,
     /// If there are any, the only time intervals in which it sends.
     pub active_time_intervals: Vec<String>,
+    /// The labels of each route from the root down. They are shared, because thousands of routes can inherit them.
+    labels: Vec<Arc<Labels>>,
     /// The matchers from the root down, as in Alertmanager's group keys.
     key: String,
     children: Vec<usize>,
@@ -219,6 +221,14 @@ impl ResolvedRoute {
             .collect()
     }
 
+    /// Returns the templates of its own and inherited labels.
+    pub(crate) fn labels(&self) -> Labels {
+        self.labels
+            .iter()
+            .flat_map(|labels| Labels::clone(labels))
+            .collect()
+    }
+
     /// Returns a hash of [`ResolvedRoute::group_key`].
     pub(crate) fn group_id(&self, alert: &Alert) -> u64 {
         let pairs = self.group_pairs(&alert.labels);
@@ -276,6 +286,7 @@ impl ResolvedRoute {
             mute_time_intervals: Vec::new(),
             active_time_intervals: Vec::new(),
             key: "{}".into(),
+            labels: Vec::new(),
             children: Vec::new(),
             repetition: 0,
         }
@@ -301,6 +312,11 @@ impl ResolvedRoute {
             repeat_interval: repeat_interval.unwrap_or(REPEAT_INTERVAL),
             mute_time_intervals: route.mute_time_intervals.clone(),
             active_time_intervals: route.active_time_intervals.clone(),
+            labels: parent
+                .iter()
+                .flat_map(|parent| parent.labels.clone())
+                .chain([route.labels.clone().into()])
+                .collect(),
             key: parent.map_or(key.clone(), |parent| format!("{}/{key}", parent.key)),
             children: Vec::new(),
             repetition: 0,
@@ -312,6 +328,20 @@ impl ResolvedRoute {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn child_replaces_the_labels_and_grouping_that_it_sets() {
+        let child = json!({"group_by": [], "labels": {"b": "child"}});
+        let root =
+            json!({"group_by": ["a"], "labels": {"a": "root", "b": "root"}, "routes": [child]});
+        let config = serde_json::from_value(json!({"route": root})).expect("a configuration");
+        let child = &Router::new(&config, &[].into()).routes[1];
+        assert_eq!(json!(child.labels()), json!({"a": "root", "b": "child"}));
+        assert_eq!(
+            child.group(&[("a".into(), "1".into())].into()),
+            Labels::new()
+        );
+    }
 
     #[test]
     fn routes_that_one_alert_can_match_together_have_their_own_destinations() {

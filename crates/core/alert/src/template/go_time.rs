@@ -20,7 +20,7 @@ const FIELDS: &[&str] = &[
 
 /// A time zone with its name.
 #[derive(Debug)]
-pub(super) struct Location {
+pub(crate) struct Location {
     pub(super) name: String,
     pub(super) zone: Zone,
 }

@@ -17,6 +17,10 @@ use std::sync::Arc;
 /// The names that Alertmanager's receivers use by default, which a site can define again.
 const DEFAULTS: &str = include_str!("defaults.tmpl");
 
+/// The longest chain of route labels that refer to each other, and the length of each result.
+const ROUTE_LABEL_DEPTH_MAX: usize = 8;
+const ROUTE_LABEL_BYTES_MAX: usize = 16 << 10;
+
 const DIALECT: Dialect = Dialect {
     variables: &[],
     hint: "a message has .Alerts and .CommonLabels",
@@ -30,6 +34,7 @@ const DIALECT: Dialect = Dialect {
         "list",
         "mustToDate",
         "now",
+        "routeLabels",
         "safeUrl",
         "since",
         "stringSlice",
@@ -86,6 +91,8 @@ pub struct Data {
     pub common_labels: Labels,
     /// The annotations that all of them have.
     pub common_annotations: Labels,
+    /// See [`Templates::add_route_labels`].
+    pub route_labels: Labels,
     /// The address of the web UI.
     pub external_url: String,
     /// peermon's own description of the alerts, which templates read as `.Text`.
@@ -198,6 +205,7 @@ impl Templates {
             budget: DIALECT.budget,
             is_html: markup == Markup::Html,
             now: data.time,
+            route_labels: Some(&data.route_labels),
             locations: &self.locations,
             ..Run::default()
         };
@@ -207,6 +215,22 @@ impl Templates {
             run,
             &data.to_value(),
         )
+    }
+
+    /// Expands the labels of a route, which can refer to each other. An error takes the place of a value.
+    pub fn add_route_labels(&self, templates: &Labels, data: &mut Data) {
+        for _ in 0..ROUTE_LABEL_DEPTH_MAX {
+            let mut labels = templates.clone();
+            for text in labels.values_mut() {
+                let expanded = self
+                    .expand(text, data, Markup::Text)
+                    .unwrap_or_else(|error| format!("<error expanding template: {error}>"));
+                *text = crate::describe::truncate(&expanded, ROUTE_LABEL_BYTES_MAX).into();
+            }
+            if std::mem::replace(&mut data.route_labels, labels) == data.route_labels {
+                break;
+            }
+        }
     }
 
     fn inspect(&self, own: &Definitions) -> Outcome<Findings> {
@@ -248,6 +272,7 @@ impl Data {
             ("GroupLabels", pairs(&self.group_labels)),
             ("CommonLabels", pairs(&self.common_labels)),
             ("CommonAnnotations", pairs(&self.common_annotations)),
+            ("RouteLabels", pairs(&self.route_labels)),
             ("ExternalURL", text(&self.external_url)),
             (TEXT, text(&self.text)),
         ];
@@ -332,6 +357,12 @@ fn call(run: &mut Run<'_>, name: &str, arguments: &[Value]) -> Outcome {
         ("safeUrl", [Text(input) | Value::Url(input)]) => Value::Url(Arc::clone(input)),
         ("title", [Text(input)]) => text(title(input)),
         ("toJson", [value]) => text(run.render(&Json(value))?),
+        ("routeLabels", [Text(_)]) if run.is_check() => text(EXAMPLE),
+        ("routeLabels", [Text(name)]) => text(
+            run.route_labels
+                .and_then(|labels| labels.get(&**name))
+                .map_or("", String::as_str),
+        ),
         ("trimSpace", [Text(input)]) => text(input.trim()),
         _ => return Err(mismatch(name, arguments)),
     })

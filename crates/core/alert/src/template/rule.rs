@@ -1,7 +1,7 @@
 //! The templates of Prometheus's alerting rules.
 
 use super::functions::{number, store};
-use super::go_time::{Location, Time};
+use super::go_time::{LOCAL, Location, Time};
 use super::parse::parse;
 use super::run::{
     Budget, Dialect, EXAMPLE, Findings, Outcome, Run, STEP_WORK, TemplateError, invalid, mismatch,
@@ -101,6 +101,8 @@ pub fn expand(text: &str, labels: &Labels, value: f64) -> Result<String, Templat
 /// What a template can read besides the labels and value of its series.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Context {
+    /// The time zone of `.Local`, unless that is UTC.
+    pub(crate) local: Option<Arc<Location>>,
     /// A setting of a Prometheus server, which only unit tests of rules have.
     pub(crate) external_labels: Labels,
     /// Likewise.
@@ -113,6 +115,22 @@ pub(crate) struct Context {
     pub(crate) problem: String,
     /// What to do about a hardware fault.
     pub(crate) next_step: String,
+}
+
+impl Context {
+    /// Returns what follows from the cluster settings.
+    pub(crate) fn of(policy: &crate::Policy) -> Context {
+        Context {
+            local: policy.local_zone.clone().map(|zone| {
+                Arc::new(Location {
+                    name: LOCAL.into(),
+                    zone,
+                })
+            }),
+            external_labels: policy.site_labels.external_labels.clone(),
+            ..Context::default()
+        }
+    }
 }
 
 /// What `query` and `now` return.
@@ -158,6 +176,7 @@ pub(crate) fn expand_with(
     let mut run = Run {
         budget: DIALECT.budget,
         external_url: &context.external_url,
+        locations: context.local.as_slice(),
         ..Run::default()
     };
     if let Some(Queries {

@@ -117,6 +117,7 @@ pub(super) struct Run<'a> {
     pub(super) now: Timestamp,
     pub(super) locations: &'a [Arc<Location>],
     pub(super) external_url: &'a str,
+    pub(super) route_labels: Option<&'a peermon_model::Labels>,
     pub(super) query: Option<&'a mut Lookup<'a>>,
 }
 

@@ -300,3 +300,23 @@ fn values_of_a_message_have_limited_size_and_depth() {
         assert_eq!(result, Err(TemplateError::Limit), "{text:.120}");
     }
 }
+
+#[test]
+fn local_time_of_a_rule_is_that_of_the_settings() {
+    let zone = crate::routing::Zone {
+        offsets: vec![crate::ZoneOffset(0, 7200)],
+        abbreviations: Vec::new(),
+    };
+    let context = Context::of(&crate::Policy {
+        local_zone: Some(zone),
+        ..Default::default()
+    });
+    let text = expand_with(
+        "{{ (toTime $value).Local.Hour }}",
+        &[].into(),
+        0.0,
+        &context,
+        None,
+    );
+    assert_eq!(text.as_deref(), Ok("2"));
+}

@@ -218,7 +218,10 @@ impl fmt::Display for Json<'_> {
                 })
             }
             Value::Struct(kind, fields) => {
-                let fields = fields.iter().filter(|(name, _)| *name != TEXT);
+                let fields = fields.iter().filter(|field| match field {
+                    ("RouteLabels", Value::Map(_, entries)) => !entries.is_empty(),
+                    (name, _) => *name != TEXT,
+                });
                 join(f, ["{", ",", "}"], fields, |(name, value), f| {
                     let key = match (kind, *name) {
                         (StructKind::Pair, _) => name.to_string(),

@@ -224,7 +224,7 @@ impl AlertingComparison {
     }
 }
 
-fn route_fields(route: &Route) -> [(&'static str, Value); 9] {
+fn route_fields(route: &Route) -> [(&'static str, Value); 10] {
     [
         ("receiver", json!(route.receiver)),
         ("matchers", json!(route.matchers.key())),
@@ -234,6 +234,7 @@ fn route_fields(route: &Route) -> [(&'static str, Value); 9] {
             "group_by",
             json!(route.group_by.as_deref().unwrap_or_default()),
         ),
+        ("labels", json!(route.labels)),
         ("group_wait", json!(route.group_wait)),
         ("group_interval", json!(route.group_interval)),
         ("repeat_interval", json!(route.repeat_interval)),

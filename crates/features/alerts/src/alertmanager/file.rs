@@ -148,6 +148,10 @@ impl AlertmanagerFile {
                 group_by: fields.take("group_by").map(|node| read_label_names(&node)),
                 mute_time_intervals: fields.texts("mute_time_intervals"),
                 active_time_intervals: fields.texts("active_time_intervals"),
+                labels: fields
+                    .take("labels")
+                    .and_then(|node| node.decode())
+                    .unwrap_or_default(),
                 routes: Vec::new(),
             };
             node.check(self.routing.check_route(&route)).map(|()| route)

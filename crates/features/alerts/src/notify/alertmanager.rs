@@ -13,6 +13,6 @@ pub(crate) fn request(client: &Connection, server: &Url, message: &Message) -> R
     let mut url = server.clone();
     url.set_path(&format!("{prefix}{PATH}"));
 
-    let alerts = Vec::from_iter(data(message).alerts.iter().map(alert_fields));
+    let alerts = Vec::from_iter(data(message, 0).alerts.iter().map(alert_fields));
     client.post(url).json(&alerts)
 }

@@ -1,7 +1,7 @@
 //! Expands the options of a receiver for one message.
 
 use crate::notify::message::Message;
-use crate::notify::{Integration, webhook};
+use crate::notify::{Integration, ReceiverKind, webhook};
 use peermon_alert::template::{Data, Markup, TemplateError, Templates};
 use serde_json::Value;
 use std::sync::OnceLock;
@@ -44,6 +44,28 @@ impl<'a> Fields<'a> {
         value
     }
 
+    /// Expands all keys and texts. As in Alertmanager, a result that is YAML for anything but a text becomes that value.
+    pub(crate) fn structured(&self, value: Value) -> Value {
+        match value {
+            Value::String(template) => {
+                let text = self.expand(&template, Markup::Text);
+                match serde_json::from_str(&text).or_else(|_| peermon_yaml::from_str(&text)) {
+                    Ok(Value::String(_)) | Err(_) => text.into(),
+                    Ok(value) => value,
+                }
+            }
+            Value::Array(items) => items
+                .into_iter()
+                .map(|item| self.structured(item))
+                .collect(),
+            Value::Object(fields) => fields
+                .into_iter()
+                .map(|(key, item)| (self.expand(&key, Markup::Text), self.structured(item)))
+                .collect(),
+            other => other,
+        }
+    }
+
     pub(crate) fn named(&self, template: &str, markup: Markup) -> String {
         self.expand(&format!("{{{{ template {template:?} . }}}}"), markup)
     }
@@ -69,7 +91,13 @@ impl<'a> Fields<'a> {
     }
 
     pub(crate) fn data(&self) -> &Data {
-        self.data.get_or_init(|| webhook::data(self.message))
+        self.data.get_or_init(|| {
+            let alerts_max = match self.integration.kind {
+                ReceiverKind::Webhook => self.integration.options::<webhook::Options>().max_alerts,
+                _ => 0,
+            };
+            webhook::data(self.message, alerts_max)
+        })
     }
 
     pub(crate) fn into_error(self) -> Option<String> {

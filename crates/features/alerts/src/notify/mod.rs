@@ -221,10 +221,13 @@ impl Integration {
         let (client, message) = (self.connect(&url).await?, fields.message);
         let json = |body: Value| client.post(url.clone()).json(&body);
         let request = match self.kind {
-            ReceiverKind::Webhook => json(webhook::payload(
-                message,
-                self.options::<webhook::Options>().max_alerts,
-            )),
+            ReceiverKind::Webhook => {
+                let options: webhook::Options = self.options();
+                json(match options.payload {
+                    Some(payload) => fields.structured(payload),
+                    None => webhook::payload(message, options.max_alerts),
+                })
+            }
             ReceiverKind::Slack if fields.are_used() => json(slack::attachment(fields)),
             ReceiverKind::Slack => {
                 let request = |text: &str| json(slack::payload(text));

@@ -13,14 +13,8 @@ const SUMMARY_CHARACTERS_MAX: usize = 1_024;
 const DETAILS_BYTES_MAX: usize = 500_000;
 /// The details that an event has unless the options give them, and their templates.
 const DETAILS: [(&str, &str); 4] = [
-    (
-        "firing",
-        r#"{{ template "pagerduty.default.instances" .Alerts.Firing }}"#,
-    ),
-    (
-        "resolved",
-        r#"{{ template "pagerduty.default.instances" .Alerts.Resolved }}"#,
-    ),
+    ("firing", "{{ toJson .Alerts.Firing }}"),
+    ("resolved", "{{ toJson .Alerts.Resolved }}"),
     ("num_firing", "{{ len .Alerts.Firing }}"),
     ("num_resolved", "{{ len .Alerts.Resolved }}"),
 ];
@@ -33,7 +27,7 @@ peermon_outbound::section! {
         client_url: Option<String>,
         component: Option<String>,
         description: Option<String>,
-        details: BTreeMap<String, String>,
+        details: BTreeMap<String, Value>,
         group: Option<String>,
         images: Vec<Image>,
         links: Vec<Link>,
@@ -148,13 +142,11 @@ pub(crate) fn event(fields: &Fields<'_>) -> Value {
     }))
 }
 
-fn details(fields: &Fields<'_>, own: &BTreeMap<String, String>) -> Value {
-    let mut details = fields.nested(own);
-    for (name, template) in DETAILS {
-        if details[name].is_null() {
-            details[name] = fields.expand(template, Markup::Text).into();
-        }
-    }
+fn details(fields: &Fields<'_>, own: &BTreeMap<String, Value>) -> Value {
+    let defaults = DETAILS
+        .into_iter()
+        .map(|(name, template)| (name.to_string(), Value::from(template)));
+    let details = fields.structured(defaults.chain(own.clone()).collect());
     match details.to_string().len() {
         ..DETAILS_BYTES_MAX => details,
         _ => {

@@ -3,9 +3,10 @@
 use crate::notify::message::tests::message;
 use crate::notify::{Delivery, Error, Integration, ReceiverKind};
 use peermon_alert::SendOutcome;
+use serde_json::json;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 /// Serves connections on a thread. Returns the address, and the texts that `serve` accepts.
@@ -249,4 +250,69 @@ async fn redirect_is_followed_if_it_keeps_the_message_and_the_host() {
             "{status}"
         );
     }
+}
+
+#[tokio::test]
+async fn payload_has_typed_values_and_the_labels_of_the_route() -> Result<(), Error> {
+    let (server, accepted) = http_server(usize::MAX, String::new());
+    let mut webhook = integration(ReceiverKind::Webhook, format!("http://{server}/"));
+    let payload = json!({"{{ .Status }}": ["{{ len .Alerts }}", "{{ routeLabels `a` }}"]});
+    webhook.options.insert("payload".into(), payload);
+    let mut message = message("n1", "");
+    let labels = [("a", "is {{ routeLabels `b` }}"), ("b", "{{ .Status }}")];
+    message.notification.route_labels =
+        labels.map(|(name, text)| (name.into(), text.into())).into();
+
+    webhook.send(&message).await?;
+    assert_eq!(
+        accepted.recv().expect("a message"),
+        r#"{"firing":[1,"is firing"]}"#
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn receiver_gets_a_token_of_oauth2_over_tls_with_another_server_name()
+-> Result<(), Box<dyn std::error::Error>> {
+    let (tokens, _) = server(|mut stream, _| {
+        let _request = stream.read(&mut [0; 8_192])?;
+        let body = r#"{"access_token":"t0ken","token_type":"bearer"}"#;
+        write!(
+            stream,
+            "HTTP/1.0 200 OK\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        )?;
+        io::copy(&mut stream, &mut io::sink()).map(drop)
+    });
+    let identity = rcgen::generate_simple_self_signed(["hook.test".to_string()])?;
+    let key = rustls::pki_types::PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
+    let provider = Arc::clone(peermon_outbound::http::tls_config().crypto_provider());
+    let tls = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth();
+    let tls = Arc::new(tls.with_single_cert(vec![identity.cert.der().clone()], key)?);
+    let (address, accepted) = server(move |stream, accepted| {
+        let connection =
+            rustls::ServerConnection::new(Arc::clone(&tls)).map_err(io::Error::other)?;
+        let mut reader = BufReader::new(rustls::StreamOwned::new(connection, stream));
+        let mut head = String::new();
+        while reader.read_line(&mut head)? > "\r\n".len() {}
+        accepted.send(head).ok();
+        reader
+            .get_mut()
+            .write_all(b"HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n")?;
+        io::copy(&mut reader, &mut io::sink()).map(drop)
+    });
+
+    let mut webhook = integration(ReceiverKind::Webhook, format!("https://{address}/"));
+    let oauth2 =
+        json!({"client_id": "a", "client_secret": "b", "token_url": format!("http://{tokens}/")});
+    for (name, arrives) in [("other.test", false), ("hook.test", true)] {
+        let tls = json!({"ca": identity.cert.pem(), "server_name": name});
+        webhook.http_config = serde_json::from_value(json!({"oauth2": oauth2, "tls_config": tls}))?;
+        let result = webhook.send(&message("n1", "")).await;
+        assert_eq!(result.is_ok(), arrives, "{result:?}");
+    }
+    assert!(accepted.recv()?.contains("Bearer t0ken"));
+    Ok(())
 }

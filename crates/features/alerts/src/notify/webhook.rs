@@ -13,17 +13,15 @@ const NO_END: &str = "0001-01-01T00:00:00Z";
 peermon_outbound::section! {
     pub(crate) struct Options {
         pub(crate) max_alerts: usize,
+        pub(crate) payload: Option<Value>,
     }
 }
 
 /// Lists at most `alerts_max` alerts, unless that is 0.
 pub(crate) fn payload(message: &Message, alerts_max: usize) -> Value {
     let notification = &message.notification;
-    let mut listed = message.listed();
-    let truncated = match alerts_max {
-        count @ 1.. if count < listed.len() => listed.split_off(count).len(),
-        _ => 0,
-    };
+    let listed = first_alerts(message, alerts_max);
+    let truncated = message.listed().len() - listed.len();
     let mut data = data_of(message, &listed);
     if message.routed_as.is_none() {
         let summary = data.common_annotations.entry("summary".into());
@@ -42,7 +40,7 @@ pub(crate) fn payload(message: &Message, alerts_max: usize) -> Value {
         fields
     });
 
-    json!({
+    let mut payload = json!({
         "version": "4",
         "id": notification.id,
         "title": message.subject(),
@@ -50,19 +48,24 @@ pub(crate) fn payload(message: &Message, alerts_max: usize) -> Value {
         "truncatedAlerts": truncated + message.unlisted(),
         "status": message.status(),
         "receiver": data.receiver,
+        "notification_reason": data.reason.describe(),
         "groupLabels": data.group_labels,
         "commonLabels": data.common_labels,
         "commonAnnotations": data.common_annotations,
         "externalURL": data.external_url,
         "alerts": alerts.collect::<Vec<_>>(),
-    })
+    });
+    if !data.route_labels.is_empty() {
+        payload["routeLabels"] = json!(data.route_labels);
+    }
+    payload
 }
 
 /// Returns what templates read.
-pub(crate) fn data(message: &Message) -> Data {
+pub(crate) fn data(message: &Message, alerts_max: usize) -> Data {
     Data {
         text: message.body(),
-        ..data_of(message, &message.listed())
+        ..data_of(message, &first_alerts(message, alerts_max))
     }
 }
 
@@ -77,10 +80,19 @@ pub(crate) fn alert_fields(alert: &AlertData) -> Value {
     })
 }
 
+fn first_alerts(message: &Message, alerts_max: usize) -> Vec<&NotifiedAlert> {
+    let mut listed = message.listed();
+    if alerts_max > 0 {
+        listed.truncate(alerts_max);
+    }
+    listed
+}
+
 fn data_of(message: &Message, listed: &[&NotifiedAlert]) -> Data {
     let notification = &message.notification;
     let alerts = Vec::from_iter(listed.iter().map(|notified| alert_data(message, notified)));
-    Data {
+    let mut data = Data {
+        route_labels: Labels::new(),
         receiver: message
             .routed_as
             .as_ref()
@@ -95,7 +107,11 @@ fn data_of(message: &Message, listed: &[&NotifiedAlert]) -> Data {
         text: String::new(),
         time: message.time,
         alerts,
-    }
+    };
+    message
+        .templates
+        .add_route_labels(&notification.route_labels, &mut data);
+    data
 }
 
 fn alert_data(message: &Message, NotifiedAlert { alert, end, .. }: &NotifiedAlert) -> AlertData {
