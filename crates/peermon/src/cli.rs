@@ -166,7 +166,7 @@ pub(crate) fn parse_label(text: &str) -> Result<(String, String), InputError> {
 }
 
 /// Refuses a key that is given twice to an argument whose values are named like `KEY=VALUE`, in the
-/// command or its subcommands.
+/// command or its subcommands. It also refuses several pairs in one `--label`.
 pub(crate) fn check_repeated_keys(
     command: &clap::Command,
     matches: &clap::ArgMatches,
@@ -175,8 +175,14 @@ pub(crate) fn check_repeated_keys(
         let names = arg.get_value_names().unwrap_or_default();
         if names.iter().any(|name| name.starts_with("KEY=")) {
             let values = matches.get_raw(arg.get_id().as_str()).into_iter().flatten();
-            let pairs = values.filter_map(|value| input::split_pair(value.to_str()?).ok());
-            if let Err(error) = input::unique(pairs) {
+            let values = Vec::from_iter(values.filter_map(|value| value.to_str()));
+            let pairs = values
+                .iter()
+                .filter_map(|value| input::split_pair(value).ok());
+            let mut labels = values.iter().filter(|_| arg.get_long() == Some("label"));
+            if let Err(error) = input::unique(pairs)
+                .and_then(|_| labels.try_for_each(|text| input::check_single_label(text)))
+            {
                 let flag = arg.get_long().map(|long| format!("--{long}: "));
                 let message = format!("{}{error}\n", flag.unwrap_or_default());
                 return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));

@@ -9,6 +9,9 @@ pub enum InputError {
     /// The text has no `=`, or nothing before it.
     #[error("expected KEY=VALUE, such as rack=r1")]
     NotAPair,
+    /// A value looks like a list of further pairs.
+    #[error("{0:?} would be one label; repeat the option for each label")]
+    SeveralPairs(String),
     /// A key has two values.
     #[error("{0:?} is given twice; keep one of its values")]
     RepeatedKey(String),
@@ -69,6 +72,25 @@ impl LabelNames {
     }
 }
 
+/// Refuses a label such as `a=1,b=2`. A template is accepted, and so is a value that itself starts
+/// with a pair, as in `dn=ou=a,dc=b`.
+///
+/// # Errors
+///
+/// Returns [`InputError::SeveralPairs`].
+pub fn check_single_label(text: &str) -> Result<(), InputError> {
+    let is_pair =
+        |part| split_pair(part).is_ok_and(|(name, _)| LabelNames::ANY.check(name).is_ok());
+    match text.split_once(',') {
+        Some((first, rest))
+            if first.matches('=').count() == 1 && !first.contains("{{") && is_pair(rest) =>
+        {
+            Err(InputError::SeveralPairs(text.into()))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Splits `KEY=VALUE` at the first `=`, and trims the key.
 ///
 /// # Errors
@@ -103,6 +125,18 @@ pub fn unique<K: Into<String>, V>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn list_of_pairs_is_not_one_label() {
+        for (text, is_valid) in [
+            ("a=1,b=2", false),
+            ("a=1, b=2", false),
+            ("a=1,2", true),
+            ("dn=ou=a,dc=b", true),
+        ] {
+            assert_eq!(check_single_label(text).is_ok(), is_valid, "{text}");
+        }
+    }
 
     #[test]
     fn label_names_are_checked() {

@@ -2,7 +2,7 @@
 
 use crate::Error;
 use crate::Query;
-use crate::ast::{Aggregator, Binary, Expr, Grouping, Selection};
+use crate::ast::{Aggregator, Binary, Expr, Grouping, Operator, Selection};
 use crate::parse::syntax_with_hint;
 use peermon_model::names::{NAME_LABEL, resolve_alias, short_name};
 use peermon_model::{Matcher, Metric, Registry, Unit};
@@ -16,7 +16,48 @@ const OPEN_RATIO_MAX: f64 = 16.0;
 /// A size up to this number of bytes was meant as a percentage or in a larger unit.
 const BARE_SIZE_MAX: f64 = 100.0;
 
+/// History keeps about one sample of a series in this time, in milliseconds.
+const SAMPLE_INTERVAL_MIN: crate::Millis = 1_000;
+/// The functions that have no result for a single sample.
+const OF_TWO_SAMPLES: [&str; 7] = [
+    "delta",
+    "deriv",
+    "idelta",
+    "increase",
+    "irate",
+    "predict_linear",
+    "rate",
+];
+
 impl Query {
+    /// Explains why an alert on the query would fire always or never, whatever is measured.
+    pub fn constant_outcome(&self, metrics: &Registry) -> Option<&'static str> {
+        if matches!(&self.expr, Expr::Binary(binary) if binary.returns_bool) {
+            return Some(
+                "with `bool`, every series has a result, so the alert always fires; remove `bool`",
+            );
+        }
+        let mut found = None;
+        visit(&self.expr, &mut |expr| match expr {
+            Expr::Binary(binary) if asks_for_negative(binary, metrics) => {
+                found = Some("the metric is never below 0; correct the comparison");
+            }
+            Expr::Call(function, arguments)
+                if OF_TWO_SAMPLES.contains(&function.name)
+                    && matches!(
+                        arguments.first(),
+                        Some(Expr::Range(_, ..=SAMPLE_INTERVAL_MIN))
+                    ) =>
+            {
+                found = Some(
+                    "the window is too short for two samples; use four times their interval, such as [1m]",
+                );
+            }
+            _ => {}
+        });
+        found
+    }
+
     /// Returns an error for the first comparison of one of `metrics` with a number that does not
     /// suit its unit, such as `cpu.busy > 90` or `mem.available < 10%`.
     pub fn out_of_range(&self, metrics: &Registry) -> Option<Error> {
@@ -63,6 +104,27 @@ impl Query {
         let span = selection.span.clone();
         Some(syntax_with_hint(&self.to_string(), span, message, hint))
     }
+}
+
+/// Returns whether only a negative ratio or size would pass a comparison.
+fn asks_for_negative(binary: &Binary, metrics: &Registry) -> bool {
+    let other = match (&binary.left, binary.operator, &binary.right) {
+        (other, Operator::Less, Expr::Number(limit))
+        | (Expr::Number(limit), Operator::Greater, other)
+            if *limit <= 0.0 =>
+        {
+            other
+        }
+        (other, Operator::LessOrEqual | Operator::Equal, Expr::Number(limit))
+        | (Expr::Number(limit), Operator::GreaterOrEqual | Operator::Equal, other)
+            if *limit < 0.0 =>
+        {
+            other
+        }
+        _ => return false,
+    };
+    let metric = measured(other).and_then(|selection| metrics.find(selection.selector.name()?));
+    metric.is_some_and(|metric| matches!(metric.unit, Unit::Ratio | Unit::Bytes))
 }
 
 /// Returns the problem and the next step if a threshold does not suit a metric.
@@ -158,6 +220,24 @@ mod tests {
                     .unwrap_or_default()
                     .contains(expected.unwrap_or_default())
             );
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn alerts_that_fire_always_or_never_are_found() -> Result<(), Error> {
+        for (text, is_found) in [
+            ("cpu.busy < 0", true),
+            ("-1 >= mem.available", true),
+            ("(up > bool 0)", true),
+            ("rate(x[1s]) > 1", true),
+            ("cpu.busy <= 0", false),
+            ("delta(mem.available[1m]) < 0", false),
+            ("sum(up > bool 0) < 2", false),
+            ("max_over_time(x[1s]) > 1", false),
+        ] {
+            let found = Query::parse(text)?.constant_outcome(&Registry::new([]));
+            assert_eq!(found.is_some(), is_found, "{text}");
         }
         Ok(())
     }

@@ -79,6 +79,12 @@ pub fn find_misspelling(
                 return Some(mistake(field, error.to_string()));
             }
         }
+        if let Some(cause) = query
+            .constant_outcome(builtin)
+            .filter(|_| rule.record.is_none() && rule.enabled)
+        {
+            return Some(mistake(field, cause.into()));
+        }
         if let Some(error) = query.out_of_range(builtin) {
             return Some(mistake(field, error.to_string()));
         }
