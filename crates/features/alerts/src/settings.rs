@@ -25,8 +25,6 @@ pub(crate) const LOCAL_ZONE: SettingKey<Zone> = SettingKey::new("alert/local-zon
 pub(crate) const DRAIN_LIMIT: SettingKey<usize> = SettingKey::new("alert/drain-limit");
 /// Starts a receiver's target if its URL is in a local file.
 pub(crate) const SECRET: &str = "secret:";
-/// How long a peer's request waits for a new receiver to reach this node.
-const REPLICATION_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
 
 pub(crate) fn list<T: DeserializeOwned>(
     cx: &Context,
@@ -84,24 +82,23 @@ pub(crate) fn receiver_time(cx: &Context, name: &str) -> Result<i64, Error> {
     }
 }
 
-/// Waits until this node has the receiver with that time, and its secrets.
+/// Waits until this node has the receiver with that time or a later one, and its secrets.
+/// The time limit of the request ends the wait.
 pub(crate) async fn wait_for_receiver(cx: &Context, name: &str, time: i64) -> Result<(), Error> {
     let mut watch = cx.settings.watch();
     let key = format!("{RECEIVERS}{name}");
     let replicated = watch.wait_for(|map| {
         map.0
             .get(&key)
-            .is_some_and(|setting| setting.time.0 == time)
+            .is_some_and(|setting| setting.time.0 >= time)
             && map
                 .readers(&key)
                 .is_none_or(|readers| readers.includes_local)
     });
-    let result = tokio::time::timeout(REPLICATION_WAIT, replicated).await;
-    result.map(drop).map_err(|_| {
-        Error::Unavailable(
-            "the receiver's settings have not reached this node yet; try again".into(),
-        )
-    })
+    replicated
+        .await
+        .map(drop)
+        .map_err(|_| Error::Unavailable("the daemon is stopping".into()))
 }
 
 /// Returns a receiver with its secrets.
