@@ -4,7 +4,8 @@ use crate::backend::{Error, Rejection};
 use peermon_api::archive::RawSeries;
 use peermon_model::names::{INSTANCE, JOB, PUSHED_BY};
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Requests for one batch, which are enough to find two bad series among 30,000. A receiver that
 /// refuses everything gets this many.

@@ -26,6 +26,9 @@ pub struct ReadLog {
     /// Whether to leave out the series of the host and of the daemon.
     #[serde(default)]
     pub omits_built_in: bool,
+    /// Another node, whose log is then read from this node's copy. Without a copy, the batch is empty.
+    #[serde(default)]
+    pub author: Option<peermon_model::NodeId>,
 }
 
 impl Call for ReadLog {

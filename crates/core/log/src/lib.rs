@@ -26,4 +26,4 @@ pub use log::{Choice, Log, PageId};
 pub use numbers::{Epoch, Number, Numbers};
 pub use page::{Content, Level, ListInfo, PageInfo, Tier};
 pub use retention::{Cutoffs, Reach, largest_log, seconds_that_fit};
-pub use ring::{COPIES, Duty, LOGS_PER_HOLDER, Member, Ring};
+pub use ring::{CANDIDATES, COPIES, Duty, LOGS_PER_HOLDER, Member, Ring};

@@ -11,7 +11,7 @@ use peermon_model::{NodeId, rendezvous};
 pub const COPIES: usize = 2;
 /// The holders are among this many successors. That spreads the load evenly, even if one zone is
 /// much larger than the others, and a query asks only so many.
-const CANDIDATES: usize = 8;
+pub const CANDIDATES: usize = 8;
 
 /// The mean number of logs up to which nodes that stay on are preferred. A store of the default size then has 4 MiB
 /// for each.

@@ -1,6 +1,5 @@
 //! The `[[export]]` tables of the configuration.
 
-use crate::imported::Senders;
 use peermon_api::select::check_selectors;
 use peermon_backends::prometheus::RemoteWrite;
 use peermon_backends::{Access, Command, Endpoint, Otlp, Store, Writer};
@@ -40,8 +39,7 @@ pub(crate) struct Export {
     pub(crate) writer: Arc<dyn Writer>,
     /// The same backend as `writer`, if it can be read.
     pub(crate) store: Option<Arc<dyn Store>>,
-    /// Set for an imported `remote_write`, which gets only what Prometheus would have had.
-    pub(crate) senders: Option<Senders>,
+
     pub(crate) options: Options,
 }
 
@@ -165,7 +163,7 @@ impl Export {
             name,
             writer,
             store,
-            senders: None,
+
             options,
         })
     }

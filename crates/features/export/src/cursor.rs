@@ -1,8 +1,10 @@
 //! The position of an export in each node's log.
 
-use peermon_api::archive::LogPage;
+use peermon_api::archive::{LogPage, ReadLog};
 use peermon_log::{Number, Numbers};
 use peermon_model::{NodeId, Timestamp};
+use peermon_runtime::{Context, blocking};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
@@ -26,6 +28,25 @@ pub(crate) struct Cursor {
 }
 
 impl Cursor {
+    /// Reads the next batch from `node`. `request` says what is wanted.
+    pub(crate) async fn read(
+        &self,
+        cx: &Context,
+        node: NodeId,
+        request: ReadLog,
+    ) -> Result<LogPage, peermon_api::Error> {
+        let request = ReadLog {
+            done: self.done.ranges().into(),
+            since: self.since,
+            again: self.pending.clone(),
+            ..request
+        };
+        let mut page = cx.peer_call(node, &request).await?;
+        // Only progress can be followed by another page at once.
+        page.more &= !self.done.covers(&page.numbers.clone().into());
+        Ok(page)
+    }
+
     /// Returns the position after a batch.
     pub(crate) fn after(mut self, batch: &LogPage) -> Cursor {
         if batch.numbers.is_empty() {
@@ -66,8 +87,7 @@ impl Cursors {
         if let Some(cursor) = self.by_node.get(&node) {
             return cursor.clone();
         }
-        let bytes = tokio::fs::read(self.path(node)).await.unwrap_or_default();
-        serde_json::from_slice(&bytes).unwrap_or(Cursor {
+        load(self.path(node)).await.unwrap_or(Cursor {
             since: Some(self.start),
             ..Cursor::default()
         })
@@ -78,13 +98,24 @@ impl Cursors {
         if self.by_node.insert(node, cursor.clone()).as_ref() == Some(&cursor) {
             return Ok(());
         }
-        let path = self.path(node);
-        let bytes = serde_json::to_vec(&cursor)?;
-        tokio::fs::create_dir_all(&self.directory).await?;
-        tokio::task::spawn_blocking(move || peermon_runtime::write_durably(&path, &bytes)).await?
+        save(self.path(node), &cursor).await
     }
 
     fn path(&self, node: NodeId) -> PathBuf {
         self.directory.join(format!("{node}.json"))
     }
+}
+
+/// Reads a position, unless its file is missing or damaged.
+pub(crate) async fn load<T: DeserializeOwned>(path: PathBuf) -> Option<T> {
+    serde_json::from_slice(&blocking(|| std::fs::read(path)).await.ok()?.ok()?).ok()
+}
+
+pub(crate) async fn save(path: PathBuf, position: &impl Serialize) -> io::Result<()> {
+    let bytes = serde_json::to_vec(position)?;
+    let write = move || {
+        path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+        peermon_runtime::write_durably(&path, &bytes)
+    };
+    blocking(write).await.map_err(io::Error::other)?
 }

@@ -2,6 +2,7 @@
 
 use crate::config::Export;
 use crate::cursor::{Cursor, Cursors};
+use crate::merged::Sender;
 use futures_util::future::join_all;
 use peermon_api::archive::{LogPage, ReadLog};
 use peermon_backends::{Error, WriteReport};
@@ -13,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Nodes whose pages are read concurrently and held in memory.
-const PAGES_MAX: usize = 16;
+pub(crate) const PAGES_MAX: usize = 16;
 /// Ends a write to a server that accepted the connection and then stopped responding.
 const WRITE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Longer than the timeouts of reading and writing one batch.
@@ -25,11 +26,11 @@ const BACKLOG_NOTICE: Duration = Duration::from_mins(1);
 
 /// One running export.
 pub(crate) struct Exporter {
-    cx: Context,
-    export: Export,
+    pub(crate) cx: Context,
+    pub(crate) export: Export,
     cursors: Cursors,
     /// The latest problem of the current round.
-    problem: Option<String>,
+    pub(crate) problem: Option<String>,
     /// Changes at the start of each batch, and is false between rounds.
     is_busy: watch::Sender<bool>,
     /// The problems that outlast their round: their components, and when they end.
@@ -50,27 +51,29 @@ impl Exporter {
         }
     }
 
-    /// Exports until the future is dropped.
-    pub(crate) async fn run(self) {
+    /// Exports until the future is dropped. An export of the whole cluster has a `sender`.
+    pub(crate) async fn run(self, sender: Option<Sender>) {
         tracing::info!(
             export = self.export.name,
             interval = ?self.export.options.interval,
             "export started"
         );
         let watchdog = report_hangs(self.cx.clone(), self.component(), self.is_busy.subscribe());
-        tokio::join!(watchdog, self.copy());
+        tokio::join!(watchdog, self.copy(sender));
     }
 
-    async fn copy(mut self) {
+    async fn copy(mut self, mut sender: Option<Sender>) {
         let mut backlog = Backlog::default();
         loop {
-            let result = self.round().await;
+            let result = match &mut sender {
+                Some(sender) => Ok(sender.round(&mut self).await),
+                None => self.round().await,
+            };
             if let Ok(is_behind) = result {
                 backlog.update(&self.export.name, is_behind);
             }
             let is_behind = result.unwrap_or_else(|error| {
-                self.cx.count("export.failed_writes", 1);
-                self.problem = Some(format!("cannot write, will retry: {error}"));
+                self.problem = Some(self.failure(&error));
                 false
             });
             self.is_busy.send_replace(false);
@@ -114,13 +117,12 @@ impl Exporter {
 
     fn nodes(&mut self) -> Vec<(NodeId, String)> {
         let table = self.cx.host.table();
-        let nodes = match (&self.export.senders, &self.export.options.nodes) {
-            (Some(senders), _) => senders.logs(&table, self.cx.host.id()),
-            (None, Some(selector)) => selector
+        let nodes = match &self.export.options.nodes {
+            Some(selector) => selector
                 .require(&table)
                 .inspect_err(|error| self.problem = Some(error.to_string()))
                 .unwrap_or_default(),
-            (None, None) => return vec![(self.cx.host.id(), self.cx.host.name())],
+            None => return vec![(self.cx.host.id(), self.cx.host.name())],
         };
         let live = nodes.into_iter().filter(|node| is_live(node));
         live.map(|node| (node.record.id, node.record.name.to_string()))
@@ -131,19 +133,13 @@ impl Exporter {
         let cursor = self.cursors.get(id).await;
         let request = ReadLog {
             selectors: self.export.options.metrics.clone(),
-            done: cursor.done.ranges().into(),
-            since: cursor.since,
-            again: cursor.pending,
-            omits_built_in: self.export.senders.is_some(),
+            ..ReadLog::default()
         };
-        let mut page = self.cx.peer_call(id, &request).await?;
-        // Only progress can be followed by another page at once.
-        page.more &= !cursor.done.covers(&page.numbers.clone().into());
-        Ok(page)
+        cursor.read(&self.cx, id, request).await
     }
 
     /// Leaves out what is far in the future. It would stay in the destination, beyond its retention.
-    fn without_future(&mut self, node: &str, mut page: LogPage) -> LogPage {
+    pub(crate) fn without_future(&mut self, node: &str, mut page: LogPage) -> LogPage {
         let limit = peermon_runtime::now() + CLOCK_LEAD_MAX;
         let count = |page: &LogPage| {
             page.events.len()
@@ -183,26 +179,47 @@ impl Exporter {
             self.save(*node, cursor).await;
         }
 
-        if self.export.options.remote_write.is_some() || self.export.senders.is_some() {
+        if self.export.options.remote_write.is_some() {
             self.relabel(&mut merged);
         }
-        let samples = merged
-            .series
-            .iter()
-            .map(|series| series.points.len() as u64)
-            .sum();
-        if samples > 0 || !merged.events.is_empty() {
-            let write = tokio::time::timeout(WRITE_TIMEOUT, self.export.writer.write(&merged));
-            let timed_out = |_| Error::Unavailable("timed out".into());
-            let report = write.await.map_err(timed_out)??;
-            self.record(samples, report);
-        }
+        self.send(&merged).await?;
 
         for (node, page) in pages {
             let cursor = self.cursors.get(*node).await;
             self.save(*node, cursor.after(page)).await;
         }
         Ok(())
+    }
+
+    /// Writes a page as Prometheus would, and repeats that until the destination has answered.
+    pub(crate) async fn deliver(&mut self, mut page: LogPage) {
+        self.relabel(&mut page);
+        while let Err(error) = self.send(&page).await {
+            self.cx
+                .set_problem(&self.component(), Some(self.failure(&error)));
+            tokio::time::sleep(self.export.options.interval).await;
+        }
+    }
+
+    async fn send(&mut self, page: &LogPage) -> Result<(), Error> {
+        let samples = page
+            .series
+            .iter()
+            .map(|series| series.points.len() as u64)
+            .sum();
+        if samples > 0 || !page.events.is_empty() {
+            let write = tokio::time::timeout(WRITE_TIMEOUT, self.export.writer.write(page));
+            let timed_out = |_| Error::Unavailable("timed out".into());
+            let report = write.await.map_err(timed_out)??;
+            self.record(samples, report);
+        }
+        Ok(())
+    }
+
+    /// Counts a failed write, and describes it.
+    fn failure(&self, error: &Error) -> String {
+        self.cx.count("export.failed_writes", 1);
+        format!("cannot write, will retry: {error}")
     }
 
     /// Gives the series the labels with which Prometheus would write them, and omits the dropped ones.

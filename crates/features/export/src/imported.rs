@@ -5,17 +5,17 @@ use peermon_api::statement::{REMOTE_WRITE_PREFIX, SettingKey};
 use peermon_api::{Call, Caller, Error, Role, Route};
 use peermon_backends::Endpoint;
 use peermon_model::duty::{self, Candidate, Duty};
-use peermon_model::{Escaping, NodeEntry, NodeId, Secret, Snapshot};
+use peermon_model::{Escaping, NodeId, NodeRefs, Secret, Snapshot};
 use peermon_outbound::config::{self, Files, HttpConfig, web_url};
-use peermon_runtime::{Context, Draft, Edit, NodeSelector, Readers};
+use peermon_runtime::{Context, Draft, Edit, NodeSelector, Readers, Selection, is_live};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use utoipa::ToSchema;
 
 const SETTINGS: SettingKey<RemoteWrite> = SettingKey::new(REMOTE_WRITE_PREFIX);
-/// Each node reads its log once for each.
+/// Every log is read once for each.
 const DESTINATIONS_MAX: usize = 16;
 /// Leaves out what peermon adds to the series of a target.
 const METRICS: &str = r#"{__name__=~".+",__name__!="source.up",__name__!="source.off"}"#;
@@ -32,6 +32,8 @@ peermon_outbound::with_http_config! {
         write_relabel_configs: Vec<peermon_relabel::Rule>,
         /// The nodes that may send. Prometheus does not have this field.
         pub nodes: Option<String>,
+        /// The members among them, which it follows through a rename. The daemon sets them.
+        node_ids: NodeRefs,
     }
 }
 
@@ -54,6 +56,11 @@ impl RemoteWrite {
                 |c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c),
                 "_",
             ))
+    }
+
+    fn named_nodes(&self) -> BTreeSet<String> {
+        let names = |nodes: &String| nodes.parse::<NodeSelector>().ok()?.literal_names();
+        self.nodes.as_ref().and_then(names).unwrap_or_default()
     }
 
     fn server(&self) -> Result<(url::Url, HttpConfig), config::Error> {
@@ -101,17 +108,20 @@ pub struct AppliedRemoteWrites {
 }
 
 impl Edit for ApplyRemoteWrites {
-    type Facts = ();
+    /// The members that have the names which the destinations list.
+    type Facts = NodeRefs;
     type Outcome = AppliedRemoteWrites;
 
-    fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<AppliedRemoteWrites, Error> {
+    fn edit(&self, listed: &NodeRefs, draft: &mut Draft<'_>) -> Result<AppliedRemoteWrites, Error> {
         if self.destinations.len() > DESTINATIONS_MAX {
             return Err(Error::TooMany(format!(
                 "remote_write can have {DESTINATIONS_MAX} entries; remove some"
             )));
         }
         let mut applied = AppliedRemoteWrites::default();
-        for (name, new) in &self.destinations {
+        let mut destinations = self.destinations.clone();
+        for (name, new) in &mut destinations {
+            new.node_ids = draft.refs(&new.named_nodes(), listed);
             Stored::new(name, new.clone(), None).export()?;
             match draft.value(&format!("{SETTINGS}{name}")) {
                 None => applied.added.push(name.clone()),
@@ -131,7 +141,7 @@ impl Edit for ApplyRemoteWrites {
         }
 
         for name in applied.added.iter().chain(&applied.changed) {
-            draft.set(format!("{SETTINGS}{name}"), &self.destinations[name])?;
+            draft.set(format!("{SETTINGS}{name}"), &destinations[name])?;
         }
         for name in &applied.removed {
             draft.delete(format!("{SETTINGS}{name}"))?;
@@ -145,7 +155,12 @@ pub(crate) async fn apply(
     caller: Caller,
     request: ApplyRemoteWrites,
 ) -> Result<AppliedRemoteWrites, Error> {
-    cx.edit(&caller, &request, &()).await
+    let names = request
+        .destinations
+        .values()
+        .flat_map(RemoteWrite::named_nodes);
+    let listed = Selection::of(names.collect(), &cx.host.table()).refs;
+    cx.edit(&caller, &request, &listed).await
 }
 
 /// A destination in the settings.
@@ -181,21 +196,21 @@ impl Stored {
     }
 
     /// Returns its export, or reports why it has none.
-    pub(crate) fn start(&self, cx: &Context) -> Option<Export> {
+    pub(crate) fn start(&self, cx: &Context) -> Option<(Export, Senders)> {
         let key = format!("{SETTINGS}{}", self.name);
         let settings = cx.settings.watch();
         let settings = settings.borrow();
         let export = self
             .export()
             .inspect_err(|error| settings.report_skipped(&key, &error.to_string()));
-        let mut export = export.ok()?;
+        let (mut export, senders) = export.ok()?;
         // Prometheus has sent the samples from before the import.
         let age = peermon_runtime::now().since(settings.0.get(&key)?.time);
         export.options.backfill = export.options.backfill.min(age);
-        Some(export)
+        Some((export, senders))
     }
 
-    fn export(&self) -> Result<Export, Error> {
+    fn export(&self) -> Result<(Export, Senders), Error> {
         let invalid = |error: &dyn std::fmt::Display| {
             Error::BadRequest(format!("remote_write {}: {error}", self.name))
         };
@@ -217,94 +232,45 @@ impl Stored {
         options
             .write_relabel_configs
             .clone_from(&self.config.write_relabel_configs);
-        Ok(Export {
+        let export = Export {
             name: format!("remote_write.{}", self.name),
             writer: Arc::new(peermon_backends::prometheus::RemoteWrite::new(
                 endpoint,
                 Escaping::AllowUtf8,
             )),
             store: None,
-            senders: Some(Senders {
-                nodes: nodes
-                    .map_err(|error| invalid(&error))?
-                    .unwrap_or_else(NodeSelector::all),
-                readers: self.readers.clone(),
-            }),
             options,
-        })
+        };
+        let senders = Senders {
+            nodes: nodes
+                .map_err(|error| invalid(&error))?
+                .unwrap_or_else(NodeSelector::all),
+            node_ids: self.config.node_ids.clone(),
+            readers: self.readers.clone(),
+        };
+        Ok((export, senders))
     }
 }
 
 /// The nodes that may write to a destination.
 pub(crate) struct Senders {
     nodes: NodeSelector,
+    node_ids: NodeRefs,
     readers: Option<Readers>,
 }
 
 impl Senders {
-    /// Lists the nodes whose logs `me` sends: its own, and a share of those that may not send.
-    ///
-    /// A position is known only to its sender, so the logs wait for one that is rebooting.
-    pub(crate) fn logs<'a>(&self, table: &'a Snapshot, me: NodeId) -> Vec<&'a NodeEntry> {
-        let mut senders = self.nodes.select(table);
-        senders.retain(|node| {
-            duty::is_expected(node)
-                && !node.is_off()
+    /// Lists up to `count` that are running: the sender, and then its standbys.
+    pub(crate) fn ranked(&self, name: &str, count: usize, table: &Snapshot) -> Vec<NodeId> {
+        let mut nodes = self.nodes.select_through(&self.node_ids, table);
+        nodes.retain(|node| {
+            is_live(node)
                 && self
                     .readers
                     .iter()
-                    .all(|readers| readers.includes(node, me))
+                    .all(|readers| readers.includes(node, table.me))
         });
-        let senders = BTreeMap::from_iter(
-            senders
-                .into_iter()
-                .map(|node| (node.record.id, Candidate::of(node))),
-        );
-        let is_mine = |node: &&NodeEntry| match node.record.id {
-            id if senders.contains_key(&id) => id == me,
-            _ => duty::assign(
-                Duty::Poll(node.record.name.as_str()),
-                1,
-                &senders,
-                |(_, one)| **one,
-            )
-            .iter()
-            .any(|(id, _)| **id == me),
-        };
-        table.nodes.iter().filter(is_mine).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use peermon_runtime::testing::Cluster;
-
-    #[tokio::test]
-    async fn each_log_has_one_sender() {
-        let cluster = Cluster::new(6, &[]);
-        let table = cluster.node(0).host.table();
-        let names = [0, 1].map(|index| cluster.node(index).host.name());
-        let senders = Senders {
-            nodes: names.join(",").parse().expect("a node set"),
-            readers: None,
-        };
-        let mut sent = Vec::new();
-        for index in 0..6 {
-            let me = cluster.node(index).host.id();
-            let logs = Vec::from_iter(senders.logs(&table, me).iter().map(|node| node.record.id));
-            assert_eq!(
-                (logs.contains(&me), logs.is_empty()),
-                (index < 2, index >= 2)
-            );
-            sent.extend(logs);
-        }
-        assert_eq!(sent.len(), 6);
-        assert!(
-            table
-                .nodes
-                .iter()
-                .all(|node| sent.contains(&node.record.id))
-        );
+        let chosen = duty::assign(Duty::Poll(name), count, nodes, |node| Candidate::of(node));
+        chosen.iter().map(|node| node.record.id).collect()
     }
 }

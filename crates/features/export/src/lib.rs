@@ -9,6 +9,8 @@ mod cursor;
 mod exporter;
 mod federate;
 mod imported;
+mod merged;
+mod position;
 mod readers;
 mod remote_read;
 mod remote_write;
@@ -36,7 +38,10 @@ fn start(cx: &Context) {
     remote_read::register(cx);
     remote_write::register(cx);
     cx.router.call(cx, imported::apply);
-    cx.supervise("export", cx, move |cx| run(cx, archive.clone()));
+    let positions = position::Positions::register(cx);
+    cx.supervise("export", cx, move |cx| {
+        run(cx, archive.clone(), positions.clone())
+    });
 }
 
 fn site_labels(cx: &Context) -> SiteLabels {
@@ -44,7 +49,7 @@ fn site_labels(cx: &Context) -> SiteLabels {
 }
 
 /// Runs the configured exports, and restarts them when their configuration changes.
-async fn run(cx: Context, archive: Archive) {
+async fn run(cx: Context, archive: Archive, positions: position::Positions) {
     let mut config = cx.host.config();
     let mut settings = cx.settings.watch();
     loop {
@@ -55,13 +60,23 @@ async fn run(cx: Context, archive: Archive) {
         archive.set_store(exports.iter().find_map(|export| export.store.clone()));
 
         let stored = Stored::list(&cx);
-        let imported = Vec::from_iter(stored.iter().filter_map(|one| one.start(&cx)));
-        let writing = exports
+        let local = exports
             .into_iter()
-            .chain(imported)
             .filter(|export| !export.options.read_only);
+        let mut writing = Vec::from_iter(local.map(|export| (export, None)));
+        for one in &stored {
+            if let Some((export, senders)) = one.start(&cx) {
+                let replica = positions.open(&cx, &export.name, senders).await;
+                writing.push((export, Some(merged::Sender::new(replica))));
+            }
+        }
         let exporters = async {
-            join_all(writing.map(|export| Exporter::new(&cx, export).run())).await;
+            join_all(
+                writing
+                    .into_iter()
+                    .map(|(export, sender)| Exporter::new(&cx, export).run(sender)),
+            )
+            .await;
             std::future::pending::<()>().await;
         };
         let changed = async {

@@ -3,4 +3,5 @@
 mod alerts;
 mod harness;
 mod lab;
+mod remote_write;
 mod seeds;

@@ -143,23 +143,31 @@ impl<'s> Reader<'s> {
     }
 
     /// See [`Store::start_export`](super::Store::start_export).
-    pub(super) fn start_export(&self, request: ReadLog) -> ExportCursor {
+    pub(super) fn start_export(&self, mut request: ReadLog) -> ExportCursor {
         let done = Numbers::from(request.done.clone());
         let since = request.since.map_or(i64::MIN, Timestamp::as_millis);
         let is_pending = |info: &PageInfo| info.last >= since && !done.covers(&info.numbers);
-        let own = self.logs.own();
+        let author = request.author.unwrap_or(self.author.id);
+        let (is_own, log) = (author == self.author.id, self.logs.all.get(&author));
+        request.again = request.again.filter(|_| log.is_some());
         let is_in_head = self.recorder.is_in_head();
         // An external store cannot choose between imported and polled samples, or take old ones.
-        let is_wanted =
-            |info: &PageInfo| is_pending(info) && !is_in_head(info) && info.import().is_none();
+        let is_wanted = |info: &PageInfo| {
+            is_pending(info) && !(is_own && is_in_head(info)) && info.import().is_none()
+        };
         let samples = Snapshot {
-            name: self.author.name.clone(),
-            copy_of: None,
-            pages: own.pages.cover(Content::Samples, is_wanted, |_| false),
-            head: Some(Arc::clone(self.recorder.head())),
+            name: log.map_or("", |log| self.name_of(author, log)).into(),
+            copy_of: (!is_own).then_some(author),
+            pages: log
+                .map(|log| log.pages.cover(Content::Samples, is_wanted, |_| false))
+                .unwrap_or_default(),
+            head: is_own.then(|| Arc::clone(self.recorder.head())),
             cache: Cache::default(),
         };
-        let events = records(own, Content::Events, is_pending);
+        let events = log
+            .filter(|_| is_own)
+            .map(|log| records(log, Content::Events, is_pending))
+            .unwrap_or_default();
 
         let in_head = (
             self.recorder.head_numbers().into(),
@@ -173,7 +181,7 @@ impl<'s> Reader<'s> {
         let sizes = Vec::from_iter(
             infos
                 .map(|i| (&i.numbers, i.rows))
-                .chain([(&in_head.0, in_head.1)]),
+                .chain(is_own.then_some((&in_head.0, in_head.1))),
         );
         let pending = Numbers::from_iter(sizes.iter().map(|(numbers, _)| *numbers)).without(&done);
 

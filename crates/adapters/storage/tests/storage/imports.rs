@@ -94,6 +94,7 @@ fn import_ages_like_recorded_history_but_stays_apart_from_it() -> Result<(), Err
         since: None,
         again: None,
         omits_built_in: false,
+        author: None,
     };
     let mut export = store.start_export(request, NOW.into());
     while !export.is_done() {

@@ -5,6 +5,7 @@
 
 mod isolation;
 mod site;
+pub(crate) mod store;
 mod tap;
 
 pub(crate) use site::{LOCAL_WEBHOOK, Path};
@@ -108,6 +109,10 @@ impl Sim {
 
     pub(crate) fn receiver(&self) -> MutexGuard<'_, Receiver> {
         self.site.receiver.lock()
+    }
+
+    pub(crate) fn store(&self) -> MutexGuard<'_, store::Store> {
+        self.site.store.lock()
     }
 
     pub(crate) fn state_file(&self, host: usize) -> PathBuf {

@@ -27,6 +27,7 @@ pub(super) struct ScriptedSite {
     pub(super) receiver: Mutex<Receiver>,
     pub(super) messages: Mutex<Vec<Message>>,
     pub(super) arrival: Notify,
+    pub(super) store: Mutex<super::store::Store>,
 }
 
 /// One machine.
@@ -100,6 +101,9 @@ impl Site for ScriptedSite {
             .iter()
             .position(|host| host.node == node)
             .expect("a known node");
+        if let Some(response) = self.store.lock().answer(sender, &request) {
+            return Box::pin(std::future::ready(Ok(response)));
+        }
         let (delay, status) = match hosts[sender].path_to_receiver {
             _ if !hosts[sender].reaches_targets && request.url.ends_with("/metrics") => {
                 (CONNECT_TIMEOUT, Err(io::ErrorKind::TimedOut))

@@ -1,0 +1,57 @@
+//! Targets that count their scrapes, and a receiver of remote write that is as strict as Prometheus.
+
+use peermon_backends::prometheus::WriteRequest;
+use peermon_model::{Labels, Timestamp};
+use peermon_platform::HttpRequest;
+use std::collections::BTreeMap;
+
+pub(crate) const URL: &str = "http://10.0.1.3/write";
+/// The path at which every address has the metric `scrapes`.
+pub(crate) const COUNTER_PATH: &str = "/counter";
+
+#[derive(Default)]
+pub(crate) struct Store {
+    pub(crate) is_down: bool,
+    pub(crate) series: BTreeMap<Labels, Vec<(Timestamp, f64)>>,
+    /// The series for which a request was refused, because a sample was not newer than the last.
+    pub(crate) rejected: Vec<Labels>,
+    /// The host that made the last request.
+    pub(crate) sender: usize,
+    /// The number of scrapes of each instance.
+    pub(crate) scrapes: BTreeMap<String, u32>,
+}
+
+impl Store {
+    /// Returns `None` for a request to another server.
+    pub(super) fn answer(&mut self, host: usize, request: &HttpRequest) -> Option<(u16, Vec<u8>)> {
+        if request.url == URL {
+            self.sender = host;
+            return Some((self.write(&request.body), Vec::new()));
+        }
+        let instance = request
+            .url
+            .strip_prefix("http://")?
+            .strip_suffix(COUNTER_PATH)?;
+        let count = self.scrapes.entry(instance.into()).or_default();
+        *count += 1;
+        Some((200, format!("scrapes {count}\n").into()))
+    }
+
+    fn write(&mut self, body: &[u8]) -> u16 {
+        if self.is_down {
+            return 503;
+        }
+        let mut all = self.series.clone();
+        for series in WriteRequest::decode(body).expect("a valid request") {
+            let series = series.expect("a valid series");
+            let samples = all.entry(series.labels.clone()).or_default();
+            samples.extend(series.samples);
+            if !samples.is_sorted_by(|a, b| a.0 < b.0) {
+                self.rejected.push(series.labels);
+                return 400;
+            }
+        }
+        self.series = all;
+        204
+    }
+}
