@@ -16,6 +16,7 @@ route:
   receiver: admins
   group_by: [alertname]
   group_wait: 5s
+  labels: {runbook: 'https://example.org/runbooks/{{ .GroupLabels.alertname }}'}
   routes:
     - {matchers: [severity=critical], receiver: on-call, repeat_interval: 1h, continue: true}
     - {matchers: ['queue=~.+'], receiver: batch-team, mute_time_intervals: [weekends]}
@@ -26,8 +27,8 @@ time_intervals:
   - {name: weekends, time_intervals: [{weekdays: [saturday, sunday]}]}
 receivers:
   - {name: admins, webhook_configs: [{url: 'https://example.org/admins'}], discord_configs: [{webhook_url: 'https://example.org/discord'}]}
-  - {name: batch-team, slack_configs: [{api_url: 'https://example.org/chat'}]}
-  - {name: on-call, pagerduty_configs: [{routing_key: example}]}
+  - {name: batch-team, slack_configs: [{api_url: 'https://example.org/chat', text: '{{ routeLabels `runbook` }}'}], msteamsv2_configs: [{webhook_url: 'https://example.org/teams'}]}
+  - {name: on-call, pagerduty_configs: [{routing_key: example}], webhook_configs: [{url: 'http://localhost:9/sms', payload: {text: '{{ .GroupLabels.alertname }}'}}]}
 ";
 
 pub(super) fn seed(members: &[Member]) -> Result<(), Failure> {
@@ -54,7 +55,16 @@ pub(super) fn seed(members: &[Member]) -> Result<(), Failure> {
         message: Some("This example cannot fire, because there is no print queue".into()),
         ..AlertRule::default()
     };
+    // As in Prometheus, this counts only the scraped targets.
+    let imported = AlertRule {
+        when: "sum(up)".into(),
+        record: Some("example:targets_up:sum".into()),
+        group: Some("example".into()),
+        ignores_daemons: true,
+        ..AlertRule::default()
+    };
     let rules = [
+        ("example:targets_up:sum".into(), imported),
         ("example-queue".into(), rule),
         ("example-unmatched".into(), unmatched),
     ]
