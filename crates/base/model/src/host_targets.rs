@@ -12,7 +12,7 @@ pub const NODE_EXPORTER_PREFIX: &str = "node_";
 ///
 /// Such a target records the member's `node_*` series again under its own labels. So that nothing is
 /// counted twice, a selector that would match both sees only the target's. Clones share the labels.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HostTargets {
     /// The labels of the targets, with `job` and `instance`, by the name of the member.
     by_member: Arc<BTreeMap<String, Vec<LabelSet>>>,

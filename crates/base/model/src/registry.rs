@@ -3,7 +3,7 @@ use crate::names;
 use std::collections::BTreeMap;
 
 /// Built-in metric definitions, indexed by name.
-#[derive(Clone, Default, Debug, PartialEq)]
+#[derive(Clone, Default, Debug, PartialEq, Eq)]
 pub struct Registry {
     by_name: BTreeMap<&'static str, &'static Metric>,
 }

@@ -32,7 +32,7 @@ const OF_TWO_SAMPLES: [&str; 7] = [
 impl Query {
     /// Explains why an alert on the query would fire always or never, whatever is measured.
     pub fn constant_outcome(&self, metrics: &Registry) -> Option<&'static str> {
-        if matches!(&self.expr, Expr::Binary(binary) if binary.returns_bool) {
+        if matches!(&*self.expr, Expr::Binary(binary) if binary.returns_bool) {
             return Some(
                 "with `bool`, every series has a result, so the alert always fires; remove `bool`",
             );

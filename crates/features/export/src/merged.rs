@@ -193,11 +193,11 @@ impl Sender {
                         self.finished.extend((!is_live(node)).then_some(author));
                     }
                     Ok(page) => {
-                        round.add(author, exporter.without_future(name, page), progress.sent)
+                        round.add(author, exporter.without_future(name, page), progress.sent);
                     }
                     Err(error) => {
                         exporter.problem =
-                            Some(format!("cannot read the history of {name}: {error}"))
+                            Some(format!("cannot read the history of {name}: {error}"));
                     }
                 }
             }

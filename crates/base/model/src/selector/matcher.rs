@@ -128,6 +128,7 @@ impl Matcher {
         (matches!(self.test, Test::Equal(_)) && !self.negated).then_some(&self.value)
     }
 
+    /// Returns all values that match, or `None` if they cannot be listed.
     pub fn possible_values(&self) -> Option<&[String]> {
         match &self.test {
             Test::Equal(values) | Test::OneOf(values) if !self.negated => Some(values),
