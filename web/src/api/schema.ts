@@ -93,6 +93,7 @@ export interface Responses {
       flap_limit?: number;
       for?: number;
       group?: string | null;
+      ignores_daemons?: boolean;
       imported?: boolean;
       interval?: number | null;
       keep_firing_for?: number;
@@ -260,6 +261,16 @@ export interface Responses {
       to: number;
       unanswered: UnansweredNode[];
       users: UserTotals[];
+    };
+    "history/sizing": {
+      disk_limit_bytes: number;
+      disk_needed_bytes: number;
+      fitting_seconds: number;
+      has_enough_memory: boolean;
+      memory_needed_bytes: number;
+      retention_seconds: number;
+      samples_per_second: number;
+      series: number;
     };
     invitations: {
       admin: boolean;
@@ -839,6 +850,10 @@ export interface Responses {
         [k: string]: string[];
       };
       notes: string[];
+      problems: string[];
+      sizes?: {
+        [k: string]: JobSize;
+      };
       warnings: string[];
     };
     "sources/remove": {
@@ -2077,6 +2092,11 @@ export interface AlertingMismatch {
 export interface UnsupportedFeature {
   places: string[];
   problem: string;
+}
+export interface JobSize {
+  pollers: number;
+  polls_per_second: number;
+  targets: number;
 }
 export interface TokenView {
   created: number;
