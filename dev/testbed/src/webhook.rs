@@ -146,10 +146,10 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> Result<()> {
     let retry_after = (state.retry_after)
         .map(|delay| format!("Retry-After: {}\r\n", delay.as_secs()))
         .unwrap_or_default();
-    // A client of Telegram's API tries again unless it gets this.
+    // A client of Telegram's or Slack's API tries again unless it gets this.
     let body = r#"{"ok":true,"result":{"message_id":1,"chat":{"id":1}}}"#;
     let response = format!(
-        "HTTP/1.1 {status}\r\n{retry_after}Content-Length: {}\r\nConnection: close\r\n\r\n{body}",
+        "HTTP/1.1 {status}\r\n{retry_after}Content-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
         body.len()
     );
     Ok(stream.write_all(response.as_bytes())?)

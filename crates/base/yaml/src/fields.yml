@@ -127,9 +127,7 @@
 
 - at: [alertmanager.route, "alertmanager.route.routes[]"]
   kept: receiver group_by continue match match_re matchers group_wait group_interval repeat_interval
-    mute_time_intervals active_time_intervals routes
-  refused:
-    - [labels, routes have no labels; write the values in the receiver's templates]
+    mute_time_intervals active_time_intervals routes labels
 
 - at: ["alertmanager.inhibit_rules[]"]
   kept: target_match target_match_re target_matchers source_match source_match_re source_matchers equal
@@ -214,11 +212,9 @@
     - [chat_id_file, write the number as chat_id]
 
 - at: ["alertmanager.receivers[].webhook_configs[]"]
-  kept: send_resolved url url_file max_alerts http_config
+  kept: send_resolved url url_file max_alerts payload http_config
   without_effect:
     - *timeout
-  refused:
-    - [payload, peermon sends only the standard body; convert it in a bridge or a command receiver]
 
 - at: ["alertmanager.receivers[].webhook_configs[].http_config"]
   title: The HTTP client of a receiver

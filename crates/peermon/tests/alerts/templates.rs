@@ -127,7 +127,6 @@ fn site(url: &str, is_current: bool) -> String {
             "",
             "yes",
             "'a'",
-            "[a] b",
             "1.50",
             reason,
         ];

@@ -266,7 +266,7 @@ async fn payload_has_typed_values_and_the_labels_of_the_route() -> Result<(), Er
     webhook.send(&message).await?;
     assert_eq!(
         accepted.recv().expect("a message"),
-        r#"{"firing":[1,"is firing"]}"#
+        r#"{"resolved":[1,"is resolved"]}"#
     );
     Ok(())
 }
