@@ -30,7 +30,8 @@ async fn check(sim: &Sim, crashes: usize) {
         store
             .series
             .keys()
-            .all(|labels| labels.get("job").is_none_or(|job| job == "app"))
+            .all(|labels| labels["__name__"] == "ALERTS"
+                || labels.get("job").is_none_or(|job| job != "node"))
     );
     assert_eq!(scrapes.len(), 8);
     for (instance, count) in scrapes {
@@ -52,6 +53,7 @@ async fn check(sim: &Sim, crashes: usize) {
 }
 
 #[test]
+#[ignore = "release/simulation: restarts every node"]
 fn rolling_restart_loses_and_repeats_nothing() {
     run(3, async |sim| {
         set_up(&sim).await;

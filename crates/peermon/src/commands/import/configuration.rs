@@ -554,15 +554,17 @@ impl Site {
             ..Report::default()
         };
         if let Some(request) = &mut self.sources {
+            // Exports come first, so that they get the first scrapes.
+            self.exports.dry_run = dry_run;
+            let exports = client.call(&self.exports)?;
+
             request.dry_run = dry_run;
             let mut applied = client.call(request).map_err(|error| fatal(&error))?;
             report.notes.append(&mut applied.warnings);
             report.differences = job_differences(applied);
-
-            self.exports.dry_run = dry_run;
             report
                 .differences
-                .extend(remote_write::differences(client.call(&self.exports)?));
+                .extend(remote_write::differences(exports));
         }
 
         self.alerts.dry_run = dry_run;
