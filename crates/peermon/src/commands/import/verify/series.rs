@@ -4,7 +4,7 @@ use super::findings::{Difference, Effect, Round, Subjects};
 use super::sides::{Sides, Values, When, describe, label};
 use super::site::{Site, target_id};
 use crate::Failure;
-use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, Quoted, SOURCE_UP};
+use peermon_model::names::{DAEMON_LABEL, INSTANCE, JOB, NAME_LABEL, Quoted, SOURCE_UP};
 use peermon_model::{LabelSet, Labels, Selector};
 use peermon_promql::Query;
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,6 +84,7 @@ impl Comparison<'_> {
         if job.is_empty() || site.from_daemon.iter().any(|(one, _)| one == job) {
             return Ok(());
         }
+        let all = all.with_one_of(DAEMON_LABEL, [""].into_iter());
         let query = Query::parse(&format!("count by ({NAME_LABEL}) ({})", all.to_promql()));
         let query =
             site.without_own_series(&query.map_err(|error| Failure::new(error.to_string()))?);
