@@ -21,8 +21,8 @@ pub(crate) enum Tree {
     Text(String),
     /// A number or a boolean. Where a text is expected, it is taken as it was written, as in Go.
     Other(String),
-    List(Vec<Spanned<Tree>>),
-    Map(Vec<(Spanned<String>, Spanned<Tree>)>),
+    List(Box<[Spanned<Tree>]>),
+    Map(Box<[(Spanned<String>, Spanned<Tree>)]>),
 }
 
 /// A value, with its place. A method that finds the wrong type reports it, and returns nothing.

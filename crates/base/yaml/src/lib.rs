@@ -18,9 +18,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// The values, and the bytes of text, by which aliases may make a file larger than it could be without them.
-const ALIAS_VALUES_MAX: usize = 50_000;
+const ALIAS_VALUES_MAX: usize = 25_000;
 const ALIAS_BYTES_MAX: usize = 4 << 20;
-/// The values of any file. Each takes about 100 bytes in a [`Document`].
+/// The values of any file. Each takes about 200 bytes in a [`Document`].
 const VALUES_MAX: usize = 250_000;
 
 /// A place in a file. Lines and columns count from 1.
