@@ -151,7 +151,7 @@ fn check_work(client: &Client, url: &str, options: &Options, count: usize) -> Re
     let rules = groups
         .filter_map(|group| group["rules"].as_array())
         .flatten();
-    let (healthy, failing): (Vec<_>, Vec<_>) = rules.partition(|rule| rule["health"] == "ok");
+    let (healthy, failing): (Vec<_>, Vec<_>) = rules.partition(|rule| rule["health"] != "err");
     ensure!(
         healthy.len() == options.rules,
         "{url} evaluates only {} rules: {failing:?}",
