@@ -197,7 +197,8 @@ fn first_message_has_the_queries_of_its_templates_whose_failure_changes_no_label
 #[test]
 #[ignore = "system: slow simulation"]
 fn rule_without_series_is_marked_while_nodes_and_their_holders_are_down() {
-    run(5, async |sim| {
+    // In a smaller cluster, the first node can get a copy of every log while the others join.
+    run(8, async |sim| {
         sim.hosts()
             .filter(|host| *host != ADMIN)
             .for_each(|host| sim.crash(host));
