@@ -42,7 +42,7 @@ pub(crate) struct Options {
     /// Seconds to measure for, which is also the range of the queries
     #[arg(long, default_value_t = 240, value_parser = within(15..=86_400))]
     seconds: usize,
-    /// Seconds before the measurement
+    /// Seconds before the measurement; the queries need 50, so that each rate has two samples
     #[arg(long, default_value = "60", value_parser = parse_seconds)]
     warm_up: Duration,
     /// Runs of each query, of which the median is reported
