@@ -220,7 +220,7 @@ impl Server {
 
 impl Client {
     /// Pays for staying open after a response of `bytes`. Connections give way to series, so this
-    /// returns `None` once half of their pool is in use.
+    /// returns `None` once half of their pool, or of the process's memory, is in use.
     pub(crate) fn keep(mut self: Box<Self>, env: &Env, bytes: usize) -> Option<Box<Client>> {
         let ledger = &env.context()?.memory;
         let (mut memory, permit) = match self.charge.take() {
@@ -237,7 +237,9 @@ impl Client {
         );
         self.charge = Some((memory, permit));
         let pool = ledger.usage(Pool::Series);
-        (pool.used <= pool.limit / 2).then_some(self)
+        // The framing of a response can enlarge the buffer by more than `bytes` shows.
+        let process = ledger.process();
+        (pool.used <= pool.limit / 2 && process.used <= process.limit / 2).then_some(self)
     }
 
     fn get(&self, url: &Url) -> RequestBuilder {
