@@ -369,10 +369,11 @@ impl Table {
         Ok(bytes)
     }
 
-    /// Returns the reservation, unless series with old timestamps are kept without being registered.
-    fn settle(&mut self, bus: &Bus) {
+    /// Returns the reservation, unless it keeps series that the bus does not count: those with old timestamps, or
+    /// those that it `has_lost` by expiry.
+    fn settle(&mut self, bus: &Bus, has_lost: bool) {
         let entries = self.entries.values();
-        self.has_reserved = entries.clone().any(|entry| entry.series().is_none());
+        self.has_reserved = has_lost || entries.clone().any(|entry| entry.series().is_none());
         let (count, bytes) = match self.has_reserved {
             true => (
                 entries.len(),
@@ -446,9 +447,6 @@ impl Table {
         let refused = refused.collect();
         self.remove(points, refused, time, warnings);
         self.entries.shrink_to(2 * self.entries.len());
-        if self.has_reserved {
-            self.settle(bus);
-        }
         if !self.is_listener() {
             self.used = Usage::default();
         }
@@ -465,11 +463,12 @@ impl Table {
         let markers = self.take_all().into_iter().filter_map(end);
         publish_any(bus, markers.collect());
         if self.has_reserved {
-            self.settle(bus);
+            self.settle(bus, false);
         }
     }
 
     /// Publishes the samples of this table that the bus has refused, after registering their series again.
+    /// It must follow each [`Table::publish`].
     pub(super) fn retry(&mut self, outbox: &Outbox<'_>, warnings: &mut Warnings) {
         let bus = outbox.bus;
         let mut retries = Vec::new();
@@ -485,7 +484,11 @@ impl Table {
                 retries.extend(series.map(|series| Point { series, ..*point }));
             }
         }
-        for point in publish_any(bus, retries) {
+        let lost = publish_any(bus, retries);
+        if self.has_reserved {
+            self.settle(bus, !lost.is_empty());
+        }
+        for point in lost {
             let name = &point.series.key.metric;
             warnings.add(&format!("another producer has taken {name:.60}"));
         }
