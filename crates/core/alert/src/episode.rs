@@ -91,6 +91,9 @@ pub(crate) struct Episode {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct End {
     pub(crate) time: Timestamp,
+    /// The earlier end that the sender of a posted alert has given. Only receivers use it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) stated: Option<Timestamp>,
     /// Why it was closed, unless it recovered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) reason: Option<String>,

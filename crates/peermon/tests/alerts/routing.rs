@@ -237,7 +237,7 @@ fn requests(lab: &Lab, side: &str, is_current: bool) -> Result<BTreeMap<String, 
             .flatten()
         {
             let fields = alert.as_object_mut().context("not an object")?;
-            fields.retain(|name, _| !["sequence", "endsAt"].contains(&name.as_str()));
+            fields.remove("sequence");
         }
         all.entry(format!("{path} {}", body["groupKey"]))
             .or_default()

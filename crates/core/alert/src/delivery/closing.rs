@@ -108,6 +108,7 @@ impl Closer {
                     episode.id,
                     End {
                         time: time.max(episode.fired),
+                        stated: None,
                         ..end
                     },
                 ));
@@ -407,6 +408,7 @@ pub(super) fn end_of(
     });
     End {
         time: view.moment.wall.max(episode.alert.since),
+        stated: None,
         reason,
         owed: receivers.map(|(name, _)| name.clone()).collect(),
     }

@@ -190,7 +190,11 @@ fn notified(notice: &Notice, is_shortened: bool, sequence: u32) -> NotifiedAlert
     }
     NotifiedAlert {
         alert,
-        end: episode.end.as_ref().map(|end| end.time),
+        end: episode.end.as_ref().map(|end| {
+            let is_possible =
+                |time: &peermon_model::Timestamp| (episode.alert.since..end.time).contains(time);
+            end.stated.filter(is_possible).unwrap_or(end.time)
+        }),
         sequence,
     }
 }

@@ -232,13 +232,15 @@ impl Delivery {
         let is_holder = self.roles.is_holder();
         let unreachable = self.opener.follow_links(view, &self.links);
         let is_resolved = |alert: &&Alert| !alert.state.is_firing();
-        let released = self.opener.end(view, resolved, &mut self.log);
+        let ends = std::mem::take(&mut self.posted.stated_ends);
+        let released = self.opener.end(view, resolved, &ends, &mut self.log);
         for episode in missed {
             self.opener.add_missed(view, episode, &mut self.log);
         }
         self.opener.end(
             view,
             unreachable.iter().map(|alert| &**alert).filter(is_resolved),
+            &ends,
             &mut self.log,
         );
         outputs.extend(
@@ -255,7 +257,7 @@ impl Delivery {
             alert.state.is_firing() || episodes.any(|held| held.value.is_open())
         });
         let ended = posted.iter().map(|alert| &**alert).filter(is_resolved);
-        self.opener.end(view, ended, &mut self.log);
+        self.opener.end(view, ended, &ends, &mut self.log);
         outputs.extend(posted.into_iter().map(Output::Record));
 
         self.opener

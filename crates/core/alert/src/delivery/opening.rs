@@ -106,6 +106,7 @@ impl Opener {
         &mut self,
         view: &View<'_>,
         alerts: impl Iterator<Item = &'a Alert>,
+        stated_ends: &BTreeMap<String, Timestamp>,
         log: &mut Log,
     ) -> BTreeSet<String> {
         let mut released = BTreeSet::new();
@@ -133,7 +134,9 @@ impl Opener {
                         last.annotations.clone_from(&alert.annotations);
                         last.message.clone_from(&alert.message);
                     }
-                    episode.end = Some(end_of(view, episode, reason, audible));
+                    let mut end = end_of(view, episode, reason, audible);
+                    end.stated = stated_ends.get(&alert.id).copied();
+                    episode.end = Some(end);
                 }
             });
         }

@@ -354,6 +354,7 @@ impl<'a> Planner<'a, '_> {
         } else if held.is_some() || self.log.is_finished(&announced.id) {
             let end = held.and_then(|episode| episode.end.clone()).unwrap_or(End {
                 time: now,
+                stated: None,
                 reason: None,
                 owed: [].into(),
             });

@@ -59,6 +59,8 @@ pub(super) struct Posted {
     bytes: usize,
     /// The alerts that have begun since the last call to [`Posted::take_changes`].
     begun: Vec<Arc<Alert>>,
+    /// The ends in the past that senders have given since then, by the ID of the alert.
+    pub(super) stated_ends: BTreeMap<String, Timestamp>,
 }
 
 impl Posted {
@@ -80,6 +82,7 @@ impl Posted {
             return Err(PostError::EndBeforeStart);
         }
         let lifetime = posted.end.map_or(POSTED_LIFETIME, |end| end.since(wall));
+        let past_end = posted.end.filter(|_| lifetime.is_zero());
         let mut alert = describe(posted, sender, wall);
 
         let old = self.alerts.get(&alert.id).map(|(old, _)| old);
@@ -98,6 +101,8 @@ impl Posted {
             self.begun.push(Arc::clone(&alert));
         }
         self.bytes = bytes;
+        self.stated_ends
+            .extend(past_end.map(|end| (alert.id.clone(), end)));
         self.alerts
             .insert(alert.id.clone(), (alert, now + lifetime));
         Ok(())

@@ -122,6 +122,7 @@ impl Log {
             let held = &self.episodes[&id].value;
             let end = held.is_hearsay().then(|| End {
                 time: held.fired,
+                stated: None,
                 reason: Some(Cause::NodeRevoked.reason().into()),
                 owed: BTreeSet::new(),
             });

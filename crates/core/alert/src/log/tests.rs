@@ -129,6 +129,7 @@ fn only_a_sender_can_end_the_episode_of_another_node_and_only_until_it_is_revoke
     liar.update_episode(Instant::ZERO, &episode(ORIGIN, 1).id, |episode| {
         episode.end = Some(End {
             time: NOW,
+            stated: None,
             reason: None,
             owed: BTreeSet::new(),
         });
