@@ -71,7 +71,7 @@ mod tests {
         let members = [("n1".into(), vec![]), ("n2".into(), vec![same])];
         let targets = HostTargets::new(members.into(), &Registry::new([]));
         let selector = r#"{job="node",__daemon__=""}"#.parse().expect("a selector");
-        let load = |instance| SeriesKey::new(instance, "node_load1");
+        let load = |instance| SeriesKey::new(instance, "peermon_load_1");
 
         assert!(targets.hides(&selector, &load("n1")));
         for key in [
