@@ -151,6 +151,7 @@ fn follow_honest_target(lab: &Lab) -> Result<()> {
             std::thread::sleep(next_round.saturating_duration_since(Instant::now()));
             let started = Instant::now();
             lab.shell(0, &format!("push app.{name} {value} --ttl 1h"))?;
+            let pushed = started.elapsed();
             expected.push(format!("[{status}] {name}: n0"));
 
             // The hostile alerts cause large messages, and the time that this test takes to read them is not a delay.
@@ -171,7 +172,10 @@ fn follow_honest_target(lab: &Lab) -> Result<()> {
                 ensure!(titles == expected, "got {titles:?} instead of {expected:?}");
                 Ok(())
             })?;
-            report(&format!("{name} {status} after {:.1?}", arrival - started));
+            report(&format!(
+                "{name} {status} after {:.1?}; the push took {pushed:.1?}",
+                arrival - started
+            ));
             longest = longest.max(arrival - started);
         }
     }
