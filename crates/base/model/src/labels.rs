@@ -197,13 +197,13 @@ impl<'a> LabelPairs<'a> {
 /// Returns the number of digits of the length at the start of `encoded`, and its value.
 #[cold]
 fn long_length(encoded: &[u8]) -> (usize, usize) {
-    let digits = encoded.iter().map(|digit| usize::from(*digit));
-    let count = 1 + digits
-        .clone()
-        .take_while(|digit| *digit >= LENGTH_BASE)
+    let count = 1 + encoded
+        .iter()
+        .take_while(|digit| usize::from(**digit) >= LENGTH_BASE)
         .count();
-    let length = digits.take(count).rfold(0, |length, digit| {
-        length * LENGTH_BASE + digit % LENGTH_BASE
+    // `take` instead of a slice would walk back from the end of the whole set.
+    let length = encoded[..count].iter().rfold(0, |length, digit| {
+        length * LENGTH_BASE + usize::from(*digit) % LENGTH_BASE
     });
     (count, length)
 }
