@@ -485,6 +485,25 @@ async fn new_series_are_found_before_gossip_announces_them() {
 }
 
 #[tokio::test]
+async fn first_query_over_all_instances_finds_a_target_before_gossip_announces_it() {
+    let mut fixture = Fixture::new(2);
+    let start = ago(100, 10);
+    let request = range("g", start, start + 60, 10);
+
+    fixture.publish(1, "a", "g{job='web'}", [(start, 1.0)]);
+    eventually("the catalogue", async || {
+        fixture.compare(1, &request).await.ok()?;
+        (fixture.cost(1, &instant("other{instance='a'}", None)).await == [0; 3]).then_some(())
+    })
+    .await;
+    fixture
+        .cluster
+        .edit_record(1, |record| record.extensions.clear());
+
+    assert_eq!(fixture.check(0, &request).await.warnings, [""; 0]);
+}
+
+#[tokio::test]
 async fn rules_share_a_result_until_a_sample_changes_it() {
     let mut fixture = Fixture::new(2);
     let start = ago(100, 10);

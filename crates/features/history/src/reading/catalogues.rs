@@ -78,6 +78,10 @@ impl Places {
 
         let mut nodes = holders.clone();
         nodes.insert(scope.table.me);
+        if choice.is_open && choice.live.len() <= DIRECT_NODES_MAX {
+            // These are asked in any case, and may have a target that gossip has not announced yet.
+            nodes.extend(choice.live.values());
+        }
         nodes.extend(
             catalogues
                 .0
