@@ -16,7 +16,7 @@ use tokio::time::Instant;
 /// Nodes whose pages are read concurrently and held in memory.
 pub(crate) const PAGES_MAX: usize = 16;
 /// Ends a write to a server that accepted the connection and then stopped responding.
-const WRITE_TIMEOUT: Duration = Duration::from_mins(1);
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Longer than the timeouts of reading and writing one batch.
 const BATCH_DURATION_MAX: Duration = Duration::from_mins(2);
 /// How long `peermon status` shows a rejection or a collision after the last batch that had one.

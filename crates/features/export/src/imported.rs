@@ -195,19 +195,19 @@ impl Stored {
             .collect()
     }
 
-    /// Returns its export, or reports why it has none.
-    pub(crate) fn start(&self, cx: &Context) -> Option<(Export, Senders)> {
+    /// Returns its export, its senders and the time of its import, or reports why it has none.
+    pub(crate) fn start(
+        &self,
+        cx: &Context,
+    ) -> Option<(Export, Senders, peermon_model::Timestamp)> {
         let key = format!("{SETTINGS}{}", self.name);
         let settings = cx.settings.watch();
         let settings = settings.borrow();
         let export = self
             .export()
             .inspect_err(|error| settings.report_skipped(&key, &error.to_string()));
-        let (mut export, senders) = export.ok()?;
-        // Prometheus has sent the samples from before the import.
-        let age = peermon_runtime::now().since(settings.0.get(&key)?.time);
-        export.options.backfill = export.options.backfill.min(age);
-        Some((export, senders))
+        let (export, senders) = export.ok()?;
+        Some((export, senders, settings.0.get(&key)?.time))
     }
 
     fn export(&self) -> Result<(Export, Senders), Error> {

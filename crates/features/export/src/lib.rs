@@ -65,9 +65,12 @@ async fn run(cx: Context, archive: Archive, positions: position::Positions) {
             .filter(|export| !export.options.read_only);
         let mut writing = Vec::from_iter(local.map(|export| (export, None)));
         for one in &stored {
-            if let Some((export, senders)) = one.start(&cx) {
-                let replica = positions.open(&cx, &export.name, senders).await;
-                writing.push((export, Some(merged::Sender::new(replica))));
+            if let Some((mut export, senders, imported)) = one.start(&cx) {
+                let replica = positions
+                    .open(&cx, &export.name, senders, export.writer)
+                    .await;
+                export.writer = replica.clone();
+                writing.push((export, Some(merged::Sender::new(replica, imported))));
             }
         }
         let exporters = async {

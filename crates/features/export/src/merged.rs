@@ -7,10 +7,11 @@ use crate::cursor::Cursor;
 use crate::exporter::{Exporter, PAGES_MAX};
 use crate::position::{Position, Progress, Replica};
 use futures_util::future::join_all;
+
 use peermon_api::Error;
 use peermon_api::archive::{LogPage, RawSeries, ReadLog};
 use peermon_model::duty::{self, Candidate, Duty};
-use peermon_model::{MemberState, NodeEntry, NodeId};
+use peermon_model::{MemberState, NodeEntry, NodeId, Principal, Timestamp};
 use peermon_promql::Millis;
 use peermon_runtime::{Context, blocking, is_live, now};
 use std::cmp::Reverse;
@@ -28,6 +29,8 @@ const ADVANCE_MIN: Millis = 1_000;
 /// This node's part in an export of the whole cluster.
 pub(crate) struct Sender {
     replica: Arc<Replica>,
+    /// When the destination was imported. Prometheus has sent the earlier samples.
+    imported: Timestamp,
     /// Whether it has taken over, with the positions of all standbys.
     is_active: bool,
     /// The nodes that are not running, and whose copies have been sent.
@@ -48,9 +51,10 @@ struct Batch {
 }
 
 impl Sender {
-    pub(crate) fn new(replica: Arc<Replica>) -> Sender {
+    pub(crate) fn new(replica: Arc<Replica>, imported: Timestamp) -> Sender {
         Sender {
             replica,
+            imported,
             is_active: false,
             finished: BTreeSet::new(),
         }
@@ -93,10 +97,25 @@ impl Sender {
 
     async fn send(&mut self, exporter: &mut Exporter, mut position: Position) -> bool {
         let started = now();
-        let start = *position
-            .time
-            .get_or_insert((started - exporter.export.options.backfill).as_millis());
+        let start = *position.time.get_or_insert(
+            self.imported
+                .max(started - exporter.export.options.backfill)
+                .as_millis(),
+        );
         let Round { mut batches, end } = self.read(exporter, &mut position, start).await;
+        // They stay in memory for as long as the destination is down.
+        let mut memory = exporter
+            .cx
+            .memory
+            .for_request(&Principal::Source(exporter.export.name.as_str().into()));
+        memory.set(
+            batches
+                .iter()
+                .flat_map(|batch| &batch.page.series)
+                .map(memory_bytes)
+                .sum(),
+        );
+
         for batch in &batches {
             let progress = position.logs.entry(batch.author).or_default();
             progress.cursor.pending = Some(batch.page.numbers.clone());
@@ -340,6 +359,12 @@ fn requests(logs: Vec<Vec<RawSeries>>, start: Millis) -> Vec<Vec<RawSeries>> {
         }
     }
     requests
+}
+
+fn memory_bytes(series: &RawSeries) -> usize {
+    size_of::<RawSeries>()
+        + series.key.memory_bytes()
+        + series.points.len() * size_of::<(Timestamp, f64)>()
 }
 
 fn times(page: &LogPage) -> impl Iterator<Item = Millis> {

@@ -1,17 +1,24 @@
 //! The position of an export of the whole cluster, which its sender shares with two standbys.
+//!
+//! A sender that cannot reach the destination keeps its duty, and writes through a standby. The order of the samples
+//! then needs no handover, and nothing moves while the destination itself is down.
 
 use crate::cursor::{self, Cursor};
+use crate::exporter::WRITE_TIMEOUT;
 use crate::imported::Senders;
+use async_trait::async_trait;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use peermon_api::archive::LogPage;
 use peermon_api::{Call, Error, Route};
+use peermon_backends::{Rejection, WriteReport, Writer};
 use peermon_model::NodeId;
 use peermon_promql::Millis;
 use peermon_runtime::Context;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 /// The sender and its standbys.
@@ -48,6 +55,9 @@ pub(crate) struct Replica {
     cx: Context,
     name: String,
     senders: Senders,
+    destination: Arc<dyn Writer>,
+    /// The index in [`Replica::nodes`] of the node that makes the next write.
+    route: AtomicUsize,
     path: PathBuf,
     position: tokio::sync::Mutex<Position>,
     /// While it is set, this node does not let another take over.
@@ -66,6 +76,25 @@ impl Call for Exchange {
     const ROUTE: Route = Route::peer("exports/peer/position");
 }
 
+/// Has a standby write some samples to the destination.
+#[derive(Serialize, Deserialize)]
+struct Relay {
+    name: String,
+    page: LogPage,
+}
+
+/// The samples that the destination has rejected, and why.
+#[derive(Serialize, Deserialize)]
+struct Rejected {
+    samples: u64,
+    reason: String,
+}
+
+impl Call for Relay {
+    type Response = Option<Rejected>;
+    const ROUTE: Route = Route::peer("exports/peer/relay").timeout(WRITE_TIMEOUT);
+}
+
 impl Progress {
     /// Returns that of a new log, whose samples before `time` are not wanted.
     pub(crate) fn since(time: Millis) -> Progress {
@@ -79,11 +108,18 @@ impl Positions {
     pub(crate) fn register(cx: &Context) -> Positions {
         let positions = Positions::default();
         cx.router.peer_call(&positions, Positions::exchange);
+        cx.router.peer_call(&positions, Positions::relay);
         positions
     }
 
     /// Reads the saved position of an export, and serves it until the result is dropped.
-    pub(crate) async fn open(&self, cx: &Context, name: &str, senders: Senders) -> Arc<Replica> {
+    pub(crate) async fn open(
+        &self,
+        cx: &Context,
+        name: &str,
+        senders: Senders,
+        destination: Arc<dyn Writer>,
+    ) -> Arc<Replica> {
         let path = cx
             .host
             .state_dir()
@@ -95,6 +131,8 @@ impl Positions {
             cx: cx.clone(),
             name: name.into(),
             senders,
+            destination,
+            route: 0.into(),
             path,
             position: position.into(),
             is_sending: false.into(),
@@ -106,15 +144,31 @@ impl Positions {
         replica
     }
 
+    /// Returns the replica of an export that `peer` may send.
+    fn for_sender(&self, name: &str, peer: NodeId) -> Result<Arc<Replica>, Error> {
+        let replica = self.0.lock().get(name).and_then(Weak::upgrade);
+        replica
+            .filter(|replica| replica.nodes().contains(&peer))
+            .ok_or_else(|| {
+                Error::Unavailable("a standby does not count this node as a sender yet".into())
+            })
+    }
+
     async fn exchange(self, peer: NodeId, request: Exchange) -> Result<Option<Position>, Error> {
-        let replica = self.0.lock().get(&request.name).and_then(Weak::upgrade);
-        match replica.filter(|replica| replica.nodes().contains(&peer)) {
-            None => Err(Error::Unavailable(
-                "a standby does not count this node as a sender yet".into(),
-            )),
-            Some(replica) if replica.is_sending.load(Ordering::Relaxed) => Ok(None),
-            Some(replica) => Ok(Some(replica.merge(request.position).await)),
+        let replica = self.for_sender(&request.name, peer)?;
+        if replica.is_sending.load(Ordering::Relaxed) {
+            return Ok(None);
         }
+        Ok(Some(replica.merge(request.position).await))
+    }
+
+    async fn relay(self, peer: NodeId, request: Relay) -> Result<Option<Rejected>, Error> {
+        let replica = self.for_sender(&request.name, peer)?;
+        let report = replica.destination.write(&request.page).await;
+        let report = report.map_err(|error| Error::Unavailable(error.to_string()))?;
+        Ok(report
+            .rejection
+            .map(|Rejection { samples, reason }| Rejected { samples, reason }))
     }
 }
 
@@ -182,6 +236,35 @@ impl Replica {
     fn set_problem(&self, problem: Option<String>) {
         self.cx
             .set_problem(&format!("export.{}.position", self.name), problem);
+    }
+}
+
+#[async_trait]
+impl Writer for Replica {
+    /// Writes through the node that succeeded last. After a failure or a cancellation, the next one has its turn.
+    async fn write(&self, page: &LogPage) -> Result<WriteReport, peermon_backends::Error> {
+        let nodes = self.nodes();
+        let route = self.route.fetch_add(1, Ordering::Relaxed) % nodes.len().max(1);
+        let report = match nodes.get(route).filter(|node| **node != self.cx.host.id()) {
+            None => self.destination.write(page).await?,
+            Some(&standby) => {
+                tracing::debug!(export = self.name, ?standby, "writing through a standby");
+                let request = Relay {
+                    name: self.name.clone(),
+                    page: page.clone(),
+                };
+                let rejected = self.cx.peer_call(standby, &request).await;
+                let rejected = rejected
+                    .map_err(|error| peermon_backends::Error::Unavailable(error.to_string()))?;
+                WriteReport {
+                    rejection: rejected
+                        .map(|Rejected { samples, reason }| Rejection { samples, reason }),
+                    ..WriteReport::default()
+                }
+            }
+        };
+        self.route.store(route, Ordering::Relaxed);
+        Ok(report)
     }
 }
 

@@ -87,3 +87,27 @@ fn standby_sends_the_backlog_of_a_sender_that_dies_during_an_outage() {
         check(&sim, 1).await;
     });
 }
+
+#[test]
+fn samples_arrive_while_any_standby_reaches_the_store() {
+    run(3, async |sim| {
+        set_up(&sim).await;
+        let sender = sim.store().sender;
+        sim.store().blocked = vec![sender, (sender + 1) % 3];
+        pass(15).await;
+        check(&sim, 0).await;
+
+        sim.store().blocked = vec![(sender + 2) % 3];
+        pass(15).await;
+        check(&sim, 0).await;
+    });
+}
+
+#[test]
+fn sender_that_starts_late_sends_everything_since_the_import() {
+    run(3, async |sim| {
+        sim.crash(0);
+        set_up(&sim).await;
+        check(&sim, 0).await;
+    });
+}

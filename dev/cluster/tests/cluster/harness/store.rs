@@ -12,6 +12,8 @@ pub(crate) const COUNTER_PATH: &str = "/counter";
 #[derive(Default)]
 pub(crate) struct Store {
     pub(crate) is_down: bool,
+    /// The hosts whose requests end at a gateway.
+    pub(crate) blocked: Vec<usize>,
     pub(crate) series: BTreeMap<Labels, Vec<(Timestamp, f64)>>,
     /// The series for which a request was refused, because a sample was not newer than the last.
     pub(crate) rejected: Vec<Labels>,
@@ -24,6 +26,9 @@ pub(crate) struct Store {
 impl Store {
     /// Returns `None` for a request to another server.
     pub(super) fn answer(&mut self, host: usize, request: &HttpRequest) -> Option<(u16, Vec<u8>)> {
+        if request.url == URL && self.blocked.contains(&host) {
+            return Some((502, Vec::new()));
+        }
         if request.url == URL {
             self.sender = host;
             return Some((self.write(&request.body), Vec::new()));
