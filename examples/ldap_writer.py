@@ -3,7 +3,7 @@
 
 Usage: ldap_writer.py BASE [LDAPMODIFY OPTION...]
 
-Run it as the `command` of an `[[export]]`; see docs/outputs.md. Each series becomes the entry
+Run it as the `command` of an `[[export]]`; see docs/guides/outputs.md. Each series becomes the entry
 `cn=METRIC,ou=NODE,BASE`, with its value in `description`. Only the core schema is needed.
 """
 

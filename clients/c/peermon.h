@@ -1,4 +1,4 @@
-/* Reads peermon's cluster table from shared memory. See docs/clients.md.
+/* Reads peermon's cluster table from shared memory. See docs/guides/clients.md.
  *
  * Needs Linux, GCC or Clang, and C99 or C++11. With a strict -std=c99, also pass
  * -D_POSIX_C_SOURCE=200809L. There is nothing to link.
@@ -38,7 +38,7 @@ struct peermon_node {
     double cpu_threads;
     double mem_total;        /* bytes */
 
-    /* The vitals, which docs/metrics.md describes. */
+    /* The vitals, which docs/reference/collectors.md describes. */
     double cpu_busy;         /* 0 to 1 */
     double mem_available;    /* bytes */
     double disk_busy;        /* 0 to 1 */

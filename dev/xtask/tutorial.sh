@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the commands of docs/tutorial.md in one shell, and stops at the first that fails.
+# Runs the commands of docs/guides/tutorial.md in one shell, and stops at the first that fails.
 set -euo pipefail
 
 binary=$(realpath -e "${1:?usage: dev/xtask/tutorial.sh BINARY}")
@@ -29,4 +29,4 @@ mkdir "$scratch/bin"
 ln -s "$binary" "$scratch/bin/peermon"
 
 cd "$scratch"
-run_guide "$here/../../docs/tutorial.md"
+run_guide "$here/../../docs/guides/tutorial.md"

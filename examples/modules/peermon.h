@@ -1,4 +1,4 @@
-/* The peermon module ABI, version 1, for C. See docs/modules.md. */
+/* The peermon module ABI, version 1, for C. See docs/guides/modules.md. */
 #pragma once
 
 #ifdef __wasm__

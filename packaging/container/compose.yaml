@@ -1,4 +1,4 @@
-# Monitors the host from a container. See docs/containers.md.
+# Monitors the host from a container. See docs/guides/containers.md.
 #
 #   docker compose -f peermon-compose.yaml up -d
 #   ssh root@node-1 peermon invite | docker exec -i peermon peermon join -

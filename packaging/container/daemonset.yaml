@@ -1,4 +1,4 @@
-# Monitors every node of a Kubernetes cluster. See docs/containers.md.
+# Monitors every node of a Kubernetes cluster. See docs/guides/containers.md.
 #
 # A pod joins the cluster of the invitation in the secret, if there is one when it starts:
 #

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the DaemonSet on a Kubernetes cluster of two nodes, with the commands of docs/containers.md.
+# Runs the DaemonSet on a Kubernetes cluster of two nodes, with the commands of docs/guides/containers.md.
 #
 # Usage: try-kubernetes.sh DIST
 #
@@ -9,7 +9,7 @@
 set -euo pipefail
 
 script=$(realpath "$0")
-guide=$(dirname "$script")/../../docs/containers.md
+guide=$(dirname "$script")/../../docs/guides/containers.md
 
 retry() {
     local until=$((SECONDS + 180))

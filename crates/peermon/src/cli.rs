@@ -1,4 +1,4 @@
-//! The flags that commands share. `docs/cli.md` gives the conventions for them.
+//! The flags that commands share. `docs/reference/cli.md` gives the conventions for them.
 
 // A flattened struct has a plain comment, because clap would use a doc comment as the description
 // of the command.

@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/tutorial.md`.
+//! Runs the commands of `docs/guides/tutorial.md`.
 
 use std::process::{Command, Stdio};
 

@@ -185,7 +185,7 @@ mod tests {
     fn documented_commands_are_accepted() {
         let pages = [
             include_str!("../../../docs/benchmarks.md"),
-            include_str!("../../../docs/origins.md"),
+            include_str!("../../../docs/explanation/origins.md"),
             include_str!("../../../docs/sizing.md"),
         ];
         for rest in pages.concat().split("make bench NAME=").skip(1) {

@@ -23,7 +23,7 @@ pub enum LoadError {
     #[error("this build has no eBPF programs: {0}")]
     NotBuilt(&'static str),
     /// A module does not follow the ABI or exceeds a limit.
-    #[error("invalid module: {0}; see docs/modules.md")]
+    #[error("invalid module: {0}; see docs/guides/modules.md")]
     InvalidModule(String),
     /// Any other failure, such as a verifier error.
     #[error("cannot load the eBPF programs: {0}")]

@@ -1,4 +1,5 @@
-//! Loads eBPF modules: tracing programs that are deployed at run time. See `docs/modules.md`.
+//! Loads eBPF modules: tracing programs that are deployed at run time.
+//! See `docs/guides/modules.md`.
 
 use crate::capture::load_error;
 use crate::error::{LoadError, error_chain};

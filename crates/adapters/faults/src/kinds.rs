@@ -1,4 +1,4 @@
-//! The kinds of hardware fault. `docs/hardware.md` has the same table.
+//! The kinds of hardware fault. `docs/guides/hardware.md` has the same table.
 
 use peermon_api::hardware::FaultEffect::{self, Avoid, Degraded, Device, Record};
 use std::time::Duration;
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn guide_has_each_kind_with_its_effect() {
-        let guide = include_str!("../../../../docs/hardware.md");
+        let guide = include_str!("../../../../docs/guides/hardware.md");
         for kind in ALL {
             assert_eq!(find(kind.component, kind.name), Some(*kind));
             let row = format!(
@@ -177,7 +177,7 @@ mod tests {
                 kind.name,
                 kind.effect.name()
             );
-            assert!(guide.contains(&row), "docs/hardware.md lacks {row}");
+            assert!(guide.contains(&row), "docs/guides/hardware.md lacks {row}");
         }
     }
 }

@@ -28,7 +28,7 @@ const GOSSIP_LISTEN: [SocketAddr; 2] = [
 const HTTP_PORT: u16 = 19811;
 /// A group in the administratively scoped range (RFC 2365).
 const DISCOVERY_GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(239, 255, 19, 81), 19812);
-/// Several times the typical usage (docs/footprint.md), so that throttling is rare.
+/// Several times the typical usage (docs/reference/footprint.md), so that throttling is rare.
 const CPU_BUDGET: f64 = 0.01;
 /// Maximum number of listen addresses. Each one is a socket to poll.
 const LISTEN_MAX: usize = 8;
@@ -342,7 +342,7 @@ options! {
         tls_key_file: Option<PathBuf> = None, Restart;
 
         /// File (mode 0600) whose first line is a secret of at least 16 characters, or "" for
-        /// none. A reverse proxy that sends it may name the user and role; see docs/access.md.
+        /// none. A reverse proxy that sends it may name the user and role; see docs/guides/access.md.
         /// If set, other HTTP requests need a token even on a loopback address.
         #[serde(with = "Optional::<AnyPath>")]
         proxy_secret_file: Option<PathBuf> = None, Restart;

@@ -305,7 +305,7 @@ impl BestQuery {
 impl Default for BestQuery {
     fn default() -> Self {
         // The memory delta is the original PeerMon's. Its CPU delta of 0.1 yields too few ties to
-        // spread concurrent jobs (see docs/placement.md).
+        // spread concurrent jobs (see docs/guides/placement.md).
         BestQuery {
             n: 1,
             by: RankBy::Both,

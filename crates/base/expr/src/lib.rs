@@ -9,7 +9,7 @@
 //! false and `true || x` is always true. [`Condition::evaluate`] returns `None` for unknown, and
 //! filters accept only `Some(true)`.
 //!
-//! The language has no variables or loops. See `docs/expressions.md` for the syntax.
+//! The language has no variables or loops. See `docs/reference/expressions.md` for the syntax.
 //!
 //! ```
 //! use peermon_expr::{Expression, NodeSchema};

@@ -1,11 +1,11 @@
-//! Runs the examples in `docs/expressions.md`.
+//! Runs the examples in `docs/reference/expressions.md`.
 
 use peermon_expr::{Compiled, Expression, NodeRow, NodeSchema};
 use peermon_model::{Facts, Instant, NodeEntry, NodeId, Record, Snapshot, Value, Vitals, vitals};
 use std::sync::Arc;
 use std::time::Duration;
 
-const GUIDE: &str = include_str!("../../../../docs/expressions.md");
+const GUIDE: &str = include_str!("../../../../docs/reference/expressions.md");
 const GIB: f64 = 1024.0 * 1024.0 * 1024.0;
 
 /// Returns a snapshot of the example node described in the guide.

@@ -29,7 +29,7 @@ pub struct Report {
     pub overview: Vec<OverviewRow>,
     /// Earlier results for the same hosts.
     pub baseline: Option<Baseline>,
-    /// The raw measurements, as described in docs/paths.md.
+    /// The raw measurements, as described in docs/guides/paths.md.
     #[schema(value_type = Object)]
     pub measurements: Measurements,
 }

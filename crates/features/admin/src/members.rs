@@ -269,7 +269,7 @@ fn remaining_risks(member: &MemberView, state: &State) -> Vec<String> {
         warnings.push(format!(
             "{name} holds the root secret, so anyone who controls it can return as an administrator \
              with a new node key. If it is not trusted, replace the root secret; see \
-             docs/administration.md."
+             docs/guides/administration.md."
         ));
     }
     if trust

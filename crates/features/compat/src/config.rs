@@ -10,7 +10,7 @@ pub(crate) const KEY: &str = "compat";
 options! {
     "compat." => pub(crate) struct Config {
         /// Address that serves Ganglia XML to gmetad and gstat, such as "127.0.0.1:8649", or
-        /// "" for none. See docs/outputs.md.
+        /// "" for none. See docs/guides/outputs.md.
         #[serde(with = "Listener")]
         ganglia_listen: Option<SocketAddr> = None, Reload;
 

@@ -15,7 +15,7 @@ use url::Url;
 
 pub(crate) const EXPORTS: OptionSpec = OptionSpec::tables::<Exports>(
     "export",
-    r#"Copies history to another system; see docs/export.md. Repeat the table for each destination.
+    r#"Copies history to another system; see docs/guides/export.md. Repeat for each destination.
 Set exactly one of store, remote_write, otlp and command.
 ```toml
 [[export]]
@@ -43,7 +43,7 @@ pub(crate) struct Export {
     pub(crate) options: Options,
 }
 
-/// One table. docs/export.md describes the keys.
+/// One table. docs/guides/export.md describes the keys.
 #[derive(Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Options {

@@ -26,7 +26,7 @@ options! {
     "enter." => pub(crate) struct Config {
         /// Who may see the arguments of this node's processes in `peermon enter`:
         /// "administrators", "off", or "owners", which adds each process's owner and trusts every
-        /// member to name its users. See docs/files.md.
+        /// member to name its users. See docs/guides/files.md.
         #[serde(with = "OneOf::<Audience>")]
         command_lines: Audience = Audience::Administrators, Reload;
     }

@@ -12,7 +12,7 @@ const SIZE_MIN: u64 = 16 << 20;
 
 options! {
     "history." => pub(crate) struct Config {
-        /// Store this node's history on disk. See docs/history.md.
+        /// Store this node's history on disk. See docs/guides/history.md.
         #[serde(with = "Boolean")]
         enabled: bool = true, Restart;
 

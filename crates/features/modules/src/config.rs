@@ -9,7 +9,7 @@ pub(crate) const KEY: &str = "modules";
 options! {
     "modules." => pub(crate) struct Config {
         /// Let administrators run WebAssembly modules on this node. They run in a sandbox. See
-        /// docs/modules.md.
+        /// docs/guides/modules.md.
         #[serde(with = "Boolean")]
         wasm: bool = true, Reload;
 

@@ -1,4 +1,4 @@
-//! Signed WebAssembly and eBPF modules, deployed at run time. See `docs/modules.md`.
+//! Signed WebAssembly and eBPF modules, deployed at run time. See `docs/guides/modules.md`.
 //!
 //! A deployment is the cluster setting `module/NAME`, which holds the SHA-256 hash of the file, so
 //! the administrator's signature on the setting covers the code. Every node fetches the file from a

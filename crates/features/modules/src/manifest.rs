@@ -11,7 +11,7 @@ pub const FILE_BYTES_MAX: usize = 1 << 20;
 #[cfg(not(feature = "ebpf"))]
 pub(crate) const NO_EBPF: &str = "this build has no eBPF support; build it with default features";
 
-/// The version of the ABI in `docs/modules.md`.
+/// The version of the ABI in `docs/guides/modules.md`.
 const ABI: u32 = 1;
 /// Keeps `module.NAME.METRIC.bucket` within the limit for metric names.
 const NAME_BYTES_MAX: usize = 24;
@@ -124,7 +124,7 @@ impl Manifest {
             _ => {
                 return Err(
                     "the file is neither a WebAssembly module nor an eBPF object; \
-                            see docs/modules.md for how to compile one"
+                            see docs/guides/modules.md for how to compile one"
                         .into(),
                 );
             }
@@ -133,7 +133,9 @@ impl Manifest {
         serde_json::from_str::<Manifest>(&text)
             .map_err(|error| error.to_string())
             .and_then(|manifest| manifest.check(kind).map(|()| (kind, manifest)))
-            .map_err(|problem| format!("invalid manifest: {problem:.300}; see docs/modules.md"))
+            .map_err(|problem| {
+                format!("invalid manifest: {problem:.300}; see docs/guides/modules.md")
+            })
     }
 
     /// Returns the selectors in `requested`, or the default ones if there are none.

@@ -13,7 +13,7 @@ pub(crate) const KEY: &str = "path";
 
 options! {
     "path." => pub(crate) struct Config {
-        /// Take part in network path tests and in the mesh. See docs/paths.md.
+        /// Take part in network path tests and in the mesh. See docs/guides/paths.md.
         #[serde(with = "Boolean")]
         enabled: bool = true, Reload;
 

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 pub(crate) const SOURCES: OptionSpec = OptionSpec::tables::<FileSources>(
     "source",
-    r#"Reads metrics from another system; see docs/sources.md. Repeat the table for each source.
+    r#"Reads metrics from another system; see docs/guides/sources.md. Repeat the table for each source.
 ```toml
 [[source]]
 kind = "prometheus"

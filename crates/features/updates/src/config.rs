@@ -18,7 +18,7 @@ type Period = Time<SECOND, { 30 * DAY }>;
 options! {
     "update." => pub(crate) struct Config {
         /// Up to 64 minisign public keys that may sign releases, such as ["RWQf6LRC..."].
-        /// Updates are off until a key is listed. See docs/updates.md.
+        /// Updates are off until a key is listed. See docs/guides/updates.md.
         #[serde(with = "List::<Key, 64>")]
         keys: Vec<String> = Vec::new(), Reload;
 

@@ -1,4 +1,4 @@
-//! The cluster as a FUSE file system. `docs/files.md` describes the tree.
+//! The cluster as a FUSE file system. `docs/guides/files.md` describes the tree.
 //!
 //! One thread answers the kernel from memory. A request that needs the daemon moves to a worker
 //! thread, so a slow node delays only its own readers. Each subscription has a thread that keeps

@@ -1,4 +1,4 @@
-//! Checks every command against the conventions in `docs/cli.md`.
+//! Checks every command against the conventions in `docs/reference/cli.md`.
 
 use super::Cli;
 use super::compat::{AutoMpiGen, SmarterSsh};

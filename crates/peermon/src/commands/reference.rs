@@ -18,7 +18,7 @@ const HELP_WIDTH: usize = 100;
 fn commands_are_up_to_date() {
     let mut page = String::from(
         "# Commands\n\n\
-         This is the help of every command. [Using the command line](../cli.md) explains what they \
+         This is the help of every command. [Using the command line](cli.md) explains what they \
          have in common.\nThe options of `peermon` itself, such as `--api`, work with all of them.\n",
     );
     let overview = grouped_command(Listing::All);
@@ -73,10 +73,10 @@ fn metrics_are_up_to_date() {
 
     let mut page = String::from(
         "# Metrics\n\n\
-         These are the built-in metrics. The [short name](../series.md#names) of a vital or fact \
+         These are the built-in metrics. The [short name](series.md#names) of a vital or fact \
          follows its name in\nparentheses. A node has those that its hardware and configuration \
-         provide, and `peermon metrics` lists\nthem. See also [Host metrics](../metrics.md), and \
-         [Sources](../sources.md) for the metrics of polled devices.\n",
+         provide, and `peermon metrics` lists\nthem. See also [Host metrics](collectors.md), and \
+         [Sources](../guides/sources.md) for the metrics of polled devices.\n",
     );
     for (subject, rows) in subjects {
         page += &format!(
@@ -93,7 +93,8 @@ fn metrics_are_up_to_date() {
 fn fields_are_up_to_date() {
     let mut page = String::from(
         "# Fields of Prometheus and Alertmanager\n\n\
-         This is what [`peermon import`](../import.md) does with each field of Prometheus 3.14 and \
+         This is what [`peermon import`](../guides/import.md) does with each field of \
+         Prometheus 3.14 and \
          Alertmanager 0.34.\nA field that is refused or without effect stands for all fields below it. \
          A refused field is accepted\nif it is empty, zero or false. A field that is not listed is refused.\n",
     );

@@ -12,7 +12,7 @@ const SECRET: &str = "0123456789abcdef";
 
 /// Returns the configuration in the guide, for files in `root` and without TLS.
 fn configuration(root: &str) -> String {
-    let guide = include_str!("../../../../docs/access.md");
+    let guide = include_str!("../../../../docs/guides/access.md");
     let (_, block) = guide.split_once("```nginx").unwrap();
     let (block, _) = block.split_once("```").unwrap();
     let lines = block.lines().filter(|line| !line.contains("ssl_"));

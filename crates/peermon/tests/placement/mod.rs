@@ -424,7 +424,7 @@ fn ssh_logs_in_to_the_best_node() {
         ])?;
         assert_eq!(output.trim(), "node-3");
 
-        // These aliases come from the ssh_config example in docs/placement.md.
+        // These aliases come from the ssh_config example in docs/guides/placement.md.
         let output = env.run(&["ssh", "best", "hostname"])?;
         ensure!(is_node(&output), "ssh best: {output}");
         let output = env.run(&["ssh", "best-train", "hostname"])?;

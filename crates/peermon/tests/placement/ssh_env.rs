@@ -16,7 +16,10 @@ const GROUP_SOURCE: &str = concat!(
     "/../../packaging/clustershell/peermon.conf"
 );
 /// The guide whose ssh_config example is tested.
-const PLACEMENT_GUIDE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/placement.md");
+const PLACEMENT_GUIDE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../docs/guides/placement.md"
+);
 
 /// Time limit per command; generous enough for a heavily loaded machine.
 const TIMEOUT_SECONDS: &str = "60";
@@ -244,7 +247,7 @@ impl SshEnv {
 
 /// Extracts the ssh_config example from the placement guide.
 fn documented_ssh_config() -> Result<String> {
-    let guide = fs::read_to_string(PLACEMENT_GUIDE).context("reading docs/placement.md")?;
+    let guide = fs::read_to_string(PLACEMENT_GUIDE).context("reading docs/guides/placement.md")?;
     let (_, rest) = guide
         .split_once("```ssh_config\n")
         .context("the guide has no ssh_config block")?;

@@ -1,4 +1,5 @@
-//! Hardware faults with the real smartctl, systemd, ipmitool and Slurm, as `docs/hardware.md` has them.
+//! Hardware faults with the real smartctl, systemd, ipmitool and Slurm, as
+//! `docs/guides/hardware.md` has them.
 
 use super::jobs::check_passes;
 use super::{await_metrics, programs, slurm};
@@ -12,7 +13,7 @@ use std::process::Command;
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/protocols");
 const PACKAGING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../packaging");
-const GUIDE: &str = include_str!("../../../../docs/hardware.md");
+const GUIDE: &str = include_str!("../../../../docs/guides/hardware.md");
 
 /// The console port shows when the emulator has started.
 const BMC_CONFIG: &str = r#"

@@ -11,7 +11,7 @@ use std::io::Read;
 use std::net::TcpStream;
 use std::path::Path;
 
-const GUIDE: &str = include_str!("../../../../docs/outputs.md");
+const GUIDE: &str = include_str!("../../../../docs/guides/outputs.md");
 
 /// Returns a configuration with the job of the guide, for the node `n0`.
 fn documented_job(token: &Path, certificate: &Path) -> Result<String> {

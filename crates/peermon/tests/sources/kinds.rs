@@ -12,7 +12,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-const GUIDE: &str = include_str!("../../../../docs/sources.md");
+const GUIDE: &str = include_str!("../../../../docs/guides/sources.md");
 const PLUGINS: &str = "/usr/lib/nagios/plugins";
 const NOBODY: u32 = 65_534;
 

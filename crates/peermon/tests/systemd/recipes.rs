@@ -114,7 +114,7 @@ fn postgresql_and_nginx_are_monitored() -> Result<()> {
 #[ignore = "release/recipes: slow, and downloads Debian packages"]
 fn container_image_monitors_its_host() -> Result<()> {
     follow(&Guide {
-        path: "containers",
+        path: "guides/containers",
         nodes: &["host", "node-1"],
         programs: &[
             ("catatonit", "catatonit"),

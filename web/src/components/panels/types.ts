@@ -1,4 +1,4 @@
-// The dashboard format, which docs/dashboards.md describes, and the data that panels draw.
+// The dashboard format, which docs/guides/dashboards.md describes, and the data that panels draw.
 
 import type { Get } from "../../api/types";
 import type { Labels } from "../../series";

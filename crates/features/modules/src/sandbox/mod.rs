@@ -1,4 +1,4 @@
-//! The sandbox for WebAssembly modules. `docs/modules.md` describes the ABI.
+//! The sandbox for WebAssembly modules. `docs/guides/modules.md` describes the ABI.
 //!
 //! A module can compute, read its parameters and return [`Output`]s. It has no access to files, the
 //! network, clocks or randomness. Calls block until the module returns or runs out of fuel.
@@ -33,7 +33,7 @@ const PAGE_BYTES: u64 = 64 << 10;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum Fault {
     /// The file is not valid WebAssembly, or its imports and exports do not match the ABI.
-    #[error("invalid module: {0}; see docs/modules.md")]
+    #[error("invalid module: {0}; see docs/guides/modules.md")]
     Invalid(String),
     /// A call did not return in time.
     #[error("{0} ran out of fuel after about {CALL_FUEL_MAX} instructions; check for a loop")]
