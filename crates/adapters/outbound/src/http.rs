@@ -68,7 +68,7 @@ pub fn system_roots() -> Arc<RootCertStore> {
 
 /// Returns a TLS configuration that trusts [`system_roots`].
 pub fn tls_config() -> ClientConfig {
-    #[expect(deprecated, reason = "see docs/decisions/0019-raw-public-keys.md")]
+    #[expect(deprecated, reason = "see docs/decisions/README.md")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

@@ -74,7 +74,7 @@ fn node_id(public: &[u8]) -> Result<NodeId, Error> {
 /// Returns the algorithms for peers. X25519 costs a tenth of P-384, which would otherwise come first.
 #[expect(
     deprecated,
-    reason = "gossip already uses ring; see docs/decisions/0019-raw-public-keys.md"
+    reason = "gossip already uses ring; see docs/decisions/README.md"
 )]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {

@@ -13,7 +13,7 @@
 //! | `leases`, `notifier` | Which node sends it |
 //! | `retention` | When an episode leaves the log |
 //!
-//! See `docs/decisions/0025-alert-delivery.md`.
+//! See `docs/internals/alert-state.md`.
 
 mod closing;
 mod compose;

@@ -1,4 +1,4 @@
-//! Encrypts the secrets in settings. See decision 0045.
+//! Encrypts the secrets in settings. See `docs/decisions/README.md`.
 //!
 //! A stored value has a placeholder for each secret, and an [`Envelope`] with the real ones.
 
