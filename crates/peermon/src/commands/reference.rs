@@ -94,8 +94,8 @@ fn fields_are_up_to_date() {
     let mut page = String::from(
         "# Fields of Prometheus and Alertmanager\n\n\
          This is what [`peermon import`](../guides/import.md) does with each field of \
-         Prometheus 3.14 and \
-         Alertmanager 0.34.\nA field that is refused or without effect stands for all fields below it. \
+         Prometheus 3.14 and Alertmanager 0.34.\n\
+         A field that is refused or without effect stands for all fields below it. \
          A refused field is accepted\nif it is empty, zero or false. A field that is not listed is refused.\n",
     );
     let code = |names: Vec<&str>| format!("`{}`", names.join("`, `"));
