@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 ///
 /// The built-in groups are up, down, idle and gpufree. Each label KEY=VALUE adds the groups KEY and
 /// KEY=VALUE. Use them with --group, or from ClusterShell: `clush -w @live:idle` (see
-/// docs/guides/placement.md).
+/// docs/placement.md).
 #[derive(clap::Args, Debug, Default)]
 #[command(after_help = "\
 Examples:

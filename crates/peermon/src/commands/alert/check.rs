@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 ///
 /// Each file is a Prometheus rule file, a TOML rule file, or unit tests in the format of
 /// `promtool test rules`. The exit status is 1 if a file is invalid or a test fails. See
-/// docs/guides/rules.md.
+/// docs/rules.md.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
