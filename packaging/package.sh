@@ -60,6 +60,7 @@ stage() { # PREFIX ZSH_DIRECTORY
     install -D -m 755 "$here/network-manager-pre-down" "$1/lib/NetworkManager/dispatcher.d/pre-down.d/peermon"
     install -D -m 644 "$here/peermon.sysusers" "$1/lib/sysusers.d/peermon.conf"
     install -D -m 644 -t "$share/doc/peermon" "$here"/../{README.md,CHANGELOG.md,LICENSE-*}
+    cp -r "$here"/../{docs,SECURITY.md} "$share/doc/peermon"
     [ -z "$licences" ] || install -m 644 "$licences" "$share/doc/peermon/third-party-licences.md"
 
     mkdir -p "$share"/{peermon,bash-completion/completions,fish/vendor_completions.d,"zsh/$2"}
