@@ -65,7 +65,7 @@ stage() { # PREFIX ZSH_DIRECTORY
 
     mkdir -p "$share"/{peermon,bash-completion/completions,fish/vendor_completions.d,"zsh/$2"}
     cp -r "$here"/{ansible,bmc-sensors,clustershell,drop-ins,grafana,peermon.toml} "$share/peermon"
-    "$generator" man "$share/man/man1" >/dev/null
+    "$generator" help --man "$share/man/man1" >/dev/null
     gzip -9n "$share"/man/man1/*
     "$generator" completions bash >"$share/bash-completion/completions/peermon"
     "$generator" completions fish >"$share/fish/vendor_completions.d/peermon.fish"

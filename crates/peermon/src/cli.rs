@@ -31,7 +31,7 @@ pub(crate) struct ConnectArgs {
     /// File containing the HTTP API token
     #[arg(long, global = true, value_name = "FILE", help_heading = "Daemon")]
     pub(crate) token_file: Option<PathBuf>,
-    /// File containing your key from `peermon admin add` [default: $PEERMON_ADMIN_KEY]
+    /// File containing your key from `peermon access admin add` [default: $PEERMON_ADMIN_KEY]
     #[arg(
         long,
         global = true,

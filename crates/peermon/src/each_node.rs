@@ -34,7 +34,7 @@ pub(crate) fn expand(text: &str, service: &dyn Service) -> Result<Option<Vec<Str
     names.dedup();
     if names.is_empty() {
         return Err(Failure::new(format!(
-            "no node is in {text}; see `peermon groups`"
+            "no node is in {text}; see `peermon nodes groups`"
         )));
     }
     // Several nodes can have one name.

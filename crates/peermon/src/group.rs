@@ -25,7 +25,7 @@ pub(crate) fn ensure_exists(
     let unknown_group = |_| {
         let names: Vec<_> = BUILTIN_GROUPS.iter().map(|g| g.0).collect();
         Failure::new(format!(
-            "unknown group {name:?}: expected a label or one of {}; see `peermon groups`",
+            "unknown group {name:?}: expected a label or one of {}; see `peermon nodes groups`",
             names.join(", ")
         ))
     };

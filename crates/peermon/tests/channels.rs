@@ -256,7 +256,10 @@ fn watch_wait_and_push_survive_bad_lines_and_a_restart_of_their_daemon() {
             ensure!(logged("line 1: expected a number")? && logged("line 2: lines are")?);
 
             until("both subscriptions", || {
-                Ok(run(daemon, "channel list", "")?.matches("app.x").count() == 2)
+                Ok(run(daemon, "watch channel list", "")?
+                    .matches("app.x")
+                    .count()
+                    == 2)
             })
             .with_context(|| std::fs::read_to_string(log.path()).unwrap_or_default())?;
             daemon.kill()?;
@@ -360,10 +363,10 @@ fn pushed_metrics_work_like_built_in_ones_and_expire() {
             )?;
             push(source, [7])?;
 
-            run(here, "channel add queues app.queue>=5", "")?;
-            run(here, "channel set queues app.queue>=1", "")?;
+            run(here, "watch channel add queues app.queue>=5", "")?;
+            run(here, "watch channel set queues app.queue>=1", "")?;
             until("the channel to replicate", || {
-                Ok(run(source, "channel list", "")?.contains("app.queue>=1"))
+                Ok(run(source, "watch channel list", "")?.contains("app.queue>=1"))
             })?;
             let line = run(
                 here,

@@ -285,7 +285,7 @@ fn web_ui_deploys_changes_and_removes_a_module() -> Result<()> {
 
     let dir = TestDir::new()?;
     let node = start(&dir, "n1", None)?;
-    let token = run(&node, "token add browser --role admin")?;
+    let token = run(&node, "access token add browser --role admin")?;
     let output = Command::new(program)
         .arg("web/e2e/modules.mjs")
         .arg(format!("http://{}:{HTTP_PORT}", node.spec().listen.ip()))

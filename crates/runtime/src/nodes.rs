@@ -83,7 +83,7 @@ impl NodeSelector {
         let nodes = self.select(table);
         if nodes.is_empty() {
             return Err(Error::NotFound(format!(
-                "no node matches {:?}; see `peermon nodes` and `peermon groups`",
+                "no node matches {:?}; see `peermon nodes` and `peermon nodes groups`",
                 self.0
             )));
         }

@@ -77,7 +77,7 @@ impl Client {
             .is_some_and(|t| t.is_empty() || !t.bytes().all(|b| b.is_ascii_graphic()))
         {
             let message = "the API token must be visible ASCII characters without spaces; copy it \
-                           from `peermon token add` or the daemon's api.token_file";
+                           from `peermon access token add` or the daemon's api.token_file";
             return Err(Error::BadRequest(message.into()));
         }
         if token

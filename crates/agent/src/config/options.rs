@@ -312,7 +312,7 @@ options! {
 
         /// File (mode 0600) whose first line is an admin token of at least 16 characters, or
         /// "" for none. If set, HTTP requests need a token even on a loopback address. See
-        /// also `peermon token`.
+        /// also `peermon access token`.
         #[serde(with = "Optional::<AnyPath>")]
         token_file: Option<PathBuf> = None, Restart;
 
@@ -328,7 +328,7 @@ options! {
         anonymous_viewers: AllowList = AllowList::default(), Restart;
 
         /// HTTPS address of the API and web UI, or "" to disable it. Unless it is
-        /// a loopback address, requests need a token from `peermon token add`.
+        /// a loopback address, requests need a token from `peermon access token add`.
         #[serde(with = "Listener")]
         https: Option<SocketAddr> = None, Restart;
 

@@ -61,7 +61,7 @@ impl Samplers {
         if running.len() >= SAMPLERS_MAX {
             return Err(Error::TooMany(format!(
                 "the node is already sampling for {SAMPLERS_MAX} subscriptions; omit the interval \
-                 or see `peermon channel list`"
+                 or see `peermon watch channel list`"
             )));
         }
 

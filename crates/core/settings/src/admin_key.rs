@@ -1,4 +1,4 @@
-//! The personal key that `peermon admin add` prints.
+//! The personal key that `peermon access admin add` prints.
 
 use crate::entry::message;
 use crate::token::BASE32;
@@ -24,7 +24,9 @@ pub struct AdminKey {
 
 /// An error parsing an administrator key. It never quotes the input.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("expected the complete key that `peermon admin add` printed, which starts with pmk1-")]
+#[error(
+    "expected the complete key that `peermon access admin add` printed, which starts with pmk1-"
+)]
 pub struct ParseAdminKeyError;
 
 impl AdminKey {

@@ -426,7 +426,7 @@ fn describe_keys(statements: &[Statement]) -> String {
 fn not_an_administrator() -> Error {
     Error::Forbidden(
         "this node is not an administrator, so without a key it can only drain and silence itself; \
-         pass --admin-key with a key from `peermon admin add`, or run the command on a node that \
+         pass --admin-key with a key from `peermon access admin add`, or run the command on a node that \
          `peermon nodes --members` lists as root or admin"
             .into(),
     )

@@ -200,7 +200,7 @@ impl Edit for RevokeToken {
         let mut tokens = draft.list(KEY_PREFIX);
         let token = tokens.remove(name).ok_or_else(|| {
             Error::NotFound(format!(
-                "no token is named {name:?}; see `peermon token list`"
+                "no token is named {name:?}; see `peermon access token list`"
             ))
         })?;
 

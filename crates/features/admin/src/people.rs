@@ -53,7 +53,7 @@ impl Edit for AddAdministrator {
         if current(trust).any(|person| person.name == name) {
             return Err(Error::Conflict(format!(
                 "{name} is already an administrator; choose another name, or replace a lost key by \
-                 running `peermon admin remove {name}` first"
+                 running `peermon access admin remove {name}` first"
             )));
         }
         if key == cluster || trust.people().any(|person| person.key == key) {
@@ -128,7 +128,7 @@ impl Edit for RevokeAdministrator {
         let signer = trust.person(draft.terms().signer);
         if signer.is_some_and(|signer| !signer.outranks(person)) {
             return Err(Error::Forbidden(format!(
-                "only an administrator above {name} in `peermon admin list`, or the root secret, \
+                "only an administrator above {name} in `peermon access admin list`, or the root secret, \
                  can revoke that key; run the command on the first node, or pass a backup of its \
                  cluster.keys as --admin-key"
             )));
@@ -224,10 +224,10 @@ fn find<'a>(trust: &'a Trust, text: &str) -> Result<&'a Person, Error> {
     match found[..] {
         [person] => Ok(person),
         [] => Err(Error::NotFound(format!(
-            "no current administrator matches {text:?}; see `peermon admin list`"
+            "no current administrator matches {text:?}; see `peermon access admin list`"
         ))),
         _ => Err(Error::Ambiguous(format!(
-            "{} administrators match {text:?}; select one by its ID in `peermon admin list`",
+            "{} administrators match {text:?}; select one by its ID in `peermon access admin list`",
             found.len()
         ))),
     }

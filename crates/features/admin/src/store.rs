@@ -444,7 +444,7 @@ fn refused(terms: &Terms, replica: &Replica) -> Error {
     }
     let cause = match (&terms.principal, terms.authority) {
         (Principal::Administrator(_), _) => {
-            "a signature is invalid, or the key was revoked; see `peermon admin list`"
+            "a signature is invalid, or the key was revoked; see `peermon access admin list`"
         }
         (_, Authority::Member) => {
             "this node is not admitted, or the space for members' own settings is full; see \
@@ -470,6 +470,7 @@ fn key_of(state: &State, name: &str, claimed: Option<NodeId>) -> Result<NodeId, 
     let mut people = state.replica.trust().people();
     let person =
         people.find(|p| p.name == name && !p.revoked && claimed.is_none_or(|k| k == p.key));
-    let revoked = || Error::Forbidden("the key was revoked; see `peermon admin list`".into());
+    let revoked =
+        || Error::Forbidden("the key was revoked; see `peermon access admin list`".into());
     Ok(person.ok_or_else(revoked)?.key)
 }

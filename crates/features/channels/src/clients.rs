@@ -85,7 +85,7 @@ impl Clients {
         if owned >= CLIENTS_PER_USER_MAX || state.clients.len() >= CLIENTS_MAX {
             return Err(Error::TooMany(format!(
                 "subscriptions are limited to {CLIENTS_PER_USER_MAX} per user and {CLIENTS_MAX} \
-                 per node; see `peermon channel list`"
+                 per node; see `peermon watch channel list`"
             )));
         }
 
@@ -123,7 +123,7 @@ impl Clients {
             .filter(|client| client.feed.definition().trigger.is_none());
         let client = client.ok_or_else(|| {
             Error::NotFound(format!(
-                "no watch has the ID {id}; see `peermon channel list`"
+                "no watch has the ID {id}; see `peermon watch channel list`"
             ))
         })?;
         if client.owner != caller.principal {
@@ -207,7 +207,8 @@ impl State {
         if let Some(name) = definition.watch.channel.take() {
             if definition.watch != Watch::default() {
                 return Err(Error::BadRequest(
-                    "a channel has its own options; change them with `peermon channel set`".into(),
+                    "a channel has its own options; change them with `peermon watch channel set`"
+                        .into(),
                 ));
             }
             definition.watch = self
@@ -294,6 +295,6 @@ impl Drop for Subscription {
 
 pub(crate) fn unknown_channel(name: &str) -> Error {
     Error::NotFound(format!(
-        "the channel {name:?} does not exist or was deleted; see `peermon channel list`"
+        "the channel {name:?} does not exist or was deleted; see `peermon watch channel list`"
     ))
 }

@@ -64,7 +64,7 @@ impl Channels {
         let owner = caller.principal.to_string();
         if all.contains_key(&name) {
             return Err(Error::Conflict(format!(
-                "the channel {name:?} already exists; change it with `peermon channel set`"
+                "the channel {name:?} already exists; change it with `peermon watch channel set`"
             )));
         }
         let owned = all

@@ -264,7 +264,8 @@ impl Server {
             || leases.range((peer, 0)..=(peer, u64::MAX)).count() >= LEASES_PER_PEER_MAX
         {
             return Err(Error::TooMany(
-                "the node serves too many subscriptions; see `peermon channel list` on it".into(),
+                "the node serves too many subscriptions; see `peermon watch channel list` on it"
+                    .into(),
             ));
         }
         Ok(())
@@ -281,7 +282,7 @@ impl Server {
         if peer != self.cx.host.id() && samplers >= SAMPLERS_PER_PEER_MAX {
             return Err(Error::TooMany(format!(
                 "the node is already sampling for {SAMPLERS_PER_PEER_MAX} subscriptions of this \
-                 one; omit the interval or see `peermon channel list`"
+                 one; omit the interval or see `peermon watch channel list`"
             )));
         }
         Ok(())

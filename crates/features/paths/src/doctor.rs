@@ -218,8 +218,10 @@ fn check_administrators(table: &Snapshot, count: AdministratorCount) -> Check {
         _ => "only one node can administer; if it fails, no one can silence its alerts".into(),
     };
     let fix = match nodes {
-        0 => "peermon admin add NAME --admin-key BACKUP-OF-cluster.keys > NAME.key",
-        _ => "on the first node: peermon admin add NAME > NAME.key, and keep that file elsewhere",
+        0 => "peermon access admin add NAME --admin-key BACKUP-OF-cluster.keys > NAME.key",
+        _ => {
+            "on the first node: peermon access admin add NAME > NAME.key, and keep that file elsewhere"
+        }
     };
     Check::new("administrators", ok, detail, fix)
 }

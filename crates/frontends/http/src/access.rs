@@ -130,7 +130,7 @@ impl Access {
         }
         if let Some(token) = authorization(&request.headers, "bearer") {
             let message = "incorrect token; it may have expired or been revoked, so check \
-                           `peermon token list` or the daemon's api.token_file";
+                           `peermon access token list` or the daemon's api.token_file";
             let caller = self
                 .token_holder(token)
                 .ok_or_else(|| Error::Unauthorised(message.into()))?;
@@ -186,7 +186,7 @@ impl Access {
         let unknown = || {
             Error::Unauthorised(
                 "this node does not accept the administrator key; it may be revoked or belong to \
-                 another cluster, so check `peermon admin list` without it"
+                 another cluster, so check `peermon access admin list` without it"
                     .into(),
             )
         };

@@ -73,7 +73,7 @@ impl Scope {
             Transport::Tcp { .. } if !has_token && self.caller.role < role => {
                 Err(Error::Unauthorised(format!(
                     "this needs the {role} role; use the daemon's Unix socket, or send a token \
-                     from `peermon token add NAME --role {role}`"
+                     from `peermon access token add NAME --role {role}`"
                 )))
             }
             _ => self.caller.require(role),

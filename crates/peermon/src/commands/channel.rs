@@ -14,9 +14,9 @@ use peermon_api::{Connection, ConnectionExt};
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon channel add hot 'cpu.busy > 90%'
+  peermon watch channel add hot 'cpu.busy > 90%'
   peermon watch --channel hot
-  peermon channel list")]
+  peermon watch channel list")]
 pub(crate) struct Args {
     #[command(subcommand)]
     action: Option<Action>,
@@ -28,7 +28,7 @@ pub(crate) struct Args {
 #[derive(clap::Subcommand, Debug)]
 enum Action {
     /// Add a channel
-    #[command(after_help = "Examples:\n  peermon channel add hot 'cpu.busy > 90%'")]
+    #[command(after_help = "Examples:\n  peermon watch channel add hot 'cpu.busy > 90%'")]
     Add {
         /// Channel name
         name: String,
@@ -36,9 +36,9 @@ enum Action {
         options: WatchOptions,
     },
     /// Change a channel or a running watch; its subscribers follow the change
-    #[command(after_help = "Examples:\n  peermon channel set hot --interval 100ms")]
+    #[command(after_help = "Examples:\n  peermon watch channel set hot --interval 100ms")]
     Set {
-        /// Channel name, or the number of a watch in `peermon channel list`
+        /// Channel name, or the number of a watch in `peermon watch channel list`
         name: String,
         #[command(flatten)]
         options: WatchOptions,
@@ -47,10 +47,10 @@ enum Action {
         reset: bool,
     },
     /// List channels and subscriptions with their rate, cost and drops
-    #[command(after_help = "Examples:\n  peermon channel list --json")]
+    #[command(after_help = "Examples:\n  peermon watch channel list --json")]
     List,
     /// Remove a channel and end its subscriptions
-    #[command(after_help = "Examples:\n  peermon channel remove hot")]
+    #[command(after_help = "Examples:\n  peermon watch channel remove hot")]
     Remove {
         /// Channel name
         name: String,
@@ -96,7 +96,7 @@ fn set(
         .find(|view| view.name == name);
     let view = view.ok_or_else(|| {
         Failure::new(format!(
-            "unknown channel {name:?}; see `peermon channel list`"
+            "unknown channel {name:?}; see `peermon watch channel list`"
         ))
     })?;
     let mut current = view.watch.clone();
@@ -155,7 +155,7 @@ fn print_list(views: &[ChannelView], json: bool, output: &mut Output<'_>) -> Res
         json,
         views,
         table,
-        "No channels or subscriptions. See `peermon channel add --help`.",
+        "No channels or subscriptions. See `peermon watch channel add --help`.",
     )
 }
 

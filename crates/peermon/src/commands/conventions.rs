@@ -26,7 +26,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("wait", "run"),
 ];
 
-/// Calls `check` with the path, such as `token add`, and the definition of each visible command.
+/// Calls `check` with the path, such as `source add`, and the definition of each visible command.
 fn for_each_command(mut check: impl FnMut(&str, &Command)) {
     fn visit(parent: &Command, prefix: &str, check: &mut impl FnMut(&str, &Command)) {
         for command in parent.get_subcommands().filter(|c| !c.is_hide_set()) {
@@ -246,7 +246,7 @@ fn selection_headings_do_not_leak_into_other_options() {
 #[test]
 fn every_command_that_prints_data_has_json() {
     // `ssh` and `enter` run another program, `daemon` has --log-format, and the rest print no data.
-    const EXEMPT: &str = "ssh enter daemon push mount completions man help";
+    const EXEMPT: &str = "ssh enter daemon push mount completions help";
     for_each_command(|path, command| {
         let has_json = command
             .get_arguments()

@@ -1,41 +1,18 @@
+//! `peermon status --devices`.
+
 use crate::Failure;
-use crate::cli::SubjectArg;
-use crate::each_node::each_node;
 use crate::output::{Cell, Column, Output, Table, bytes, number, percent, rate, seconds};
-use peermon_api::{CpuView, DeviceStats, DiskView, FileSystemView, GpuView, InterfaceView};
-use peermon_client::Client;
+use peermon_api::{Api, CpuView, DeviceStats, DiskView, FileSystemView, GpuView, InterfaceView};
 use peermon_model::{Unit, units};
 
-/// Show each CPU, disk, file system, network interface and GPU of a node
-#[derive(clap::Args, Debug)]
-#[command(after_help = "\
-Examples:
-  peermon devices
-  peermon devices node-7
-  peermon devices node-7 --json | jq '.disks[] | select(.busy > 0.9)'")]
-pub(crate) struct Args {
-    #[command(flatten)]
-    nodes: SubjectArg,
-    /// Print a JSON object: cpus, memory, disks, file_systems, interfaces, gpus
-    #[arg(long)]
-    json: bool,
-}
-
-pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
-    let nodes = args.nodes.get();
-    each_node(nodes, args.json, client, output, |node, output| {
-        report(node, args, client, output)
-    })
-}
-
-fn report(
+pub(super) fn run(
     node: Option<&str>,
-    args: &Args,
-    client: &Client,
+    json: bool,
+    client: &dyn Api,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let stats: DeviceStats = peermon_api::report(client, node)?;
-    if args.json {
+    if json {
         return output.json(&stats);
     }
 

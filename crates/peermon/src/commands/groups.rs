@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 #[derive(clap::Args, Debug, Default)]
 #[command(after_help = "\
 Examples:
-  peermon groups
-  peermon groups --nodes node-7
+  peermon nodes groups
+  peermon nodes groups --nodes node-7
   peermon nodes --group role=train")]
 pub(crate) struct Args {
     /// Node name, node set or group; only the groups that contain one of them are listed

@@ -1,22 +1,29 @@
 //! The lists of commands in `peermon --help` and `peermon help --all`.
 
-use super::{Cli, suggestions};
+use super::{Cli, man, suggestions};
 use crate::Failure;
+use crate::output::Output;
 use clap::CommandFactory;
 use std::ffi::OsString;
+use std::path::PathBuf;
 
-/// Show the help of a command, or list all commands
+/// Show the help of a command, list all commands, or write the manual
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
   peermon help --all
-  peermon help alert rule add")]
+  peermon help alert rule add
+  peermon help --man | man -l -
+  peermon help --man /usr/local/share/man/man1")]
 pub(crate) struct Args {
     /// Command, and its subcommands
     command: Vec<OsString>,
     /// List all commands, not only the everyday ones
     #[arg(long, short, conflicts_with = "command")]
     all: bool,
+    /// Print the manual page peermon(1), or write one page per command to DIR
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["command", "all"])]
+    man: Option<Option<PathBuf>>,
 }
 
 /// A heading in the list of commands.
@@ -32,12 +39,12 @@ pub(super) const GROUPS: &[Group] = &[
     Group {
         heading: "Get started",
         everyday: "demo daemon invite join",
-        others: "completions man help",
+        others: "completions help",
     },
     Group {
         heading: "See what is happening",
         everyday: "nodes top ps workloads gpus watch",
-        others: "devices metrics wait groups zones mount enter",
+        others: "metrics wait mount enter",
     },
     Group {
         heading: "Find and explain problems",
@@ -57,12 +64,12 @@ pub(super) const GROUPS: &[Group] = &[
     Group {
         heading: "Collect more data",
         everyday: "source",
-        others: "import push channel module",
+        others: "import push module",
     },
     Group {
         heading: "Administer the cluster",
         everyday: "",
-        others: "config admin token whoami key update",
+        others: "config access update",
     },
 ];
 
@@ -73,7 +80,11 @@ pub(crate) enum Listing {
     All,
 }
 
-pub(crate) fn run(args: &Args) -> Result<(), Failure> {
+pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
+    if let Some(dir) = &args.man {
+        return man::run(dir.as_deref(), Cli::command(), output);
+    }
+
     let listing = if args.all {
         Listing::All
     } else {

@@ -1,27 +1,17 @@
+//! `peermon help --man`.
+
 use crate::Failure;
 use crate::output::Output;
 use std::fs;
-use std::path::PathBuf;
+use std::path::Path;
 
-/// Generate manual pages
-///
-/// Prints peermon(1) to standard output, or writes one page per command to DIR.
-#[derive(clap::Args, Debug)]
-#[command(after_help = "\
-Examples:
-  peermon man | man -l -
-  peermon man /usr/local/share/man/man1")]
-pub(crate) struct Args {
-    /// Output directory, created if missing
-    dir: Option<PathBuf>,
-}
-
-pub(crate) fn run(
-    args: &Args,
+/// Writes one page per command to `dir`, or else prints peermon(1).
+pub(super) fn run(
+    dir: Option<&Path>,
     command: clap::Command,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let Some(dir) = &args.dir else {
+    let Some(dir) = dir else {
         let mut page = Vec::new();
         clap_mangen::Man::new(command).render(&mut page)?;
         return Ok(output.out.write_all(&page)?);

@@ -1,6 +1,6 @@
 //! The command line and the list of subcommands.
 
-mod admin;
+mod access;
 mod alert;
 mod audit;
 mod best;
@@ -35,7 +35,6 @@ mod import;
 mod invite;
 mod job;
 mod join;
-mod key;
 mod man;
 mod members;
 mod metrics;
@@ -62,13 +61,11 @@ mod sql;
 mod ssh;
 mod status;
 pub(crate) mod suggestions;
-mod token;
 mod top;
 #[cfg(feature = "updates")]
 mod update;
 mod wait;
 mod watch;
-mod whoami;
 mod why;
 mod workloads;
 mod zones;
@@ -77,7 +74,7 @@ use crate::Failure;
 use crate::cli::ConnectArgs;
 use crate::connect::connect;
 use crate::output::Output;
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{Parser, Subcommand};
 
 /// Peer-to-peer cluster monitoring and job placement
 ///
@@ -120,7 +117,6 @@ pub(crate) enum Command {
     Watch(Box<watch::Args>),
     Wait(wait::Args),
     Push(push::Args),
-    Channel(Box<channel::Args>),
     #[cfg(feature = "wasm")]
     Module(module::Args),
     Source(Box<source::Args>),
@@ -131,7 +127,6 @@ pub(crate) enum Command {
     Sql(sql::Args),
     Job(job::Args),
     Report(report::Args),
-    Groups(groups::Args),
     Best(Box<best::Args>),
     Ssh(Box<ssh::Args>),
     Run(Box<run::Args>),
@@ -147,7 +142,6 @@ pub(crate) enum Command {
     Ps(ps::Args),
     Workloads(workloads::Args),
     Gpus(gpus::Args),
-    Devices(devices::Args),
     #[cfg(feature = "fuse")]
     Mount(mount::Args),
     #[cfg(feature = "fuse")]
@@ -157,18 +151,13 @@ pub(crate) enum Command {
     Dns(dns::Args),
     Service(service::Args),
     Status(status::Args),
-    Zones(zones::Args),
-    Admin(admin::Args),
+    Access(access::Args),
     Drain(drain::Args),
     Config(config::Args),
     #[cfg(feature = "updates")]
     Update(update::Args),
-    Key(key::Args),
-    Token(token::Args),
-    Whoami(whoami::Args),
     Events(events::Args),
     Completions(completions::Args),
-    Man(man::Args),
     Help(help::Args),
 }
 
@@ -194,15 +183,13 @@ impl Command {
             Command::Job(args) => job::run(&args, &connect(connection)?, output),
             Command::Report(args) => report::run(&args, &connect(connection)?, output),
             Command::Metrics(args) => metrics::run(&args, &connect(connection)?, output),
-            Command::Watch(args) => watch::run(&args, &connect(connection)?, output),
+            Command::Watch(args) => watch::run(*args, &connect(connection)?, output),
             Command::Wait(args) => wait::run(&args, &connect(connection)?, output),
             Command::Push(args) => push::run(&args, &connect(connection)?, output),
-            Command::Channel(args) => channel::run(*args, &connect(connection)?, output),
             #[cfg(feature = "wasm")]
             Command::Module(args) => module::run(args, connection, output),
             Command::Source(args) => source::run(*args, connection, output),
             Command::Import(args) => import::run(&args, connection, output),
-            Command::Groups(args) => groups::run(&args, &connect(connection)?, output),
             Command::Ssh(args) => ssh::run(&args, &connect(connection)?, output),
             Command::Run(args) => run::run(&args, &connect(connection)?, output),
             Command::Hostfile(args) => hostfile::run(&args, &connect(connection)?, output),
@@ -211,7 +198,6 @@ impl Command {
             Command::Gpus(args) => gpus::run(&args, &connect(connection)?, output),
             Command::Workloads(args) => workloads::run(&args, &connect(connection)?, output),
             Command::Ps(args) => ps::run(&args, &connect(connection)?, output),
-            Command::Devices(args) => devices::run(&args, &connect(connection)?, output),
             Command::Fault(args) => fault::run(&args, &connect(connection)?, output),
             Command::HardwareHelper => fault::run_helper(),
             Command::Why(args) => why::run(&args, &connect(connection)?, output),
@@ -227,17 +213,12 @@ impl Command {
             #[cfg(feature = "updates")]
             Command::Update(args) => update::run(args, &connect(connection)?, output),
             Command::Status(args) => status::run(&args, &connect(connection)?, output),
-            Command::Token(args) => token::run(args, &connect(connection)?, output),
-            Command::Whoami(args) => whoami::run(&args, &connect(connection)?, output),
-            Command::Zones(args) => zones::run(&args, &connect(connection)?, output),
-            Command::Admin(args) => admin::run(args, &connect(connection)?, output),
+            Command::Access(args) => access::run(args, &connect(connection)?, output),
             Command::Drain(args) => drain::run(&args, &connect(connection)?, output),
             Command::Config(args) => config::run(&args, &connect(connection)?, output),
-            Command::Key(args) => key::run(&args, &connect(connection)?, output),
             Command::Events(args) => events::run(&args, &connect(connection)?, output),
             Command::Completions(args) => completions::run(&args, output),
-            Command::Man(args) => man::run(&args, Cli::command(), output),
-            Command::Help(args) => help::run(&args),
+            Command::Help(args) => help::run(&args, output),
         }
     }
 }

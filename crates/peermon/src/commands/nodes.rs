@@ -1,4 +1,4 @@
-use super::members;
+use super::{groups, members, zones};
 use crate::Failure;
 use crate::cli::SubjectArg;
 use crate::group;
@@ -14,7 +14,7 @@ use peermon_tui::thresholds::CAPACITY;
 use std::collections::BTreeSet;
 use std::io::Write;
 
-/// List the nodes in the cluster, or remove one
+/// List the nodes, their groups or their zones, or remove a node
 ///
 /// AGE is the age of the node's metrics, LOAD the 1-minute load average, CPUS the number of logical
 /// CPUs and CPU their usage. AVAILABLE and MEMORY are available and total memory. FS is the usage
@@ -52,6 +52,8 @@ enum Action {
     /// List the nodes; this is the default
     #[command(after_help = "Examples:\n  peermon nodes list --state down")]
     List(Box<ListArgs>),
+    Groups(groups::Args),
+    Zones(zones::Args),
     Remove(members::RemoveArgs),
 }
 
@@ -121,6 +123,8 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
     match &args.action {
         None => list(&args.list, service, output),
         Some(Action::List(args)) => list(args, service, output),
+        Some(Action::Groups(args)) => groups::run(args, service, output),
+        Some(Action::Zones(args)) => zones::run(args, service, output),
         Some(Action::Remove(args)) => members::remove(args, service, output),
     }
 }

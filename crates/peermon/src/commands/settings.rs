@@ -36,8 +36,9 @@ pub(super) fn import(
         .filter(|change| change.effect != "skipped")
         .count();
     if count < changes.len() {
-        output
-            .hint("An import never restores API tokens; create them with `peermon token add`.")?;
+        output.hint(
+            "An import never restores API tokens; create them with `peermon access token add`.",
+        )?;
     }
     output.line(&match request.dry_run {
         true => format!("{count} setting(s) would change. Omit --dry-run to import them."),

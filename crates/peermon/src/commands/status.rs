@@ -1,6 +1,6 @@
-//! `peermon status`. The modules `show`, `health`, `doctor` and `bundle` make its other views.
+//! `peermon status`. Its other views are in `show`, `devices`, `health`, `doctor` and `bundle`.
 
-use super::{bundle, doctor, health, show};
+use super::{bundle, devices, doctor, health, show};
 use crate::Failure;
 use crate::cli::SubjectArg;
 use crate::duration::parse_seconds;
@@ -22,6 +22,7 @@ Examples:
   peermon status
   peermon status node-7 --health    # why is node-7 avoided?
   peermon status 3f9a --info        # by ID prefix
+  peermon status node-7 --devices
   peermon status --doctor           # check the installation
   peermon status --bundle report.tar.gz --nodes 'node-[1-4]'
   peermon status 'node-[1-4]' --json | jq .problems")]
@@ -31,6 +32,9 @@ pub(crate) struct Args {
     /// Show the node's main metrics and system information, also if it is down
     #[arg(long, group = "view")]
     info: bool,
+    /// Show each CPU, disk, file system, network interface and GPU
+    #[arg(long, group = "view")]
+    devices: bool,
     /// Show every health check, and which peers the node can reach
     ///
     /// Each node probes its own sockets, DNS, process creation, files, network mounts, SSH server
@@ -45,7 +49,7 @@ pub(crate) struct Args {
     doctor: bool,
     /// With --doctor, the longest round trip to size TCP buffers for [default: a LAN]
     #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
-    #[arg(requires = "doctor", conflicts_with_all = ["info", "health", "all", "bundle"])]
+    #[arg(requires = "doctor", conflicts_with_all = ["info", "devices", "health", "all", "bundle"])]
     rtt: Option<f64>,
     /// Show all of the daemon's counters and collectors, not only errors
     #[arg(long, short, group = "view")]
@@ -60,7 +64,8 @@ pub(crate) struct Args {
     ///
     /// By default it describes the daemon. With --info it has state, vitals and facts; with --health
     /// score, reasons, probes and peers; and with --doctor node and checks. With --bundle there is one
-    /// object, with nodes, unanswered and missing.
+    /// object, with nodes, unanswered and missing. With --devices it has cpus, memory, disks,
+    /// file_systems, interfaces and gpus.
     #[arg(long)]
     json: bool,
 }
@@ -71,6 +76,7 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
     }
     let report = |node: Option<&str>, output: &mut Output<'_>| match args {
         Args { info: true, .. } => show::run(node, args.json, service, output),
+        Args { devices: true, .. } => devices::run(node, args.json, service, output),
         Args { health: true, .. } => health::run(node, args.json, service, output),
         Args { doctor: true, .. } => doctor::run(node, args.rtt, args.json, service, output),
         _ => print_overview(node, args, service, output),

@@ -29,12 +29,14 @@ pub(super) const VERBS: [(&str, &[&str]); 3] = [
 ];
 
 /// Terms from the guides that no command or flag is named after.
-const TERMS: [(&str, &str); 5] = [
+const TERMS: [(&str, &str); 7] = [
     ("forget", "nodes remove"),
+    ("man", "help --man"),
     ("settings", "config"),
     ("show", "status --info"),
     ("undrain", "drain remove"),
     ("unsilence", "alert silence remove"),
+    ("whoami", "access"),
 ];
 
 /// Adds suggestions to an error that `root` returned for `args`, if it is about an unknown command.
@@ -156,16 +158,19 @@ mod tests {
             ("audit", "events --audit"),
             ("revoke n1", "nodes remove --revoke"),
             ("targets", "source targets"),
+            ("zones", "nodes zones"),
+            ("token add t", "access token"),
+            ("devices", "status --devices"),
             ("alerts", "alert"),
             ("alert add hot", "alert rule add"),
             ("alert rules", "alert rule"),
             ("alert unsilence 1", "alert silence remove"),
-            ("admin revoke ann", "admin remove"),
-            ("channel create c", "channel add"),
+            ("access admin revoke ann", "access admin remove"),
+            ("watch channel create c", "watch channel add"),
             ("config get", "config list"),
             ("module deploy m.wasm", "module add"),
             ("service deregister s", "service remove"),
-            ("token create t", "token add"),
+            ("access token create t", "access token add"),
             ("undrain n1", "drain remove"),
         ] {
             let text = error(line).to_string();
@@ -177,7 +182,7 @@ mod tests {
     #[test]
     fn misspelt_and_vague_words_get_only_the_usual_error() {
         assert!(error("stauts").to_string().contains("'status'"));
-        for line in ["stauts", "list", "token undrain", "status --bogus"] {
+        for line in ["stauts", "list", "access token undrain", "status --bogus"] {
             let text = error(line).to_string();
             assert!(!text.contains("did you mean"), "{line}: {text}");
         }

@@ -1,3 +1,4 @@
+use super::channel;
 use crate::Failure;
 use crate::cli::StopArgs;
 use crate::output::{Output, brief_series_name, sanitise};
@@ -15,15 +16,21 @@ use time::{OffsetDateTime, UtcOffset};
 /// a query themselves, so what it filters out uses no bandwidth. Nodes that join or start to match
 /// are included. `peermon metrics` lists what can be watched.
 #[derive(clap::Args, Debug)]
-#[command(after_help = "\
+#[command(
+    args_conflicts_with_subcommands = true,
+    after_help = "\
 Examples:
   peermon watch cpu.busy --nodes node-1 --interval 100ms
   peermon watch 'cpu.busy > 90%'
   peermon watch 'rate(node_network_receive_bytes_total[10s])'
   peermon watch mem.available --deadband 5% --json
   peermon watch 'sum by (queue) (app.queue)'
-  peermon watch --channel hot")]
+  peermon watch channel add hot 'cpu.busy > 90%'
+  peermon watch --channel hot"
+)]
 pub(crate) struct Args {
+    #[command(subcommand)]
+    action: Option<Action>,
     #[command(flatten)]
     options: WatchOptions,
     /// Follow a named channel
@@ -36,11 +43,20 @@ pub(crate) struct Args {
     json: bool,
 }
 
+#[derive(clap::Subcommand, Debug)]
+enum Action {
+    Channel(channel::Args),
+}
+
 pub(crate) fn run(
-    args: &Args,
+    args: Args,
     client: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
+    if let Some(Action::Channel(args)) = args.action {
+        return channel::run(args, client, output);
+    }
+
     let request = args.options.apply(Watch {
         channel: args.channel.clone(),
         ..Watch::default()

@@ -11,8 +11,8 @@ use peermon_api::{Service, ZoneView};
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon zones
-  peermon zones --json | jq -r '.[] | select(.stale) | .name'")]
+  peermon nodes zones
+  peermon nodes zones --json | jq -r '.[] | select(.stale) | .name'")]
 pub(crate) struct Args {
     /// Print a JSON array: name, stale, age_seconds, relays and totals, in base units
     #[arg(long)]

@@ -40,7 +40,7 @@ fn generated_certificate_is_kept_and_accepted_by_curl() {
         })?;
         let mut whoami = Command::new(BINARY);
         whoami
-            .args(["whoami", "--api", HTTPS, "--ca-file"])
+            .args(["access", "--api", HTTPS, "--ca-file"])
             .arg(&trusted);
         assert_eq!(
             run(whoami.env("PEERMON_TOKEN", &token))?,

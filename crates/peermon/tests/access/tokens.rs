@@ -8,7 +8,7 @@ use std::process::Command;
 #[ignore = "system: needs network namespaces"]
 fn token_works_on_every_node_until_it_is_revoked() {
     with_cluster(2, "", |cluster| {
-        let token = peermon(&cluster.daemons[1], "token add ci --role user")?;
+        let token = peermon(&cluster.daemons[1], "access token add ci --role user")?;
         let client = client(HTTP, &token);
         until("the token reaches the other node", || {
             Ok(client.call(&WhoAmI {}).is_ok())
@@ -26,7 +26,7 @@ fn token_works_on_every_node_until_it_is_revoked() {
         assert_eq!((&*caller.identity, caller.role), ("token:ci", Role::User));
 
         let issuer = &cluster.daemons[1];
-        let listing = peermon(issuer, "token list --json")?;
+        let listing = peermon(issuer, "access token list --json")?;
         assert!(listing.contains("\"ci\"") && !listing.contains(&token));
         let search = Command::new("grep")
             .args(["-rq", &token])
@@ -35,7 +35,7 @@ fn token_works_on_every_node_until_it_is_revoked() {
         assert!(!search.success(), "the secret is in a file or log");
 
         let mut stream = client.open(&Route::query("events"), Vec::new())?;
-        peermon(issuer, "token remove ci")?;
+        peermon(issuer, "access token remove ci")?;
         let end =
             std::iter::repeat_with(|| stream(TIMEOUT)).find(|n| !matches!(n, Ok(Next::Item(_))));
         assert!(matches!(end, Some(Err(Error::Unauthorised(_)))), "{end:?}");
@@ -52,23 +52,28 @@ fn token_works_on_every_node_until_it_is_revoked() {
 fn tokens_expire_and_are_validated() {
     with_cluster(1, "", |cluster| {
         let daemon = &cluster.daemons[0];
-        let long = bearer(&peermon(daemon, "token add long --ttl 30d")?);
-        let short = bearer(&peermon(daemon, "token add short --ttl 1s")?);
+        let long = bearer(&peermon(daemon, "access token add long --ttl 30d")?);
+        let short = bearer(&peermon(daemon, "access token add short --ttl 1s")?);
         until("the token expires", || {
             Ok(status(tcp(), "GET /metrics", &short) == 401)
         })?;
         assert_eq!(status(tcp(), "GET /metrics", &long), 200);
-        assert_eq!(peermon(daemon, "token list")?.matches("expired").count(), 1);
+        assert_eq!(
+            peermon(daemon, "access token list")?
+                .matches("expired")
+                .count(),
+            1
+        );
 
-        let renewed = bearer(&peermon(daemon, "token add short")?);
+        let renewed = bearer(&peermon(daemon, "access token add short")?);
         assert_eq!(status(tcp(), "GET /metrics", &renewed), 200);
         assert_eq!(status(tcp(), "GET /metrics", &short), 401);
 
         for (args, expected) in [
-            ("token add long", "already exists"),
-            ("token add a/b", "letters, digits"),
-            ("token add a --ttl 0", "lifetime"),
-            ("token remove missing", "peermon token list"),
+            ("access token add long", "already exists"),
+            ("access token add a/b", "letters, digits"),
+            ("access token add a --ttl 0", "lifetime"),
+            ("access token remove missing", "peermon access token list"),
         ] {
             let error = peermon(daemon, args).unwrap_err().to_string();
             assert!(error.contains(expected), "{args}: {error}");
@@ -87,7 +92,7 @@ fn run_in_browser(script: &str, config: &str) {
     }
     with_cluster(1, config, |cluster| {
         let token = create_token(&cluster.daemons[0], Role::Admin);
-        let key = peermon(&cluster.daemons[0], "admin add ada")?;
+        let key = peermon(&cluster.daemons[0], "access admin add ada")?;
         let script = format!("{}/../../web/e2e/{script}", env!("CARGO_MANIFEST_DIR"));
         run(Command::new("node").args([&script, HTTP, &token, key.trim()])).map(drop)
     });

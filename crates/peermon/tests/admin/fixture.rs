@@ -41,7 +41,7 @@ pub(crate) fn start_invited(dir: &TestDir, name: &str, token: &str) -> Result<Da
 
 /// Returns the fingerprint of the newest gossip key.
 pub(crate) fn newest_key(daemon: &Daemon) -> Result<String> {
-    let keys = daemon.json("key")?;
+    let keys = daemon.json("access key")?;
     let newest = keys
         .as_array()
         .and_then(|keys| keys.last()?["fingerprint"].as_str());

@@ -35,7 +35,7 @@ fn revoked_member_cannot_read_affect_or_rejoin() -> Result<()> {
     let revoked = Instant::now();
     for member in [&admin, &good] {
         member.omits("nodes --all", "evil")?;
-        member.omits("key", &old_key)?;
+        member.omits("access key", &old_key)?;
         member.sees("admin good")?;
     }
     evil.sees("evil spare")?;
@@ -146,17 +146,20 @@ fn only_administrators_change_the_cluster() -> Result<()> {
         "invite remove 00000000",
         "nodes remove root --revoke",
         "nodes remove root",
-        "key rotate",
+        "access key rotate",
         "drain root --reason x",
         "drain remove root",
         "alert silence --nodes root",
         "config set labels.a b",
-        "token add t --role admin",
+        "access token add t --role admin",
     ] {
         plain.fails(command, "not an administrator")?;
     }
 
-    plain.fails("admin add ada", "needs the root secret or a personal key")?;
+    plain.fails(
+        "access admin add ada",
+        "needs the root secret or a personal key",
+    )?;
     deputy.fails("invite --admin", "needs the root secret")?;
     let guest = start_invited(&dir, "guest", &deputy.run("invite")?)?;
     deputy.run("drain plain --reason kept")?;
@@ -165,7 +168,7 @@ fn only_administrators_change_the_cluster() -> Result<()> {
     // What an administrator did outlasts its revocation.
     root.fails("nodes remove root --revoke", "cannot revoke itself")?;
     root.run("nodes remove deputy --revoke")?;
-    guest.shows("key", &newest_key(&root)?)?;
+    guest.shows("access key", &newest_key(&root)?)?;
     guest.sees("guest plain root")?;
     guest.shows("events --audit", "@deputy drain plain: kept")?;
     guest.shows("drain", "kept")?;
@@ -181,7 +184,7 @@ fn invitations_are_limited_and_work_without_the_administrator() -> Result<()> {
     let used = admin.run("invite")?;
     let member = start_invited(&dir, "member", &used)?;
     let rotated = admin.run("invite --reusable")?;
-    admin.run("key rotate --wait")?;
+    admin.run("access key rotate --wait")?;
 
     let expired = admin.run("invite --ttl 1s")?;
     let valid = admin.run("invite")?;
@@ -273,8 +276,8 @@ fn listener_is_listed_and_can_be_revoked() -> Result<()> {
     listener.run(&format!("join {}", admin.run("invite")?))?;
     admin.shows("nodes --members", "listener")?;
     listener.shows("status --doctor", "peer admin ok")?;
-    admin.run("key rotate")?;
-    listener.shows("key", &newest_key(&admin)?)?;
+    admin.run("access key rotate")?;
+    listener.shows("access key", &newest_key(&admin)?)?;
 
     admin.run("nodes remove listener --revoke")?;
     listener.shows("status", "this node was revoked")?;
@@ -304,7 +307,7 @@ fn switching_clusters_needs_force_and_survives_losing_the_state_directory() -> R
 fn key_file_works_after_rotation_until_it_is_replaced() -> Result<()> {
     let dir = TestDir::new()?;
     let mut first = start(&dir, "first")?;
-    first.run("key rotate")?;
+    first.run("access key rotate")?;
     first.stop()?;
     first.restart()?;
     let second = start_root(&dir, "second", &first)?;
@@ -354,7 +357,7 @@ fn discovery_works_after_rotation() {
                 if index == 0 {
                     let first = &mut cluster.daemons[0];
                     first.sees("node-1")?;
-                    first.run("key rotate")?;
+                    first.run("access key rotate")?;
                     first.stop()?;
                     first.restart()?;
                 }

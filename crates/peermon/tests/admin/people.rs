@@ -15,10 +15,13 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-/// Runs `admin add`, and returns the flag with which commands use the new key.
+/// Runs `access admin add`, and returns the flag with which commands use the new key.
 fn add_person(dir: &TestDir, daemon: &Daemon, name: &str, sponsor: &str) -> Result<String> {
     let file = dir.path().join(format!("{name}.key"));
-    fs::write(&file, daemon.run(&format!("admin add {name} {sponsor}"))?)?;
+    fs::write(
+        &file,
+        daemon.run(&format!("access admin add {name} {sponsor}"))?,
+    )?;
     Ok(format!("--admin-key {}", file.display()))
 }
 
@@ -33,11 +36,11 @@ fn person_administers_through_a_member_after_the_first_node_dies() -> Result<()>
 
     let ada = add_person(&dir, &first, "ada", "")?;
     second.shows("status --doctor", "administrators ok")?;
-    third.shows("admin list", "ada")?;
+    third.shows("access admin list", "ada")?;
     second.sees("first second third")?;
     first.kill()?;
 
-    assert_eq!(second.run(&format!("whoami {ada}"))?, "admin:ada (admin)\n");
+    assert_eq!(second.run(&format!("access {ada}"))?, "admin:ada (admin)\n");
     second.run(&format!("alert silence --nodes first --reason dead {ada}"))?;
     third.shows("alert silence list", "first - admin:ada dead")?;
     second.run(&format!("drain third --reason disk --for 1h {ada}"))?;
@@ -55,7 +58,7 @@ fn person_administers_through_a_member_after_the_first_node_dies() -> Result<()>
     fourth.sees("deputy fourth second")?;
     fourth.shows("events --audit", "admin:ada@second revoke third")?;
     third.shows("status", "this node was revoked")?;
-    third.fails(&format!("key rotate {ada}"), "use another node")?;
+    third.fails(&format!("access key rotate {ada}"), "use another node")?;
 
     // The member has gained nothing.
     second.fails("drain fourth --reason x", "not an administrator")?;
@@ -72,19 +75,19 @@ fn people_add_and_revoke_those_after_them() -> Result<()> {
 
     let grace = add_person(&dir, &member, "grace", &ada)?;
     member.fails(
-        &format!("admin add grace {ada}"),
+        &format!("access admin add grace {ada}"),
         "already an administrator",
     )?;
     member.run(&format!("drain member --reason kept {grace}"))?;
-    member.fails(&format!("admin remove ada {grace}"), "above ada")?;
-    member.run(&format!("admin remove grace {ada}"))?;
+    member.fails(&format!("access admin remove ada {grace}"), "above ada")?;
+    member.run(&format!("access admin remove grace {ada}"))?;
     member.fails(&format!("drain remove member {grace}"), "may be revoked")?;
     member.shows("drain", "admin:grace@member kept")?;
 
     // A backup of the root secret works as a key.
     let backup = first.state_dir().join("cluster.keys");
     member.run(&format!(
-        "admin remove ada --admin-key {}",
+        "access admin remove ada --admin-key {}",
         backup.display()
     ))?;
     first.restart()?;
@@ -102,7 +105,7 @@ fn key_is_private_and_can_come_from_the_environment() -> Result<()> {
         command
     };
     let file = dir.path().join("ada.key");
-    let output = peermon(&["admin", "add", "ada"])
+    let output = peermon(&["access", "admin", "add", "ada"])
         .stdout(fs::File::create(&file)?)
         .output()?;
     ensure!(output.status.success(), "{output:?}");
@@ -110,15 +113,15 @@ fn key_is_private_and_can_come_from_the_environment() -> Result<()> {
 
     let key = fs::read_to_string(&file)?;
     for value in [key.as_ref(), file.as_os_str()] {
-        let output = peermon(&["whoami"])
+        let output = peermon(&["access"])
             .env("PEERMON_ADMIN_KEY", value)
             .output()?;
         assert_eq!(output.stdout, b"admin:ada (admin)\n");
     }
-    let output = peermon(&["whoami", "--admin-key", &key]).output()?;
+    let output = peermon(&["access", "--admin-key", &key]).output()?;
     assert!(!output.status.success() && !String::from_utf8(output.stderr)?.contains(&key[20..40]));
     for damaged in [&key[..60], &key[1..]] {
-        let output = peermon(&["whoami"])
+        let output = peermon(&["access"])
             .env("PEERMON_ADMIN_KEY", damaged)
             .output()?;
         let error = String::from_utf8(output.stderr)?;
@@ -174,9 +177,9 @@ fn every_administrative_command_works_with_a_key() -> Result<()> {
         ),
         &format!("invite remove {}", id("invite --reusable --ttl 90m")?),
         "invite list",
-        "channel add busy cpu.busy",
-        "channel set busy mem.available",
-        "channel remove busy",
+        "watch channel add busy cpu.busy",
+        "watch channel set busy mem.available",
+        "watch channel remove busy",
         "config set labels.rack r1 --nodes member",
     ] {
         member.run(&format!("{command} {ada}"))?;
@@ -196,12 +199,12 @@ fn every_administrative_command_works_with_a_key() -> Result<()> {
         "source add tcp 127.0.0.1:1 --name port",
         "source remove port",
         &format!("import {}", prometheus.display()),
-        "token add web --role admin --ttl 1h",
-        "token list",
-        "token remove web",
+        "access token add web --role admin --ttl 1h",
+        "access token list",
+        "access token remove web",
         &format!("config import {}", settings.display()),
         &format!("nodes remove {first_id}"),
-        "key rotate",
+        "access key rotate",
     ] {
         member.run(&format!("{command} {ada}"))?;
     }
@@ -262,7 +265,7 @@ fn silence_of_a_drain_ends_with_it() -> Result<()> {
     member.sees("first member")?;
     first.sees("first member")?;
     let ada = add_person(&dir, &first, "ada", "")?;
-    member.shows("admin list", "ada")?;
+    member.shows("access admin list", "ada")?;
     let silenced = |node: &Daemon| -> Result<String> {
         let silences = node.json("alert silence list")?;
         let silences = silences.as_array().context("no list")?.iter();
@@ -340,7 +343,7 @@ fn node_that_relays_a_signed_request_gains_nothing() -> Result<()> {
     let first = start_with(&dir, "first", |spec| {
         spec.http = Some((spec.listen.ip(), 19842).into());
     })?;
-    let key: AdminKey = first.run("admin add ada")?.parse()?;
+    let key: AdminKey = first.run("access admin add ada")?.parse()?;
     let send = |request: &str| -> Result<String> {
         let mut stream = TcpStream::connect((first.spec().listen.ip(), 19842))?;
         let request = request.replacen("\r\n", "\r\nconnection: close\r\n", 1);

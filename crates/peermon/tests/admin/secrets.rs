@@ -157,7 +157,7 @@ fn keys_and_duties_pass_to_new_servers_but_not_to_workstations() -> Result<()> {
     let hook = Webhook::start()?;
     let mut root = start(&dir, "root")?;
     let key = dir.path().join("ada.key");
-    std::fs::write(&key, root.run("admin add ada")?)?;
+    std::fs::write(&key, root.run("access admin add ada")?)?;
     std::fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
     let signed = |command: &str| format!("{command} --admin-key {}", key.display());
     let mut old = start_invited(&dir, "old", &root.run("invite")?)?;

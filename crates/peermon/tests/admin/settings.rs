@@ -26,14 +26,14 @@ fn changes_in_a_partition_converge_and_survive_a_restart() {
                 "config set labels.shared left",
                 "config remove labels.deleted",
                 "nodes remove node-3",
-                "key rotate",
+                "access key rotate",
             ] {
                 left.run(command)?;
             }
             for command in [
                 "config set labels.shared right",
                 "drain node-2 --reason fans",
-                "key rotate",
+                "access key rotate",
             ] {
                 right.run(command)?;
             }
@@ -177,11 +177,11 @@ fn change_that_cannot_be_stored_is_refused() -> Result<()> {
     let obstacle = admin.state_dir().join("settings");
     std::fs::remove_file(&obstacle).ok();
     std::fs::create_dir(&obstacle)?;
-    admin.fails("key rotate", "nothing was changed")?;
+    admin.fails("access key rotate", "nothing was changed")?;
     assert_eq!(newest_key(&admin)?, key);
 
     std::fs::remove_dir(obstacle)?;
-    admin.run("key rotate")?;
+    admin.run("access key rotate")?;
     assert_ne!(newest_key(&admin)?, key);
     Ok(())
 }

@@ -47,7 +47,7 @@ fn administration_view_changes_the_cluster() -> Result<()> {
     let first = start_with_http(&dir, "node-1")?;
     let _second = start_invited(&dir, "node-2", &first.run("invite")?)?;
     first.sees("node-1 node-2")?;
-    let token = first.run("token add browser --role admin")?;
+    let token = first.run("access token add browser --role admin")?;
 
     run_script("admin.mjs", &first, &token, "node-2")?;
     first.shows("events --audit", "token:browser@node-1 revoke node-2")
@@ -61,7 +61,7 @@ fn browser_signs_with_a_key_through_a_member() -> Result<()> {
     }
     let dir = TestDir::new()?;
     let mut first = start(&dir, "node-1")?;
-    let key = first.run("admin add ada")?;
+    let key = first.run("access admin add ada")?;
     let member = start_with_http(&dir, "node-2")?;
     member.run(&format!("join {}", first.run("invite")?))?;
     member.sees("node-1 node-2")?;

@@ -57,9 +57,9 @@ fn bundle_has_no_secrets_and_names_the_nodes_that_did_not_answer() -> Result<()>
     )?;
     lab.shell(0, "alert rule add leak --when 'app.x > 0' --run leak")?;
     let credentials = [
-        lab.shell(0, "token add ci")?,
+        lab.shell(0, "access token add ci")?,
         lab.shell(0, "invite")?,
-        lab.shell(0, "admin add ada")?,
+        lab.shell(0, "access admin add ada")?,
     ];
     for credential in &credentials {
         let reason = credential.trim();

@@ -257,7 +257,7 @@ pub(super) fn start_nodes(count: usize) -> Result<(Lab, String)> {
     let disabled = rules.map(|name| format!("[rules.{name}]\nwhen = 'up < 0'\nenabled = false\n"));
     lab.write("defaults.toml", &String::from_iter(disabled))?;
     lab.shell(0, "import defaults.toml")?;
-    let token = lab.shell(0, "token add prometheus --role user")?;
+    let token = lab.shell(0, "access token add prometheus --role user")?;
     Ok((lab, token.trim().into()))
 }
 
@@ -370,7 +370,7 @@ fn amtool_and_prometheus_use_the_api() -> Result<()> {
         &["--rules.alert.resend-delay=1s"],
     )?;
 
-    let admin = lab.shell(0, "token add amtool --role admin")?;
+    let admin = lab.shell(0, "access token add amtool --role admin")?;
     let login = lab.write(
         "http.yml",
         &json!({"authorization": {"credentials": admin.trim()}}).to_string(),

@@ -27,8 +27,14 @@ fn browser_previews_saves_and_silences_a_rule() -> Result<()> {
             "/../../web/e2e/alerts.mjs"
         ))
         .arg(format!("http://{http}"))
-        .arg(lab.shell(0, "token add browser --role admin")?.trim())
-        .arg(lab.shell(0, "token add reader --role viewer")?.trim())
+        .arg(
+            lab.shell(0, "access token add browser --role admin")?
+                .trim(),
+        )
+        .arg(
+            lab.shell(0, "access token add reader --role viewer")?
+                .trim(),
+        )
         .output()?;
     ensure!(
         output.status.success(),

@@ -239,10 +239,10 @@ fn demo_serves_every_command_and_cleans_up() -> Result<()> {
     assert_eq!(status["name"], "here-1");
     assert_eq!(status["nodes"]["alive"], 5);
     assert!(demo.stdout(home, &["status", "--all"])?.contains("gossip"));
-    let id = demo.stdout(home, &["key", "show-node-id"])?;
+    let id = demo.stdout(home, &["access", "node-id"])?;
     assert_eq!(status["id"].as_str(), Some(id.trim()));
     assert_eq!(
-        demo.json(home, &["key", "list", "--json"])?[0]["sending"],
+        demo.json(home, &["access", "key", "list", "--json"])?[0]["sending"],
         true
     );
     let token = demo.stdout(home, &["invite"])?;
@@ -293,7 +293,7 @@ fn demo_serves_every_command_and_cleans_up() -> Result<()> {
     // Trigger record events until one arrives, which proves that the stream is open.
     wait_for("a first event", TIMEOUT, || {
         drop(
-            demo.run(home, &["key", "rotate"])
+            demo.run(home, &["access", "key", "rotate"])
                 .map_err(|e| e.to_string())?,
         );
         lines
@@ -494,7 +494,7 @@ fn awk_splits_piped_tables_into_their_columns() -> Result<()> {
     let dir = TestDir::new()?;
     let demo = Demo::start(dir.path())?;
 
-    for command in ["nodes", "zones", "key", "ps", "ps --users"] {
+    for command in ["nodes", "nodes zones", "access key", "ps", "ps --users"] {
         let script = format!("peermon {command} | awk 'NR == 1 {{ n = NF }} NF != n'");
         assert_eq!(bash(&demo.socket, &script)?, "", "{command}");
     }
@@ -512,11 +512,11 @@ fn single_zone_reports_its_totals() -> Result<()> {
         Ok(serde_json::from_str(&bash(&daemon.socket, &script)?)?)
     };
     let check = || {
-        let table = bash(&daemon.socket, "peermon zones")?;
+        let table = bash(&daemon.socket, "peermon nodes zones")?;
         ensure!(table.split_whitespace().all(|f| f != "-"), "{table}");
 
         let nodes = json("nodes")?;
-        let zones = json("zones")?;
+        let zones = json("nodes zones")?;
         let facts = &nodes[0]["facts"];
         let totals = &zones[0]["totals"];
         ensure!(totals["up"] == 1, "{zones}");

@@ -19,14 +19,14 @@ fn missing_daemon_gives_a_one_line_error() -> Result<()> {
         &["status", "x", "--info"],
         &["history"],
         &["history", "--json"],
-        &["groups"],
+        &["nodes", "groups"],
         &["best"],
         &["ssh"],
         &["run", "--", "true"],
         &["hostfile"],
         &["status"],
-        &["key"],
-        &["key", "rotate"],
+        &["access", "key"],
+        &["access", "key", "rotate"],
         &["events"],
         &["invite"],
     ];
@@ -167,7 +167,7 @@ fn errors_name_the_invalid_argument() -> Result<()> {
             1,
             &["process 1"],
         ),
-        (&["man", "/proc/nothing"], 1, &["/proc/nothing"]),
+        (&["help", "--man", "/proc/nothing"], 1, &["/proc/nothing"]),
         (&["demo", "--count", "999"], 2, &["--count", "999"]),
     ];
 
@@ -200,23 +200,24 @@ fn help_manual_and_completions_are_generated() -> Result<()> {
         "join",
         "nodes",
         "top",
-        "groups",
+        "watch",
         "history",
         "best",
         "ssh",
         "run",
         "hostfile",
         "status",
-        "key",
+        "access",
         "events",
         "completions",
-        "man",
+        "help",
     ];
 
     let out = run(
         dir.path(),
         &[
-            "man",
+            "help",
+            "--man",
             dir.path()
                 .join("man1")
                 .to_str()
@@ -242,7 +243,7 @@ fn help_manual_and_completions_are_generated() -> Result<()> {
         );
     }
 
-    assert!(text(&run(dir.path(), &["man"])?.stdout).contains(".TH peermon 1"));
+    assert!(text(&run(dir.path(), &["help", "--man"])?.stdout).contains(".TH peermon 1"));
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let script = run(dir.path(), &["completions", shell])?;
         assert!(
@@ -272,7 +273,7 @@ fn closed_pipe_is_not_an_error() -> Result<()> {
     let dir = TestDir::new()?;
     for args in [
         &["completions", "bash"][..],
-        &["man"],
+        &["help", "--man"],
         &["--help"],
         &["help", "--all"],
         &["daemon", "--print-config"],

@@ -155,7 +155,7 @@ fn control_files_filter_metrics_and_define_channels() -> Result<()> {
             cd ../channels
             mkdir levels
             echo 'app.level{lane=b}' >levels/query
-            $PEERMON channel list --json | grep -F app.level
+            $PEERMON watch channel list --json | grep -F app.level
             eventually holds levels/data 'remote app.level{lane="b"} 20'
             rmdir levels
             [[ -z $(ls) ]]

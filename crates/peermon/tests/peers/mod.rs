@@ -100,7 +100,7 @@ fn reports_come_from_the_named_node_with_its_privacy_setting() {
             ensure!(devices.name == name);
         }
 
-        for command in ["ps", "devices", "status --health", "status"] {
+        for command in ["ps", "status --devices", "status --health", "status"] {
             let json = query_second(cluster, command).map_err(anyhow::Error::msg)?;
             ensure!(
                 json["name"] == cluster.daemons[1].name(),

@@ -63,7 +63,7 @@ fn unlisted_node_of_a_summarised_zone_is_reached() {
             wait_for("the large zone", TIMEOUT, || {
                 (0..ZONE_SIZE).try_for_each(|host| cluster.view(0, host).map(drop))
             })?;
-            wait_for_output(cluster, OBSERVER, "zones --json", "\"partial\": true")?;
+            wait_for_output(cluster, OBSERVER, "nodes zones --json", "\"partial\": true")?;
             wait_for("an unlisted node", 4 * TIMEOUT, || {
                 unlisted = (0..ZONE_SIZE).find(|host| cluster.view(OBSERVER, *host).is_err());
                 let name = cluster.daemons[unlisted.ok_or("all are listed")?].name();

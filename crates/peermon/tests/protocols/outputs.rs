@@ -42,7 +42,7 @@ fn prometheus_discovers_and_scrapes_all_nodes_through_one() -> Result<()> {
             daemon(directory, 2, "")?,
         ];
         let token = directory.path().join("token");
-        let mut add = daemons[0].command("token add prometheus");
+        let mut add = daemons[0].command("access token add prometheus");
         eventually("a token", || {
             let output = add.output()?;
             ensure!(output.status.success(), "{output:?}");

@@ -28,7 +28,7 @@ configure() { # WEBHOOK_URL
     peermon alert rule add containers --when 'rate(peermon_workload_cpu_seconds_total[1m]) > 100'
     peermon import ../oracle/jobs.yml
     peermon import ../oracle/rules.yml
-    peermon channel add busy cpu.busy --interval 1s
+    peermon watch channel add busy cpu.busy --interval 1s
     peermon module add "$repository/examples/modules/anomaly.wasm" --timeout 0
     peermon path mesh add soak --nodes all --interval 10s
 }

@@ -44,7 +44,7 @@ fn mistakes_are_refused_or_pointed_out() -> Result<()> {
         ("config set labels.job a", "--from-members"),
         ("alert rule add a --when cpu.busy>90", "write 90%"),
         ("wait cpu.busy>90", "write 90%"),
-        ("channel add a mem.available<10%", "is in bytes"),
+        ("watch channel add a mem.available<10%", "is in bytes"),
         (&format!("import {empty} --prune"), "--allow-empty"),
         (&format!("import {rules} {empty} --prune"), "--allow-empty"),
         (&format!("import {no_jobs}"), "would be removed"),

@@ -109,7 +109,7 @@ fn prometheus_federates_from_peermon_and_exchanges_remote_writes() -> Result<()>
 
     let mut writers = Vec::new();
     for name in ["lab", "guest"] {
-        let token = lab.run(0, &format!("token add {name} --role user"))?;
+        let token = lab.run(0, &format!("access token add {name} --role user"))?;
         writers.push(json!({
             "name": name,
             "url": format!("http://{http}/prometheus/api/v1/write"),

@@ -73,8 +73,8 @@ fn packages_form_a_cluster() -> Result<()> {
     }
     lap("joined with single-use invitations");
 
-    let key = nodes[0].shell("peermon admin add ada 2>/dev/null")?;
-    nodes[2].wait_for_output(&["peermon", "admin", "list"], "ada")?;
+    let key = nodes[0].shell("peermon access admin add ada 2>/dev/null")?;
+    nodes[2].wait_for_output(&["peermon", "access", "admin", "list"], "ada")?;
     nodes[2].shell(&format!("PEERMON_ADMIN_KEY={} peermon invite", key.trim()))?;
 
     wait_for_cluster(&nodes)?;

@@ -218,7 +218,7 @@ fn unit_starts_reloads_and_restarts_the_daemon() -> Result<()> {
     )?;
 
     for (user, caller) in [("nobody", "nobody (user)"), ("root", "root (admin)")] {
-        container.wait_for_output(&["runuser", "--user", user, "peermon", "whoami"], caller)?;
+        container.wait_for_output(&["runuser", "--user", user, "peermon", "access"], caller)?;
     }
 
     // The unit's sandbox must not distort metrics, for example by making / look read-only.

@@ -103,7 +103,7 @@ fn check_upgrade(container: &Container, upgrade: &str) -> Result<()> {
     assert_ne!(container.shell(pid)?, before.1);
     container.wait_for_output(&history, "4242")?;
     container.wait_for_output(&["peermon", "drain"], "before-the-upgrade")?;
-    container.wait_for_output(&["peermon", "zones"], "edited")?;
+    container.wait_for_output(&["peermon", "nodes", "zones"], "edited")?;
     Ok(())
 }
 

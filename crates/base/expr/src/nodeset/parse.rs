@@ -254,7 +254,7 @@ fn check_name_chars(text: &str, range: Range<usize>) -> Result<(), Error> {
     );
     Err(match text.as_bytes()[i] {
         b'@' => Error::new(text, i..range.end, "unknown group")
-            .with_hint("run `peermon groups` to list groups such as @up"),
+            .with_hint("run `peermon nodes groups` to list groups such as @up"),
         _ => Error::new(text, i..i + char_len, "invalid character in node name")
             .with_hint("separate names with commas"),
     })

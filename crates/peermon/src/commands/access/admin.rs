@@ -15,10 +15,10 @@ use serde_json::json;
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon admin add ada > ada.key
+  peermon access admin add ada > ada.key
   peermon drain node-7 --reason 'new disk' --admin-key ada.key
-  peermon admin list
-  peermon admin remove ada")]
+  peermon access admin list
+  peermon access admin remove ada")]
 pub(crate) struct Args {
     #[command(subcommand)]
     action: Option<Action>,
@@ -33,20 +33,20 @@ enum Action {
     ///
     /// Run it as root on the first node, or anywhere with --admin-key. Only the key is written to
     /// standard output. If that is a file, it becomes readable only by its owner.
-    #[command(after_help = "Examples:\n  peermon admin add ada > ada.key")]
+    #[command(after_help = "Examples:\n  peermon access admin add ada > ada.key")]
     Add {
         /// Name of the person in the audit log
         name: String,
     },
     /// List the administrators; each can revoke those below
-    #[command(after_help = "Examples:\n  peermon admin list --json")]
+    #[command(after_help = "Examples:\n  peermon access admin list --json")]
     List,
     /// Revoke a person's key on every node
     ///
     /// The person's earlier changes remain, but the API tokens and administrators that the person
     /// added end too. The gossip key is rotated, and open invitations are revoked.
     /// This needs the root secret, or the key of a person who was added earlier.
-    #[command(after_help = "Examples:\n  peermon admin remove grace --admin-key ada.key")]
+    #[command(after_help = "Examples:\n  peermon access admin remove grace --admin-key ada.key")]
     Remove {
         /// Name or ID of the person
         name: String,
@@ -117,6 +117,7 @@ fn list(json: bool, daemon: &dyn Connection, output: &mut Output<'_>) -> Result<
             Cell::new(&person.added_by),
         ]);
     }
-    let none = "No person has a key. Create one with `peermon admin add NAME` on the first node.";
+    let none =
+        "No person has a key. Create one with `peermon access admin add NAME` on the first node.";
     output.list(json, &people, table, none)
 }

@@ -1,7 +1,7 @@
 use crate::Failure;
 use crate::output::{Cell, Column, Output, Progress, Table};
 use peermon_admin::api::{GossipKey, ListKeys, RotateKey};
-use peermon_api::{ConnectionExt, Service};
+use peermon_api::ConnectionExt;
 use peermon_client::Client;
 use std::time::{Duration, Instant};
 
@@ -10,16 +10,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time limit for `--wait`. A rotation normally takes a few seconds.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// List or rotate gossip keys, or print this node's ID
+/// List or rotate gossip keys
 ///
 /// Rotation gives a new key to all admitted members and revokes open invitations. The old key stops
 /// working within seconds. To exclude a member, use `peermon nodes remove --revoke`.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon key                       # list key fingerprints
-  peermon key rotate
-  peermon key show-node-id")]
+  peermon access key                # list key fingerprints
+  peermon access key rotate")]
 pub(crate) struct Args {
     /// Print JSON; a key has id, sending, held_by, total and fingerprint
     #[arg(long, global = true)]
@@ -31,10 +30,10 @@ pub(crate) struct Args {
 #[derive(clap::Subcommand, Debug)]
 enum Action {
     /// List gossip keys by fingerprint
-    #[command(after_help = "Examples:\n  peermon key list --json")]
+    #[command(after_help = "Examples:\n  peermon access key list --json")]
     List,
     /// Generate a new gossip key and switch the cluster to it
-    #[command(after_help = "Examples:\n  peermon key rotate --wait")]
+    #[command(after_help = "Examples:\n  peermon access key rotate --wait")]
     Rotate {
         /// Wait until the new key is in use
         #[arg(long)]
@@ -43,9 +42,6 @@ enum Action {
         #[arg(long, short)]
         quiet: bool,
     },
-    /// Print this node's ID (its public key)
-    #[command(after_help = "Examples:\n  peermon key show-node-id")]
-    ShowNodeId,
 }
 
 pub(crate) fn run(args: &Args, service: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -65,13 +61,6 @@ pub(crate) fn run(args: &Args, service: &Client, output: &mut Output<'_>) -> Res
                 return Ok(());
             }
             output.hint("The new key takes effect within seconds. Open invitations were revoked.")
-        }
-        Some(Action::ShowNodeId) => {
-            let status = service.status()?;
-            match json {
-                true => output.json(&serde_json::json!({ "name": status.name, "id": status.id })),
-                false => output.line(&status.id),
-            }
         }
     }
 }
@@ -93,7 +82,7 @@ fn wait_until_active(
         let key = keys.iter().find(|k| k.fingerprint == fingerprint);
         let Some(key) = key else {
             return Err(Failure::new(
-                "another rotation replaced this one; see `peermon key list`",
+                "another rotation replaced this one; see `peermon access key list`",
             ));
         };
         if key.sending {
@@ -107,7 +96,7 @@ fn wait_until_active(
             let timeout = WAIT_TIMEOUT.as_secs();
             return Err(Failure::new(format!(
                 "only {held} of {total} nodes have the new key after {timeout} s; rotation \
-                 continues in the background, see `peermon key list`"
+                 continues in the background, see `peermon access key list`"
             )));
         }
 

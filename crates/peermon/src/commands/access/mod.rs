@@ -1,32 +1,66 @@
+//! `peermon access`: who may use and change the cluster.
+
+mod admin;
+mod key;
+mod token;
+
 use crate::Failure;
 use crate::output::{Output, sanitise};
 use peermon_access::api::WhoAmI;
 use peermon_admin::api::{ListMembers, MemberRole};
-use peermon_api::{Connection, ConnectionExt, Role};
+use peermon_api::{ConnectionExt, Role, Service};
+use peermon_client::Client;
 
-/// Show your identity and role, as the daemon sees them
+/// Show your identity and role, or manage administrators, tokens and keys
+///
+/// Without a subcommand, shows your identity and role as the daemon sees them.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon whoami
-  peermon whoami --token-file prometheus.token")]
+  peermon access
+  peermon access --token-file prometheus.token
+  peermon access admin add ada > ada.key
+  peermon access token add prometheus > prometheus.token
+  peermon access key rotate")]
 pub(crate) struct Args {
-    /// Print a JSON object: identity, role
-    #[arg(long)]
+    #[command(subcommand)]
+    action: Option<Action>,
+    /// Print a JSON object: identity and role; for node-id, name and id
+    #[arg(long, global = true)]
     json: bool,
 }
 
-pub(crate) fn run(
-    args: &Args,
-    daemon: &dyn Connection,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
+#[derive(clap::Subcommand, Debug)]
+enum Action {
+    Admin(admin::Args),
+    Token(token::Args),
+    Key(key::Args),
+    /// Print this node's ID (its public key)
+    #[command(after_help = "Examples:\n  peermon access node-id")]
+    NodeId,
+}
+
+pub(crate) fn run(args: Args, daemon: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
+    match args.action {
+        None => print_caller(args.json, daemon, output),
+        Some(Action::Admin(args)) => admin::run(args, daemon, output),
+        Some(Action::Token(args)) => token::run(args, daemon, output),
+        Some(Action::Key(args)) => key::run(&args, daemon, output),
+        Some(Action::NodeId) => {
+            let status = daemon.status()?;
+            let json = serde_json::json!({ "name": status.name, "id": status.id });
+            output.result(args.json, &json, &status.id)
+        }
+    }
+}
+
+fn print_caller(json: bool, daemon: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
     let caller = daemon.call(&WhoAmI {})?;
     let text = format!("{} ({})", sanitise(&caller.identity), caller.role);
-    output.result(args.json, &caller, &text)?;
+    output.result(json, &caller, &text)?;
 
     let lacks_key = caller.role == Role::Admin && !caller.identity.starts_with("admin:");
-    if lacks_key && output.screen.terminal && !args.json {
+    if lacks_key && output.screen.terminal && !json {
         let members = daemon.call(&ListMembers {})?;
         if members
             .iter()

@@ -12,9 +12,9 @@ use peermon_api::{Connection, ConnectionExt, Role};
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon token add prometheus > prometheus.token
-  peermon token list
-  peermon token remove prometheus")]
+  peermon access token add prometheus > prometheus.token
+  peermon access token list
+  peermon access token remove prometheus")]
 pub(crate) struct Args {
     #[command(subcommand)]
     action: Option<Action>,
@@ -26,7 +26,7 @@ pub(crate) struct Args {
 #[derive(clap::Subcommand, Debug)]
 enum Action {
     /// Create a token and print its secret
-    #[command(after_help = "Examples:\n  peermon token add ada --role admin --ttl 8h")]
+    #[command(after_help = "Examples:\n  peermon access token add ada --role admin --ttl 8h")]
     Add {
         /// Name of the token in listings and in the audit log
         name: String,
@@ -39,10 +39,10 @@ enum Action {
         ttl: Option<f64>,
     },
     /// List the tokens, without their secrets
-    #[command(after_help = "Examples:\n  peermon token list --json")]
+    #[command(after_help = "Examples:\n  peermon access token list --json")]
     List,
     /// Revoke a token on every node
-    #[command(after_help = "Examples:\n  peermon token remove ada")]
+    #[command(after_help = "Examples:\n  peermon access token remove ada")]
     Remove {
         /// Name of the token
         name: String,
@@ -106,6 +106,6 @@ fn print_list(tokens: &[TokenView], json: bool, output: &mut Output<'_>) -> Resu
         json,
         tokens,
         table,
-        "No tokens. Create one with `peermon token add NAME`.",
+        "No tokens. Create one with `peermon access token add NAME`.",
     )
 }

@@ -69,7 +69,7 @@ pub(crate) struct Args {
     /// the best of them. Otherwise run on all of them, regardless of state
     #[arg(long, short = 'w', value_name = "SET", conflicts_with = "group")]
     nodes: Option<String>,
-    /// Run on every node in a group (see `peermon groups`). --label, --zone and --where still apply
+    /// Run on every node in a group (see `peermon nodes groups`). --label, --zone and --where still apply
     #[arg(long, value_name = "GROUP", conflicts_with_all = PLACEMENT_OPTIONS)]
     group: Option<String>,
     /// Wait until enough nodes are eligible, for at most this long. This is no queue: waiting jobs

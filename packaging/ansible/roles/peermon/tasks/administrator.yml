@@ -9,7 +9,7 @@
   register: peermon_admin_key_stat
 
 - name: List the administrators
-  ansible.builtin.command: peermon admin list --json
+  ansible.builtin.command: peermon access admin list --json
   delegate_to: "{{ peermon_first_node }}"
   run_once: true
   register: peermon_administrators
@@ -37,7 +37,7 @@
 
     - name: Create the key
       ansible.builtin.command:
-        argv: [peermon, admin, add, "{{ peermon_admin_name }}"]
+        argv: [peermon, access, admin, add, "{{ peermon_admin_name }}"]
       delegate_to: "{{ peermon_first_node }}"
       register: peermon_new_admin_key
       changed_when: true

@@ -204,7 +204,9 @@ fn cause(report: &ResourceReport, capacity: Capacity) -> String {
         Resource::Space => {
             "`peermon history peermon_filesystem_used_ratio` shows which one, and how fast it grew."
         }
-        Resource::Network => "Traffic is not recorded by process; `peermon devices` lists links.",
+        Resource::Network => {
+            "Traffic is not recorded by process; `peermon status --devices` lists links."
+        }
         Resource::Hypervisor => "The cause is outside this virtual machine; check its host.",
         Resource::Disk => {
             "No recorded process accounts for it; the daemon may not see other users' I/O."
