@@ -169,7 +169,7 @@ fn damaged_page_is_reported_and_repaired_from_a_holder() -> Result<()> {
     ensure!(json(&daemon, "status")?["retention"][0]["configured_seconds"] == 1_296_000.0);
     wait_for_output(&daemon, "status", "1 of 1, on n2")?;
     daemon.stop()?;
-    wait_for_output(&holder, "status", "not running): from ")?;
+    wait_for_output(&holder, "status --all", "not running): from ")?;
 
     // Whether or not it has been merged yet, the day is larger than the seconds since.
     let files = fs::read_dir(directory.path().join("n1-store"))?.flatten();

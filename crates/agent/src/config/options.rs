@@ -357,7 +357,7 @@ options! {
 
         /// Memory limit for history (1MB to 16GB). At the limit, the oldest data is dropped
         /// and counted in `peermon status`. The daemon's memory ledger can set a
-        /// lower limit, which `peermon status` shows for the pool `vitals`.
+        /// lower limit, which `peermon status --all` shows for the pool `vitals`.
         #[serde(with = "Size::<1_000_000, 16_000_000_000>")]
         bytes_max: f64 = 64e6, Restart;
     }

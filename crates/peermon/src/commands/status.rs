@@ -12,7 +12,7 @@ use peermon_history::api::StoredCopiesQuery;
 use peermon_history::sizing::{Sizing, SizingQuery};
 use std::path::PathBuf;
 
-/// Show a node's condition: its state, health, alerts and daemon
+/// Show a node's state, health, alerts and problems
 ///
 /// The default is this node. For a node that is down, it shows what was last known, and fails.
 /// `peermon why` explains what made a node slow or stop.
@@ -51,7 +51,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
     #[arg(requires = "doctor", conflicts_with_all = ["info", "devices", "health", "all", "bundle"])]
     rtt: Option<f64>,
-    /// Show all of the daemon's counters and collectors, not only errors
+    /// Also show the daemon's internals: addresses, gossip, memory, peers, collectors and counters
     #[arg(long, short, group = "view")]
     all: bool,
     /// Write what a bug report needs to a .tar.gz file, without secrets
@@ -115,10 +115,10 @@ fn print_overview(
     };
 
     let uptime = seconds(status.uptime_seconds);
-    let daemon = format!(
-        "peermon {}, up for {uptime}, incarnation {}",
-        status.version, status.incarnation
-    );
+    let mut daemon = format!("peermon {}, up for {uptime}", status.version);
+    if args.all {
+        daemon += &format!(", incarnation {}", status.incarnation);
+    }
     print_heading(&status.name, &daemon, output)?;
     match service.node(&status.id) {
         Ok(node) => print_condition(&node, service, output)?,
@@ -126,21 +126,16 @@ fn print_overview(
         Err(peermon_api::Error::NotFound(_)) => {}
         Err(error) => output.entry("state", &format!("unknown: {error}"))?,
     }
+    print_problems(&status, output)?;
     print_summary(&status, output)?;
     if !status.retention.is_empty() {
         print_sizing(node, service, output)?;
     }
-    for (component, problem) in &status.problems {
-        output.entry("problem", &format!("{component}: {problem}"))?;
+    if args.all {
+        print_internals(&status, output)?;
+    } else {
+        print_reached_limits(&status, output)?;
     }
-    for note in &status.notes {
-        output.entry("note", note)?;
-    }
-    for (collector, count) in &status.omitted {
-        let text = format!("{collector}: {count} beyond the limit, not reported individually");
-        output.entry("omitted", &text)?;
-    }
-    print_links(&status, output)?;
     print_collectors(&status, args.all, output)?;
     print_counters(&status, args.all, output)
 }
@@ -191,14 +186,30 @@ fn describe_alerts(node: &str, service: &dyn Api) -> String {
     }
 }
 
+fn print_problems(status: &Status, output: &mut Output<'_>) -> Result<(), Failure> {
+    for (component, problem) in &status.problems {
+        output.entry("problem", &format!("{component}: {problem}"))?;
+    }
+    for note in &status.notes {
+        output.entry("note", note)?;
+    }
+    for (collector, count) in &status.omitted {
+        let text = format!("{collector}: {count} beyond the limit, not reported individually");
+        output.entry("omitted", &text)?;
+    }
+    if !status.seeds_waiting.is_empty() {
+        output.entry(
+            "waiting for",
+            &format!(
+                "{} (no response yet; retrying)",
+                status.seeds_waiting.join(", ")
+            ),
+        )?;
+    }
+    Ok(())
+}
+
 fn print_summary(status: &Status, output: &mut Output<'_>) -> Result<(), Failure> {
-    let or_none = |list: &[String]| {
-        if list.is_empty() {
-            "none".to_string()
-        } else {
-            list.join(", ")
-        }
-    };
     // List states in lifecycle order.
     let known = peermon_api::State::ALL.map(peermon_api::State::name);
     let others = status
@@ -212,6 +223,28 @@ fn print_summary(status: &Status, output: &mut Output<'_>) -> Result<(), Failure
         .filter_map(|k| Some((k, *status.nodes.get(k)?)))
         .filter(|(_, n)| *n > 0);
     let nodes: Vec<_> = states.map(|(k, n)| format!("{n} {k}")).collect();
+    output.entry("nodes", &or_none(&nodes))?;
+
+    if !status.retention.is_empty() {
+        let tiers: Vec<_> = status.retention.iter().map(describe_tier).collect();
+        output.entry("history", &tiers.join(", "))?;
+    }
+    let mut own = status.copies.iter().filter(|view| view.id == status.id);
+    own.try_for_each(|view| output.entry("copies", &describe_holders(view)))
+}
+
+/// Prints the CPU budget and the memory pools only if they have slowed or refused something.
+fn print_reached_limits(status: &Status, output: &mut Output<'_>) -> Result<(), Failure> {
+    if status.budget.reason.is_some() {
+        print_budget(status, output)?;
+    }
+    if status.memory.pools.iter().any(|pool| pool.refused > 0) {
+        print_pools(&status.memory, output)?;
+    }
+    Ok(())
+}
+
+fn print_internals(status: &Status, output: &mut Output<'_>) -> Result<(), Failure> {
     let ages = match (status.age_mean_seconds, status.age_max_seconds) {
         (Some(mean), Some(max)) => format!("mean {}, max {}", age(mean), age(max)),
         _ => "no metrics yet".to_string(),
@@ -255,17 +288,27 @@ fn print_summary(status: &Status, output: &mut Output<'_>) -> Result<(), Failure
         &format!("mean {mean}, max {max} without packet loss"),
     )?;
     output.entry("api", &or_none(&status.api))?;
-    output.entry(
-        "nodes",
-        &if nodes.is_empty() {
-            "none".to_string()
-        } else {
-            nodes.join(", ")
-        },
-    )?;
     output.entry("metric age", &ages)?;
     output.entry("usage", &format!("{cpu}{memory}"))?;
+    print_budget(status, output)?;
+    output.entry(
+        "cluster time",
+        &format!("{clock}, offset {}", seconds(status.clock_error_seconds)),
+    )?;
+    print_pools(&status.memory, output)?;
+    print_held_copies(status, output)?;
+    print_links(status, output)
+}
 
+fn or_none(list: &[String]) -> String {
+    if list.is_empty() {
+        "none".to_string()
+    } else {
+        list.join(", ")
+    }
+}
+
+fn print_budget(status: &Status, output: &mut Output<'_>) -> Result<(), Failure> {
     let budget = status.budget.cpu_ratio.map_or("no limit".to_string(), |b| {
         format!("{}% of one core", (b * 1e4).round() / 100.0)
     });
@@ -276,27 +319,7 @@ fn print_summary(status: &Status, output: &mut Output<'_>) -> Result<(), Failure
         ),
         None => String::new(),
     };
-    output.entry("CPU budget", &format!("{budget}{throttling}"))?;
-    output.entry(
-        "cluster time",
-        &format!("{clock}, offset {}", seconds(status.clock_error_seconds)),
-    )?;
-    print_pools(&status.memory, output)?;
-    if !status.retention.is_empty() {
-        let tiers: Vec<_> = status.retention.iter().map(describe_tier).collect();
-        output.entry("history", &tiers.join(", "))?;
-    }
-    print_copies(status, output)?;
-    if !status.seeds_waiting.is_empty() {
-        output.entry(
-            "waiting for",
-            &format!(
-                "{} (no response yet; retrying)",
-                status.seeds_waiting.join(", ")
-            ),
-        )?;
-    }
-    Ok(())
+    output.entry("CPU budget", &format!("{budget}{throttling}"))
 }
 
 fn print_sizing(
@@ -387,13 +410,9 @@ fn print_pools(ledger: &peermon_api::LedgerView, output: &mut Output<'_>) -> Res
     Ok(())
 }
 
-/// Prints where the copies of the node's history are, and which histories of others it has.
-fn print_copies(status: &Status, output: &mut Output<'_>) -> Result<(), Failure> {
-    let (own, mut others): (Vec<_>, Vec<_>) =
-        status.copies.iter().partition(|view| view.id == status.id);
-    for view in own {
-        output.entry("copies", &describe_holders(view))?;
-    }
+/// Prints which histories of other nodes the node has.
+fn print_held_copies(status: &Status, output: &mut Output<'_>) -> Result<(), Failure> {
+    let mut others = Vec::from_iter(status.copies.iter().filter(|view| view.id != status.id));
     others.sort_by_key(|view| (!view.is_running, &view.name));
     for (index, view) in others.into_iter().enumerate() {
         let name = &view.name;
