@@ -17,7 +17,7 @@ class Node:
     id: str
     zone: str
     addresses: list[str]
-    state: Literal["alive", "suspect", "down", "left", "stale", "off"]
+    state: Literal["alive", "suspect", "down", "stopped", "stale", "off"]
     age_seconds: float | None
     facts: dict[str, float | str]
     vitals: dict[str, float]

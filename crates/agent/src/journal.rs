@@ -98,7 +98,7 @@ impl Failures {
                 self.pending.insert(id, now);
                 None
             }
-            (_, Left) => Some(("member.left", "left the cluster")),
+            (_, Left) => Some(("member.left", "stopped")),
             (_, Stale) => Some(("member.stale", "is in an unreachable zone")),
         }
     }

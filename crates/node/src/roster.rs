@@ -483,8 +483,8 @@ mod tests {
         peer.handle_command(START, Command::Leave);
         let mut roster = after_power_cut(&peer);
         let local = node(1, "a");
-        assert_eq!(list(&mut roster, &local, 60), "a alive, b left");
-        assert_eq!(list(&mut roster, &local, 9_000_000), "a alive, b left");
+        assert_eq!(list(&mut roster, &local, 60), "a alive, b stopped");
+        assert_eq!(list(&mut roster, &local, 9_000_000), "a alive, b stopped");
     }
 
     #[test]

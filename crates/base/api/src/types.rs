@@ -17,7 +17,8 @@ pub enum State {
     Suspect,
     /// The node missed two periods and does not respond to probes.
     Down,
-    /// The node left the cluster gracefully.
+    /// The node was shut down, or its daemon was stopped.
+    #[serde(rename = "stopped")]
     Left,
     /// The node's zone is unreachable. Its values are the last ones received.
     Stale,

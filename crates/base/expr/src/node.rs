@@ -56,7 +56,7 @@ pub static NODE_NAMES: &[(&str, NodeKey, Type, &str)] = &[
         "state",
         NodeKey::State,
         Type::Choice(STATES),
-        "Membership state: alive, suspect, down, left or stale.",
+        "Membership state: alive, suspect, stale, down, stopped or off.",
     ),
     (
         "state.age",

@@ -51,7 +51,7 @@ impl MemberState {
             MemberState::Alive => "alive",
             MemberState::Suspect => "suspect",
             MemberState::Down => "down",
-            MemberState::Left => "left",
+            MemberState::Left => "stopped",
             MemberState::Stale => "stale",
             MemberState::Off => "off",
         }

@@ -84,7 +84,7 @@ impl Link {
     /// Records whether membership considers the source alive. A dead source is not dialled.
     pub fn handle_liveness(&mut self, now: Instant, is_live: bool) {
         match (std::mem::replace(&mut self.is_live, is_live), is_live) {
-            (true, false) => self.handle_failure("the node is down"),
+            (true, false) => self.handle_failure("the node is down, stopped or off"),
             (false, true) => {
                 self.backoff = BACKOFF;
                 if let State::Waiting { until } = &mut self.state {

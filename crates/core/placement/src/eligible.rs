@@ -79,7 +79,7 @@ impl fmt::Display for ExclusionReason {
                     MemberState::Suspect => "suspect: missed its last update",
                     MemberState::Down => "down: not responding",
                     MemberState::Stale => "stale: its zone is unreachable",
-                    MemberState::Left => "left: shut down cleanly",
+                    MemberState::Left => "stopped: shut down cleanly",
                     MemberState::Off => "off: shut down, asleep or away",
                 };
                 write!(f, "{description} (for {:.0} s)", duration.as_secs_f64())

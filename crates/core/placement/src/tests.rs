@@ -287,7 +287,7 @@ fn excluded_nodes_have_a_reason() {
             state: MemberState::Left,
             ..m()
         },
-        "left",
+        "stopped",
     );
     check(RankBy::Both, Machine { age: None, ..m() }, "no metrics");
     check(

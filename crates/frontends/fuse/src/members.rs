@@ -62,7 +62,7 @@ impl Members {
             Some(State::Down) => "is down",
             Some(State::Off) => "is off",
             Some(State::Stale) => "is in an unreachable zone",
-            Some(State::Left) | None => "has left the cluster",
+            Some(State::Left) | None => "is stopped or was removed",
         };
         Err(Failure::new(
             Errno::EHOSTDOWN,

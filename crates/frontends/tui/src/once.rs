@@ -52,8 +52,8 @@ pub struct ReportTotals {
     pub stale: usize,
     /// Nodes declared down.
     pub down: usize,
-    /// Nodes that left the cluster.
-    pub left: usize,
+    /// Nodes that were shut down, or whose daemon was stopped.
+    pub stopped: usize,
     /// Ephemeral nodes that are off.
     pub off: usize,
     /// Hardware threads.
@@ -147,7 +147,7 @@ pub fn report(service: &dyn Api, options: &Options) -> Result<Report, ReportErro
             suspect: t.suspect,
             stale: t.stale,
             down: t.down,
-            left: t.left,
+            stopped: t.left,
             off: t.off,
             threads: t.threads,
             cpu_busy: t.cpu(),

@@ -6,7 +6,7 @@ use crate::{Failure, each_node};
 use peermon_admin::api::{Forget, ListMembers, Revoke};
 use peermon_api::{Api, ConnectionExt};
 
-/// Remove dead nodes from the table on all nodes, or exclude a node permanently
+/// Remove nodes that are not running from all lists, or exclude a node permanently
 ///
 /// A removed node stays a member, and is listed again if it returns. To prevent that, add --revoke.
 #[derive(clap::Args, Debug)]

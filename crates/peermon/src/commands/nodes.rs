@@ -61,7 +61,7 @@ enum Action {
 struct ListArgs {
     #[command(flatten)]
     nodes: SubjectArg,
-    /// Filter by state; down and left imply --all
+    /// Filter by state; down and stopped imply --all
     #[arg(long, value_enum, value_name = "STATE")]
     state: Option<StateFilter>,
     /// Include nodes that were replaced by a new installation
@@ -106,7 +106,7 @@ enum StateFilter {
     Suspect,
     Stale,
     Down,
-    Left,
+    Stopped,
     Off,
 }
 
@@ -139,7 +139,7 @@ fn list(args: &ListArgs, service: &dyn Api, output: &mut Output<'_>) -> Result<(
         StateFilter::Suspect => State::Suspect,
         StateFilter::Stale => State::Stale,
         StateFilter::Down => State::Down,
-        StateFilter::Left => State::Left,
+        StateFilter::Stopped => State::Left,
         StateFilter::Off => State::Off,
     });
     let mut conditions = args.conditions.clone();
@@ -444,11 +444,11 @@ mod tests {
         check(
             &service,
             &ListArgs {
-                state: Some(StateFilter::Left),
+                state: Some(StateFilter::Stopped),
                 ..ListArgs::default()
             },
             Screen::PIPE,
-            "nodes_none_left",
+            "nodes_none_stopped",
         );
         check(
             &FakeService::alone(),

@@ -265,7 +265,7 @@ fn clone_of_a_member_replaces_the_former_installation_of_its_machine() -> Result
     worker.shows("status", "run `peermon join`")?;
     worker.run(&format!("join {token}"))?;
     admin.sees("admin worker")?;
-    admin.shows("nodes --state left", "template")
+    admin.shows("nodes --state stopped", "template")
 }
 
 #[test]
@@ -294,7 +294,7 @@ fn switching_clusters_needs_force_and_survives_losing_the_state_directory() -> R
     let join = format!("join {}", new.run("invite")?);
     mover.fails(&join, "--force")?;
     mover.run(&format!("{join} --force"))?;
-    old.shows("nodes --state left", "mover")?;
+    old.shows("nodes --state stopped", "mover")?;
     new.omits("nodes --all", "old")?;
 
     fs::rename(mover.state_dir(), dir.path().join("deleted"))?;

@@ -95,7 +95,7 @@ fn bundle_has_no_secrets_and_names_the_nodes_that_did_not_answer() -> Result<()>
     }
     for (path, text) in [
         ("summary.json", "n2"),
-        ("cluster/nodes.json", "\"left\""),
+        ("cluster/nodes.json", "\"stopped\""),
         ("cluster/rules.json", "app.x > 0"),
         ("cluster/settings.json", "http://127.0.0.1:9/..."),
         ("nodes/n1/config.txt", "postgres://127.0.0.1:9/..."),

@@ -83,8 +83,11 @@ fn token_joins_running_and_stopped_daemons() -> Result<()> {
     // SIGTERM causes a graceful leave.
     second.daemon.stop()?;
     wait_for("the leave to propagate", TIMEOUT, || {
-        let out = run(home, &["--api", &first.socket, "nodes", "--state", "left"])
-            .map_err(|e| e.to_string())?;
+        let out = run(
+            home,
+            &["--api", &first.socket, "nodes", "--state", "stopped"],
+        )
+        .map_err(|e| e.to_string())?;
         if text(&out.stdout).contains("second") {
             Ok(())
         } else {

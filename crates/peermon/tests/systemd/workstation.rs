@@ -63,7 +63,7 @@ fn cluster_learns_of_sleep_and_of_a_user_at_the_console() -> Result<()> {
     wait(state, " alive")?;
 
     container.shell("systemctl suspend")?;
-    wait(state, " left")?;
+    wait(state, " stopped")?;
     container.shell("echo > /run/wake")?;
     wait(state, " alive")?;
 
@@ -73,7 +73,7 @@ fn cluster_learns_of_sleep_and_of_a_user_at_the_console() -> Result<()> {
         .shell("systemd-run systemd-inhibit --what=sleep --mode=delay cat /run/disconnected")?;
     wait("systemd-inhibit --list", "disconnected")?;
     container.shell("systemctl suspend; sh /tmp/hook; ! systemctl is-active peermon")?;
-    wait(state, " left")?;
+    wait(state, " stopped")?;
     container.shell("echo > /run/disconnected; echo > /run/wake")?;
     wait(state, " alive")?;
 

@@ -66,7 +66,7 @@ fn is_up(node: &NodeView) -> bool {
 }
 
 fn add_membership<'a>(families: &mut Families<'a>, node: &'a NodeView) {
-    let help = "Whether the node is alive or suspect, rather than stale, down or left.";
+    let help = "Whether the node is alive or suspect, rather than stale, down or stopped.";
     families.add("peermon_node_up", help, node, is_up(node).into());
     for state in State::ALL {
         let help = "1 for the state the node is in, 0 for the others.";

@@ -31,7 +31,7 @@ fn nodes_are_served_on_both_transports() {
             ("/api/v1/nodes", "alpha beta gone twin"),
             ("/api/v1/nodes?all=true", "alpha beta gone twin twin"),
             ("/api/v1/nodes?state=down", "gone"),
-            ("/api/v1/nodes?state=left&all=1", "twin"),
+            ("/api/v1/nodes?state=stopped&all=1", "twin"),
         ] {
             let nodes: Vec<NodeView> = body(&endpoint.get(path));
             assert_eq!(names(&nodes), expected, "{path}");

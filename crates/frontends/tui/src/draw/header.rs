@@ -40,7 +40,7 @@ pub(super) fn state_counts(
         (State::Suspect, totals.suspect, "suspect"),
         (State::Stale, totals.stale, "stale"),
         (State::Down, totals.down, "down"),
-        (State::Left, totals.left, "left"),
+        (State::Left, totals.left, "stopped"),
         (State::Off, totals.off, "off"),
     ];
     let shown = counts

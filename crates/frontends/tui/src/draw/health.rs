@@ -116,7 +116,7 @@ fn status(app: &App, n: &Node) -> (String, Style) {
         (State::Stale, _) => (format!("zone unreachable for {since}"), role(Role::Warn)),
         (State::Down, _) => (format!("down for {since}"), role(Role::Bad)),
         (State::Off, _) => (format!("off for {since}"), role(Role::Dim)),
-        (State::Left, _) => (format!("left {since} ago"), role(Role::Dim)),
+        (State::Left, _) => (format!("stopped {since} ago"), role(Role::Dim)),
     }
 }
 

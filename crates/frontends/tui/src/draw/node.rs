@@ -188,7 +188,7 @@ fn status(n: &Node) -> String {
         (State::Suspect, _) => "Missed its last update.".into(),
         (State::Down, _) => "Down; showing last known values.".into(),
         (State::Off, _) => "Off; showing last known values.".into(),
-        (State::Left, _) => "Left the cluster.".into(),
+        (State::Left, _) => "Stopped.".into(),
         (State::Stale, _) => "Zone unreachable; showing last known values.".into(),
         (State::Alive, Some(h)) if h <= 0.0 => "Unhealthy.".into(),
         (State::Alive, Some(h)) if h < 1.0 - HEALTH_LOSS.warning => {
