@@ -97,17 +97,10 @@ lint: ## Check formatting, clippy lints and repository rules
 	cargo xtask all
 
 .PHONY: check
-check: lint licences ## Run the lints, the licence check, the web UI's unit tests and the doctests
+check: lint ## Run the lints, the licence check, the web UI's unit tests and the doctests
+	dev/xtask/cargo-deny.sh --workspace --locked check licenses
 	if [ -d web/node_modules ]; then cd web && npm test --silent; fi
 	cargo test --doc --workspace --locked --quiet
-
-.PHONY: check-rustdoc
-check-rustdoc: ## Build the API documentation, and fail on broken links
-	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items --locked --quiet
-
-.PHONY: check-features
-check-features: ## Check that the daemon builds without its optional features
-	cargo clippy -p peermon --no-default-features --locked -- -D warnings
 
 XTASK := "$(TARGET)/debug/xtask"
 
@@ -131,10 +124,6 @@ simulate: ## Run whole clusters under faults in virtual time; SEEDS=1..1000 (def
 	@$(CARGO) build --locked --profile simulate --workspace --bin peermon-simulate --example promqltest
 	@"$(TARGET)/simulate/peermon-simulate" run $(if $(SEEDS),--seeds $(SEEDS),$(if $(OPTIONS),,--seeds 20$(COMMA)24)) $(OPTIONS)
 
-.PHONY: test-count
-test-count: test-build ## Print the number of tests in each command
-	@$(XTASK) count
-
 # The parts that `#[ignore = "release/PART: reason"]` can name. The test runner reads this line.
 TEST_PARTS := simulation ageing daemons network hardware packages recipes upgrade reference old-data soak lab
 PARTS := $(TEST_PARTS) builds fuzz scenarios current-system current-reference current-old-data
@@ -144,53 +133,17 @@ RELEASE_BINARY := $(abspath $(or $(PEERMON),$(TARGET)/release/peermon))
 .PHONY: test-release
 test-release: ## Run the long tests, or some parts of them (root, quiet machine); PART=... ONLY=... PEERMON=FILE
 	$(if $(filter-out $(PARTS),$(PART)),$(error PART must be one of: $(PARTS)))
-	@$(MAKE) --no-print-directory --keep-going $(addprefix part-,$(or $(PART),$(PARTS)))
-
-$(addprefix part-,$(filter-out lab,$(TEST_PARTS))): part-%:
-	@$(MAKE) --no-print-directory test-build
-	@$(if $(PEERMON),PEERMON="$(RELEASE_BINARY)") $(PART_ENV) $(XTASK) test release/$* $(ONLY)
-
-part-daemons part-network: release-deps web-if-possible
-part-upgrade part-reference part-old-data: deps
-part-hardware part-packages part-recipes: release-deps $(RELEASE_BUILD)
-part-soak: deps $(RELEASE_BUILD)
-part-hardware: PART_ENV = GUEST_PEERMON="$(RELEASE_BINARY)"
-part-packages part-recipes: PART_ENV = PACKAGED_BINARY="$(RELEASE_BINARY)"
-part-upgrade: PART_ENV = NEXT_PEERMON="$$(dev/xtask/next-version.sh)"
-part-soak: PART_ENV = SOAK_PEERMON="$(RELEASE_BINARY)" SOAK_DURATION="$(DURATION)" SOAK_SEED="$(SEED)" SOAK_NODES="$(or $(NODES),8)"
-part-fuzz: fuzz
-# These seeds have each shown a fault that is now fixed.
-part-scenarios: simulate
-	@"$(TARGET)/simulate/peermon-simulate" run --condensed --seeds 624,842,843,1015,1042,1098,1122,1208,1209,1218
-
-# 50 daemons need the optimised build. LAB_DAY and LAB_NIGHT give the lengths in seconds.
-part-lab:
-	$(CARGO) test --locked --profile simulate --workspace --test simulated -- --ignored lab::fifty
-
-part-builds: check-rustdoc check-features $(RELEASE_BUILD) test-build
-	@PANIC_PEERMON="$(RELEASE_BINARY)" $(XTASK) test basic sources::panics
-
-part-current-system: deps test-build
-	@dev/xtask/current-references.sh $(XTASK) test system $(or $(ONLY),Prometheus Alertmanager)
-
-part-current-reference part-current-old-data: part-current-%: deps
-	@dev/xtask/current-references.sh $(MAKE) --no-print-directory part-$*
-
-.PHONY: release-deps
-release-deps:
-	@dev/xtask/deps.sh long
+	@failed=; for part in $(or $(PART),$(PARTS)); do dev/xtask/release-part.sh $$part || failed+=" $$part"; done; \
+	[ -z "$$failed" ] || { echo "These parts failed:$$failed" >&2; exit 1; }
 
 .PHONY: soak
-soak: part-soak ## Run NODES (8) daemons under faults for DURATION (900) seconds (root); PEERMON=FILE SEED=N
+soak: ## Run NODES (8) daemons under faults for DURATION (900) seconds (root); PEERMON=FILE SEED=N
+	@dev/xtask/release-part.sh soak
 
 .PHONY: fuzz
 fuzz: ## Fuzz each parser for DURATION (10) seconds; TARGETS="dns-query stamp"
 	@dev/xtask/deps.sh fuzz
 	@dev/fuzz/run.sh "$(or $(DURATION),10)" $(TARGETS)
-
-.PHONY: licences
-licences: ## Check the licences of all dependencies
-	dev/xtask/cargo-deny.sh --workspace --locked check licenses
 
 .PHONY: audit
 audit: ## Check dependencies against the RustSec advisories (needs internet access)
@@ -210,7 +163,3 @@ bench: $(if $(BENCH_RUNS_DAEMONS),$(RELEASE_BUILD)) ## Run a benchmark, or list 
 .PHONY: deps
 deps: ## Install the Debian packages that the system tests need, or list them if not root
 	@dev/xtask/deps.sh test
-
-.PHONY: clean
-clean: ## Remove build output
-	cargo clean

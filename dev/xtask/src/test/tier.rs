@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail};
 
-/// The Makefile has a rule for each part, which prepares what its tests need.
+/// The Makefile lists the parts, and `release-part.sh` prepares what their tests need.
 const MAKEFILE: &str = include_str!("../../../../Makefile");
 
 /// The command that runs a test.

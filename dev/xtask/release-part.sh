@@ -1,0 +1,88 @@
+#!/usr/bin/env bash
+# Prepares and runs one part of the release tests. Use it through `make test-release PART=NAME`, which
+# checks the name, and passes its variables in the environment.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+
+part=$1
+target=${CARGO_TARGET_DIR:-target}
+xtask=$target/debug/xtask
+binary=$(realpath -ms "${PEERMON:-$target/release/peermon}")
+read -ra only <<<"${ONLY:-}"
+
+run_make() {
+    make --no-print-directory "$@"
+}
+
+build_binary() {
+    [ -n "${PEERMON:-}" ] || run_make build
+}
+
+# Runs the tests that name this part. The arguments are added to their environment.
+run_tests() {
+    run_make test-build
+    env ${PEERMON:+"PEERMON=$binary"} "$@" "$xtask" test "release/$part" "${only[@]}"
+}
+
+case $part in
+daemons | network)
+    dev/xtask/deps.sh long
+    run_make web-if-possible
+    run_tests
+    ;;
+hardware)
+    dev/xtask/deps.sh long
+    build_binary
+    run_tests GUEST_PEERMON="$binary"
+    ;;
+packages | recipes)
+    dev/xtask/deps.sh long
+    build_binary
+    run_tests PACKAGED_BINARY="$binary"
+    ;;
+upgrade)
+    run_make deps test-build
+    next=$(dev/xtask/next-version.sh)
+    run_tests NEXT_PEERMON="$next"
+    ;;
+reference | old-data)
+    run_make deps
+    run_tests
+    ;;
+soak)
+    run_make deps
+    build_binary
+    run_tests SOAK_PEERMON="$binary" SOAK_DURATION="${DURATION:-}" SOAK_SEED="${SEED:-}" SOAK_NODES="${NODES:-8}"
+    ;;
+lab)
+    # 50 daemons need the optimised build. LAB_DAY and LAB_NIGHT give the lengths in seconds.
+    cargo test --locked --profile simulate --workspace --test simulated -- --ignored lab::fifty
+    ;;
+builds)
+    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items --locked --quiet
+    cargo clippy -p peermon --no-default-features --locked -- -D warnings
+    build_binary
+    run_make test-build
+    PANIC_PEERMON=$binary "$xtask" test basic sources::panics
+    ;;
+fuzz)
+    run_make fuzz
+    ;;
+scenarios)
+    run_make simulate
+    # These seeds have each shown a fault that is now fixed.
+    "$target/simulate/peermon-simulate" run --condensed --seeds 624,842,843,1015,1042,1098,1122,1208,1209,1218
+    ;;
+current-system)
+    run_make deps test-build
+    [ ${#only[@]} != 0 ] || only=(Prometheus Alertmanager)
+    dev/xtask/current-references.sh "$xtask" test system "${only[@]}"
+    ;;
+current-reference | current-old-data)
+    run_make deps
+    dev/xtask/current-references.sh dev/xtask/release-part.sh "${part#current-}"
+    ;;
+*)
+    run_tests
+    ;;
+esac
