@@ -135,7 +135,7 @@ fn check_navigation(directory: &TestDir) -> Result<()> {
     // On an idle machine, no process may be running.
     let listed = |s: &str| {
         s.contains("▼CPU")
-            && s.contains("THR")
+            && s.contains("THREADS")
             && (s.contains(" running ") || s.contains(" sleeping "))
     };
     let processes = tmux.wait_for_screen("the processes", listed)?;

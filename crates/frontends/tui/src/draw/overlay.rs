@@ -120,12 +120,12 @@ pub(super) fn menu(app: &App, menu: &Menu, painter: &mut Painter<'_>, screen: Re
             painter.style(Role::Dim)
         };
         painter.text(inner.x + 1, y, 1, symbol, dim);
-        painter.text(inner.x + 3, y, 8, column.title, dim);
+        painter.text(inner.x + 3, y, 9, column.title, dim);
         let help = painter.style(Role::Dim);
         painter.text(
-            inner.x + 12,
+            inner.x + 13,
             y,
-            inner.width.saturating_sub(13),
+            inner.width.saturating_sub(14),
             column.help,
             help,
         );

@@ -35,7 +35,7 @@ fn slots(usage: &ProcessesResponse, width: u16) -> Vec<Slot> {
     let workloads = usage.processes.iter().any(|p| p.workload.is_some());
     let priorities = (0..COLUMNS.len())
         .filter(|c| workloads || COLUMNS[*c].title != "WORKLOAD")
-        .filter(|c| gpus || COLUMNS[*c].title != "GMEM")
+        .filter(|c| gpus || COLUMNS[*c].title != "GPU MEM")
         .map(|c| (c, COLUMNS[c].priority));
     let needed = |chosen: &[usize]| chosen.iter().map(|c| COLUMNS[*c].width + 1).sum::<u16>();
     let visible = columns::choose(priorities, |chosen| needed(chosen) <= width);
