@@ -669,7 +669,7 @@ fn spec_for(job: &Job, target: &Target, access: Access) -> Spec {
             .for_each(|scrape| scrape.reads_host = true),
         Access::Unreachable(home) => {
             spec.refusal = Some(format!(
-                "its address is local to {home}, which is down or may not poll this job"
+                "its address is local to {home}, which is down or may not poll this scrape job"
             ));
         }
     }

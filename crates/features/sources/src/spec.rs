@@ -374,7 +374,9 @@ impl Spec {
             let name = match (&job, is_single) {
                 (Some(job), _) => job,
                 (None, true) => name.unwrap_or(self.kind()),
-                (None, false) => return Err("a job with several targets needs a `name`".into()),
+                (None, false) => {
+                    return Err("a scrape job with several targets needs a `name`".into());
+                }
             };
             let plain = name.replace(|c| !is_name_character(c), "-");
             self.name = match name.is_ascii() {

@@ -5,7 +5,7 @@ use crate::output::{Cell, Column, Output, Table, sanitise, seconds};
 use owo_colors::Style;
 use peermon_api::{Api, HealthResponse};
 
-/// Prints the health checks of `node`, or of this node, and which peers it can reach.
+/// Prints the probes of `node`, or of this node, and which peers it can reach.
 pub(super) fn run(
     node: Option<&str>,
     json: bool,

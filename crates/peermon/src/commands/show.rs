@@ -147,7 +147,7 @@ pub(super) fn print_notices(node: &NodeView, output: &mut Output<'_>) -> Result<
             .map_or_else(String::new, |s| format!(", for {}", seconds(s)));
         match notice.topic.strip_prefix("health.") {
             Some(_) => lines.push(("unhealthy", format!("{}{duration}", notice.text))),
-            None => lines.push(("notice", format!("{}: {}", notice.topic, notice.text))),
+            None => lines.push(("note", format!("{}: {}", notice.topic, notice.text))),
         }
     }
 

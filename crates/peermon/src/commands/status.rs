@@ -35,7 +35,7 @@ pub(crate) struct Args {
     /// Show each CPU, disk, file system, network interface and GPU
     #[arg(long, group = "view")]
     devices: bool,
-    /// Show every health check, and which peers the node can reach
+    /// Show every probe, and which peers the node can reach
     ///
     /// Each node probes its own sockets, DNS, process creation, files, network mounts, SSH server
     /// and more. A node that fails a probe is excluded from placement across the cluster until it

@@ -55,7 +55,7 @@ fn cluster_follows_the_files_and_keeps_what_was_added_by_hand() -> Result<()> {
     ] {
         lab.expect_error("import prometheus.yml alertmanager.yml", place)?;
     }
-    contains(&import("--partial --dry-run")?, "Would add job app")?;
+    contains(&import("--partial --dry-run")?, "Would add scrape job app")?;
     ensure!(
         lab.list(0, "alert receiver list")?.is_empty() && lab.list(0, "source list")?.is_empty()
     );
@@ -99,7 +99,7 @@ fn cluster_follows_the_files_and_keeps_what_was_added_by_hand() -> Result<()> {
     lab.expect_error("import prometheus.yml", "would be removed")?;
     contains(
         &lab.shell(0, "import prometheus.yml --partial")?,
-        "Removed job app",
+        "Removed scrape job app",
     )?;
     contains(&lab.shell(0, "alert rule list")?, "app.queue")
 }
@@ -130,8 +130,8 @@ scrape_configs:
     )?;
     let printed = lab.shell(0, &format!("{import} --map-path /deployed=site 2>&1"))?;
     for text in [
-        "2 jobs, 1 rule, 1 receiver",
-        "job app has no standby",
+        "2 scrape jobs, 1 rule, 1 receiver",
+        "scrape job app has no standby",
         "receiver ops.webhook has no standby",
         "site/*.json",
     ] {

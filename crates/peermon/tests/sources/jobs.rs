@@ -258,7 +258,7 @@ fn blackbox_exporter_is_scraped_through_relabelling() -> Result<()> {
         ],
     });
     let applied = apply(&lab, json!({"scrape_configs": [job]}), "")?;
-    ensure!(applied.starts_with("Added job probes"), "{applied}");
+    ensure!(applied.starts_with("Added scrape job probes"), "{applied}");
     expect_value(
         &lab,
         0,

@@ -28,7 +28,7 @@ pub(crate) struct Groups {
 /// Why groups cannot be added.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub(crate) enum TooLarge {
-    #[error("a job can have {TARGETS_MAX} targets; divide it")]
+    #[error("a scrape job can have {TARGETS_MAX} targets; divide it")]
     Targets,
     #[error("the targets and their labels need more than {} MiB; divide the job", EXPANDED_BYTES_MAX >> 20)]
     Memory,

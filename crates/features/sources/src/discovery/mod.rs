@@ -135,7 +135,7 @@ impl Mechanism {
         }
         if all.len() > MECHANISMS_MAX {
             return Err(format!(
-                "a job can have {MECHANISMS_MAX} discoveries; combine some"
+                "a scrape job can have {MECHANISMS_MAX} discoveries; combine some"
             ));
         }
         Ok(all)

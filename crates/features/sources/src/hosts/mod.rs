@@ -103,7 +103,7 @@ async fn check(
     let answers = Answers::collect(&manager.cx, &table, &all).await;
     for (name, mut uses) in of_jobs {
         checked.problems.extend((!uses.shadowing.is_empty()).then(|| format!(
-"job {name}: the daemons' own series have the same labels as the targets {}, so a failed exporter \
+"scrape job {name}: the daemons' own series have the same labels as the targets {}, so a failed exporter \
                  would go unnoticed; give the targets another label, or add --from-members {name}",
 list(uses.shadowing.iter().map(String::as_str)))));
         if request.sources.is_some() {
@@ -114,14 +114,14 @@ list(uses.shadowing.iter().map(String::as_str)))));
                 .warnings
                 .extend((!uses.local.is_empty() && uses.excludes_home).then(|| {
                 format!(
-                    "job {name}: only {} can reach {}; add it to --nodes, or use another address",
+                    "scrape job {name}: only {} can reach {}; add it to --nodes, or use another address",
                     manager.cx.host.name(),
                     list(uses.local.iter().map(String::as_str))
                 )
             }));
             checked.notes.extend((!uses.local.is_empty()).then(|| {
                 format!(
-                    "job {name} has no standby for the addresses that are local to {}: {}",
+                    "scrape job {name} has no standby for the addresses that are local to {}: {}",
                     manager.cx.host.name(),
                     list(uses.local.iter().map(String::as_str))
                 )
@@ -129,7 +129,7 @@ list(uses.shadowing.iter().map(String::as_str)))));
         }
         checked
             .warnings
-            .extend(answers.describe(&format!("job {name}"), &uses));
+            .extend(answers.describe(&format!("scrape job {name}"), &uses));
     }
     for (name, mut uses) in of_destinations {
         answers.take_local(&mut uses);
@@ -177,13 +177,13 @@ async fn discover(manager: &Manager, job: &Job, checked: &mut CheckedHosts) -> V
                 let files =
                     Vec::from_iter(patterns.iter().map(|path| path.to_string_lossy())).join(", ");
                 checked.notes.push(format!(
-                    "job {name} has no standby for reading {files}; its targets stay as they are while {node} is down"
+                    "scrape job {name} has no standby for reading {files}; its targets stay as they are while {node} is down"
                 ));
                 let error = error.or(found
                     .is_empty()
                     .then(|| format!("no target is listed in {files}")));
                 checked.warnings.extend(error.map(|error| {
-                    format!("job {name}: {error}; if the files are elsewhere on {node}, import with --map-path FROM=TO")
+                    format!("scrape job {name}: {error}; if the files are elsewhere on {node}, import with --map-path FROM=TO")
                 }));
                 groups.extend(found);
             }

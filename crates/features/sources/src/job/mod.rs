@@ -328,7 +328,9 @@ fn expand<'a>(addresses: impl Iterator<Item = &'a String>) -> Result<Vec<String>
             None => all.push(address.clone()),
         }
         if all.len() > TARGETS_MAX {
-            return Err(format!("a job can have {TARGETS_MAX} targets; divide it"));
+            return Err(format!(
+                "a scrape job can have {TARGETS_MAX} targets; divide it"
+            ));
         }
     }
     Ok(all)

@@ -386,7 +386,7 @@ fn info_sections<'a>(app: &'a App, n: &'a Node, zone: Option<&ZoneView>) -> Vec<
         network.entry(nic, Some(details.collect::<Vec<_>>().join(", ")));
     }
 
-    let mut notices = Section::new("Notices");
+    let mut notices = Section::new("Notes");
     let others = v.notices.iter().filter(|n| !health::is_probe_failure(n));
     others.for_each(|notice| notices.entry(&notice.topic, Some(notice.text.clone())));
 

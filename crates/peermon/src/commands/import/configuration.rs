@@ -38,23 +38,23 @@ pub(super) struct Options {
     /// of the server on localhost:9090]
     #[arg(long, value_name = "N", value_parser = version::parse)]
     prometheus_version: Option<PrometheusVersion>,
-    /// Job whose targets that are members give their own host metrics, in place of node_exporter
+    /// Scrape job whose targets that are members give their own host metrics, in place of node_exporter
     #[arg(long, value_name = "JOB")]
     from_members: Vec<String>,
     /// Directory of node_exporter's textfile collector, whose files those members then read
     #[arg(long, value_name = "DIR", requires = "from_members")]
     textfile_directory: Option<PathBuf>,
-    /// Node name, node set or group that may poll the jobs, send messages and read their secrets
+    /// Node name, node set or group that may poll the scrape jobs, send messages and read their secrets
     /// [default: all, but ephemeral nodes get no secrets]
     #[arg(long, short = 'w', value_name = "SET")]
     nodes: Option<String>,
-    /// Pattern for the discovered hosts that may get a job's credentials, such as '*.example.org'
+    /// Pattern for the discovered hosts that may get a scrape job's credentials, such as '*.example.org'
     #[arg(long, value_name = "PATTERN")]
     credential_hosts: Vec<String>,
     /// Read the files that the configuration has below FROM, as in a container, from TO (repeatable)
     #[arg(long, value_name = "FROM=TO", value_parser = parse_mapping)]
     map_path: Vec<(PathBuf, PathBuf)>,
-    /// Let jobs read their secret files at each scrape [default: store the secrets, encrypted]
+    /// Let scrape jobs read their secret files at each scrape [default: store the secrets, encrypted]
     #[arg(long)]
     keep_secret_files: bool,
     /// Also replace what was not imported and has the same name, or drop an earlier option
@@ -380,7 +380,7 @@ impl Site {
             .find(|name| !jobs.contains(name))
         {
             return Err(Failure::new(format!(
-                "{} has no job {name}; correct --from-members",
+                "{} has no scrape job {name}; correct --from-members",
                 source.name
             )));
         }
@@ -392,7 +392,8 @@ impl Site {
             self.add_rules(&rules, &file);
         }
         if file.sources.is_empty() && self.rules.is_empty() && self.problems.is_empty() {
-            let message = "it has no job and no rule, so all that were imported would be removed";
+            let message =
+                "it has no scrape job and no rule, so all that were imported would be removed";
             self.problems
                 .push(Diagnostic::without_position(&source.name, message));
         }
@@ -570,14 +571,14 @@ impl Site {
         self.alerts.dry_run = dry_run;
         let change = client.call(&self.alerts).map_err(|error| match error {
             _ if !dry_run && self.sources.is_some() => Failure::new(format!(
-                "{error}\nOnly the jobs were imported. Run the command again."
+                "{error}\nOnly the scrape jobs were imported. Run the command again."
             )),
             Error::BadRequest(message) => fatal(&self.locate(message)),
             error => fatal(&error),
         })?;
         report.differences.extend(change.differences);
         // The series of a new job do not exist yet. `alert rule list` shows a rule that stays without.
-        let is_new = |difference: &AlertDifference| difference.kind == "job";
+        let is_new = |difference: &AlertDifference| difference.kind == "scrape job";
         let is_early = report.differences.iter().any(is_new);
         let warnings = change.warnings.into_iter();
         (report.notes)
@@ -637,7 +638,7 @@ fn job_differences(applied: AppliedSources) -> Vec<AlertDifference> {
     let jobs = added
         .chain(changed)
         .chain(removed)
-        .map(|(effect, name, fields)| difference(effect, "job", name, fields));
+        .map(|(effect, name, fields)| difference(effect, "scrape job", name, fields));
     let labels = || {
         difference(
             AlertEffect::Changed,
@@ -670,7 +671,7 @@ fn print(
     }
 
     let jobs = site.sources.as_ref().map(|request| request.sources.len());
-    let mut parts = Vec::from_iter(jobs.map(|jobs| count(jobs, "job")));
+    let mut parts = Vec::from_iter(jobs.map(|jobs| count(jobs, "scrape job")));
     let (rules, receivers) = (site.alerts.rules.len(), site.alerts.receivers.len());
     let has_routes = site.alerts.routing.is_some();
     parts.extend((jobs.is_some() || rules > 0 || !has_routes).then(|| count(rules, "rule")));

@@ -92,7 +92,7 @@ struct Definition {
     /// Address, URL, directory or command; prometheus, http, tcp and snmp take several
     #[arg(value_name = "TARGET")]
     targets: Vec<String>,
-    /// Name of the source [default: the job, or the polled host]
+    /// Name of the source [default: --job, or the polled host]
     #[arg(long)]
     name: Option<String>,
     /// The job label of its series [default: the name]

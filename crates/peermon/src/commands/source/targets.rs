@@ -19,7 +19,7 @@ Examples:
 pub(crate) struct Args {
     /// Target to show
     name: Option<String>,
-    /// List the addresses that jobs have dropped, and why
+    /// List the addresses that scrape jobs have dropped, and why
     #[arg(long)]
     dropped: bool,
 }

@@ -109,7 +109,10 @@ fn names_are_resolved_on_the_nodes_that_would_use_them() {
         assert_eq!(checked.local_destinations, ["chat"]);
         assert!(checked.notes[0].contains("no standby"));
         assert_eq!(checked.warnings.len(), 2, "{checked:?}");
-        let partial = format!("job app: {} cannot resolve partial;", sim.name(STANDBY));
+        let partial = format!(
+            "scrape job app: {} cannot resolve partial;",
+            sim.name(STANDBY)
+        );
         for text in [partial.as_str(), "cannot resolve absent;"] {
             assert!(checked.warnings.concat().contains(text), "{checked:?}");
         }
