@@ -29,7 +29,7 @@ pub(crate) struct SelectionArgs {
     /// Require a zone
     #[arg(long, value_name = "ZONE", help_heading = "Requirements")]
     pub(crate) zone: Option<String>,
-    /// Require a condition, such as 'cpu.busy < 50%' (repeatable; see docs/expressions.md)
+    /// Require a condition, such as 'cpu.busy < 50%' (repeatable)
     #[arg(long = "where", value_name = "EXPR", help_heading = "Requirements")]
     pub(crate) conditions: Vec<String>,
     /// Requirements in LSF syntax: `select[...] order[...] span[...]`

@@ -71,7 +71,10 @@ impl<'a> Report<'a> {
         let summary = self.summary(outliers.len(), differences.len());
 
         let mut warnings = Vec::new();
-        for (list, noun) in [(&mut outliers, "outlier"), (&mut differences, "difference")] {
+        for (list, noun) in [
+            (&mut outliers, "performance outlier"),
+            (&mut differences, "configuration difference"),
+        ] {
             if list.len() > FINDINGS_MAX {
                 list.truncate(FINDINGS_MAX);
                 warnings.push(format!(
@@ -104,8 +107,8 @@ impl<'a> Report<'a> {
 
         let found = format!(
             "{} and {}",
-            count(outliers, "outlier"),
-            count(differences, "difference")
+            count(outliers, "performance outlier"),
+            count(differences, "configuration difference")
         );
         let mut text = match subject {
             Some(name) => format!(
@@ -113,7 +116,7 @@ impl<'a> Report<'a> {
                 count(nodes, "node")
             ),
             None => format!(
-                "Found {found} among {} in {}.",
+                "Checked {} in {}, and found {found}.",
                 count(nodes, "node"),
                 count(compared.count(), "group")
             ),

@@ -550,7 +550,8 @@ fn large_cluster_is_read_in_batches_and_sampled_for_one_node() {
     }
     assert!(bytes < 2 << 20, "{bytes}");
     let comparison = comparer.finish();
-    let summary = "Found 154 outliers and no differences among 2000 nodes in 1 group.";
+    let summary = "Checked 2000 nodes in 1 group, and found 154 performance outliers and no \
+                   configuration differences.";
     assert_eq!(comparison.summary, summary);
     assert_eq!(comparison.findings.len(), 100);
     assert_eq!(comparison.warnings.len(), 1);

@@ -16,7 +16,7 @@ const GROUPS_MAX: usize = 12;
 /// Find the odd one out among similar nodes
 ///
 /// Groups nodes by their hardware. Names those with another kernel, driver, firmware, memory size or
-/// link speed, and those whose CPU, GPU or part of a job stays slower. See docs/compare.md.
+/// link speed, and those whose CPU, GPU or part of a job stays slower.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 The period is the last 10 minutes, or that of the job.

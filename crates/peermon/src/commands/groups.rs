@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 /// List node groups
 ///
 /// The built-in groups are up, down, idle and gpufree. Each label KEY=VALUE adds the groups KEY and
-/// KEY=VALUE. Use them with --group, or from ClusterShell: `clush -w @live:idle` (see
-/// docs/placement.md).
+/// KEY=VALUE. Use them with --group, or from ClusterShell: `clush -w @live:idle`.
 #[derive(clap::Args, Debug, Default)]
 #[command(after_help = "\
 Examples:

@@ -22,8 +22,7 @@ pub(super) struct RemoveArgs {
     ///
     /// The other members switch to a gossip key that the node does not receive, and open
     /// invitations are revoked. This cannot be undone: the machine needs a new node key and
-    /// invitation to return. A node that holds the root secret can readmit itself; see
-    /// docs/administration.md.
+    /// invitation to return. A node that holds the root secret can readmit itself.
     #[arg(long)]
     revoke: bool,
     /// Print JSON: the names or, with --revoke, an object with node and warnings

@@ -70,7 +70,7 @@ struct ListArgs {
     /// Filter by group: up, down, idle, gpufree, or a label as KEY or KEY=VALUE
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
-    /// Filter by a condition, such as 'mem.available > 4GiB' (repeatable; see docs/expressions.md)
+    /// Filter by a condition, such as 'mem.available > 4GiB' (repeatable)
     #[arg(long = "where", value_name = "EXPR")]
     conditions: Vec<String>,
     /// Sort by a column or metric, such as cpu or pressure.io. Numbers sort highest first; prefix

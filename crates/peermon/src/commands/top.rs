@@ -33,7 +33,7 @@ pub(crate) struct Args {
     /// Sort by this column; prefix with - to reverse
     #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
     sort: Option<String>,
-    /// Filter by a condition (see docs/expressions.md) or by part of the node name
+    /// Filter by a condition, such as 'cpu.busy > 90%', or by part of the node name
     #[arg(long = "where", value_name = "EXPR")]
     condition: Option<String>,
     /// Group by zone, or by this label
@@ -42,7 +42,7 @@ pub(crate) struct Args {
     /// Start in the map view, coloured by this column
     #[arg(long, value_name = "COLUMN", num_args = 0..=1, default_missing_value = "cpu")]
     map: Option<String>,
-    /// Columns to show, such as cpu,mem,zone (see docs/top.md)
+    /// Columns to show, such as cpu,mem,zone
     #[arg(long, value_name = "COLUMNS", value_delimiter = ',')]
     columns: Vec<String>,
     /// Colour theme

@@ -261,7 +261,7 @@ fn print_status(status: &UpdateStatus, output: &mut Output<'_>) -> Result<(), Fa
         .iter()
         .all(|n| n.state == UpdatePhase::Disabled)
     {
-        output.hint("Updates are off. To enable them, set update.keys; see docs/updates.md.")?;
+        output.hint("Updates are off. To enable them, set update.keys.")?;
     }
     Ok(())
 }

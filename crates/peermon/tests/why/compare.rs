@@ -135,7 +135,7 @@ fn three_hardware_types_under_uneven_load_are_healthy() -> Result<()> {
         format!("{model}, 32 threads, 64.0 GiB. Measured: CPU clock on 3 nodes.")
     });
     let [a, b, c] = &measured;
-    wait_for_output(&daemons[0], "compare", &[a, b, c, "among 18 nodes"])?;
+    wait_for_output(&daemons[0], "compare", &[a, b, c, "Checked 18 nodes"])?;
     let found = findings(&daemons[0])?;
     ensure!(found.is_empty(), "{found:?}");
     Ok(())

@@ -8,7 +8,7 @@ use peermon_api::{AlertSeverity, Api, ConnectionExt};
 /// Add, replace or adjust a rule
 ///
 /// With --when, defines the rule from scratch. Without it, changes only the given options of an
-/// existing rule. Conditions are PromQL; see docs/query.md.
+/// existing rule. Conditions are PromQL.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:

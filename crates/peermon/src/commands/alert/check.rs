@@ -10,8 +10,7 @@ use std::path::{Path, PathBuf};
 /// Check rule files and run unit tests, without a daemon
 ///
 /// Each file is a Prometheus rule file, a TOML rule file, or unit tests in the format of
-/// `promtool test rules`. The exit status is 1 if a file is invalid or a test fails. See
-/// docs/rules.md.
+/// `promtool test rules`. The exit status is 1 if a file is invalid or a test fails.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:

@@ -53,7 +53,8 @@ pub(super) fn run(
     }
     if receivers.iter().any(|view| view.receiver.record_only) {
         output.hint(
-            "Messages are recorded and not sent. To send them, import again without --record-only.",
+            "Some receivers only record their messages, as in the demo or after `peermon import \
+             --record-only`. `peermon events --kind notification.recorded` lists them.",
         )?;
     }
     for receiver in receivers {

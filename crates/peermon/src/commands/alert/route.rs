@@ -9,7 +9,7 @@ use peermon_api::{AlertSeverity, Api, ConnectionExt};
 /// Show the routes, or those that an alert with some labels takes
 ///
 /// The route tree and the inhibition rules come from `peermon import alertmanager.yml`. A receiver
-/// from `peermon alert receiver add` has a route of its own. See docs/routing.md.
+/// from `peermon alert receiver add` has a route of its own.
 #[derive(clap::Args, Debug)]
 #[command(
     alias = "routes",

@@ -19,9 +19,9 @@ use std::time::Duration;
 
 /// Show the history of metrics on any nodes, including nodes that are down
 ///
-/// Draws a chart of the last hour by default. A selector shows the mean of each step, and counters
-/// as rates per second. Any other PromQL is evaluated at each step. Times are local, except in CSV
-/// and JSON, which use Unix seconds and base units.
+/// Takes the same queries as `peermon query`, and draws a chart of the last hour by default. Unlike
+/// there, a bare selector shows the mean of each step, and a counter its rate per second. Times are
+/// local, except in CSV and JSON, which use Unix seconds and base units.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:

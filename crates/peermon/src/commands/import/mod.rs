@@ -24,7 +24,7 @@ use std::path::PathBuf;
 ///
 /// Given prometheus.yml, alertmanager.yml or both, it also reads their rule files, target files,
 /// templates and secrets, and makes the cluster follow them. Run it on the node that has the files,
-/// and again after each edit. See docs/recipes/prometheus.md.
+/// and again after each edit.
 #[derive(clap::Args, Debug)]
 #[command(group = clap::ArgGroup::new("step").required(true), after_help = "\
 Examples:

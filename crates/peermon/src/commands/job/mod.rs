@@ -15,7 +15,7 @@ use peermon_jobs::api::{GetJob, JobOrder, JobState, ListJobs};
 /// Report on a job, list jobs, or cancel one
 ///
 /// Compares what a job of Slurm or of `peermon run` used on all its nodes with what it requested,
-/// and gives advice. Without an ID, it lists the jobs of the last day. See docs/jobs.md.
+/// and gives advice. Without an ID, it lists the jobs of the last day.
 #[derive(clap::Args, Debug)]
 #[command(
     args_conflicts_with_subcommands = true,

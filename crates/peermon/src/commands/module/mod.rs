@@ -15,7 +15,7 @@ use std::path::PathBuf;
 /// Test, add and remove WebAssembly and eBPF modules
 ///
 /// A WebAssembly module reads samples in a sandbox and emits metrics and events. An eBPF module
-/// traces the kernel, on nodes that allow it. See docs/modules.md.
+/// traces the kernel, on nodes that allow it.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:

@@ -22,8 +22,6 @@ use std::time::Duration;
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Take in metrics from switches, scripts, applications and other monitors
-///
-/// docs/sources.md describes each kind and its options.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
