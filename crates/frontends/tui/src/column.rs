@@ -152,7 +152,7 @@ pub(crate) static COLUMNS: &[Column] = &[
         title: "CPUS",
         help: "Logical CPUs (hardware threads)",
         width: 4,
-        priority: 200,
+        priority: 178,
         default: true,
         trace: None,
         content: Number(|n| n.number("cpu.threads"), units::short_count),

@@ -27,8 +27,8 @@ const SPARK_PRIORITIES: &[(Trace, u8)] = &[
     (Trace::Cpu, 238),
     (Trace::Memory, 228),
     (Trace::Network, 220),
-    (Trace::Pressure, 193),
     (Trace::Gpu, 192),
+    (Trace::Pressure, 176),
     (Trace::Load, 99),
     (Trace::Disk, 98),
 ];
