@@ -58,12 +58,12 @@ options! {
         #[serde(with = "Integer::<usize, 2, 65_534>")]
         members_max: usize = limits::MEMBERS_MAX, Restart;
 
-        /// Time after which default listings hide a node that is down or has left (10s to 366d), if
+        /// Time after which default listings hide a node that is down or stopped (10s to 366d), if
         /// it is in a summarised zone. Other nodes stay listed until they are forgotten.
         #[serde(with = "Time::<{ 10 * SECOND }, { 366 * DAY }>")]
         hide_after: Duration = Duration::from_mins(10), Restart;
 
-        /// Time after which gossip drops a node that is down or has left (10s to 366d). Must be
+        /// Time after which gossip drops a node that is down or stopped (10s to 366d). Must be
         /// longer than hide_after. Until then the node is pinged occasionally, which lets the
         /// cluster recover from a partition. Its own zone lists it until it is forgotten.
         #[serde(with = "Time::<{ 10 * SECOND }, { 366 * DAY }>")]

@@ -116,7 +116,7 @@ async fn record(admin: &Admin) {
     }
     tracing::debug!(members = statements.len(), "updating the roster");
     let problem = admin.store.maintain(statements).await.err().map(|error| {
-        format!("cannot record all members: {error}; remove dead ones with `peermon nodes remove`")
+        format!("cannot record all members: {error}; remove old ones with `peermon nodes remove`")
     });
     admin.cx.set_problem("roster", problem);
 }
