@@ -72,7 +72,7 @@ fn table(nodes: &[NodeView]) -> String {
 }
 
 fn state(node: &NodeView) -> String {
-    format!("{:?}", node.state).to_lowercase()
+    node.state.name().into()
 }
 
 fn age(node: &NodeView) -> String {
