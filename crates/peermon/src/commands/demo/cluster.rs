@@ -233,11 +233,11 @@ fn start_member(
     write_private(&config, &configuration(trace, site))
         .map_err(|e| io_failure(&format!("write {}", config.display()), &e))?;
 
-    if name == super::history::NODE {
+    if let Some(trace) = trace {
         let state = home.join("state");
         let created = DirBuilder::new().mode(0o700).create(&state);
         created.map_err(|e| io_failure(&format!("create {}", state.display()), &e))?;
-        super::history::write(&state.join("history"))?;
+        super::history::write(&state.join("history"), &name, trace)?;
     }
 
     let exe =

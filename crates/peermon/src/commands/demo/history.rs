@@ -1,21 +1,31 @@
-//! Gives one demo node an invented past day: a backup, a memory leak that ends in a crash, and the
-//! job that its trace continues. Its programs and events have `sample` in their names.
+//! Gives each replaying node a past hour from its trace, which fills the web UI's default ranges.
+//!
+//! One node also has an invented day: a backup, a memory leak that ends in a crash, and the job
+//! that its trace continues. Its programs and events have `sample` in their names.
 
 use crate::Failure;
 use peermon_api::hardware::KERNEL_WARNING;
 use peermon_api::{JournalEvent, ProcessView, ProcessesResponse, UserView};
-use peermon_model::{Kind, Point, Series, SeriesId, SeriesKey, Timestamp, Unit, names};
+use peermon_collector::Source;
+use peermon_collector::replay::Replay;
+use peermon_model::{Instant, Kind, Point, Series, SeriesId, SeriesKey, Timestamp, Unit, names};
 use peermon_storage::{Limits, ProcessList, Store};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The node that has sample history.
+/// The node that has the invented day.
 pub(super) const NODE: &str = "replay-busy-compute";
 /// The node was down this many hours before the demo started.
 pub(super) const CRASH_HOURS: i64 = 3;
 
+const HEARTBEAT: &str = "peermon_history_heartbeat_seconds";
+/// The facts that the cluster's charts combine with vitals.
+const CHARTED_FACTS: [&str; 2] = ["cpu.threads", "mem.total"];
+
 const HOUR: i64 = 3600;
+/// Seconds between samples.
+const STEP: i64 = 10;
 const GIB: f64 = (1 << 30) as f64;
 /// The facts of the node's trace.
 const CPUS: f64 = 24.0;
@@ -28,21 +38,58 @@ const OUTAGE: Range<i64> = CRASH_HOURS * HOUR - 2400..CRASH_HOURS * HOUR + 120;
 const LEAK: Range<i64> = OUTAGE.end..OUTAGE.end + HOUR;
 const JOB: Range<i64> = 0..1500;
 
-/// Creates the store in `directory`, before the node's daemon starts.
-pub(super) fn write(directory: &Path) -> Result<(), Failure> {
-    write_day(directory, peermon_runtime::now().as_seconds() as i64)
-        .map_err(|e| Failure::new(format!("the demo cannot write sample history: {e}")))
+/// Creates the store of `node` in `directory`, before its daemon starts.
+pub(super) fn write(directory: &Path, node: &str, trace: &str) -> Result<(), Failure> {
+    let failure = |e: peermon_storage::Error| {
+        Failure::new(format!("the demo cannot write sample history: {e}"))
+    };
+    let now = peermon_runtime::now().as_seconds() as i64;
+    let mut store = Store::open(directory, Limits::default()).map_err(failure)?;
+
+    let mut hour = replayed_hour(node, trace, now);
+    if node == NODE {
+        let invented = append_day(&mut store, now);
+        hour.retain(|point| invented.iter().all(|series| series.key != point.series.key));
+    }
+    store.append(&hour);
+    store.save(now).map_err(failure)
 }
 
-fn write_day(directory: &Path, now: i64) -> Result<(), peermon_storage::Error> {
-    let time = |ago: i64| Timestamp((now - ago) * 1_000_000);
-    let heartbeat = series("peermon_history_heartbeat_seconds", Unit::None);
-    let metrics = ["cpu.busy", "load.1", "mem.available", "disk.busy"].map(|name| {
-        let metric = names::resolve_alias(name).expect("a built-in vital");
-        series(&metric.name, metric.unit)
-    });
+/// Returns the hour before `now`, with one row of the trace for each [`STEP`].
+fn replayed_hour(node: &str, trace: &str, now: i64) -> Vec<Point> {
+    let mut replay = Replay::builtin(trace).expect("a built-in trace");
+    let facts = replay.facts();
+    let constants = CHARTED_FACTS.map(|name| Some((aliased(node, name), facts.number(name)?)));
+    let heartbeat = series(node, HEARTBEAT, Unit::None);
 
-    let mut store = Store::open(directory, Limits::default())?;
+    let mut points = Vec::new();
+    for elapsed in 0..HOUR {
+        let second = now - HOUR + elapsed;
+        let mut values = vec![(Arc::clone(&heartbeat), second as f64)];
+        if elapsed % STEP == 0 {
+            let row = Instant::from_millis((elapsed / STEP) as u64 * 1000);
+            for sample in &replay.round(row).list {
+                let vital = series(node, &sample.metric.name, sample.metric.unit);
+                values.push((vital, sample.value));
+            }
+            values.extend(constants.iter().flatten().cloned());
+        }
+        points.extend(values.into_iter().map(|(series, value)| Point {
+            series,
+            time: Timestamp::from_millis(second * 1000),
+            value,
+        }));
+    }
+    points
+}
+
+/// Appends the invented day of [`NODE`], and returns its series.
+fn append_day(store: &mut Store, now: i64) -> Vec<Arc<Series>> {
+    let time = |ago: i64| Timestamp((now - ago) * 1_000_000);
+    let heartbeat = series(NODE, HEARTBEAT, Unit::None);
+    let metrics =
+        ["cpu.busy", "load.1", "mem.available", "disk.busy"].map(|name| aliased(NODE, name));
+
     let mut points = Vec::new();
     for ago in (1..24 * HOUR).rev().filter(|ago| !OUTAGE.contains(ago)) {
         let point = |series, value| Point {
@@ -51,7 +98,7 @@ fn write_day(directory: &Path, now: i64) -> Result<(), peermon_storage::Error> {
             value,
         };
         points.push(point(&heartbeat, (now - ago) as f64));
-        if ago % 10 == 0 {
+        if ago % STEP == 0 {
             let list = processes(ago);
             points.extend(metrics.iter().zip(totals(&list)).map(|(s, v)| point(s, v)));
             if ago % 60 == 0 {
@@ -84,13 +131,18 @@ fn write_day(directory: &Path, now: i64) -> Result<(), peermon_storage::Error> {
     store.append_events(vec![warning]);
     let jobs = super::workloads::ended_jobs(NODE, time(LEAK.start));
     store.append_events(jobs);
-    store.save(now)
+    metrics.into_iter().chain([heartbeat]).collect()
 }
 
-fn series(metric: &str, unit: Unit) -> Arc<Series> {
+fn aliased(node: &str, short_name: &str) -> Arc<Series> {
+    let metric = names::resolve_alias(short_name).expect("a built-in short name");
+    series(node, &metric.name, metric.unit)
+}
+
+fn series(node: &str, metric: &str, unit: Unit) -> Arc<Series> {
     Arc::new(Series {
         id: SeriesId(0),
-        key: SeriesKey::new(NODE, metric),
+        key: SeriesKey::new(node, metric),
         unit,
         kind: Kind::Gauge,
         has_own_time: false,
@@ -154,4 +206,21 @@ fn totals(list: &ProcessesResponse) -> [f64; 4] {
         MEMORY - sum(|user| user.mem as f64),
         sum(UserView::disk_rate) / 200e6,
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_trace_fills_the_past_hour() {
+        for (trace, _) in peermon_collector::replay::BUILTIN {
+            let points = replayed_hour("n1", trace, 2 * HOUR);
+            for name in ["cpu.busy", "net.rx.rate", "cpu.threads", "mem.total"] {
+                let wanted = aliased("n1", name);
+                let found = points.iter().filter(|point| point.series.key == wanted.key);
+                assert_eq!(found.count(), 360, "{name} of {trace}");
+            }
+        }
+    }
 }

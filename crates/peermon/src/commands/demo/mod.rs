@@ -214,14 +214,8 @@ fn print_overview(members: &[Member], token: &str, output: &mut Output<'_>) -> R
     if members.iter().any(|m| m.trace.is_some()) {
         output.paragraph(
             "here-* nodes publish this machine's metrics; replay-* nodes replay recorded traces. \
-             Their workloads, GPUs and the locations of the zones are invented.",
+             Their history, workloads, GPUs and the locations of the zones are invented.",
         )?;
-    }
-    if members.iter().any(|m| m.name == history::NODE) {
-        let node = history::NODE;
-        output.paragraph(&format!(
-            "The past day of {node} is invented sample history."
-        ))?;
     }
 
     let query = BestQuery::default();
