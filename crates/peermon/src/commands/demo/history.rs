@@ -56,11 +56,13 @@ pub(super) fn write(directory: &Path, node: &str, trace: &str) -> Result<(), Fai
 }
 
 /// Returns the hour before `now`, with one row of the trace for each [`STEP`].
+///
+/// It includes the GPUs, without which `peermon compare` would find too few samples of them.
 fn replayed_hour(node: &str, trace: &str, now: i64) -> Vec<Point> {
-    let mut replay = Replay::builtin(trace).expect("a built-in trace");
+    let mut replay = Replay::parse(trace, &super::workloads::trace(trace)).expect("a valid trace");
     let facts = replay.facts();
     let constants = CHARTED_FACTS.map(|name| Some((aliased(node, name), facts.number(name)?)));
-    let heartbeat = series(node, HEARTBEAT, Unit::None);
+    let heartbeat = series(SeriesKey::new(node, HEARTBEAT), Unit::None);
 
     let mut points = Vec::new();
     for elapsed in 0..HOUR {
@@ -69,8 +71,10 @@ fn replayed_hour(node: &str, trace: &str, now: i64) -> Vec<Point> {
         if elapsed % STEP == 0 {
             let row = Instant::from_millis((elapsed / STEP) as u64 * 1000);
             for sample in &replay.round(row).list {
-                let vital = series(node, &sample.metric.name, sample.metric.unit);
-                values.push((vital, sample.value));
+                let metric = &sample.metric;
+                if metric.labels.is_empty() || metric.name.starts_with("peermon_gpu_") {
+                    values.push((series(sample.key(node), metric.unit), sample.value));
+                }
             }
             values.extend(constants.iter().flatten().cloned());
         }
@@ -86,7 +90,7 @@ fn replayed_hour(node: &str, trace: &str, now: i64) -> Vec<Point> {
 /// Appends the invented day of [`NODE`], and returns its series.
 fn append_day(store: &mut Store, now: i64) -> Vec<Arc<Series>> {
     let time = |ago: i64| Timestamp((now - ago) * 1_000_000);
-    let heartbeat = series(NODE, HEARTBEAT, Unit::None);
+    let heartbeat = series(SeriesKey::new(NODE, HEARTBEAT), Unit::None);
     let metrics =
         ["cpu.busy", "load.1", "mem.available", "disk.busy"].map(|name| aliased(NODE, name));
 
@@ -136,13 +140,13 @@ fn append_day(store: &mut Store, now: i64) -> Vec<Arc<Series>> {
 
 fn aliased(node: &str, short_name: &str) -> Arc<Series> {
     let metric = names::resolve_alias(short_name).expect("a built-in short name");
-    series(node, &metric.name, metric.unit)
+    series(SeriesKey::new(node, &*metric.name), metric.unit)
 }
 
-fn series(node: &str, metric: &str, unit: Unit) -> Arc<Series> {
+fn series(key: SeriesKey, unit: Unit) -> Arc<Series> {
     Arc::new(Series {
         id: SeriesId(0),
-        key: SeriesKey::new(node, metric),
+        key,
         unit,
         kind: Kind::Gauge,
         has_own_time: false,
