@@ -122,3 +122,15 @@ test("only colours reach CSS", () => {
   for (const text of ["url(//example.org)", "red;x:y", "constructor"])
     assert.equal(lines.cssColour(text), undefined);
 });
+
+test("a chart is fitted only to data that begins late", () => {
+  const times = Array.from({ length: 61 }, (_, i) => i * 10);
+  const line = ([from, to]) => ({ values: times.map((t) => (t >= from && t <= to ? 0 : null)) });
+  const fit = (...periods) => lines.fittedSeconds({ times, lines: periods.map(line) });
+  assert.equal(fit(), undefined);
+  assert.equal(fit([100, 600]), undefined);
+  assert.equal(fit([500, 600]), 110);
+  assert.equal(fit([500, 600], [0, 50]), undefined);
+  assert.equal(fit([400, 450]), 210, "a gap at the end stays in view");
+  assert.equal(fit([600, 600]), 30);
+});

@@ -7,7 +7,14 @@ import { table } from "../../cluster/store";
 import { route } from "../../dom";
 import * as u from "../../units";
 import { Prose, Status, Unanswered } from "..";
-import { type History, type Range, type StoredEvent, setParameters, setRange } from "./api";
+import {
+  currentRange,
+  type History,
+  type Range,
+  type StoredEvent,
+  setParameters,
+  setRange,
+} from "./api";
 import "./history.css";
 
 const SUGGESTIONS_MAX = 500;
@@ -21,10 +28,11 @@ const PRESETS: [string, number][] = [
   ["30 d", 2_592_000],
 ];
 
-/** Chooses the range in the URL. */
-export function RangePicker({ range }: { range: Range | null }) {
-  const last = range && "last" in range ? range.last : null;
-  const custom = range && "from" in range ? range : null;
+/** Chooses the range in the URL. Without one, charts show the part of `range` that has data. */
+export function RangePicker({ range }: { range: Range }) {
+  const isAuto = !currentRange();
+  const last = "last" in range ? range.last : null;
+  const custom = "from" in range ? range : null;
   const freeze = () => {
     const to = Math.ceil(daemonTime());
     setRange(custom ?? { from: to - (last ?? 600), to });
@@ -37,8 +45,9 @@ export function RangePicker({ range }: { range: Range | null }) {
 
   return (
     <div class="range-picker" role="group" aria-label="Time range">
+      {choice("Auto", isAuto, () => setRange(null))}
       {PRESETS.map(([name, seconds]) =>
-        choice(name, seconds === last, () => setRange({ last: seconds })),
+        choice(name, !isAuto && seconds === last, () => setRange({ last: seconds })),
       )}
       {choice("Custom", !!custom, freeze)}
       {custom && <CustomRange key={`${custom.from} ${custom.to}`} range={custom} />}

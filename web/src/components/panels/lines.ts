@@ -2,7 +2,7 @@
 
 import { type Labels, labelText, shortName } from "../../series";
 import * as u from "../../units";
-import type { Line, Panel, Reducer, Style, Values } from "./types";
+import type { Frame, Line, Panel, Reducer, Style, Values } from "./types";
 import { parsePattern } from "./variables";
 
 const PALETTE_SIZE = 12;
@@ -177,3 +177,14 @@ export function withOthers(lines: Line[], count: number): Line[] {
 /** Returns the finite values of all lines at each time. */
 const columnsOf = (lines: Line[]) =>
   lines[0]!.values.map((_, i) => lines.map(({ values }) => valueAt(values, i)).filter(isNumber));
+
+/** A chart keeps its range, and so the axis of its neighbours, if at most this part is empty. */
+const EMPTY_PART_MAX = 0.25;
+const FITTED_SECONDS_MIN = 30;
+
+/** Returns how many seconds at the end of a frame hold all its data, if that is much less than all. */
+export function fittedSeconds({ times, lines }: Frame): number | undefined {
+  const first = times.findIndex((_, i) => lines.some(({ values }) => values[i] != null));
+  if (first <= times.length * EMPTY_PART_MAX) return undefined;
+  return Math.max(FITTED_SECONDS_MIN, times.at(-1)! - times[first - 1]!);
+}

@@ -6,8 +6,8 @@ import { query, repeat } from "../../api/endpoints";
 import type { Get } from "../../api/types";
 import { table } from "../../cluster/store";
 import { toNumber } from "../../units";
-import { LARGE_CLUSTER } from "../history/api";
-import { namer, styleOf } from "./lines";
+import { currentRange, LARGE_CLUSTER } from "../history/api";
+import { fittedSeconds, namer, styleOf } from "./lines";
 import type { Frame, Line, Panel, Range, Values } from "./types";
 import {
   type Bindings,
@@ -58,11 +58,15 @@ export function periodOf(range: Range, points = POINTS) {
   return { from: to - Math.max(1, Math.floor(span / step)) * step, to, step };
 }
 
-/** Loads a panel while it is `active`, and keeps a range that ends now up to date. */
+/**
+ * Loads a panel while it is `active`, and keeps a range that ends now up to date. Unless the reader
+ * chose the range, a chart whose data begins late is loaded again from there, in finer steps.
+ */
 export function usePanelData(panel: Panel, scope: Scope, active: boolean): Loaded {
   const { title, description, width, height, ...content } = panel;
   const subject = JSON.stringify([content, [...scope.bindings], scope.nodes]);
-  const key = subject + JSON.stringify(scope.range);
+  const fits = isOverTime(panel) && !currentRange();
+  const key = subject + JSON.stringify([scope.range, fits]);
   const [state, setState] = useState<Loaded & { subject?: string }>({ warnings: [] });
   const finished = useRef("");
 
@@ -76,9 +80,17 @@ export function usePanelData(panel: Panel, scope: Scope, active: boolean): Loade
       if (document.hidden && !isFirst) return REFRESH_MIN_MS;
       isFirst = false;
       const started = performance.now();
-      const period = periodOf(scope.range, isWide ? POINTS_IN_LARGE_CLUSTER : POINTS);
+      const points = isWide ? POINTS_IN_LARGE_CLUSTER : POINTS;
+      let period = periodOf(scope.range, points);
       try {
         loaded = await loadLatest(panel, scope, period, signal);
+        const last = fits && loaded.frame && fittedSeconds(loaded.frame);
+        if (last) {
+          period = periodOf({ last }, points);
+          const { frame } = await load(panel, scope, period, signal);
+          // The warnings of the whole range can say why its start is missing.
+          if (frame.lines.length > 0) loaded = { ...loaded, frame };
+        }
         if (signal.aborted) return undefined;
         setState({ subject, ...loaded });
       } catch (e) {
@@ -100,6 +112,8 @@ export function usePanelData(panel: Panel, scope: Scope, active: boolean): Loade
   return state.subject === subject ? state : { warnings: [] };
 }
 
+const isOverTime = ({ type }: Panel) => ["timeseries", "heatmap"].includes(type ?? "timeseries");
+
 const pause = (wanted: number, started: number) =>
   Math.max(
     Math.min(REFRESH_MAX_MS, Math.max(REFRESH_MIN_MS, wanted)),
@@ -113,8 +127,7 @@ async function loadLatest(
   period: Period,
   signal: AbortSignal,
 ): Promise<Loaded> {
-  const isOverTime = ["timeseries", "heatmap"].includes(panel.type ?? "timeseries");
-  const needsOnlyEnd = !isOverTime && (panel.reduce ?? "last") === "last";
+  const needsOnlyEnd = !isOverTime(panel) && (panel.reduce ?? "last") === "last";
   const queries = panel.queries.map((one) => ({ ...one, instant: one.instant || needsOnlyEnd }));
   const loaded = await load({ ...panel, queries }, scope, period, signal);
   if (loaded.frame.lines.length > 0 || !queries.some(({ instant }) => instant)) return loaded;

@@ -16,6 +16,7 @@ import {
 import { EventList, NodesField, Notices, RangePicker } from "../../components/history/parts";
 import { PANEL_TYPES, type Panel, PanelBox } from "../../components/panels";
 import { rate } from "../../components/panels/common";
+import { fittedSeconds } from "../../components/panels/lines";
 import { Markers } from "../../components/panels/markers";
 import type { PanelType } from "../../components/panels/types";
 import { route } from "../../dom";
@@ -126,7 +127,13 @@ function duration(seconds: number): string {
 
 function Comparison(props: { panel: Panel; history: History; series: Series[]; live: boolean }) {
   const { history, series } = props;
-  const frame = useMemo(() => toFrame(history, series), [history]);
+  const fits = !currentRange();
+  const frame = useMemo(() => {
+    const whole = toFrame(history, series);
+    const last = fits && fittedSeconds(whole);
+    const from = last && whole.times.findLast((time) => time <= whole.times.at(-1)! - last);
+    return from ? toFrame({ ...history, from }, series) : whole;
+  }, [history, fits]);
   const rows = useMemo(() => {
     const label = labeller(series);
     const rows = series.map((one) => ({ name: label(one), ...statistics(one) }));
