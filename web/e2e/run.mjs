@@ -185,6 +185,7 @@ await step("node: history, synchronised charts, facts and health", async () => {
     .first()
     .waitFor();
 
+  assert.equal(await page.getByRole("navigation").count(), 2);
   await openTab("System");
   await page.getByText("Xeon").waitFor();
   await page.getByText("No resources are reserved on this node").waitFor();
@@ -419,12 +420,12 @@ const VIEWS = Object.entries({
   "#/jobs": "[aria-label='Unused allocation'] td",
   "#/jobs/4712": ".chart canvas",
   "#/compare": "[aria-label=Groups] td",
-  "#/dashboards": "[aria-label='Saved dashboards'] td",
-  "#/dashboards/example": ".chart table",
   "#/cluster": ".chart canvas",
   "#/gpus": ".gpu-cells li",
   "#/storage": ".chart canvas",
   "#/switches": ".chart:not([data-state=loading])",
+  "#/dashboards": "[aria-label='Saved dashboards'] td",
+  "#/dashboards/example": ".chart table",
   "#/explorer": ".explorer canvas",
   "#/watch?selector=cpu.busy": ".spark",
   "#/alerts": ".alert-group",
@@ -569,7 +570,10 @@ await step("by keyboard: from a problem to its node, GPUs, alerts and runbook", 
   await page.keyboard.type('alertname=~"example-.*"');
   await page.locator(".alert-group").nth(1).waitFor({ state: "detached" });
   assert.match(await page.getByRole("link", { name: "Runbook" }).getAttribute("href"), /runbooks/);
-  await page.getByRole("button", { name: "queue=render" }).press("Enter");
+  const label = page.getByRole("button", { name: "queue=render" });
+  assert.equal(await label.isVisible(), false);
+  await page.getByText("labels and details").press("Enter");
+  await label.press("Enter");
   await page.waitForURL(/filter=.*queue%3D/);
   await page.getByRole("link", { name: "Rules" }).press("Enter");
   await page.locator(".alert-row", { hasText: /1 firing.*example-queue/ }).waitFor();

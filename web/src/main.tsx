@@ -76,7 +76,8 @@ function App() {
         Skip to content
       </a>
       <Header onHelp={() => setHelp(true)} />
-      {view !== "overview" && <SectionBar />}
+      {/* The overview has its own totals, and a node has its own tabs. */}
+      {view !== "overview" && view !== "node" && <SectionBar />}
       <Banner />
       <main ref={main} id="main" tabIndex={-1} data-view={view}>
         {View ? (

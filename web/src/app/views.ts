@@ -51,11 +51,11 @@ export const SECTIONS: Section[] = [
   {
     title: "Dashboards",
     views: [
-      { path: "dashboards", title: "Saved", key: "b", component: Dashboards },
       { path: "cluster", title: "Cluster", key: "c", component: ClusterPage },
       { path: "gpus", title: "GPUs", key: "g", component: GpuPage },
       { path: "storage", title: "Storage", key: "f", component: StoragePage },
       { path: "switches", title: "Switches", key: "h", component: SwitchPage },
+      { path: "dashboards", title: "Saved", key: "b", component: Dashboards },
     ],
   },
   {

@@ -202,16 +202,30 @@ function Row({ alert, rules }: { alert: Alert; rules: Rule[] }) {
   const diagnosis = diagnosisUrl(alert);
   const runbook = runbookUrl(alert);
   const age = u.seconds(Math.max(1, daemonTime() - alert.since));
-  const facts = [alert.severity, alert.name, alert.state, `began ${age} ago`, alert.suppressed];
+  // An imported rule's message may leave the node to the labels.
+  const node = !(headline ?? alert.message).includes(alert.node) && alert.node;
+  const facts = [
+    node,
+    alert.severity,
+    alert.name,
+    alert.state,
+    `began ${age} ago`,
+    alert.suppressed,
+  ];
   return (
     <li class="alert-row">
       <div class="alert-text">
-        <b>{headline ?? alert.message}</b>{" "}
-        <span class="dim">{facts.filter(Boolean).join(" · ")}</span>
-        {headline && <p class="code dim">{alert.message}</p>}
-        <Annotations alert={alert} />
-        <LabelButtons labels={alert.labels} />
-        <Evidence alert={alert} />
+        <b>{headline ?? alert.message}</b>
+        <p>
+          <Prose text={alert.advice} />
+        </p>
+        <details>
+          <summary>{facts.filter(Boolean).join(" · ")} · labels and details</summary>
+          {headline && <p class="code dim">{alert.message}</p>}
+          <Annotations alert={alert} />
+          <LabelButtons labels={alert.labels} />
+          <Evidence alert={alert} />
+        </details>
         {silencing && <SilenceForm labels={alert.labels} onDone={() => setSilencing(false)} />}
       </div>
       <div class="alert-buttons">
@@ -233,7 +247,7 @@ function Row({ alert, rules }: { alert: Alert; rules: Rule[] }) {
   );
 }
 
-/** Shows the advice, and the annotations that do not repeat it or the message. */
+/** Shows the annotations that do not repeat the advice or the message. */
 function Annotations({ alert }: { alert: Alert }) {
   const isShown = (name: string, text: string) =>
     [alert.message, alert.advice].includes(text) ||
@@ -241,9 +255,6 @@ function Annotations({ alert }: { alert: Alert }) {
   const others = Object.entries(alert.annotations).filter(([name, text]) => !isShown(name, text));
   return (
     <>
-      <p>
-        <Prose text={alert.advice} />
-      </p>
       {others.map(([name, text]) => (
         <p key={name}>
           <span class="dim">{name}:</span>{" "}
@@ -284,17 +295,19 @@ function LabelButtons({ labels }: { labels: Labels }) {
 
 function Evidence({ alert }: { alert: Alert }) {
   const { trend, processes } = alert.evidence;
-  if (trend.length + processes.length === 0) return null;
   const format = (value: number) => u.optional(value, (v) => u.inUnit(v, alert.unit ?? "none"));
   return (
-    <details>
-      <summary>Trend and top processes</summary>
-      <p>{trend.map(format).join(" → ")}</p>
+    <>
+      {trend.length > 0 && (
+        <p>
+          <span class="dim">trend:</span> {trend.map(format).join(" → ")}
+        </p>
+      )}
       {processes.map((process) => (
         <p class="code" key={process}>
           {process}
         </p>
       ))}
-    </details>
+    </>
   );
 }
