@@ -105,7 +105,7 @@ test("events that are close share a marker, which is named by the most serious",
   const markers = placeMarkers(events, (time) => time, 100);
   assert.deepEqual(
     markers.map(({ x, label }) => `${x} ${label}`),
-    ["10 down +1", "50 up"],
+    ["10 down +1", "50 alive"],
   );
 });
 

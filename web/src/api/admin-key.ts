@@ -1,4 +1,4 @@
-// Signs requests and statements with a key from `peermon admin add`.
+// Signs requests and statements with a key from `peermon access admin add`.
 //
 // Unlike the command line, this does not check the statements that it signs: the node that prepares
 // them also serves this code. It uses a library, because WebCrypto needs HTTPS or localhost.

@@ -326,7 +326,7 @@ export interface Responses {
       invitation?: string | null;
       name: string;
       role: "root" | "admin" | "member" | "unadmitted" | "revoked";
-      state?: ("alive" | "suspect" | "down" | "left" | "stale" | "off") | null;
+      state?: ("alive" | "suspect" | "down" | "stopped" | "stale" | "off") | null;
       synchronised?: boolean | null;
       this: boolean;
     }[];
@@ -899,7 +899,7 @@ export interface Responses {
           id: string;
           incarnation: number;
           name: string;
-          state: "alive" | "suspect" | "down" | "left" | "stale" | "off";
+          state: "alive" | "suspect" | "down" | "stopped" | "stale" | "off";
           time_ms: number;
         }
       | {
@@ -920,7 +920,7 @@ export interface Responses {
     };
     "files/members": {
       nodes?: {
-        [k: string]: "alive" | "suspect" | "down" | "left" | "stale" | "off";
+        [k: string]: "alive" | "suspect" | "down" | "stopped" | "stale" | "off";
       } | null;
     };
     live: LiveUpdate;
@@ -1137,7 +1137,7 @@ export interface NodeView {
   name: string;
   notices?: NoticeView[];
   period_seconds: number;
-  state: "alive" | "suspect" | "down" | "left" | "stale" | "off";
+  state: "alive" | "suspect" | "down" | "stopped" | "stale" | "off";
   state_seconds: number;
   this?: boolean;
   vitals: {

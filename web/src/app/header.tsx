@@ -185,7 +185,7 @@ function Totals() {
   const t = table.totals();
   const s = t.states;
   const bound = partial.value ? "≥ " : "";
-  const others = (["suspect", "stale", "down", "left", "off"] as const).filter((k) => s[k] > 0);
+  const others = (["suspect", "stale", "down", "stopped", "off"] as const).filter((k) => s[k] > 0);
   return (
     <div class="totals" role="group" aria-label="Cluster totals">
       <span>
@@ -194,7 +194,7 @@ function Totals() {
         </span>{" "}
         <b>
           {bound}
-          {u.integer(s.alive)}
+          {u.integer(s.alive + s.suspect)}
         </b>{" "}
         up
       </span>

@@ -10,7 +10,7 @@ const STATES: [State, string][] = [
   ["suspect", "Missed one gossip period and is being probed"],
   ["stale", "In an unreachable zone; the last known values are shown"],
   ["down", "Missed two gossip periods and does not respond to probes"],
-  ["left", "Left the cluster"],
+  ["stopped", "Shut down, or its daemon was stopped"],
   ["off", "Is ephemeral, and is shut down, asleep or on another network"],
 ];
 const KEYS: [string, string][] = [

@@ -57,9 +57,9 @@ export function Login({ onDone }: { onDone: () => void }) {
         </div>
       </form>
       <p class="dim">
-        An administrator can create a token with <code>peermon token add NAME</code>. A key is not
-        sent, but this node serves the page that uses it, so enter one only on a node that you
-        trust.
+        An administrator can create a token with <code>peermon access token add NAME</code>. A key
+        is not sent, but this node serves the page that uses it, so enter one only on a node that
+        you trust.
       </p>
     </main>
   );

@@ -89,7 +89,10 @@ function SignIn(props: { reason: string; name: string | undefined; finish(ok: bo
           A key changes the cluster through any node. It stays in this page until you reload it, so
           enter it only on a node that you trust. An administrator can create one:
         </p>
-        <Command text="peermon admin add NAME" description="the command that creates a key" />
+        <Command
+          text="peermon access admin add NAME"
+          description="the command that creates a key"
+        />
         <p class="dim">
           A token changes the cluster only on an administrator node. This tab keeps it until you
           close it.

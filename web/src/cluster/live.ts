@@ -266,7 +266,7 @@ export async function filter(expression: string): Promise<void> {
   if (expression) {
     // Validate the expression with a query that returns few nodes.
     try {
-      await query("nodes", { where: expression, state: "left" });
+      await query("nodes", { where: expression, state: "suspect" });
     } catch (e) {
       if (e instanceof ApiError && e.status === 400) {
         if (request === latestFilterRequest) filterError.value = e.message;

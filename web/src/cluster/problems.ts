@@ -29,7 +29,7 @@ const TAGS: [RegExp, string][] = [
   [/memory|oom|ecc/i, "mem"],
   [/overheat|temperature/i, "temp"],
   [/clock/i, "clock"],
-  [/node-stopped/, "off"],
+  [/node-stopped/, "stop"],
 ];
 
 const cache = new WeakMap<Node, { tick: number; alerts?: Alert[]; problems: Problem[] }>();
@@ -91,8 +91,8 @@ function stateProblems(node: Node): Problem[] {
   if (state === "down")
     return [{ kind: "down", tag: "down", message: `down for ${since}`, level: "critical" }];
   if (state === "suspect") return warning("suspect", "late", "suspect: missed its last update");
-  if (state === "stale") return warning("unreachable", "zone", `zone unreachable for ${since}`);
-  if (state === "left" || state === "off") return [];
+  if (state === "stale") return warning("stale", "stale", `stale: zone unreachable for ${since}`);
+  if (state === "stopped" || state === "off") return [];
   if (avoided) return warning("avoided", "avoid", `avoided by the local node: ${avoided}`);
   return node.staleness() === 2 ? warning("no recent data", "late") : [];
 }

@@ -200,7 +200,7 @@ class Table {
   }
 
   totals(): Totals {
-    const states = { alive: 0, suspect: 0, stale: 0, down: 0, left: 0, off: 0 };
+    const states = { alive: 0, suspect: 0, stale: 0, down: 0, stopped: 0, off: 0 };
     const t: Totals = {
       states,
       threads: 0,

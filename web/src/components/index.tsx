@@ -15,7 +15,7 @@ export const STATE_SYMBOLS: Record<State, string> = {
   suspect: "◐",
   stale: "◌",
   down: "✖",
-  left: "○",
+  stopped: "○",
   off: "○",
 };
 

@@ -22,9 +22,9 @@ const KINDS = [
   { kind: "alert.firing", label: "alert", colour: "--warm" },
   { kind: "health.failing", label: "unhealthy", colour: "--warm" },
   { kind: "member.restarted", label: "restart", colour: "--muted" },
-  { kind: "member.left", label: "left", colour: "--muted" },
+  { kind: "member.left", label: "stopped", colour: "--muted" },
   { kind: "member.off", label: "off", colour: "--muted" },
-  { kind: "member.alive", label: "up", colour: "--muted" },
+  { kind: "member.alive", label: "alive", colour: "--muted" },
   { kind: "alert.resolved", label: "resolved", colour: "--muted" },
 ];
 

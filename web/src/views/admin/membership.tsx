@@ -43,7 +43,7 @@ export function Members() {
                 question={`Exclude ${member.name} from the cluster? This cannot be undone.`}
                 run={() => revoke(member.id)}
               />
-              {["down", "left", "off"].includes(member.state ?? "") && (
+              {["down", "stopped", "off"].includes(member.state ?? "") && (
                 <Action
                   list={list}
                   label="Forget"
@@ -109,7 +109,10 @@ export function Administrators() {
         />,
       ]}
     >
-      <Command text="peermon admin add NAME > NAME.key" description="the command that adds one" />
+      <Command
+        text="peermon access admin add NAME > NAME.key"
+        description="the command that adds one"
+      />
       {warnings.map((warning) => (
         <p class="warn">
           <Prose text={warning} />

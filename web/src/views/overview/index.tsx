@@ -177,17 +177,17 @@ function Cards() {
     <div class="cards" role="group" aria-label="Cluster totals">
       <Card
         title="Nodes up"
-        trouble={t.states.down > 0 ? "critical" : t.states.left > 0 ? "warning" : null}
+        trouble={t.states.down > 0 ? "critical" : t.states.stopped > 0 ? "warning" : null}
         value={
           <>
             {bound}
-            {u.integer(t.states.alive)}
+            {u.integer(t.states.alive + t.states.suspect)}
             <small> of {u.integer(nodeCount)}</small>
           </>
         }
       >
         <p class="dim">
-          {(["suspect", "stale", "down", "left", "off"] as const)
+          {(["suspect", "stale", "down", "stopped", "off"] as const)
             .filter((s) => t.states[s] > 0)
             .map((s) => `${t.states[s]} ${s}`)
             .join(", ") || "all up"}

@@ -4,7 +4,7 @@ import { STATE_SYMBOLS } from "../../components";
 
 /** With `expected`, being down is not shown as a fault, as for a port without a cable. */
 export function UpMark({ up, expected = false }: { up: boolean; expected?: boolean }) {
-  const state = up ? "alive" : expected ? "left" : "down";
+  const state = up ? "alive" : expected ? "stopped" : "down";
   return (
     <span class={`state state-${state}`}>
       <span aria-hidden="true">{STATE_SYMBOLS[state]}</span> {up ? "up" : "down"}

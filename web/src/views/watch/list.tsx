@@ -36,7 +36,7 @@ export function ChannelList() {
       {data?.length === 0 && (
         <p class="dim">
           A channel is a named subscription that many clients share. Create one with{" "}
-          <code>peermon channel add</code>.
+          <code>peermon watch channel add</code>.
         </p>
       )}
     </section>

@@ -35,7 +35,7 @@ export function Zones() {
                 <i class="dot relay" /> relay (forwards updates between zones){" "}
               </>
             )}
-            <i class="dot off" /> offline
+            <i class="dot off" /> not up
           </span>
         </div>
         <Topology zones={zones} />

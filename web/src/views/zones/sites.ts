@@ -19,7 +19,7 @@ export interface Link {
 export function findSites(zones: ZoneView[], nodes: Node[]): Site[] {
   const positions = new Map<string, Site["position"]>();
   for (const node of nodes) {
-    if (node.view.state === "left" || positions.has(node.view.zone)) continue;
+    if (node.view.state === "stopped" || positions.has(node.view.zone)) continue;
     const longitude = degrees(node.textFact("label.longitude"), 180);
     const latitude = degrees(node.textFact("label.latitude"), 90);
     if (longitude !== null && latitude !== null)
