@@ -52,6 +52,15 @@ try {
   await page.reload();
   await chart(/^cpu.busy/);
 
+  // A new node's chart begins with its data, instead of ten minutes ago.
+  const fitted = page.waitForRequest((request) => {
+    const query = new URL(request.url()).searchParams;
+    const seconds = query.get("to") - query.get("from");
+    return query.get("query") === "cpu.busy" && seconds > 0 && seconds < 500;
+  });
+  await page.goto(`${base}/#/node/here-1`);
+  await fitted;
+
   await page.goto(`${base}/#/node/here-1?last=4`);
   await chart(/^CPU.*: busy \d/);
   await page.getByRole("link", { name: "Compute" }).click();

@@ -224,12 +224,13 @@ async function orGossip(
   const points = Math.min(POINTS * 2, Math.ceil(seconds / step));
   const params = { node: scope.gossipOf, metric, seconds, points };
   const response = await inTurn(() => query("series", params, signal));
-  const end = daemonTime() - response.end_seconds_ago;
+  const end = ("last" in scope.range ? to : daemonTime()) - response.end_seconds_ago;
   const series = response.series.flatMap(({ values }) => {
-    const timeOf = (index: number) => end - (values.length - 1 - index) * response.step_seconds;
-    const points = values.flatMap((value, index) =>
-      value == null ? [] : [[timeOf(index), value]],
-    );
+    // The steps of the chart can be shorter than those of gossip.
+    const points = timesOf({ from, to, step }).flatMap((time) => {
+      const value = values[values.length - 1 - Math.round((end - time) / response.step_seconds)];
+      return value == null ? [] : [[time, value]];
+    });
     return points.length ? [{ labels: {}, unit: "none" as const, points }] : [];
   });
   const note = "Some charts have no stored history, and show at most the last hour from gossip.";
