@@ -49,7 +49,7 @@ export const COMPUTE: Panel[] = [
     `sum by (mode) (${rate('node_cpu_seconds_total{mode!="idle"}')}) / scalar(sum(${CPU_TIME}))`,
     { ...RATIO, stacked: true, width: 12, height: 7 },
   ),
-  by("cpu", "Each CPU", `1 - sum by (cpu) (${IDLE_TIME})`, {
+  by("cpu", "Each CPU", `1 - sum by (cpu) (${IDLE_TIME}) / sum by (cpu) (${CPU_TIME})`, {
     ...RATIO,
     type: "heatmap",
     width: 12,
