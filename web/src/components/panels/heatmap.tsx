@@ -11,7 +11,7 @@ import { canvasColour, type PlotOptions, usePlot } from "./plot";
 import type { Line, Panel, ViewProps } from "./types";
 
 const LABEL_HEIGHT_PIXELS = 12;
-const LABEL_CHARACTERS_MAX = 22;
+const LABEL_CHARACTERS_MAX = 26;
 const CHARACTER_PIXELS = 6.6;
 
 interface Picture {

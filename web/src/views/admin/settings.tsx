@@ -36,7 +36,7 @@ export function Drains() {
           })
         }
       >
-        <input name="nodes" aria-label="Nodes to drain" placeholder="Node or node set" required />
+        <input name="nodes" aria-label="Nodes to drain" placeholder="Nodes" required />
         <input name="reason" aria-label="Reason" placeholder="Reason" required />
         <select name="seconds" aria-label="Drain duration">
           <option value="">Until undrained</option>

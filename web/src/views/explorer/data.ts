@@ -37,7 +37,7 @@ export function toFrame(history: History, series: Series[]): Frame {
     const intervals = indexes.slice(1).map((index, i) => index - indexes[i]!);
     const median = [...intervals].sort((a, b) => a - b)[intervals.length >> 1] ?? 1;
     // Part of a series may have been sampled less often than the rest.
-    const nearby = (i: number) => Math.min(intervals[i - 1] ?? 0, intervals[i + 1] ?? 0);
+    const nearby = (i: number) => Math.min(intervals[i - 1] ?? Infinity, intervals[i + 1] ?? 0);
     const gap = (i: number) => 3 * Math.max(median, nearby(i));
     const column = (value: (i: number) => unknown) => {
       const values: Values = times.map(() => null);

@@ -3,7 +3,7 @@
 import { useQuery } from "../../api/endpoints";
 import type { CopiesView } from "../../api/schema";
 import type { Node } from "../../cluster/store";
-import { Status } from "../../components";
+import { Prose, Status } from "../../components";
 import * as u from "../../units";
 
 const POLL_INTERVAL_MS = 10_000;
@@ -27,19 +27,23 @@ function Sizing({ id }: { id: string }) {
   const { data, error } = useQuery("history/sizing", { node: id }, POLL_INTERVAL_MS);
   if (!data) return error ? <p class="dim">No estimate of its needs is available.</p> : null;
   return (
-    <dl class="pairs">
-      <dt>samples that fit</dt>
+    <dl class="pairs sizing">
+      <dt>Capacity</dt>
       <dd class={data.fitting_seconds < data.retention_seconds ? "warn" : ""}>
-        about {u.seconds(data.fitting_seconds)} of {u.seconds(data.retention_seconds)}
+        about {u.seconds(data.fitting_seconds)} of samples fit in {u.bytes(data.disk_limit_bytes)},
+        and the retention is {u.seconds(data.retention_seconds)}
       </dd>
-      <dt>disk needed</dt>
+      <dt>Disk needed</dt>
       <dd>
-        {u.bytes(data.disk_needed_bytes)}, limit {u.bytes(data.disk_limit_bytes)}
+        {u.bytes(data.disk_needed_bytes)} for all samples and rollups
+        {data.disk_needed_bytes > data.disk_limit_bytes && (
+          <Prose text="; raise `history.size_max`" />
+        )}
       </dd>
-      <dt>memory limit needed</dt>
+      <dt>Memory needed</dt>
       <dd class={data.has_enough_memory ? "" : "warn"}>
-        {u.bytes(data.memory_needed_bytes)}
-        {!data.has_enough_memory && ", more than it has"}
+        a limit of {u.bytes(data.memory_needed_bytes)}
+        {!data.has_enough_memory && <Prose text="; raise `MemoryMax`" />}
       </dd>
     </dl>
   );
