@@ -124,9 +124,7 @@ async function checkSaved(page) {
 async function checkMarker(page, base) {
   let event;
   while (!event) {
-    const response = await page.request.get(
-      `${base}/api/v1/history/events?kind=member.down&nodes=here-1`,
-    );
+    const response = await fetch(`${base}/api/v1/history/events?kind=member.down&nodes=here-1`);
     [event] = (await response.json()).events;
     assert.ok(performance.now() < TIMEOUT_MS, "no event says that here-1 is down");
     await page.waitForTimeout(200);
