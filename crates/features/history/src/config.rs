@@ -72,7 +72,18 @@ impl Syntax for RetentionTable {
     type Output = [Duration; 3];
 
     fn parse(value: &Value) -> Result<Self::Output, String> {
-        let Retention { raw, minute, hour } = TableOf::parse(value)?;
+        let Retention {
+            raw,
+            mut minute,
+            mut hour,
+        } = TableOf::parse(value)?;
+        // A tier that is not set follows a longer retention of the finer one.
+        if value.get("minute").is_none() {
+            minute = minute.max(raw);
+        }
+        if value.get("hour").is_none() {
+            hour = hour.max(minute);
+        }
         if raw > minute || minute > hour {
             return Err("rollups must outlast finer data; set raw <= minute <= hour".into());
         }
@@ -93,7 +104,8 @@ mod tests {
         for (text, is_valid) in [
             (r#"{"size_max": "16MiB", "retention": {"raw": "7d"}}"#, true),
             (r#"{"size_max": "1MiB"}"#, false),
-            (r#"{"retention": {"raw": "90d"}}"#, false),
+            (r#"{"retention": {"raw": "900d"}}"#, true),
+            (r#"{"retention": {"raw": "90d", "minute": "60d"}}"#, false),
         ] {
             assert_eq!(
                 serde_json::from_str::<Config>(text).is_ok(),
