@@ -267,6 +267,7 @@ export interface Responses {
       disk_needed_bytes: number;
       fitting_seconds: number;
       has_enough_memory: boolean;
+      is_disk_too_small: boolean;
       memory_needed_bytes: number;
       retention_seconds: number;
       samples_per_second: number;

@@ -48,7 +48,7 @@ fn start(cx: &Context) {
     let worker = Worker::start(cx, &config, recorder::main_metrics());
     let held = Held::start(cx, &worker);
     import::register(cx, &config, &worker, &held);
-    sizing::register(cx, &config);
+    sizing::register(cx, &config, &worker);
     replication::export::register(cx, &worker);
     let present_since = recorder::PresentSince::new(peermon_runtime::now().into());
     analyses::register(reading::register(cx, &worker, &held, present_since.clone()));

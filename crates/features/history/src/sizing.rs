@@ -1,6 +1,7 @@
 //! Estimates the disk space and memory that a node needs for its series.
 
 use crate::config::Config;
+use crate::store::worker::Worker;
 use peermon_api::{Call, Caller, Error, Route, find_node};
 use peermon_model::NodeId;
 use peermon_runtime::{Bus, Context, blocking};
@@ -16,7 +17,7 @@ pub use peermon_log::COPIES;
 const USUAL_INTERVAL: Duration = Duration::from_secs(15);
 /// Samples that are closer than this are taken for a burst, and not for a lasting rate.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// `peermon status` waits no longer for a peer that has just failed.
+/// `peermon status` waits no longer for a peer that has just failed, or for a disk that hangs.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Far more series, or samples per second, than any node can take.
 const ADDED_MAX: f64 = 1e12;
@@ -51,10 +52,12 @@ pub struct Sizing {
     pub retention_seconds: f64,
     /// The seconds of samples that will fit, up to that retention.
     pub fitting_seconds: f64,
-    /// The option `history.size_max`, in bytes.
+    /// The option `history.size_max`, or the room in the file system if that is less, in bytes.
     pub disk_limit_bytes: u64,
     /// The value of that option at which all tiers reach their retention.
     pub disk_needed_bytes: u64,
+    /// Whether the file system is known to have less room than that.
+    pub is_disk_too_small: bool,
     /// The memory limit that the daemon needs, with room to take over from a failed node.
     pub memory_needed_bytes: u64,
     /// Whether it has that much.
@@ -88,10 +91,11 @@ struct Load {
 /// One measurement runs at a time, so that many requests cannot keep producers from the bus.
 type Turns = Arc<tokio::sync::Mutex<()>>;
 
-pub(crate) fn register(cx: &Context, config: &Config) {
+pub(crate) fn register(cx: &Context, config: &Config, worker: &Worker) {
     let limits = config.enabled.then(|| config.limits());
     cx.router.call(cx, serve);
-    cx.router.peer_call(&(cx.clone(), limits), estimate);
+    cx.router
+        .peer_call(&(cx.clone(), limits, worker.clone()), estimate);
     cx.router
         .peer_call(&(cx.clone(), Turns::default()), measure);
 }
@@ -105,11 +109,11 @@ async fn serve(cx: Context, _: Caller, query: SizingQuery) -> Result<Sizing, Err
 }
 
 async fn estimate(
-    (cx, limits): (Context, Option<Limits>),
+    (cx, limits, worker): (Context, Option<Limits>, Worker),
     _: NodeId,
     LocalSizing(query): LocalSizing,
 ) -> Result<Sizing, Error> {
-    let limits = limits.ok_or_else(|| Error::NotFound("history is off on this node".into()))?;
+    let mut limits = limits.ok_or_else(|| Error::NotFound("history is off on this node".into()))?;
     let held = cx.copies().into_iter().filter(|log| log.is_running);
     let others = held
         .flat_map(|log| log.id.parse())
@@ -132,6 +136,11 @@ async fn estimate(
         ));
     }
 
+    let room = tokio::time::timeout(PEER_TIMEOUT, worker.room())
+        .await
+        .ok()
+        .flatten();
+    limits.size_max = limits.size_max.min(room.unwrap_or(u64::MAX));
     let forecast = limits.forecast(series.max(0.0), rate.max(0.0));
     let total = cx
         .memory
@@ -143,6 +152,7 @@ async fn estimate(
         fitting_seconds: forecast.seconds[0],
         disk_limit_bytes: limits.size_max,
         disk_needed_bytes: forecast.size_needed,
+        is_disk_too_small: room.is_some_and(|room| room < forecast.size_needed),
         memory_needed_bytes: peermon_model::memory::Ledger::limit_for(total) as u64,
         has_enough_memory: total <= cx.memory.total(),
     })

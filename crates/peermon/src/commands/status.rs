@@ -350,13 +350,16 @@ pub(super) fn describe_sizing(sizing: &Sizing) -> [String; 2] {
         bytes(sizing.disk_limit_bytes as f64),
         sizing.series
     );
+    let remedy = match sizing.is_disk_too_small {
+        true => {
+            " (the file system has less room; move history.directory or shorten history.retention)"
+        }
+        false => " (raise history.size_max or shorten history.retention)",
+    };
     let needs = format!(
         "{} of disk for all samples and rollups{}, and a memory limit of {}{}",
         bytes(sizing.disk_needed_bytes as f64),
-        advice(
-            sizing.disk_needed_bytes <= sizing.disk_limit_bytes,
-            " (raise history.size_max)"
-        ),
+        advice(sizing.disk_needed_bytes <= sizing.disk_limit_bytes, remedy),
         bytes(sizing.memory_needed_bytes as f64),
         advice(sizing.has_enough_memory, " (raise MemoryMax)")
     );

@@ -37,7 +37,13 @@ function Sizing({ id }: { id: string }) {
       <dd>
         {u.bytes(data.disk_needed_bytes)} for all samples and rollups
         {data.disk_needed_bytes > data.disk_limit_bytes && (
-          <Prose text="; raise `history.size_max`" />
+          <Prose
+            text={
+              data.is_disk_too_small
+                ? "; the file system has less room"
+                : "; raise `history.size_max`"
+            }
+          />
         )}
       </dd>
       <dt>Memory needed</dt>

@@ -308,6 +308,17 @@ impl Worker {
         self.is_enabled
     }
 
+    /// Returns the bytes to which the file system lets the store grow, if that is known.
+    pub(crate) async fn room(&self) -> Option<u64> {
+        let used = self.run(|store| Ok(store.used_bytes())).await.ok()?;
+        let space = self
+            .submit(|owner| rustix::fs::statvfs(&owner.directory))
+            .await
+            .ok()?
+            .ok()?;
+        Some(used + space.f_bavail * space.f_frsize)
+    }
+
     /// Saves the store, or tries again to open it. Failures also appear in `peermon status`.
     pub(crate) async fn save(&self) -> Result<(), Error> {
         self.submit(StoreThread::save).await?

@@ -272,6 +272,9 @@ async fn sizing_counts_copies_and_planned_series() -> TestResult {
     assert!(large.fitting_seconds < large.retention_seconds && !large.has_enough_memory);
     assert!(large.disk_needed_bytes > large.disk_limit_bytes);
 
+    query.added_samples_per_second = 1e11;
+    assert!(cx.call(&query).await?.is_disk_too_small && !small.is_disk_too_small);
+
     query.added_series = 1e300;
     assert!(cx.call(&query).await.is_err());
     Ok(())
