@@ -17,10 +17,10 @@ mkdirSync(outputDir, { recursive: true });
 const HEALTHY_SHOTS = [
   ["overview-large", "#/", 1440, 760, "dark", true],
   ["nodes-large", "#/nodes", 1440, 560, "light", true],
-  ["node", "#/node/replay-file-server", 1440, 926, "dark", false],
+  ["node", "#/node/replay-file-server", 1440, 800, "dark", false],
   ["dashboard", "#/dashboards/example?last=120", 1440, 660, "light", false],
   ["gpus", "#/gpus?last=120", 1440, 420, "dark", false],
-  ["alerts", "#/alerts", 1440, 640, "light", false],
+  ["alerts", "#/alerts", 1440, 660, "light", false],
   ["which", "#/which?n=2&cpus=1&mem=8G", 1440, 620, "light", false],
   ["ports", "#/targets/example-switch", 1440, 502, "light", false],
   ["zones", "#/zones", 1440, 666, "light", false],
@@ -28,7 +28,7 @@ const HEALTHY_SHOTS = [
 /** These are taken while the self-probes of one node fail. */
 const FAILING_SHOTS = [
   ["overview", "#/", 1440, 750, "dark", false],
-  ["failing", "#/node/here-2", 1440, 394, "light", false],
+  ["failing", "#/node/here-2", 1440, 292, "light", false],
   ["phone", "#/", 390, 844, "dark", false],
 ];
 /** Long enough to fill the sparklines and charts. */
