@@ -84,7 +84,7 @@ pub(crate) struct Shared {
     gpus: Mutex<GpuPool>,
     /// Recent vitals of all nodes. The event loop also takes this lock, so readers must release it
     /// after each node.
-    pub(crate) history: Mutex<peermon_tsdb::Head>,
+    pub(crate) history: Mutex<peermon_vitals_cache::Head>,
     /// Requests rejected because the mailbox was full.
     pub(crate) rejected_requests: AtomicU64,
 }
@@ -120,7 +120,7 @@ impl Shared {
         id: NodeId,
         sender: Sender<Message>,
         registry: Registry,
-        history: peermon_tsdb::Limits,
+        history: peermon_vitals_cache::Limits,
     ) -> Self {
         let now = clock::now();
         let bus = Arc::new(Bus::new(crate::memory::ledger()));
@@ -148,7 +148,7 @@ impl Shared {
             counter_sources: Mutex::default(),
             claim_ledger: Mutex::default(),
             gpus: Mutex::default(),
-            history: Mutex::new(peermon_tsdb::Head::new(history)),
+            history: Mutex::new(peermon_vitals_cache::Head::new(history)),
             rejected_requests: AtomicU64::new(0),
         }
     }

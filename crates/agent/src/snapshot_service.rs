@@ -7,7 +7,7 @@ use crate::service::LocalService;
 use crate::shared::Shared;
 use peermon_api::Local;
 use peermon_model::{Instant, NodeId, Registry, Snapshot};
-use peermon_tsdb::Limits;
+use peermon_vitals_cache::Limits;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! Samples as the history stores and replicates them, and the saved list of members.
 
 use crate::{Target, samples};
-use peermon_log::{Link, Receipt};
 use peermon_model::Instant;
 use peermon_node::Roster;
+use peermon_page_log::{Link, Receipt};
 use peermon_storage::{Limits, ProcessList, Store, decode_page};
 use peermon_timeseries::{Bucket, chunk};
 

@@ -8,7 +8,7 @@
 use peermon_model::Instant;
 use peermon_model::vitals::SLOTS;
 use peermon_sim::Series;
-use peermon_tsdb::{CHUNK_ROWS, Chunk, ROW_BYTES, Row};
+use peermon_vitals_cache::{CHUNK_ROWS, Chunk, ROW_BYTES, Row};
 
 const ROWS: usize = 3600;
 

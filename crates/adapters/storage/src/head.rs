@@ -5,8 +5,8 @@
 use crate::page::key::{LabelIndex, encode_key};
 use crate::page::{KeyList, PageWriter, Rows, SeriesType};
 use foldhash::fast::RandomState;
-use peermon_log::{Number, PageInfo};
 use peermon_model::{Point, Principal, Series, float};
+use peermon_page_log::{Number, PageInfo};
 use peermon_timeseries::{Bucket, Buffer, Throttle};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -488,7 +488,8 @@ impl Naming {
 
 /// Returns whether a page can have series that another node would continue.
 pub(crate) fn can_move(page: &PageInfo) -> bool {
-    page.content == peermon_log::Content::Samples && ![MAIN, HOST].contains(&page.part.as_str())
+    page.content == peermon_page_log::Content::Samples
+        && ![MAIN, HOST].contains(&page.part.as_str())
 }
 
 fn address(series: &Arc<Series>) -> usize {

@@ -3,9 +3,9 @@
 use crate::error::{ImportError, Result};
 use crate::page::key::encode_key;
 use crate::page::{Author, NewFile, Page, PageWriter, Rows, SeriesType, digest};
-use peermon_log::{Content, ImportId, Level, Number, PageInfo, Tier};
 use peermon_model::names::IMPORT_SOURCE;
 use peermon_model::{Kind, Principal, SeriesKey, Unit};
+use peermon_page_log::{Content, ImportId, Level, Number, PageInfo, Tier};
 use peermon_timeseries::{Bucket, Mode, Resampler};
 use std::ops::Range;
 

@@ -5,7 +5,7 @@ use crate::head::Head;
 use crate::page::{Author, NewFile, Page, PageWriter, Rows, Selection};
 use crate::read::{Group, Snapshot, Walk, records_of};
 use parking_lot::Mutex;
-use peermon_log::{Choice, Content, Number, Numbers, PageInfo};
+use peermon_page_log::{Choice, Content, Number, Numbers, PageInfo};
 use peermon_platform::clock::instant;
 use peermon_timeseries::{Bucket, Mode, Resampler};
 use std::collections::VecDeque;

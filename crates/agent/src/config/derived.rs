@@ -75,8 +75,8 @@ impl Config {
 
 impl Sparklines {
     /// Returns the limits of the in-memory history.
-    pub(crate) fn limits(&self) -> peermon_tsdb::Limits {
-        peermon_tsdb::Limits {
+    pub(crate) fn limits(&self) -> peermon_vitals_cache::Limits {
+        peermon_vitals_cache::Limits {
             retention: self.retention,
             bytes_max: self.bytes_max as usize,
         }

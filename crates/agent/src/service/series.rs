@@ -3,7 +3,7 @@ use peermon_model::quantity::Quantiser;
 use peermon_model::vitals::{self, Slot};
 use peermon_model::{Instant, NodeEntry, Snapshot};
 use peermon_node::parameters::check_count;
-use peermon_tsdb::{Grid, Head, Row, SeriesView, resample};
+use peermon_vitals_cache::{Grid, Head, Row, SeriesView, resample};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! The position of an export in each node's log.
 
 use peermon_api::archive::{LogPage, ReadLog};
-use peermon_log::{Number, Numbers};
 use peermon_model::{NodeId, Timestamp};
+use peermon_page_log::{Number, Numbers};
 use peermon_runtime::{Context, blocking};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -309,7 +309,7 @@ fn possible_holders(cx: &Context, author: &NodeEntry) -> BTreeSet<NodeId> {
             .filter(|node| node.state == MemberState::Alive);
         duty::assign(
             Duty::Hold { author, has_room },
-            peermon_log::CANDIDATES,
+            peermon_page_log::CANDIDATES,
             alive,
             |node| Candidate::of(node),
         )

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use utoipa::ToSchema;
 
-pub use peermon_log::COPIES;
+pub use peermon_page_log::COPIES;
 
 /// The interval of a series until its second sample.
 const USUAL_INTERVAL: Duration = Duration::from_secs(15);

@@ -7,7 +7,7 @@ use peermon_model::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-pub use peermon_job::{
+pub use peermon_job_report::{
     JobGpu, JobNode, JobOrder, JobReport, JobState, JobTimeline, JobTotals, JobUsage,
     UserAllocation,
 };

@@ -5,7 +5,7 @@ use crate::api::{FinishRun, StartRun};
 use crate::record::Record;
 use parking_lot::Mutex;
 use peermon_api::{Call, Caller, Error, Route};
-use peermon_job::Launch;
+use peermon_job_report::Launch;
 use peermon_model::Principal;
 use peermon_model::TokenBucket;
 use peermon_runtime::{NodeSelector, is_live, now};

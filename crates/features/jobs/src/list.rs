@@ -11,7 +11,7 @@ use futures_util::{StreamExt, stream};
 use peermon_api::history::StoredEventsQuery;
 use peermon_api::history::{JOB_EVENTS, ScanEvents, UnansweredNode};
 use peermon_api::{Call, Caller, Error, Route};
-use peermon_job::{JobOrder, Ledger, Ranking};
+use peermon_job_report::{JobOrder, Ledger, Ranking};
 use peermon_model::NodeEntry;
 use peermon_model::Principal;
 use peermon_model::{NodeId, Snapshot, Timestamp};

@@ -1,7 +1,7 @@
 //! Converts the records of jobs to and from events.
 
 use peermon_api::JournalEvent;
-use peermon_job::{JobState, Launch, Summary};
+use peermon_job_report::{JobState, Launch, Summary};
 use peermon_model::{Timestamp, units};
 use serde::{Deserialize, Serialize};
 

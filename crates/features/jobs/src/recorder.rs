@@ -3,7 +3,7 @@
 use crate::record::Record;
 use parking_lot::Mutex;
 use peermon_api::workloads::START_TIME;
-use peermon_job::{JobState, Tracker};
+use peermon_job_report::{JobState, Tracker};
 use peermon_model::{Instant, Point, Selector, Timestamp};
 use peermon_runtime::{Context, Demand, DemandGuard, now};
 use std::collections::VecDeque;

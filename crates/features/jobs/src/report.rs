@@ -8,7 +8,7 @@ use peermon_api::compare::{Compare, JobExtent, LocateJob};
 use peermon_api::hardware::WORKLOAD_GPU_ERROR;
 use peermon_api::history::{JOB_EVENTS, StoredEvents, StoredEventsQuery, UnansweredNode};
 use peermon_api::{Call, Caller, Error, Route};
-use peermon_job::{JobReport, NodeSummary, Records};
+use peermon_job_report::{JobReport, NodeSummary, Records};
 use peermon_model::{NodeId, Snapshot, Timestamp};
 use peermon_runtime::{CLOCK_LEAD_MAX, Reservation, blocking, is_live, now};
 use serde::{Deserialize, Serialize};

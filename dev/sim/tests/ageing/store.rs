@@ -5,8 +5,8 @@ use super::measurements::Measurements;
 use super::{DAY, EPOCH};
 use crate::heap;
 use peermon_api::JournalEvent;
-use peermon_log::Link;
 use peermon_model::{Kind, NodeId, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
+use peermon_page_log::Link;
 use peermon_sim::Rng;
 use peermon_storage::{
     Author, Delivery, Error, Keys, Limits, RangeQuery, SeriesFilter, Store, TierCursor, TierQuery,

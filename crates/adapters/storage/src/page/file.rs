@@ -8,8 +8,8 @@
 use super::header::HEADER_BYTES_MAX;
 use super::{Author, Header, Page, Place, Segment, UNSIGNED, checksum};
 use crate::error::{Error, Result};
-use peermon_log::{ListInfo, PageInfo};
 use peermon_model::NodeId;
+use peermon_page_log::{ListInfo, PageInfo};
 use peermon_platform::clock::instant;
 use peermon_platform::disk;
 use std::collections::BTreeMap;

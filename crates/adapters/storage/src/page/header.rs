@@ -2,8 +2,8 @@
 
 use super::Block;
 use crate::error::{Error, Result};
-use peermon_log::PageInfo;
 use peermon_model::NodeId;
+use peermon_page_log::PageInfo;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -127,7 +127,7 @@ pub(crate) mod digest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use peermon_log::{Content, Level};
+    use peermon_page_log::{Content, Level};
 
     #[test]
     fn ranges_of_a_header_are_limited() {

@@ -23,7 +23,7 @@ pub(crate) use writer::{KeyList, PageWriter, Rows};
 use crate::error::{Error, Result};
 use file::Extent;
 use parking_lot::Mutex;
-use peermon_log::PageInfo;
+use peermon_page_log::PageInfo;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -165,7 +165,7 @@ impl Page {
 
     /// Decodes all series or records, and returns their number.
     pub(crate) fn decode_all(&self) -> Result<usize> {
-        if self.info().content != peermon_log::Content::Samples {
+        if self.info().content != peermon_page_log::Content::Samples {
             let blocks = self.record_blocks()?.into_iter();
             return blocks.map(|block| Ok(self.records(block)?.len())).sum();
         }

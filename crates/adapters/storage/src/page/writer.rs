@@ -8,7 +8,7 @@ use super::section::{
 };
 use super::{Author, Block, Header, Page, Place, checksum, digest};
 use foldhash::fast::RandomState;
-use peermon_log::{Content, Level, ListInfo, Number, Numbers, PageInfo};
+use peermon_page_log::{Content, Level, ListInfo, Number, Numbers, PageInfo};
 use peermon_timeseries::{Bucket, LOOKBACK, chunk};
 use std::collections::HashMap;
 use std::sync::Arc;

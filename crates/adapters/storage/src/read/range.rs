@@ -1,8 +1,8 @@
 //! Samples as one sequence of buckets, for readers that do not care about tiers.
 
 use super::{SeriesFilter, TierQuery};
-use peermon_log::Tier;
 use peermon_model::{Kind, Series, Timestamp, float};
+use peermon_page_log::Tier;
 use peermon_timeseries::{Bucket, Mode, Resampler};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;

@@ -3,8 +3,8 @@
 use crate::error::Result;
 use crate::page::{Page, Record};
 use peermon_api::{JournalEvent, ProcessesResponse};
-use peermon_log::Choice;
 use peermon_model::Timestamp;
+use peermon_page_log::Choice;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::cmp::Reverse;

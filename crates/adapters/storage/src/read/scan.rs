@@ -8,8 +8,8 @@ use crate::page::{
     Cache, Page, Section, SectionData, SectionKeys, Seek, Segment, Selection, SeriesType,
 };
 use parking_lot::Mutex;
-use peermon_log::{Choice, ImportId, Number, Numbers, PageInfo, Tier};
 use peermon_model::{NodeId, Principal, Series, SeriesId};
+use peermon_page_log::{Choice, ImportId, Number, Numbers, PageInfo, Tier};
 use peermon_timeseries::Bucket;
 use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};

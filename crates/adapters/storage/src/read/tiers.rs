@@ -3,9 +3,9 @@
 use super::scan::Hit;
 use super::{Scan, SeriesFilter, Snapshot};
 use crate::error::{Error, Result};
-use peermon_log::{ImportId, Tier};
 use peermon_model::Principal;
 use peermon_model::{Series, SeriesKey};
+use peermon_page_log::{ImportId, Tier};
 use peermon_platform::clock::instant;
 use peermon_timeseries::{Bucket, EARLIER_SAMPLES_MAX, LOOKBACK, Mode, Resampler, sort_samples};
 use serde::{Deserialize, Serialize};

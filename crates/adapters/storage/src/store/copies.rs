@@ -5,8 +5,8 @@ use super::logs::{Logs, StoredLog};
 use super::maintenance::Maintenance;
 use crate::error::{Error, Result};
 use crate::page::{Author, Header, NewFile, Page, Place, Segment, digest};
-use peermon_log::{Level, Link, OFFERS_MAX, PageId, PageInfo, Plan, Receipt};
 use peermon_model::NodeId;
+use peermon_page_log::{Level, Link, OFFERS_MAX, PageId, PageInfo, Plan, Receipt};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ const SPONSORS_MAX: usize = 16;
 /// The parts of a copy.
 const PARTS_MAX: usize = 64;
 /// The pages that can be partly received. A further one replaces the one that has waited longest.
-const UPLOADS_MAX: usize = peermon_log::LOGS_PER_HOLDER;
+const UPLOADS_MAX: usize = peermon_page_log::LOGS_PER_HOLDER;
 /// A page may take this fraction of the store.
 const PAGE_DIVISOR: u64 = 4;
 const CHANGED: Error = Error::Refused("it has changed since it was signed");

@@ -2,8 +2,8 @@
 
 use super::logs::Logs;
 use crate::page::{Page, Unreadable};
-use peermon_log::PageInfo;
 use peermon_model::NodeId;
+use peermon_page_log::PageInfo;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 

@@ -2,7 +2,7 @@
 
 use crate::error::{ImportError, Result};
 use crate::page::Page;
-use peermon_log::{ImportId, Log, Numbers};
+use peermon_page_log::{ImportId, Log, Numbers};
 use std::ops::Range;
 
 /// The servers whose history one log can have. Each has a part, and a holder takes 64 parts.

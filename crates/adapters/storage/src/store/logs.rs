@@ -3,9 +3,9 @@
 use crate::error::Result;
 use crate::head::{HOST, MAIN};
 use crate::page::{Appender, Author, Files, Page, Place, Segment, Unreadable};
-use peermon_log::Coverage;
-use peermon_log::{Level, Log, PageId, PageInfo};
 use peermon_model::NodeId;
+use peermon_page_log::Coverage;
+use peermon_page_log::{Level, Log, PageId, PageInfo};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;

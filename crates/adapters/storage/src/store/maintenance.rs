@@ -9,7 +9,9 @@ use crate::error::{Error, Result};
 use crate::merge::Merge;
 use crate::page::{Author, Page, UNSIGNED};
 use peermon_api::RetentionView;
-use peermon_log::{Content, Cutoffs, Level, Log, PageInfo, Tier, largest_log, seconds_that_fit};
+use peermon_page_log::{
+    Content, Cutoffs, Level, Log, PageInfo, Tier, largest_log, seconds_that_fit,
+};
 use std::time::{Duration, Instant};
 
 /// The names of the tiers in the configuration.

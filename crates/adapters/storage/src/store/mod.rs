@@ -26,9 +26,9 @@ use logs::{Logs, StoredLog};
 use maintenance::Maintenance;
 use peermon_api::archive::ReadLog;
 use peermon_api::{JournalEvent, RetentionView};
-use peermon_log::Coverage;
-use peermon_log::{Epoch, ImportId, Level, Link, PageId, Plan, Receipt};
 use peermon_model::{NodeId, Point, Series, Timestamp};
+use peermon_page_log::Coverage;
+use peermon_page_log::{Epoch, ImportId, Level, Link, PageId, Plan, Receipt};
 use peermon_platform::clock::instant;
 use reading::{Reader, UNHURRIED};
 use recorder::Recorder;
@@ -98,8 +98,9 @@ impl Store {
             self.maintenance.cancel();
             self.losses.change_generation();
             let epoch = self.recorder.epoch().into();
-            let is_new =
-                |info: &peermon_log::PageInfo| peermon_log::Numbers::covers(&epoch, &info.numbers);
+            let is_new = |info: &peermon_page_log::PageInfo| {
+                peermon_page_log::Numbers::covers(&epoch, &info.numbers)
+            };
             self.logs.adopt(former, &self.author, is_new)?;
         }
         Ok(())

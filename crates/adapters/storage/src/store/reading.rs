@@ -9,8 +9,8 @@ use crate::read::{
     SeriesData, Snapshot, TierCursor, nearest_list, with_import_margin,
 };
 use peermon_api::archive::ReadLog;
-use peermon_log::{Choice, Content, Number, Numbers, PageInfo};
 use peermon_model::{NodeId, Series, Timestamp};
+use peermon_page_log::{Choice, Content, Number, Numbers, PageInfo};
 use peermon_platform::clock::instant;
 use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};

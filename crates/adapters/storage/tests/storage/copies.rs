@@ -2,8 +2,8 @@
 
 use crate::{event, series};
 use peermon_api::ProcessesResponse;
-use peermon_log::Link;
 use peermon_model::{Kind, NodeId, Point, Principal, Series, SeriesKey, Timestamp};
+use peermon_page_log::Link;
 use peermon_storage::{
     Author, Delivery, Error, EventFilter, Keys, Limits, ProcessList, RangeQuery, SeriesFilter,
     Shipment, Store, TierCursor, TierQuery,

@@ -14,8 +14,8 @@ use api::{
 use data_encoding::BASE64;
 use parking_lot::Mutex;
 use peermon_api::{Caller, Error};
-use peermon_log::ImportId;
 use peermon_model::{LabelSet, SeriesKey, labels_bytes, names};
+use peermon_page_log::ImportId;
 use peermon_runtime::{Context, Reservation, blocking, now};
 use peermon_storage::{self as storage, ImportSizer, ImportedPage, import_id};
 use std::ops::Range;

@@ -6,10 +6,10 @@ use super::runs::{Recorder, Recordings};
 use super::series::{HOUR, MINUTE};
 use crate::recording::holdings::is_result;
 
-use peermon_log::without;
 use peermon_model::float::STALE;
 use peermon_model::names::{JOB, NODE_JOB, UP, UP_INTERVAL};
 use peermon_model::{Kind, Series, SeriesId, SeriesKey, Snapshot, Timestamp, Unit};
+use peermon_page_log::without;
 use peermon_promql::{LOOKBACK, Millis};
 
 use peermon_storage::TieredSeries;

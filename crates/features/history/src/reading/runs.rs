@@ -6,9 +6,9 @@
 //! for a whole target, from its `up`, so that all series of a target change together.
 
 use crate::recording::holdings::is_result;
-use peermon_log::ImportId;
 use peermon_model::float::STALE;
 use peermon_model::{Kind, NodeId, Series};
+use peermon_page_log::ImportId;
 use peermon_promql::Millis;
 use peermon_storage::TieredSeries;
 use peermon_timeseries::Bucket;

@@ -1,6 +1,6 @@
 //! Passes the pages of logs on: to holders, back to their author, and to exports.
 //!
-//! [`peermon_log`] decides who needs which page. These modules connect it to the table and the
+//! [`peermon_page_log`] decides who needs which page. These modules connect it to the table and the
 //! network.
 
 mod duties;

@@ -1,7 +1,7 @@
 //! Applies the [`Ring`] to the cluster table.
 
-use peermon_log::{Member, Ring};
 use peermon_model::{Extension, NodeEntry, NodeId, Snapshot, duty};
+use peermon_page_log::{Member, Ring};
 use peermon_runtime::is_live;
 use std::collections::BTreeSet;
 

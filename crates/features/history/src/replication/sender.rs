@@ -3,8 +3,8 @@
 use super::state::{Outgoing, Replication, SendPages, State, Transfer, name};
 use crate::store::worker::Arrivals;
 use peermon_api::Error;
-use peermon_log::Link;
 use peermon_model::Backoff;
+use peermon_page_log::Link;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

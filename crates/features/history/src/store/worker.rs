@@ -5,9 +5,9 @@ use crate::seconds;
 use crate::store::problems;
 use parking_lot::Mutex;
 use peermon_api::{Error, JournalEvent};
-use peermon_log::PageId;
 use peermon_model::memory::{Pool, Reservation};
 use peermon_model::{NodeId, Point, Principal, units};
+use peermon_page_log::PageId;
 use peermon_platform::clock::instant;
 use peermon_runtime::{Batch, Context, Host, Slot, Slots, blocking, now, panic};
 use peermon_storage::{

@@ -3,7 +3,7 @@
 
 use super::INEFFICIENT_JOB;
 use peermon_api::JournalEvent;
-use peermon_job::{JobState, Mark, Summary};
+use peermon_job_report::{JobState, Mark, Summary};
 use peermon_model::Timestamp;
 use peermon_runtime::now;
 use std::time::Duration;

@@ -52,7 +52,7 @@ pub(super) struct Args {
 }
 
 fn parse_id(text: &str) -> Result<String, &'static str> {
-    if peermon_job::is_run_id(text) {
+    if peermon_job_report::is_run_id(text) {
         return Ok(text.into());
     }
     Err("expected an ID such as run-3fa9c01d; for a job of Slurm, use scancel")

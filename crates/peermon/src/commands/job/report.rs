@@ -4,7 +4,7 @@ use super::state_name;
 use crate::Failure;
 use crate::clock::format_time;
 use crate::output::{Cell, Column, Output, Table, bytes, percent, sanitise, seconds};
-use peermon_job::format_cpus;
+use peermon_job_report::format_cpus;
 use peermon_jobs::api::{JobGpu, JobNode, JobReport, JobState};
 
 /// A job with more nodes shows only the busiest and the idlest, and those with a problem.

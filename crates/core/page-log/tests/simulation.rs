@@ -4,11 +4,11 @@
 //! fault, and no log may give one twice. Once the faults end, every node that must have a log has
 //! all its surviving samples.
 
-use peermon_log::{
+use peermon_model::NodeId;
+use peermon_page_log::{
     Choice, Content, Cutoffs, Epoch, Level, Link, ListInfo, Log, Member, Number, PageId, PageInfo,
     Receipt, Ring,
 };
-use peermon_model::NodeId;
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,11 +1,13 @@
 //! Counts the bytes that 50 workstations copy while they shut down in the evening and start in the morning.
 //!
 //! It runs the daemon's choice of holders, links, merging and retention over pages that have sizes but no contents.
-//! Run it with `cargo run --release -p peermon-log --example evening`.
+//! Run it with `cargo run --release -p peermon-page-log --example evening`.
 #![allow(clippy::print_stdout)]
 
-use peermon_log::{Content, Cutoffs, Level, Link, Log, Member, Number, PageInfo, Receipt, Ring};
 use peermon_model::NodeId;
+use peermon_page_log::{
+    Content, Cutoffs, Level, Link, Log, Member, Number, PageInfo, Receipt, Ring,
+};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
