@@ -2,11 +2,12 @@
 
 use crate::active::ActiveRule;
 use crate::attempt::{AttemptId, SendOutcome};
+use crate::circumstances::Placement;
 use crate::clock::{AgreedClock, ClockStep};
 use crate::config::Policy;
 use crate::delivery::{Credibility, Delivery, PostError, PostedAlert, ReceiverStatus, View};
 use crate::drain::Drain;
-use crate::episode::Run;
+use crate::episode::StartId;
 use crate::expansion::{Expanded, Expansion};
 use crate::fairness::{Claim, interleave};
 use crate::live::Window;
@@ -18,7 +19,6 @@ use crate::routing::{Router, receiver_of};
 use crate::rule::{CompiledRule, Scope};
 use crate::rules::Rules;
 use crate::saved::{NodeState, Save, SavedState, Stored};
-use crate::setting::Placement;
 use crate::summary::{DrainState, Summary, clock_offset, clock_skew, reference_clock};
 use peermon_api::query::WindowSeries;
 use peermon_api::{Alert, AlertList, AlertSeverity, AlertState};
@@ -92,7 +92,7 @@ impl Alerter {
     /// draw on `ledger`. `moment` must have the machine's own clock.
     pub fn new(
         moment: &Moment<'_>,
-        run: Run,
+        run: StartId,
         policy: Policy,
         mut saved: SavedState,
         ledger: &Ledger,

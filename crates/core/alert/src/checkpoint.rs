@@ -3,12 +3,12 @@
 //! Samples alone cannot tell when a rule was created, or whether `keep_firing_for` or `clear` has kept an
 //! alert firing since before the replay. `ALERTS` is in the same log as the samples, so it survives as they do.
 
+use crate::circumstances::Circumstances;
 use crate::describe::{self, Occurrence};
 use crate::gaps::Gap;
 use crate::observation::{Element, Observation};
 use crate::output::ALERT_STATE;
 use crate::query::RuleResult;
-use crate::setting::Setting;
 use peermon_api::query::ResultSeries;
 use peermon_model::names::NAME_LABEL;
 use peermon_model::{LabelSet, Labels, Timestamp};
@@ -32,7 +32,7 @@ pub(crate) struct Checkpoint<'a> {
 impl<'a> Checkpoint<'a> {
     /// The past in `result` has this `step`, and the rule was last `changed` at that time.
     pub(crate) fn new(
-        setting: &Setting<'_>,
+        circumstances: &Circumstances<'_>,
         result: &'a RuleResult,
         step: Duration,
         changed: Timestamp,
@@ -44,8 +44,13 @@ impl<'a> Checkpoint<'a> {
             recorded.entry(labels).or_default().push(series);
         }
         // History that is lost or out of reach must not look like a fault.
-        let trusted_from = match setting.rule.when().query.can_follow_from_missing_data() {
-            true => setting.moment.wall,
+        let trusted_from = match circumstances
+            .rule
+            .when()
+            .query
+            .can_follow_from_missing_data()
+        {
+            true => circumstances.moment.wall,
             false => changed,
         };
         Checkpoint {
@@ -59,10 +64,14 @@ impl<'a> Checkpoint<'a> {
     }
 
     /// Marks the results whose alerts were firing, and removes those that cannot have had one.
-    pub(crate) fn apply(&mut self, setting: &Setting<'_>, observation: &mut Observation) {
+    pub(crate) fn apply(
+        &mut self,
+        circumstances: &Circumstances<'_>,
+        observation: &mut Observation,
+    ) {
         let time = observation.time;
         for element in observation.elements_mut() {
-            element.was_firing = self.find(setting, element).iter().any(|series| {
+            element.was_firing = self.find(circumstances, element).iter().any(|series| {
                 has(series, time)
                     && series
                         .labels
@@ -73,7 +82,7 @@ impl<'a> Checkpoint<'a> {
         let step = self.step;
         observation.when.holds.retain(|element| {
             let is_trusted = time >= self.trusted_from && !self.lacks_past(&element.labels);
-            is_trusted || is_recorded(self.find(setting, element), time, step)
+            is_trusted || is_recorded(self.find(circumstances, element), time, step)
         });
     }
 
@@ -93,15 +102,19 @@ impl<'a> Checkpoint<'a> {
             .any(|gap| (gap.is_in_window || gap.is_only_input) && gap.affects(labels))
     }
 
-    fn find(&mut self, setting: &Setting<'_>, element: &Element) -> &[&'a ResultSeries] {
+    fn find(
+        &mut self,
+        circumstances: &Circumstances<'_>,
+        element: &Element,
+    ) -> &[&'a ResultSeries] {
         if self.recorded.is_empty() {
             return &[];
         }
         self.found
-            .entry(describe::identity(setting, element))
+            .entry(describe::identity(circumstances, element))
             .or_insert_with_key(|labels| {
                 let mut alert = describe::alert(
-                    setting,
+                    circumstances,
                     Occurrence {
                         labels,
                         element,

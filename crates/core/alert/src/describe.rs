@@ -1,9 +1,9 @@
 //! The labels, message and evidence of an alert.
 
+use crate::circumstances::Circumstances;
 use crate::observation::{Element, Texts};
 use crate::probes::{self, PROBE_LABEL};
 use crate::rule::{CompiledRule, Scope};
-use crate::setting::Setting;
 use crate::template::{self, Queries, TemplateError};
 use peermon_api::{Alert, AlertEvidence, AlertState};
 use peermon_expr::nodeset;
@@ -102,13 +102,13 @@ impl Cause {
 
 /// Returns the labels by which results belong to the same series. An alert continues when its node gets
 /// other labels.
-pub(crate) fn series_identity(setting: &Setting<'_>, labels: &LabelSet) -> LabelSet {
-    let attached = labelling_node(setting, labels)
+pub(crate) fn series_identity(circumstances: &Circumstances<'_>, labels: &LabelSet) -> LabelSet {
+    let attached = labelling_node(circumstances, labels)
         .map(|node| node.record.target_labels())
         .unwrap_or_default();
     let is_own = |&(name, value): &(&str, &str)| {
         !value.is_empty()
-            && (setting.rule.keeps_names() || name != NAME_LABEL)
+            && (circumstances.rule.keeps_names() || name != NAME_LABEL)
             && attached.get(name) != Some(value)
     };
     labels.iter().filter(is_own).collect()
@@ -116,14 +116,14 @@ pub(crate) fn series_identity(setting: &Setting<'_>, labels: &LabelSet) -> Label
 
 /// Returns the labels that identify the alert of a result. A new value of a computed label makes a new
 /// alert, as in Prometheus.
-pub(crate) fn identity(setting: &Setting<'_>, element: &Element) -> LabelSet {
-    let mut labels = series_identity(setting, &element.labels);
-    let templates = &setting.rule.rule().labels;
+pub(crate) fn identity(circumstances: &Circumstances<'_>, element: &Element) -> LabelSet {
+    let mut labels = series_identity(circumstances, &element.labels);
+    let templates = &circumstances.rule.rule().labels;
     if templates.values().any(|text| {
-        text.contains("$value") || text.contains(".Value") || is_deferred(setting.rule, text)
+        text.contains("$value") || text.contains(".Value") || is_deferred(circumstances.rule, text)
     }) {
-        let computed = Expander::new(setting, &labels, element).values(
-            setting.rule,
+        let computed = Expander::new(circumstances, &labels, element).values(
+            circumstances.rule,
             templates,
             MESSAGE_BYTES_MAX,
         );
@@ -160,12 +160,12 @@ pub(crate) fn memory_bytes(rule: &CompiledRule, series: &LabelSet) -> usize {
 }
 
 /// Returns a pending alert, without its start and producer.
-pub(crate) fn alert(setting: &Setting<'_>, occurrence: Occurrence<'_>) -> Alert {
-    let Setting { moment, rule, .. } = setting;
+pub(crate) fn alert(circumstances: &Circumstances<'_>, occurrence: Occurrence<'_>) -> Alert {
+    let Circumstances { moment, rule, .. } = circumstances;
     let Element { value, unit, .. } = *occurrence.element;
     let labels = &series_of(occurrence.labels);
     let instance = labels.get(INSTANCE).unwrap_or_default();
-    let expander = Expander::new(setting, labels, occurrence.element);
+    let expander = Expander::new(circumstances, labels, occurrence.element);
 
     let is_local = rule.scope() == Scope::Local && instance == moment.name;
     let usage = moment.usage.filter(|_| is_local);
@@ -225,18 +225,21 @@ pub(crate) fn mark_closed(alert: &mut Alert, reason: &str) {
 }
 
 /// Returns the member whose labels the rule sees on a series.
-fn labelling_node<'a>(setting: &'a Setting<'_>, labels: &LabelSet) -> Option<&'a NodeEntry> {
-    setting
+fn labelling_node<'a>(
+    circumstances: &'a Circumstances<'_>,
+    labels: &LabelSet,
+) -> Option<&'a NodeEntry> {
+    circumstances
         .member(labels.get(INSTANCE)?)
-        .filter(|_| !setting.rule.ignores_daemons())
+        .filter(|_| !circumstances.rule.ignores_daemons())
 }
 
 /// Returns the labels of the node and of the series, which take precedence.
-fn series_labels(setting: &Setting<'_>, labels: &LabelSet) -> Labels {
+fn series_labels(circumstances: &Circumstances<'_>, labels: &LabelSet) -> Labels {
     let mut all = Labels::new();
-    if let Some(node) = labelling_node(setting, labels) {
+    if let Some(node) = labelling_node(circumstances, labels) {
         all = node.record.target_labels().to_map();
-        if setting.rule.rule().group.is_none() {
+        if circumstances.rule.rule().group.is_none() {
             all.insert("zone".into(), node.record.zone.to_string());
         }
     }
@@ -298,9 +301,13 @@ pub(crate) struct Expander {
 }
 
 impl Expander {
-    pub(crate) fn new(setting: &Setting<'_>, labels: &LabelSet, element: &Element) -> Expander {
+    pub(crate) fn new(
+        circumstances: &Circumstances<'_>,
+        labels: &LabelSet,
+        element: &Element,
+    ) -> Expander {
         let instance = labels.get(INSTANCE).unwrap_or_default();
-        let series = series_labels(setting, labels);
+        let series = series_labels(circumstances, labels);
         let mut variables = series.clone();
         variables.extend(
             element
@@ -308,16 +315,16 @@ impl Expander {
                 .get(NAME_LABEL)
                 .map(|name| (NAME_LABEL.into(), name.into())),
         );
-        if setting.rule.rule().group.is_none() {
+        if circumstances.rule.rule().group.is_none() {
             variables.entry("node".into()).or_insert(instance.into());
         }
-        let (problem, next_step) = explain(setting, labels).unwrap_or_default();
+        let (problem, next_step) = explain(circumstances, labels).unwrap_or_default();
         let context = template::Context {
             problem,
             next_step,
             unit: Some(element.unit),
-            unreachable: nodeset::fold(setting.isolated_from.iter().copied()).text,
-            ..setting.context.clone()
+            unreachable: nodeset::fold(circumstances.isolated_from.iter().copied()).text,
+            ..circumstances.context.clone()
         };
         Expander {
             series,
@@ -384,12 +391,12 @@ fn is_deferred(rule: &CompiledRule, text: &str) -> bool {
 }
 
 /// Returns `$problem` and `$nextStep`, the texts for the codes in the labels of a series.
-fn explain(setting: &Setting<'_>, labels: &LabelSet) -> Option<(String, String)> {
-    let moment = setting.moment;
+fn explain(circumstances: &Circumstances<'_>, labels: &LabelSet) -> Option<(String, String)> {
+    let moment = circumstances.moment;
     let instance = labels.get(INSTANCE);
     if let Some(probe) = labels.get(PROBE_LABEL) {
         let node = match instance {
-            Some(name) => Some(setting.member(name)?),
+            Some(name) => Some(circumstances.member(name)?),
             None => None,
         };
         return Some((probes::describe(moment, node, probe), String::new()));

@@ -21,16 +21,16 @@ const NUMBER_BYTES: usize = 20;
 const USUAL_LABELS: usize = 16;
 const LABEL_BYTES: usize = 64;
 
-/// Identifies one run of a daemon. It is random, so that no ID is used twice even if a state
+/// Identifies one start of a daemon. It is random, so that no ID is used twice even if a state
 /// directory is lost, cloned or restored from a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Run(pub u64);
+pub struct StartId(pub u64);
 
 /// The node that opened an episode, and its place among those of that run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct EpisodeId {
     pub(crate) origin: NodeId,
-    pub(crate) run: Run,
+    pub(crate) run: StartId,
     pub(crate) number: u32,
 }
 

@@ -2,10 +2,10 @@
 //!
 //! A node that does not answer is no gap by itself: its targets move, and its history has copies.
 
+use crate::circumstances::Circumstances;
 use crate::clock::TOLERANCE;
 use crate::moment::is_live;
 use crate::query::EvaluateRule;
-use crate::setting::Setting;
 use peermon_api::query::ResultSeries;
 use peermon_model::names::{INSTANCE, JOB, NO_INSTANCE, NODE_JOB};
 use peermon_model::{LabelSet, NodeEntry, Selector, Timestamp};
@@ -121,7 +121,7 @@ pub(crate) fn absence(node: &NodeEntry) -> Option<Duration> {
 
 /// Returns the gaps in the result of `request`, for which the `unanswered` nodes could not be read.
 pub(crate) fn find(
-    setting: &Setting<'_>,
+    circumstances: &Circumstances<'_>,
     request: &EvaluateRule,
     unanswered: &BTreeSet<String>,
     inputs: &Inputs,
@@ -129,13 +129,13 @@ pub(crate) fn find(
     let nodes = Vec::from_iter(
         unanswered
             .difference(&request.irrelevant)
-            .filter_map(|name| setting.member(name)),
+            .filter_map(|name| circumstances.member(name)),
     );
     let mut gaps = BTreeSet::new();
-    for (index, selector) in setting.rule.selectors().enumerate() {
+    for (index, selector) in circumstances.rule.selectors().enumerate() {
         let series = inputs.latest.get(index).into_iter().flatten();
         let search = Search {
-            setting,
+            circumstances,
             request,
             selector,
             inputs: series.filter_map(Input::new).collect(),
@@ -145,7 +145,7 @@ pub(crate) fn find(
             if is_live(node) {
                 gaps.extend(search.of_running(node));
             } else if let Some(time) = absence(node) {
-                gaps.extend(search.of_stopped(node, setting.moment.wall - time, inputs));
+                gaps.extend(search.of_stopped(node, circumstances.moment.wall - time, inputs));
             }
         }
     }
@@ -170,7 +170,7 @@ impl<'a> Input<'a> {
 
 /// The search for what one selector lacks.
 struct Search<'a> {
-    setting: &'a Setting<'a>,
+    circumstances: &'a Circumstances<'a>,
     request: &'a EvaluateRule,
     selector: &'a Selector,
     inputs: Vec<Input<'a>>,
@@ -189,13 +189,13 @@ impl Search<'_> {
     }
 
     fn unpolled(&self) -> impl Iterator<Item = Gap> {
-        let unpolled = &self.setting.placement.unpolled;
+        let unpolled = &self.circumstances.placement.unpolled;
         let present = || {
             self.inputs
                 .iter()
                 .filter(|input| input.until > self.request.time)
         };
-        let is_only_input = self.setting.rule.is_per_instance()
+        let is_only_input = self.circumstances.rule.is_per_instance()
             || present().all(|input| unpolled.contains(&(input.instance.into(), input.job.into())));
         let selected = unpolled
             .iter()
@@ -210,7 +210,7 @@ impl Search<'_> {
     /// Returns whether the last sample is as recent as it would be without a failure. Prometheus advises windows of
     /// at least four scrapes.
     fn is_current(&self, input: &Input<'_>) -> bool {
-        let rule = self.setting.rule;
+        let rule = self.circumstances.rule;
         let age = self.request.time.since(input.last_sample);
         age <= rule.interval() && (rule.window().is_zero() || 4 * age <= rule.window())
     }
@@ -239,9 +239,10 @@ impl Search<'_> {
         let has_copy = inputs.copied.contains(name);
         // A node that this one has not seen since its own start may have stopped where its copy ends.
         let has_window = has_copy
-            || (stopped <= self.setting.started + TOLERANCE && inputs.partly_copied.contains(name));
+            || (stopped <= self.circumstances.started + TOLERANCE
+                && inputs.partly_copied.contains(name));
         let held = Holdings::since(node, stopped);
-        let down = match self.setting.isolated_from.contains(name) {
+        let down = match self.circumstances.isolated_from.contains(name) {
             true => GapCause::Unanswered,
             false => GapCause::Down,
         };
@@ -252,8 +253,8 @@ impl Search<'_> {
         }
         // Nothing shows which series its targets have, until their next pollers have scraped them.
         if !has_copy
-            && self.request.time.since(stopped) < self.setting.rule.interval()
-            && !self.setting.rule.is_per_instance()
+            && self.request.time.since(stopped) < self.circumstances.rule.interval()
+            && !self.circumstances.rule.is_per_instance()
         {
             gaps.extend(
                 self.of_running(node)
@@ -314,7 +315,7 @@ impl Search<'_> {
                 is_only_input: has_value
                     && !has_copy
                     && input.instance != name
-                    && self.setting.rule.is_per_instance(),
+                    && self.circumstances.rule.is_per_instance(),
                 ..Gap::new(name, input.instance, input.job, cause)
             }));
         }

@@ -1,8 +1,8 @@
 //! The messages with which nodes copy the alert log, and agree on who sends a notification.
 
 use crate::attempt::AttemptId;
-use crate::episode::{EpisodeId, Run};
-use crate::log::Changes;
+use crate::episode::{EpisodeId, StartId};
+use crate::episode_log::Changes;
 use peermon_api::{Alert, Call, Route};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// One side of an exchange of changes to the alert log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SyncLog {
-    pub(crate) run: Run,
+    pub(crate) run: StartId,
     pub(crate) want: Want,
     /// Missing until the author knows what the other wants.
     pub(crate) page: Option<Page>,
@@ -45,13 +45,13 @@ pub(crate) struct Want {
 pub(crate) struct Cursor {
     /// Changes whenever the node starts from the beginning, so that late pages do not count.
     pub(crate) token: u64,
-    pub(crate) run: Run,
+    pub(crate) run: StartId,
     pub(crate) serial: u64,
 }
 
 impl Cursor {
     /// Returns the serial number up to which the node has the changes of this run.
-    pub(crate) fn position(self, run: Run) -> u64 {
+    pub(crate) fn position(self, run: StartId) -> u64 {
         if self.run == run { self.serial } else { 0 }
     }
 }
@@ -70,7 +70,7 @@ pub(crate) struct Page {
 /// Announces a message to another sender, which names the alerts that must be left out.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ClaimAlerts {
-    pub(crate) run: Run,
+    pub(crate) run: StartId,
     pub(crate) attempt: AttemptId,
     /// How much of the other's log the caller has.
     pub(crate) cursor: Cursor,

@@ -1,12 +1,12 @@
 //! The evaluation of a rule by queries over the cluster's history.
 
+use crate::circumstances::Circumstances;
 use crate::episode::EpisodeId;
 use crate::gaps::{self, Inputs};
 use crate::live::Window;
 use crate::observation::{Element, Observation};
 use crate::replay::Ranges;
 use crate::rule::CompiledRule;
-use crate::setting::Setting;
 use peermon_api::query::ResultSeries;
 use peermon_model::{Snapshot, Timestamp};
 use std::collections::BTreeSet;
@@ -142,11 +142,11 @@ impl RuleResult {
     }
 
     /// Sets the time, the texts and the gaps of the present.
-    pub(crate) fn complete(&mut self, setting: &Setting<'_>, request: &EvaluateRule) {
+    pub(crate) fn complete(&mut self, circumstances: &Circumstances<'_>, request: &EvaluateRule) {
         self.present.time = request.time;
         self.expanded.attach(&mut self.present);
         if let Some(inputs) = &self.inputs {
-            self.present.gaps = gaps::find(setting, request, &self.unanswered, inputs);
+            self.present.gaps = gaps::find(circumstances, request, &self.unanswered, inputs);
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Replays a rule over history, with the same code that follows its alerts live.
 
+use crate::circumstances::{Circumstances, MemberIndex};
 use crate::describe;
 use crate::members::MemberSeries;
 use crate::moment::Moment;
 use crate::observation::{Element, Observation, Outcome};
 use crate::rule::{CompiledRule, Scope};
-use crate::setting::{MemberIndex, Setting};
 use crate::template::Context;
 use crate::tracker::Tracker;
 use peermon_api::Alert;
@@ -274,11 +274,11 @@ impl Replay {
         let moment = moment(table, time);
         let members = MemberIndex::default();
         let context = Context::default();
-        let setting = Setting {
+        let circumstances = Circumstances {
             is_past: true,
-            ..Setting::new(&moment, rule, &members, &context)
+            ..Circumstances::new(&moment, rule, &members, &context)
         };
-        for alert in self.tracker.apply(&setting, observation) {
+        for alert in self.tracker.apply(&circumstances, observation) {
             if !alert.state.is_firing() {
                 if let Some(position) = self.open.remove(&alert.id) {
                     self.episodes[position].resolved = Some(time);

@@ -1,6 +1,7 @@
 //! All rules of a node, and the routing of samples to them.
 
 use crate::active::{ActiveRule, Duty, Effects, Round, Site};
+use crate::circumstances::{MemberIndex, Placement};
 use crate::clock::ClockStep;
 use crate::config::{AlertRule, Policy};
 use crate::dependence::{self, Dependence};
@@ -8,7 +9,6 @@ use crate::describe::Cause;
 use crate::moment::{Moment, is_live};
 use crate::query::{EvaluateRule, RuleResult};
 use crate::rule::{CompiledRule, REACHABILITY, Scope};
-use crate::setting::{MemberIndex, Placement};
 use crate::sharing::Sharing;
 use crate::summary::Summary;
 use crate::template;

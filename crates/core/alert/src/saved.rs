@@ -2,7 +2,7 @@
 
 use crate::delivery::SavedLease;
 use crate::drain::Drain;
-use crate::log::Changes;
+use crate::episode_log::Changes;
 use crate::tracker::SavedAlert;
 use peermon_model::Timestamp;
 use serde::{Deserialize, Serialize};

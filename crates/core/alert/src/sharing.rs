@@ -4,9 +4,9 @@
 //! runs as a query. Gossip says which nodes may have such series. Each is asked for its jobs and metric
 //! names, and again only when they change.
 
+use crate::circumstances::Circumstances;
 use crate::moment::{Moment, is_live};
 use crate::protocol::Output;
-use crate::setting::Setting;
 use crate::targets::Target;
 use peermon_model::names::NODE_JOB;
 use peermon_model::{Instant, NodeId, Selector};
@@ -79,15 +79,15 @@ impl Sharing {
     /// that this node is the one that is meant to record the series that it has.
     pub(crate) fn is_shared(
         &mut self,
-        setting: &Setting<'_>,
+        circumstances: &Circumstances<'_>,
         target: &Target,
         is_assigned: bool,
     ) -> Option<bool> {
-        let rule = setting.rule;
-        let is_own = target.instance == setting.moment.name;
+        let rule = circumstances.rule;
+        let is_own = target.instance == circumstances.moment.name;
         let is_host = target.job.as_deref() == Some(NODE_JOB);
         // A member has series of its own, and labels that only queries attach to the others.
-        if let Some(member) = setting.member(&target.instance).filter(|_| !is_own)
+        if let Some(member) = circumstances.member(&target.instance).filter(|_| !is_own)
             && ((!rule.is_per_series() && (is_host || target.job.is_none()))
                 || !member.record.target_labels().is_empty())
         {

@@ -3,11 +3,11 @@
 //! A node takes a target when it is assigned it or gets its first series, whether it has started, joined or replaced another
 //! node. It then reads the past once, and evaluates the rule by queries until its own samples give the same result.
 
+use crate::circumstances::Circumstances;
 use crate::gaps::HOLD_MAX;
 use crate::query::EvaluateRule;
 use crate::query::Steps;
 use crate::rule::{CompiledRule, QUERY_INTERVAL, Scope};
-use crate::setting::Setting;
 use crate::sharing::Sharing;
 use peermon_model::names::JOB;
 use peermon_model::{LabelSet, Point, Principal, SeriesId, Timestamp};
@@ -243,29 +243,36 @@ impl Targets {
     }
 
     /// Follows what has happened to the series here and on other nodes.
-    pub(crate) fn review(&mut self, setting: &Setting<'_>, sharing: &mut Sharing) -> Review {
+    pub(crate) fn review(
+        &mut self,
+        circumstances: &Circumstances<'_>,
+        sharing: &mut Sharing,
+    ) -> Review {
         let mut review = Review::default();
         if self.reviewed == Some(sharing.version()) {
             return review;
         }
 
-        let is_free = |target: &Target| sharing.is_shared(setting, target, false) == Some(false);
+        let is_free =
+            |target: &Target| sharing.is_shared(circumstances, target, false) == Some(false);
         for target in Vec::from_iter(self.left_to_others.extract_if(.., is_free)) {
             self.take(target, true);
         }
         self.reviewed = Some(sharing.version());
 
         for (target, progress) in &mut self.all {
-            let is_local = setting.rule.scope() == Scope::Local;
+            let is_local = circumstances.rule.scope() == Scope::Local;
             let was_shared = progress.is_shared;
             let shared = match is_local {
-                true => {
-                    sharing.is_shared(setting, target, progress.can_move && progress.series > 0)
-                }
+                true => sharing.is_shared(
+                    circumstances,
+                    target,
+                    progress.can_move && progress.series > 0,
+                ),
                 false => Some(true),
             };
-            let is_own = target.instance == setting.moment.name && !progress.can_move;
-            progress.update(setting, shared, is_own);
+            let is_own = target.instance == circumstances.moment.name && !progress.can_move;
+            progress.update(circumstances, shared, is_own);
 
             let has_left = std::mem::take(&mut progress.has_left);
             if progress.series == 0
@@ -291,7 +298,7 @@ impl Targets {
     /// Returns the next query, if one is due. Takeovers go first.
     pub(crate) fn poll_query(
         &mut self,
-        setting: &Setting<'_>,
+        circumstances: &Circumstances<'_>,
         rule: &Arc<CompiledRule>,
         tick: Timestamp,
     ) -> Option<EvaluateRule> {
@@ -304,7 +311,7 @@ impl Targets {
             return None;
         }
 
-        let now = setting.moment.wall.whole_millis();
+        let now = circumstances.moment.wall.whole_millis();
 
         let is_takeover = self
             .all
@@ -366,7 +373,7 @@ impl Targets {
             is_takeover,
             taken: taken.unwrap_or(time),
             past: Steps::between(rule, start, time).filter(|_| !rule.is_recording()),
-            has_unpolled: !setting.placement.unpolled.is_empty(),
+            has_unpolled: !circumstances.placement.unpolled.is_empty(),
             ..EvaluateRule::present(rule, instances, time)
         })
     }
@@ -463,8 +470,8 @@ impl Progress {
     }
 
     /// `is_own` says that no other node can have evaluated it.
-    fn update(&mut self, setting: &Setting<'_>, shared: Option<bool>, is_own: bool) {
-        let now = setting.moment.wall.whole_millis();
+    fn update(&mut self, circumstances: &Circumstances<'_>, shared: Option<bool>, is_own: bool) {
+        let now = circumstances.moment.wall.whole_millis();
         let was_by_query = self.by_query;
         let is_new = std::mem::take(&mut self.is_new) || (self.is_shared && shared == Some(false));
         self.is_shared = shared.unwrap_or(self.is_shared);
@@ -479,7 +486,7 @@ impl Progress {
 
         let needs_nothing = match is_own {
             true => self.is_certain && self.asked.is_none(),
-            false => setting.rule.is_threshold() && self.series > 0,
+            false => circumstances.rule.is_threshold() && self.series > 0,
         };
         self.by_query = self.is_shared || ((self.by_query || is_new) && !needs_nothing);
         if self.by_query && !was_by_query {

@@ -2,7 +2,7 @@
 
 use peermon_alert::{
     AlertRule, Alerter, Element, EvaluateRule, Inputs, Moment, Output, Placement, Policy,
-    Recording, RuleResult, Run, Save, SavedState, default_rules,
+    Recording, RuleResult, Save, SavedState, StartId, default_rules,
 };
 use peermon_api::Alert;
 use peermon_api::query::{ResultSeries, WindowSeries};
@@ -43,7 +43,7 @@ impl Node {
         Node {
             alerter: Alerter::new(
                 &moment(&table, 0),
-                Run(1),
+                StartId(1),
                 policy,
                 SavedState::default(),
                 &Default::default(),
@@ -100,7 +100,7 @@ impl Node {
         };
         self.seconds += seconds;
         let moment = moment(&self.table, self.seconds);
-        self.alerter = Alerter::new(&moment, Run(2), policy, saved, &Default::default());
+        self.alerter = Alerter::new(&moment, StartId(2), policy, saved, &Default::default());
     }
 
     /// Steps now and after `seconds`.

@@ -7,7 +7,7 @@ use crate::problems::Faults;
 use crate::recording::Recorder;
 use crate::{delivery, evaluate, events, settings, store};
 use parking_lot::{Mutex, MutexGuard};
-use peermon_alert::{Alerter, AttemptId, Moment, Notification, Output, Run, Save, SendOutcome};
+use peermon_alert::{Alerter, AttemptId, Moment, Notification, Output, Save, SendOutcome, StartId};
 use peermon_api::{Error, JournalEvent};
 use peermon_model::{Extension, NodeEntry, NodeId};
 use peermon_runtime::{Context, now, panic};
@@ -319,7 +319,7 @@ impl Drop for PanicGuard<'_> {
 fn restore(cx: &Context) -> Alerter {
     let saved = store::load(&store::path(cx));
     // The keys of a hash map come from the system's random numbers.
-    let run = Run(RandomState::new().hash_one(now()));
+    let run = StartId(RandomState::new().hash_one(now()));
     let mut alerter = at_present(cx, |moment| {
         let moment = &Moment {
             wall: peermon_runtime::system_time(),

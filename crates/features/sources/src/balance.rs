@@ -5,8 +5,8 @@
 //! the earlier pins, so a target moves only to relieve a node.
 
 use crate::discovery::{PINS_KEY, Pins};
-use crate::job::placement::{self, Cluster, Hosts, Placement};
 use crate::manager::{Manager, WithTargets};
+use crate::scrape_job::placement::{self, Cluster, Hosts, Placement};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use peermon_api::{Call, Error, Route};
 use peermon_model::{MemberState, NodeId, Snapshot, duty};

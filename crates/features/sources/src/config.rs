@@ -1,7 +1,7 @@
 //! The `[[source]]` tables of the local configuration.
 
 use crate::api::SourceDefinition;
-use crate::job::Job;
+use crate::scrape_job::Job;
 use crate::spec::Origin;
 use peermon_options::OptionSpec;
 use serde::Deserialize;

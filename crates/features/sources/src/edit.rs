@@ -3,8 +3,8 @@
 use crate::api::{
     AddSource, AppliedSources, ApplySources, RemoveSource, SourceDefinition, SourceView,
 };
-use crate::job::Job;
 use crate::manager::Manager;
+use crate::scrape_job::Job;
 use crate::spec::{Origin, SETTINGS_PREFIX};
 use futures_util::future::join_all;
 use peermon_api::{Caller, Error};

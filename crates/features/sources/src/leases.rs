@@ -182,7 +182,7 @@ mod tests {
         cluster.crash(1);
         let poll = async |index, objections: [(&str, Option<String>); 2]| {
             let definition = serde_json::from_str(r#"{"kind": "slurm"}"#).unwrap();
-            let spec = Arc::new(crate::job::validate(definition, Origin::File).unwrap());
+            let spec = Arc::new(crate::scrape_job::validate(definition, Origin::File).unwrap());
             let mut notifier = Notifier::default();
             let env = Env::new(
                 spec,

@@ -22,7 +22,6 @@ mod error;
 mod exposition;
 mod filter;
 mod hosts;
-mod job;
 mod kinds;
 mod leases;
 mod manager;
@@ -35,14 +34,15 @@ mod response;
 mod runner;
 mod sample;
 mod scheduler;
+mod scrape_job;
 mod source;
 mod spec;
 mod trial;
 mod web;
 
-pub use job::file::{Additions, PrometheusFile};
 pub use kinds::fuzzing;
 pub use protocol::{PrometheusVersion, UnknownVersion};
+pub use scrape_job::file::{Additions, PrometheusFile};
 pub use trial::Trial;
 
 use peermon_runtime::{Context, Feature};

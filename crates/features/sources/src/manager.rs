@@ -3,9 +3,9 @@
 use crate::api::SourceDefinition;
 use crate::config::{FileSources, SOURCES};
 use crate::discovery::Store;
-use crate::job::placement::{Cluster, Hosts, Placement};
-use crate::job::{Job, Resolved};
 use crate::runner::Runner;
+use crate::scrape_job::placement::{Cluster, Hosts, Placement};
+use crate::scrape_job::{Job, Resolved};
 use crate::spec::SETTINGS_PREFIX;
 use parking_lot::Mutex;
 use peermon_model::{LabelSet, NodeId, Snapshot};

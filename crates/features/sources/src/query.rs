@@ -2,10 +2,10 @@
 
 use crate::api::{ListSources, SourceList, SourceState, SourceView};
 use crate::buffer::Entry;
-use crate::job::placement::Cluster;
-use crate::job::{Job, Resolved, Target};
 use crate::manager::Manager;
 use crate::runner::Runner;
+use crate::scrape_job::placement::Cluster;
+use crate::scrape_job::{Job, Resolved, Target};
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_model::names::INSTANCE;
 use peermon_model::{NodeEntry, NodeId, SeriesKey, labels_bytes};

@@ -5,9 +5,9 @@
 
 use crate::discovery::EXPANDED_BYTES_MAX;
 use crate::endings::{Endings, RETENTION};
-use crate::job::placement::{Hosts, Placement};
-use crate::job::{Job, Resolved, Target};
 use crate::manager::TargetId;
+use crate::scrape_job::placement::{Hosts, Placement};
+use crate::scrape_job::{Job, Resolved, Target};
 use peermon_model::names::{NAME_LABEL, SOURCE_LABEL, SOURCE_UP};
 use peermon_model::{LabelSet, SeriesKey};
 use peermon_runtime::{Context, now};

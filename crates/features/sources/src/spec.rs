@@ -2,7 +2,7 @@
 
 use crate::api::SourceDefinition;
 use crate::filter::Filter;
-use crate::job::config::{Period, ScrapeConfig};
+use crate::scrape_job::config::{Period, ScrapeConfig};
 use parking_lot::Mutex;
 use peermon_api::statement::{SOURCE_PREFIX, SettingKey};
 use peermon_model::input::{InputError, LabelNames};
@@ -87,7 +87,7 @@ pub(crate) struct Identity<'a> {
 /// The unknown options of a stored definition.
 pub(crate) type Ignored = Arc<Mutex<BTreeSet<String>>>;
 
-/// The settings of one target, or those that all targets of a [`Job`](crate::job::Job) have.
+/// The settings of one target, or those that all targets of a [`Job`](crate::scrape_job::Job) have.
 #[derive(Clone)]
 pub(crate) struct Spec {
     /// The definition, with one target and without the fields that are about lists or relabelling.
@@ -508,7 +508,7 @@ mod tests {
 
     fn validate(kind: &str, target: &str, origin: Origin) -> Result<Spec, String> {
         let definition = json!({"kind": kind, "target": target});
-        crate::job::validate(serde_json::from_value(definition).unwrap(), origin)
+        crate::scrape_job::validate(serde_json::from_value(definition).unwrap(), origin)
     }
 
     #[test]
@@ -543,7 +543,7 @@ mod tests {
             let keys = definition.as_object_mut().unwrap();
             keys.extend(extra.as_object().unwrap().clone());
             let definition = serde_json::from_value(definition).unwrap();
-            let spec = crate::job::validate(definition, Origin::File).unwrap();
+            let spec = crate::scrape_job::validate(definition, Origin::File).unwrap();
             let instance = spec.instance.as_deref().unwrap_or("here");
             assert_eq!(format!("{} {instance}", spec.name), expected);
         }
@@ -557,7 +557,7 @@ mod tests {
             ("instance", json!("n2")),
         ] {
             let definition = serde_json::from_value(json!({"kind": "statsd", key: value}));
-            assert!(crate::job::validate(definition.unwrap(), Origin::File).is_err());
+            assert!(crate::scrape_job::validate(definition.unwrap(), Origin::File).is_err());
         }
     }
 

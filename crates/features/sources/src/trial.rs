@@ -3,8 +3,8 @@
 use crate::api::{SourceDefinition, SourceTest, TestSample};
 use crate::buffer::Jobs;
 use crate::env::Env;
-use crate::job::Job;
 use crate::kinds;
+use crate::scrape_job::Job;
 use crate::source;
 use crate::spec::{Origin, Spec};
 use futures_util::future::{FutureExt, Shared};
@@ -140,7 +140,7 @@ pub(crate) mod testing {
     /// Creates a source and its environment from a definition in JSON, on a node named `here`.
     pub(crate) fn source(definition: serde_json::Value) -> (Box<dyn Source>, Env) {
         let definition = serde_json::from_value(definition).expect("a definition");
-        let spec = crate::job::validate(definition, Origin::File)
+        let spec = crate::scrape_job::validate(definition, Origin::File)
             .unwrap_or_else(|error| panic!("{error}"));
         let source = kinds::build(&spec).expect("a valid source");
         (
@@ -158,7 +158,8 @@ pub(crate) mod testing {
     /// Polls a source from the cluster settings once, on a node with this configuration.
     pub(crate) async fn poll_setting(definition: serde_json::Value, config: &str) -> SourceTest {
         let definition = serde_json::from_value(definition).expect("a definition");
-        let spec = crate::job::validate(definition, Origin::Settings).expect("a valid definition");
+        let spec =
+            crate::scrape_job::validate(definition, Origin::Settings).expect("a valid definition");
         let mut source = kinds::build(&spec).expect("a valid source");
         let cluster = peermon_runtime::testing::Cluster::new(0, &[]);
         let env = Env::new(

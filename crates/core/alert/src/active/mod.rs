@@ -4,6 +4,7 @@ mod budget;
 mod own;
 mod queried;
 
+use crate::circumstances::{Circumstances, MemberIndex, Placement};
 use crate::dependence::Dependence;
 use crate::describe::{self, Cause};
 use crate::expansion::Expanded;
@@ -13,7 +14,6 @@ use crate::observation::Observation;
 use crate::output::WrittenAlerts;
 use crate::protocol::{FillWindows, Output, Recording};
 use crate::rule::{CompiledRule, Scope};
-use crate::setting::{MemberIndex, Placement, Setting};
 use crate::sharing::Sharing;
 use crate::targets::{Coverage, Progress, Target, Targets};
 use crate::template;
@@ -59,13 +59,13 @@ pub(crate) struct Round<'a> {
 }
 
 impl Round<'_> {
-    pub(crate) fn setting<'a>(&'a self, rule: &'a CompiledRule) -> Setting<'a> {
-        Setting {
+    pub(crate) fn circumstances<'a>(&'a self, rule: &'a CompiledRule) -> Circumstances<'a> {
+        Circumstances {
             placement: &self.placement,
             isolated_from: &self.isolated_from,
             started: self.moment.wall - self.uptime,
             uptime: (self.trusts_past && rule.follows_member_state()).then_some(self.uptime),
-            ..Setting::new(self.moment, rule, &self.members, &self.site.context)
+            ..Circumstances::new(self.moment, rule, &self.members, &self.site.context)
         }
     }
 
@@ -458,9 +458,9 @@ impl ActiveRule {
         if round.is_warming_up() && !rule.is_per_instance() {
             return;
         }
-        let setting = round.setting(&rule);
+        let circumstances = round.circumstances(&rule);
         self.follow_duty(round, effects);
-        self.review(&setting, sharing, effects);
+        self.review(&circumstances, sharing, effects);
 
         match (self.schedule.phase, &self.live) {
             (Phase::New, Some(live)) => {
@@ -474,14 +474,16 @@ impl ActiveRule {
                 if rule.scope() != Scope::Cluster
                     && (!rule.is_recording() || self.duty == Duty::Owner) =>
             {
-                self.evaluate_if_due(round, &setting, effects);
+                self.evaluate_if_due(round, &circumstances, effects);
             }
             _ => {}
         }
 
         if self.targets.has_work()
             && !round.is_joining()
-            && let Some(mut request) = self.targets.poll_query(&setting, &rule, round.tick(&rule))
+            && let Some(mut request) =
+                self.targets
+                    .poll_query(&circumstances, &rule, round.tick(&rule))
         {
             request.is_active =
                 self.tracker.is_active() || request.past.is_some() || self.query_error.is_some();
@@ -536,9 +538,14 @@ impl ActiveRule {
         }
     }
 
-    fn review(&mut self, setting: &Setting<'_>, sharing: &mut Sharing, effects: &mut Effects) {
-        let review = self.targets.review(setting, sharing);
-        self.release(setting.moment.wall, &review.released, effects);
+    fn review(
+        &mut self,
+        circumstances: &Circumstances<'_>,
+        sharing: &mut Sharing,
+        effects: &mut Effects,
+    ) {
+        let review = self.targets.review(circumstances, sharing);
+        self.release(circumstances.moment.wall, &review.released, effects);
         if let Some(live) = self.live.as_mut().filter(|_| !review.outdated.is_empty()) {
             live.retain(|series| {
                 self.targets.is_live(series.id)
@@ -566,20 +573,30 @@ impl ActiveRule {
         )));
     }
 
-    fn apply(&mut self, setting: &Setting<'_>, observation: &Observation) -> Vec<Arc<Alert>> {
+    fn apply(
+        &mut self,
+        circumstances: &Circumstances<'_>,
+        observation: &Observation,
+    ) -> Vec<Arc<Alert>> {
         let dropped = self.tracker.dropped();
-        let changes = self.tracker.apply(setting, observation);
+        let changes = self.tracker.apply(circumstances, observation);
         self.excess = self.tracker.dropped() - dropped;
         changes
     }
 
-    fn recording(&mut self, setting: &Setting<'_>, observation: Observation) -> Recording {
+    fn recording(
+        &mut self,
+        circumstances: &Circumstances<'_>,
+        observation: Observation,
+    ) -> Recording {
         let mut elements = observation.when.holds;
-        elements.retain(|element| setting.coverage.includes(&self.rule, &element.labels));
+        elements.retain(|element| circumstances.coverage.includes(&self.rule, &element.labels));
         Recording {
             elements,
-            previous: self.written.take_previous(&self.rule, setting.coverage),
-            ..Recording::new(&self.rule, observation.time, setting.coverage.clone())
+            previous: self
+                .written
+                .take_previous(&self.rule, circumstances.coverage),
+            ..Recording::new(&self.rule, observation.time, circumstances.coverage.clone())
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::budget::RuleBudget;
 use super::{ActiveRule, EVALUATION_SAMPLES_MAX, Effects, Round, target_of};
+use crate::circumstances::Circumstances;
 use crate::expansion::Expansion;
 use crate::live::LiveSeries;
 use crate::members::MemberSeries;
@@ -10,7 +11,6 @@ use crate::observation::Observation;
 use crate::probes::{PROBE_LABEL, SharedFailures};
 use crate::protocol::Output;
 use crate::rule::{IDLE_INTERVAL_MAX, Scope};
-use crate::setting::Setting;
 use crate::targets::{Coverage, Progress};
 use peermon_model::names::INSTANCE;
 use peermon_model::{Instant, Timestamp};
@@ -40,11 +40,11 @@ impl ActiveRule {
     pub(super) fn evaluate_if_due(
         &mut self,
         round: &Round<'_>,
-        setting: &Setting<'_>,
+        circumstances: &Circumstances<'_>,
         effects: &mut Effects,
     ) {
         let Moment { now, wall, .. } = *round.moment;
-        let rule = setting.rule;
+        let rule = circumstances.rule;
         let schedule = &mut self.schedule;
         let has_ticks =
             rule.is_recording() || (rule.scope() == Scope::Local && rule.rule().interval.is_some());
@@ -73,17 +73,17 @@ impl ActiveRule {
         // While queries fail, the node's own instance stays, because its alerts must not depend on a disk.
         let mut queried = self.targets.select(|progress| progress.by_query);
         queried.retain(|target| self.query_error.is_none() || target.instance != round.moment.name);
-        let setting = Setting {
+        let circumstances = Circumstances {
             coverage: &Coverage::Except(queried),
-            ..*setting
+            ..*circumstances
         };
         if !is_due && !has_news {
-            return effects.add_changes(rule.scope(), self.tracker.advance(&setting));
+            return effects.add_changes(rule.scope(), self.tracker.advance(&circumstances));
         }
 
         // The queries of templates run once in an interval, however often samples arrive.
         let query_pause = rule.interval() * u32::from(self.schedule.expanded.is_some());
-        let pause = self.evaluate(round, &setting, time, effects);
+        let pause = self.evaluate(round, &circumstances, time, effects);
         if self.schedule.is_expanding {
             return;
         }
@@ -111,11 +111,11 @@ impl ActiveRule {
     fn evaluate(
         &mut self,
         round: &Round<'_>,
-        setting: &Setting<'_>,
+        circumstances: &Circumstances<'_>,
         time: Timestamp,
         effects: &mut Effects,
     ) -> Duration {
-        let rule = setting.rule;
+        let rule = circumstances.rule;
         let budget = RuleBudget::new(&self.ledger);
         let result = match &mut self.live {
             Some(live) => live.observe(
@@ -136,7 +136,7 @@ impl ActiveRule {
             Ok(_) if is_incomplete && rule.is_recording() => {}
             Ok(observation) if rule.is_recording() => effects
                 .outputs
-                .push(Output::Publish(self.recording(setting, observation))),
+                .push(Output::Publish(self.recording(circumstances, observation))),
             // The series that fit must still alert, so that a flood cannot hide a fault.
             Ok(mut observation) => {
                 let holds = &mut observation.when.holds;
@@ -146,7 +146,7 @@ impl ActiveRule {
                         .collect();
                     expanded.attach(&mut observation);
                 } else if let Some(expansion) = Expansion::new(
-                    setting,
+                    circumstances,
                     &self.rule,
                     &self.tracker,
                     time,
@@ -159,10 +159,10 @@ impl ActiveRule {
 
                 let was_incomplete = std::mem::replace(&mut self.was_incomplete, is_incomplete);
                 let changes = self.apply(
-                    &Setting {
+                    &Circumstances {
                         is_incomplete,
                         was_incomplete,
-                        ..*setting
+                        ..*circumstances
                     },
                     &observation,
                 );

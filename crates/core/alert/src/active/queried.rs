@@ -3,6 +3,7 @@
 use super::budget::RuleBudget;
 use super::{ActiveRule, Duty, Effects, MissedEpisode, Round};
 use crate::checkpoint::Checkpoint;
+use crate::circumstances::Circumstances;
 use crate::describe::{self};
 use crate::expansion::Expansion;
 use crate::gaps::{GapCause, LOOKBACK};
@@ -11,7 +12,6 @@ use crate::observation::{Element, Observation};
 use crate::protocol::{Output, Recording};
 use crate::query::{EvaluateRule, RuleResult, Steps};
 use crate::rule::Scope;
-use crate::setting::Setting;
 use crate::targets::{Completeness, Coverage, Progress, Target};
 
 use peermon_model::{MemberState, Principal, Timestamp};
@@ -36,9 +36,9 @@ impl ActiveRule {
             |_, progress| !(can_wait && progress.is_waiting()),
         );
         let coverage = &Coverage::Only(self.targets.select(|progress| progress.by_query));
-        self.tracker.handle_failure(&Setting {
+        self.tracker.handle_failure(&Circumstances {
             coverage,
-            ..round.setting(&request.rule)
+            ..round.circumstances(&request.rule)
         });
         self.query_error = Some(error.to_string());
         self.written.previous.get_or_insert_default();
@@ -68,7 +68,7 @@ impl ActiveRule {
         });
         let mut results = result.present.when.holds.iter().cloned().chain(past);
         Expansion::new(
-            &round.setting(&self.rule),
+            &round.circumstances(&self.rule),
             &self.rule,
             &self.tracker,
             request.time,
@@ -100,26 +100,26 @@ impl ActiveRule {
             self.targets
                 .select(|progress| progress.is_in_query() && progress.by_query),
         );
-        let setting = Setting {
+        let circumstances = Circumstances {
             coverage,
-            ..round.setting(rule)
+            ..round.circumstances(rule)
         };
         let was_hindered = self.query_error.is_some() && result.unanswered.is_empty();
-        result.complete(&setting, request);
+        result.complete(&circumstances, request);
         let ends_hold = self.tracker.has_held_alerts() && result.present.gaps.is_empty();
-        self.note_gaps(&setting, &result);
+        self.note_gaps(&circumstances, &result);
         self.query_error = excess.or(self.query_error.take());
         // A takeover is about only some of the targets.
         self.irrelevant.retain(|_| !request.is_takeover);
         result
             .previous
             .retain(|element| asked.includes(rule, &element.labels));
-        let differing = self.compare(&setting, &mut result.present);
+        let differing = self.compare(&circumstances, &mut result.present);
         let lacks_own_store = result.unanswered.contains(round.moment.name);
         let lacks_present = result
             .unanswered
             .iter()
-            .any(|name| setting.member(name).is_some_and(is_live));
+            .any(|name| circumstances.member(name).is_some_and(is_live));
         let mut is_partial = lacks_present || result.lacks_past;
         // The node's own samples would have the same gaps, and not show them.
         let lasting = Vec::from_iter(
@@ -131,7 +131,7 @@ impl ActiveRule {
                 .cloned(),
         );
         if rule.is_recording() {
-            let recording = self.record(&setting, result);
+            let recording = self.record(&circumstances, result);
             // Until it has recorded a result, the rules that read it have no evaluator either.
             is_partial |= recording.is_none();
             effects.outputs.extend(recording.map(Output::Publish));
@@ -158,7 +158,7 @@ impl ActiveRule {
                 self.schedule.has_new_data = true;
             }
             self.catch_up(
-                &setting,
+                &circumstances,
                 request.past.filter(|_| !result.lacks_past),
                 &result,
                 effects,
@@ -203,9 +203,9 @@ impl ActiveRule {
         }
     }
 
-    fn note_gaps(&mut self, setting: &Setting<'_>, result: &RuleResult) {
+    fn note_gaps(&mut self, circumstances: &Circumstances<'_>, result: &RuleResult) {
         let names = BTreeSet::from_iter(result.present.gaps.iter().map(|gap| gap.name.as_str()));
-        let is_running = |name: &str| setting.member(name).is_some_and(is_live);
+        let is_running = |name: &str| circumstances.member(name).is_some_and(is_live);
         let silent = Vec::from_iter(names.iter().copied().filter(|name| is_running(name)));
         self.query_error = (!silent.is_empty()).then(|| {
             format!(
@@ -224,13 +224,18 @@ impl ActiveRule {
 
     /// Gives the results of a query the producers that the node's own samples show. Returns the targets for
     /// which those give other results.
-    fn compare(&mut self, setting: &Setting<'_>, queried: &mut Observation) -> BTreeSet<Target> {
+    fn compare(
+        &mut self,
+        circumstances: &Circumstances<'_>,
+        queried: &mut Observation,
+    ) -> BTreeSet<Target> {
         let budget = RuleBudget::new(&self.ledger);
         let own = self.live.as_mut().and_then(|live| {
-            live.observe(setting.rule, queried.time, &budget, false, false)
+            live.observe(circumstances.rule, queried.time, &budget, false, false)
                 .ok()
         });
-        let identify = |element: &Element| describe::series_identity(setting, &element.labels);
+        let identify =
+            |element: &Element| describe::series_identity(circumstances, &element.labels);
         let mut own = BTreeMap::from_iter(
             own.iter()
                 .flat_map(|own| &own.when.holds)
@@ -269,7 +274,11 @@ impl ActiveRule {
     }
 
     /// Returns what to record of a query. That is nothing while it has old values in place of missing ones.
-    fn record(&mut self, setting: &Setting<'_>, result: RuleResult) -> Option<Recording> {
+    fn record(
+        &mut self,
+        circumstances: &Circumstances<'_>,
+        result: RuleResult,
+    ) -> Option<Recording> {
         let RuleResult {
             mut present,
             previous,
@@ -277,7 +286,7 @@ impl ActiveRule {
             ..
         } = result;
         // The other side has the whole window, and queries could not tell which of two results to believe.
-        if setting.moment.is_minority() {
+        if circumstances.moment.is_minority() {
             let lacks_window = |element: &Element| {
                 present
                     .gaps
@@ -292,7 +301,7 @@ impl ActiveRule {
             .any(|gap| gap.cause != GapCause::Down && !gap.is_in_window);
         // A member can be alive and never answer, as without history. A new rule does not wait for that.
         let is_alive = |name: &str| {
-            setting
+            circumstances
                 .member(name)
                 .is_some_and(|node| node.state == MemberState::Alive)
         };
@@ -318,7 +327,7 @@ impl ActiveRule {
         missing.extend(present.gaps.iter().map(|gap| gap.name.clone()));
         Some(Recording {
             missing: Some(missing),
-            ..self.recording(setting, present)
+            ..self.recording(circumstances, present)
         })
     }
 
@@ -355,10 +364,10 @@ impl ActiveRule {
             .evaluated()
             .filter(|_| by_query)
             .unwrap_or(request.time);
-        let setting = Setting {
+        let circumstances = Circumstances {
             coverage: &Coverage::Only(targets),
             is_past: true,
-            ..round.setting(&request.rule)
+            ..round.circumstances(&request.rule)
         };
         let changed = round
             .site
@@ -366,15 +375,16 @@ impl ActiveRule {
             .get(self.rule.name())
             .copied()
             .unwrap_or_default();
-        let mut checkpoint = Checkpoint::new(&setting, result, steps.step, changed);
+        let mut checkpoint = Checkpoint::new(&circumstances, result, steps.step, changed);
 
         let mut tracker = self.tracker.for_replay();
-        for mut observation in
-            result.past_at(setting.rule, steps.times().take_while(|time| *time <= end))
-        {
-            checkpoint.apply(&setting, &mut observation);
+        for mut observation in result.past_at(
+            circumstances.rule,
+            steps.times().take_while(|time| *time <= end),
+        ) {
+            checkpoint.apply(&circumstances, &mut observation);
             self.mark_foreign(&mut observation);
-            tracker.apply(&setting, &observation);
+            tracker.apply(&circumstances, &observation);
             tracker.retain(|labels| checkpoint.allows(labels, observation.time));
         }
         effects.add_changes(self.rule.scope(), self.tracker.merge(tracker));
@@ -383,7 +393,7 @@ impl ActiveRule {
     /// Applies the evaluations that were missed since the last result, and then the present one.
     fn catch_up(
         &mut self,
-        setting: &Setting<'_>,
+        circumstances: &Circumstances<'_>,
         past: Option<Steps>,
         result: &RuleResult,
         effects: &mut Effects,
@@ -397,7 +407,7 @@ impl ActiveRule {
             .filter(|time| *time > evaluated);
         let mut fired = BTreeMap::new();
         for mut observation in result
-            .past_at(setting.rule, times)
+            .past_at(circumstances.rule, times)
             .chain([result.present.clone()])
         {
             let is_past = observation.time < result.present.time;
@@ -406,9 +416,9 @@ impl ActiveRule {
                 self.mark_foreign(&mut observation);
             }
             let changes = self.apply(
-                &Setting {
+                &Circumstances {
                     is_past,
-                    ..*setting
+                    ..*circumstances
                 },
                 &observation,
             );

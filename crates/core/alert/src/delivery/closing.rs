@@ -10,7 +10,7 @@ use super::view::View;
 use crate::active::WARM_UP;
 use crate::describe::Cause;
 use crate::episode::{End, Episode, EpisodeId, Kind, UNREACHABLE};
-use crate::log::{Log, RETENTION};
+use crate::episode_log::{Log, RETENTION};
 use crate::moment::is_live;
 use crate::protocol::Output;
 use crate::rule::{CompiledRule, Scope};

@@ -5,7 +5,7 @@
 
 use super::notice::Notice;
 use super::view::View;
-use crate::log::Entry;
+use crate::episode_log::Entry;
 use crate::routing::{Destination, ResolvedRoute};
 use peermon_model::Timestamp;
 use std::collections::BTreeMap;

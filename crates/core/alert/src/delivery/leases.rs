@@ -5,8 +5,8 @@
 
 use super::view::View;
 use crate::attempt::AttemptId;
-use crate::episode::Run;
-use crate::log::Log;
+use crate::episode::StartId;
+use crate::episode_log::Log;
 use crate::messages::{ClaimAlerts, ClaimReply, InProgress, Intent};
 use peermon_model::{Instant, NodeId};
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ const CLAIMED_MAX: usize = 32 * ALERTS_PER_MESSAGE_MAX;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct LeaseId {
     holder: NodeId,
-    run: Run,
+    run: StartId,
     attempt: AttemptId,
 }
 
@@ -53,7 +53,7 @@ struct Lease {
 #[derive(Debug)]
 pub(super) struct Leases {
     me: NodeId,
-    run: Run,
+    run: StartId,
     own: InProgress,
     leases: BTreeMap<LeaseId, Lease>,
     /// The leases that were saved, and have ended since.
@@ -141,7 +141,7 @@ impl Leases {
         &mut self,
         now: Instant,
         holder: NodeId,
-        run: Run,
+        run: StartId,
         attempts: &InProgress,
         log: &mut Log,
     ) {

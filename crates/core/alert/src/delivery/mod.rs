@@ -45,8 +45,8 @@ pub(crate) use view::View;
 use crate::active::{ActiveRule, MissedEpisode, Round};
 use crate::attempt::{AttemptId, SendOutcome};
 use crate::config::Policy;
-use crate::episode::{Kind, Run};
-use crate::log::{Changes, Delta, Log, MessageSubject, Stream};
+use crate::episode::{Kind, StartId};
+use crate::episode_log::{Changes, Delta, Log, MessageSubject, Stream};
 use crate::messages::{ClaimAlerts, ClaimReply, SyncLog};
 use crate::moment::Moment;
 use crate::protocol::{Note, Output};
@@ -100,7 +100,7 @@ pub(crate) struct Delivery {
 impl Delivery {
     pub(crate) fn new(
         moment: &Moment<'_>,
-        run: Run,
+        run: StartId,
         log: Changes,
         leases: Vec<SavedLease>,
         ledger: &Ledger,

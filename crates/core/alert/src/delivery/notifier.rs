@@ -14,7 +14,7 @@ use super::sync::Links;
 use super::view::View;
 use crate::attempt::{AttemptId, SendOutcome};
 use crate::episode::Kind;
-use crate::log::{Certainty, Entry, Log};
+use crate::episode_log::{Certainty, Entry, Log};
 use crate::messages::{ClaimAlerts, ClaimReply, Claimed, Intent};
 
 use crate::protocol::{DropReason, Note, Output};

@@ -5,14 +5,14 @@
 
 use crate::Scope;
 use crate::active::Round;
+use crate::circumstances::Circumstances;
 use crate::describe::Cause;
 use crate::episode::{Episode, EpisodeId};
+use crate::episode_log::Log;
 use crate::gaps::{self, GapCause, HOLD_MAX, LOOKBACK};
-use crate::log::Log;
 use crate::protocol::Output;
 use crate::query::{EvaluateRule, RuleResult, Steps};
 use crate::rule::CompiledRule;
-use crate::setting::Setting;
 use crate::targets::Target;
 use crate::tracker::Tracker;
 use peermon_model::names::NO_INSTANCE;
@@ -103,12 +103,12 @@ impl Orphans {
         let Some(mut result) = result.filter(|_| !round.moment.is_in_safe_mode()) else {
             return unclaimed;
         };
-        let setting = Setting {
+        let circumstances = Circumstances {
             is_past: true,
-            ..round.setting(rule)
+            ..round.circumstances(rule)
         };
-        result.complete(&setting, request);
-        let firing = still_firing(&setting, request, &result);
+        result.complete(&circumstances, request);
+        let firing = still_firing(&circumstances, request, &result);
         let with_data = result.present.when.subject.as_ref().map(|subject| {
             BTreeSet::from_iter(
                 subject
@@ -185,13 +185,13 @@ fn request(round: &Round<'_>, rule: &Arc<CompiledRule>, time: Timestamp) -> Eval
 
 /// Returns the IDs of the alerts that fire now, provided that they had fired before.
 fn still_firing(
-    setting: &Setting<'_>,
+    circumstances: &Circumstances<'_>,
     request: &EvaluateRule,
     result: &RuleResult,
 ) -> BTreeSet<String> {
     let mut tracker = Tracker::default();
     let past = result.past_at(
-        setting.rule,
+        circumstances.rule,
         request.past.into_iter().flat_map(Steps::times),
     );
     for (index, mut observation) in past.chain([result.present.clone()]).enumerate() {
@@ -204,7 +204,7 @@ fn still_firing(
             .elements_mut()
             .for_each(|element| element.was_firing |= index == 0);
         observation.gaps.clear();
-        tracker.apply(setting, &observation);
+        tracker.apply(circumstances, &observation);
     }
     tracker.alerts().map(|alert| alert.id.clone()).collect()
 }

@@ -6,7 +6,7 @@ use super::sync::Links;
 use super::view::View;
 use crate::describe::{Cause, HELD_BECAUSE};
 use crate::episode::{End, Episode, EpisodeId, Kind};
-use crate::log::{Certainty, Entry, Held, Log};
+use crate::episode_log::{Certainty, Entry, Held, Log};
 use crate::protocol::DropReason;
 use crate::routing::{Destination, Inhibitions, ResolvedRoute};
 use peermon_model::Timestamp;

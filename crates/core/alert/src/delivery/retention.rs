@@ -2,7 +2,7 @@
 
 use super::view::View;
 use crate::episode::{Episode, EpisodeId};
-use crate::log::{Held, Log, RETENTION};
+use crate::episode_log::{Held, Log, RETENTION};
 use crate::protocol::DropReason;
 use crate::protocol::{Note, Output};
 use crate::routing::receiver_of;

@@ -6,8 +6,8 @@
 
 use super::roles::{Roles, Terms};
 use super::view::View;
-use crate::episode::{Kind, Run, alert_size};
-use crate::log::{Audience, Changes, Log, Stream, Trust};
+use crate::episode::{Kind, StartId, alert_size};
+use crate::episode_log::{Audience, Changes, Log, Stream, Trust};
 use crate::messages::{Cursor, InProgress, Page, SyncLog, Want};
 use crate::moment::is_live;
 use crate::protocol::Output;
@@ -145,7 +145,7 @@ impl Own<'_> {
 }
 
 impl Links {
-    pub(super) fn new(run: Run) -> Links {
+    pub(super) fn new(run: StartId) -> Links {
         Links {
             links: BTreeMap::new(),
             next_token: run.0,

@@ -6,7 +6,7 @@ use crate::clock::SilenceTime;
 use crate::config::{Policy, TargetHost};
 use crate::describe::Cause;
 use crate::episode::{Episode, EpisodeId, Kind, Sighting};
-use crate::log::Log;
+use crate::episode_log::Log;
 use crate::members::is_lost;
 use crate::moment::{Moment, is_live};
 use crate::routing::{Destination, Inhibitions, ResolvedRoute, Router};

@@ -2,10 +2,10 @@
 
 use super::lookup::Lookup;
 use super::{Results, Tracked, Tracker};
+use crate::circumstances::Circumstances;
 use crate::describe::{self, Cause};
 use crate::fairness::{Claim, interleave};
 use crate::rule::Scope;
-use crate::setting::Setting;
 use peermon_api::Alert;
 use peermon_model::LabelSet;
 use peermon_model::names::INSTANCE;
@@ -34,7 +34,7 @@ impl Tracker {
     /// that still have a result come first.
     pub(super) fn admit(
         &mut self,
-        setting: &Setting<'_>,
+        circumstances: &Circumstances<'_>,
         results: &Results<'_>,
         changes: &mut Vec<Arc<Alert>>,
     ) {
@@ -43,7 +43,7 @@ impl Tracker {
         let waiting = results
             .subject
             .iter()
-            .filter(|_| setting.rule.clear().is_some())
+            .filter(|_| circumstances.rule.clear().is_some())
             .flat_map(Lookup::iter);
         let waiting =
             waiting.filter(|(labels, element)| element.was_firing && when.get(labels).is_none());
@@ -53,11 +53,11 @@ impl Tracker {
                 .filter(|(labels, _)| !self.alerts.contains_key(labels)),
         );
         let mut refused = BTreeSet::new();
-        let size = |labels: &LabelSet| describe::memory_bytes(setting.rule, labels);
+        let size = |labels: &LabelSet| describe::memory_bytes(circumstances.rule, labels);
         let added: usize = new.iter().map(|(labels, _)| size(labels)).sum();
         if !new.is_empty()
             && (self.alerts.len() + new.len() > ALERTS_MAX
-                || self.memory_bytes(setting.rule) + added > self.bytes_max())
+                || self.memory_bytes(circumstances.rule) + added > self.bytes_max())
         {
             let old = self.alerts.iter().map(|(labels, tracked)| {
                 let rank = match when.get(labels) {
@@ -93,8 +93,8 @@ impl Tracker {
                     // The results of queries have no producer either.
                     None => {
                         bytes > bytes_max
-                            && setting.rule.scope() != Scope::Members
-                            && labels.get(INSTANCE) != Some(setting.moment.name)
+                            && circumstances.rule.scope() != Scope::Members
+                            && labels.get(INSTANCE) != Some(circumstances.moment.name)
                     }
                 };
                 refused.extend(is_refused.then(|| labels.clone()));

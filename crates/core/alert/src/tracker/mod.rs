@@ -5,6 +5,7 @@ mod lookup;
 mod trends;
 mod verdict;
 
+use crate::circumstances::Circumstances;
 use crate::clock::ClockStep;
 use crate::describe::{self, Cause};
 use crate::episode::alert_size;
@@ -12,7 +13,6 @@ use crate::gaps::Gap;
 use crate::moment::Moment;
 use crate::observation::{Element, Observation};
 use crate::rule::{CompiledRule, Scope};
-use crate::setting::Setting;
 use crate::state::{Lifecycle, Reading};
 use crate::targets::Coverage;
 use lookup::Lookup;
@@ -263,31 +263,31 @@ impl Tracker {
     /// Applies an evaluation, and returns the alerts that fired, began to flap or were resolved.
     pub(crate) fn apply(
         &mut self,
-        setting: &Setting<'_>,
+        circumstances: &Circumstances<'_>,
         observation: &Observation,
     ) -> Vec<Arc<Alert>> {
-        let results = Results::new(setting, observation);
+        let results = Results::new(circumstances, observation);
         let now = observation.time;
-        let has_all = matches!(setting.coverage, Coverage::Except(_))
-            || setting.rule.scope() == Scope::Cluster;
+        let has_all = matches!(circumstances.coverage, Coverage::Except(_))
+            || circumstances.rule.scope() == Scope::Cluster;
         if let Some(subject) = results.subject.as_ref().filter(|_| has_all) {
             self.trends.record(now, subject);
         }
 
         let mut changes = Vec::new();
-        self.admit(setting, &results, &mut changes);
+        self.admit(circumstances, &results, &mut changes);
         let postponed = BTreeSet::from_iter(
             observation
                 .postponed
                 .iter()
-                .map(|element| describe::series_identity(setting, &element.labels)),
+                .map(|element| describe::series_identity(circumstances, &element.labels)),
         );
-        self.update_all(setting, now, &mut changes, |labels, tracked| {
+        self.update_all(circumstances, now, &mut changes, |labels, tracked| {
             if !postponed.is_empty() && postponed.contains(&describe::series_of(labels)) {
                 return None;
             }
-            let mut verdict = tracked.judge(setting, labels, &results)?;
-            if tracked.awaits_data(setting, &verdict) {
+            let mut verdict = tracked.judge(circumstances, labels, &results)?;
+            if tracked.awaits_data(circumstances, &verdict) {
                 return None;
             }
             if let Some(time) = tracked.restored.take() {
@@ -303,7 +303,7 @@ impl Tracker {
             }
             Some(verdict)
         });
-        let bytes = self.memory_bytes(setting.rule);
+        let bytes = self.memory_bytes(circumstances.rule);
         if let Some(memory) = &mut self.memory {
             memory.set(bytes);
         }
@@ -311,26 +311,29 @@ impl Tracker {
     }
 
     /// Lets time pass between evaluations, and returns the same as [`Tracker::apply`].
-    pub(crate) fn advance(&mut self, setting: &Setting<'_>) -> Vec<Arc<Alert>> {
+    pub(crate) fn advance(&mut self, circumstances: &Circumstances<'_>) -> Vec<Arc<Alert>> {
         let mut changes = Vec::new();
-        self.update_all(setting, setting.moment.wall, &mut changes, |_, tracked| {
-            tracked.last.filter(|_| tracked.held_since.is_none())
-        });
+        self.update_all(
+            circumstances,
+            circumstances.moment.wall,
+            &mut changes,
+            |_, tracked| tracked.last.filter(|_| tracked.held_since.is_none()),
+        );
         changes
     }
 
     fn update_all(
         &mut self,
-        setting: &Setting<'_>,
+        circumstances: &Circumstances<'_>,
         now: Timestamp,
         changes: &mut Vec<Arc<Alert>>,
         judge: impl Fn(&LabelSet, &mut Tracked) -> Option<Verdict>,
     ) {
         self.alerts.retain(|labels, tracked| {
-            if setting.coverage.includes(setting.rule, labels)
+            if circumstances.coverage.includes(circumstances.rule, labels)
                 && let Some(verdict) = judge(labels, tracked)
             {
-                changes.extend(tracked.update(setting, labels, now, verdict, &self.trends));
+                changes.extend(tracked.update(circumstances, labels, now, verdict, &self.trends));
             }
             let is_idle = tracked.lifecycle.is_idle();
             self.removed
@@ -368,13 +371,13 @@ impl Tracker {
     }
 
     /// Notes that the query for some targets has failed, which leaves their alerts to other nodes.
-    pub(crate) fn handle_failure(&mut self, setting: &Setting<'_>) {
+    pub(crate) fn handle_failure(&mut self, circumstances: &Circumstances<'_>) {
         for (_, tracked) in self
             .alerts
             .iter_mut()
-            .filter(|(labels, _)| setting.coverage.includes(setting.rule, labels))
+            .filter(|(labels, _)| circumstances.coverage.includes(circumstances.rule, labels))
         {
-            tracked.held_since.get_or_insert(setting.moment.wall);
+            tracked.held_since.get_or_insert(circumstances.moment.wall);
         }
     }
 
@@ -579,20 +582,22 @@ impl Tracker {
 }
 
 impl<'a> Results<'a> {
-    fn new(setting: &Setting<'_>, observation: &'a Observation) -> Results<'a> {
+    fn new(circumstances: &Circumstances<'_>, observation: &'a Observation) -> Results<'a> {
         let covered = |elements: &'a [Element]| {
-            elements
-                .iter()
-                .filter(|element| setting.coverage.includes(setting.rule, &element.labels))
+            elements.iter().filter(|element| {
+                circumstances
+                    .coverage
+                    .includes(circumstances.rule, &element.labels)
+            })
         };
         let lookup = |elements: &'a [Element]| {
             Lookup::new(covered(elements), |element| {
-                describe::series_identity(setting, &element.labels)
+                describe::series_identity(circumstances, &element.labels)
             })
         };
         Results {
             when: Lookup::new(covered(&observation.when.holds), |element| {
-                describe::identity(setting, element)
+                describe::identity(circumstances, element)
             }),
             subject: observation.when.subject.as_deref().map(lookup),
             clear: lookup(&observation.clear.holds),

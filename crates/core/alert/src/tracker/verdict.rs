@@ -3,11 +3,11 @@
 use super::lookup::Lookup;
 use super::trends::Trends;
 use super::{Results, Tracked, Verdict};
+use crate::circumstances::Circumstances;
 use crate::describe::{self, Cause, HELD_BECAUSE, Occurrence};
 use crate::gaps::{self, GapCause, HOLD_MAX};
 use crate::observation::Element;
 use crate::rule::{CompiledRule, Scope};
-use crate::setting::Setting;
 use crate::state::Reading;
 use peermon_api::{Alert, AlertState};
 use peermon_model::names::INSTANCE;
@@ -52,17 +52,17 @@ impl Tracked {
     /// Returns `None` if the evaluation says nothing about the alert.
     pub(super) fn judge(
         &mut self,
-        setting: &Setting<'_>,
+        circumstances: &Circumstances<'_>,
         labels: &LabelSet,
         results: &Results<'_>,
     ) -> Option<Verdict> {
-        let rule = setting.rule;
+        let rule = circumstances.rule;
         let undecided = Verdict {
             reading: Reading::Between,
             value: None,
             cause: None,
         };
-        let isolated_from = setting.isolated_from;
+        let isolated_from = circumstances.isolated_from;
         if rule.scope() == Scope::Members
             && !isolated_from.is_empty()
             && (!rule.is_per_instance()
@@ -71,7 +71,7 @@ impl Tracked {
             return Some(undecided);
         }
 
-        let may_lack_any = rule.scope() != Scope::Members && setting.moment.is_in_safe_mode();
+        let may_lack_any = rule.scope() != Scope::Members && circumstances.moment.is_in_safe_mode();
         let mut gaps = Vec::from_iter(results.gaps.iter().filter(|gap| gap.affects(labels)));
         self.old_gaps
             .retain(|name| gaps.iter().any(|gap| gap.name == *name));
@@ -95,14 +95,14 @@ impl Tracked {
                     .map(|gap| gap.name.clone())
                     .collect();
             }
-            self.note_result(setting, labels, element, results);
+            self.note_result(circumstances, labels, element, results);
             return Some(Verdict {
                 reading: Reading::Bad,
                 value: Some(element.value),
                 cause: None,
             });
         }
-        if setting.is_incomplete || (may_lack_any && self.lifecycle.is_firing()) {
+        if circumstances.is_incomplete || (may_lack_any && self.lifecycle.is_firing()) {
             return Some(undecided);
         }
 
@@ -111,7 +111,7 @@ impl Tracked {
         if let Some(element) =
             subject.filter(|element| element.was_firing && self.element.is_none())
         {
-            self.note_result(setting, labels, element, results);
+            self.note_result(circumstances, labels, element, results);
         }
         let reading = self.read_absence(rule, labels, subject, results);
 
@@ -143,9 +143,11 @@ impl Tracked {
 
         let cause = match reading {
             _ if !gaps.is_empty() => Some(Cause::MissingNode),
-            Reading::Unknown if setting.was_incomplete => Some(Cause::Limit),
+            Reading::Unknown if circumstances.was_incomplete => Some(Cause::Limit),
             Reading::Unknown => Some(Cause::MissingData),
-            Reading::Good if subject.is_none() && setting.was_incomplete => Some(Cause::Limit),
+            Reading::Good if subject.is_none() && circumstances.was_incomplete => {
+                Some(Cause::Limit)
+            }
             Reading::Good if subject.is_none() && self.is_outdated => Some(Cause::RuleChanged),
             _ => None,
         };
@@ -178,17 +180,17 @@ impl Tracked {
     /// Remembers the alert's result, and where it came from.
     fn note_result(
         &mut self,
-        setting: &Setting<'_>,
+        circumstances: &Circumstances<'_>,
         labels: &LabelSet,
         element: &Element,
         results: &Results<'_>,
     ) {
         let instance = labels.get(INSTANCE).unwrap_or_default();
-        self.member = setting.member(instance).map(|node| node.record.id);
+        self.member = circumstances.member(instance).map(|node| node.record.id);
         self.producer.clone_from(&element.producer);
-        self.can_move = setting.placement.can_move(
-            setting.rule,
-            instance == setting.moment.name,
+        self.can_move = circumstances.placement.can_move(
+            circumstances.rule,
+            instance == circumstances.moment.name,
             element.producer.as_ref(),
         );
         self.is_outdated |= self.is_from_listener != element.is_from_listener;
@@ -247,18 +249,18 @@ impl Tracked {
     }
 
     /// Returns whether the alert was restored while its condition held, and its data may still arrive.
-    pub(super) fn awaits_data(&self, setting: &Setting<'_>, verdict: &Verdict) -> bool {
-        let grace = match (verdict.reading, setting.rule.scope()) {
+    pub(super) fn awaits_data(&self, circumstances: &Circumstances<'_>, verdict: &Verdict) -> bool {
+        let grace = match (verdict.reading, circumstances.rule.scope()) {
             (Reading::Unknown, Scope::Members) => RESTORE_GRACE_MEMBER,
-            (Reading::Unknown, _) => RESTORE_GRACE + setting.rule.window(),
-            (Reading::Good, _) if setting.rule.when().query.is_absence() => return false,
+            (Reading::Unknown, _) => RESTORE_GRACE + circumstances.rule.window(),
+            (Reading::Good, _) if circumstances.rule.when().query.is_absence() => return false,
             (Reading::Good | Reading::Between, _) if verdict.value.is_none() => {
                 RESTORE_GRACE_WITHOUT_SUBJECT
             }
             _ => return false,
         };
-        let now = setting.moment.wall;
-        let grace_polled = RESTORE_GRACE_POLLED + setting.rule.window();
+        let now = circumstances.moment.wall;
+        let grace_polled = RESTORE_GRACE_POLLED + circumstances.rule.window();
         self.lifecycle.holds_since().is_some()
             && self.restored.is_some_and(|time| now < time + grace)
             && self.polled.is_none_or(|time| now < time + grace_polled)
@@ -267,7 +269,7 @@ impl Tracked {
     /// Applies a verdict. Returns the alert if the change is worth recording.
     pub(super) fn update(
         &mut self,
-        setting: &Setting<'_>,
+        circumstances: &Circumstances<'_>,
         labels: &LabelSet,
         now: Timestamp,
         verdict: Verdict,
@@ -276,31 +278,32 @@ impl Tracked {
         let before = self.alert.as_ref().map(|alert| alert.state);
         let held_since = self.lifecycle.holds_since();
         if verdict.reading == Reading::Bad && self.lifecycle.state().is_none() {
-            self.backdate(setting, labels);
+            self.backdate(circumstances, labels);
         }
         self.last = Some(verdict);
         self.lifecycle
-            .update(now, verdict.reading, setting.rule.rule());
+            .update(now, verdict.reading, circumstances.rule.rule());
         self.is_saved &=
             before == self.lifecycle.state() && held_since == self.lifecycle.holds_since();
 
         let Some(state) = self.lifecycle.state() else {
             return self.resolve(now, verdict, trends);
         };
-        self.describe(setting, labels, now, state, trends);
+        self.describe(circumstances, labels, now, state, trends);
         self.alert
             .clone()
             .filter(|_| state.is_firing() && before != Some(state))
     }
 
     /// Lets `for` count from when the member went, if that was before this node started.
-    fn backdate(&mut self, setting: &Setting<'_>, labels: &LabelSet) {
-        let node = setting.uptime.and_then(|uptime| {
-            let node = setting.member(labels.get(INSTANCE)?)?;
+    fn backdate(&mut self, circumstances: &Circumstances<'_>, labels: &LabelSet) {
+        let node = circumstances.uptime.and_then(|uptime| {
+            let node = circumstances.member(labels.get(INSTANCE)?)?;
             (!node.state.is_live() && node.in_state > uptime).then_some(node)
         });
         if let Some(node) = node {
-            self.lifecycle.begin_at(setting.moment.wall - node.in_state);
+            self.lifecycle
+                .begin_at(circumstances.moment.wall - node.in_state);
         }
     }
 
@@ -323,21 +326,23 @@ impl Tracked {
     /// Brings the alert's state, value and texts up to date.
     fn describe(
         &mut self,
-        setting: &Setting<'_>,
+        circumstances: &Circumstances<'_>,
         labels: &LabelSet,
         now: Timestamp,
         state: AlertState,
         trends: &Trends,
     ) {
-        let is_remediating =
-            !self.is_from_listener && self.lifecycle.is_remediating(&setting.rule.rule().action);
+        let is_remediating = !self.is_from_listener
+            && self
+                .lifecycle
+                .is_remediating(&circumstances.rule.rule().action);
         let suppressed = is_remediating.then(|| "action in progress".to_string());
         let has_state = self
             .alert
             .as_ref()
             .is_some_and(|alert| alert.state == state && alert.suppressed == suppressed);
         let has_new_rule = self.is_outdated && self.reading() == Some(Reading::Bad);
-        if has_state && !has_new_rule && (!self.has_new_value || setting.is_past) {
+        if has_state && !has_new_rule && (!self.has_new_value || circumstances.is_past) {
             return;
         }
         self.is_saved &= has_state && !has_new_rule;
@@ -354,7 +359,7 @@ impl Tracked {
             self.alert = Some(Arc::new(Alert {
                 since: self.lifecycle.since(),
                 producer: self.producer.clone(),
-                ..describe::alert(setting, occurrence)
+                ..describe::alert(circumstances, occurrence)
             }));
         }
         if let Some(alert) = self.alert.as_mut().map(Arc::make_mut) {

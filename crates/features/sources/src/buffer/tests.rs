@@ -23,7 +23,7 @@ impl Rig {
 
     fn on(bus: Arc<Bus>, definition: Value) -> Rig {
         let definition = serde_json::from_value(definition).unwrap();
-        let spec = crate::job::validate(definition, Origin::File).unwrap();
+        let spec = crate::scrape_job::validate(definition, Origin::File).unwrap();
         let jobs = Jobs::default();
         jobs.write().insert("other".into());
         Rig {

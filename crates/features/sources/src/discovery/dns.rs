@@ -1,7 +1,7 @@
 //! Discovery from DNS records.
 
 use super::{Group, Refresh};
-use crate::job::config::{DnsConfig, RecordKind};
+use crate::scrape_job::config::{DnsConfig, RecordKind};
 use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig};
 use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;

@@ -34,7 +34,7 @@ const COMPONENT: &str = "discovery.file";
 pub(crate) const PINS_KEY: &str = "pins";
 
 /// The nodes that poll in place of those that hashing chooses, by
-/// [`key`](crate::job::placement::key).
+/// [`key`](crate::scrape_job::placement::key).
 pub(crate) type Pins = BTreeMap<String, NodeId>;
 
 /// What one mechanism has found.

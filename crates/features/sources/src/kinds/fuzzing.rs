@@ -17,7 +17,8 @@ pub const SEPARATOR: u8 = 0x1e;
 ///
 /// Panics if the definition is invalid, or if its kind has no parser of its own.
 pub async fn read(definition: SourceDefinition, input: &[u8]) -> SourceTest {
-    let spec = crate::job::validate(definition.clone(), Origin::File).expect("a valid definition");
+    let spec =
+        crate::scrape_job::validate(definition.clone(), Origin::File).expect("a valid definition");
     let env = &Env::new(Arc::new(spec), "here", None, Jobs::default());
     let text = String::from_utf8_lossy(input);
     let parts = Vec::from_iter(input.split(|byte| *byte == SEPARATOR));
@@ -92,7 +93,7 @@ pub fn with_each_credential(text: &str) -> Vec<serde_json::Value> {
         while let Some(path) = paths.pop() {
             let definition = serde_json::from_value(define(&path, json!({"?": 0}))).ok();
             let error = definition
-                .and_then(|one| crate::job::Job::new(one, crate::spec::Origin::File).err());
+                .and_then(|one| crate::scrape_job::Job::new(one, crate::spec::Origin::File).err());
             let error = error.unwrap_or_default();
             if error.contains("expected a credential")
                 && path.last().is_some_and(|last| last != "0")

@@ -3,11 +3,11 @@
 use super::textfile;
 use crate::env::Env;
 use crate::exposition::Reader;
-use crate::job::config::ScrapeConfig;
 use crate::option::Secrets;
 use crate::protocol::{FormatError, PrometheusVersion, Protocol};
 use crate::response::{Meter, TURN_BYTES};
 use crate::sample::Sample;
+use crate::scrape_job::config::ScrapeConfig;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
 use crate::web::{Client, Server};

@@ -6,8 +6,8 @@
 use super::super::fleet::Member;
 use super::super::{DAY, EPOCH};
 use peermon_alert::{
-    Alerter, Moment, Notification, NotifiedAlert, Output, Policy, Run, Save, SavedState,
-    SendOutcome,
+    Alerter, Moment, Notification, NotifiedAlert, Output, Policy, Save, SavedState, SendOutcome,
+    StartId,
 };
 use peermon_model::{
     Instant, NodeEntry, NodeId, Point, Record, Series, Snapshot, Timestamp, Vitals,
@@ -166,7 +166,7 @@ impl Cluster {
         let moment = moment(&self.table, &member.name);
         let mut alerter = Alerter::new(
             &moment,
-            Run(member.id().0[0].into()),
+            StartId(member.id().0[0].into()),
             policy.clone(),
             SavedState::default(),
             &Default::default(),

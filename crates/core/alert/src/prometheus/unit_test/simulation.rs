@@ -1,12 +1,12 @@
 //! Evaluates rules at a fixed interval over series in memory.
 
+use crate::circumstances::{Circumstances, MemberIndex};
 use crate::expansion::{Expanded, Expansion};
 use crate::observation::{Element, Observation, elements};
 use crate::output::{ALERTS, alert_series};
 use crate::prometheus::FileRule;
 use crate::replay;
 use crate::rule::{CompiledRule, RuleError};
-use crate::setting::{MemberIndex, Setting};
 use crate::tracker::Tracker;
 use peermon_api::Alert;
 
@@ -162,10 +162,10 @@ impl SimulatedRule {
                 let table = Snapshot::empty(NodeId([0; 32]));
                 let moment = replay::moment(&table, observation.time);
                 let members = MemberIndex::default();
-                let setting = Setting::new(&moment, &self.rule, &members, context);
+                let circumstances = Circumstances::new(&moment, &self.rule, &members, context);
                 let results = &mut observation.when.holds.iter().cloned();
                 if let Some(expansion) = Expansion::new(
-                    &setting,
+                    &circumstances,
                     &self.rule,
                     &self.tracker,
                     observation.time,
@@ -173,7 +173,7 @@ impl SimulatedRule {
                 ) {
                     expand(expansion, storage).attach(&mut observation);
                 }
-                self.tracker.apply(&setting, &observation);
+                self.tracker.apply(&circumstances, &observation);
                 self.alert_series()
             }
         };

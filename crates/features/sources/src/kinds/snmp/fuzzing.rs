@@ -24,7 +24,7 @@ pub(in crate::kinds) async fn poll(
     };
     let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
     definition.target = socket.local_addr().expect("an address").to_string();
-    let mut source = super::build(&crate::job::validate(definition, Origin::File)?)?;
+    let mut source = super::build(&crate::scrape_job::validate(definition, Origin::File)?)?;
 
     let polls = async {
         // Counters need a second poll.

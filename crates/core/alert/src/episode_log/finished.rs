@@ -1,6 +1,6 @@
 //! The episodes that are over and owed to nobody.
 
-use crate::episode::{EpisodeId, Run};
+use crate::episode::{EpisodeId, StartId};
 use peermon_model::NodeId;
 use rangemap::RangeSet;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Finished {
     pub(super) origin: NodeId,
-    pub(super) run: Run,
+    pub(super) run: StartId,
     #[serde(serialize_with = "serialize", deserialize_with = "deserialize")]
     pub(super) numbers: RangeSet<u32>,
     /// The nodes other than the origin that this copy came through.
@@ -19,7 +19,7 @@ pub(crate) struct Finished {
 }
 
 impl Finished {
-    pub(super) fn new(origin: NodeId, run: Run) -> Finished {
+    pub(super) fn new(origin: NodeId, run: StartId) -> Finished {
         Finished {
             origin,
             run,

@@ -2,7 +2,7 @@
 
 use crate::SEND_TIMEOUT;
 use crate::clock::distance;
-use crate::episode::{Episode, Kind, Run};
+use crate::episode::{Episode, Kind, StartId};
 use peermon_api::{Alert, AlertEvidence};
 use peermon_model::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize, Serializer};
@@ -65,7 +65,7 @@ pub(crate) struct Flush {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Version {
     pub(super) count: u64,
-    writer: Run,
+    writer: StartId,
 }
 
 /// Unless it is confirmed, the receiver is told the alert's present state again.
@@ -97,7 +97,7 @@ impl Entry {
     }
 
     /// Begins a version that replaces all that this entry knows of.
-    pub(crate) fn advance(&mut self, writer: Run, time: Timestamp, is_time_confirmed: bool) {
+    pub(crate) fn advance(&mut self, writer: StartId, time: Timestamp, is_time_confirmed: bool) {
         let count = self.count().saturating_add(1);
         let previous = std::mem::replace(&mut self.version, Version { count, writer });
         self.add_seen(&[previous]);
@@ -322,12 +322,12 @@ fn serialize_shortened<S: Serializer>(firing: &Option<Episode>, to: S) -> Result
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::tests::{NOW, episode};
+    use crate::episode_log::tests::{NOW, episode};
     use std::time::Duration;
 
     fn write(entry: &Entry, writer: u64, seconds: u64, is_firing: bool) -> Entry {
         let mut entry = entry.clone();
-        entry.advance(Run(writer), NOW + Duration::from_secs(seconds), true);
+        entry.advance(StartId(writer), NOW + Duration::from_secs(seconds), true);
         match is_firing {
             true => entry.set_firing(&episode(1, 1)),
             false => entry.set_resolved(NOW, NOW),

@@ -12,7 +12,7 @@ mod merge;
 pub(crate) use entry::{Certainty, Entry, Flush, without_evidence};
 pub(crate) use merge::Trust;
 
-use crate::episode::{EPISODE_BASE_BYTES, Episode, EpisodeId, Run, alert_size};
+use crate::episode::{EPISODE_BASE_BYTES, Episode, EpisodeId, StartId, alert_size};
 use budget::{Budget, Share};
 use finished::Finished;
 use peermon_model::memory::Ledger;
@@ -41,12 +41,12 @@ const ENTRY_BASE_BYTES: usize = 400;
 #[derive(Debug)]
 pub(crate) struct Log {
     me: NodeId,
-    run: Run,
+    run: StartId,
     next_number: u32,
     episodes: BTreeMap<EpisodeId, Held<Episode>>,
     /// The episodes of each alert.
     by_alert: BTreeMap<String, Vec<EpisodeId>>,
-    finished: BTreeMap<(NodeId, Run), Held<Finished>>,
+    finished: BTreeMap<(NodeId, StartId), Held<Finished>>,
     /// By receiver and alert.
     entries: BTreeMap<String, BTreeMap<String, Held<Entry>>>,
     /// All records by the serial number of their last change.
@@ -86,7 +86,7 @@ pub(crate) struct Stream {
 #[derive(Clone, Debug)]
 enum Key {
     Episode(EpisodeId),
-    Finished(NodeId, Run),
+    Finished(NodeId, StartId),
     Entry { receiver: String, alert: String },
 }
 
@@ -136,7 +136,13 @@ pub(crate) struct Audience<'a> {
 
 impl Log {
     /// Creates the log from all changes that were saved, oldest first.
-    pub(crate) fn new(now: Instant, me: NodeId, run: Run, saved: Changes, ledger: &Ledger) -> Log {
+    pub(crate) fn new(
+        now: Instant,
+        me: NodeId,
+        run: StartId,
+        saved: Changes,
+        ledger: &Ledger,
+    ) -> Log {
         let mut log = Log {
             me,
             run,
@@ -163,7 +169,7 @@ impl Log {
         log
     }
 
-    pub(crate) fn run(&self) -> Run {
+    pub(crate) fn run(&self) -> StartId {
         self.run
     }
 
@@ -191,7 +197,7 @@ impl Log {
     }
 
     pub(crate) fn episodes_from(&self, origin: NodeId) -> impl Iterator<Item = &Episode> {
-        let first = *Finished::new(origin, Run(0)).bounds().start();
+        let first = *Finished::new(origin, StartId(0)).bounds().start();
         let episodes = self.episodes.range(first..).map(|(_, held)| &held.value);
         episodes.take_while(move |episode| episode.id.origin == origin)
     }
@@ -481,7 +487,7 @@ impl Log {
     fn runs_of(&self, origin: NodeId) -> impl Iterator<Item = &Held<Finished>> {
         let runs = self
             .finished
-            .range((origin, Run(0))..=(origin, Run(u64::MAX)));
+            .range((origin, StartId(0))..=(origin, StartId(u64::MAX)));
         runs.map(|(_, held)| held)
     }
 
@@ -604,7 +610,7 @@ impl Log {
         self.finished.insert((origin, run), held);
     }
 
-    fn remove_finished(&mut self, key: &(NodeId, Run)) {
+    fn remove_finished(&mut self, key: &(NodeId, StartId)) {
         if let Some(held) = self.finished.remove(key) {
             self.release(None, held);
         }

@@ -20,7 +20,7 @@ pub(crate) fn episode(origin: u8, number: u32) -> Episode {
     Episode {
         id: EpisodeId {
             origin: NodeId([origin; 32]),
-            run: Run(origin.into()),
+            run: StartId(origin.into()),
             number,
         },
         version: 1,
@@ -39,7 +39,7 @@ pub(crate) fn episode(origin: u8, number: u32) -> Episode {
 }
 
 fn empty(node: u8, ledger: &Ledger) -> Log {
-    let (me, run) = (NodeId([node; 32]), Run(node.into()));
+    let (me, run) = (NodeId([node; 32]), StartId(node.into()));
     Log::new(Instant::ZERO, me, run, Changes::default(), ledger)
 }
 

@@ -20,7 +20,7 @@ static NO_PLACEMENT: Placement = Placement {
 
 /// The circumstances of an evaluation.
 #[derive(Clone, Copy)]
-pub(crate) struct Setting<'a> {
+pub(crate) struct Circumstances<'a> {
     pub(crate) moment: &'a Moment<'a>,
     pub(crate) rule: &'a CompiledRule,
     pub(crate) members: &'a MemberIndex,
@@ -56,15 +56,15 @@ pub struct Placement {
 #[derive(Debug, Default)]
 pub(crate) struct MemberIndex(OnceCell<Vec<usize>>);
 
-impl<'a> Setting<'a> {
-    /// Returns the setting of a complete evaluation of all targets.
+impl<'a> Circumstances<'a> {
+    /// Returns the circumstances of a complete evaluation of all targets.
     pub(crate) fn new(
         moment: &'a Moment<'a>,
         rule: &'a CompiledRule,
         members: &'a MemberIndex,
         context: &'a template::Context,
-    ) -> Setting<'a> {
-        Setting {
+    ) -> Circumstances<'a> {
+        Circumstances {
             moment,
             rule,
             members,
