@@ -64,7 +64,9 @@ impl Host for DaemonHost {
 
     fn allocate_gpus(&self, author: NodeId, allocations: &[GpuAllocation], lease: Duration) {
         let expiry = clock::now() + lease;
-        (self.shared.gpus()).handle_allocations(author, allocations, expiry);
+        self.shared
+            .gpus()
+            .handle_allocations(author, allocations, expiry);
     }
 
     fn hardware_faults(&self) -> Vec<FaultView> {

@@ -106,7 +106,8 @@ impl Failures {
     /// Records the failures that are now certain, or that this node is isolated.
     fn confirm(&mut self, cx: &Context, table: &Snapshot) {
         let is_down = |node: &NodeEntry| is_silent(node) && !node.awaited;
-        (self.pending).retain(|id, _| table.node(id).is_some_and(is_down));
+        self.pending
+            .retain(|id, _| table.node(id).is_some_and(is_down));
         let is_alone = live_peers(table).next().is_none();
         self.is_isolated &= is_alone;
 
@@ -166,7 +167,9 @@ fn is_silent(node: &NodeEntry) -> bool {
 fn has_witness(table: &Snapshot, since: Instant) -> bool {
     live_peers(table).any(|node| {
         node.in_state >= CONFIRMATION.max(node.period * 2)
-            && (node.age).is_some_and(|age| age + CONFIRMATION / 2 <= table.taken - since)
+            && node
+                .age
+                .is_some_and(|age| age + CONFIRMATION / 2 <= table.taken - since)
     })
 }
 

@@ -82,7 +82,10 @@ struct Destination;
 
 impl Write for Destination {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        (RECENT.lock().unwrap_or_else(PoisonError::into_inner)).push(line);
+        RECENT
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(line);
         io::stderr().write_all(line).map(|()| line.len())
     }
 
@@ -118,7 +121,7 @@ impl RecentLines {
 
 /// Returns the latest lines of the log, oldest first.
 pub(crate) fn recent() -> String {
-    (RECENT.lock().unwrap_or_else(PoisonError::into_inner)).text()
+    RECENT.lock().unwrap_or_else(PoisonError::into_inner).text()
 }
 
 /// Returns the number of lines dropped because the queue was full.

@@ -136,7 +136,9 @@ impl Redactor {
         let mut found = Vec::from_iter(self.secrets.iter().filter(|s| text.contains(s.as_str())));
         // One secret can be a part of another.
         found.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
-        let mut text = (found.iter()).fold(text.to_string(), |text, s| without(&text, s));
+        let mut text = found
+            .iter()
+            .fold(text.to_string(), |text, s| without(&text, s));
 
         if text.contains("://") {
             text = URL.replace_all(&text, shorten_url);

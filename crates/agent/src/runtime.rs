@@ -237,7 +237,10 @@ async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport, owns_p
 /// The gossip thread appends the vitals, and must not wait for the ledger, so this does it instead.
 fn account_for_vitals(shared: &Shared, memory: &mut Reservation) {
     let limit = memory.limit();
-    let mut history = (shared.history.lock()).unwrap_or_else(std::sync::PoisonError::into_inner);
+    let mut history = shared
+        .history
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner);
     history.set_memory_max(limit);
     let bytes = history.stats().bytes;
     drop(history);

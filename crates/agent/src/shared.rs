@@ -212,7 +212,8 @@ impl Shared {
     /// Returns the latest samples and records the read.
     pub(crate) fn read_samples(&self) -> Option<Arc<(Arc<Samples>, Instant)>> {
         let until = clock::now() + SAMPLES_IDLE_AFTER;
-        (self.samples_wanted_until).store(until.as_micros(), Ordering::Relaxed);
+        self.samples_wanted_until
+            .store(until.as_micros(), Ordering::Relaxed);
         self.samples.load_full()
     }
 

@@ -73,7 +73,8 @@ impl ClaimLedger {
     ) -> Result<(), Error> {
         let refill = Duration::from_secs_f64(CLAIMS_PER_USER_MAX as f64 / CLAIMS_PER_SECOND);
         self.owners.retain(|_, (_, expiry)| *expiry > now);
-        (self.gpus).retain(|number, _| self.owners.contains_key(number));
+        self.gpus
+            .retain(|number, _| self.owners.contains_key(number));
         self.rates.retain(|_, (_, used)| *used + refill > now);
         if caller.role == Role::Admin {
             return Ok(());

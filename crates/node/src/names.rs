@@ -45,7 +45,8 @@ impl Names {
             group.sort_by_key(|at| precedence(members, &table.nodes[*at]));
             let holder = &table.nodes[group[0]];
             self.sharing.remove(&holder.record.id);
-            let (mut sharing, others): (Vec<_>, Vec<_>) = (group[1..].iter())
+            let (mut sharing, others): (Vec<_>, Vec<_>) = group[1..]
+                .iter()
                 .partition(|at| self.may_share(members, holder, &table.nodes[**at], table.taken));
             renamed.extend(others);
 
@@ -129,7 +130,10 @@ fn precedence(members: &Members, node: &NodeEntry) -> impl Ord + use<> {
 }
 
 fn was_admitted_as(members: &Members, node: &NodeEntry) -> bool {
-    (members.admitted.get(&node.record.id)).is_some_and(|name| name == node.record.name.as_str())
+    members
+        .admitted
+        .get(&node.record.id)
+        .is_some_and(|name| name == node.record.name.as_str())
 }
 
 /// Returns `None` for a node that is up.

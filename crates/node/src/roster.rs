@@ -380,7 +380,10 @@ fn absent(record: Arc<Record>, downtime: Duration, awaited: bool) -> NodeEntry {
 }
 
 fn is_replaced(settings: &Members, node: NodeId) -> bool {
-    (settings.recorded.get(&node)).is_some_and(|entry| entry.replaced_by.is_some())
+    settings
+        .recorded
+        .get(&node)
+        .is_some_and(|entry| entry.replaced_by.is_some())
 }
 
 /// A different generation invalidates the frontends' caches, and makes the node rebuild the list when

@@ -193,7 +193,9 @@ pub(crate) fn check_repeated_keys(
     let Some((name, matches)) = matches.subcommand() else {
         return Ok(());
     };
-    (command.find_subcommand(name)).map_or(Ok(()), |inner| check_repeated_keys(inner, matches))
+    command
+        .find_subcommand(name)
+        .map_or(Ok(()), |inner| check_repeated_keys(inner, matches))
 }
 
 /// Returns a parser for an enum of the API, given the names of its variants in JSON.

@@ -93,7 +93,10 @@ impl Restarts {
 
     /// Describes the restarts, by component.
     pub(crate) fn problems(&self) -> impl Iterator<Item = (String, String)> {
-        let recent = (self.0.iter()).filter(|(_, restart)| restart.latest.elapsed() < NOTICE);
+        let recent = self
+            .0
+            .iter()
+            .filter(|(_, restart)| restart.latest.elapsed() < NOTICE);
         recent.map(|(part, Restart { count, .. })| {
             let problem = format!("{Panicked} (restarts: {count})");
             (format!("restarted {part}"), problem)

@@ -89,7 +89,8 @@ impl Puller {
 
         let due = wanted.iter().filter(|(node, digest)| {
             let sources = self.sources.borrow();
-            (sources.get(node))
+            sources
+                .get(node)
                 .is_none_or(|source| source.pull.is_due(self.now(), &digest.to_vec()))
         });
         for (node, digest) in due.take(count) {

@@ -167,7 +167,9 @@ impl Router {
             state,
             move |state, caller, request| {
                 // The others, such as those about alerts, must work while the pool is full.
-                let memory = (R::ROUTE.is_costly).then(|| ledger.for_request(&caller.principal));
+                let memory = R::ROUTE
+                    .is_costly
+                    .then(|| ledger.for_request(&caller.principal));
                 reply_once::<R>(handler(state, peer_id(&caller), request), memory)
             },
         );
@@ -378,7 +380,10 @@ fn reply_stream<R: Subscribe>(
 }
 
 fn peer_id(caller: &Caller) -> NodeId {
-    (caller.principal.peer()).expect("only peers are routed to peer endpoints")
+    caller
+        .principal
+        .peer()
+        .expect("only peers are routed to peer endpoints")
 }
 
 fn call_info<R: Call<Response: ToSchema> + ToSchema>() -> EndpointInfo {

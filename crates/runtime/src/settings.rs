@@ -216,7 +216,9 @@ impl SettingsMap {
         let mut problems = self.1.lock();
         problems.retain(|key, (setting, _)| self.0.get(key) == Some(setting));
 
-        let mut shown: Vec<_> = (problems.iter().take(PROBLEMS_MAX))
+        let mut shown: Vec<_> = problems
+            .iter()
+            .take(PROBLEMS_MAX)
             .map(|(key, (_, problem))| (format!("setting {key}"), problem.clone()))
             .collect();
         if let others @ 1.. = problems.len() - shown.len() {

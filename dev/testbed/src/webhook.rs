@@ -143,7 +143,8 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> Result<()> {
     } else {
         "503 Service Unavailable"
     };
-    let retry_after = (state.retry_after)
+    let retry_after = state
+        .retry_after
         .map(|delay| format!("Retry-After: {}\r\n", delay.as_secs()))
         .unwrap_or_default();
     // A client of Telegram's or Slack's API tries again unless it gets this.

@@ -49,7 +49,8 @@ impl Endpoint {
             return Ok(self.url.password().map(decode));
         };
         let secret = secret::read(path).await;
-        (secret.map(|secret| Some(secret.expose().into())))
+        secret
+            .map(|secret| Some(secret.expose().into()))
             .map_err(|error| Error::Unavailable(error.to_string()))
     }
 

@@ -67,7 +67,11 @@ where
         }
     }
 
-    rejections.extend((waiting.iter()).map(|part| rejection(series, part, &last_reason)));
+    rejections.extend(
+        waiting
+            .iter()
+            .map(|part| rejection(series, part, &last_reason)),
+    );
     Ok(rejections.into_iter().reduce(|first, other| Rejection {
         samples: first.samples.saturating_add(other.samples),
         ..first

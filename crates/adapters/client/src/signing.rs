@@ -40,7 +40,9 @@ pub(crate) fn call(
     request: &[u8],
 ) -> Result<Vec<u8>, Error> {
     let mut seed = [0; 32];
-    (SystemRandom::new().fill(&mut seed)).expect("getrandom(2) is available since Linux 3.17");
+    SystemRandom::new()
+        .fill(&mut seed)
+        .expect("getrandom(2) is available since Linux 3.17");
     let call = SignedCall {
         path: route.path.into(),
         request: codec::from_json(request)?,

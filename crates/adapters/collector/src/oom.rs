@@ -51,7 +51,9 @@ impl NodeKills {
             self.stalled_at = Some(now);
         }
         let new_kills = kills.saturating_sub(old_kills);
-        let has_stalled = (self.stalled_at).is_some_and(|at| now.since(at) <= KILL_DELAY_MAX);
+        let has_stalled = self
+            .stalled_at
+            .is_some_and(|at| now.since(at) <= KILL_DELAY_MAX);
 
         if has_stalled {
             // A node that fills its page cache stalls too, so look for the limits that were reached.

@@ -53,7 +53,8 @@ impl Privacy {
 pub fn has_hidepid(root: &Root) -> bool {
     // A service manager can give the daemon a `/proc` of its own, with other options.
     let tables = ["proc/mounts", "proc/1/mounts"].map(|table| root.path(table));
-    let mut tables = (tables.iter())
+    let mut tables = tables
+        .iter()
         .filter_map(|path| read_bounded(path, FILE_BYTES_MAX).ok().flatten())
         .peekable();
     if tables.peek().is_none() {

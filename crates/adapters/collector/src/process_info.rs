@@ -96,7 +96,10 @@ pub(crate) fn find_workload<'a>(
     });
     let containing = ancestors.filter_map(|path| Some((path.len(), index.by_cgroup.get(path)?)));
     let innermost = containing.max_by_key(|(length, _)| *length);
-    (index.by_pid.get(&pid)).or(innermost.map(|(_, workload)| workload))
+    index
+        .by_pid
+        .get(&pid)
+        .or(innermost.map(|(_, workload)| workload))
 }
 
 /// Returns the arguments of a process, or `None` if it has exited. If `owner` is given, it must be

@@ -250,15 +250,19 @@ fn parse_row(line: &str, columns: usize) -> Result<Vec<Option<f64>>, String> {
 fn parse_sample(line: &str) -> Result<(Sample, f64), String> {
     let mut fields = line.rsplitn(3, ' ');
     let mut number = || fields.next()?.parse().ok().filter(|n: &f64| n.is_finite());
-    let (slope, value) =
-        (number().zip(number())).ok_or("expected \"sample SERIES VALUE CHANGE\"")?;
+    let (slope, value) = number()
+        .zip(number())
+        .ok_or("expected \"sample SERIES VALUE CHANGE\"")?;
 
     let series = fields.next().unwrap_or_default().parse::<Selector>();
     let series = series.map_err(|error| error.to_string())?;
     let mut metrics = crate::COLLECTORS.iter().flat_map(|entry| entry.metrics);
     let metric = metrics.find(|metric| series.name() == Some(&metric.name));
     let metric = *metric.ok_or("expected the name of a built-in metric")?;
-    let labels = (metric.labels.iter()).map(|name| series.required_value(name).unwrap_or_default());
+    let labels = metric
+        .labels
+        .iter()
+        .map(|name| series.required_value(name).unwrap_or_default());
     let sample = Sample::labelled(metric, LabelValues::from_iter(labels), value);
     Ok((sample, slope))
 }

@@ -59,7 +59,10 @@ impl Schedule {
         Schedule {
             base: configured.unwrap_or(entry.interval).max(round),
             wanted: None,
-            fast: (entry.fast.filter(|_| configured.is_none())).map(|(_, fast)| fast.max(round)),
+            fast: entry
+                .fast
+                .filter(|_| configured.is_none())
+                .map(|(_, fast)| fast.max(round)),
             is_fast: false,
             priority,
             is_budgeted: priority == Priority::OnDemand
@@ -173,7 +176,9 @@ impl DetailSchedule {
             None => self.idle,
         };
 
-        let is_due = (self.last_refresh).is_none_or(|at| has_elapsed(interval, now.since(at)));
+        let is_due = self
+            .last_refresh
+            .is_none_or(|at| has_elapsed(interval, now.since(at)));
         if is_due {
             self.last_refresh = Some(now);
         }

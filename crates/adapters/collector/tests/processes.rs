@@ -344,8 +344,10 @@ fn hog_and_growing_process_are_found_among_ten_thousand() {
         collector.attach_details(&mut samples);
         let usage = samples.usage.unwrap();
         for (pid, found) in [growing, new, woken].into_iter().zip(&mut found) {
-            let mut heavy =
-                (usage.processes.iter()).filter(|p| p.cpu > Some(0.9) || p.memory > 1 << 20);
+            let mut heavy = usage
+                .processes
+                .iter()
+                .filter(|p| p.cpu > Some(0.9) || p.memory > 1 << 20);
             if heavy.any(|p| p.pid == pid) {
                 found.get_or_insert(second);
             }

@@ -83,14 +83,19 @@ impl Health {
             serial: json["serial_number"].as_str().map(one_line),
             failure: failure(has_passed, nvme),
             failed_self_test: failed_self_test(json),
-            remapped: (attributes.count(REMAPPED)).or(json["scsi_grown_defect_list"].as_u64()),
-            unreadable: (attributes.unreadable(is_ssd))
+            remapped: attributes
+                .count(REMAPPED)
+                .or(json["scsi_grown_defect_list"].as_u64()),
+            unreadable: attributes
+                .unreadable(is_ssd)
                 .or(json["scsi_pending_defects"]["count"].as_u64()),
-            media_errors: (nvme["media_errors"].as_u64())
+            media_errors: nvme["media_errors"]
+                .as_u64()
                 .or(attributes.media_errors())
                 .or(scsi_errors(json)),
             is_ata: !attributes.0.is_empty(),
-            worn: (percent_used(json, &attributes).filter(|_| !is_hard_disk))
+            worn: percent_used(json, &attributes)
+                .filter(|_| !is_hard_disk)
                 .map(|percent| percent as f64 / 100.0),
             celsius: json["temperature"]["current"].as_f64(),
         })
@@ -104,7 +109,10 @@ impl Attributes<'_> {
     fn find(&self, (id, names): AttributeKey) -> Option<&Value> {
         let attribute = self.0.iter().find(|attribute| attribute["id"] == id)?;
         let name = attribute["name"].as_str()?;
-        (names.iter().any(|part| name.contains(part))).then_some(attribute)
+        names
+            .iter()
+            .any(|part| name.contains(part))
+            .then_some(attribute)
     }
 
     /// Returns the raw value, unless it is too large to be a count.
@@ -115,7 +123,9 @@ impl Attributes<'_> {
             let first = text.split(|c: char| !c.is_ascii_alphanumeric()).next()?;
             first.parse().ok()
         });
-        (printed.or(raw["value"].as_u64())).filter(|count| u32::try_from(*count).is_ok())
+        printed
+            .or(raw["value"].as_u64())
+            .filter(|count| u32::try_from(*count).is_ok())
     }
 
     /// Returns the normalised value as a percentage. Drives that do not maintain it report 0.
@@ -156,7 +166,8 @@ impl Attributes<'_> {
 
 /// Returns the highest indicator of wear. One that a model does not maintain stays at 0.
 fn percent_used(json: &Value, attributes: &Attributes<'_>) -> Option<u64> {
-    let standard = (json["nvme_smart_health_information_log"]["percentage_used"].as_u64())
+    let standard = json["nvme_smart_health_information_log"]["percentage_used"]
+        .as_u64()
         .or(json["scsi_percentage_used_endurance_indicator"].as_u64())
         // Some SATA drives report the largest value from their first day.
         .or(ata_endurance_statistic(json).filter(|percent| *percent < 255));
@@ -170,7 +181,9 @@ fn percent_used(json: &Value, attributes: &Attributes<'_>) -> Option<u64> {
     let raw = attributes.raw_life_used();
 
     let known = normalised.chain(raw).chain(standard.or(ambiguous.max()));
-    (known.max()).or(json["endurance_used"]["current_percent"].as_u64())
+    known
+        .max()
+        .or(json["endurance_used"]["current_percent"].as_u64())
 }
 
 /// Returns the "Percentage Used Endurance Indicator" of the Device Statistics log (ACS-3).
@@ -180,7 +193,9 @@ fn ata_endurance_statistic(json: &Value) -> Option<u64> {
     let row = items(&page["table"])
         .iter()
         .find(|row| row["offset"] == 8)?;
-    (row["value"].as_u64()).filter(|_| row["flags"]["valid"] != false)
+    row["value"]
+        .as_u64()
+        .filter(|_| row["flags"]["valid"] != false)
 }
 
 fn scsi_errors(json: &Value) -> Option<u64> {
@@ -214,7 +229,9 @@ fn failed_self_test(json: &Value) -> Option<String> {
         None => {
             let test = &json["scsi_self_test_0"];
             // The results of a test that ended with an error (SPC-4).
-            (test["result"]["value"].as_u64()).filter(|code| (3..=7).contains(code))?;
+            test["result"]["value"]
+                .as_u64()
+                .filter(|code| (3..=7).contains(code))?;
             (&test["result"], &test["power_on_time"]["hours"])
         }
     };

@@ -214,7 +214,9 @@ impl Poller {
     }
 
     fn find_members(&mut self, now: Instant, program: &Path) {
-        let is_due = (self.last_scan).is_none_or(|at| now.duration_since(at) >= DISK_INTERVAL);
+        let is_due = self
+            .last_scan
+            .is_none_or(|at| now.duration_since(at) >= DISK_INTERVAL);
         if !is_due || self.drives.values().all(|drive| drive.target.is_nvme) {
             return;
         }

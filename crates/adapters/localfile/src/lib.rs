@@ -189,7 +189,9 @@ impl RegularFile {
     /// Fails if there are more than `bytes_max` bytes, whatever size the file reports.
     pub fn read(self, bytes_max: u64) -> Result<Vec<u8>, Error> {
         let mut bytes = Vec::new();
-        (self.handle.take(bytes_max.saturating_add(1))).read_to_end(&mut bytes)?;
+        self.handle
+            .take(bytes_max.saturating_add(1))
+            .read_to_end(&mut bytes)?;
         if bytes.len() as u64 > bytes_max {
             return Err(Error::TooLarge(bytes_max));
         }

@@ -305,7 +305,12 @@ fn has_only_common_name(der: &[u8], name: &ServerName<'_>) -> bool {
     let mut attributes = certificate.subject.0.iter().flat_map(|part| part.0.iter());
     attributes
         .find(|attribute| attribute.oid == COMMON_NAME)
-        .is_some_and(|common| (common.value.value()).eq_ignore_ascii_case(name.to_str().as_bytes()))
+        .is_some_and(|common| {
+            common
+                .value
+                .value()
+                .eq_ignore_ascii_case(name.to_str().as_bytes())
+        })
 }
 
 /// Returns the end of a certificate's validity, in Unix seconds.

@@ -92,13 +92,16 @@ impl ImportSizer {
     ///
     /// Fails if the series is not next in [`import_order`].
     pub fn add(&mut self, key: &SeriesKey, samples: &[(i64, f64)]) -> Result<usize> {
-        (self.0.iter_mut()).try_fold(0, |_, encoder| encoder.add(key, samples))
+        self.0
+            .iter_mut()
+            .try_fold(0, |_, encoder| encoder.add(key, samples))
     }
 
     /// Returns the bytes of the samples, of their 1-minute rollups and of their 1-hour rollups.
     pub fn finish(self) -> [u64; 3] {
         let author = Author::unsigned();
-        (self.0).map(|encoder| encoder.writer.finish(&author).0.info.bytes)
+        self.0
+            .map(|encoder| encoder.writer.finish(&author).0.info.bytes)
     }
 }
 
@@ -155,7 +158,8 @@ impl Encoder {
             producer: Some(Principal::Source(IMPORT_SOURCE.into())),
             flags: 0,
         };
-        (self.writer).add_series(&encoded, &series_type, &Rows { buckets, numbers });
+        self.writer
+            .add_series(&encoded, &series_type, &Rows { buckets, numbers });
         self.last_key = encoded;
         Ok(count)
     }

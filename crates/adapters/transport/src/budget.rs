@@ -371,7 +371,11 @@ impl Accounts {
         } else {
             MEMBER_DIVISOR
         };
-        while (self.accounts.get(owner)).is_some_and(|account| account.bytes > limit / divisor) {
+        while self
+            .accounts
+            .get(owner)
+            .is_some_and(|account| account.bytes > limit / divisor)
+        {
             self.evict(owner);
         }
         while self.shared_bytes > limit {

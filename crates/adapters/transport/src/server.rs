@@ -360,7 +360,9 @@ impl Server {
             && target != self.directory.key().id()
         {
             // The client pays for both halves, so that it cannot use up the target's budget.
-            let onward = (self.pool).tunnel(target, Reach::DialBack, tunnel, Some(&client.meter));
+            let onward = self
+                .pool
+                .tunnel(target, Reach::DialBack, tunnel, Some(&client.meter));
             let onward = match responder.unless_cancelled(onward).await? {
                 Ok(onward) => onward,
                 Err(error) => return responder.refuse(error),
@@ -403,7 +405,9 @@ impl Responder {
 
     fn start(mut self, status: u16) -> io::Result<Outgoing> {
         let response = Response::builder().status(status).body(());
-        let stream = (self.stream).send_response(response.expect("a valid status"), false);
+        let stream = self
+            .stream
+            .send_response(response.expect("a valid status"), false);
         Ok(Outgoing::new(
             stream.map_err(io::Error::other)?,
             &self.meter,

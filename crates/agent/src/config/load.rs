@@ -137,7 +137,8 @@ impl Config {
 
     /// Returns the keys of options that differ in `other` and require a restart.
     pub fn restart_needed(&self, other: &Config) -> Vec<&'static str> {
-        (self.options().into_iter())
+        self.options()
+            .into_iter()
             .filter(|o| o.applied == Applied::Restart && self.get(o) != other.get(o))
             .map(|o| o.key)
             .collect()

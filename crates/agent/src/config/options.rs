@@ -99,7 +99,9 @@ impl Config {
     }
 
     pub(super) fn get(&self, option: &OptionSpec) -> Value {
-        (self.groups().iter().find_map(|group| group.get(option.key)))
+        self.groups()
+            .iter()
+            .find_map(|group| group.get(option.key))
             .or_else(|| sections::get(&self.sections, option.key).cloned())
             .unwrap_or_else(option.default)
     }

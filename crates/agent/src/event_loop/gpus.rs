@@ -19,7 +19,9 @@ pub(super) fn publish(now: Instant, node: &Node, shared: &Shared) -> Facts {
 fn obstacle(now: Instant, node: &Node, shared: &Shared) -> Option<String> {
     // Unlike the node's own record, the table includes the drains of administrators.
     let table = shared.snapshot.load();
-    let record = (table.node(&table.me)).map_or(node.record(), |entry| &entry.record);
+    let record = table
+        .node(&table.me)
+        .map_or(node.record(), |entry| &entry.record);
     let reason = |extension| Some(String::from_utf8_lossy(record.extensions.get(&extension)?));
 
     if let Some(reason) = reason(Extension::DRAINED) {

@@ -72,7 +72,7 @@ impl Stats {
         let (since, used) = self.cpu_baseline;
         let used_now = clock::process_time();
         let cpu_ratio = (now > since)
-            .then(|| (used_now.saturating_sub(used)).as_secs_f64() / (now - since).as_secs_f64());
+            .then(|| used_now.saturating_sub(used).as_secs_f64() / (now - since).as_secs_f64());
         self.cpu_baseline = (now, used_now);
 
         let clock = node.clock();

@@ -66,7 +66,8 @@ impl RoundPublisher {
                 (false, _)
                     if !sample.metric.labels.is_empty() && changes_rarely(&sample.metric) =>
                 {
-                    (self.cache).add_changed(sample, round.time, UNCHANGED_INTERVAL);
+                    self.cache
+                        .add_changed(sample, round.time, UNCHANGED_INTERVAL);
                 }
                 (false, _) => match self.repeat_limit(sample, round) {
                     Some(limit) => self.cache.add_changed(sample, round.time, limit),

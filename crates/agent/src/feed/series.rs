@@ -194,7 +194,9 @@ impl SeriesCache {
         }
 
         let registrar = &mut self.registrar;
-        let entry = (self.known).entry(Identity(sample.metric.clone(), sample.labels.clone()));
+        let entry = self
+            .known
+            .entry(Identity(sample.metric.clone(), sample.labels.clone()));
         let index = entry.index();
         entry.or_insert_with(|| Known {
             series: registrar.register(&sample.metric, sample.key(&registrar.target)),

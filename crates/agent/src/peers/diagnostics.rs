@@ -147,7 +147,9 @@ impl Query {
 
     async fn run(&self, cx: &Context) -> Result<Value, Error> {
         let parameters = self.parameters.clone();
-        let reply = (cx.router).dispatch(Caller::DAEMON, Method::Query, self.path, parameters);
+        let reply = cx
+            .router
+            .dispatch(Caller::DAEMON, Method::Query, self.path, parameters);
         let response = async { reply.await?.next().await.transpose() };
         match timeout(PART_TIMEOUT, response).await {
             Ok(Ok(Some(json))) => codec::from_json(&json),
@@ -174,7 +176,10 @@ async fn read_configuration(
     cx: &Context,
     shared: &Shared,
 ) -> Result<(Redactor, String, Value), Error> {
-    let config = (shared.features.collector_config.load_full())
+    let config = shared
+        .features
+        .collector_config
+        .load_full()
         .ok_or_else(|| Error::Unavailable("the daemon is starting".into()))?;
     let mut redactor = Redactor::default();
     let options = config.redacted_lines(&mut redactor).join("\n") + "\n";

@@ -59,7 +59,8 @@ impl<'a> FanOut<'a> {
     /// Leaves out the nodes that have nothing to contribute.
     pub(super) fn retain(&mut self, is_wanted: impl Fn(&NodeEntry) -> bool) {
         let table = self.cx.host.table();
-        (self.pending).retain(|id, _| table.node(id).is_some_and(&is_wanted));
+        self.pending
+            .retain(|id, _| table.node(id).is_some_and(&is_wanted));
     }
 
     /// Returns each node's part of a limit.

@@ -142,14 +142,17 @@ mod tests {
         ];
         let entries = nodes.map(|(id, name, state)| {
             let mut record = Record::new(NodeId([id; 32]), name.parse().expect("a name"));
-            (record.facts).put("label.{}", Some(name), Value::text("true"));
+            record
+                .facts
+                .put("label.{}", Some(name), Value::text("true"));
             NodeEntry {
                 state,
                 ..NodeEntry::new(record.into(), Vitals::default())
             }
         });
-        let views =
-            (entries.each_ref()).map(|node| NodeView::from_entry(node, &table, table.taken));
+        let views = entries
+            .each_ref()
+            .map(|node| NodeView::from_entry(node, &table, table.taken));
 
         let targets = scrape_targets(&views, "host:1");
         let paths = targets

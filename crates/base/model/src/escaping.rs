@@ -98,7 +98,9 @@ impl Escaping {
     /// Escapes the names and label names of series, so that distinct series stay distinct.
     pub fn apply<'a>(self, keys: &[&'a SeriesKey]) -> Escaped<'a> {
         let is_changed = |key| names(key).any(|((at, _), name)| self.escape(at, name) != name);
-        let scopes: BTreeSet<Scope<'_>> = (keys.iter().copied())
+        let scopes: BTreeSet<Scope<'_>> = keys
+            .iter()
+            .copied()
             .filter(|key| is_changed(key))
             .flat_map(|key| names(key).map(|(scope, _)| scope))
             .collect();
@@ -178,7 +180,10 @@ pub fn is_legacy_label_name(name: &str) -> bool {
 }
 
 fn is_legacy(position: Position, name: &str) -> bool {
-    !name.is_empty() && (name.char_indices()).all(|(index, c)| is_legacy_char(position, index, c))
+    !name.is_empty()
+        && name
+            .char_indices()
+            .all(|(index, c)| is_legacy_char(position, index, c))
 }
 
 fn is_legacy_char(position: Position, index: usize, c: char) -> bool {

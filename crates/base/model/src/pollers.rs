@@ -36,8 +36,12 @@ impl PolledTargets {
 
     /// Returns the targets with this instance, or those with none.
     pub fn of(&self, instance: Option<&str>) -> &[PolledTarget] {
-        let start = (self.targets).partition_point(|target| target.labels.get(INSTANCE) < instance);
-        let end = (self.targets).partition_point(|target| target.labels.get(INSTANCE) <= instance);
+        let start = self
+            .targets
+            .partition_point(|target| target.labels.get(INSTANCE) < instance);
+        let end = self
+            .targets
+            .partition_point(|target| target.labels.get(INSTANCE) <= instance);
         &self.targets[start..end]
     }
 

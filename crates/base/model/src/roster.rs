@@ -58,8 +58,14 @@ impl Members {
 
     /// Returns the node to which each name belongs.
     pub fn holders(&self) -> BTreeMap<String, NodeId> {
-        let admitted = (self.admitted.iter()).filter(|(id, _)| !self.recorded.contains_key(id));
-        let current = (self.recorded.iter()).filter(|(_, entry)| entry.replaced_by.is_none());
+        let admitted = self
+            .admitted
+            .iter()
+            .filter(|(id, _)| !self.recorded.contains_key(id));
+        let current = self
+            .recorded
+            .iter()
+            .filter(|(_, entry)| entry.replaced_by.is_none());
         let admitted = admitted.map(|(id, name)| (name.clone(), *id));
         let current = current.map(|(id, entry)| (entry.name.clone(), *id));
         admitted.chain(current).collect()

@@ -217,7 +217,12 @@ impl Selector {
 
     /// Returns the most memory that the selector and its searches use, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        self.text.len() + (self.matchers.iter().map(Matcher::memory_bytes)).sum::<usize>()
+        self.text.len()
+            + self
+                .matchers
+                .iter()
+                .map(Matcher::memory_bytes)
+                .sum::<usize>()
     }
 
     fn matchers_of(&self, label: &str) -> impl Iterator<Item = &Matcher> {

@@ -110,7 +110,9 @@ impl<T: Copy + TryFrom<i64> + TryInto<i64>, const MIN: i64, const MAX: i64> Synt
 
     fn parse(value: &Value) -> Result<T, String> {
         let from_text = || value.as_str()?.trim().parse().ok();
-        (value.as_integer().or_else(from_text))
+        value
+            .as_integer()
+            .or_else(from_text)
             .filter(|n| (MIN..=MAX).contains(n))
             .and_then(|n| T::try_from(n).ok())
             .ok_or_else(|| mismatch(format!("an integer from {MIN} to {MAX}"), value))
@@ -291,7 +293,8 @@ impl Syntax for Listener {
     fn parse(value: &Value) -> Result<Self::Output, String> {
         match value.as_str() {
             Some("" | "off") => Ok(None),
-            _ => (from_str(value).map(Some))
+            _ => from_str(value)
+                .map(Some)
                 .ok_or_else(|| mismatch("ADDRESS:PORT, or empty to disable it", value)),
         }
     }
@@ -388,7 +391,9 @@ pub fn describe(value: &Value) -> String {
 
 /// Returns the content of a string, or an error for any other type.
 pub fn text(value: &Value) -> Result<&str, String> {
-    (value.as_str()).ok_or_else(|| mismatch(String::EXPECTED, value))
+    value
+        .as_str()
+        .ok_or_else(|| mismatch(String::EXPECTED, value))
 }
 
 /// Deserialises a value. The error is one line, and names the key that it occurred in.
@@ -405,7 +410,9 @@ pub fn from_str<T: FromStr>(value: &Value) -> Option<T> {
 pub fn items(value: &Value, max_len: usize) -> Result<Vec<Value>, String> {
     let items = match value {
         Value::Array(items) => items.clone(),
-        Value::String(text) => (text.split(',').map(str::trim))
+        Value::String(text) => text
+            .split(',')
+            .map(str::trim)
             .filter(|item| !item.is_empty())
             .map(Value::from)
             .collect(),

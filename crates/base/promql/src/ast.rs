@@ -269,7 +269,9 @@ impl Expr {
     pub(crate) fn selections(&self) -> Vec<&Selection> {
         match self {
             Expr::Instant(selection) | Expr::Range(selection, _) => vec![selection],
-            _ => (self.children().into_iter())
+            _ => self
+                .children()
+                .into_iter()
                 .flat_map(Expr::selections)
                 .collect(),
         }
@@ -278,7 +280,9 @@ impl Expr {
     pub(crate) fn selections_mut(&mut self) -> Vec<&mut Selection> {
         match self {
             Expr::Instant(selection) | Expr::Range(selection, _) => vec![selection],
-            _ => (self.children_mut().into_iter())
+            _ => self
+                .children_mut()
+                .into_iter()
                 .flat_map(Expr::selections_mut)
                 .collect(),
         }

@@ -65,7 +65,9 @@ pub fn duration(text: &str) -> Result<Millis, NotationError> {
     };
     let millis = seconds.map(|seconds| (seconds * 1000.0).round());
     let millis = millis.filter(|millis| (0.0..=TIME_MAX as f64).contains(millis));
-    (millis.map(|millis| millis as Millis)).ok_or_else(|| NotationError::Duration(text.into()))
+    millis
+        .map(|millis| millis as Millis)
+        .ok_or_else(|| NotationError::Duration(text.into()))
 }
 
 /// Parses values: `_` is a missing one, `_x3` three of them, `stale` an end marker, `1x2` is `1 1 1`

@@ -188,7 +188,11 @@ impl Combiner {
     ///
     /// Returns [`Error::Storage`] if it has the wrong number of steps.
     pub fn check(&self, partial: &Partial) -> Result<(), Error> {
-        if (partial.columns.iter()).any(|column| column.values.len() != self.steps) {
+        if partial
+            .columns
+            .iter()
+            .any(|column| column.values.len() != self.steps)
+        {
             let message = "the result has the wrong number of steps";
             return Err(Error::Storage(message.into()));
         }
@@ -257,7 +261,10 @@ fn has_inputs_per_label(expr: &Expr, label: &str) -> bool {
 }
 
 fn counts_into(aggregate: &Aggregate, label: &str) -> bool {
-    (aggregate.parameter.as_ref()).is_some_and(|name| name.text() == label)
+    aggregate
+        .parameter
+        .as_ref()
+        .is_some_and(|name| name.text() == label)
 }
 
 /// Replaces the largest expressions that the nodes can evaluate with references to new parts.

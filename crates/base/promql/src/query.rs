@@ -293,7 +293,9 @@ fn empty_because<'a>(expr: &'a Expr, is_empty: &dyn Fn(&Selector) -> bool) -> Ve
         {
             Vec::new()
         }
-        _ => (expr.children().into_iter())
+        _ => expr
+            .children()
+            .into_iter()
             .flat_map(|child| empty_because(child, is_empty))
             .collect(),
     }

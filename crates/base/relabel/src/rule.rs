@@ -232,7 +232,9 @@ impl RuleConfig {
             ("target_label", !self.target_label.is_empty()),
             ("replacement", differs(&self.replacement, "$1")),
         ];
-        (fields.into_iter()).filter_map(|(name, is_given)| is_given.then_some(name))
+        fields
+            .into_iter()
+            .filter_map(|(name, is_given)| is_given.then_some(name))
     }
 }
 

@@ -53,7 +53,10 @@ impl Holdings {
 
     /// Returns whether a node is still reading its catalogue.
     pub fn is_loading(node: &NodeEntry) -> bool {
-        (node.record.extensions.get(&Extension::HOLDINGS)).is_some_and(Vec::is_empty)
+        node.record
+            .extensions
+            .get(&Extension::HOLDINGS)
+            .is_some_and(Vec::is_empty)
     }
 
     /// Returns the instances of which `node` may have samples from `since` on. For a node that does not

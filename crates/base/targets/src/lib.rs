@@ -149,7 +149,9 @@ pub struct TargetView {
 impl TargetView {
     /// Returns whether the series are a member's host metrics, in place of a scrape.
     pub fn is_from_daemon(&self) -> bool {
-        (self.facts.get("description")).is_some_and(|text| text == FROM_DAEMON)
+        self.facts
+            .get("description")
+            .is_some_and(|text| text == FROM_DAEMON)
     }
 
     /// Returns the error of a target that is down, or else its description.

@@ -61,7 +61,9 @@ impl Summary {
 
     /// Returns whether a target may have been added. False positives are possible.
     pub fn may_contain(&self, name: &str) -> bool {
-        (bits(name).iter()).all(|bit| self.0[bit / 8] & (1 << (bit % 8)) != 0)
+        bits(name)
+            .iter()
+            .all(|bit| self.0[bit / 8] & (1 << (bit % 8)) != 0)
     }
 }
 

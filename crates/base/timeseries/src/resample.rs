@@ -58,7 +58,11 @@ impl Resampler {
             Mode::Gauge if bucket.is_end() => {}
             Mode::Gauge => self.add(bucket),
             Mode::Rollup(kind) => {
-                if (self.output.last()).is_some_and(|last| !continues(last, &bucket, kind)) {
+                if self
+                    .output
+                    .last()
+                    .is_some_and(|last| !continues(last, &bucket, kind))
+                {
                     self.window = 0..0;
                 }
                 self.add(bucket);

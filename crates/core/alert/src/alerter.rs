@@ -566,7 +566,8 @@ impl Alerter {
         let alerts = changes.iter().map(|(_, alert)| &**alert);
         let resolved = alerts.filter(|alert| alert.state == AlertState::Resolved);
         let released =
-            (self.delivery).follow_rules(&view, &self.rules, resolved, &effects.missed, outputs);
+            self.delivery
+                .follow_rules(&view, &self.rules, resolved, &effects.missed, outputs);
         changes.retain(|(_, alert)| !released.contains(&alert.id));
 
         Rules::keep_own_changes(moment, self.delivery.roles().is_holder(), &mut changes);
@@ -642,7 +643,9 @@ impl Alerter {
             }
         }
 
-        let causes: Vec<_> = (self.rules.iter())
+        let causes: Vec<_> = self
+            .rules
+            .iter()
             .filter(|active| active.rule().rule().action.drain)
             .flat_map(|active| active.tracker().actionable_alerts())
             .filter(|alert| alert.state.is_firing() && alert.node == moment.name)
@@ -683,7 +686,9 @@ impl Alerter {
         let summary = Summary {
             digest,
             firing,
-            pending: (self.last_pending).is_some_and(|time| now - time < PENDING_LINGER),
+            pending: self
+                .last_pending
+                .is_some_and(|time| now - time < PENDING_LINGER),
             imports: self.imports,
             drain: self.drain.state(),
             clock: self
@@ -702,7 +707,9 @@ impl Alerter {
     /// Tells placement of a critical alert on this node's own series. A silence does not repair the
     /// node, so it makes no difference.
     fn advertise_critical(&mut self, moment: &Moment<'_>, outputs: &mut Vec<Output>) {
-        let critical = (self.rules.iter())
+        let critical = self
+            .rules
+            .iter()
             .filter(|active| active.rule().scope() == Scope::Local)
             .flat_map(|active| active.tracker().actionable_alerts())
             .filter(|alert| alert.severity == AlertSeverity::Critical)

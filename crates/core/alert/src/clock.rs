@@ -107,7 +107,8 @@ impl AgreedClock {
             self.outvoted_since = None;
         }
 
-        (self.doubted_until).take_if(|until| is_accepted || moment.now >= *until);
+        self.doubted_until
+            .take_if(|until| is_accepted || moment.now >= *until);
         self.alternative = self.doubted_until.and(self.alternative.or(of_peer));
         self.update_offsets(moment);
         self.anchor

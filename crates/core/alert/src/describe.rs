@@ -276,8 +276,11 @@ fn alert_labels(rule: &CompiledRule, series: &Labels, own: Labels) -> Labels {
 
 /// Returns the rule's `message`, or else its summary or condition, with the error if it failed.
 fn message(rule: &CompiledRule, alert: &Alert, series: &LabelSet, expander: &Expander) -> String {
-    let expanded =
-        (rule.rule().message.as_ref()).map(|text| expander.expand(rule, text, &alert.labels));
+    let expanded = rule
+        .rule()
+        .message
+        .as_ref()
+        .map(|text| expander.expand(rule, text, &alert.labels));
     let suffix = match expanded {
         Some(Ok(text)) if !text.trim().is_empty() => return text,
         Some(Err(error)) => format!(" <error expanding template: {error}>"),
@@ -441,8 +444,11 @@ pub(crate) fn truncate(text: &str, bytes_max: usize) -> &str {
 fn top_processes(usage: &Usage, rule: &CompiledRule) -> Vec<String> {
     let selectors = rule.when().query.selectors().into_iter();
     let names = Vec::from_iter(selectors.filter_map(|selector| selector.name()));
-    let is_about =
-        |parts: &[&str]| (names.iter()).any(|name| parts.iter().any(|part| name.starts_with(part)));
+    let is_about = |parts: &[&str]| {
+        names
+            .iter()
+            .any(|name| parts.iter().any(|part| name.starts_with(part)))
+    };
 
     let mut processes = Vec::from_iter(&usage.processes);
     let by_cpu = if is_about(CPU_METRICS) {
@@ -473,7 +479,9 @@ fn top_processes(usage: &Usage, rule: &CompiledRule) -> Vec<String> {
                 .as_ref()
                 .map(|user| format!(", {user}"))
                 .unwrap_or_default(),
-            (process.workload.as_ref())
+            process
+                .workload
+                .as_ref()
                 .filter(|workload| workload.kind != WorkloadKind::User)
                 .map(|workload| format!(", {workload}"))
                 .unwrap_or_default(),

@@ -151,7 +151,9 @@ impl Episode {
     /// a node makes only one.
     pub(crate) fn is_same_event(&self, other: &Episode) -> bool {
         let starts_within = |a: &Episode, b: &Episode| {
-            (b.end.as_ref()).is_none_or(|end| a.alert.since <= end.time + SAME_TIME)
+            b.end
+                .as_ref()
+                .is_none_or(|end| a.alert.since <= end.time + SAME_TIME)
         };
         (self.id.origin, self.id.run) != (other.id.origin, other.id.run)
             && starts_within(self, other)
@@ -208,7 +210,8 @@ pub(crate) fn alert_size(alert: &Alert) -> usize {
         &alert.message,
         &alert.advice,
     ];
-    let texts = (pairs.flat_map(|(name, value)| [name, value]))
+    let texts = pairs
+        .flat_map(|(name, value)| [name, value])
         .chain(texts)
         .chain(&alert.evidence.processes)
         .chain(&alert.evidence.metric)

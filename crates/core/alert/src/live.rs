@@ -154,7 +154,8 @@ impl LiveSeries {
     ) {
         let buffer = &mut self.buffers[window.buffer];
         let keys: BTreeSet<_> = stored.iter().map(|stored| &stored.series.key).collect();
-        let known: BTreeMap<_, _> = (buffer.series())
+        let known: BTreeMap<_, _> = buffer
+            .series()
             .filter_map(|series| Some((*keys.get(&series.key)?, Arc::clone(series))))
             .collect();
         for stored in stored {
@@ -258,7 +259,8 @@ impl LiveSeries {
 /// Marks the results that are not among `confirmed`, the results without the series of listeners.
 /// A recorded result must also have the same value, because other rules test that.
 fn mark_untrusted(results: &mut [Element], confirmed: Vec<Element>, is_recorded: bool) {
-    let confirmed: BTreeMap<_, _> = (confirmed.into_iter())
+    let confirmed: BTreeMap<_, _> = confirmed
+        .into_iter()
         .map(|element| (element.labels, element.value))
         .collect();
     for result in results {
@@ -270,7 +272,10 @@ fn mark_untrusted(results: &mut [Element], confirmed: Vec<Element>, is_recorded:
 
 /// Returns the principal whose share of a limit a series takes, or `None` for the host and the daemon.
 fn share(series: &Series) -> Option<&Principal> {
-    (series.producer.as_ref()).filter(|producer| !producer.is_built_in())
+    series
+        .producer
+        .as_ref()
+        .filter(|producer| !producer.is_built_in())
 }
 
 /// Returns a stored series with the producer that the store has for it. Other nodes do not name theirs.

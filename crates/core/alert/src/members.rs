@@ -40,7 +40,9 @@ pub static MEMBER_METRICS: [&Metric; 3] = [&STATE, &STATE_AGE, &AGE];
 
 /// Returns whether the selector names one of [`MEMBER_METRICS`].
 pub(crate) fn is_selected(selector: &Selector) -> bool {
-    (MEMBER_METRICS.iter()).any(|metric| selector.name() == Some(&*metric.name))
+    MEMBER_METRICS
+        .iter()
+        .any(|metric| selector.name() == Some(&*metric.name))
 }
 
 /// Returns whether the member has failed or cannot be reached. One that has left or is off is not lost.

@@ -34,7 +34,9 @@ impl Condition {
         needs_subject: bool,
     ) -> Result<Outcome, Error> {
         let holds = elements(&self.query, time, storage, budget)?;
-        let subject = (self.subject.as_ref())
+        let subject = self
+            .subject
+            .as_ref()
             .filter(|_| needs_subject || !holds.is_empty())
             .map(|subject| elements(subject, time, storage, budget))
             .transpose()?;

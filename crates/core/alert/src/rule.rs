@@ -331,8 +331,10 @@ impl CompiledRule {
     /// Returns the part of a local rule that is evaluated over the cluster table, because no running node
     /// has its series: `up` of members that are down, and probes that most nodes fail.
     pub(crate) fn table_part(&self) -> Option<CompiledRule> {
-        let selects_up = (self.when.query.selectors().into_iter())
-            .any(|selector| selector.name() == Some(UP) && selector.matches_label(JOB, NODE_JOB));
+        let selects_up =
+            self.when.query.selectors().into_iter().any(|selector| {
+                selector.name() == Some(UP) && selector.matches_label(JOB, NODE_JOB)
+            });
         (self.scope == Scope::Local
             && self.rule.record.is_none()
             && (selects_up || self.is_about_probes()))
@@ -382,7 +384,9 @@ impl CompiledRule {
             drain: rule.action.drain,
             ..Default::default()
         };
-        let is_interval_valid = (rule.interval).is_none_or(|time| INTERVALS.contains(&time.get()));
+        let is_interval_valid = rule
+            .interval
+            .is_none_or(|time| INTERVALS.contains(&time.get()));
 
         Some(if self.scope == Scope::Members && !reads_only_table {
             "a rule about the state of members can select only peermon_member_* and up, without \

@@ -212,7 +212,9 @@ impl Rules {
 
     /// Returns the rules whose alerts have this name.
     pub(crate) fn named(&self, alert_name: &str) -> impl Iterator<Item = &ActiveRule> {
-        (self.rules.iter()).filter(move |active| active.rule().alert_name() == alert_name)
+        self.rules
+            .iter()
+            .filter(move |active| active.rule().alert_name() == alert_name)
     }
 
     /// Returns the node that owns the rules that span nodes, if there are any.

@@ -154,7 +154,9 @@ impl Lifecycle {
         self.changed = self.changed.min(now);
         self.firings
             .retain(|time| *time <= now && now.since(*time) < FLAP_WINDOW);
-        self.last_attempt = (self.last_attempt.map(|time| time.min(now)))
+        self.last_attempt = self
+            .last_attempt
+            .map(|time| time.min(now))
             .filter(|time| now.since(*time) < rule.action.cooldown.get());
     }
 }

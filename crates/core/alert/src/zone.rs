@@ -19,7 +19,9 @@ impl Zone {
     /// Returns the offset at a Unix second, in seconds east of UTC.
     pub(crate) fn offset(&self, second: i64) -> i32 {
         let passed = self.offsets.partition_point(|offset| offset.0 <= second);
-        (self.offsets.get(passed.saturating_sub(1))).map_or(0, |offset| offset.1)
+        self.offsets
+            .get(passed.saturating_sub(1))
+            .map_or(0, |offset| offset.1)
     }
 
     pub(crate) fn local(&self, time: Timestamp) -> Option<OffsetDateTime> {

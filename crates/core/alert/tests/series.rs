@@ -166,7 +166,7 @@ impl Node {
 
     fn answer(&mut self, request: &EvaluateRule, result: RuleResult) {
         let moment = moment(&self.table, self.seconds);
-        (self.alerter).handle_evaluation(&moment, request, Ok(result));
+        self.alerter.handle_evaluation(&moment, request, Ok(result));
     }
 
     /// Returns the firing alerts that the node reports.

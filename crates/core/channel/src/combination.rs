@@ -53,7 +53,11 @@ impl Combination {
     /// Returns whether what a source sent suits the queries.
     pub fn accepts(&self, partials: &[Partial]) -> bool {
         partials.len() == self.shapes.len()
-            && (self.shapes.iter().zip(partials)).all(|(shape, part)| shape.check(part).is_ok())
+            && self
+                .shapes
+                .iter()
+                .zip(partials)
+                .all(|(shape, part)| shape.check(part).is_ok())
     }
 
     /// Returns whether a query has had a result recently.

@@ -34,7 +34,8 @@ impl Input {
     pub(crate) fn push(&mut self, point: &Point) -> bool {
         let is_selected = self.buffer.push(point);
         if is_selected {
-            (self.unmatched).retain(|selector| !selector.matches(&point.series.key));
+            self.unmatched
+                .retain(|selector| !selector.matches(&point.series.key));
         }
         is_selected
     }
@@ -54,13 +55,16 @@ impl Input {
     }
 
     pub(crate) fn restore(&mut self, selector: usize, window: &WindowSeries) {
-        (self.buffer).restore(selector, &window.series, &window.rollups, &window.samples);
+        self.buffer
+            .restore(selector, &window.series, &window.rollups, &window.samples);
     }
 
     /// Ends the series that no longer exist, whose end markers may have been lost.
     pub(crate) fn end_missing(&mut self, time: Timestamp, exists: impl Fn(SeriesId) -> bool) {
         // A series that was only restored has no producer, and its ID is not one of the bus.
-        let ends: Vec<_> = (self.buffer.series())
+        let ends: Vec<_> = self
+            .buffer
+            .series()
             .filter(|series| series.producer.is_some() && !exists(series.id))
             .map(|series| Point::end(series.clone(), time))
             .collect();

@@ -45,13 +45,17 @@ impl LiveQueries {
         let count = plan.local.iter().chain(&plan.combined).flatten().count();
         let input = |query| Input::new(query, node, BUFFERS_BYTES_MAX / count);
         let results = Results::for_each(&plan.local, plan.hold, first_id);
-        let local = (plan.local.iter().zip(results)).map(|(queries, results)| LocalQuery {
-            inputs: queries.iter().map(input).collect(),
-            results,
-            schedule: Schedule::new(plan.pace(), now),
-            arrived: BTreeMap::new(),
-            skipped: 0,
-        });
+        let local = plan
+            .local
+            .iter()
+            .zip(results)
+            .map(|(queries, results)| LocalQuery {
+                inputs: queries.iter().map(input).collect(),
+                results,
+                schedule: Schedule::new(plan.pace(), now),
+                arrived: BTreeMap::new(),
+                skipped: 0,
+            });
         let parts = (!plan.combined.is_empty()).then(|| Parts {
             inputs: plan.combined.iter().flatten().map(input).collect(),
             schedule: Schedule::new(Some(plan.period()), now + WARM_UP),
@@ -101,10 +105,10 @@ impl LiveQueries {
         let inputs = self.inputs().map(|input| input.buffer.memory_bytes());
         let results = self.local.iter().map(|query| query.results.memory_bytes());
         let partials = self.parts.iter().flat_map(|parts| &parts.latest).flatten();
-        (inputs
+        inputs
             .chain(results)
-            .chain(partials.map(Partial::memory_bytes)))
-        .sum()
+            .chain(partials.map(Partial::memory_bytes))
+            .sum()
     }
 
     pub(crate) fn deadline(&self) -> Instant {
@@ -186,7 +190,9 @@ impl LocalQuery {
         }
         self.schedule.handle_sample(origin);
         if self.schedule.interval.is_none() && !point.is_end() {
-            let earlier = (self.arrived).insert(point.series.id, Arc::clone(&point.series));
+            let earlier = self
+                .arrived
+                .insert(point.series.id, Arc::clone(&point.series));
             self.skipped += u64::from(earlier.is_some());
         }
     }
@@ -211,7 +217,8 @@ impl LocalQuery {
         let repeats =
             |labels: &LabelSet| repeats_all || arrived.values().any(|s| may_cause(s, labels));
         let time = time.whole_millis();
-        (self.results).update(now, time, answers, repeats, budget, points)
+        self.results
+            .update(now, time, answers, repeats, budget, points)
     }
 }
 

@@ -270,7 +270,9 @@ fn check_live(query: &Query) -> Result<(), String> {
 
 /// Checks that the latest partial result of each node is all that a query needs.
 fn check_combinable(query: &Query) -> Result<(), String> {
-    let plan = (Grid::instant(0).and_then(|grid| query.plan(grid))).map_err(invalid_query)?;
+    let plan = Grid::instant(0)
+        .and_then(|grid| query.plan(grid))
+        .map_err(invalid_query)?;
     let has_steps = plan.parts().iter().any(|part| part.grid.step().is_some());
     if has_steps || !plan.reads().map_err(invalid_query)?.is_empty() {
         return Err(format!(

@@ -57,16 +57,19 @@ impl Results {
         hold: Option<Duration>,
         first_id: u64,
     ) -> impl Iterator<Item = Results> {
-        (computations.iter().zip(0..)).map(move |(queries, index)| Results {
-            name: queries[0].to_string(),
-            hold,
-            outputs: BTreeMap::new(),
-            bytes: 0,
-            bytes_max: STAGE_BYTES_MAX / computations.len(),
-            next_id: first_id + index * IDS_PER_QUERY,
-            dropped: 0,
-            deadline: Instant::NEVER,
-        })
+        computations
+            .iter()
+            .zip(0..)
+            .map(move |(queries, index)| Results {
+                name: queries[0].to_string(),
+                hold,
+                outputs: BTreeMap::new(),
+                bytes: 0,
+                bytes_max: STAGE_BYTES_MAX / computations.len(),
+                next_id: first_id + index * IDS_PER_QUERY,
+                dropped: 0,
+                deadline: Instant::NEVER,
+            })
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -220,7 +223,9 @@ impl Matches {
         }
         budget.spend(self.0.len() * COMPARISON_WORK)?;
         Ok(self.0.iter().any(|other| {
-            (other.iter()).all(|(name, value)| labels.get(name).is_none_or(|own| own == value))
+            other
+                .iter()
+                .all(|(name, value)| labels.get(name).is_none_or(|own| own == value))
         }))
     }
 }

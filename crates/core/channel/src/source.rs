@@ -157,7 +157,9 @@ impl Source {
 
     /// Returns the time at which to call [`Source::handle_timeout`] and check the lease.
     pub fn deadline(&self) -> Instant {
-        (self.expires.min(self.pipeline.deadline())).min(self.queries.deadline())
+        self.expires
+            .min(self.pipeline.deadline())
+            .min(self.queries.deadline())
     }
 
     /// Handles a batch of samples, which may include series that are not selected.
@@ -313,7 +315,7 @@ impl Source {
         if self.error.is_some() || now < self.queries.deadline() {
             return;
         }
-        match (self.queries).evaluate(now, time, self.slowdown.unwrap_or(1)) {
+        match self.queries.evaluate(now, time, self.slowdown.unwrap_or(1)) {
             Ok(points) => {
                 for point in &points {
                     self.pipeline.pass(point, &mut self.queue);

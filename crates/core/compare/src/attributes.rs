@@ -213,7 +213,8 @@ impl Tally {
 
 fn describe_mixed(name: &str, values: &[(String, Vec<usize>)], report: &Report<'_>) -> String {
     let (shown, hidden) = values.split_at(values.len().min(MIXED_VALUES_MAX));
-    let mut parts: Vec<_> = (shown.iter())
+    let mut parts: Vec<_> = shown
+        .iter()
         .map(|(value, members)| format!("{value} on {}", node_set(&report.names(members))))
         .collect();
     if !hidden.is_empty() {

@@ -54,7 +54,9 @@ impl Comparer {
     /// Groups `nodes`, whose names must be unique.
     pub fn new(mut nodes: Vec<Node>, question: Question, period: Period) -> Comparer {
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
-        let subject = (nodes.iter()).position(|node| Some(&node.name) == question.node.as_ref());
+        let subject = nodes
+            .iter()
+            .position(|node| Some(&node.name) == question.node.as_ref());
         let mut groups = groups::group(&nodes);
         if let Some(subject) = subject {
             groups.retain(|group| group.members.contains(&subject));
@@ -105,8 +107,18 @@ impl Comparer {
         }
         for signal in &self.signals {
             parts.push(tagged(signal.name, &signal.value));
-            parts.extend((signal.class.iter()).map(|query| tagged(&class_tag(signal), query)));
-            parts.extend((signal.power.iter()).map(|query| tagged(&power_tag(signal), query)));
+            parts.extend(
+                signal
+                    .class
+                    .iter()
+                    .map(|query| tagged(&class_tag(signal), query)),
+            );
+            parts.extend(
+                signal
+                    .power
+                    .iter()
+                    .map(|query| tagged(&power_tag(signal), query)),
+            );
         }
         parts.join(" or ")
     }
@@ -114,7 +126,8 @@ impl Comparer {
     /// Shortens the period if most nodes in `result` have data only for less than its second half, as
     /// in a new cluster. If it returns `true`, evaluate the query again. Call it before `add`.
     pub fn fit_period(&mut self, result: &[ResultSeries]) -> bool {
-        let starts = (result.iter())
+        let starts = result
+            .iter()
             .filter(|series| series.labels.get(TAG).is_some_and(|tag| tag == PRESENCE))
             .filter_map(|series| self.period.step_at(series.points.first()?.0));
         let start = median(starts.map(|step| step as f64)).unwrap_or(0.0) as usize;
@@ -164,7 +177,10 @@ impl Comparer {
     fn add_series(&mut self, series: &ResultSeries) -> Option<()> {
         let name = series.labels.get(INSTANCE)?;
         let tag = series.labels.get(TAG)?;
-        let node = (self.nodes.binary_search_by(|node| node.name.cmp(name))).ok()?;
+        let node = self
+            .nodes
+            .binary_search_by(|node| node.name.cmp(name))
+            .ok()?;
         let last = *series.points.last()?;
         if tag == PRESENCE {
             self.present.insert(node);
@@ -179,7 +195,10 @@ impl Comparer {
             return Some(());
         }
 
-        let signal = (self.signals.iter()).find(|signal| tag.starts_with(signal.name))?;
+        let signal = self
+            .signals
+            .iter()
+            .find(|signal| tag.starts_with(signal.name))?;
         let part = match signal.part.label() {
             Some(label) => shorten(series.labels.get(label)?),
             None => String::new(),
@@ -321,7 +340,8 @@ impl Comparer {
         let mut common = BTreeSet::new();
         for (index, deviant) in statistics::deviants(&tracks) {
             let key = keys[index];
-            let works_harder = (power(key, &deviant.points).zip(usual_power))
+            let works_harder = power(key, &deviant.points)
+                .zip(usual_power)
                 .is_some_and(|(own, usual)| own > usual * POWER_EXCESS);
             if works_harder || !self.is_problem(signal, deviant.deviation) {
                 continue;
@@ -335,7 +355,7 @@ impl Comparer {
         if !common.is_empty() {
             let nodes = node_set(&report.names(&Vec::from_iter(common)));
             let name = signal.name;
-            (summary.mixed).push(format!(
+            summary.mixed.push(format!(
                 "{name} on {nodes} is apart from that on the others"
             ));
         }

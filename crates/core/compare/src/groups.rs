@@ -105,7 +105,10 @@ fn split(nodes: &[Node], family: &[usize]) -> Vec<(Size, Vec<usize>)> {
 
     let mut types: Vec<(Size, Vec<usize>)> = Vec::new();
     for (size, members) in sizes {
-        let nearest = (types.iter_mut().rev()).max_by_key(|(other, _)| size.likeness(other));
+        let nearest = types
+            .iter_mut()
+            .rev()
+            .max_by_key(|(other, _)| size.likeness(other));
         match nearest {
             Some((other, peers)) if !size.is_type(members.len(), other, peers.len()) => {
                 peers.extend(members);

@@ -38,7 +38,10 @@ impl<'a> Report<'a> {
     }
 
     pub(crate) fn add(&mut self, finding: ComparisonFinding) {
-        if (self.subject).is_none_or(|index| finding.nodes.contains(&self.nodes[index].name)) {
+        if self
+            .subject
+            .is_none_or(|index| finding.nodes.contains(&self.nodes[index].name))
+        {
             self.findings.push(finding);
         }
     }
@@ -62,7 +65,10 @@ impl<'a> Report<'a> {
         let omitted = omitted.collect();
 
         let size = |finding: &ComparisonFinding| {
-            (finding.outlier.as_ref()).map_or(0.0, |outlier| outlier.deviation.abs())
+            finding
+                .outlier
+                .as_ref()
+                .map_or(0.0, |outlier| outlier.deviation.abs())
         };
         self.findings.sort_by(|a, b| size(b).total_cmp(&size(a)));
         let (mut outliers, mut differences): (Vec<_>, Vec<_>) = std::mem::take(&mut self.findings)
@@ -94,7 +100,9 @@ impl<'a> Report<'a> {
     }
 
     fn summary(&self, outliers: usize, differences: usize) -> String {
-        let compared = (self.groups.iter())
+        let compared = self
+            .groups
+            .iter()
             .filter(|group| group.nodes.len() >= crate::PEERS_MIN || !group.measured.is_empty());
         let nodes: usize = compared.clone().map(|group| group.nodes.len()).sum();
         let subject = self.subject.map(|index| &self.nodes[index].name);

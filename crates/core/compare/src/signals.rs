@@ -154,9 +154,9 @@ fn of_jobs(template: &str, question: &Question, period: Period) -> String {
             let matchers = format!(r#"kind="job",id="{id}""#);
             period.expand(template).replace("$job", &matchers)
         }
-        None => {
-            (period.expand(&format!("{template}{LARGE_JOBS}"))).replace("$job", r#"kind="job""#)
-        }
+        None => period
+            .expand(&format!("{template}{LARGE_JOBS}"))
+            .replace("$job", r#"kind="job""#),
     }
 }
 

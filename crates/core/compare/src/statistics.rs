@@ -85,7 +85,8 @@ pub(crate) fn align(tracks: Vec<Track>, usual_min: f64) -> Vec<Vec<Point>> {
             medians.entry(condition).or_default().extend(median(values));
         }
     }
-    let usual: BTreeMap<_, _> = (medians.into_iter())
+    let usual: BTreeMap<_, _> = medians
+        .into_iter()
         .filter(|(_, values)| values.len() >= PEERS_MIN)
         .filter_map(|(condition, values)| Some((condition, median(values)?)))
         .filter(|(_, usual)| usual.abs() > usual_min)
@@ -114,7 +115,9 @@ pub(crate) fn deviants(tracks: &[Vec<Point>]) -> BTreeMap<usize, Deviant> {
             let points = track.iter().filter(|point| window.contains(&point.step));
             points.copied().collect()
         };
-        let deviations: Vec<(usize, f64)> = (tracks.iter().enumerate())
+        let deviations: Vec<(usize, f64)> = tracks
+            .iter()
+            .enumerate()
             .map(|(index, track)| (index, within(track)))
             .filter(|(_, points)| points.len() >= POINTS_MIN)
             .filter_map(|(index, points)| {

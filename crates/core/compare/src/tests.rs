@@ -184,7 +184,9 @@ fn evaluate(comparer: &Comparer, machines: &[Machine]) -> Vec<ResultSeries> {
     let series = series.map(|series| ResultSeries {
         labels: series.labels.to_map(),
         unit: series.unit,
-        points: (series.samples.iter())
+        points: series
+            .samples
+            .iter()
             .map(|sample| (Timestamp::from_millis(sample.time), sample.value))
             .collect(),
     });
@@ -230,7 +232,9 @@ fn found(comparison: &Comparison) -> Vec<String> {
 
 fn omitted(comparison: &Comparison) -> Vec<String> {
     let omitted = comparison.omitted.iter();
-    (omitted.map(|entry| format!("{}: {}", entry.node_set, entry.reason))).collect()
+    omitted
+        .map(|entry| format!("{}: {}", entry.node_set, entry.reason))
+        .collect()
 }
 
 const NOTHING: [&str; 0] = [];
@@ -272,7 +276,11 @@ fn three_hardware_types_under_uneven_load_have_no_outlier() {
 
         let comparison = compare(&machines);
         assert_eq!(found(&comparison), NOTHING, "seed {seed}");
-        measured += (comparison.groups.iter().flat_map(|group| &group.measured)).count();
+        measured += comparison
+            .groups
+            .iter()
+            .flat_map(|group| &group.measured)
+            .count();
     }
     assert!(measured > 160, "only {measured} groups were compared");
 }
@@ -497,7 +505,9 @@ fn upgrade_in_progress_and_larger_type_are_not_odd() {
 fn nodes_that_cannot_be_compared_are_named() {
     let mut machines = healthy(8);
     machines[0].series.clear();
-    (machines[1].series).retain(|(series, _)| !series.contains("frequency"));
+    machines[1]
+        .series
+        .retain(|(series, _)| !series.contains("frequency"));
     machines[2].series.clear();
     machines[2].run(&mut Random::new(0), |_| 0.1, |_| 0.5);
     machines[3].node.facts = Facts::default();

@@ -82,7 +82,10 @@ fn oom_kills(job: &JobReport) -> Option<String> {
 }
 
 fn idle_gpus(job: &JobReport) -> Option<String> {
-    let mut idle = (job.gpu_usage.iter()).filter(|gpu| gpu.busy.is_some_and(|b| b < GPU_IDLE));
+    let mut idle = job
+        .gpu_usage
+        .iter()
+        .filter(|gpu| gpu.busy.is_some_and(|b| b < GPU_IDLE));
     let first = idle.next().filter(|_| job.seconds() >= SECONDS_MIN)?;
     let count = idle.count() + 1;
     Some(match job.gpu_usage.len() {
@@ -114,7 +117,9 @@ fn slow_gpus(job: &JobReport) -> Option<String> {
     );
 
     let sizes = working.iter().map(|g| g.memory_peak.zip(g.memory_total));
-    let fullest = (sizes.flatten()).max_by(|a, b| (a.0 / a.1).total_cmp(&(b.0 / b.1)));
+    let fullest = sizes
+        .flatten()
+        .max_by(|a, b| (a.0 / a.1).total_cmp(&(b.0 / b.1)));
     if let Some((peak, total)) = fullest.filter(|(peak, total)| *peak < total * MEMORY_LOW) {
         advice += &format!(
             " It used at most {} of {} of GPU memory; try larger batches, or a smaller GPU.",

@@ -38,7 +38,8 @@ impl JobReport {
             .max(own.map_or(JobState::Finished, Launch::state));
         // ssh can log in under another name.
         report.launch = own.or(launches.first()).cloned();
-        report.others = (jobs.iter())
+        report.others = jobs
+            .iter()
             .map(|job| OtherJob {
                 user: job[0].summary.user.clone(),
                 start: job[0].summary.start,

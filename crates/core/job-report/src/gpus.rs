@@ -63,7 +63,9 @@ pub(crate) fn combine(node: &str, entries: &[GpuSummary]) -> Vec<JobGpu> {
         JobGpu {
             node: node.into(),
             index,
-            busy: (busy_seconds.filter(|_| seconds > 0.0)).map(|busy| busy / seconds),
+            busy: busy_seconds
+                .filter(|_| seconds > 0.0)
+                .map(|busy| busy / seconds),
             memory_peak: own().map(|entry| entry.memory_peak).fold(None, higher),
             memory_total: own().map(|entry| entry.memory_total).fold(None, higher),
             shared: own().any(|entry| entry.shared),

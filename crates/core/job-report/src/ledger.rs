@@ -98,7 +98,8 @@ impl Ledger {
             nodes: launch.node_count,
             ..JobTotals::default()
         };
-        (self.launches).insert((launch.id.clone(), launch.user.clone()), totals);
+        self.launches
+            .insert((launch.id.clone(), launch.user.clone()), totals);
     }
 
     /// Returns the approximate memory of the ledger, in bytes.
@@ -139,7 +140,9 @@ impl Ranking {
         let valid = other.jobs.into_iter().filter(JobTotals::is_valid);
         for job in self.jobs.drain(..).chain(valid) {
             let key = (job.id.clone(), job.user.clone(), job.cpu_seconds.is_some());
-            (jobs.entry(key).and_modify(|sum| sum.add(&job))).or_insert(job);
+            jobs.entry(key)
+                .and_modify(|sum| sum.add(&job))
+                .or_insert(job);
         }
         self.jobs = jobs.into_values().collect();
 
@@ -151,9 +154,12 @@ impl Ranking {
 
     /// Sorts the jobs, and keeps the first `limit`. A launch gives way to its job's summaries.
     pub fn cut(&mut self, order: JobOrder, limit: usize) {
-        let sampled = (self.jobs.iter()).filter(|j| j.cpu_seconds.is_some() && is_run_id(&j.id));
+        let sampled = self
+            .jobs
+            .iter()
+            .filter(|j| j.cpu_seconds.is_some() && is_run_id(&j.id));
         let sampled: BTreeSet<_> = sampled.map(|job| job.id.clone()).collect();
-        let failed = (self.jobs.iter()).filter(|job| job.state == JobState::Failed);
+        let failed = self.jobs.iter().filter(|job| job.state == JobState::Failed);
         let failed: BTreeSet<_> = failed
             .map(|job| (job.id.clone(), job.user.clone()))
             .collect();
@@ -162,7 +168,8 @@ impl Ranking {
                 job.state = job.state.max(JobState::Failed);
             }
         }
-        (self.jobs).retain(|job| job.cpu_seconds.is_some() || !sampled.contains(&job.id));
+        self.jobs
+            .retain(|job| job.cpu_seconds.is_some() || !sampled.contains(&job.id));
 
         match order {
             JobOrder::Recent => self
@@ -183,7 +190,7 @@ struct Unused(f64, f64);
 
 impl Unused {
     fn total_cmp(&self, other: &Unused) -> std::cmp::Ordering {
-        (self.0.total_cmp(&other.0)).then(self.1.total_cmp(&other.1))
+        self.0.total_cmp(&other.0).then(self.1.total_cmp(&other.1))
     }
 }
 

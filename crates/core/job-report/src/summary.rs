@@ -126,7 +126,10 @@ impl Summary {
             self.written,
             self.gpus,
         ];
-        let marks = (self.marks.iter()).flat_map(|m| [Some(m.age), Some(m.cpu_seconds), m.memory]);
+        let marks = self
+            .marks
+            .iter()
+            .flat_map(|m| [Some(m.age), Some(m.cpu_seconds), m.memory]);
         let mut amounts = optional.into_iter().chain(marks).flatten();
 
         are_short([&self.id, &self.name, &self.user])

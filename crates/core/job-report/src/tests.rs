@@ -102,7 +102,10 @@ fn long_job_has_few_checkpoints_and_a_short_timeline() {
     assert_eq!(job.state, JobState::Finished);
     assert_eq!(job.usage.cpu_seconds, Some(172_800.0));
     assert_eq!(job.usage.memory_peak, Some(86_400.0));
-    let cpus: Vec<_> = (job.timeline.cpus.iter())
+    let cpus: Vec<_> = job
+        .timeline
+        .cpus
+        .iter()
         .map(|cpus| format_cpus(cpus.expect("no gap")))
         .collect();
     assert!(cpus[..21].iter().all(|cpus| cpus == "1"), "{cpus:?}");
@@ -256,7 +259,9 @@ fn ranking_adds_nodes_and_counts_checkpoints_once() {
         total.merge(ledger.rank(JobOrder::Unused, 9), JobOrder::Unused, 9);
     }
     let jobs = total.jobs.iter();
-    let jobs: Vec<_> = (jobs.map(|j| (&*j.id, j.nodes, j.unused_cpu_seconds))).collect();
+    let jobs: Vec<_> = jobs
+        .map(|j| (&*j.id, j.nodes, j.unused_cpu_seconds))
+        .collect();
     assert_eq!(jobs, [("7", 2, Some(1600.0)), ("8", 1, Some(1400.0))]);
     let ada = UserAllocation {
         user: "ada".into(),

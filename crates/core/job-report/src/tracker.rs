@@ -74,7 +74,9 @@ impl Tracker {
             }
         }
 
-        let silent = (self.jobs).extract_if(.., |_, job| now.since(job.last_seen) > SILENCE_MAX);
+        let silent = self
+            .jobs
+            .extract_if(.., |_, job| now.since(job.last_seen) > SILENCE_MAX);
         due.extend(silent.map(|(_, job)| job.end(now)));
         due.extend(self.jobs.values_mut().filter_map(|job| job.checkpoint(now)));
         due
@@ -98,7 +100,10 @@ impl Tracker {
             id: key.id.clone(),
             user: String::new(),
         };
-        let known = (self.jobs.remove(&key)).or_else(|| self.jobs.remove(&unowned));
+        let known = self
+            .jobs
+            .remove(&key)
+            .or_else(|| self.jobs.remove(&unowned));
 
         let start = reading.get("start_time_seconds");
         let start = start.map(|start| Timestamp::from_seconds(start).min(reading.time));
@@ -113,7 +118,8 @@ impl Tracker {
         job.last_seen = now;
         job.update(reading);
         job.advance(reading, cpu_seconds);
-        (self.gpus).account(&mut job.summary, job.interval.as_secs_f64());
+        self.gpus
+            .account(&mut job.summary, job.interval.as_secs_f64());
         self.jobs.insert(key, job);
         former
     }

@@ -172,7 +172,10 @@ impl Link {
         }
 
         let started = self.upload.map(|(wanted, _)| wanted);
-        let waiting = (self.wanted.iter()).filter(|wanted| Some(**wanted) != started);
+        let waiting = self
+            .wanted
+            .iter()
+            .filter(|wanted| Some(**wanted) != started);
         for (wanted, sent) in self.upload.into_iter().chain(waiting.map(|w| (*w, 0))) {
             if let Some(page) = log.get(wanted.id) {
                 let info = page.as_ref();
@@ -211,7 +214,8 @@ impl Link {
             self.wanted.remove(wanted);
         }
         let wanted = receipt.wanted.iter();
-        (self.wanted).extend(wanted.filter_map(|index| plan.queue.get(*index as usize)));
+        self.wanted
+            .extend(wanted.filter_map(|index| plan.queue.get(*index as usize)));
         self.is_caught_up |= plan.has_all_offers && self.wanted.is_empty();
     }
 

@@ -139,7 +139,10 @@ impl<P: AsRef<PageInfo> + Clone> Log<P> {
 
     /// Lists the pages of these levels.
     pub fn at_levels(&self, levels: RangeInclusive<Level>) -> impl Iterator<Item = &P> {
-        let ids = (self.parts.values()).flat_map(move |part| part.ids(levels.clone()));
+        let ids = self
+            .parts
+            .values()
+            .flat_map(move |part| part.ids(levels.clone()));
         ids.map(|id| &self.pages[&id])
     }
 
@@ -226,7 +229,8 @@ impl Part {
         &self,
         levels: R,
     ) -> impl DoubleEndedIterator<Item = PageId> {
-        (self.shelves(levels)).flat_map(|shelf| shelf.pages.iter().copied())
+        self.shelves(levels)
+            .flat_map(|shelf| shelf.pages.iter().copied())
     }
 
     pub(crate) fn numbers(&self, levels: impl RangeBounds<Level>) -> Numbers {

@@ -74,7 +74,8 @@ impl Numbers {
     /// Returns whether the sets have a number in common.
     pub fn overlaps(&self, other: &Numbers) -> bool {
         let overlaps = |wanted: &Range<Number>| {
-            (self.next_range(wanted.start)).is_some_and(|range| range.start < wanted.end)
+            self.next_range(wanted.start)
+                .is_some_and(|range| range.start < wanted.end)
         };
         other.0.iter().any(overlaps)
     }

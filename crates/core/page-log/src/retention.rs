@@ -126,7 +126,8 @@ impl<P: AsRef<PageInfo> + Clone> Log<P> {
         if pages().any(|info| info.tier() < tier && info.first <= start) {
             return None;
         }
-        let family = (self.infos(part))
+        let family = self
+            .infos(part)
             .filter(|(_, info)| info.tier() <= tier && numbers.covers(&info.numbers));
         Some(family.map(|(id, _)| id).collect())
     }
@@ -225,7 +226,9 @@ pub fn largest_log<K: Copy + Ord>(own_bytes: u64, copies: &[(K, K, u64)]) -> Opt
     if own_bytes >= charged.values().sum() {
         return None;
     }
-    let largest = (copies.iter()).max_by_key(|(_, node, bytes)| (charged[node], *bytes));
+    let largest = copies
+        .iter()
+        .max_by_key(|(_, node, bytes)| (charged[node], *bytes));
     largest.map(|(log, ..)| *log)
 }
 

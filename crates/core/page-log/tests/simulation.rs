@@ -297,8 +297,11 @@ impl Simulation {
         );
 
         let sender = self.nodes[index].member.id;
-        let receiver =
-            (self.nodes.iter().position(|node| node.member.id == target)).expect("a member");
+        let receiver = self
+            .nodes
+            .iter()
+            .position(|node| node.member.id == target)
+            .expect("a member");
         let (is_sent, is_answered) = (!is_lossy || !self.chance(12), !is_lossy || !self.chance(12));
         let now = self.now;
         let receipt =

@@ -121,7 +121,10 @@ impl GpuSummary {
             let memory = units::bytes(offer.memory as f64);
             format!("{count} {} with {memory}", offer.model)
         });
-        let states = (self.others.iter()).map(|(state, count)| format!("{count} {state}"));
+        let states = self
+            .others
+            .iter()
+            .map(|(state, count)| format!("{count} {state}"));
 
         let mut details = vec![
             Vec::from_iter(offers).join(", "),

@@ -167,7 +167,10 @@ impl NodeFilter {
             (_, true) => "it did not assign them".into(),
         };
 
-        let required = (self.gpus.as_ref()).map_or("free GPUs".into(), ToString::to_string);
+        let required = self
+            .gpus
+            .as_ref()
+            .map_or("free GPUs".into(), ToString::to_string);
         Err(UnmetRequirement {
             description: format!("{required} ({found})"),
             known: true,

@@ -94,8 +94,12 @@ fn offer_gpus(record: &mut peermon_model::Record, free: u8, assigned: u8) {
         others: [("in use".into(), assigned)].into(),
         assigned,
     };
-    (record.extensions).insert(peermon_model::Extension::GPUS, summary.encode());
-    (record.facts).put("gpu.free", None, peermon_model::Value::Number(free.into()));
+    record
+        .extensions
+        .insert(peermon_model::Extension::GPUS, summary.encode());
+    record
+        .facts
+        .put("gpu.free", None, peermon_model::Value::Number(free.into()));
 }
 
 fn snapshot_of(machines: &[Machine]) -> Snapshot {

@@ -122,7 +122,9 @@ impl Replica {
                     entry.has_expired(cutoff) || subject.is_some_and(|id| departed.contains(&id))
                 }
                 Statement::Admit(admission) => !admitted.contains(&admission.node),
-                Statement::Invite(terms) => (self.trust().invitation(terms.id))
+                Statement::Invite(terms) => self
+                    .trust()
+                    .invitation(terms.id)
                     .is_some_and(|state| state.closed && state.admitted.is_disjoint(&admitted)),
                 _ => false,
             };
@@ -253,7 +255,8 @@ impl Entry {
         match &self.body.statement {
             Statement::Set { .. } | Statement::Compact(_) | Statement::Unknown => true,
             Statement::Invite(terms) => !terms.admin,
-            Statement::Admit(admission) => (trust.invitation(admission.invitation))
+            Statement::Admit(admission) => trust
+                .invitation(admission.invitation)
                 .is_some_and(|invitation| !invitation.terms.admin),
             Statement::Audit { .. } | Statement::Appoint(_) | Statement::Revoke(_) => false,
         }

@@ -354,7 +354,9 @@ impl<'a> Draft<'a> {
 
     /// Returns the action and the detail for the audit log.
     pub fn description(&self) -> (&'static str, String) {
-        let (action, mut detail) = (self.description.clone())
+        let (action, mut detail) = self
+            .description
+            .clone()
             .unwrap_or_else(|| ("settings", describe_keys(&self.statements)));
         if detail.len() > DETAIL_BYTES_MAX {
             detail.truncate(detail.floor_char_boundary(DETAIL_BYTES_MAX));

@@ -135,7 +135,9 @@ impl Entry {
             _ => None,
         };
         let replaced = replaced.into_iter().flatten();
-        (replaced.map(|(node, serial)| Position(*node, *serial))).chain([self.position()])
+        replaced
+            .map(|(node, serial)| Position(*node, *serial))
+            .chain([self.position()])
     }
 
     /// Returns how a compaction lists it.

@@ -431,8 +431,9 @@ impl Replica {
 
         self.retain(&authorised);
         // A compaction counts only if it is stored, and it has a budget of its own.
-        let (compactions, mut others): (Vec<_>, Vec<_>) =
-            (incoming.into_iter()).partition(|entry| entry.compaction().is_some());
+        let (compactions, mut others): (Vec<_>, Vec<_>) = incoming
+            .into_iter()
+            .partition(|entry| entry.compaction().is_some());
         let mut inserted = self.insert(&compactions) + others.len();
         self.drop_compacted(&trust, &mut others);
         inserted -= others.len() - self.insert(&others);
@@ -452,7 +453,8 @@ impl Replica {
         let stored = self.entries.values().filter(|e| e.compaction().is_some());
         let stored = Vec::from_iter(stored.cloned());
         let compactions = Vec::from_iter(stored.iter().map(|entry| &**entry));
-        (self.entries).retain(|_, entry| !entry.is_dropped_by(&compactions, trust));
+        self.entries
+            .retain(|_, entry| !entry.is_dropped_by(&compactions, trust));
         incoming.retain(|entry| !entry.is_dropped_by(&compactions, trust));
     }
 

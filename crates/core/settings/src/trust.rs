@@ -355,13 +355,14 @@ impl<'a> Evaluation<'a> {
 
         // A closure goes when its invitations do.
         let entries = self.entries;
-        (self.authorised).retain(|index| match &entries[*index].body.statement {
-            Statement::Revoke(closure) if closure.is_closure() => {
-                let mut named = closure.invitations.keys().chain(&closure.withdrawn);
-                named.any(|id| trust.invitations.contains_key(id))
-            }
-            _ => true,
-        });
+        self.authorised
+            .retain(|index| match &entries[*index].body.statement {
+                Statement::Revoke(closure) if closure.is_closure() => {
+                    let mut named = closure.invitations.keys().chain(&closure.withdrawn);
+                    named.any(|id| trust.invitations.contains_key(id))
+                }
+                _ => true,
+            });
         (self.trust, self.authorised)
     }
 }

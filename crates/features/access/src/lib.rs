@@ -280,7 +280,9 @@ fn validate(
 /// off, which must not revive the token or extend its life.
 fn is_current(token: &TokenView, now: Timestamp) -> bool {
     let earliest = token.created - CLOCK_LEAD_MAX.as_secs_f64();
-    (token.expires).is_none_or(|end| (earliest..end).contains(&now.as_seconds()))
+    token
+        .expires
+        .is_none_or(|end| (earliest..end).contains(&now.as_seconds()))
 }
 
 fn stored(cx: &Context) -> BTreeMap<String, Stored> {

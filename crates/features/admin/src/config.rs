@@ -278,7 +278,7 @@ mod tests {
         set(&mut rules, "old", Some("1"));
         let record = peermon_model::Record::new(id, "new".parse().expect("a valid name"));
         let mut table = Snapshot::empty(id);
-        (table.nodes).push(peermon_model::NodeEntry::new(
+        table.nodes.push(peermon_model::NodeEntry::new(
             record.into(),
             Default::default(),
         ));

@@ -266,8 +266,13 @@ pub(crate) fn agrees_with_most_members(state: &State, table: &Snapshot) -> bool 
     let admitted = invitations.flat_map(|invitation| invitation.members.keys().copied());
     let listed = table.nodes.iter().filter(|node| !node.hidden);
     let mut others: BTreeSet<_> = admitted.chain(listed.map(|node| node.record.id)).collect();
-    let is_replaced =
-        |id: &NodeId| (state.members.recorded.get(id)).is_some_and(|e| e.replaced_by.is_some());
+    let is_replaced = |id: &NodeId| {
+        state
+            .members
+            .recorded
+            .get(id)
+            .is_some_and(|e| e.replaced_by.is_some())
+    };
     others.retain(|id| !is_replaced(id));
     let forgotten = state.policy().blocked;
     others

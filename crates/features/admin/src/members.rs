@@ -138,7 +138,7 @@ async fn revoke(admin: Admin, caller: Caller, request: Revoke) -> Result<Revoked
     revoked
         .warnings
         .splice(..0, remaining_risks(&member, &after));
-    (revoked.warnings).extend(closed_invitations(
+    revoked.warnings.extend(closed_invitations(
         before.replica.trust(),
         after.replica.trust(),
     ));
@@ -252,7 +252,10 @@ fn never_seen(replica: &Replica, admitter: NodeId, listed: &BTreeSet<NodeId>) ->
             && signer == admitter
             && !listed.contains(&node)
             && !recorded.contains_key(&node)
-            && (replica.trust().invitation(invitation)).is_some_and(|i| i.terms.reusable)
+            && replica
+                .trust()
+                .invitation(invitation)
+                .is_some_and(|i| i.terms.reusable)
         {
             unseen.insert(node);
         }

@@ -104,7 +104,7 @@ async fn revoke(
     let before = admin.store.state();
     let mut revoked = admin.cx.edit(&caller, &request, &()).await?;
     let after = admin.store.state();
-    (revoked.warnings).extend(members::closed_invitations(
+    revoked.warnings.extend(members::closed_invitations(
         before.replica.trust(),
         after.replica.trust(),
     ));

@@ -272,7 +272,11 @@ impl State {
     pub(crate) fn administrator_key(&self, node_key: NodeKey) -> Option<NodeKey> {
         match self.root() {
             Some(root) => Some(root.key().clone()),
-            None => (self.replica.trust().is_administrator(node_key.id())).then_some(node_key),
+            None => self
+                .replica
+                .trust()
+                .is_administrator(node_key.id())
+                .then_some(node_key),
         }
     }
 

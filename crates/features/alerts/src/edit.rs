@@ -174,7 +174,8 @@ impl Edit for ApplyAlerts {
         check_limits(draft, &changes)?;
         changes.retain(|key, value| draft.value(key) != *value);
         let mut differences = Vec::from_iter(
-            (changes.iter())
+            changes
+                .iter()
                 .filter_map(|(key, value)| difference(draft, &defaults, key, value.as_ref())),
         );
         differences.sort_by_key(|difference| difference.effect);

@@ -327,7 +327,9 @@ impl Reader<'_> {
             );
         }
 
-        let changes: Vec<_> = (stored.events.into_iter())
+        let changes: Vec<_> = stored
+            .events
+            .into_iter()
             .filter_map(|event| {
                 let state = match event.kind.as_str() {
                     "member.down" => MemberState::Down,
@@ -343,7 +345,9 @@ impl Reader<'_> {
         let mut table = Arc::unwrap_or_clone(self.cx.host.table());
         if let Some(nodes) = &self.nodes {
             let names = nodes.parse::<NodeSelector>()?.names(&table);
-            (table.nodes).retain(|node| names.contains(node.record.name.as_str()));
+            table
+                .nodes
+                .retain(|node| names.contains(node.record.name.as_str()));
         }
         let episodes = self.run(move || replay::over_membership(&rule, &table, &changes, &range));
         episodes

@@ -64,8 +64,10 @@ pub(crate) fn allowed<'a>(receiver: &AlertReceiver, table: &'a Snapshot) -> Vec<
             nodes.select_through(&receiver.node_ids, table)
         })
     };
-    let mut nodes =
-        (receiver.nodes.as_deref()).map_or_else(|| table.nodes.iter().collect(), select);
+    let mut nodes = receiver
+        .nodes
+        .as_deref()
+        .map_or_else(|| table.nodes.iter().collect(), select);
     nodes.retain(|node| !node.record.listen_only);
     if let Some(home) = receiver.home.as_deref().map(select) {
         let is_one_machine = table

@@ -141,7 +141,11 @@ pub(crate) fn silences(cx: &Context) -> BTreeMap<String, Silence> {
 }
 
 pub(crate) fn routing(cx: &Context) -> RoutingConfig {
-    (cx.settings.watch().borrow().get(ROUTING, "")).unwrap_or_default()
+    cx.settings
+        .watch()
+        .borrow()
+        .get(ROUTING, "")
+        .unwrap_or_default()
 }
 
 pub(crate) fn router(cx: &Context, config: &RoutingConfig) -> Router {
@@ -149,7 +153,11 @@ pub(crate) fn router(cx: &Context, config: &RoutingConfig) -> Router {
 }
 
 pub(crate) fn site_labels(cx: &Context) -> SiteLabels {
-    (cx.settings.watch().borrow().get(SITE_LABELS, "")).unwrap_or_default()
+    cx.settings
+        .watch()
+        .borrow()
+        .get(SITE_LABELS, "")
+        .unwrap_or_default()
 }
 
 pub(crate) fn routings(receivers: BTreeMap<String, AlertReceiver>) -> BTreeMap<String, Routing> {
@@ -201,7 +209,9 @@ pub(crate) fn policy(cx: &Context) -> Policy {
         drain_limit: cx.settings.watch().borrow().get(DRAIN_LIMIT, ""),
         site_labels: site_labels(cx),
         host_targets: cx.host_targets.borrow().clone(),
-        undrain: (undrains.iter().filter_map(|key| get(cx, key)?.as_f64()))
+        undrain: undrains
+            .iter()
+            .filter_map(|key| get(cx, key)?.as_f64())
             .reduce(f64::max)
             .map_or_else(String::new, |time| time.to_string()),
     }

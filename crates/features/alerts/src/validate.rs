@@ -142,7 +142,9 @@ fn misspelt_label(cx: &Context, query: &Query) -> Option<String> {
 /// Returns the valid queries of a rule as they were written, with the names of their fields.
 fn queries(rule: &AlertRule) -> impl Iterator<Item = (&'static str, Query)> {
     let fields = [("when", Some(&rule.when)), ("clear", rule.clear.as_ref())];
-    (fields.into_iter()).filter_map(|(field, text)| Some((field, Query::parse(text?).ok()?)))
+    fields
+        .into_iter()
+        .filter_map(|(field, text)| Some((field, Query::parse(text?).ok()?)))
 }
 
 /// Compiles a rule after the checks that need no daemon. The client and the daemon both use it, so
@@ -373,7 +375,9 @@ fn misspelling(builtin: &Registry, query: &Query, name: &str) -> Option<peermon_
     let family = |name| str::split(name, ['.', '_']).next();
     let long = builtin.iter().chain(MEMBER_METRICS);
     let short = names::aliases().map(|(alias, _)| alias);
-    let intended = (long.map(|metric| &*metric.name).chain(short))
+    let intended = long
+        .map(|metric| &*metric.name)
+        .chain(short)
         .find(|known| family(*known) == family(name) && strsim::osa_distance(known, name) == 1)?;
 
     let text = query.to_string();

@@ -279,7 +279,8 @@ fn steps(
         let Ok(attempt) = Attempt::deserialize(&event.data) else {
             continue;
         };
-        let is_about_nodes = (nodes.zip(attempt.nodes.as_ref()))
+        let is_about_nodes = nodes
+            .zip(attempt.nodes.as_ref())
             .is_none_or(|(wanted, named)| named.iter().any(|node| wanted.contains(node.as_str())));
         steps.extend(is_about_nodes.then(|| step(event, &event.node, attempt.describe())));
     }

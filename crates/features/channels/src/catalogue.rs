@@ -86,7 +86,9 @@ pub(crate) fn validate(bus: &Bus, definition: &Definition) -> Result<(Plan, Node
 }
 
 fn check_names(bus: &Bus, query: &Query) -> Result<(), String> {
-    let used: Vec<&str> = (query.selectors().into_iter())
+    let used: Vec<&str> = query
+        .selectors()
+        .into_iter()
         .filter_map(Selector::name)
         .collect();
     let built_in = || bus.builtin().iter().map(|metric| &*metric.name);
@@ -125,8 +127,10 @@ pub(crate) fn describe_no_match(bus: &Bus, plan: &Plan) -> String {
     let matches_here = |selector: &Selector| {
         selector.name().is_some() && !bus.select(std::slice::from_ref(selector)).is_empty()
     };
-    let (known, unknown): (Vec<_>, Vec<_>) =
-        (plan.inputs(&Node::default()).into_iter()).partition(matches_here);
+    let (known, unknown): (Vec<_>, Vec<_>) = plan
+        .inputs(&Node::default())
+        .into_iter()
+        .partition(matches_here);
     let selectors = if unknown.is_empty() { known } else { unknown };
 
     let names = bus.names(LISTED_MAX);
@@ -216,7 +220,8 @@ async fn list_local(
     ListLocal(request): ListLocal,
 ) -> Result<MetricList, Error> {
     let pattern = request.pattern.unwrap_or_default();
-    let selector = (pattern.contains(['*', '{']))
+    let selector = pattern
+        .contains(['*', '{'])
         .then(|| pattern.parse::<Selector>())
         .transpose()
         .map_err(|error| Error::BadRequest(error.to_string()))?;
@@ -235,7 +240,10 @@ async fn list_local(
 
     let mut points = cx.bus.latest(|series| {
         let is_built_in = series.is_built_in();
-        let is_on_node = (request.node.as_ref()).is_none_or(|node| *node == series.key.target);
+        let is_on_node = request
+            .node
+            .as_ref()
+            .is_none_or(|node| *node == series.key.target);
         is_on_node && !(request.pushed && is_built_in)
     });
     points.retain(|point| matches(&point.series.key) || matches_short_name(&point.series.key));

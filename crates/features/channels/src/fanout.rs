@@ -147,7 +147,11 @@ impl Fanout {
             LinkEvent::Partials(partials) => {
                 let count = partials.iter().flat_map(Partial::labels).count();
                 self.samples.add(count as f64);
-                if (self.combination.as_ref()).is_some_and(|c| c.accepts(&partials)) {
+                if self
+                    .combination
+                    .as_ref()
+                    .is_some_and(|c| c.accepts(&partials))
+                {
                     source.partials = Some(partials);
                 } else if !source.is_unavailable {
                     self.interrupt(id, "its partial results do not suit the query");
@@ -190,7 +194,10 @@ impl Fanout {
             .values()
             .filter_map(|source| Some(source.status?.matched))
             .max();
-        let has_results = (self.combination.as_ref()).is_some_and(Combination::has_results);
+        let has_results = self
+            .combination
+            .as_ref()
+            .is_some_and(Combination::has_results);
         let message = if self.sources.is_empty() {
             format!("no node matches {nodes:?} yet, still waiting; see `peermon nodes`")
         } else if matched == Some(false) && !has_results {
@@ -251,7 +258,9 @@ impl Fanout {
 
     /// Estimates the memory of the combined results, in bytes.
     pub(crate) fn combined_bytes(&self) -> usize {
-        (self.combination.as_ref()).map_or(0, Combination::memory_bytes)
+        self.combination
+            .as_ref()
+            .map_or(0, Combination::memory_bytes)
     }
 
     /// Returns a view in which only the statistics are set.
@@ -287,7 +296,10 @@ impl Fanout {
     /// Returns whether a selected node is unavailable or has not joined.
     fn lacks_nodes(&self) -> bool {
         // With a source that only polls, the other names can be those of its targets.
-        let has_poller = (self.sources.values()).any(|s| !self.selected.contains(&s.name));
+        let has_poller = self
+            .sources
+            .values()
+            .any(|s| !self.selected.contains(&s.name));
         self.sources.values().any(|source| source.is_unavailable)
             || (!has_poller && self.selected.len() > self.sources.len())
     }

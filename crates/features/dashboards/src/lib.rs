@@ -91,8 +91,9 @@ async fn save(
 
     // Otherwise two requests could both pass the checks.
     let _exclusive = saving.lock().await;
-    let (current, others): (Vec<_>, Vec<_>) =
-        (summaries(&cx).into_iter()).partition(|summary| summary.name == name);
+    let (current, others): (Vec<_>, Vec<_>) = summaries(&cx)
+        .into_iter()
+        .partition(|summary| summary.name == name);
     if let Some(expected) = replaces {
         check_revision(&name, current.first(), &expected)?;
     }
@@ -189,7 +190,8 @@ fn summaries(cx: &Context) -> Vec<DashboardSummary> {
     let settings = cx.settings.watch();
     let settings = settings.borrow();
     let stored = settings.list(KEY_PREFIX);
-    (stored.iter())
+    stored
+        .iter()
         .filter_map(|(name, stored)| summary(&settings, name, stored))
         .collect()
 }

@@ -336,7 +336,8 @@ impl Dashboard {
             format!("has more than {VARIABLES_MAX} variables; remove some"),
         )?;
         require(
-            (self.range_seconds).is_none_or(|range| (1..=RANGE_SECONDS_MAX).contains(&range)),
+            self.range_seconds
+                .is_none_or(|range| (1..=RANGE_SECONDS_MAX).contains(&range)),
             part,
             "needs a time range of 1 second to 10 years",
         )?;
@@ -362,12 +363,14 @@ impl Panel {
             format!("needs 1 to {QUERIES_MAX} queries"),
         )?;
         require(
-            (self.width).is_none_or(|width| (1..=COLUMNS).contains(&width)),
+            self.width
+                .is_none_or(|width| (1..=COLUMNS).contains(&width)),
             part,
             format!("needs a width of 1 to {COLUMNS}"),
         )?;
         require(
-            (self.height).is_none_or(|height| (HEIGHT_MIN..=HEIGHT_MAX).contains(&height)),
+            self.height
+                .is_none_or(|height| (HEIGHT_MIN..=HEIGHT_MAX).contains(&height)),
             part,
             format!("needs a height of {HEIGHT_MIN} to {HEIGHT_MAX}"),
         )?;

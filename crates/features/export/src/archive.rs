@@ -51,7 +51,7 @@ impl Archive {
         query: ReadArchive,
     ) -> Result<Option<Vec<ArchivedSeries>>, Error> {
         check_selectors(&query.selectors)?;
-        let mut memory = (self.cx.memory).for_request(&requester(from));
+        let mut memory = self.cx.memory.for_request(&requester(from));
         memory.grow(query.selectors.iter().map(Selector::memory_bytes).sum())?;
 
         let read = async {

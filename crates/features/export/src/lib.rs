@@ -45,7 +45,11 @@ fn start(cx: &Context) {
 }
 
 fn site_labels(cx: &Context) -> SiteLabels {
-    (cx.settings.watch().borrow().get(SITE_LABELS, "")).unwrap_or_default()
+    cx.settings
+        .watch()
+        .borrow()
+        .get(SITE_LABELS, "")
+        .unwrap_or_default()
 }
 
 /// Runs the configured exports, and restarts them when their configuration changes.

@@ -68,7 +68,9 @@ async fn serve(
 
 /// Chooses the escaping of names. Only a reversible one lets a client ask for the names it gets.
 fn escaping(request: &RawRequest) -> Result<Escaping, Error> {
-    let is_legacy = (LEGACY_USER_AGENTS.iter()).any(|agent| request.user_agent.starts_with(agent));
+    let is_legacy = LEGACY_USER_AGENTS
+        .iter()
+        .any(|agent| request.user_agent.starts_with(agent));
     match &*request.query {
         "" if is_legacy => Ok(Escaping::Values),
         "" | "escaping=allow-utf-8" => Ok(Escaping::AllowUtf8),

@@ -66,7 +66,8 @@ async fn receive(
     let invalid = |error: peermon_backends::Error| Error::BadRequest(error.to_string());
     let mut memory = cx.memory.for_request(&caller.principal);
     // A sender repeats a request only after an error of the server.
-    (memory.grow(WriteRequest::size(&request.body).map_err(invalid)? * MEMORY_PER_BYTE))
+    memory
+        .grow(WriteRequest::size(&request.body).map_err(invalid)? * MEMORY_PER_BYTE)
         .map_err(|error| Error::Unavailable(Error::from(error).to_string()))?;
 
     let sender = Sender::new(&cx, &caller);

@@ -37,7 +37,9 @@ async fn forward(cx: Context, _: Caller, request: ReadFiles) -> Result<FileConte
 
 async fn serve(reader: Reader, _: NodeId, request: PeerReadFiles) -> Result<FileContents, Error> {
     let path = request.path.clone();
-    let is_proc_file = (path.strip_prefix("proc/")).is_some_and(|file| PROC_FILES.contains(&file));
+    let is_proc_file = path
+        .strip_prefix("proc/")
+        .is_some_and(|file| PROC_FILES.contains(&file));
 
     let files = if is_proc_file {
         reader.run(&request.path, |root| read_one(root, path)).await
@@ -120,7 +122,8 @@ fn add_disks(root: &Root, files: &mut Files) -> io::Result<()> {
 /// Adds what sysfs lacks about the CPUs in `/proc/stat`, as it does in some containers.
 fn add_cpus(root: &Root, files: &mut Files) -> io::Result<()> {
     let stat = read_file(&root.path("proc/stat"))?;
-    let cpus: Vec<_> = (stat.lines())
+    let cpus: Vec<_> = stat
+        .lines()
         .filter_map(|line| line.strip_prefix("cpu")?.split(' ').next())
         .filter(|number| !number.is_empty())
         .collect();

@@ -125,7 +125,8 @@ impl Scan {
 
         let task = directory.join("task");
         let ids = list_ids(&task).unwrap_or_default();
-        (ids.into_iter().take(THREADS_MAX))
+        ids.into_iter()
+            .take(THREADS_MAX)
             .filter_map(|id| Some((id, self.read_stat(&task.join(id.to_string()))?)))
             .collect()
     }
@@ -136,7 +137,8 @@ impl Scan {
 
         let is_hidden =
             |number| PRIVATE_FIELDS.contains(&number) || (number == TERMINAL_FIELD && !self.names);
-        let fields: Vec<_> = (stat.fields())
+        let fields: Vec<_> = stat
+            .fields()
             .map(|(number, value)| if is_hidden(number) { "0" } else { value })
             .collect();
         let name = if self.names { stat.name } else { "?" };
@@ -185,7 +187,8 @@ fn user_names(root: &Root, uids: &BTreeSet<u32>) -> BTreeMap<u32, String> {
 
 fn size(process: &ProcessFiles) -> usize {
     let files = [&process.stat, &process.statm, &process.status];
-    (files.into_iter())
+    files
+        .into_iter()
         .chain(&process.cgroup)
         .chain(&process.cmdline)
         .chain(process.threads.values())

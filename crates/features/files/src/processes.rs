@@ -95,7 +95,10 @@ async fn forward(
         from: request.from,
         threads: request.threads,
         viewer: request.command_lines.then_some(viewer),
-        root_proof: (request.command_lines.then(|| cx.settings.root_proof())).flatten(),
+        root_proof: request
+            .command_lines
+            .then(|| cx.settings.root_proof())
+            .flatten(),
     };
     cx.peer_call(node, &request).await
 }
@@ -148,7 +151,9 @@ fn visible_command_lines(
         Audience::Off => CommandLines::None,
         _ if viewer.has_admin_role && is_trusted_peer => CommandLines::All,
         Audience::Administrators => CommandLines::None,
-        Audience::Owners => (viewer.user.as_deref())
+        Audience::Owners => viewer
+            .user
+            .as_deref()
             .and_then(user_id)
             .filter(|uid| is_trusted_peer || !SYSTEM_UIDS.contains(uid))
             .map_or(CommandLines::None, CommandLines::Of),

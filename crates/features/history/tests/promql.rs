@@ -234,7 +234,9 @@ async fn distributed_evaluation_equals_evaluation_in_one_place() {
     fixture.set_zone(2, "b");
     fixture.set_zone(3, "b");
     fixture.cluster.edit_record(1, |record| {
-        (record.facts).put("label.{}", Some("rack"), Value::text("r1"));
+        record
+            .facts
+            .put("label.{}", Some("rack"), Value::text("r1"));
     });
     let start = ago(1000, 10);
     let end = start + 900;
@@ -778,7 +780,9 @@ async fn labels_are_listed_as_queries_see_them() -> TestResult {
         ("disk", "app_a{zone=\"b\"}", vec!["y"]),
         ("disk", "app_a{zone=\"\"}", vec!["x"]),
     ] {
-        let list = (cx.call(&request(LabelListing::Values, label, selector))).await?;
+        let list = cx
+            .call(&request(LabelListing::Values, label, selector))
+            .await?;
         assert_eq!(list.values, expected, "{label} of {selector}");
     }
     let names = cx.call(&request(LabelListing::Names, "", "app_a")).await?;
@@ -786,7 +790,9 @@ async fn labels_are_listed_as_queries_see_them() -> TestResult {
         names.values,
         ["__name__", "disk", "instance", "job", "zone"]
     );
-    let found = (cx.call(&request(LabelListing::Metadata, "", "app_*"))).await?;
+    let found = cx
+        .call(&request(LabelListing::Metadata, "", "app_*"))
+        .await?;
     let metadata = found.metadata.iter().map(|m| (m.kind, &*m.help));
     let expected = [(Kind::Gauge, "Help."), (Kind::Counter, "Help.")];
     assert_eq!(Vec::from_iter(metadata), expected);

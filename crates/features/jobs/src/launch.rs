@@ -72,7 +72,9 @@ async fn finish(
         user: caller.principal.to_string(),
         start: end - duration,
         end,
-        nodes: (Some(request.nodes).filter(|nodes| Launch::can_hold(nodes))).unwrap_or_default(),
+        nodes: Some(request.nodes)
+            .filter(|nodes| Launch::can_hold(nodes))
+            .unwrap_or_default(),
         node_count: request.node_count,
         failed: request.failed.min(request.node_count),
     };

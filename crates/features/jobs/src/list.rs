@@ -286,8 +286,11 @@ impl RankJobs {
         let period = record.period();
         period.end >= self.from
             && self.to.is_none_or(|to| period.start < to)
-            && (self.user.as_ref()).is_none_or(|user| user == record.user())
-            && (self.ids.as_ref()).is_none_or(|ids| ids.contains(record.id()))
+            && self.user.as_ref().is_none_or(|user| user == record.user())
+            && self
+                .ids
+                .as_ref()
+                .is_none_or(|ids| ids.contains(record.id()))
     }
 }
 
@@ -301,7 +304,10 @@ async fn rank(jobs: Jobs, peer: NodeId, request: RankJobs) -> Result<NodeRanking
     let names = down_nodes(&cx.host.table()).into_iter();
     let mut ledgers = Ledgers {
         request,
-        nodes: (names.chain([name.clone()]).map(|n| (n, Default::default()))).collect(),
+        nodes: names
+            .chain([name.clone()])
+            .map(|n| (n, Default::default()))
+            .collect(),
     };
     for record in jobs.recorder.current(|_| true) {
         ledgers.add(&name, &record);
@@ -311,7 +317,10 @@ async fn rank(jobs: Jobs, peer: NodeId, request: RankJobs) -> Result<NodeRanking
     let mut next = Some(now() + CLOCK_LEAD_MAX);
     while let Some(to) = next {
         let kind = JOB_EVENTS.into();
-        let page = match (cx.peer_call(cx.host.id(), &ScanEvents { kind, from, to })).await {
+        let page = match cx
+            .peer_call(cx.host.id(), &ScanEvents { kind, from, to })
+            .await
+        {
             // History is off.
             Err(Error::NotFound(_)) => break,
             page => page?,

@@ -111,7 +111,10 @@ impl Recorder {
 
     fn handle_batch(&self, points: &[Point]) {
         // The samples of a batch have one producer, and a scrape can have very many.
-        if (points.first()).is_some_and(|first| !first.is_end() && !first.series.is_built_in()) {
+        if points
+            .first()
+            .is_some_and(|first| !first.is_end() && !first.series.is_built_in())
+        {
             return;
         }
         let now = self.cx.host.now();

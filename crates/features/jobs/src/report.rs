@@ -61,13 +61,18 @@ pub(crate) fn register(jobs: &Jobs) {
 
 /// Returns the members that can be asked, starting with this node.
 pub(crate) fn live_nodes(table: &Snapshot) -> Vec<NodeId> {
-    let live = (table.nodes.iter()).filter(|node| is_live(node) && !node.record.listen_only);
+    let live = table
+        .nodes
+        .iter()
+        .filter(|node| is_live(node) && !node.record.listen_only);
     let others = live.map(|node| node.record.id).filter(|id| *id != table.me);
     std::iter::once(table.me).chain(others).collect()
 }
 
 pub(crate) fn node_name(table: &Snapshot, id: NodeId) -> String {
-    (table.node(&id)).map_or_else(|| id.short(), |node| node.record.name.to_string())
+    table
+        .node(&id)
+        .map_or_else(|| id.short(), |node| node.record.name.to_string())
 }
 
 async fn serve(jobs: Jobs, caller: Caller, request: GetJob) -> Result<JobResponse, Error> {
@@ -96,7 +101,9 @@ async fn serve(jobs: Jobs, caller: Caller, request: GetJob) -> Result<JobRespons
             response.differences = comparison.findings;
             response.warnings.extend(comparison.warnings);
         }
-        Err(error) => (response.warnings).push(format!("cannot compare the job's nodes: {error}")),
+        Err(error) => response
+            .warnings
+            .push(format!("cannot compare the job's nodes: {error}")),
     }
     Ok(response)
 }

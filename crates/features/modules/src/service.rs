@@ -146,7 +146,9 @@ impl Service {
     }
 
     fn find(&self, name: &str) -> Result<Deployment, Error> {
-        (Deployment::all(&self.cx).remove(name)).ok_or_else(|| unknown(name))
+        Deployment::all(&self.cx)
+            .remove(name)
+            .ok_or_else(|| unknown(name))
     }
 
     fn check_nodes(&self, nodes: &str) -> Result<(), Error> {
@@ -168,14 +170,19 @@ pub struct Contents {
 
 /// Loads the module of a request. Also returns its file.
 fn inspect(request: &DeployModule) -> Result<(Contents, Vec<u8>), Error> {
-    let file = (data_encoding::BASE64.decode(request.file.as_bytes()))
+    let file = data_encoding::BASE64
+        .decode(request.file.as_bytes())
         .map_err(|error| Error::BadRequest(format!("the file is not in base64: {error}")))?;
     let (kind, manifest) = Manifest::from_file(&file).map_err(Error::BadRequest)?;
     let contents = Contents {
         sha256: crate::files::hash(&file),
         kind,
-        inputs: (manifest.resolve_inputs(kind, &request.inputs)).map_err(Error::BadRequest)?,
-        params: (manifest.resolve_params(kind, &request.params)).map_err(Error::BadRequest)?,
+        inputs: manifest
+            .resolve_inputs(kind, &request.inputs)
+            .map_err(Error::BadRequest)?,
+        params: manifest
+            .resolve_params(kind, &request.params)
+            .map_err(Error::BadRequest)?,
         description: manifest.description,
         metrics: manifest.metrics.into_iter().map(|m| m.name).collect(),
     };

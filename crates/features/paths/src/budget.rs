@@ -16,7 +16,9 @@ impl HourlyBudget {
         let rate = capacity / HOUR_SECONDS;
         // A changed limit starts a new budget.
         self.0.take_if(|bucket| bucket.capacity() != capacity);
-        let bucket = (self.0).get_or_insert_with(|| TokenBucket::new(rate, capacity, now));
+        let bucket = self
+            .0
+            .get_or_insert_with(|| TokenBucket::new(rate, capacity, now));
         bucket.try_take(time.as_secs_f64(), now)
     }
 }

@@ -231,7 +231,10 @@ impl Session {
         ) {
             // These send nothing, and must also work while a cancelled measurement ends.
             let mut unused = KnownPath::default();
-            return (self.measure(local, step, load, &mut unused).await).map_err(failed);
+            return self
+                .measure(local, step, load, &mut unused)
+                .await
+                .map_err(failed);
         }
 
         permit::action(local, &self.open, step.action)?;
@@ -267,7 +270,9 @@ impl Session {
             Action::Disk => local.charge_load(DISK_TIME)?,
             _ => {}
         }
-        (self.measure(local, step, load, &mut path).await).map_err(failed)
+        self.measure(local, step, load, &mut path)
+            .await
+            .map_err(failed)
     }
 
     async fn measure(

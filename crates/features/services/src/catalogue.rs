@@ -152,7 +152,11 @@ impl Catalogue {
 
         let id = &node.record.id;
         let sources = self.puller.sources();
-        if (sources.borrow().get(id)).is_some_and(|source| source.failure.is_some()) {
+        if sources
+            .borrow()
+            .get(id)
+            .is_some_and(|source| source.failure.is_some())
+        {
             return "the node cannot be reached".into();
         }
         let ServiceRecord { name, port, .. } = &instance.service;
@@ -206,7 +210,11 @@ impl Updates {
     /// Waits until the instances may have changed.
     pub(crate) async fn next(&mut self) {
         sleep(UPDATE_PAUSE).await;
-        let has_failures = (self.entries.borrow().values()).any(|entry| entry.failure.is_some());
+        let has_failures = self
+            .entries
+            .borrow()
+            .values()
+            .any(|entry| entry.failure.is_some());
         tokio::select! {
             Ok(()) = self.table.changed() => {}
             Ok(()) = self.entries.changed() => {}

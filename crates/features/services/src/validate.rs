@@ -40,7 +40,9 @@ pub(crate) fn record(record: &ServiceRecord) -> Result<(), Error> {
             bytes_max: LABEL_BYTES_MAX,
             ..LabelNames::ANY
         };
-        (names.check(key)).map_err(|error| Error::BadRequest(error.to_string()))?;
+        names
+            .check(key)
+            .map_err(|error| Error::BadRequest(error.to_string()))?;
         require(
             value.len() <= LABEL_BYTES_MAX && !value.contains(char::is_control),
             "invalid label value; use up to 63 bytes without control characters",

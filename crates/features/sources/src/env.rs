@@ -91,7 +91,9 @@ impl Env {
 
     /// Like [`Env::push`], for [`Buffer::record_line`].
     pub(crate) fn push_line(&self, series_text: &[u8], sample: Sample) -> Result<(), String> {
-        let result = (self.buffer()).record_line(series_text, sample, self.builtin());
+        let result = self
+            .buffer()
+            .record_line(series_text, sample, self.builtin());
         self.warn_if_invalid(result)
     }
 
@@ -276,7 +278,9 @@ impl Env {
         buffer: &'a mut [u8],
     ) -> Result<(&'a [u8], SocketAddr), String> {
         loop {
-            let (length, sender) = (socket.recv_from(buffer).await)
+            let (length, sender) = socket
+                .recv_from(buffer)
+                .await
                 .map_err(|error| format!("cannot receive: {error}"))?;
             if self.admit(sender.ip()) {
                 return Ok((&buffer[..length], sender));

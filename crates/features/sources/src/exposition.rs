@@ -52,7 +52,11 @@ impl<'a> Reader<'a> {
             has_samples: false,
             first_error: None,
             awaits_end: false,
-            time_unit: (env.spec().scrape.filter(|scrape| scrape.honor_timestamps)).map(|_| 1.0),
+            time_unit: env
+                .spec()
+                .scrape
+                .filter(|scrape| scrape.honor_timestamps)
+                .map(|_| 1.0),
         }
     }
 
@@ -126,7 +130,8 @@ impl<'a> Reader<'a> {
                 self.has_samples = true;
                 sample.time = own_time(time);
                 sample.has_own_time = sample.time.is_some();
-                (self.env).push_line(series_text, self.comments.family().describe(sample))
+                self.env
+                    .push_line(series_text, self.comments.family().describe(sample))
             }
             Err(error) => {
                 let error = format!("line {}: {error}", self.line_number);
@@ -240,7 +245,8 @@ impl Family {
     fn describe(&self, mut sample: Sample) -> Sample {
         sample.bound_label = self.bound_label;
         let name = &sample.metric;
-        let suffix = (name.strip_prefix(&self.name))
+        let suffix = name
+            .strip_prefix(&self.name)
             .filter(|suffix| ["", "_total", "_sum", "_count", "_bucket"].contains(suffix));
         let is_counter = match (suffix, &*self.kind) {
             (Some("" | "_total"), "counter") => true,
@@ -252,7 +258,9 @@ impl Family {
             sample.kind = Kind::Counter;
         }
 
-        let declared = (self.unit).filter(|_| matches!(suffix, Some("" | "_total" | "_sum")));
+        let declared = self
+            .unit
+            .filter(|_| matches!(suffix, Some("" | "_total" | "_sum")));
         let stem = name.trim_end_matches("_total").trim_end_matches("_sum");
         let last_word = stem.rsplit(['_', '.']).next().unwrap_or_default();
         sample.unit = declared.unwrap_or_else(|| base_unit(last_word));
@@ -321,7 +329,7 @@ fn parse_value(text: &str) -> Result<Reading, &'static str> {
     }
     let mut words = text.split_whitespace().take_while(|word| *word != "#");
     let value = words.next().ok_or("the value is missing")?;
-    let value = (value.parse()).map_err(|_| "the value is not a number")?;
+    let value = value.parse().map_err(|_| "the value is not a number")?;
     match (words.next().map(str::parse).transpose(), words.next()) {
         (Ok(time), None) => Ok((value, time)),
         _ => Err("unexpected text after the value"),

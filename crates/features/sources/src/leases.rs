@@ -98,7 +98,9 @@ async fn advertise(cx: Context, leases: watch::Sender<Leases>) {
         };
         leases.send_modify(|leases| leases.retain(|_, lease| is_valid(lease)));
         let first = changes.borrow_and_update().values().next().cloned();
-        let text = (first.as_ref()).map(|lease| lease.text.replace(char::is_control, " "));
+        let text = first
+            .as_ref()
+            .map(|lease| lease.text.replace(char::is_control, " "));
         cx.host
             .advertise(Extension::SCHEDULER, text.map(String::into_bytes));
 

@@ -487,7 +487,9 @@ fn update_port(port: &mut TargetPort, key: &SeriesKey, entry: &Entry) {
 
 /// Returns a key that sorts `Gi1/0/2` before `Gi1/0/10`.
 fn natural_key(name: &str) -> Vec<(usize, Vec<u8>)> {
-    let runs = (name.as_bytes()).chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
+    let runs = name
+        .as_bytes()
+        .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
     let digits = |run: &[u8]| run.iter().take_while(|c| c.is_ascii_digit()).count();
     runs.map(|run| (digits(run), run.to_vec())).collect()
 }

@@ -309,7 +309,9 @@ impl Scheduler {
         );
 
         let is_unwanted = |id: &TargetId, old: &Runner| {
-            (plan.polls.get(id)).is_none_or(|new| !new.spec.is_same(old.env.spec()))
+            plan.polls
+                .get(id)
+                .is_none_or(|new| !new.spec.is_same(old.env.spec()))
         };
         let mut stopped = self.stop(is_unwanted).await;
         plan.polls.retain(|id, _| !self.polls.contains_key(id));
@@ -439,7 +441,7 @@ impl Scheduler {
                 .filter(|one| cluster.is_mine(&one.key, one.nodes.as_ref(), job.readers_for(one)));
             wanted.extend(own.map(|one| (one.key.clone(), (one.clone(), Arc::clone(&job.spec)))));
         }
-        (self.discoveries)
+        self.discoveries
             .retain(|key, task| wanted.get(key).is_some_and(|(one, _)| *one == task.subject));
         wanted.retain(|key, _| !self.discoveries.contains_key(key));
 

@@ -272,7 +272,8 @@ impl Spec {
         if text.is_empty() {
             return Ok(loopback(port));
         }
-        (text.parse().ok())
+        text.parse()
+            .ok()
             .or_else(|| text.trim_start_matches(':').parse().ok().map(loopback))
             .or_else(|| Some(SocketAddr::new(text.parse().ok()?, port)))
             .ok_or_else(|| format!("invalid address {text:?}; write it like 127.0.0.1:{port}"))
@@ -298,7 +299,7 @@ impl Spec {
     /// Returns whether a scraped series can have another instance or job than its target.
     pub(crate) fn may_scrape_others(&self) -> bool {
         let changes_either = |rule: &Rule| rule.may_change(INSTANCE) || rule.may_change(JOB);
-        (self.scrape)
+        self.scrape
             .is_some_and(|one| one.honor_labels || self.metric_rules.iter().any(changes_either))
     }
 

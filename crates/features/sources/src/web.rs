@@ -308,7 +308,9 @@ pub(crate) fn push_expiry(env: &Env, handshake: &Handshake) -> Result<(), String
 pub(crate) fn gunzip(compressed: &[u8], bytes_max: usize) -> Result<Vec<u8>, String> {
     let mut plain = Vec::new();
     let mut decoder = flate2::read::MultiGzDecoder::new(compressed).take(bytes_max as u64 + 1);
-    (decoder.read_to_end(&mut plain)).map_err(|error| format!("invalid gzip: {error}"))?;
+    decoder
+        .read_to_end(&mut plain)
+        .map_err(|error| format!("invalid gzip: {error}"))?;
     Ok(plain)
 }
 

@@ -42,7 +42,9 @@ pub(crate) async fn from_url(
 
     let failed = |error| format!("cannot download the release: {}", http::Error::from(error));
     let response = client().get(url.clone()).send().await;
-    let mut response = (response.and_then(reqwest::Response::error_for_status)).map_err(failed)?;
+    let mut response = response
+        .and_then(reqwest::Response::error_for_status)
+        .map_err(failed)?;
     let mut offset = 0;
     while let Some(bytes) = response.chunk().await.map_err(failed)? {
         let release = release.clone();

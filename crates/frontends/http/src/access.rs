@@ -167,7 +167,10 @@ impl Access {
         }
 
         // Over HTTPS, the certificate prevents DNS rebinding.
-        if (self.anonymous_viewers.iter()).any(|network| network.contains(peer.ip()))
+        if self
+            .anonymous_viewers
+            .iter()
+            .any(|network| network.contains(peer.ip()))
             && (tls || check_host(request, local).is_ok())
         {
             return Ok((ANONYMOUS, Credential::None));

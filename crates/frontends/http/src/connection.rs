@@ -326,8 +326,9 @@ async fn handle_request(
     counters.increment("requests");
     let is_browser = assets::accepts_html(request.headers());
     let is_prometheus = request.uri().path().starts_with(prometheus::PREFIX);
-    let is_alertmanager =
-        (ALERTMANAGER_PREFIXES.iter()).any(|prefix| request.uri().path().starts_with(prefix));
+    let is_alertmanager = ALERTMANAGER_PREFIXES
+        .iter()
+        .any(|prefix| request.uri().path().starts_with(prefix));
 
     let routed = AssertUnwindSafe(route(request, transport, acceptor, slot)).catch_unwind();
     let routed = routed.await.unwrap_or_else(|_| {

@@ -202,7 +202,9 @@ async fn challenge(scope: Scope) -> Response {
 async fn metrics_node(scope: Scope, headers: HeaderMap) -> ApiResult {
     let format = Format::negotiate(accept(&headers));
     let permit = scope.admit_scrape().await?;
-    let (text, permit) = (scope.call(move |s| (metrics::node(s, format), permit))).await?;
+    let (text, permit) = scope
+        .call(move |s| (metrics::node(s, format), permit))
+        .await?;
     // The response holds the permit until it is compressed and counts as unread.
     let content_type = [(header::CONTENT_TYPE, format.content_type())];
     Ok((content_type, Extension(permit), text).into_response())

@@ -72,7 +72,8 @@ impl Sessions {
         let mut text = serde_json::to_vec(login).expect("a login serialises to JSON");
         let owner = hash(&text);
         let (key, nonce) = cipher(&id);
-        (key.seal_in_place_append_tag(nonce, Aad::empty(), &mut text)).ok()?;
+        key.seal_in_place_append_tag(nonce, Aad::empty(), &mut text)
+            .ok()?;
 
         let mut sessions = self.0.sessions.lock();
         sessions.retain(|_, session| session.is_current(now));

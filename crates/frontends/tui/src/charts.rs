@@ -113,7 +113,9 @@ impl Tab {
     }
 
     fn position(&self, series: &HistorySeries) -> Option<usize> {
-        (self.metrics.iter()).position(|(metric, _)| *metric == series.metric)
+        self.metrics
+            .iter()
+            .position(|(metric, _)| *metric == series.metric)
     }
 }
 
@@ -228,7 +230,11 @@ pub(crate) fn fetch(daemon: &dyn Connection, request: ChartRequest) -> ChartData
     });
     if let Ok(history) = &mut history {
         let is_cpu = |series: &&mut HistorySeries| series.metric == CPU_SECONDS;
-        (history.series.iter_mut().filter(is_cpu)).for_each(idle_to_busy);
+        history
+            .series
+            .iter_mut()
+            .filter(is_cpu)
+            .for_each(idle_to_busy);
         tab.sort(&mut history.series);
     }
 

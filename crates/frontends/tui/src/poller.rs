@@ -333,7 +333,8 @@ pub(crate) fn fetch_cluster(
     service: &dyn Service,
     alerts: &[Alert],
 ) -> Result<ClusterState, Error> {
-    let critical: BTreeSet<_> = (alerts.iter())
+    let critical: BTreeSet<_> = alerts
+        .iter()
         .filter(|alert| alert.severity == AlertSeverity::Critical)
         .map(|alert| alert.node.clone())
         .collect();

@@ -262,7 +262,9 @@ impl Palette {
             Theme::Light => Swatch(255, 255, 255, Color::Black),
             _ => Swatch(20, 22, 26, Color::Black),
         };
-        (style.fg).map_or(style, |colour| style.bg(colour).fg(self.colour(&text)))
+        style
+            .fg
+            .map_or(style, |colour| style.bg(colour).fg(self.colour(&text)))
     }
 
     /// Interpolates the heat gradient, for a cell background if `cell` is set and otherwise for

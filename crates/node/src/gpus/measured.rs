@@ -29,7 +29,10 @@ pub(super) fn read(round: &Samples) -> BTreeMap<u32, GpuStatus> {
 
 /// Returns whether the memory of the GPU with this index is the host's.
 pub(super) fn shares_host_memory(round: &Samples, index: u32) -> bool {
-    let mut flags = (round.list.iter()).filter(|s| s.metric.is(&metrics::SHARES_HOST_MEMORY));
+    let mut flags = round
+        .list
+        .iter()
+        .filter(|s| s.metric.is(&metrics::SHARES_HOST_MEMORY));
     flags.any(|sample| sample.label("gpu").and_then(|gpu| gpu.parse().ok()) == Some(index))
 }
 

@@ -151,9 +151,12 @@ impl GpuPool {
         obstacle: Option<String>,
     ) {
         let is_valid = |author: &NodeId, expiry: Instant| expiry > now && !revoked.contains(author);
-        (self.leases).retain(|(author, _), lease| is_valid(author, lease.expiry));
-        (self.allocations).take_if(|all| !is_valid(&all.author, all.expiry));
-        (self.devices).retain(|_, device| now - device.measured_at < FORGET_AFTER);
+        self.leases
+            .retain(|(author, _), lease| is_valid(author, lease.expiry));
+        self.allocations
+            .take_if(|all| !is_valid(&all.author, all.expiry));
+        self.devices
+            .retain(|_, device| now - device.measured_at < FORGET_AFTER);
         self.obstacle = obstacle;
     }
 
@@ -352,7 +355,8 @@ fn offer(gpu: &GpuStatus) -> Option<GpuOffer> {
 }
 
 fn is_held_idle(gpu: &GpuStatus) -> bool {
-    (gpu.idle_seconds).is_some_and(|seconds| seconds >= IDLE_AFTER.as_secs_f64())
+    gpu.idle_seconds
+        .is_some_and(|seconds| seconds >= IDLE_AFTER.as_secs_f64())
 }
 
 fn users(gpu: &GpuStatus) -> BTreeSet<String> {

@@ -67,7 +67,12 @@ pub(super) fn run(
                 progress.hide(output)?;
                 return Err(error.into());
             }
-            Err(error) => drop((bundle.summary.unanswered).insert(name.clone(), error.to_string())),
+            Err(error) => drop(
+                bundle
+                    .summary
+                    .unanswered
+                    .insert(name.clone(), error.to_string()),
+            ),
         }
     }
     progress.hide(output)?;
@@ -122,7 +127,9 @@ impl Bundle {
     fn add_node(&mut self, name: &str, diagnostics: Diagnostics) -> io::Result<()> {
         let status = diagnostics.parts.get("status");
         let version = status.and_then(|status| status["version"].as_str());
-        (self.summary.nodes).insert(name.into(), version.map(String::from));
+        self.summary
+            .nodes
+            .insert(name.into(), version.map(String::from));
         self.add(&format!("nodes/{}", file_name(name)), diagnostics)
     }
 
@@ -135,7 +142,9 @@ impl Bundle {
             }
         }
         for (part, error) in diagnostics.missing {
-            (self.summary.missing).insert(format!("{directory}/{part}"), error);
+            self.summary
+                .missing
+                .insert(format!("{directory}/{part}"), error);
         }
         Ok(())
     }
@@ -145,7 +154,8 @@ impl Bundle {
         header.set_size(text.len() as u64);
         header.set_mode(MODE);
         header.set_mtime(self.summary.created.as_seconds() as u64);
-        (self.archive).append_data(&mut header, format!("{ROOT}/{path}"), text.as_bytes())
+        self.archive
+            .append_data(&mut header, format!("{ROOT}/{path}"), text.as_bytes())
     }
 
     fn finish(mut self) -> io::Result<(Summary, Vec<u8>)> {

@@ -71,7 +71,10 @@ fn files_are_valid() {
                 "toml" => configuration_problem(content),
                 // Only Compose can check a service, which the recipe's own test has it do.
                 "yaml" if content.contains("\n    image: ") => None,
-                "yaml" => (RuleFile::parse(content).errors.pop()).map(|error| error.message),
+                "yaml" => RuleFile::parse(content)
+                    .errors
+                    .pop()
+                    .map(|error| error.message),
                 "json" => match peermon_dashboards::import(content) {
                     Ok(mut imported) => imported.unsupported.pop().map(|item| item.problem),
                     Err(error) => Some(error.to_string()),

@@ -16,7 +16,8 @@ fn configuration(root: &str) -> String {
     let (_, block) = guide.split_once("```nginx").unwrap();
     let (block, _) = block.split_once("```").unwrap();
     let lines = block.lines().filter(|line| !line.contains("ssl_"));
-    let block = (Vec::from_iter(lines).join("\n"))
+    let block = Vec::from_iter(lines)
+        .join("\n")
         .replace("443 ssl", PROXY)
         .replace("/etc/nginx", root)
         .replace("THE_SECRET", SECRET);

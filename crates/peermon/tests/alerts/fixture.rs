@@ -103,14 +103,13 @@ impl Lab {
 
     /// Returns the accepted webhook payloads of a rule. The test machine may have other alerts.
     pub(crate) fn messages(&self, rule: &str) -> Vec<Value> {
-        (self
-            .webhook
+        self.webhook
             .requests()
             .iter()
-            .filter(|request| request.accepted))
-        .filter_map(|request| serde_json::from_str::<Value>(&request.body).ok())
-        .filter(|payload| payload["commonLabels"]["alertname"] == rule)
-        .collect()
+            .filter(|request| request.accepted)
+            .filter_map(|request| serde_json::from_str::<Value>(&request.body).ok())
+            .filter(|payload| payload["commonLabels"]["alertname"] == rule)
+            .collect()
     }
 
     /// Waits until a rule's messages are exactly these, given as status and nodes.

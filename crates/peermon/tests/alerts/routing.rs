@@ -323,8 +323,11 @@ fn receivers_get_the_requests_that_alertmanager_sends_although_their_sender_dies
     )?;
 
     let owner = &lab.list(0, "alert receiver list")?[0]["owner"];
-    let owner =
-        (lab.daemons.iter().position(|daemon| owner == daemon.name())).context("no owner")?;
+    let owner = lab
+        .daemons
+        .iter()
+        .position(|daemon| owner == daemon.name())
+        .context("no owner")?;
     step(&lab, &addresses, &[inhibited], 7)?;
     // Each list also fetches what the owner has sent, which would otherwise be repeated.
     (0..3).try_for_each(|node| lab.expect(node, "alert list --json", "inhibited by Disk"))?;

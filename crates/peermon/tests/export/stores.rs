@@ -203,7 +203,9 @@ async fn check_special_values(store: &dyn Store) -> Result<()> {
 
     let mut query = query(Selector::named("special"));
     let buckets = read(store, &query).await?.remove(0).buckets;
-    let expected = (points.iter()).map(|&(t, v)| (t, v.to_bits(), u64::from(!float::is_stale(v))));
+    let expected = points
+        .iter()
+        .map(|&(t, v)| (t, v.to_bits(), u64::from(!float::is_stale(v))));
     assert_eq!(
         Vec::from_iter(buckets.iter().map(|b| (b.time, b.last.to_bits(), b.count))),
         Vec::from_iter(expected)

@@ -39,7 +39,10 @@ fn publish_jobs(cx: &Context, ids: Range<u32>) -> Vec<Point> {
             });
         }
     }
-    let ends = (points.iter().map(|p| Point::end(p.series.clone(), time))).collect();
+    let ends = points
+        .iter()
+        .map(|p| Point::end(p.series.clone(), time))
+        .collect();
     cx.bus.publish(points);
     ends
 }
@@ -236,7 +239,10 @@ fn ten_thousand_short_jobs_are_recorded_in_bounded_memory() -> Result<()> {
                 ..ListJobs::default()
             })?;
             // The jobs of one wave share their start, so the next page repeats the last wave.
-            to = (list.jobs.last()).map(|job| job.start + Duration::from_micros(1));
+            to = list
+                .jobs
+                .last()
+                .map(|job| job.start + Duration::from_micros(1));
             listed.extend(list.jobs.into_iter().map(|job| job.id));
             if !list.truncated {
                 break;

@@ -16,7 +16,9 @@ const GUIDE: &str = include_str!("../../../../docs/guides/outputs.md");
 /// Returns a configuration with the job of the guide, for the node `n0`.
 fn documented_job(token: &Path, certificate: &Path) -> Result<String> {
     let mut blocks = GUIDE.split("```").filter_map(|b| b.strip_prefix("yaml\n"));
-    let job = (blocks.next().context("the guide has no job")?)
+    let job = blocks
+        .next()
+        .context("the guide has no job")?
         .replace("/etc/prometheus/peermon.token", &token.to_string_lossy())
         .replace(
             "/etc/prometheus/peermon.crt",

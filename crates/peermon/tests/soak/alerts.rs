@@ -248,7 +248,9 @@ impl Alert {
 pub(super) fn sender(daemons: &[Daemon]) -> Option<usize> {
     let receivers = daemons[0].client().call(&ListAlertReceivers {}).ok()?;
     let receiver = receivers.iter().find(|r| r.name == RECEIVERS[1])?;
-    (daemons.iter()).position(|daemon| Some(daemon.name()) == receiver.owner.as_deref())
+    daemons
+        .iter()
+        .position(|daemon| Some(daemon.name()) == receiver.owner.as_deref())
 }
 
 /// The last state of each numbered alert, and of `node-down`, at each receiver.
@@ -334,7 +336,9 @@ impl Inbox<'_> {
     }
 
     fn firing(&self) -> impl Iterator<Item = &(String, String)> {
-        (self.is_firing.iter()).filter_map(|(key, is_firing)| is_firing.then_some(key))
+        self.is_firing
+            .iter()
+            .filter_map(|(key, is_firing)| is_firing.then_some(key))
     }
 }
 

@@ -111,7 +111,9 @@ impl<'a> Faults<'a> {
     }
 
     pub(super) fn report(&self) {
-        let counts: Vec<_> = (self.counts.iter())
+        let counts: Vec<_> = self
+            .counts
+            .iter()
             .map(|(kind, count)| format!("{count} {kind}"))
             .collect();
         report(&format!("faults: {}", counts.join(", ")));

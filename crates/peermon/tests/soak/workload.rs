@@ -30,7 +30,10 @@ pub(super) struct Workload {
 impl Workload {
     /// Configures the cluster, starts the clients, and runs the checks in a loop.
     pub(super) fn start(cluster: &Cluster, binary: &Path, webhook: &str) -> Result<Workload> {
-        let nodes: Vec<_> = (cluster.daemons.iter().zip(cluster.testbed.hosts()))
+        let nodes: Vec<_> = cluster
+            .daemons
+            .iter()
+            .zip(cluster.testbed.hosts())
             .take(STABLE)
             .map(|(daemon, host)| Node {
                 host: host.clone(),
@@ -62,7 +65,9 @@ impl Workload {
             let is_stopped = Arc::clone(&workload.is_stopped);
             checks.rotate_left(index * workload.checks.len() / STABLE);
             workload.threads.push(thread::spawn(move || {
-                (checks.iter().cycle())
+                checks
+                    .iter()
+                    .cycle()
                     .take_while(|_| !is_stopped.load(Ordering::Relaxed))
                     .inspect(|_| thread::sleep(PAUSE))
                     // During a fault, an answer about this node and one other is enough.
@@ -94,7 +99,8 @@ impl Workload {
             *passed += usize::from(has_passed);
             *total += 1;
         }
-        let cells: Vec<_> = (counts.iter())
+        let cells: Vec<_> = counts
+            .iter()
             .map(|(check, (passed, total))| format!("{:19}", format!("{check} {passed}/{total}")))
             .collect();
         report("checks that passed during the faults:");
@@ -102,16 +108,21 @@ impl Workload {
             report(format!("  {}", row.concat()).trim_end());
         }
 
-        let mut failures: Vec<_> = (counts.iter())
+        let mut failures: Vec<_> = counts
+            .iter()
             .filter(|(_, (passed, total))| passed * 4 <= *total)
             .map(|(check, _)| format!("{check} passed in at most a quarter of its runs"))
             .collect();
         let shares = self.checks.chunks(self.checks.len().div_ceil(STABLE));
         let errors: Vec<_> = thread::scope(|scope| {
-            let threads: Vec<_> = (self.nodes.iter().zip(shares))
+            let threads: Vec<_> = self
+                .nodes
+                .iter()
+                .zip(shares)
                 .map(|(node, checks)| scope.spawn(move || node.check_eventually(checks)))
                 .collect();
-            (threads.into_iter())
+            threads
+                .into_iter()
                 .flat_map(|thread| thread.join().expect("checks do not panic"))
                 .collect()
         });
@@ -133,7 +144,8 @@ impl Workload {
 
     fn stop_loop(&mut self) -> Vec<(String, bool)> {
         self.is_stopped.store(true, Ordering::Relaxed);
-        (self.threads.drain(..))
+        self.threads
+            .drain(..)
             .flat_map(|thread| thread.join().expect("checks do not panic"))
             .collect()
     }
@@ -163,7 +175,8 @@ struct Node {
 impl Node {
     /// Returns an error for each check that does not come to pass for all nodes.
     fn check_eventually(&self, checks: &[String]) -> Vec<String> {
-        (checks.iter())
+        checks
+            .iter()
             .filter_map(|check| retry(check, || self.check(check, node_count())).err())
             .map(|error| error.to_string())
             .collect()

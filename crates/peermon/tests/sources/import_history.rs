@@ -72,7 +72,9 @@ fn interrupted_and_repeated_imports_give_the_answers_of_prometheus() -> Result<(
     ];
     let compare_all = |lab: &LoopbackCluster, daemon| {
         let range = period.start - 600..period.end + 600;
-        (queries.iter()).try_for_each(|query| compare(lab, daemon, prometheus, query, &range, 97.0))
+        queries
+            .iter()
+            .try_for_each(|query| compare(lab, daemon, prometheus, query, &range, 97.0))
     };
     compare_all(&lab, 0)?;
     compare_all(&lab, 1)?;

@@ -281,7 +281,9 @@ fn drop_ins_allow_what_the_unit_blocks() -> Result<()> {
         return Ok(());
     }
     let packaged = std::fs::read_dir(Path::new(PACKAGING).join("drop-ins"))?;
-    let tested: BTreeSet<_> = (DROP_INS.iter().map(|(name, ..)| *name))
+    let tested: BTreeSet<_> = DROP_INS
+        .iter()
+        .map(|(name, ..)| *name)
         .chain(NEED_DROP_INS.map(|(_, name)| name))
         .collect();
     assert_eq!(packaged.count(), tested.len());

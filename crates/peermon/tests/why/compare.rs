@@ -79,10 +79,9 @@ fn wait_for_output(daemon: &Daemon, line: &str, expected: &[&str]) -> Result<()>
 fn findings(daemon: &Daemon) -> Result<Vec<String>> {
     let found: Comparison = serde_json::from_str(&run(daemon, &["compare", "--json"])?)?;
     let findings = found.findings.iter();
-    Ok(
-        (findings.map(|finding| format!("{} {}", finding.nodes.join(","), finding.subject)))
-            .collect(),
-    )
+    Ok(findings
+        .map(|finding| format!("{} {}", finding.nodes.join(","), finding.subject))
+        .collect())
 }
 
 #[test]

@@ -325,7 +325,9 @@ impl Account {
         // The limit of a source can change.
         self.new_series.take_if(|bucket| bucket.capacity() != burst);
         let rate = turnover as f64 / TURNOVER_TIME.as_secs_f64();
-        let bucket = (self.new_series).get_or_insert_with(|| TokenBucket::new(rate, burst, now));
+        let bucket = self
+            .new_series
+            .get_or_insert_with(|| TokenBucket::new(rate, burst, now));
         bucket.try_take(count, now)
     }
 

@@ -180,7 +180,9 @@ impl Registry {
     pub(super) fn unregistered(&mut self, series: Series) -> Option<Arc<Series>> {
         self.next_id += 1;
         let id = SeriesId(self.next_id);
-        (self.find(&series.key).is_none()).then(|| Arc::new(Series { id, ..series }))
+        self.find(&series.key)
+            .is_none()
+            .then(|| Arc::new(Series { id, ..series }))
     }
 
     /// Records the latest sample of a series. Returns `false` if the series has ended.

@@ -116,7 +116,9 @@ fn fill_stores(nodes: usize, fill: impl Fn(usize) -> Result<()> + Sync) -> Resul
     std::thread::scope(|scope| {
         let spawn = |first| scope.spawn(move || (first..nodes).step_by(threads).try_for_each(fill));
         let workers: Vec<_> = (0..threads).map(spawn).collect();
-        (workers.into_iter()).try_for_each(|worker| worker.join().expect("filling does not panic"))
+        workers
+            .into_iter()
+            .try_for_each(|worker| worker.join().expect("filling does not panic"))
     })
 }
 

@@ -95,7 +95,9 @@ pub(super) fn run(options: &Options) -> Result<()> {
 
     let client = Client {
         http: http::client(),
-        runtime: (tokio::runtime::Builder::new_current_thread().enable_all()).build()?,
+        runtime: tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?,
         targets,
         end,
         repeats: options.repeats,
@@ -273,11 +275,15 @@ impl Client {
             )
         };
         let form = serde_urlencoded::to_string([("query", &query)])?;
-        let request = (self.http.post(format!("{url}/api/v1/{path}")))
+        let request = self
+            .http
+            .post(format!("{url}/api/v1/{path}"))
             .header("content-type", "application/x-www-form-urlencoded")
             .body(format!("{form}&{times}"));
         let response = http::fetch(request, RESPONSE_BYTES_MAX);
-        (self.runtime.block_on(response)).with_context(|| format!("{url}: {query}"))
+        self.runtime
+            .block_on(response)
+            .with_context(|| format!("{url}: {query}"))
     }
 }
 
@@ -328,7 +334,9 @@ fn print_examples(view: &View, targets: &[Target], differences: &[Difference]) -
     let mut worst: Vec<_> = differences.iter().zip(targets).collect();
     worst.retain(|(difference, _)| difference.example.is_some());
     worst.sort_by(|(a, _), (b, _)| {
-        (b.unmatched.cmp(&a.unmatched)).then(b.deviation.total_cmp(&a.deviation))
+        b.unmatched
+            .cmp(&a.unmatched)
+            .then(b.deviation.total_cmp(&a.deviation))
     });
     for (difference, target) in worst.iter().take(EXAMPLES_MAX) {
         println!(

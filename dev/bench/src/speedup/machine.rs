@@ -69,7 +69,12 @@ impl Machine {
             bytes: (load.memory * MEMORY as f64) as u64,
         };
         let mut command = self.worker(&task)?;
-        self.load = Some((command.stdin(Stdio::piped()).stdout(Stdio::piped())).spawn()?);
+        self.load = Some(
+            command
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .spawn()?,
+        );
         Ok(())
     }
 
@@ -110,7 +115,9 @@ impl Machine {
         }
 
         let memberships = fs::read_to_string("/proc/self/cgroup")?;
-        let own = (memberships.lines()).find_map(|line| Some(line.split_once(":memory:/")?.1));
+        let own = memberships
+            .lines()
+            .find_map(|line| Some(line.split_once(":memory:/")?.1));
         let memory = self.create(root.join("memory").join(own.unwrap_or("")).join(&name))?;
         fs::write(memory.join("memory.limit_in_bytes"), MEMORY.to_string())?;
         fs::write(memory.join("memory.swappiness"), "0")?;

@@ -161,7 +161,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 fn deal_loads(machines: &mut [Machine], rng: &mut impl RngCore) -> Result<()> {
-    let twelfths: Vec<_> = (LOADS.iter().flat_map(|(n, load)| [*load].repeat(*n))).collect();
+    let twelfths: Vec<_> = LOADS
+        .iter()
+        .flat_map(|(n, load)| [*load].repeat(*n))
+        .collect();
     let count = machines.len();
     // The middle of each machine's interval, so that a few machines still get every load.
     let loads: Vec<_> = (0..count)

@@ -95,7 +95,9 @@ impl AgedStore {
     /// Returns the finest tier that reaches back to `time`.
     pub(super) fn finest(&self, time: i64) -> Option<Tier> {
         let tiers = [Tier::Samples, Tier::Minutes, Tier::Hours];
-        (tiers.into_iter()).find(|tier| time >= self.starts[*tier as usize])
+        tiers
+            .into_iter()
+            .find(|tier| time >= self.starts[*tier as usize])
     }
 
     pub(super) fn copy_to(&self, directory: &Path) -> Result<()> {

@@ -101,7 +101,9 @@ fn selector(matchers: Vec<wire::Matcher>, escaping: Escaping) -> Result<Selector
         parts.push((label, operator, value));
     }
 
-    let parts = (parts.iter()).map(|(label, operator, value)| (&**label, *operator, &**value));
+    let parts = parts
+        .iter()
+        .map(|(label, operator, value)| (&**label, *operator, &**value));
     Selector::from_matchers(parts).map_err(invalid)
 }
 

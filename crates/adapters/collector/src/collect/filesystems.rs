@@ -253,7 +253,9 @@ impl FileSystems {
 
         if text.bytes != self.mounts_text || init_mounts != self.init_mounts_text {
             self.mounts_text = text.bytes.to_vec();
-            let mut states: HashMap<_, _> = (self.list.drain(..))
+            let mut states: HashMap<_, _> = self
+                .list
+                .drain(..)
                 .map(|old| (old.mount.labels.clone(), old.state))
                 .collect();
             for mount in parse(text.bytes, &init_mounts) {

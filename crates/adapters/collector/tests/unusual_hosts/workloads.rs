@@ -522,7 +522,9 @@ fn limit_hides_no_job_and_no_unhealthy_container() {
     machine.cgroup("slurm/uid_1000/job_7");
     machine.cgroup("docker/#");
 
-    let samples = (machine.host).collect_until("workloads", "peermon_workload_healthy{name=web}");
+    let samples = machine
+        .host
+        .collect_until("workloads", "peermon_workload_healthy{name=web}");
     assert!(
         samples
             .value_of("peermon_workload_memory_bytes{kind=job}")

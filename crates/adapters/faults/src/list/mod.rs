@@ -299,7 +299,10 @@ impl State {
         self.record("hardware.fault", "", &fault);
         let since = wall_clock();
         // An ID that follows the clock stays unique even if the saved state is lost.
-        self.last_id = (self.last_id.saturating_add(1)).max(since.as_millis().unsigned_abs());
+        self.last_id = self
+            .last_id
+            .saturating_add(1)
+            .max(since.as_millis().unsigned_abs());
         self.entries.push(Entry {
             fault,
             id: self.last_id,

@@ -236,7 +236,9 @@ impl HttpConfig {
         let server = url
             .and_then(crate::host_in)
             .filter(|host| self.may_connect_to(host));
-        let tokens = (self.oauth2.as_ref())
+        let tokens = self
+            .oauth2
+            .as_ref()
             .map(|oauth2| oauth2.proxy_url.as_ref().unwrap_or(&oauth2.token_url));
         let others = self
             .proxy_url

@@ -120,7 +120,11 @@ pub(crate) mod digest {
     }
 
     pub(crate) fn finish(context: Context) -> [u8; 32] {
-        (context.finish().as_ref().try_into()).expect("SHA-256 has 32 bytes")
+        context
+            .finish()
+            .as_ref()
+            .try_into()
+            .expect("SHA-256 has 32 bytes")
     }
 }
 

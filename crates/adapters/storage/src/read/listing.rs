@@ -111,7 +111,10 @@ impl Listing {
         }
         let series = Arc::unwrap_or_clone(scan.describe(&group)?);
         metric.clone_into(&mut self.last_metric);
-        let ends = (group.hits.iter()).map(|hit| hit.page().map_or(i64::MAX, |info| info.last));
+        let ends = group
+            .hits
+            .iter()
+            .map(|hit| hit.page().map_or(i64::MAX, |info| info.last));
         Ok(ends.max().map(|end| (series, end)))
     }
 

@@ -37,7 +37,10 @@ pub struct SeriesFilter {
 impl SeriesFilter {
     /// Returns whether a series has one of the targets and matches a selector.
     pub fn matches(&self, key: &SeriesKey) -> bool {
-        let has_target = (self.targets.as_ref()).is_none_or(|all| all.contains(&key.target));
+        let has_target = self
+            .targets
+            .as_ref()
+            .is_none_or(|all| all.contains(&key.target));
         has_target && self.selectors.iter().any(|one| one.matches(key))
     }
 }

@@ -79,7 +79,8 @@ impl SeriesData {
     /// gives the mean of a gauge or the last value of a counter.
     pub fn samples(&self) -> impl Iterator<Item = (Timestamp, f64)> {
         let value = |bucket| super::export::value(bucket, self.series.kind);
-        (self.buckets.iter())
+        self.buckets
+            .iter()
             .map(move |bucket| (Timestamp::from_millis(bucket.time), value(bucket)))
     }
 

@@ -83,7 +83,9 @@ impl ProcessList {
 pub(crate) fn records_of(choice: &Choice<Page>, mut visit: impl FnMut(Record)) -> Result<()> {
     for block in choice.page.record_blocks()? {
         let records = choice.page.records(block)?.into_iter();
-        (records.filter(|record| !choice.repeated.contains(record.number))).for_each(&mut visit);
+        records
+            .filter(|record| !choice.repeated.contains(record.number))
+            .for_each(&mut visit);
     }
     Ok(())
 }
@@ -104,7 +106,9 @@ pub(crate) fn nearest_list(
             *best = Some((distance, record));
         }
     };
-    (unsaved.iter()).for_each(|record| offer(&mut best, record.clone()));
+    unsaved
+        .iter()
+        .for_each(|record| offer(&mut best, record.clone()));
 
     let distance = |choice: &Choice<Page>| {
         let info = choice.page.info();
@@ -188,7 +192,7 @@ impl<'a> EventSearch<'a> {
         let origin = origin.into();
         self.arrivals += 1;
         self.bytes += bytes;
-        (self.found).insert(
+        self.found.insert(
             (record.time, self.arrivals),
             (StoredEvent { origin, event }, bytes),
         );
@@ -218,7 +222,10 @@ impl<'a> EventSearch<'a> {
     fn matching(&self, record: &Record) -> Option<JournalEvent> {
         let filter = self.filter;
         let Subject { kind, node } = serde_json::from_slice(&record.json).ok()?;
-        let is_excepted = (filter.except_kinds.iter()).any(|prefix| kind.starts_with(prefix));
+        let is_excepted = filter
+            .except_kinds
+            .iter()
+            .any(|prefix| kind.starts_with(prefix));
         let has_node = filter.nodes.as_ref().is_none_or(|all| all.contains(&node));
         if !kind.starts_with(&filter.kind) || is_excepted || !has_node {
             return None;

@@ -342,7 +342,9 @@ impl TieredSeries {
         if stored < width {
             let mut rollups = Resampler::new(Mode::Rollup(self.series.kind), width, 0..i64::MAX);
             hit.buckets(times, |bucket| rollups.push(bucket))?;
-            (rollups.finish().into_iter())
+            rollups
+                .finish()
+                .into_iter()
                 .for_each(|bucket| self.push_within(times, width, bucket));
             Ok(())
         } else if stored == 0 {

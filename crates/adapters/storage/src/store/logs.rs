@@ -126,7 +126,9 @@ impl Logs {
             index_max: usize::MAX,
             all: [(author.id, StoredLog::default())].into(),
         };
-        (contents.pages).sort_by_key(|(_, _, page)| page.info().numbers.last());
+        contents
+            .pages
+            .sort_by_key(|(_, _, page)| page.info().numbers.last());
         for (author, name, page) in contents.pages {
             logs.all.entry(author).or_default().name = name;
             logs.insert(author, page);
@@ -257,7 +259,9 @@ impl Logs {
 
     /// Returns the last page to arrive in each log that has had one.
     pub(super) fn arrivals(&self) -> impl Iterator<Item = (NodeId, PageId)> {
-        (self.all.iter()).map(|(author, log)| (*author, log.pages.newest()))
+        self.all
+            .iter()
+            .map(|(author, log)| (*author, log.pages.newest()))
     }
 
     pub(super) fn bytes(&self) -> u64 {

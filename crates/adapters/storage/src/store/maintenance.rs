@@ -339,7 +339,10 @@ impl Maintenance {
 fn blame(error: Error, sources: &[Page]) -> Error {
     let is_malformed = |page: &&Page| page.decode_all().is_err();
     match error {
-        Error::Malformed => (sources.iter().find(is_malformed)).map_or(error, Page::mark_damaged),
+        Error::Malformed => sources
+            .iter()
+            .find(is_malformed)
+            .map_or(error, Page::mark_damaged),
         _ => error,
     }
 }

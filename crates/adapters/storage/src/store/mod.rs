@@ -187,12 +187,15 @@ impl Store {
     pub fn saved_at(&self) -> Option<i64> {
         let pages = self.logs.own().pages.pages();
         let newest = || pages.max_by_key(|page| page.info().numbers.last());
-        (self.maintenance.saved_at()).or_else(|| Some(newest()?.info().last / 1000))
+        self.maintenance
+            .saved_at()
+            .or_else(|| Some(newest()?.info().last / 1000))
     }
 
     /// Returns whether so many samples are in memory that the next save will free them.
     pub fn is_head_full(&self) -> bool {
-        (self.recorder).is_head_full(self.maintenance.head_bytes_max())
+        self.recorder
+            .is_head_full(self.maintenance.head_bytes_max())
     }
 
     /// Returns the memory of the samples and pages that are not on the disk, in bytes.

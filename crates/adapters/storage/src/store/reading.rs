@@ -117,7 +117,9 @@ impl<'s> Reader<'s> {
             pages.extend(found.into_iter().map(|choice| (origin, choice)));
         }
         let mut search = EventSearch::new(filter);
-        (self.recorder.unsaved_events()).for_each(|record| search.add(LOCAL, record));
+        self.recorder
+            .unsaved_events()
+            .for_each(|record| search.add(LOCAL, record));
         search.read(pages)?;
         Ok(search.finish())
     }

@@ -113,7 +113,8 @@ impl Node {
         for start in (self.now..self.now + seconds).step_by(step as usize) {
             self.store
                 .append_events(vec![event(start, "test", json!(null))]);
-            (self.store).append_processes(ProcessList::new(start, &ProcessesResponse::default()));
+            self.store
+                .append_processes(ProcessList::new(start, &ProcessesResponse::default()));
             self.record(&all, start..start + step, (step / 10) as usize);
         }
     }

@@ -64,7 +64,8 @@ impl Matchers {
     ) -> Result<(), ParseMatcherError> {
         let matcher = match operator {
             MatchOperator::Equal | MatchOperator::NotEqual => Matcher::equal(label, value),
-            _ => (Matcher::list(label, value).map_or_else(|| Matcher::regex(label, value), Ok))
+            _ => Matcher::list(label, value)
+                .map_or_else(|| Matcher::regex(label, value), Ok)
                 .map_err(|error| ParseMatcherError::Pattern(label.into(), error))?,
         };
         let is_negated = matches!(operator, MatchOperator::NotEqual | MatchOperator::NotRegex);
@@ -228,12 +229,12 @@ impl<'de> Deserialize<'de> for Matchers {
         let mut matchers = Matchers::default();
         let result = match Written::deserialize(deserializer)? {
             Written::One(text) => text.parse().and_then(|all| matchers.append(all)),
-            Written::List(texts) => {
-                (texts.iter()).try_for_each(|text| matchers.append(text.parse()?))
-            }
-            Written::Map(values) => {
-                (values.iter()).try_for_each(|(label, value)| matchers.add_wildcard(label, value))
-            }
+            Written::List(texts) => texts
+                .iter()
+                .try_for_each(|text| matchers.append(text.parse()?)),
+            Written::Map(values) => values
+                .iter()
+                .try_for_each(|(label, value)| matchers.add_wildcard(label, value)),
         };
         result.map(|()| matchers).map_err(serde::de::Error::custom)
     }

@@ -187,7 +187,10 @@ fn unescape(characters: &mut std::str::Chars<'_>, text: &mut String) -> Result<(
         'u' => {
             let digits: String = characters.take(4).collect();
             let code = u32::from_str_radix(&digits, 16).ok();
-            text.push((code.and_then(char::from_u32)).ok_or("expected four hex digits after \\u")?);
+            text.push(
+                code.and_then(char::from_u32)
+                    .ok_or("expected four hex digits after \\u")?,
+            );
         }
         c => text.extend(['\\', c]),
     }

@@ -213,7 +213,10 @@ impl Buffer {
     }
 
     fn stored_selector(&self, track: &Track) -> Selector {
-        (track.read.selector).filtered(|matcher| !self.node.1.contains_key(matcher.label()))
+        track
+            .read
+            .selector
+            .filtered(|matcher| !self.node.1.contains_key(matcher.label()))
     }
 
     /// Changes the samples of a series, and then enforces the limit. Returns whether the track selects the series.

@@ -145,7 +145,12 @@ fn check_partners(
     signature: &LabelSet,
     many_side: Side,
 ) -> Result<(), Error> {
-    let count = |step: usize| (partners.iter().filter(|p| is_present(p.values[step]))).count();
+    let count = |step: usize| {
+        partners
+            .iter()
+            .filter(|p| is_present(p.values[step]))
+            .count()
+    };
     if partners.len() == 1 || column.present().all(|(step, _)| count(step) <= 1) {
         return Ok(());
     }

@@ -64,7 +64,9 @@ impl Evaluator<'_> {
         }
 
         let input = arguments.iter().find(|argument| !argument.is_scalar());
-        let (input, body) = (input.zip(function.window())).expect("the parser checks the types");
+        let (input, body) = input
+            .zip(function.window())
+            .expect("the parser checks the types");
         let (range, timing) = match input {
             Expr::Range(selection, range) => (*range, selection.timing),
             Expr::Subquery(subquery) => (subquery.range, subquery.timing),
@@ -105,7 +107,9 @@ impl Evaluator<'_> {
                 let buckets = (0..).map_while(|index| series.bucket(index));
                 series.samples = buckets.flat_map(|b| outer_samples(&b)).collect();
             }
-            (series.samples).retain(|sample| (read.start..=read.end).contains(&sample.time));
+            series
+                .samples
+                .retain(|sample| (read.start..=read.end).contains(&sample.time));
             if !series.samples.is_empty() {
                 results.push(self.keep(Series {
                     labels: series.labels,
@@ -156,7 +160,9 @@ impl Evaluator<'_> {
         self.storage.select(read, &mut |mut series| {
             self.budget.spend(SERIES_WORK + series.samples.len())?;
             series.rollups.truncate(series.samples.len());
-            (self.notes.borrow_mut()).warn_of_rollups(series.widest_rollup(read));
+            self.notes
+                .borrow_mut()
+                .warn_of_rollups(series.widest_rollup(read));
             visit(series)
         })
     }
@@ -260,7 +266,10 @@ impl Position {
 fn latest(series: &StoredSeries, next: usize, time: Millis) -> Option<Sample> {
     let sample = match series.rollup(next) {
         Some(rollup) if rollup.first_time <= time => outer_samples(rollup).next(),
-        _ => (series.samples[..next].last().copied()).filter(|s| time - s.time < series.lookback),
+        _ => series.samples[..next]
+            .last()
+            .copied()
+            .filter(|s| time - s.time < series.lookback),
     };
     sample.filter(|sample| is_present(sample.value))
 }

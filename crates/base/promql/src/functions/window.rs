@@ -163,7 +163,11 @@ fn regression(window: &Window<'_>, origin: Millis) -> Option<(f64, f64)> {
 
     let count = samples.len() as f64;
     let sum = |term: fn(f64, f64) -> f64| {
-        Sum::of((samples.iter()).map(|sample| term(seconds(sample.time - origin), sample.value)))
+        Sum::of(
+            samples
+                .iter()
+                .map(|sample| term(seconds(sample.time - origin), sample.value)),
+        )
     };
     let sum_x = sum(|x, _| x);
     let sum_y = sum(|_, y| y);

@@ -81,7 +81,10 @@ impl Lowering<'_> {
             left: self.expr(&binary.lhs, depth)?,
             right: self.expr(&binary.rhs, depth)?,
             returns_bool: modifier.return_bool,
-            matching: (modifier.matching.as_ref()).map_or(Grouping::Except(Vec::new()), grouping),
+            matching: modifier
+                .matching
+                .as_ref()
+                .map_or(Grouping::Except(Vec::new()), grouping),
             many,
         })))
     }
@@ -97,7 +100,10 @@ impl Lowering<'_> {
         }
         Ok(Expr::Aggregate(Box::new(Aggregate {
             aggregator,
-            grouping: (aggregate.modifier.as_ref()).map_or(Grouping::Only(Vec::new()), grouping),
+            grouping: aggregate
+                .modifier
+                .as_ref()
+                .map_or(Grouping::Only(Vec::new()), grouping),
             parameter,
             expr: self.expr(&aggregate.expr, depth)?,
         })))

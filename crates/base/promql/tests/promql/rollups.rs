@@ -31,7 +31,8 @@ impl Rollups {
 
     fn load(&mut self, series: &str, value: impl Fn(Millis) -> Option<f64>) {
         let values = Vec::from_iter((0..360).map(value));
-        (self.samples).load(notation::labels(series).unwrap(), MINUTE, &values);
+        self.samples
+            .load(notation::labels(series).unwrap(), MINUTE, &values);
     }
 
     /// Returns the times and values of a query at each minute, from the rollups and the samples.
@@ -114,8 +115,9 @@ fn results_exist_exactly_when_they_did_for_the_samples() {
         "absent_over_time(x[2m])",
         "avg_over_time(x[10m:1m])",
     ] {
-        let [found, expected] =
-            (gauge.both(text)).map(|all| Vec::from_iter(all.iter().map(|p| p.0)));
+        let [found, expected] = gauge
+            .both(text)
+            .map(|all| Vec::from_iter(all.iter().map(|p| p.0)));
         assert_eq!(found, expected, "{text}");
     }
 

@@ -38,7 +38,9 @@ pub(crate) fn run_directory(directory: &Path, evaluate: &Evaluate<'_>) -> Outcom
         for command in commands(&std::fs::read_to_string(&path)?) {
             if let Err(error) = data.run(&command, evaluate, &mut totals) {
                 let Command { line, header, .. } = command;
-                (totals.failures).push(format!("{}:{line}: {header}\n  {error}", path.display()));
+                totals
+                    .failures
+                    .push(format!("{}:{line}: {header}\n  {error}", path.display()));
             }
         }
     }

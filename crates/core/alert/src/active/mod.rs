@@ -235,7 +235,9 @@ impl ActiveRule {
 
     /// Returns selectors for the samples that the rule needs from this node's bus.
     pub fn selectors(&self) -> Vec<Selector> {
-        (self.live.as_ref()).map_or_else(Vec::new, LiveSeries::selectors)
+        self.live
+            .as_ref()
+            .map_or_else(Vec::new, LiveSeries::selectors)
     }
 
     /// Returns why this node's last evaluation failed or was incomplete.

@@ -199,7 +199,8 @@ impl ActiveRule {
         if dropped > self.overflow.map_or(0, |(known, _)| known) {
             self.overflow = Some((dropped, now));
         }
-        (self.overflow).is_some_and(|(_, time)| now - time < OVERFLOW_LINGER)
+        self.overflow
+            .is_some_and(|(_, time)| now - time < OVERFLOW_LINGER)
     }
 
     fn observe_members(

@@ -45,7 +45,11 @@ impl View<'_> {
     pub(super) fn is_credible(&self, episode: &Episode) -> bool {
         let known = self.credibility;
         let origin = episode.id.origin;
-        let is_named = (self.policy.named_senders.iter()).any(|nodes| nodes.contains(origin));
+        let is_named = self
+            .policy
+            .named_senders
+            .iter()
+            .any(|nodes| nodes.contains(origin));
         if episode.is_hearsay() || self.revoked.contains(&origin) {
             return false;
         } else if is_named || known.administrators.contains(&origin) {
@@ -88,7 +92,9 @@ impl View<'_> {
         let rule = rule.rule();
         let adds_severity = rule.group.is_none() && !rule.labels.contains_key("severity");
         let mut outgoing = labels.clone();
-        (rule.labels.iter()).all(|(name, value)| value.contains("{{") || has(name, value))
+        rule.labels
+            .iter()
+            .all(|(name, value)| value.contains("{{") || has(name, value))
             && (!adds_severity || has("severity", rule.severity.name()))
             && self.policy.site_labels.relabel_alert(&mut outgoing).is_ok()
             && outgoing == alert.labels

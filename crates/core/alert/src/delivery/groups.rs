@@ -90,8 +90,10 @@ impl Change<'_> {
             return ENTRY_WAIT;
         }
         let first = notice.time() + route.group_wait;
-        let first_wait =
-            (first.since(seen).min(route.group_wait)).max(route.group_wait.min(GATHER));
+        let first_wait = first
+            .since(seen)
+            .min(route.group_wait)
+            .max(route.group_wait.min(GATHER));
         let interval = route.group_interval;
 
         if !notice.is_announced && !self.was_muted && self.last_own >= Some(notice.episode.fired) {

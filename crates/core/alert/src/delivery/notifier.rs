@@ -284,8 +284,10 @@ impl Notifier {
             .as_mut()
             .is_some_and(|waiting| waiting.remove(&peer));
         if let Some(reply) = reply.filter(|_| was_waiting && !attempt.is_forced()) {
-            let refused =
-                (attempt.batch.alerts).extract_if(.., |(alert, _)| reply.refused.contains(alert));
+            let refused = attempt
+                .batch
+                .alerts
+                .extract_if(.., |(alert, _)| reply.refused.contains(alert));
             for (alert, _) in refused {
                 self.outbox
                     .handle_refused_claim(now, &alert, attempt.started);
@@ -416,7 +418,10 @@ impl Notifier {
                 .copied()
                 .unwrap_or(notices[0].episode.id),
             is_firing: notices[0].is_firing(),
-            count: (shared.log.entry(&self.receiver, alert)).map_or(0, |held| held.value.count()),
+            count: shared
+                .log
+                .entry(&self.receiver, alert)
+                .map_or(0, |held| held.value.count()),
         });
         let intent = Arc::new(Intent {
             receiver: self.receiver.clone(),

@@ -74,7 +74,8 @@ impl<'a> Planner<'a, '_> {
 
         // An end that falls in a muted time is reported after it.
         let now = self.view.moment.wall;
-        (plan.notices).retain(|notice| !self.is_route_muted(&notice.episode, now));
+        plan.notices
+            .retain(|notice| !self.is_route_muted(&notice.episode, now));
         plan.is_muted = match records.open.first() {
             Some(_) => {
                 records.announced.is_none()
@@ -129,7 +130,8 @@ impl<'a> Planner<'a, '_> {
 
     fn is_route_muted(&self, episode: &Episode, time: Timestamp) -> bool {
         let config = &self.view.policy.routing;
-        (self.route(episode)).is_some_and(|route| route.muting(config, time).is_some())
+        self.route(episode)
+            .is_some_and(|route| route.muting(config, time).is_some())
     }
 
     fn is_inhibited(&self, episode: &Episode) -> bool {
@@ -159,8 +161,10 @@ impl<'a> Planner<'a, '_> {
     fn records(&self, alert: &str) -> Records<'a> {
         let entry = self.log.entry(self.receiver, alert);
         let announced = entry.and_then(|held| held.value.firing.as_ref());
-        let (open, mut ended): (Vec<_>, Vec<_>) =
-            (self.log.episodes_of(alert)).partition(|held| held.value.is_open());
+        let (open, mut ended): (Vec<_>, Vec<_>) = self
+            .log
+            .episodes_of(alert)
+            .partition(|held| held.value.is_open());
         ended.retain(|held| !held.value.settled.contains(self.receiver));
         ended.sort_by_key(|Held { value, .. }| {
             let is_announced = announced.is_some_and(|a| a.id == value.id);
@@ -192,7 +196,9 @@ impl<'a> Planner<'a, '_> {
             if announced.is_none() && !episode.witnesses.is_empty() {
                 if self.is_refuted(episode) {
                     let is_told = records.announced.is_some()
-                        || (records.entry).is_some_and(|held| held.value.has_resolved(episode));
+                        || records
+                            .entry
+                            .is_some_and(|held| held.value.has_resolved(episode));
                     let is_dropped = self.is_owed(episode) && !is_told;
                     plan.settled
                         .push((episode.id, is_dropped.then_some(DropReason::Refuted)));
@@ -250,7 +256,9 @@ impl<'a> Planner<'a, '_> {
         records: &Records<'a>,
         copies: &[&Episode],
     ) -> Result<(), Option<DropReason>> {
-        let is_resolved = (records.entry).is_some_and(|held| held.value.has_resolved(copies[0]));
+        let is_resolved = records
+            .entry
+            .is_some_and(|held| held.value.has_resolved(copies[0]));
         if is_resolved || !copies.iter().any(|copy| self.is_owed(copy)) {
             Err(None)
         } else if copies
@@ -372,7 +380,9 @@ impl<'a> Planner<'a, '_> {
     fn may_announce(&self, records: &Records<'a>, episode: &Episode) -> bool {
         // Any node can see a member's state, and another's old record may be of an event that is over.
         let is_outdated = || {
-            let is_resolved = (records.entry).is_some_and(|held| held.value.has_resolved(episode));
+            let is_resolved = records
+                .entry
+                .is_some_and(|held| held.value.has_resolved(episode));
             match self.is_observed(episode) {
                 true => {
                     is_resolved

@@ -495,7 +495,10 @@ impl Links {
         let mut peers: Vec<_> = if own.roles.keeps_episodes() {
             // A cluster that has never had an alert opens no connections for them.
             let is_active = own.log.bytes() > 0
-                || (view.moment.members()).any(|node| Advertised::of(node).has_episodes());
+                || view
+                    .moment
+                    .members()
+                    .any(|node| Advertised::of(node).has_episodes());
             let is_wanted = |node: &&NodeEntry| {
                 let id = node.record.id;
                 (holders.contains(&id) && is_active)

@@ -163,7 +163,11 @@ impl<'a> View<'a> {
 
     /// Returns why an episode causes no message.
     pub(crate) fn muting(&self, episode: &Episode) -> Option<String> {
-        (episode.alert.suppressed.clone()).or_else(|| self.silence_of(episode))
+        episode
+            .alert
+            .suppressed
+            .clone()
+            .or_else(|| self.silence_of(episode))
     }
 
     pub(crate) fn silence_of(&self, episode: &Episode) -> Option<String> {

@@ -366,7 +366,10 @@ impl Log {
         let is_valid = new.alert.len() <= ID_BYTES_MAX
             && new.seen.len() <= SEEN_MAX
             && new.past.len() <= PAST_MAX
-            && (new.firing.as_ref()).is_none_or(|f| is_valid(f) && f.alert.id == new.alert);
+            && new
+                .firing
+                .as_ref()
+                .is_none_or(|f| is_valid(f) && f.alert.id == new.alert);
         if !is_valid {
             rejected.invalid += 1;
             return;
@@ -429,7 +432,10 @@ impl Log {
     pub(crate) fn is_outdated(&self, now: Timestamp, entry: &Entry) -> bool {
         entry.certainty != Certainty::InDoubt
             && now.since(entry.time) >= STALE_ENTRY
-            && (entry.firing.as_ref()).is_some_and(|firing| self.is_finished(&firing.id))
+            && entry
+                .firing
+                .as_ref()
+                .is_some_and(|firing| self.is_finished(&firing.id))
     }
 }
 

@@ -217,11 +217,17 @@ impl RoutingConfig {
     ///
     /// Returns the first mistake.
     pub fn check_route(&self, route: &Route) -> Result<(), RoutingError> {
-        if let Some(name) = (route.receiver.as_ref()).filter(|name| !self.receivers.contains(*name))
+        if let Some(name) = route
+            .receiver
+            .as_ref()
+            .filter(|name| !self.receivers.contains(*name))
         {
             return Err(RoutingError::UnknownReceiver(name.clone()));
         }
-        let mut intervals = (route.mute_time_intervals.iter()).chain(&route.active_time_intervals);
+        let mut intervals = route
+            .mute_time_intervals
+            .iter()
+            .chain(&route.active_time_intervals);
         if let Some(name) = intervals.find(|name| !self.time_intervals.contains_key(*name)) {
             return Err(RoutingError::UnknownInterval(name.clone()));
         }

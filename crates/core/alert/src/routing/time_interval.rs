@@ -159,7 +159,9 @@ impl TimeInterval {
             (&self.years, local.year()),
         ];
         fields.into_iter().all(|(ranges, value)| {
-            (ranges.as_ref()).is_none_or(|all| all.iter().any(|one| range(*one).contains(&value)))
+            ranges
+                .as_ref()
+                .is_none_or(|all| all.iter().any(|one| range(*one).contains(&value)))
         })
     }
 }

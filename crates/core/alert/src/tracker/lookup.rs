@@ -26,7 +26,9 @@ impl<'a> Lookup<'a> {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&LabelSet, &'a Element)> {
-        (self.elements.iter()).map(|(labels, element)| (labels, *element))
+        self.elements
+            .iter()
+            .map(|(labels, element)| (labels, *element))
     }
 
     pub(super) fn get(&self, labels: &LabelSet) -> Option<&'a Element> {
@@ -40,7 +42,8 @@ impl<'a> Lookup<'a> {
             return Some(same);
         }
         let left = self.comparisons_left.get();
-        (self.comparisons_left).set(left.saturating_sub(self.elements.len()));
+        self.comparisons_left
+            .set(left.saturating_sub(self.elements.len()));
         let mut candidates = self.elements.keys().take(left);
         candidates.find(|other| includes(labels, other) || includes(other, labels))
     }

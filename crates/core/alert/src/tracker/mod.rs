@@ -173,7 +173,9 @@ impl Tracker {
 
     /// Returns the pending, firing and flapping alerts.
     pub(crate) fn alerts(&self) -> impl Iterator<Item = &Arc<Alert>> + Clone {
-        (self.alerts.values()).filter_map(|tracked| tracked.alert.as_ref())
+        self.alerts
+            .values()
+            .filter_map(|tracked| tracked.alert.as_ref())
     }
 
     /// Returns those of them that belong in `ALERTS`.
@@ -227,7 +229,8 @@ impl Tracker {
 
     /// Returns the alerts for which the rule's action may be taken.
     pub(crate) fn actionable_alerts(&self) -> impl Iterator<Item = &Arc<Alert>> {
-        (self.alerts.values())
+        self.alerts
+            .values()
             .filter(|tracked| !tracked.is_from_listener)
             .filter_map(|tracked| tracked.alert.as_ref())
     }
@@ -411,7 +414,10 @@ impl Tracker {
         let action = &rule.rule().action;
         let start = |tracked: &mut Tracked| {
             let may_act = !tracked.is_from_listener && tracked.restored.is_none();
-            let alert = (tracked.alert.clone()).filter(|alert| may_act && is_allowed(alert))?;
+            let alert = tracked
+                .alert
+                .clone()
+                .filter(|alert| may_act && is_allowed(alert))?;
             let attempt = tracked.lifecycle.start_attempt(now, action)?;
             tracked.is_saved = false;
             Some((alert, attempt))
@@ -488,7 +494,9 @@ impl Tracker {
         let is_old = |labels: &LabelSet, _: &mut Tracked| labels.get(INSTANCE) == Some(old);
         let renamed: Vec<_> = self.alerts.extract_if(.., is_old).collect();
 
-        let is_selected = (rule.selectors()).any(|one| one.matches_label(INSTANCE, moment.name));
+        let is_selected = rule
+            .selectors()
+            .any(|one| one.matches_label(INSTANCE, moment.name));
 
         let mut closed = Vec::new();
         for (labels, mut tracked) in renamed {

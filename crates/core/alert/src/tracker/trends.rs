@@ -18,7 +18,8 @@ pub(super) struct Trends {
 
 impl Trends {
     pub(super) fn is_due(&self, now: Timestamp) -> bool {
-        (self.recorded).is_none_or(|time| !(time..time + INTERVAL).contains(&now))
+        self.recorded
+            .is_none_or(|time| !(time..time + INTERVAL).contains(&now))
     }
 
     /// Adds a point if one is due, and forgets the series that have ended.

@@ -225,7 +225,11 @@ impl Tracked {
         results: &Results<'_>,
     ) -> Reading {
         // A sample of NaN is a failed measurement, whereas `errors / requests` is NaN when idle.
-        let is_measured = (rule.when().subject.as_ref()).is_some_and(|s| s.as_selector().is_some());
+        let is_measured = rule
+            .when()
+            .subject
+            .as_ref()
+            .is_some_and(|s| s.as_selector().is_some());
         // Rules from Prometheus's files behave as they do there.
         if is_measured
             && rule.rule().group.is_none()

@@ -71,7 +71,9 @@ async fn follow(admin: Admin) {
 fn apply(admin: &Admin) -> Duration {
     let active = active(admin);
     let now = peermon_runtime::now();
-    let ends = (active.by_name.values())
+    let ends = active
+        .by_name
+        .values()
         .chain(active.own.values())
         .filter_map(|drain| drain.until);
     let remaining = ends.map(|until| until.since(now));

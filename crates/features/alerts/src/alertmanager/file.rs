@@ -254,7 +254,8 @@ fn read_times(node: &Node<'_>) -> TimeInterval {
         days_of_month: ranges("days_of_month", TimeInterval::parse_days_of_month),
         months: ranges("months", TimeInterval::parse_months),
         years: ranges("years", TimeInterval::parse_years),
-        minutes: (fields.take("times"))
+        minutes: fields
+            .take("times")
             .map(|node| node.items().iter().filter_map(read_minutes).collect()),
         location: fields.text("location"),
     };

@@ -259,9 +259,10 @@ impl<'a> Reader<'a, '_> {
     fn http_config(&mut self, kind: ReceiverKind) -> Option<HttpConfig> {
         let node = match kind {
             ReceiverKind::Smtp => self.take("tls_config"),
-            _ => {
-                (self.fields.take("http_config")).or(self.global.fields.get("http_config").cloned())
-            }
+            _ => self
+                .fields
+                .take("http_config")
+                .or(self.global.fields.get("http_config").cloned()),
         };
         let Some(node) = node else {
             return Some(HttpConfig::default());

@@ -40,7 +40,8 @@ pub(crate) async fn run(
         }
     }
 
-    let environment: Vec<_> = (variables.into_iter())
+    let environment: Vec<_> = variables
+        .into_iter()
         .map(|(name, value)| (format!("ALERT_{name}"), value.replace('\0', "")))
         .collect();
     let input = webhook::payload(message, 0).to_string() + "\n";

@@ -86,7 +86,9 @@ impl<'a> Fields<'a> {
                 ),
                 ..Data::default()
             };
-            (templates.expand("{{ .Text }}", &data, markup)).unwrap_or_else(|_| error.clone())
+            templates
+                .expand("{{ .Text }}", &data, markup)
+                .unwrap_or_else(|_| error.clone())
         })
     }
 

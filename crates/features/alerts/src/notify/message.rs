@@ -37,7 +37,10 @@ pub(crate) struct Message {
 impl Message {
     /// Returns the alerts that are news, and then the others.
     pub(crate) fn notified(&self) -> impl Iterator<Item = &NotifiedAlert> {
-        (self.notification.alerts.iter()).chain(&self.notification.unchanged)
+        self.notification
+            .alerts
+            .iter()
+            .chain(&self.notification.unchanged)
     }
 
     /// Returns the alerts in the order for programs and templates: by job,

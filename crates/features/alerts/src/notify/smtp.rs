@@ -55,7 +55,8 @@ fn parse_addresses(text: &str) -> Result<Vec<Mailbox>, String> {
     // A template that loops over alerts leaves a comma at the end.
     let list = text.trim_matches(|c: char| c == ',' || c.is_whitespace());
     let parsed = list.parse::<Mailboxes>().ok().map(Vec::from);
-    (parsed.filter(|list| !list.is_empty()))
+    parsed
+        .filter(|list| !list.is_empty())
         .ok_or_else(|| format!("{text:.100?} is not a mail address"))
 }
 

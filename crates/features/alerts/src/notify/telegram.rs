@@ -54,7 +54,10 @@ pub(crate) fn payload(fields: &Fields<'_>) -> Value {
     };
     let expanded = match options.message.as_deref() {
         Some(template) => Some(fields.expand(template, markup)),
-        None => (message.routed_as.as_ref()).map(|_| fields.named(DEFAULT_TEMPLATE, markup)),
+        None => message
+            .routed_as
+            .as_ref()
+            .map(|_| fields.named(DEFAULT_TEMPLATE, markup)),
     };
 
     // Telegram refuses an empty text, and markup that is cut off.

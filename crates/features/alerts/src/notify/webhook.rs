@@ -144,7 +144,8 @@ fn annotations(alert: &Alert) -> Labels {
         ("trend", values(alert, &alert.evidence.trend)),
         ("processes", alert.evidence.processes.join("\n")),
     ];
-    let mut annotations: Labels = (all.into_iter())
+    let mut annotations: Labels = all
+        .into_iter()
         .filter(|(_, text)| !text.is_empty())
         .map(|(name, text)| (name.into(), text))
         .collect();

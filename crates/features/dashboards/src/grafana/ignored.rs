@@ -181,7 +181,9 @@ fn value_options(json: &Value) -> Vec<Check> {
         ),
         (options["stacking"] == "percent", PERCENT_STACKS),
         (
-            (percentages.iter()).any(|shown| list(shown).contains(&"percent".into())),
+            percentages
+                .iter()
+                .any(|shown| list(shown).contains(&"percent".into())),
             "bars show the values, not their shares in percent",
         ),
     ]

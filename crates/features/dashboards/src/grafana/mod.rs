@@ -57,7 +57,11 @@ pub(crate) fn convert(json: &Value, report: &mut Report) -> Dashboard {
     let title = text(&json["title"]).replace(char::is_control, " ");
     let title = Some(title.trim()).filter(|title| !title.is_empty());
     Dashboard {
-        title: (title.unwrap_or("Untitled").chars().take(TITLE_CHARS_MAX)).collect(),
+        title: title
+            .unwrap_or("Untitled")
+            .chars()
+            .take(TITLE_CHARS_MAX)
+            .collect(),
         description: text(&json["description"]).into(),
         range_seconds,
         variables: variable::convert_all(list(&json["templating"]["list"]), report),

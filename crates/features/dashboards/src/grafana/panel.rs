@@ -261,7 +261,9 @@ impl Source<'_> {
             let levels = std::iter::once(None)
                 .chain(levels)
                 .zip(list(&json["colors"]));
-            return (levels.map(|(from, colour)| step(from, text(colour)))).collect();
+            return levels
+                .map(|(from, colour)| step(from, text(colour)))
+                .collect();
         }
         if json["type"] == "graph" {
             let lines = list(&json["thresholds"]).iter().map(|line| {
@@ -289,7 +291,7 @@ impl Source<'_> {
         }
         let thresholds = &self.defaults["thresholds"];
         let min = panel.min.unwrap_or(0.0);
-        let max = (panel.max).unwrap_or(match panel.unit.as_str() {
+        let max = panel.max.unwrap_or(match panel.unit.as_str() {
             "ratio" => 1.0 / panel.scale.unwrap_or(1.0),
             _ => 100.0,
         });
@@ -336,7 +338,10 @@ impl Source<'_> {
             }
         }
         // A missing value is always shown as missing.
-        if (names.get("null")).is_some_and(|name| name.trim().parse::<f64>().is_ok()) {
+        if names
+            .get("null")
+            .is_some_and(|name| name.trim().parse::<f64>().is_ok())
+        {
             self.note(ignored::NUMBER_FOR_MISSING);
         }
         names.retain(|value, name| value != "null" && !name.is_empty());

@@ -120,7 +120,10 @@ fn choose_nodes(
     job: Option<&JobExtent>,
     subject: Option<&NodeEntry>,
 ) -> Result<(Vec<Node>, Vec<UnansweredNode>), Error> {
-    let selector = (request.nodes.as_deref()).map_or(Ok(NodeSelector::all()), str::parse)?;
+    let selector = request
+        .nodes
+        .as_deref()
+        .map_or(Ok(NodeSelector::all()), str::parse)?;
     let mut names = selector.names(table);
     if let Some(job) = job {
         let of_job: BTreeSet<_> = job.nodes.iter().cloned().collect();
@@ -158,7 +161,10 @@ struct Reader {
 impl Reader {
     async fn read(&self, gathered: &mut Gathered) -> Result<(), Error> {
         let names = gathered.comparer.nodes_to_read();
-        let batches: Vec<_> = (names.chunks(BATCH_NODES).map(|names| names.join(","))).collect();
+        let batches: Vec<_> = names
+            .chunks(BATCH_NODES)
+            .map(|names| names.join(","))
+            .collect();
         let mut batches = batches.into_iter();
         let Some(first) = batches.next() else {
             return Ok(());
@@ -168,7 +174,10 @@ impl Reader {
         let mut result = self
             .evaluate(request(&gathered.comparer), first.clone())
             .await;
-        while (result.as_ref()).is_ok_and(|found| gathered.comparer.fit_period(&found.series)) {
+        while result
+            .as_ref()
+            .is_ok_and(|found| gathered.comparer.fit_period(&found.series))
+        {
             result = self
                 .evaluate(request(&gathered.comparer), first.clone())
                 .await;
@@ -227,7 +236,8 @@ impl Gathered {
             }
             Err(error @ (Error::BadRequest(_) | Error::Conflict(_))) => return Err(error),
             Err(error) => {
-                (self.warnings).insert(format!("cannot read the series of some nodes: {error}"));
+                self.warnings
+                    .insert(format!("cannot read the series of some nodes: {error}"));
             }
         }
         Ok(())

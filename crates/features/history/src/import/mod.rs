@@ -78,7 +78,9 @@ pub(crate) fn register(cx: &Context, config: &Config, worker: &Worker, held: &He
 impl Imports {
     async fn state(self, _: Caller, query: ImportStateQuery) -> Result<ImportState, Error> {
         let id = import_id(&query.origin);
-        let read = (self.worker).run(move |store| Ok((store.imported(id), store.free_bytes())));
+        let read = self
+            .worker
+            .run(move |store| Ok((store.imported(id), store.free_bytes())));
         let (imported, free_bytes) = read.await?;
         let period = |Range { start, end }| ImportPeriod {
             from: start,
@@ -163,7 +165,9 @@ impl Imports {
             });
         }
 
-        let start = (self.worker).run(move |store| store.start_import(position.id, seconds));
+        let start = self
+            .worker
+            .run(move |store| store.start_import(position.id, seconds));
         Ok(Upload {
             position,
             page: start.await?,
@@ -192,7 +196,9 @@ impl Imports {
         } = upload;
         // Samples expire only once they have rollups, so an import must not outrun those.
         self.worker.maintain().await?;
-        let commit = (self.worker).run(move |store| store.commit_import(page, seconds(now())));
+        let commit = self
+            .worker
+            .run(move |store| store.commit_import(page, seconds(now())));
         let bytes = commit.await?;
         self.held.add_imported(names).await;
         self.worker.start_maintenance().await?;

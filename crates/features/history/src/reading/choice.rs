@@ -54,8 +54,9 @@ impl Choice {
             Some(_) => scope.unknown.iter().collect(),
             None => lists.flatten().flatten().collect(),
         };
-        let named =
-            (candidates.into_iter()).filter(|name| !members.contains(*name) && is_chosen(name));
+        let named = candidates
+            .into_iter()
+            .filter(|name| !members.contains(*name) && is_chosen(name));
         let named = named.map(|name| if name.is_empty() { NO_INSTANCE } else { name });
         Choice {
             named: named.map(String::from).collect(),
@@ -79,7 +80,9 @@ impl Choice {
 
     /// Lists the names of the chosen members.
     pub(super) fn chosen_members(&self) -> impl Iterator<Item = &String> {
-        (self.live.keys()).chain(self.down.iter().map(|entry| &entry.node))
+        self.live
+            .keys()
+            .chain(self.down.iter().map(|entry| &entry.node))
     }
 
     /// Returns whether `node` may have series of a chosen instance other than itself.

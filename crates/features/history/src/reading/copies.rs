@@ -234,7 +234,11 @@ impl<'a> Fetcher<'a> {
                 .await?;
         }
 
-        let has_failed = (self.report.unanswered.iter()).any(|entry| entry.node == archive::NAME);
+        let has_failed = self
+            .report
+            .unanswered
+            .iter()
+            .any(|entry| entry.node == archive::NAME);
         if !archive::is_used(&self.task.evaluator.cx, self.task.source)
             || has_failed
             || need.latest == Latest::Only

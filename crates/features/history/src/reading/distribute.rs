@@ -174,17 +174,18 @@ impl Distribution<'_> {
 
         let earlier = self.holders.clone();
         let holders = ring::holders(table, &names);
-        (self.survey(
+        self.survey(
             holders.into_iter().map(|node| (node, None)).collect(),
             Origin::Any,
-        ))
+        )
         .await?;
 
         // The holders also list their replicas of members and of running pollers.
         let since = need::since(&self.needs);
         let held = Vec::from_iter(missing.iter().map(|node| Holdings::since(node, since)));
         let is_affected = |name: &String| held.iter().any(|held| held.may_contain(name));
-        (self.holders).retain(|name, _| self.choice.is_other(name) && is_affected(name));
+        self.holders
+            .retain(|name, _| self.choice.is_other(name) && is_affected(name));
         for (name, holders) in earlier {
             self.holders.entry(name).or_default().extend(holders);
         }
@@ -350,7 +351,10 @@ impl Distribution<'_> {
     /// Evaluates the instances that no node has answered for, from replicas and the external store.
     async fn evaluate_remaining(&mut self) -> Result<(), Error> {
         let mut remaining = self.archived_instances().await?;
-        let found = (self.with_series.iter()).filter(|name| self.choice.is_other(name));
+        let found = self
+            .with_series
+            .iter()
+            .filter(|name| self.choice.is_other(name));
         let chosen = self.choice.chosen_members().chain(&self.choice.named);
         remaining.extend(chosen.chain(found).cloned());
         let has_archive = archive::is_used(&self.scope.cx, self.task.source);
@@ -522,7 +526,9 @@ impl Distribution<'_> {
         let groups = groups
             .into_iter()
             .map(|nodes| nodes.iter().map(|id| assignments[id].clone()).collect());
-        (self.task.run(groups.collect(), deadline, &mut self.total)).await?;
+        self.task
+            .run(groups.collect(), deadline, &mut self.total)
+            .await?;
 
         self.failed.append(&mut self.total.report.failed);
         for assignment in assignments.into_values() {

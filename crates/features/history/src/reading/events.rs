@@ -198,7 +198,10 @@ impl Collector {
     /// Gives an event the present name of its node, and returns whether `scope` has that name.
     fn follow_rename(&self, scope: &Scope, event: &mut JournalEvent) -> bool {
         event.node = self.renames.present_name(&event.node, event.time).into();
-        (scope.targets.as_ref()).is_none_or(|names| names.contains(&event.node))
+        scope
+            .targets
+            .as_ref()
+            .is_none_or(|names| names.contains(&event.node))
     }
 
     fn add(&mut self, origin: &str, event: JournalEvent, filter: &EventFilter) {

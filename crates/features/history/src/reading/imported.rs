@@ -45,7 +45,9 @@ fn prefer(preferred: TieredSeries, other: &TieredSeries) -> TieredSeries {
         let margin = if bucket.is_end() { 0 } else { interval / 2 };
         let after = |stretch: &Stretch| if stretch.has_ended { 0 } else { margin };
         let next = stretches.partition_point(|one| one.last + after(one) < bucket.first_time);
-        (stretches.get(next)).is_none_or(|one| bucket.time < one.first - margin)
+        stretches
+            .get(next)
+            .is_none_or(|one| bucket.time < one.first - margin)
     };
     let series = Arc::clone(&preferred.series);
     let buckets = preferred.buckets().chain(other.buckets().filter(is_free));

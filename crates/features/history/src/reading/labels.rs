@@ -271,7 +271,12 @@ impl Lister {
 
     fn add(&mut self, series: &Series, help: &str) {
         let key = &series.key;
-        if !(self.request.selectors.iter()).any(|selector| self.labels.matches(selector, key)) {
+        if !self
+            .request
+            .selectors
+            .iter()
+            .any(|selector| self.labels.matches(selector, key))
+        {
             return;
         }
         let labels = self.labels.of_series(key);

@@ -155,9 +155,10 @@ impl<'a> NodeStorage<'a> {
     /// Evaluates the parts, or sends the samples.
     fn work(&self) -> Result<Vec<Partial>, promql::Error> {
         match &*self.task.work {
-            Work::Parts(parts) => {
-                (parts.iter().map(|part| part.evaluate(self, self.budget))).collect()
-            }
+            Work::Parts(parts) => parts
+                .iter()
+                .map(|part| part.evaluate(self, self.budget))
+                .collect(),
             Work::Samples(read) => self.send_samples(read).map(|()| Vec::new()),
         }
     }
@@ -394,7 +395,9 @@ impl<'a> NodeStorage<'a> {
         let (mut copies, mut memory) = copies.into_parts();
 
         let points = self.latest(need, &query);
-        (memory.grow(points.len() * POINT_BYTES)).map_err(engine_error)?;
+        memory
+            .grow(points.len() * POINT_BYTES)
+            .map_err(engine_error)?;
         let mut latest: HashMap<_, _> = points.iter().map(|p| (&p.series.key, p)).collect();
         let lost_up = self
             .lost
@@ -528,7 +531,7 @@ impl<'a> NodeStorage<'a> {
         let mut copies = Copies::new(self.reservation(), is_wanted);
         let deadline = before(self.budget.deadline(), FETCH_SHARE);
         let mut fetcher = self.fetcher.borrow_mut();
-        (self.budget).wait(fetcher.fetch(
+        self.budget.wait(fetcher.fetch(
             need,
             query,
             self.assignment.is_recorder,
@@ -630,7 +633,9 @@ impl Storage for NodeStorage<'_> {
 impl Wanted {
     fn matches(&self, selectors: &[Selector], key: &SeriesKey) -> bool {
         self.instances.contains(&key.target)
-            && (selectors.iter()).any(|selector| self.labels.matches(selector, key))
+            && selectors
+                .iter()
+                .any(|selector| self.labels.matches(selector, key))
     }
 }
 

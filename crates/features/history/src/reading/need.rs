@@ -111,7 +111,9 @@ impl Need {
 
     pub(super) fn selects_instance(&self, name: &str) -> bool {
         let value = if name == NO_INSTANCE { "" } else { name };
-        (self.selectors.iter()).any(|selector| selector.matches_label(INSTANCE, value))
+        self.selectors
+            .iter()
+            .any(|selector| selector.matches_label(INSTANCE, value))
     }
 }
 

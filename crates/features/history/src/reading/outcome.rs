@@ -70,7 +70,9 @@ impl Report {
 
     /// Adds an entry, unless its node already has one.
     pub(super) fn add_unanswered(&mut self, entry: UnansweredNode) {
-        let position = (self.unanswered).binary_search_by(|known| known.node.cmp(&entry.node));
+        let position = self
+            .unanswered
+            .binary_search_by(|known| known.node.cmp(&entry.node));
         match position {
             Ok(position) => {
                 let unknown = &mut self.unanswered[position].unknown;
@@ -86,7 +88,10 @@ impl Report {
     pub(super) fn memory_bytes(&self) -> usize {
         /// The memory of a text besides its characters.
         const ENTRY_BYTES: usize = 64;
-        let texts = (self.surveyed.values().flat_map(BTreeMap::keys))
+        let texts = self
+            .surveyed
+            .values()
+            .flat_map(BTreeMap::keys)
             .chain(self.covered.values().flatten())
             .chain(self.covered.keys())
             .chain(self.failed.values())

@@ -376,7 +376,8 @@ impl Chosen {
                 last: part[part.len() - 1].0,
             };
             let silent_until = stretch.next.unwrap_or(self.until);
-            (self.periods).insert(run.last, (run, stretch.finding, silent_until));
+            self.periods
+                .insert(run.last, (run, stretch.finding, silent_until));
             let polls = part.iter().map(|(time, _)| (*time, stretch.recorder));
             self.polls.extend(polls);
         }
@@ -567,7 +568,9 @@ pub(super) mod tests {
     fn recordings(texts: &[&str]) -> Recordings {
         let texts = texts.iter().zip(0..).filter(|(text, _)| !text.is_empty());
         let recorder = |number| Recorder::Node(NodeId([number; 32]));
-        (texts.map(|(text, number)| (recorder(number), parse(text)))).collect()
+        texts
+            .map(|(text, number)| (recorder(number), parse(text)))
+            .collect()
     }
 
     #[track_caller]

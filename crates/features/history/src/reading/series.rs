@@ -20,7 +20,9 @@ pub(super) fn merge(data: TieredSeries, copy: &TieredSeries) -> TieredSeries {
     let mut buckets: Vec<_> = data.buckets().collect();
     let is_missing = |(_, bucket): &(Millis, Bucket)| {
         let next = buckets.partition_point(|(_, known)| known.time < bucket.first_time);
-        (buckets.get(next)).is_none_or(|(_, known)| known.first_time > bucket.time)
+        buckets
+            .get(next)
+            .is_none_or(|(_, known)| known.first_time > bucket.time)
     };
     let missing: Vec<_> = copy.buckets().filter(is_missing).collect();
     if missing.is_empty() {

@@ -334,7 +334,9 @@ fn check_authority(
         return Err(invalid("it reports on a node that it was not asked about"));
     }
 
-    let included = (group.iter()).filter(|one| !report.failed.contains_key(&one.node));
+    let included = group
+        .iter()
+        .filter(|one| !report.failed.contains_key(&one.node));
     for name in included.flat_map(|one| &*one.instances) {
         instances.remove(name);
     }
@@ -426,7 +428,8 @@ async fn combine(
     // The requests that it passes on take no such slot, so nodes cannot wait for each other.
     let _slot = task.evaluator.relays.acquire(&task.caller).await;
     let groups = assignments.into_iter().map(|one| vec![one]).collect();
-    (task.run(groups, before(deadline, WORK_SHARE), &mut total)).await?;
+    task.run(groups, before(deadline, WORK_SHARE), &mut total)
+        .await?;
     Ok(total.finish())
 }
 

@@ -85,7 +85,9 @@ impl Window {
     pub(super) fn resolution(&self) -> Millis {
         let step = self.step_millis();
         let mut widths = [HOUR, MINUTE].into_iter();
-        (widths.find(|width| step > 0 && step % width == 0)).unwrap_or(0)
+        widths
+            .find(|width| step > 0 && step % width == 0)
+            .unwrap_or(0)
     }
 
     /// Returns the samples or summaries of a series that are in the window.

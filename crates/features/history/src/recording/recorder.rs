@@ -102,7 +102,10 @@ pub(crate) fn start(cx: &Context, worker: &Worker, present_since: PresentSince) 
     let warned = Arc::new(Notify::new());
     let warning = Arc::clone(&warned);
     let events = events.inspect(move |event| {
-        if (event.as_ref()).is_ok_and(|event| event.kind == KERNEL_WARNING) {
+        if event
+            .as_ref()
+            .is_ok_and(|event| event.kind == KERNEL_WARNING)
+        {
             warning.notify_one();
         }
     });

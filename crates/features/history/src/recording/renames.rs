@@ -94,7 +94,9 @@ fn named_since(record: &Record) -> Timestamp {
     let stated = words(record).find_map(|word| word.strip_prefix(SINCE)?.parse().ok());
     // An incarnation is no earlier than the start of the daemon, in Unix seconds.
     let started = timestamp(record.incarnation.0.into());
-    (renamed.or(stated.map(Timestamp::from_millis))).unwrap_or(started)
+    renamed
+        .or(stated.map(Timestamp::from_millis))
+        .unwrap_or(started)
 }
 
 /// Advertises this node's former names.

@@ -242,7 +242,7 @@ impl Duties {
                 state.outgoing.remove(transfer);
             }
             let exists = |author| entries.iter().any(|entry| entry.log.author == author);
-            (state.incoming).retain(|(author, sender), _| {
+            state.incoming.retain(|(author, sender), _| {
                 exists(*author) && table.node(sender).is_some_and(is_live)
             });
             false
@@ -341,7 +341,10 @@ fn update_authors(store: &mut Store, table: &Snapshot) -> Inventory {
         }
     }
     let name = table.node(&table.me).map(|me| me.record.name.as_str());
-    let is_renamed = (store.previous_name().zip(name)).is_some_and(|(old, new)| old != new);
+    let is_renamed = store
+        .previous_name()
+        .zip(name)
+        .is_some_and(|(old, new)| old != new);
     Inventory {
         logs: store.summaries(),
         is_renamed,
@@ -368,7 +371,10 @@ impl Entry {
 
     fn transfers(&self, state: &State) -> impl Iterator<Item = (NodeId, Outgoing)> {
         let sent = |target| state.outgoing.get(&(self.log.author, target)).cloned();
-        (self.duty.targets.iter()).map(move |target| (*target, sent(*target).unwrap_or_default()))
+        self.duty
+            .targets
+            .iter()
+            .map(move |target| (*target, sent(*target).unwrap_or_default()))
     }
 
     /// Returns whether this is a copy with pages that the author cannot serve.

@@ -73,7 +73,10 @@ impl Sender {
     async fn send(&mut self) -> Result<bool, Error> {
         let (author, receiver) = self.transfer;
         let link = self.link.clone();
-        let next = (self.shared.worker).run(move |store| store.ship(author, &link));
+        let next = self
+            .shared
+            .worker
+            .run(move |store| store.ship(author, &link));
         let deleted = || Error::NotFound("the log has been deleted".into());
         let (plan, shipment) = next.await?.ok_or_else(deleted)?;
 

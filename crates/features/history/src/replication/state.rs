@@ -126,7 +126,8 @@ impl Replication {
         // A sender can name any author, so only the logs that exist here are remembered.
         if self.worker.arrivals().borrow().contains_key(&author) {
             let insert = |state: &mut State| state.incoming.insert((author, sender), incoming);
-            (self.state).send_if_modified(|state| insert(state) != Some(incoming));
+            self.state
+                .send_if_modified(|state| insert(state) != Some(incoming));
         }
         let keeps = self.state.borrow().kept.contains(&author);
         Ok(Answer { receipt, keeps })

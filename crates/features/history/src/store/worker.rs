@@ -176,7 +176,9 @@ impl Worker {
         }
         if queue.weight >= weight_max {
             let producer = data.points.first().and_then(|p| p.series.producer.clone());
-            (queue.memory).note_refusal(&producer.unwrap_or(Principal::Daemon));
+            queue
+                .memory
+                .note_refusal(&producer.unwrap_or(Principal::Daemon));
             let count = (data.points.len() + records) as u64;
             self.cx.count("history.dropped.queue_full", count);
             return;
@@ -265,7 +267,9 @@ impl Worker {
 
     /// Says whether any node keeps a copy of this one's log.
     pub(crate) fn set_has_holders(&self, has_holders: bool) {
-        (self.signals.has_holders).store(has_holders, Ordering::Relaxed);
+        self.signals
+            .has_holders
+            .store(has_holders, Ordering::Relaxed);
     }
 
     /// Says that the holders have returned whatever this node had lost before its start.
@@ -480,7 +484,9 @@ impl StoreThread {
         let was_full = store.is_head_full();
         store.append(&data.points);
         store.append_events(data.events);
-        (data.processes.into_iter()).for_each(|list| store.append_processes(list));
+        data.processes
+            .into_iter()
+            .for_each(|list| store.append_processes(list));
         if store.is_head_full() && !was_full {
             self.save().ok();
         }

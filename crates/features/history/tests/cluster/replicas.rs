@@ -169,7 +169,10 @@ async fn series_polled_about_a_member_outlive_their_poller() -> TestResult {
         help: "".into(),
         ttl: Duration::from_hours(1),
     };
-    let series = (poller.bus.register(&Principal::Daemon, spec)).expect("a new series");
+    let series = poller
+        .bus
+        .register(&Principal::Daemon, spec)
+        .expect("a new series");
     poller.bus.publish(vec![Point {
         series,
         time: ago(5),
@@ -204,7 +207,10 @@ async fn copy_says_that_a_series_has_its_own_times() {
         help: "".into(),
         ttl: Duration::from_hours(1),
     };
-    let series = (poller.bus.register(&Principal::Daemon, spec)).expect("a new series");
+    let series = poller
+        .bus
+        .register(&Principal::Daemon, spec)
+        .expect("a new series");
     poller.bus.publish(vec![Point {
         series,
         time: ago(5),

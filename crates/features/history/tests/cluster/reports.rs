@@ -193,7 +193,9 @@ async fn why_shows_the_last_kernel_warnings_of_a_dead_node() -> TestResult {
     for line in 10..40 {
         dying.emit(event(KERNEL_WARNING, format!("line {line}")));
     }
-    (cluster.node(2)).emit(event(KERNEL_WARNING, "invented by n2".into()));
+    cluster
+        .node(2)
+        .emit(event(KERNEL_WARNING, "invented by n2".into()));
 
     let cx = cluster.node(0);
     eventually("the copy", async || {

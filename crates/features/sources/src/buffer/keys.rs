@@ -203,7 +203,9 @@ impl Keys {
     fn is_of_other_kind(&self, name: &str) -> bool {
         let name = Escaping::Underscores.metric_name(name);
         let defines = |patterns: &[&str]| {
-            (patterns.iter()).any(|pattern| glob(&pattern.replace('.', "_"), &name))
+            patterns
+                .iter()
+                .any(|pattern| glob(&pattern.replace('.', "_"), &name))
         };
         let kinds = self.spec.kind_metrics.iter();
         let mut owners = kinds.filter(|one| defines(one.patterns)).peekable();

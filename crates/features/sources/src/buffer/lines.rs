@@ -61,7 +61,8 @@ impl Lines {
 
     /// Forgets the lines that the poll did not have.
     pub(super) fn end_poll(&mut self) {
-        (self.outcomes).retain(|_, line| std::mem::take(&mut line.is_in_poll));
+        self.outcomes
+            .retain(|_, line| std::mem::take(&mut line.is_in_poll));
         self.outcomes.shrink_to(2 * self.outcomes.len());
     }
 }

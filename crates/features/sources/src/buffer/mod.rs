@@ -303,7 +303,9 @@ impl Buffer {
         }
 
         sample.time = sample.time.or(self.poll.start);
-        let result = (self.series).record(key, hash, &sample, update, &mut self.warnings);
+        let result = self
+            .series
+            .record(key, hash, &sample, update, &mut self.warnings);
         result.map_err(Refusal::Invalid)?;
         self.poll.series_added += usize::from(is_new);
         Ok(Outcome::Recorded(hash))
@@ -459,7 +461,8 @@ impl Buffer {
         let own = self.targets.entry(own_name.clone()).or_default();
         own.published = None;
         own.down = error.map(String::from).or(own.down.take());
-        (self.targets).retain(|_, target| target.published.is_none_or(|then| now - then < ttl));
+        self.targets
+            .retain(|_, target| target.published.is_none_or(|then| now - then < ttl));
 
         let mut states = Vec::new();
         for (name, target) in &mut self.targets {
@@ -550,7 +553,9 @@ impl Buffer {
     fn add_report(&mut self, key: SeriesKey, metric: &Metric, value: f64) -> KeyHash {
         let sample = Sample::gauge("", metric.unit, value).help(metric.help.clone());
         let hash = self.reports.hash(&key);
-        let result = (self.reports).record(key, hash, &sample, Update::Set, &mut self.warnings);
+        let result = self
+            .reports
+            .record(key, hash, &sample, Update::Set, &mut self.warnings);
         result.unwrap_or_else(|error| self.warn(&error));
         hash
     }

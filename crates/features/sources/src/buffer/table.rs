@@ -306,7 +306,9 @@ impl Table {
             (None, None) => Previous::Nothing,
         };
 
-        let change = (update.apply(previous, sample.kind, sample.value)).map_err(skipped)?;
+        let change = update
+            .apply(previous, sample.kind, sample.value)
+            .map_err(skipped)?;
         if let Some(warning) = change.warning {
             warnings.add(&format!("{:.60}: {warning}", key.metric));
         }
@@ -458,7 +460,9 @@ impl Table {
         let tracks_staleness = self.tracks_staleness;
         let end = |mut entry: Entry| match time {
             Some(time) => entry.end(time, tracks_staleness),
-            None => (entry.end(entry.last, false)).map(|end| Point::moved(end.series, end.time)),
+            None => entry
+                .end(entry.last, false)
+                .map(|end| Point::moved(end.series, end.time)),
         };
         let markers = self.take_all().into_iter().filter_map(end);
         publish_any(bus, markers.collect());

@@ -40,7 +40,9 @@ impl Rig {
         self.second = second;
         self.buffer.begin_poll(at(second));
         for (sample, update) in samples {
-            let result = (self.buffer).record(sample.clone(), *update, &Registry::new([]));
+            let result = self
+                .buffer
+                .record(sample.clone(), *update, &Registry::new([]));
             if let Err(Refusal::Invalid(problem) | Refusal::Full(problem)) = result {
                 self.buffer.warn(&problem);
             }

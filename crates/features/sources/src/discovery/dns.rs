@@ -68,7 +68,9 @@ pub(super) async fn refresh(config: &DnsConfig) -> Refresh {
             // The server has said that there are none.
             Err(error) if error.is_no_records_found() => {}
             Err(error) => {
-                (refresh.failures).push((origin(name), format!("cannot look up {name}: {error}")));
+                refresh
+                    .failures
+                    .push((origin(name), format!("cannot look up {name}: {error}")));
             }
         }
     }

@@ -70,7 +70,10 @@ async fn check(
         }
         None => manager.settings().into_values().flatten().collect(),
     };
-    let senders = (request.senders.as_deref()).map_or(Ok(NodeSelector::all()), str::parse)?;
+    let senders = request
+        .senders
+        .as_deref()
+        .map_or(Ok(NodeSelector::all()), str::parse)?;
     let pollers = jobs.iter().flat_map(|job| &job.spec.nodes);
     let selectors = pollers.chain((!request.destinations.is_empty()).then_some(&senders));
     let (asked, others) = choose_nodes(&selectors.collect(), &table);

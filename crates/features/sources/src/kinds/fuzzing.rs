@@ -36,7 +36,9 @@ pub async fn read(definition: SourceDefinition, input: &[u8]) -> SourceTest {
         "nagios" => nagios::fuzz(env, &text),
         "otlp" => otlp::fuzz(env, &parts),
         // A later poll recognises the lines of earlier ones.
-        "prometheus" => (parts.iter()).try_for_each(|text| exposition::push_all(env, text)),
+        "prometheus" => parts
+            .iter()
+            .try_for_each(|text| exposition::push_all(env, text)),
         #[cfg(feature = "snmp")]
         "snmp" => super::snmp::fuzzing::poll(env, definition, &parts).await,
         #[cfg(feature = "snmp")]

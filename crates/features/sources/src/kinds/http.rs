@@ -123,7 +123,10 @@ impl Source for Http {
                 false => format!("the response is not JSON: {error}"),
             },
         )?;
-        (self.options.json.iter()).try_for_each(|pick| pick.push(env, &root))
+        self.options
+            .json
+            .iter()
+            .try_for_each(|pick| pick.push(env, &root))
     }
 }
 
@@ -150,7 +153,11 @@ impl Http {
         push_duration(env, start)?;
         let sample = Sample::gauge("check.http.status", Unit::None, code.into());
         env.push(sample.help("The status code of the response."))?;
-        if (self.options.status).map_or(code >= 400, |expected| code != expected) {
+        if self
+            .options
+            .status
+            .map_or(code >= 400, |expected| code != expected)
+        {
             return Err(format!("the server returned {status}"));
         }
         if !String::from_utf8_lossy(&body).contains(contains) {
@@ -166,18 +173,17 @@ impl Pick {
             return self.push_element(env, root, None);
         };
         match lookup(root, each) {
-            Some(Value::Array(items)) => {
-                (items.iter().enumerate()).try_for_each(|(index, item)| {
-                    self.push_element(env, item, Some(&index.to_string()))
-                })
-            }
+            Some(Value::Array(items)) => items.iter().enumerate().try_for_each(|(index, item)| {
+                self.push_element(env, item, Some(&index.to_string()))
+            }),
             // Servers that convert XML, such as Icecast, write a list of one as its element.
             Some(only @ Value::Object(_))
                 if lookup(only, &self.path).and_then(number).is_some() =>
             {
                 self.push_element(env, only, None)
             }
-            Some(Value::Object(members)) => (members.iter())
+            Some(Value::Object(members)) => members
+                .iter()
                 .try_for_each(|(key, member)| self.push_element(env, member, Some(key))),
             _ => {
                 env.warn(format!("{}: no array or object at {each:?}", self.metric));
@@ -242,5 +248,8 @@ fn number(value: &Value) -> Option<f64> {
 pub(super) fn fuzz(env: &Env, body: &[u8]) -> Result<(), String> {
     let options: Options = env.spec().options()?;
     let root = serde_json::from_slice(body).map_err(|error| error.to_string())?;
-    (options.json.iter()).try_for_each(|pick| pick.push(env, &root))
+    options
+        .json
+        .iter()
+        .try_for_each(|pick| pick.push(env, &root))
 }

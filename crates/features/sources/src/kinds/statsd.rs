@@ -73,7 +73,11 @@ fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
 impl Source for StatsD {
     async fn run(&mut self, env: &Env) -> Result<(), String> {
         let spec = env.spec();
-        let period = (spec.definition.interval.as_ref()).map_or(DEFAULT_PERIOD, |_| spec.interval);
+        let period = spec
+            .definition
+            .interval
+            .as_ref()
+            .map_or(DEFAULT_PERIOD, |_| spec.interval);
         let mut periods = interval_at(Instant::now() + period, period);
         periods.set_missed_tick_behavior(MissedTickBehavior::Skip);
 
@@ -92,7 +96,8 @@ impl StatsD {
     fn read(&mut self, env: &Env, datagram: &[u8]) {
         let lines = datagram.split(|byte| *byte == b'\n');
         for line in lines.map(<[u8]>::trim_ascii_end).filter(|l| !l.is_empty()) {
-            (self.read_line(env, line)).unwrap_or_else(|error| env.warn(error));
+            self.read_line(env, line)
+                .unwrap_or_else(|error| env.warn(error));
         }
     }
 
@@ -155,7 +160,8 @@ impl StatsD {
     ) -> Result<(), String> {
         line.increment(env, ".count", Unit::Count, 1.0)?;
         // The other statistics are still right for a negative value.
-        (line.increment(env, ".sum", unit, value)).unwrap_or_else(|error| env.warn(error));
+        line.increment(env, ".sum", unit, value)
+            .unwrap_or_else(|error| env.warn(error));
 
         let key = (line.name.into(), line.labels.clone());
         if !self.timers.contains_key(&key) {
@@ -196,9 +202,10 @@ impl StatsD {
         let keys = self
             .keys
             .get_or_insert_with(|| env.reservation(Pool::Recording));
-        (keys.grow(name.len() + labels_bytes(labels))).map_err(|error| {
-            format!("timers and sets need more memory, at {name:.60}: {error}; use fewer tags")
-        })
+        keys.grow(name.len() + labels_bytes(labels))
+            .map_err(|error| {
+                format!("timers and sets need more memory, at {name:.60}: {error}; use fewer tags")
+            })
     }
 
     fn end_period(&mut self, env: &Env) {

@@ -100,7 +100,8 @@ impl Tcp {
     async fn check(&self, env: &Env, tls: Option<&Handshake>) -> io::Result<()> {
         let stream = TcpStream::connect((&*self.host, self.port)).await?;
         if !self.options.send.is_empty() {
-            (env.permit_sending(stream.peer_addr()?)).map_err(io::Error::other)?;
+            env.permit_sending(stream.peer_addr()?)
+                .map_err(io::Error::other)?;
         }
         let Some(handshake) = tls else {
             return self.exchange(stream).await;

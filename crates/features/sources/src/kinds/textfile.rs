@@ -58,7 +58,9 @@ struct TextFile {
 fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
     let options: Options = spec.options()?;
     let max_age = options.max_age.as_deref().map(units::parse_duration);
-    let max_age = (max_age.transpose()).map_err(|error| format!("max_age: {error}"))?;
+    let max_age = max_age
+        .transpose()
+        .map_err(|error| format!("max_age: {error}"))?;
     if spec.target().is_empty() {
         return Err("the target must be a directory of *.prom files".into());
     }
@@ -101,7 +103,11 @@ impl TextFiles {
         text: &[u8],
     ) -> Result<u32, String> {
         let sample = Sample::gauge("textfile.age", Unit::Seconds, age.as_secs_f64());
-        env.push((sample.label("file", name)).help("Time since the file was written."))?;
+        env.push(
+            sample
+                .label("file", name)
+                .help("Time since the file was written."),
+        )?;
         if age > self.max_age {
             let age = units::age(age.as_secs_f64());
             env.warn(format!(
@@ -148,7 +154,7 @@ impl Reader {
     async fn read(&mut self, env: &Env) -> Result<Vec<TextFile>, String> {
         let directory = self.directory.clone();
         let access = env.access(&directory);
-        let reading = (self.reading).get_or_insert_with(|| {
+        let reading = self.reading.get_or_insert_with(|| {
             peermon_platform::spawn_blocking(move || read_all(&directory, access))
         });
         let files = reading.await;
@@ -241,7 +247,9 @@ mod tests {
             let path = directory.path().join(name);
             fs::write(&path, text).expect("a writable file");
             let time = SystemTime::now() - Duration::from_hours(*hours);
-            (File::open(path).and_then(|file| file.set_modified(time))).expect("a new time");
+            File::open(path)
+                .and_then(|file| file.set_modified(time))
+                .expect("a new time");
         }
         let target = directory.path();
         let definition =

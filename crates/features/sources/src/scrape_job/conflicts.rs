@@ -20,7 +20,9 @@ impl Job {
                 "the timeout is longer than the interval; change one of them"
             } else if definition.rate_max == Some(0) {
                 "rate_max = 0 would drop every message; raise it"
-            } else if (definition.drop.iter())
+            } else if definition
+                .drop
+                .iter()
                 .any(|one| one == "*" || definition.keep.contains(one))
             {
                 "`drop` would remove all series, or those that `keep` names; narrow it"

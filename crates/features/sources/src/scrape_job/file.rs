@@ -221,7 +221,8 @@ fn convert(
         .then_some(true)
         .or(job.from_members);
     if job.from_members == Some(true) && job.textfile_directory.is_none() {
-        (job.textfile_directory).clone_from(&additions.textfile_directory);
+        job.textfile_directory
+            .clone_from(&additions.textfile_directory);
     }
     if job.credential_hosts.is_empty() {
         job.credential_hosts.clone_from(&additions.credential_hosts);

@@ -138,8 +138,9 @@ impl Job {
             spec.scrape.is_some().then(|| spec.options()).transpose()?;
         let mut parameters = scrape.iter().flat_map(|scrape| scrape.params.keys());
         let mechanisms = Mechanism::of(&spec, &lists, home.as_ref(), &definition.local_hosts)?;
-        let mut common_hosts =
-            (scrape.as_ref()).map_or(Vec::new(), |scrape| scrape.http().hosts(None));
+        let mut common_hosts = scrape
+            .as_ref()
+            .map_or(Vec::new(), |scrape| scrape.http().hosts(None));
         let dns = mechanisms
             .iter()
             .filter(|one| matches!(one.method, Method::Dns(_)));
@@ -168,7 +169,9 @@ impl Job {
 
     /// Returns whether the targets that are members give their host metrics in place of a scrape.
     pub(crate) fn is_from_members(&self) -> bool {
-        (self.scrape.as_ref()).is_some_and(|scrape| scrape.from_members == Some(true))
+        self.scrape
+            .as_ref()
+            .is_some_and(|scrape| scrape.from_members == Some(true))
     }
 
     /// Returns the HTTP client of a scrape job, or else the default one.

@@ -471,8 +471,12 @@ impl<'a> Placement<'a> {
 
     fn host(&self, target: &Target) -> Option<&'a Member> {
         let member = self.member(target).filter(|_| self.job.is_from_members())?;
-        let mut selected =
-            (self.job.spec.nodes.iter()).flat_map(|nodes| self.hosts.cluster.selected(nodes));
+        let mut selected = self
+            .job
+            .spec
+            .nodes
+            .iter()
+            .flat_map(|nodes| self.hosts.cluster.selected(nodes));
         selected.any(|one| one.id == member.id).then_some(member)
     }
 

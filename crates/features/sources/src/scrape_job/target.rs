@@ -135,7 +135,10 @@ impl Job {
             .map(|address| self.written_candidate(address));
         let groups = self.static_groups.iter().chain(found);
         let listed = groups.flat_map(|group| {
-            (group.targets.iter()).map(move |address| self.listed_candidate(address, group))
+            group
+                .targets
+                .iter()
+                .map(move |address| self.listed_candidate(address, group))
         });
         let mut resolved = Resolved::default();
         let mut seen = HashSet::new();
@@ -230,7 +233,10 @@ impl Job {
                 format!("{}:{port}", url.host_str().unwrap_or_default()),
             );
             labels.insert(SCHEME.into(), url.scheme().into());
-            let has_own_path = (self.scrape.as_ref()).is_some_and(|job| job.metrics_path.is_some());
+            let has_own_path = self
+                .scrape
+                .as_ref()
+                .is_some_and(|job| job.metrics_path.is_some());
             if !(has_own_path && url.path() == "/") {
                 labels.insert(PATH.into(), url.path().into());
             }
@@ -252,7 +258,11 @@ impl Job {
         labels.insert(ADDRESS.into(), address.into());
         Candidate {
             labels,
-            parameters: (self.scrape.iter().flat_map(|job| job.params.clone())).collect(),
+            parameters: self
+                .scrape
+                .iter()
+                .flat_map(|job| job.params.clone())
+                .collect(),
             user: String::new(),
             is_private: false,
             is_trusted: group.is_trusted,
@@ -428,7 +438,9 @@ fn scrape_address(
         "https" => 443,
         _ => return Err(format!("its {SCHEME} must be http or https")),
     };
-    let has_port = (address.rsplit_once(':')).is_some_and(|(_, port)| !port.contains(']'));
+    let has_port = address
+        .rsplit_once(':')
+        .is_some_and(|(_, port)| !port.contains(']'));
     let address = if has_port || !scrape.is_version_2() {
         address.into()
     } else {

@@ -50,7 +50,9 @@ impl Server {
         let provider = Arc::clone(peermon_outbound::http::tls_config().crypto_provider());
         let builder = ServerConfig::builder_with_provider(provider);
         let builder = builder.with_safe_default_protocol_versions().unwrap();
-        let config = (builder.with_no_client_auth()).with_single_cert(chain.collect(), key);
+        let config = builder
+            .with_no_client_auth()
+            .with_single_cert(chain.collect(), key);
         let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -75,7 +75,10 @@ impl Tree {
     fn list(&self, request: &Request, path: &str, access: Access<'_>) -> Result<Vec<Entry>, Errno> {
         let children = self.view.list(path, reader(request), access);
         let dots = [".", ".."].map(|name| Entry::new(&join(path, name), Kind::Directory));
-        Ok((dots.into_iter().chain(children.map_err(|_| NO_ANSWER)?)).collect())
+        Ok(dots
+            .into_iter()
+            .chain(children.map_err(|_| NO_ANSWER)?)
+            .collect())
     }
 
     fn read(&self, request: &Request, path: &str, access: Access<'_>) -> Result<String, Errno> {
@@ -169,7 +172,10 @@ impl Filesystem for NodeFs {
             return reply.error(Errno::EBADF);
         };
         if offset == 0 {
-            match (self.tree).read(request, &entry.path, Access::Read(&entry.path)) {
+            match self
+                .tree
+                .read(request, &entry.path, Access::Read(&entry.path))
+            {
                 Ok(current) => *text = current,
                 Err(errno) => return reply.error(errno),
             }
@@ -218,7 +224,10 @@ impl Filesystem for NodeFs {
         };
         // A program can keep a directory open and rewind it.
         if offset == 0 {
-            match (self.tree).list(request, &entry.path, Access::Read(&entry.path)) {
+            match self
+                .tree
+                .list(request, &entry.path, Access::Read(&entry.path))
+            {
                 Ok(current) => *entries = current,
                 Err(errno) => return reply.error(errno),
             }

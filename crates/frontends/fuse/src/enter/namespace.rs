@@ -132,7 +132,9 @@ fn serve(tree: &Arc<Tree>) -> io::Result<PathBuf> {
 
 fn supervise(listener: &Listener, guard: &SignalGuard, owners: &Owners) {
     while let Some(call) = listener.next() {
-        let verdict = (guard.check(&call)).or_else(|| owners.answer(listener, &call));
+        let verdict = guard
+            .check(&call)
+            .or_else(|| owners.answer(listener, &call));
         listener.answer(&call, verdict.unwrap_or(Verdict::Continue));
     }
 }
@@ -165,14 +167,17 @@ fn replace_files(node: &RemoteNode, source: &Path) -> io::Result<PathBuf> {
 
 /// Gives the command the node's `CLOCK_BOOTTIME`, from which some versions of `ps` compute ages.
 fn set_uptime(node: &RemoteNode, command: &mut Command) -> io::Result<()> {
-    let files = (node.files("proc/uptime", Access::Lookup)).map_err(io::Error::other)?;
+    let files = node
+        .files("proc/uptime", Access::Lookup)
+        .map_err(io::Error::other)?;
     let remote = files.values().find_map(|text| parse_uptime(text));
     let remote = remote.ok_or(io::ErrorKind::NotFound)?;
     let local = clock_gettime(ClockId::Boottime);
 
     // The offset replaces any that this process already has.
     let file = format!("/proc/{}/timens_offsets", rustix::thread::gettid());
-    let inherited: f64 = (fs::read_to_string(&file)?.lines())
+    let inherited: f64 = fs::read_to_string(&file)?
+        .lines()
         .filter_map(|line| line.strip_prefix("boottime"))
         .find_map(parse_uptime)
         .unwrap_or(0.0);

@@ -48,7 +48,9 @@ impl Owners {
     /// This must not use the mounted file system. A process that is killed while it waits for its
     /// own file system never exits.
     pub(super) fn answer(&self, listener: &Listener, call: &Call) -> Option<Verdict> {
-        let memory = (File::options().read(true).write(true))
+        let memory = File::options()
+            .read(true)
+            .write(true)
             .open(format!("/proc/{}/mem", call.thread))
             .ok()?;
         let [first, second, third, ..] = call.arguments;

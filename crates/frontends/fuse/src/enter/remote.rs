@@ -261,7 +261,8 @@ impl<T> Response<T> {
         Response {
             value: Arc::new(value),
             received: Instant::now(),
-            scan_time: (SCAN_TIME_PER_ITEM.mul_f64(items as f64))
+            scan_time: SCAN_TIME_PER_ITEM
+                .mul_f64(items as f64)
                 .clamp(SCAN_TIME_MIN, SCAN_TIME_MAX),
             read: HashSet::new(),
         }

@@ -103,7 +103,7 @@ impl SignalGuard {
 
     /// Checks a process group, or the caller's if `group` is 0.
     fn check_group(&self, caller: u32, group: u32) -> Result<(), Errno> {
-        let is_remote = (self.node.listed_id(group)).is_some_and(|id| {
+        let is_remote = self.node.listed_id(group).is_some_and(|id| {
             id.start.is_none() || id.start != local_field(group, ProcessStat::START)
         });
         let group = match group {
@@ -113,7 +113,8 @@ impl SignalGuard {
         };
 
         let entries = fs::read_dir("/proc").map_err(|_| Errno::PERM)?;
-        let mut members = (entries.flatten())
+        let mut members = entries
+            .flatten()
             .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
             .filter(|pid| local_field(*pid, ProcessStat::GROUP) == Some(group))
             .peekable();

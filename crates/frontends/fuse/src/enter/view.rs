@@ -105,7 +105,9 @@ struct UptimeRead {
 impl View {
     pub(super) fn new(node: Arc<RemoteNode>, local_passwd: String) -> View {
         let mut fixed = Entries::from([(PASSWD.into(), Kind::File)]);
-        let directories = (FILE_GROUPS.iter().map(|group| group.directory))
+        let directories = FILE_GROUPS
+            .iter()
+            .map(|group| group.directory)
             .chain(SYS_DIRECTORIES.iter().copied())
             .chain([LOCAL_PROC, DISKS_BY_NAME, DISKS_BY_NUMBER]);
         fixed.extend(directories.map(|path| (path.into(), Kind::Directory)));
@@ -168,7 +170,8 @@ impl View {
             });
         }
 
-        let mut entries: Vec<_> = (children.into_iter())
+        let mut entries: Vec<_> = children
+            .into_iter()
             .map(|(path, kind)| Entry::new(&path, kind))
             .collect();
         if path == "proc" {
@@ -209,7 +212,10 @@ impl View {
 
     fn list_processes(&self, reader: Reader, access: Access<'_>) -> Result<Vec<Entry>, Error> {
         // `ps` shows a huge age for a process that is younger than the uptime it has just read.
-        let uptime = (self.last_uptime.lock().as_ref())
+        let uptime = self
+            .last_uptime
+            .lock()
+            .as_ref()
             .filter(|read| read.thread == reader.thread && read.time.elapsed() < UPTIME_USE_TIME)
             .map_or(f64::INFINITY, |read| read.ticks);
         let had_started = |process: &&ProcessFiles| {
@@ -219,7 +225,9 @@ impl View {
         };
 
         let processes = self.node.processes(Details::default(), access)?;
-        let entries = (processes.values().filter(had_started))
+        let entries = processes
+            .values()
+            .filter(had_started)
             .map(|process| owned_entry(process, format!("proc/{}", process.pid), Kind::Directory));
         Ok(entries.collect())
     }
@@ -266,10 +274,15 @@ impl View {
         let child = |name: &str, kind| owned_entry(process, format!("{path}/{name}"), kind);
         if details.threads {
             let threads = process.threads.keys();
-            return Ok((threads.map(|id| child(&id.to_string(), Kind::Directory))).collect());
+            return Ok(threads
+                .map(|id| child(&id.to_string(), Kind::Directory))
+                .collect());
         }
         let files = TASK_FILES.iter().map(|name| child(name, Kind::File));
-        let threads = (task.thread.is_none()).then(|| child("task", Kind::Directory));
+        let threads = task
+            .thread
+            .is_none()
+            .then(|| child("task", Kind::Directory));
         Ok(files.chain(threads).collect())
     }
 }
@@ -372,7 +385,9 @@ fn passwd(local: &str, mut users: BTreeMap<u32, String>) -> String {
         }
         // A local user keeps their home directory and shell.
         let id = uid.to_string();
-        let line = (local.lines()).find(|line| line.split(':').nth(2) == Some(&id));
+        let line = local
+            .lines()
+            .find(|line| line.split(':').nth(2) == Some(&id));
         match line.and_then(|line| line.split_once(':')) {
             Some((local_name, _)) if local_name == name => {}
             Some((_, rest)) => text += &format!("{name}:{rest}\n"),
@@ -438,7 +453,7 @@ fn descendants<'a, T>(
     directory: &str,
 ) -> impl Iterator<Item = (&'a str, &'a T)> + use<'a, T> {
     let prefix = join(directory, "");
-    (map.range(prefix.clone()..))
+    map.range(prefix.clone()..)
         .map_while(move |(path, value)| Some((path.strip_prefix(&prefix)?, value)))
 }
 

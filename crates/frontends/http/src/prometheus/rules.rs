@@ -118,7 +118,9 @@ impl Filter {
     fn allows(&self, rule: &Rule) -> bool {
         let lists = |list: &[String], name| list.is_empty() || list.iter().any(|n| n == name);
         rule.enabled
-            && (self.is_recording).is_none_or(|wanted| wanted == rule.record.is_some())
+            && self
+                .is_recording
+                .is_none_or(|wanted| wanted == rule.record.is_some())
             && lists(&self.names, rule.shown_name())
             && lists(&self.groups, rule.group())
     }

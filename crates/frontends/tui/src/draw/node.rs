@@ -473,7 +473,9 @@ const SHOWN_ELSEWHERE: &[&str] = &[
 
 /// Returns a text such as `held, idle for 5 min, ada, job 7`.
 fn describe_gpu(gpu: &GpuStatus) -> String {
-    let idle = (gpu.idle_seconds).map(|seconds| format!("idle for {}", units::seconds(seconds)));
+    let idle = gpu
+        .idle_seconds
+        .map(|seconds| format!("idle for {}", units::seconds(seconds)));
     let state = Some(gpu.state.name().to_string());
     let parts = [
         state,

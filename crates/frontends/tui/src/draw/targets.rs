@@ -79,7 +79,9 @@ fn table(
         *role = Role::Cursor;
     }
     let headings: Vec<_> = headings.split(' ').map(String::from).collect();
-    let widths: Vec<_> = (headings.iter().enumerate())
+    let widths: Vec<_> = headings
+        .iter()
+        .enumerate()
         .map(|(index, heading)| {
             let cells = rows.iter().map(|(cells, _)| width(&cells[index]));
             cells.fold(heading.len(), usize::max).min(COLUMN_WIDTH_MAX) as u16

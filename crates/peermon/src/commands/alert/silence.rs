@@ -192,7 +192,9 @@ fn misspelled_label(label: &str) -> Option<&'static str> {
 fn parse_days(text: &str) -> Result<BTreeSet<Weekday>, &'static str> {
     let position = |name: &str| {
         let is_named = |day: &Weekday| name.starts_with(&day.name());
-        (Weekday::ALL.iter().position(is_named))
+        Weekday::ALL
+            .iter()
+            .position(is_named)
             .filter(|_| name.len() == 3 || name.ends_with("day"))
             .ok_or("expected day, or a list such as sat or mon-fri,sun")
     };

@@ -115,7 +115,9 @@ pub(super) fn trace(name: &str) -> String {
     }
 
     let mut traces = peermon_collector::replay::BUILTIN.iter();
-    let (_, text) = (traces.find(|trace| trace.0 == name)).expect("a built-in trace");
+    let (_, text) = traces
+        .find(|trace| trace.0 == name)
+        .expect("a built-in trace");
     text.replacen("\nvitals ", &format!("\n{lines}vitals "), 1)
 }
 

@@ -581,7 +581,8 @@ impl Site {
         let is_new = |difference: &AlertDifference| difference.kind == "scrape job";
         let is_early = report.differences.iter().any(is_new);
         let warnings = change.warnings.into_iter();
-        (report.notes)
+        report
+            .notes
             .extend(warnings.filter(|text| !(is_early && text.contains("matches no series"))));
         Ok(report)
     }

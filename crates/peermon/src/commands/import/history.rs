@@ -116,7 +116,10 @@ impl Import<'_> {
     }
 
     fn origin(&self) -> &str {
-        (self.options.origin.as_deref()).unwrap_or(self.prometheus.address())
+        self.options
+            .origin
+            .as_deref()
+            .unwrap_or(self.prometheus.address())
     }
 
     /// Returns what the server has of the period that the options describe.
@@ -147,8 +150,10 @@ impl Import<'_> {
     /// Compares a plan with the limits of the node at the Unix second `now`.
     fn assess(&self, plan: &Plan, period: ImportPeriod, state: &ImportState, now: u32) -> Report {
         let node = &state.node;
-        let age =
-            (plan.periods.first()).map_or(0, |first| u64::from(now.saturating_sub(first.from)));
+        let age = plan
+            .periods
+            .first()
+            .map_or(0, |first| u64::from(now.saturating_sub(first.from)));
         let [raw, _, hour] = state.retention;
         let days = age / DAY + 1;
         let mut problems = Vec::new();

@@ -216,7 +216,9 @@ impl Cancellation<'_> {
             return Ok(());
         }
 
-        let lines = (failed.iter()).map(|(name, reason)| sanitise(&format!("  {name}: {reason}")));
+        let lines = failed
+            .iter()
+            .map(|(name, reason)| sanitise(&format!("  {name}: {reason}")));
         let lines = Vec::from_iter(lines).join("\n");
         Err(Failure::new(format!("cannot cancel job {id}:\n{lines}")))
     }

@@ -87,9 +87,12 @@ fn entries(job: &JobReport) -> Vec<(&'static str, String)> {
         let time = seconds(usage.cpu_seconds.unwrap_or(0.0));
         format!("{amount} on average; {time} of CPU time")
     });
-    let memory = (usage.memory_peak)
+    let memory = usage
+        .memory_peak
         .map(|peak| format!("{} at the peak", against(peak, usage.memory_limit, bytes)));
-    let disk = (usage.read.zip(usage.written))
+    let disk = usage
+        .read
+        .zip(usage.written)
         .map(|(read, written)| format!("{} read, {} written", bytes(read), bytes(written)));
     let count = |count: f64| format!("{count:.0}");
     let gpus = usage.gpus.map(|gpus| match job.gpu_busy() {
@@ -188,8 +191,10 @@ fn node_table(job: &JobReport, nodes: &[&JobNode]) -> Table {
         Column::number("OOM KILLS", 180),
         Column::text("CPU TIMELINE", 150),
     ]);
-    let values =
-        (job.nodes.iter()).flat_map(|n| n.timeline.cpus.iter().chain([&n.usage.cpu_limit]));
+    let values = job
+        .nodes
+        .iter()
+        .flat_map(|n| n.timeline.cpus.iter().chain([&n.usage.cpu_limit]));
     let top = values.flatten().copied().fold(0.0, f64::max);
     for node in nodes {
         let usage = &node.usage;

@@ -442,7 +442,11 @@ impl Run<'_> {
 
         let name = &self.nodes[index].name;
         let devices = self.claims.get(&index).map_or(&[][..], HeldClaim::devices);
-        let mut file = (self.args.output.clone()).unwrap_or(format!("peermon-{}.out", job.id()));
+        let mut file = self
+            .args
+            .output
+            .clone()
+            .unwrap_or(format!("peermon-{}.out", job.id()));
         if !self.is_single {
             // The nodes may share the directory.
             file += &format!(".{}", name.replace('/', "_"));

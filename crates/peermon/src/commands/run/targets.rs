@@ -121,7 +121,9 @@ impl<'a> Placement<'a> {
                 return Err(no_matching_nodes());
             }
             let quoted = Vec::from_iter(names.iter().map(|name| group::quote(name)));
-            (query.conditions).push(format!("name in ({})", quoted.join(", ")));
+            query
+                .conditions
+                .push(format!("name in ({})", quoted.join(", ")));
             allowed = Some(names);
         }
 
@@ -138,7 +140,10 @@ impl<'a> Placement<'a> {
     }
 
     fn choose_now(&self, output: &mut Output<'_>) -> Result<BestResponse, Failure> {
-        let response = (self.args.claiming).try_claim(self.api, &self.request, output)?;
+        let response = self
+            .args
+            .claiming
+            .try_claim(self.api, &self.request, output)?;
         if response.best.is_empty() {
             let reasons = describe_exclusions(&self.explain()?);
             return Err(Failure::new(format!(
@@ -173,7 +178,9 @@ impl<'a> Placement<'a> {
 
             let waited = started.elapsed().as_secs_f64();
             let is_overdue = timeout.is_some_and(|timeout| waited >= timeout);
-            let is_due = (reported.as_ref()).is_none_or(|(at, _)| at.elapsed() >= REPORT_INTERVAL);
+            let is_due = reported
+                .as_ref()
+                .is_none_or(|(at, _)| at.elapsed() >= REPORT_INTERVAL);
             if is_overdue || is_due {
                 let reasons = obstacle.unwrap_or_else(|| self.describe_shortage());
                 let wanted = self.describe_request();
@@ -204,7 +211,10 @@ impl<'a> Placement<'a> {
         if self.api.best(&self.request.query)?.best.len() < self.count() {
             return Ok(None);
         }
-        let response = (self.args.claiming).try_claim(self.api, &self.request, output)?;
+        let response = self
+            .args
+            .claiming
+            .try_claim(self.api, &self.request, output)?;
         if response.best.len() < self.count() {
             release(self.api, response.claims.iter().map(|claim| claim.number));
             return Ok(None);
@@ -217,7 +227,9 @@ impl<'a> Placement<'a> {
     }
 
     fn is_allowed(&self, name: &str) -> bool {
-        (self.allowed.as_ref()).is_none_or(|names| names.contains(name))
+        self.allowed
+            .as_ref()
+            .is_none_or(|names| names.contains(name))
     }
 
     /// Fails if the nodes would be too few or too small even if they were idle.

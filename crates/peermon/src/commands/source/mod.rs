@@ -301,7 +301,9 @@ fn print_test(test: &SourceTest, output: &mut Output<'_>) -> Result<(), Failure>
             event.node, event.kind, event.message
         )))?;
     }
-    (test.warnings.iter()).try_for_each(|text| output.hint(&sanitise(&format!("warning: {text}"))))
+    test.warnings
+        .iter()
+        .try_for_each(|text| output.hint(&sanitise(&format!("warning: {text}"))))
 }
 
 fn print_list(views: &[SourceView], json: bool, output: &mut Output<'_>) -> Result<(), Failure> {

@@ -53,7 +53,10 @@ impl Amd {
         let mut gpu = read_gpu(device, identity);
         gpu.processes = agent.map(|agent| agents[agent].processes(&self.root));
         let address = gpu.identity.pci.as_deref();
-        gpu.health.lanes = (gpu.health.lanes).map(|lanes| lanes.along_path(&self.root, address));
+        gpu.health.lanes = gpu
+            .health
+            .lanes
+            .map(|lanes| lanes.along_path(&self.root, address));
 
         let carve_out = if is_integrated(device) {
             CARVE_OUT_BYTES_MAX
@@ -128,13 +131,17 @@ impl Driver for Amd {
 fn identify(root: &Root, device: &Path, position: usize, agent: Option<usize>) -> Identity {
     let read = |file: &str| read_trimmed(&device.join(file));
     let unique_id = read("unique_id").and_then(|id| u64::from_str_radix(&id, 16).ok());
-    let uuid = (unique_id.filter(|id| *id != 0)).map(|id| format!("GPU-{id:016x}"));
+    let uuid = unique_id
+        .filter(|id| *id != 0)
+        .map(|id| format!("GPU-{id:016x}"));
     Identity {
         vendor: AMD,
         // A card keeps its number when another one disappears.
         position: card_number(device).unwrap_or(position),
         model: read("product_name").or_else(|| Some(format!("AMD {}", read("device")?))),
-        visible_as: (uuid.clone()).unwrap_or_else(|| agent.unwrap_or(position).to_string()),
+        visible_as: uuid
+            .clone()
+            .unwrap_or_else(|| agent.unwrap_or(position).to_string()),
         uuid,
         pci: pci_address(device),
         driver: read_trimmed(&root.path("sys/module/amdgpu/version")),
@@ -144,7 +151,9 @@ fn identify(root: &Root, device: &Path, position: usize, agent: Option<usize>) -
 
 fn find_agent(device: &Path, agents: &[Agent]) -> Option<usize> {
     let address = pci_address(device)?;
-    (agents.iter()).position(|agent| agent.pci.as_ref() == Some(&address))
+    agents
+        .iter()
+        .position(|agent| agent.pci.as_ref() == Some(&address))
 }
 
 /// Reads the partitions of a GPU in a `mode` such as `CPX`. ROCm sees each as a GPU.
@@ -155,7 +164,11 @@ fn read_partitions(root: &Root, gpu: &mut Gpu, mode: &str, agents: &[Agent]) {
             continue;
         }
         let identity = Identity {
-            model: (gpu.identity.model.as_ref()).map(|model| format!("{model} {mode}")),
+            model: gpu
+                .identity
+                .model
+                .as_ref()
+                .map(|model| format!("{model} {mode}")),
             // The partitions of a GPU can share its unique ID.
             uuid: None,
             visible_as: position.to_string(),

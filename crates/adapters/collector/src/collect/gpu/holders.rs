@@ -123,7 +123,9 @@ fn holder_labels(gpu: u32, workload: Option<&Arc<Workload>>, user: Option<&str>)
         gpu.to_string().as_str(),
         workload.map_or("", |found| found.kind.name()),
         workload.map_or("", |found| &found.id),
-        (workload.and_then(|found| found.name.as_deref())).unwrap_or_default(),
+        workload
+            .and_then(|found| found.name.as_deref())
+            .unwrap_or_default(),
         user.unwrap_or_default(),
     ])
 }

@@ -369,7 +369,11 @@ impl Gpus {
     fn report_drivers(&self, now: Instant) {
         let found = self.results.iter().filter_map(|r| r.fault(now)).collect();
         let is_unknown = |vendor: &str| {
-            self.detected && (self.results.iter()).any(|r| r.vendor == vendor && !r.is_sound)
+            self.detected
+                && self
+                    .results
+                    .iter()
+                    .any(|r| r.vendor == vendor && !r.is_sound)
         };
         self.faults.observe(&[&GPU_DRIVER], found, is_unknown);
     }

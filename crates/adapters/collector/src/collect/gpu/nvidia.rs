@@ -257,18 +257,28 @@ fn read_gpu(root: &Root, device: &Device<'_>, identity: Identity) -> Gpu {
 
     let mut gpu = Gpu {
         identity,
-        busy: (utilisation.ok()).map(|u| (f64::from(u.gpu) / 100.0).min(1.0)),
+        busy: utilisation
+            .ok()
+            .map(|u| (f64::from(u.gpu) / 100.0).min(1.0)),
         memory_used: memory.as_ref().ok().map(|m| m.used),
         memory_total: memory.as_ref().ok().map(|m| m.total),
         celsius: celsius.ok().map(f64::from),
-        watts: (milliwatts.ok()).map(|milliwatts| f64::from(milliwatts) / 1e3),
-        hertz: (device.clock_info(Clock::SM).ok()).map(|megahertz| f64::from(megahertz) * 1e6),
+        watts: milliwatts
+            .ok()
+            .map(|milliwatts| f64::from(milliwatts) / 1e3),
+        hertz: device
+            .clock_info(Clock::SM)
+            .ok()
+            .map(|megahertz| f64::from(megahertz) * 1e6),
         processes: read_processes(device),
         health: readings::read_nvidia(device),
         ..Gpu::default()
     };
     let address = gpu.identity.pci.as_deref();
-    gpu.health.lanes = (gpu.health.lanes).map(|lanes| lanes.along_path(root, address));
+    gpu.health.lanes = gpu
+        .health
+        .lanes
+        .map(|lanes| lanes.along_path(root, address));
     gpu.problem = obstacle(device, &gpu).map(|text| Problem::Unknown(text.into()));
 
     if device.mig_mode().is_ok_and(|mode| mode.current != 0) {

@@ -74,7 +74,10 @@ pub(super) fn read_nvidia(device: &Device<'_>) -> Readings {
     let hardware_slowdown = ThrottleReasons::HW_SLOWDOWN
         | ThrottleReasons::HW_THERMAL_SLOWDOWN
         | ThrottleReasons::HW_POWER_BRAKE_SLOWDOWN;
-    let lanes = (device.current_pcie_link_width().ok()).zip(device.max_pcie_link_width().ok());
+    let lanes = device
+        .current_pcie_link_width()
+        .ok()
+        .zip(device.max_pcie_link_width().ok());
 
     Readings {
         ecc_errors: device
@@ -84,7 +87,9 @@ pub(super) fn read_nvidia(device: &Device<'_>) -> Readings {
         is_remap_pending: is_set(remap_pending.max(retire_pending))
             .max(nvml_status::is_repair_pending(device)),
         has_remap_failed: is_set(remap_failed).max(nvml_status::has_sram_failed(device)),
-        is_slowed: (device.current_throttle_reasons().ok())
+        is_slowed: device
+            .current_throttle_reasons()
+            .ok()
             .map(|r| r.intersects(hardware_slowdown)),
         lanes: lanes.map(|(used, possible)| Lanes { used, possible }),
         nvlinks: read_nvlinks(device),

@@ -157,7 +157,8 @@ impl Collector for Processes {
             let mut usage = rank::usage(&self.tracked, &mut self.users, privacy, clock);
             if privacy == ProcessPrivacy::Names {
                 let index = self.workloads.index();
-                (self.names).apply(&mut usage, &self.tracked, index, &self.root, now);
+                self.names
+                    .apply(&mut usage, &self.tracked, index, &self.root, now);
             }
             self.usage = Some(Arc::new(usage));
         }
@@ -336,7 +337,9 @@ fn process_ticks(round: &Round) -> Option<u64> {
 fn process_bytes(meminfo: &mut PolledFile) -> Option<u64> {
     let text = meminfo.read().ok()?;
     let kibibytes = text.lines().filter_map(|line| {
-        let value = (line.strip_prefix(b"AnonPages:")).or_else(|| line.strip_prefix(b"Mapped:"))?;
+        let value = line
+            .strip_prefix(b"AnonPages:")
+            .or_else(|| line.strip_prefix(b"Mapped:"))?;
         parse_u64(split_fields(value).next()?)
     });
     Some(kibibytes.reduce(u64::saturating_add)?.saturating_mul(1024))

@@ -161,8 +161,9 @@ impl UnitTable {
         };
         let names = units.by_name.keys();
         let keys = Vec::from_iter(names.map(|name| (LabelValues::from([name]), condition(name))));
-        let selected =
-            (self.cap).select(now, keys.iter().map(|(key, condition)| (key, *condition)));
+        let selected = self
+            .cap
+            .select(now, keys.iter().map(|(key, condition)| (key, *condition)));
 
         let mut out = Vec::new();
         for ((name, unit), is_selected) in units.by_name.iter().zip(selected) {

@@ -146,7 +146,9 @@ impl Hierarchy {
         } else {
             // Lines such as `8:0 Read 1`.
             [reading.read, reading.written] = reader.sums(
-                &(self.dir("blkio", path)).join("blkio.throttle.io_service_bytes_recursive"),
+                &self
+                    .dir("blkio", path)
+                    .join("blkio.throttle.io_service_bytes_recursive"),
                 ["Read", "Write"],
                 |line, key| {
                     let mut fields = split_fields(line);
@@ -268,7 +270,9 @@ impl Reader {
     fn number(&mut self, file: &Path) -> Option<u64> {
         self.parse(file, |text| {
             let value = (!is_unavailable(text.bytes)).then(|| text.bytes.trim_ascii());
-            (value.map(|value| text.parse_u64(Some(value), "the value"))).transpose()
+            value
+                .map(|value| text.parse_u64(Some(value), "the value"))
+                .transpose()
         })?
     }
 

@@ -66,7 +66,10 @@ impl Engines {
     /// Asks again if it is time or `has_new` containers. Returns whether an answer is still to come.
     pub(super) fn refresh(&mut self, now: Instant, has_new: bool) -> bool {
         self.take_result();
-        let is_due = has_new || (self.asked_at).is_none_or(|at| now.since(at) >= ENGINE_INTERVAL);
+        let is_due = has_new
+            || self
+                .asked_at
+                .is_none_or(|at| now.since(at) >= ENGINE_INTERVAL);
         if let Some(query) = self.query.finished().filter(|_| is_due) {
             self.asked_at = Some(now);
             let is_allowed = |socket: &&PathBuf| access(*socket, Access::WRITE_OK).is_ok();

@@ -22,7 +22,10 @@ pub(super) struct UnexplainedKills {
 impl UnexplainedKills {
     /// Records the kills since the last run: those on the `node`, and those in `workloads`.
     pub(super) fn record(&mut self, now: Instant, node: u64, workloads: u64) {
-        if (self.latest).is_some_and(|at| now.since(at) > REMOVAL_DELAY_MAX) {
+        if self
+            .latest
+            .is_some_and(|at| now.since(at) > REMOVAL_DELAY_MAX)
+        {
             self.count = 0;
         }
         if node > workloads {
@@ -37,7 +40,9 @@ impl UnexplainedKills {
         let select = |share: f64| -> Vec<usize> {
             let is_selected = |reading: &Reading| {
                 let peak = reading.memory_peak.or(reading.memory).unwrap_or(0);
-                (reading.memory_limit).is_some_and(|limit| peak as f64 >= share * limit as f64)
+                reading
+                    .memory_limit
+                    .is_some_and(|limit| peak as f64 >= share * limit as f64)
             };
             let indices = 0..ended.len();
             indices.filter(|index| is_selected(ended[*index])).collect()

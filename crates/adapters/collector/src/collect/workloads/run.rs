@@ -278,7 +278,7 @@ impl RunJobs {
         self.jobs.entry(key.clone()).or_insert_with(|| Job {
             marker,
             session: (stat.session == pid).then_some(pid),
-            start_time: (boot_time(&self.root))
+            start_time: boot_time(&self.root)
                 .map(|boot| boot + stat.start as f64 / self.root.ticks_per_second()),
             members: BTreeMap::new(),
             exited_ticks: 0,
@@ -480,7 +480,8 @@ mod tests {
         for shell in ["sh", "bash"] {
             let marker = marker(std::process::id());
             let command = format!("{}echo; read line; exit 7", marker.prefix());
-            let mut child = (Command::new(shell).args(["-c", &command]))
+            let mut child = Command::new(shell)
+                .args(["-c", &command])
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
                 .spawn()
@@ -550,7 +551,7 @@ mod tests {
         host.process(15, 3, 1000, 0, &marker(2).prefix().replace("n1", "n2"));
 
         let reports = host.reports();
-        let owners: Vec<_> = (reports.iter().map(|r| (&*r.workload.id, r.uid))).collect();
+        let owners: Vec<_> = reports.iter().map(|r| (&*r.workload.id, r.uid)).collect();
         let id = "run-00000001";
         assert_eq!(owners, [(id, Some(1000)), (id, Some(2000))]);
     }

@@ -139,7 +139,9 @@ impl Tracker {
         now: Instant,
     ) -> Vec<(String, Tracked)> {
         let ended = self.tracked.extract_if(.., |path, tracked| {
-            (found.get(path)).is_none_or(|found| found.inode != tracked.found.inode)
+            found
+                .get(path)
+                .is_none_or(|found| found.inode != tracked.found.inode)
         });
         let ended_jobs = ended
             .filter(|(_, tracked)| tracked.found.identity.kind == WorkloadKind::Job)
@@ -193,7 +195,10 @@ impl Tracker {
     fn admit(&mut self, uid: u32, now: Instant) -> bool {
         let new = || TokenBucket::new(USER_CONTAINERS_PER_SECOND, USER_CONTAINERS_MAX as f64, now);
         let allowance = self.allowances.entry(uid).or_insert_with(new);
-        let own = (self.tracked.values()).filter(|tracked| tracked.found.creator == Some(uid));
+        let own = self
+            .tracked
+            .values()
+            .filter(|tracked| tracked.found.creator == Some(uid));
         allowance.tokens() >= 1.0
             && own.count() < USER_CONTAINERS_MAX
             && allowance.try_take(1.0, now)
@@ -201,7 +206,9 @@ impl Tracker {
 
     /// Applies what the container engines say. Returns whether their answer is still to come.
     fn ask_engines(&mut self, now: Instant) -> bool {
-        let mut containers: Vec<_> = (self.tracked.values_mut())
+        let mut containers: Vec<_> = self
+            .tracked
+            .values_mut()
             .filter(|tracked| tracked.has_engine())
             .collect();
         if containers.is_empty() {
@@ -250,13 +257,18 @@ impl Tracker {
                 let nested = tracked.nested_kills.values().copied();
                 tracked.reading.oom_kills = own.map(|own| nested.fold(own, u64::saturating_add));
             }
-            let new_kills = (tracked.reading.oom_kills.unwrap_or(0)).saturating_sub(before);
+            let new_kills = tracked
+                .reading
+                .oom_kills
+                .unwrap_or(0)
+                .saturating_sub(before);
             tracked.has_new_kills = new_kills > 0;
             explained = explained.saturating_add(new_kills);
         }
 
         if let Some((kills, earlier)) = node_kills.zip(earlier_kills) {
-            (self.unexplained_kills).record(now, kills.saturating_sub(earlier), explained);
+            self.unexplained_kills
+                .record(now, kills.saturating_sub(earlier), explained);
         }
     }
 
@@ -321,7 +333,9 @@ impl Tracked {
             || (self.has_engine()
                 && self.found.identity.name.is_none()
                 && self.refreshes < NAME_TRIES)
-            || (self.refreshed_at).is_none_or(|at| now.since(at) >= WORKLOAD_REFRESH_INTERVAL)
+            || self
+                .refreshed_at
+                .is_none_or(|at| now.since(at) >= WORKLOAD_REFRESH_INTERVAL)
     }
 
     /// Reads the names, limits and start time if they are due. Returns whether they were.
@@ -361,8 +375,10 @@ impl Tracked {
         let since_boot = starts.min()? as f64 / run.root.ticks_per_second();
 
         let stat = run.round.stat().ok()?;
-        let boot =
-            (stat.text().lines()).find_map(|line| parse_u64(line.strip_prefix(b"btime ")?))?;
+        let boot = stat
+            .text()
+            .lines()
+            .find_map(|line| parse_u64(line.strip_prefix(b"btime ")?))?;
         Some(boot as f64 + since_boot)
     }
 

@@ -298,8 +298,9 @@ async fn read_events(scope: &Scope, found: &Explanation) -> Result<StoredEvents,
 
 /// Keeps the last kernel warnings apart from the other events, which a flood of them would displace.
 fn add_events(found: &mut Explanation, events: Vec<JournalEvent>) {
-    let (mut warnings, mut others): (Vec<_>, Vec<_>) =
-        (events.into_iter()).partition(|event| event.kind == KERNEL_WARNING);
+    let (mut warnings, mut others): (Vec<_>, Vec<_>) = events
+        .into_iter()
+        .partition(|event| event.kind == KERNEL_WARNING);
 
     // Only a node can speak for its kernel, and a reboot does not explain the crash before it.
     let back = found.outage.and_then(|outage| outage.until);

@@ -110,7 +110,10 @@ fn programs(resource: Resource, list: &ProcessesResponse) -> Vec<ProgramUsage> {
 /// Returns the workload of a process, unless that would only repeat its user.
 fn workload(list: &ProcessesResponse, pid: u32) -> Option<Workload> {
     let process = list.processes.iter().find(|process| process.pid == pid)?;
-    (process.workload.clone()).filter(|workload| workload.kind != WorkloadKind::User)
+    process
+        .workload
+        .clone()
+        .filter(|workload| workload.kind != WorkloadKind::User)
 }
 
 fn is_same(a: &ProgramUsage, b: &ProgramUsage) -> bool {

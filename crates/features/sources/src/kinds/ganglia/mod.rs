@@ -50,7 +50,8 @@ impl Source for Ganglia {
     }
 
     async fn run(&mut self, env: &Env) -> Result<(), String> {
-        let stream = (TcpStream::connect((&*self.host, self.port)).await)
+        let stream = TcpStream::connect((&*self.host, self.port))
+            .await
             .map_err(|error| format!("cannot connect: {error}"))?;
         let mut bytes = Vec::new();
         let mut stream = stream.take(XML_BYTES_MAX as u64 + 1);

@@ -53,8 +53,13 @@ fn json(encoding: Encoding, value: AnyValue, depth: usize) -> Result<Value, Stri
         return map.values.iter().map(member).collect();
     }
 
-    let bytes = (value.bytes_value).map(|bytes| data_encoding::BASE64.encode(&bytes));
-    Ok((value.string_value.or(bytes).map(Value::from))
+    let bytes = value
+        .bytes_value
+        .map(|bytes| data_encoding::BASE64.encode(&bytes));
+    Ok(value
+        .string_value
+        .or(bytes)
+        .map(Value::from)
         .or(value.bool_value.map(Value::from))
         .or(value.int_value.map(Value::from))
         .or(value.double_value.map(double))

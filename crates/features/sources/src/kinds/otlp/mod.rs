@@ -67,7 +67,8 @@ type HttpError = (StatusCode, String);
 impl Source for Otlp {
     async fn run(&mut self, env: &Env) -> Result<(), String> {
         let address = env.spec().address()?;
-        let listener = (TcpListener::bind(address).await)
+        let listener = TcpListener::bind(address)
+            .await
             .map_err(|error| format!("cannot listen on {address}: {error}"))?;
         let receiver = Arc::new(Receiver {
             env: env.clone(),

@@ -94,7 +94,9 @@ impl Reader<'_> {
         if !sender.info.is_empty() && !resource.scope_metrics.is_empty() {
             let info = Sample::gauge("target_info", Unit::None, 1.0).labels(sender.info.clone());
             let info = self.sent_by(&sender, info.help("The attributes of a resource."));
-            (self.env.push(info)).unwrap_or_else(|error| self.env.warn(error));
+            self.env
+                .push(info)
+                .unwrap_or_else(|error| self.env.warn(error));
         }
         Ok(())
     }
@@ -302,7 +304,9 @@ fn buckets(point: &HistogramPoint) -> Result<Vec<Part>, &'static str> {
     let mut parts = totals(point.count, point.sum);
     let mut below = Some(0.0);
     for (index, bound) in bounds.iter().enumerate() {
-        below = (below.zip(counts.get(index))).map(|(sum, count)| sum + *count as f64);
+        below = below
+            .zip(counts.get(index))
+            .map(|(sum, count)| sum + *count as f64);
         if *bound != f64::INFINITY {
             parts.push(Part::bucket(*bound, below));
         }
@@ -335,7 +339,9 @@ fn summary(encoding: Encoding, _: &Data, encoded: &[u8]) -> Result<Point, String
     Ok(Point {
         attributes: point.attributes,
         flags: point.flags,
-        parts: (is_complete.then_some(parts)).ok_or("it has too many quantiles"),
+        parts: is_complete
+            .then_some(parts)
+            .ok_or("it has too many quantiles"),
     })
 }
 

@@ -199,7 +199,8 @@ pub(super) fn number(value: &Value) -> Option<f64> {
     if is_placeholder(value) {
         return None;
     }
-    (value.as_f64())
+    value
+        .as_f64()
         .or_else(|| value.as_opaque_float().map(f64::from))
         .or_else(|| value.as_opaque_double())
         .or_else(|| text(value)?.parse().ok())

@@ -146,7 +146,8 @@ impl Counters {
                 let increase = (raw as u32).wrapping_sub(last.raw as u32);
                 let elapsed = self.now.zip(last.time).map(|(now, then)| now - then);
                 // Agents update their counters only every few seconds.
-                let limit = (rate_max.zip(elapsed))
+                let limit = rate_max
+                    .zip(elapsed)
                     .map_or(INCREASE_MAX, |(rate, t)| rate * (t.as_secs_f64() + 15.0));
                 match f64::from(increase) <= limit {
                     true => last.total + u64::from(increase),

@@ -157,7 +157,7 @@ impl Credentials {
         let privacy = self.priv_protocol.as_deref().unwrap_or("aes");
         Ok((
             auth.parse().map_err(|e| format!("auth_protocol: {e}"))?,
-            (privacy.parse()).map_err(|e| format!("priv_protocol: {e}"))?,
+            privacy.parse().map_err(|e| format!("priv_protocol: {e}"))?,
         ))
     }
 }

@@ -52,7 +52,9 @@ impl Source for Traps {
         })?;
 
         loop {
-            let received = (Box::pin(receiver.recv()).await).map_err(|error| error.to_string())?;
+            let received = Box::pin(receiver.recv())
+                .await
+                .map_err(|error| error.to_string())?;
             record(env, received.source.ip(), &received.notification);
         }
     }
@@ -67,7 +69,8 @@ impl Traps {
         let mut builder = NotificationReceiver::builder();
         if let Some(user) = self.0.user.clone() {
             let keys = login.keys.clone();
-            builder = (builder.authoritative_engine(engine(env)?))
+            builder = builder
+                .authoritative_engine(engine(env)?)
                 .usm_user(user, |user| match keys {
                     Some(keys) => user.with_master_keys(keys),
                     None => Ok(user),

@@ -145,7 +145,8 @@ impl<'a> Server<'a> {
                 read_chunks(&mut body).map_err(|e| self.prometheus.invalid(e))?
             {
                 for mut part in frame {
-                    (part.labels).retain(|name, value| added.get(name) != Some(value));
+                    part.labels
+                        .retain(|name, value| added.get(name) != Some(value));
                     let key = SeriesKey::from_labels(part.labels);
                     histograms.extend(part.has_other_chunks.then(|| key.metric.clone()));
                     let chunks = Vec::new();
@@ -168,7 +169,9 @@ impl<'a> Server<'a> {
         matchers: &[(&str, MatchOperator, &str)],
     ) -> Result<BufReader<reqwest::blocking::Response>, Error> {
         let times = i64::from(period.from) * 1000..=i64::from(period.to) * 1000 - 1;
-        let request = (self.prometheus.request(Method::POST, "read"))
+        let request = self
+            .prometheus
+            .request(Method::POST, "read")
             .header(CONTENT_TYPE, "application/x-protobuf")
             .header(CONTENT_ENCODING, "snappy")
             .header("X-Prometheus-Remote-Read-Version", "0.1.0")

@@ -53,7 +53,9 @@ impl Report {
             } else {
                 // A target that differs explains all of its series.
                 findings.differences.retain(|one| {
-                    (one.target.as_ref()).is_none_or(|id| !failing_targets.contains(id))
+                    one.target
+                        .as_ref()
+                        .is_none_or(|id| !failing_targets.contains(id))
                 });
             }
 

@@ -117,8 +117,9 @@ impl Site {
             ));
         }
         let intervals = targets.iter().filter_map(Target::interval);
-        let interval =
-            (intervals.chain(groups.iter().map(|group| group.interval))).fold(0.0, f64::max);
+        let interval = intervals
+            .chain(groups.iter().map(|group| group.interval))
+            .fold(0.0, f64::max);
 
         let ours = sides.call(&ListTargets::default())?;
         let unanswered = ours.unanswered.iter();
@@ -157,7 +158,10 @@ impl Site {
     pub(super) fn is_about_host(&self, labels: &Labels) -> bool {
         match labels.contains_key(JOB) {
             true => self.from_daemon.contains(&target_id(labels)),
-            false => (self.from_daemon.iter()).any(|(_, one)| one == label(labels, INSTANCE)),
+            false => self
+                .from_daemon
+                .iter()
+                .any(|(_, one)| one == label(labels, INSTANCE)),
         }
     }
 

@@ -1,8 +1,8 @@
 //! Proxmox guests: `lxc/VMID` and `qemu.slice/VMID.scope`. Their names are in `/etc/pve`.
 
 use super::{Identity, Inspection, Recogniser, clean_name, is_number};
-use peermon_host::file::read_bounded;
 use crate::limits::FILE_BYTES_MAX;
+use peermon_host::file::read_bounded;
 use peermon_host::text::lossy_str;
 use peermon_model::WorkloadKind;
 
@@ -32,6 +32,8 @@ fn inspect(place: &Inspection<'_>, identity: &mut Identity) {
     if let Ok(Some(bytes)) = read_bounded(&place.root.path(&file), FILE_BYTES_MAX) {
         // Snapshots follow the current configuration.
         let text = lossy_str(&bytes);
-        identity.name = (text.lines()).find_map(|line| clean_name(line.strip_prefix(key)?));
+        identity.name = text
+            .lines()
+            .find_map(|line| clean_name(line.strip_prefix(key)?));
     }
 }

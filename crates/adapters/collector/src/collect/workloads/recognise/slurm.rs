@@ -34,7 +34,8 @@ fn recognise(path: &[&str]) -> Option<Identity> {
 /// Returns whether `text` is `s` and 13 digits in base 32.
 fn is_sluid(text: &str) -> bool {
     let is_digit = |byte: u8| byte.is_ascii_digit() || byte.is_ascii_uppercase();
-    (text.strip_prefix('s')).is_some_and(|rest| rest.len() == 13 && rest.bytes().all(is_digit))
+    text.strip_prefix('s')
+        .is_some_and(|rest| rest.len() == 13 && rest.bytes().all(is_digit))
 }
 
 fn inspect(place: &Inspection<'_>, identity: &mut Identity) {
@@ -74,7 +75,10 @@ fn owner(place: &Inspection<'_>) -> Option<u32> {
             // the placeholder of the external step, and a task that slurmstepd is starting.
             Some(found) if found.gid == 0 && !cgroup.starts_with("step_extern") => {
                 let arguments = process.arguments();
-                if (arguments.first()).is_some_and(|title| !title.contains("slurmstepd")) {
+                if arguments
+                    .first()
+                    .is_some_and(|title| !title.contains("slurmstepd"))
+                {
                     owner = Some(0);
                 }
             }
