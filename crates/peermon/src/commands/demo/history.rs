@@ -57,7 +57,7 @@ pub(super) fn write(directory: &Path, node: &str, trace: &str) -> Result<(), Fai
 
 /// Returns the hour before `now`, with one row of the trace for each [`STEP`].
 ///
-/// It includes the GPUs, without which `peermon compare` would find too few samples of them.
+/// It includes the GPUs, for their charts and for `peermon compare`.
 fn replayed_hour(node: &str, trace: &str, now: i64) -> Vec<Point> {
     let mut replay = Replay::parse(trace, &super::workloads::trace(trace)).expect("a valid trace");
     let facts = replay.facts();
