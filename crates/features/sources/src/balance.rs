@@ -1,8 +1,18 @@
 //! Moves targets from a node that has much more load than another.
 //!
-//! Hashing spreads the targets by their number, which is not enough if some are large. One node therefore
-//! asks the pollers for their loads, and publishes [`Pins`] for the few targets that should move. It keeps
-//! the earlier pins, so a target moves only to relieve a node.
+//! # Invariants
+//!
+//! - A node publishes [`Pins`] only if it ranks first in a majority, no node is about to return, and
+//!   every poller that it asked has answered.
+//! - Targets with the same [`placement::key`] move together, to a node that can poll all of them.
+//! - Each move lowers the higher of the two loads, so the moves stop while the loads are steady.
+//! - Earlier pins stay while their target is movable and their node is known.
+//!
+//! # Design
+//!
+//! Hashing spreads the targets by their number, which is not enough if some are large. Loads change
+//! with every poll, so nodes that each placed targets by load would disagree. One node therefore asks
+//! for the loads, and publishes the few exceptions. Polling and failover do not depend on that node.
 
 use crate::discovery::{PINS_KEY, Pins};
 use crate::manager::{Manager, WithTargets};

@@ -1,7 +1,16 @@
 //! Ends the series that another poller has left, and that no poll of this node continues.
 //!
-//! It is enough to record the end of an instance's `up`. Queries then end all its series there, as they
-//! do wherever the next poller lacks one.
+//! # Invariants
+//!
+//! - A series that this node has is never ended here.
+//! - An end has the time of the first poll or of the removal, however late the search finds the instance.
+//! - A target that has moved on before the search is left to its next poller.
+//!
+//! # Design
+//!
+//! A handover carries no state, so the new poller finds the earlier instances with a query. It is enough
+//! to record the end of an instance's `up`. Queries then end all its series there, as they do wherever the
+//! next poller lacks one. If every search fails, the series end after the lookback.
 
 use crate::buffer::{TARGET_UP, indirect_key, via};
 use crate::kinds;

@@ -1,7 +1,15 @@
 //! Accepts the [leases](batch::reservations) with which a batch scheduler reserves this node.
 //!
-//! A node accepts a lease only from the poller of a scheduler that it knows from the cluster
-//! settings or its own configuration.
+//! # Invariants
+//!
+//! - A node accepts a lease only from the poller of a scheduler that it knows from the cluster settings or
+//!   its own configuration.
+//! - A lease ends after at most [`LEASE_POLLS`] intervals without a renewal, or when its author is revoked.
+//!
+//! # Design
+//!
+//! The reserved node advertises the lease in its own record, so it outlasts a change of poller. It expires
+//! so that a removed source or a failed scheduler cannot keep the node reserved.
 
 use crate::kinds::batch;
 use crate::kinds::batch::reservations::{LEASE_POLLS, Reserve};

@@ -1,7 +1,15 @@
 //! Ends a target that was removed while it had no poller.
 //!
-//! Its poller may be dead, or may have handed it to a node that never polled it. The node that would
-//! have taken it over records the end, and so does each one that has handed it over lately.
+//! # Invariants
+//!
+//! - A target that a job lists again, or that this node was polling, is not ended here.
+//! - A removal is forgotten after [`RETENTION`], when queries no longer see the target anyway.
+//!
+//! # Design
+//!
+//! Its poller may be dead, or may have handed it to a node that never polled it. No node can tell which,
+//! and without an end the target's alerts would last for the whole lookback. So the node that would have
+//! taken it over records the end, and so does each one that has handed it over lately.
 
 use crate::discovery::EXPANDED_BYTES_MAX;
 use crate::endings::{Endings, RETENTION};

@@ -1,4 +1,17 @@
-//! Starts and stops the targets and discoveries that are placed on this node.
+//! Starts and stops the targets and discoveries that are placed on this node, and hands targets over.
+//!
+//! # Invariants
+//!
+//! - A target has at most one task on a node. The old one has stopped before its replacement starts.
+//! - A target whose settings and poller stay the same keeps running when its job changes.
+//! - A polled target that moves to another node is handed over: this node records no end of its series.
+//!   The series of a removed target end.
+//!
+//! # Design
+//!
+//! A handover has no messages, because the previous poller may be dead. Each node compares its tasks
+//! with the [`Placement`], so a planned move and a failover take the same path. The series that no
+//! poller continues are left to [`endings`](crate::endings) and [`removed`](crate::removed).
 
 use crate::api::SourceState;
 use crate::discovery::{List, Mechanism, PINS_KEY};

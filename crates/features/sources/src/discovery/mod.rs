@@ -1,7 +1,17 @@
 //! Finds the targets of jobs in files, in DNS and at HTTP endpoints.
 //!
-//! One node runs each mechanism. It signs the list that it finds, and all nodes keep a copy, so the
-//! targets outlive both that node and the server that it asked.
+//! # Invariants
+//!
+//! - A file, name or URL that cannot be read keeps its previous targets.
+//! - A list that exceeds a limit does not replace the previous one.
+//! - Only a protected file gives trusted targets. Others get the job's credentials only if they match
+//!   its `credential_hosts`.
+//!
+//! # Design
+//!
+//! One node runs each mechanism of a shared job, because placement needs the same targets on every node,
+//! and a file exists only on the job's home. That node signs the list that it finds, and all nodes keep
+//! a copy, so the targets outlive both that node and the server that it asked.
 
 mod charges;
 mod dns;

@@ -1,4 +1,17 @@
 //! Keeps the lists of discovered targets on disk, and copies them between nodes by digest and pull.
+//!
+//! # Invariants
+//!
+//! - A list replaces another only if its version, the time and then the author, is greater.
+//! - A peer's list is accepted only if it is signed by a node that may run the mechanism, and its time is
+//!   at most [`CLOCK_LEAD_MAX`] ahead. It is deleted when that node is revoked.
+//! - A failed refresh that finds nothing new advances the version by the least step, so a node that has
+//!   been away does not replace newer targets.
+//!
+//! # Design
+//!
+//! Lists are too large for gossip, and cannot be cluster settings, which an administrator must sign.
+//! Nodes therefore gossip only a digest. The author's signature lets any node pass a list on.
 
 use super::charges::Charges;
 use super::{Group, LIST_BYTES_MAX};

@@ -1,8 +1,22 @@
 //! Chooses the node that polls each target.
 //!
-//! Every node decides by itself, from the same job and table. Rendezvous hashing spreads the targets
-//! evenly, and moves only those of a node that comes or goes. Where their sizes make that unfair,
-//! [`balance`](crate::balance) pins some to other nodes.
+//! # Invariants
+//!
+//! These hold for a job whose targets have one poller each:
+//!
+//! - Nodes with the same job, table and pins choose the same poller.
+//! - A target has a poller as long as a selected node is alive and can read the job's secrets.
+//! - A pin applies only while its node can poll the target. Otherwise hashing decides.
+//! - An address that is local to the job's home is never requested from another machine.
+//!
+//! # Design
+//!
+//! Every node decides by itself, so a failover needs no election, and each side of a partition keeps
+//! polling. The cost is that a target can have two pollers, or none, while tables differ. Queries read
+//! one poller's run at a time, so an overlap is not counted twice.
+//!
+//! Rendezvous hashing spreads the targets evenly, and moves only those of a node that comes or goes.
+//! Where their sizes make that unfair, [`balance`](crate::balance) pins some to other nodes.
 
 use super::{Job, Target};
 use crate::discovery::Pins;
