@@ -2,6 +2,17 @@
 //!
 //! A node takes a target when it is assigned it or gets its first series, whether it has started, joined or replaced another
 //! node. It then reads the past once, and evaluates the rule by queries until its own samples give the same result.
+//!
+//! This *takeover* asks the previous evaluator for no state, because that node may be dead. The state of
+//! an alert follows from its rule and the samples, and history already replicates the samples.
+//!
+//! # Invariants
+//!
+//! - An alert's ID does not depend on its evaluator, so the next one continues the same alert.
+//! - A node that loses a target forgets its alerts, and does not end them.
+//! - A target is evaluated by queries for as long as another node records series that the rule selects.
+//!
+//! `docs/internals/alert-state.md` lists the steps.
 
 use crate::circumstances::Circumstances;
 use crate::gaps::HOLD_MAX;

@@ -8,6 +8,17 @@
 //! The [`Ring`] says which nodes must have a log, and a [`Link`] sends one of them the pages that
 //! it lacks. That one loop replicates a running node, passes on the log of a dead one, and repairs
 //! a store. `docs/internals/storage.md` follows a sample through it.
+//!
+//! With one writer and immutable pages, copies cannot conflict. They can only lack pages, so replication
+//! needs no leader or quorum, and any node that has a page can pass it on.
+//!
+//! # Invariants
+//!
+//! - No number is used twice. Each start of a store takes a new [`Epoch`].
+//! - A sample keeps its number through all merges, so a read of overlapping pages counts it once.
+//! - Whether a store lacks a page follows from sets of numbers, and never from a clock.
+//!
+//! `tests/simulation.rs` checks at every step that no fault loses a sample or counts it twice.
 
 mod coverage;
 mod import;

@@ -1,5 +1,20 @@
 //! From the alerts of rules to the messages that receivers get.
 //!
+//! An alert can begin and end while a receiver is down, so a message cannot be the difference between
+//! two states. The node that evaluates an alert, its *origin*, records an episode instead, and three
+//! *senders* for each receiver copy it. They need no quorum, because alerts matter most when nodes fail.
+//!
+//! # Invariants
+//!
+//! - An episode that is owed to a receiver stays owed until it is delivered, or dropped for a
+//!   [`DropReason`](crate::DropReason).
+//! - A duplicate is better than a loss. Senders that cannot reach each other both send, and if the
+//!   result of an attempt is unknown, the receiver is told the present state again.
+//! - Episodes of one alert that overlap in time give one message, whichever nodes recorded them.
+//! - The loss of an origin does not count as the recovery of its alerts.
+//!
+//! # Modules
+//!
 //! | Module | Decides |
 //! | --- | --- |
 //! | `opening` | When this node's episodes begin and end |

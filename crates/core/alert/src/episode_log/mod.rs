@@ -3,6 +3,16 @@
 //! Every record has a merge that does not depend on order, so copies on different nodes converge.
 //! Each change gets the next serial number of this run. A peer, and likewise the disk, names the last
 //! number that it has, and gets only the records that have changed since.
+//!
+//! The log is not in the cluster settings, because plain members cannot sign those. It merges records
+//! instead of ordering them, so that both sides of a partition can write.
+//!
+//! # Invariants
+//!
+//! - A record can arrive late or twice without harm, so a failed exchange is simply repeated.
+//! - Serial numbers are local. They say what to send, and never which version of a record wins.
+//! - A record from a peer names the nodes that passed it on, so that revoking one withdraws it.
+//! - Memory is limited for each origin and producer, so that none can displace all others.
 
 mod budget;
 mod entry;

@@ -2,6 +2,16 @@
 //!
 //! [`peermon_page_log`] decides who needs which page. These modules connect it to the table and the
 //! network.
+//!
+//! Each review derives all transfers from the table and the store, and their progress is not saved. A
+//! restart, a new holder and a repair are therefore one case: the sender offers all pages again.
+//!
+//! # Invariants
+//!
+//! - One sender runs for each log and receiver. A receiver that restarts gets a new one.
+//! - A former holder gives up its copy only after its receivers confirm that they have and keep all of it.
+//! - A node that starts under another name may be a clone, so it waits before it sends its own log.
+//! - Pages are refused if their author, or a node that vouched for it, is revoked.
 
 mod duties;
 pub(crate) mod export;
