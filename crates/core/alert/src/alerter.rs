@@ -563,16 +563,22 @@ impl Alerter {
         outputs.extend(effects.outputs);
         let mut changes = effects.changes;
 
-        let alerts = changes.iter().map(|(_, alert)| &**alert);
-        let resolved = alerts.filter(|alert| alert.state == AlertState::Resolved);
+        let resolved = changes
+            .iter()
+            .map(|(_, change)| change.clone())
+            .filter(|change| change.alert.state == AlertState::Resolved);
         let released =
             self.delivery
                 .follow_rules(&view, &self.rules, resolved, &effects.missed, outputs);
-        changes.retain(|(_, alert)| !released.contains(&alert.id));
+        changes.retain(|(_, change)| !released.contains(&change.alert.id));
 
         Rules::keep_own_changes(moment, self.delivery.roles().is_holder(), &mut changes);
-        let changes = interleave(changes, |(_, alert)| Claim::from(&**alert));
-        outputs.extend(changes.into_iter().map(|(_, alert)| Output::Record(alert)));
+        let changes = interleave(changes, |(_, change)| Claim::from(&*change.alert));
+        outputs.extend(
+            changes
+                .into_iter()
+                .map(|(_, change)| Output::Record(change.alert)),
+        );
     }
 
     /// Returns what has changed since the last call, or else everything, and about its size.

@@ -65,7 +65,21 @@ pub(crate) struct Occurrence<'a> {
     pub(crate) is_withheld: bool,
 }
 
-/// Why an alert ends without a recovery.
+/// An alert that has begun to fire or flap, or has ended.
+#[derive(Clone, Debug)]
+pub(crate) struct Transition {
+    pub(crate) alert: Arc<Alert>,
+    /// Set if it has ended without a recovery.
+    pub(crate) cause: Option<Cause>,
+}
+
+impl From<Arc<Alert>> for Transition {
+    fn from(alert: Arc<Alert>) -> Transition {
+        Transition { alert, cause: None }
+    }
+}
+
+/// Why an alert ends without a recovery. List each variant in [`Cause::ALL`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Cause {
     MissingData,
@@ -82,7 +96,22 @@ pub(crate) enum Cause {
 }
 
 impl Cause {
-    /// Returns the text that follows "closed because".
+    pub(crate) const ALL: [Cause; 11] = [
+        Cause::MissingData,
+        Cause::MissingNode,
+        Cause::Limit,
+        Cause::RuleChanged,
+        Cause::RuleRemoved,
+        Cause::NodeRenamed,
+        Cause::NodeReinstalled,
+        Cause::NodeForgotten,
+        Cause::NodeRevoked,
+        Cause::NodeUnlisted,
+        Cause::CutOff,
+    ];
+
+    /// Returns the text that follows "closed because". It is also the encoding in the log, so it
+    /// must not change.
     pub(crate) fn reason(self) -> &'static str {
         match self {
             Cause::MissingData => "its data is missing",
@@ -207,11 +236,14 @@ pub(crate) fn alert(circumstances: &Circumstances<'_>, occurrence: Occurrence<'_
 }
 
 /// Returns the end of an alert that did not recover, or `None` if it was not firing.
-pub(crate) fn close(alert: &Alert, cause: Cause) -> Option<Arc<Alert>> {
+pub(crate) fn close(alert: &Alert, cause: Cause) -> Option<Transition> {
     alert.state.is_firing().then(|| {
         let mut closed = alert.clone();
         mark_closed(&mut closed, cause.reason());
-        Arc::new(closed)
+        Transition {
+            alert: Arc::new(closed),
+            cause: Some(cause),
+        }
     })
 }
 

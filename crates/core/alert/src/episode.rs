@@ -1,8 +1,10 @@
 //! An episode: one alert from the time that it fires until it ends.
 
+use crate::describe::Cause;
 use peermon_api::Alert;
 use peermon_model::{Incarnation, NodeEntry, NodeId, Snapshot, Timestamp};
 use serde::{Deserialize, Serialize};
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -96,9 +98,53 @@ pub(crate) struct End {
     pub(crate) stated: Option<Timestamp>,
     /// Why it was closed, unless it recovered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) reason: Option<String>,
+    pub(crate) reason: Option<EndReason>,
     /// The receivers for whose group wait it fired without being muted.
     pub(crate) owed: BTreeSet<String>,
+}
+
+/// Why an episode was closed. It is encoded and ordered as its text, so that a node can show and
+/// merge a cause that it does not know.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub(crate) enum EndReason {
+    Known(Cause),
+    /// From a newer version, or from the sender of a posted alert.
+    Other(String),
+}
+
+impl EndReason {
+    pub(crate) fn text(&self) -> &str {
+        match self {
+            EndReason::Known(cause) => cause.reason(),
+            EndReason::Other(text) => text,
+        }
+    }
+}
+
+impl From<String> for EndReason {
+    fn from(text: String) -> EndReason {
+        let known = Cause::ALL.into_iter().find(|cause| cause.reason() == text);
+        known.map_or(EndReason::Other(text), EndReason::Known)
+    }
+}
+
+impl From<EndReason> for String {
+    fn from(reason: EndReason) -> String {
+        reason.text().into()
+    }
+}
+
+impl Ord for EndReason {
+    fn cmp(&self, other: &EndReason) -> Ordering {
+        self.text().cmp(other.text())
+    }
+}
+
+impl PartialOrd for EndReason {
+    fn partial_cmp(&self, other: &EndReason) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 /// A member, and the run of it that was last heard of.
@@ -183,14 +229,13 @@ impl Episode {
 
     /// Returns about how many bytes it takes as JSON.
     pub(crate) fn size(&self) -> usize {
-        let owed = self
-            .end
-            .iter()
-            .flat_map(|end| end.owed.iter().chain(&end.reason));
+        let owed = self.end.iter().flat_map(|end| &end.owed);
+        let reason = self.end.iter().flat_map(|end| &end.reason);
         EPISODE_BASE_BYTES
             + self.rule.len()
             + alert_size(&self.alert)
             + text_size(self.settled.iter().chain(owed))
+            + text_size(reason.map(EndReason::text))
             + NODE_BYTES * (self.witnesses.len() + self.via.len())
     }
 }
@@ -227,6 +272,6 @@ pub(crate) fn alert_size(alert: &Alert) -> usize {
 }
 
 /// Counts more than the quotes and separators, because short strings take more in memory.
-fn text_size<'a>(texts: impl Iterator<Item = &'a String>) -> usize {
-    texts.map(|text| text.len() + 12).sum()
+fn text_size(texts: impl Iterator<Item = impl AsRef<str>>) -> usize {
+    texts.map(|text| text.as_ref().len() + 12).sum()
 }

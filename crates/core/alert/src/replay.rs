@@ -278,7 +278,7 @@ impl Replay {
             is_past: true,
             ..Circumstances::new(&moment, rule, &members, &context)
         };
-        for alert in self.tracker.apply(&circumstances, observation) {
+        for describe::Transition { alert, .. } in self.tracker.apply(&circumstances, observation) {
             if !alert.state.is_firing() {
                 if let Some(position) = self.open.remove(&alert.id) {
                     self.episodes[position].resolved = Some(time);

@@ -5,14 +5,13 @@ use crate::circumstances::{MemberIndex, Placement};
 use crate::clock::ClockStep;
 use crate::config::{AlertRule, Policy};
 use crate::dependence::{self, Dependence};
-use crate::describe::Cause;
+use crate::describe::{Cause, Transition};
 use crate::moment::{Moment, is_live};
 use crate::query::{EvaluateRule, RuleResult};
 use crate::rule::{CompiledRule, REACHABILITY, Scope};
 use crate::sharing::Sharing;
 use crate::summary::Summary;
 use crate::template;
-use peermon_api::Alert;
 use peermon_model::memory::Ledger;
 use peermon_model::names::{NAME_LABEL, SOURCE_UP};
 use peermon_model::{
@@ -450,14 +449,14 @@ impl Rules {
     pub(crate) fn keep_own_changes(
         moment: &Moment<'_>,
         is_holder: bool,
-        changes: &mut Vec<(Scope, Arc<Alert>)>,
+        changes: &mut Vec<(Scope, Transition)>,
     ) {
         if changes.iter().all(|(scope, _)| *scope == Scope::Local) {
             return;
         }
         let me = moment.table.me;
         let ranked = evaluators(moment);
-        changes.retain(|(scope, alert)| match scope {
+        changes.retain(|(scope, Transition { alert, .. })| match scope {
             Scope::Local => true,
             Scope::Members if alert.node == moment.name => ranked.iter().all(|id| *id == me),
             Scope::Members => is_holder,

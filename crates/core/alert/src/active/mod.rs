@@ -6,7 +6,7 @@ mod queried;
 
 use crate::circumstances::{Circumstances, MemberIndex, Placement};
 use crate::dependence::Dependence;
-use crate::describe::{self, Cause};
+use crate::describe::{self, Cause, Transition};
 use crate::expansion::Expanded;
 use crate::live::{LiveSeries, Window};
 use crate::moment::{Moment, is_live};
@@ -117,7 +117,7 @@ pub(crate) enum Duty {
 pub(crate) struct Effects {
     pub(crate) outputs: Vec<Output>,
     /// The alerts that fired, began to flap or were resolved.
-    pub(crate) changes: Vec<(Scope, Arc<Alert>)>,
+    pub(crate) changes: Vec<(Scope, Transition)>,
     pub(crate) missed: Vec<MissedEpisode>,
 }
 
@@ -131,9 +131,9 @@ pub(crate) struct MissedEpisode {
 }
 
 impl Effects {
-    pub(crate) fn add_changes(&mut self, scope: Scope, alerts: Vec<Arc<Alert>>) {
+    pub(crate) fn add_changes(&mut self, scope: Scope, changes: Vec<Transition>) {
         self.changes
-            .extend(alerts.into_iter().map(|alert| (scope, alert)));
+            .extend(changes.into_iter().map(|change| (scope, change)));
     }
 }
 
@@ -272,7 +272,7 @@ impl ActiveRule {
         (&self.rule, &mut self.tracker)
     }
 
-    pub(crate) fn close(&self, cause: Cause) -> Vec<Arc<Alert>> {
+    pub(crate) fn close(&self, cause: Cause) -> Vec<Transition> {
         let closed = self.alerts().filter_map(|a| describe::close(a, cause));
         closed.collect()
     }
@@ -299,7 +299,7 @@ impl ActiveRule {
 
     /// Takes over the alerts of the rule's previous version, and its windows if they still apply.
     /// Returns the alerts that end.
-    pub(crate) fn inherit(&mut self, previous: ActiveRule) -> Vec<Arc<Alert>> {
+    pub(crate) fn inherit(&mut self, previous: ActiveRule) -> Vec<Transition> {
         let old = previous.rule.rule();
         let new = self.rule.rule();
         if old == new {
@@ -579,7 +579,7 @@ impl ActiveRule {
         &mut self,
         circumstances: &Circumstances<'_>,
         observation: &Observation,
-    ) -> Vec<Arc<Alert>> {
+    ) -> Vec<Transition> {
         let dropped = self.tracker.dropped();
         let changes = self.tracker.apply(circumstances, observation);
         self.excess = self.tracker.dropped() - dropped;

@@ -4,6 +4,7 @@ use super::budget::RuleBudget;
 use super::{ActiveRule, Duty, Effects, MissedEpisode, Round};
 use crate::checkpoint::Checkpoint;
 use crate::circumstances::Circumstances;
+use crate::describe::Transition;
 use crate::describe::{self};
 use crate::expansion::Expansion;
 use crate::gaps::{GapCause, LOOKBACK};
@@ -422,7 +423,7 @@ impl ActiveRule {
                 },
                 &observation,
             );
-            for alert in &changes {
+            for Transition { alert, .. } in &changes {
                 if alert.state.is_firing() {
                     fired
                         .entry(alert.id.clone())

@@ -9,7 +9,7 @@ use super::sync::Links;
 use super::view::View;
 use crate::active::WARM_UP;
 use crate::describe::Cause;
-use crate::episode::{End, Episode, EpisodeId, Kind, UNREACHABLE};
+use crate::episode::{End, EndReason, Episode, EpisodeId, Kind, UNREACHABLE};
 use crate::episode_log::{Log, RETENTION};
 use crate::moment::is_live;
 use crate::protocol::Output;
@@ -98,7 +98,7 @@ impl Closer {
             self.unobserved.insert(episode.id, absence);
 
             if let Some((time, cause)) = self.verdict(evidence, episode, absence) {
-                let reason = cause.map(|cause| cause.reason().into());
+                let reason = cause.map(EndReason::Known);
                 let audible = view
                     .muting(episode)
                     .is_none()
@@ -322,13 +322,14 @@ impl Evidence<'_, '_> {
             .others(episode)
             .filter(|other| self.view.may_end(other, episode));
         let ends = same.filter_map(|other| other.end.as_ref());
-        let causes = [None, Some(Cause::MissingData), Some(Cause::MissingNode)];
-        ends.filter(|end| end.time > episode.fired).find_map(|end| {
-            let cause = causes
-                .into_iter()
-                .find(|cause| cause.map(Cause::reason) == end.reason.as_deref())?;
-            Some((end.time, cause))
-        })
+        ends.filter(|end| end.time > episode.fired)
+            .find_map(|end| match end.reason {
+                None => Some((end.time, None)),
+                Some(EndReason::Known(cause @ (Cause::MissingData | Cause::MissingNode))) => {
+                    Some((end.time, Some(cause)))
+                }
+                Some(_) => None,
+            })
     }
 
     /// Returns the end that a receiver has been told of, from an episode that has since left the log.
@@ -399,7 +400,7 @@ impl Evidence<'_, '_> {
 pub(super) fn end_of(
     view: &View<'_>,
     episode: &Episode,
-    reason: Option<String>,
+    reason: Option<EndReason>,
     audible: Option<Duration>,
 ) -> End {
     let receivers = view.router.destinations().iter().filter(|(_, to)| {

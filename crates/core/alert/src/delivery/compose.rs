@@ -185,7 +185,7 @@ fn notified(notice: &Notice, is_shortened: bool, sequence: u32) -> NotifiedAlert
         alert.state = AlertState::Resolved;
         alert.suppressed = None;
         if let Some(reason) = &end.reason {
-            mark_closed(alert, reason);
+            mark_closed(alert, reason.text());
         }
     }
     NotifiedAlert {

@@ -60,7 +60,8 @@ pub(crate) use view::View;
 use crate::active::{ActiveRule, MissedEpisode, Round};
 use crate::attempt::{AttemptId, SendOutcome};
 use crate::config::Policy;
-use crate::episode::{Kind, StartId};
+use crate::describe::Transition;
+use crate::episode::{EndReason, Kind, StartId};
 use crate::episode_log::{Changes, Delta, Log, MessageSubject, Stream};
 use crate::messages::{ClaimAlerts, ClaimReply, SyncLog};
 use crate::moment::Moment;
@@ -74,7 +75,7 @@ use closing::{Closer, Evidence};
 use leases::Leases;
 use notifier::{Notifier, Shared};
 use opening::Opener;
-use peermon_api::{Alert, AlertList};
+use peermon_api::AlertList;
 use peermon_model::memory::Ledger;
 use peermon_model::pull::Progress;
 use peermon_model::{Instant, NodeEntry, NodeId, Principal};
@@ -231,11 +232,11 @@ impl Delivery {
 
     /// Takes the alerts that this node's rules have just resolved, and follows those that fire. Returns
     /// the resolved ones that have not ended, because another node may still have them.
-    pub(crate) fn follow_rules<'a>(
+    pub(crate) fn follow_rules(
         &mut self,
         view: &View<'_>,
         rules: &Rules,
-        resolved: impl Iterator<Item = &'a Alert>,
+        resolved: impl Iterator<Item = Transition>,
         missed: &[MissedEpisode],
         outputs: &mut Vec<Output>,
     ) -> BTreeSet<String> {
@@ -246,7 +247,7 @@ impl Delivery {
         }
         let is_holder = self.roles.is_holder();
         let unreachable = self.opener.follow_links(view, &self.links);
-        let is_resolved = |alert: &&Alert| !alert.state.is_firing();
+        let is_resolved = |change: &Transition| !change.alert.state.is_firing();
         let ends = std::mem::take(&mut self.posted.stated_ends);
         let released = self.opener.end(view, resolved, &ends, &mut self.log);
         for episode in missed {
@@ -254,7 +255,11 @@ impl Delivery {
         }
         self.opener.end(
             view,
-            unreachable.iter().map(|alert| &**alert).filter(is_resolved),
+            unreachable
+                .iter()
+                .cloned()
+                .map(Transition::from)
+                .filter(is_resolved),
             &ends,
             &mut self.log,
         );
@@ -271,7 +276,11 @@ impl Delivery {
             let mut episodes = self.log.episodes_of(&alert.id);
             alert.state.is_firing() || episodes.any(|held| held.value.is_open())
         });
-        let ended = posted.iter().map(|alert| &**alert).filter(is_resolved);
+        let ended = posted
+            .iter()
+            .cloned()
+            .map(Transition::from)
+            .filter(is_resolved);
         self.opener.end(view, ended, &ends, &mut self.log);
         outputs.extend(posted.into_iter().map(Output::Record));
 
@@ -639,8 +648,8 @@ impl Delivery {
                 if episode.kind != Kind::Member && (is_own || self.roles.is_holder()) {
                     let reason = end
                         .reason
-                        .as_deref()
-                        .unwrap_or("a later evaluation does not have it");
+                        .as_ref()
+                        .map_or("a later evaluation does not have it", EndReason::text);
                     outputs.push(Output::Note(
                         Arc::clone(&episode.alert),
                         Note::Closed(reason.into()),

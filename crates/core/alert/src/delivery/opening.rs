@@ -7,8 +7,8 @@ use super::view::View;
 use crate::active::MissedEpisode;
 use crate::alerter::WARM_UP;
 use crate::clock::{TOLERANCE, distance};
-use crate::describe::{CLOSED_BECAUSE, Cause, HELD_BECAUSE};
-use crate::episode::{Episode, EpisodeId, Kind, Sighting, UNREACHABLE};
+use crate::describe::{CLOSED_BECAUSE, Cause, HELD_BECAUSE, Transition};
+use crate::episode::{EndReason, Episode, EpisodeId, Kind, Sighting, UNREACHABLE};
 use crate::episode_log::Log;
 use crate::fairness::Excess;
 use crate::moment::SAME_CAUSE;
@@ -102,26 +102,31 @@ impl Opener {
 
     /// Ends the episodes of alerts that a rule has resolved or closed. Returns the alerts whose episodes
     /// stay open, because this node has only lost sight of them.
-    pub(super) fn end<'a>(
+    pub(super) fn end(
         &mut self,
         view: &View<'_>,
-        alerts: impl Iterator<Item = &'a Alert>,
+        changes: impl Iterator<Item = Transition>,
         stated_ends: &BTreeMap<String, Timestamp>,
         log: &mut Log,
     ) -> BTreeSet<String> {
         let mut released = BTreeSet::new();
-        for alert in alerts {
+        for Transition { alert, cause } in changes {
             let Some(open) = self
                 .open
                 .remove(&alert.id)
-                .or_else(|| self.adopt(view, alert, log))
+                .or_else(|| self.adopt(view, &alert, log))
             else {
                 continue;
             };
-            let reason = alert.annotations.get(CLOSED_BECAUSE).cloned();
-            let is_statement = reason
-                .as_deref()
-                .is_some_and(|r| r != Cause::MissingData.reason());
+            // A posted alert can bring a reason of its own.
+            let reason = cause.map(EndReason::Known).or_else(|| {
+                alert
+                    .annotations
+                    .get(CLOSED_BECAUSE)
+                    .cloned()
+                    .map(EndReason::from)
+            });
+            let is_statement = cause.is_some_and(|cause| cause != Cause::MissingData);
             let audible = open.audible(view.now());
             self.update(view, log, open.id, |episode| {
                 if !is_statement && has_lost_sight(view, episode) {
@@ -318,7 +323,7 @@ impl Opener {
             .filter(|episode| episode.is_open());
         for id in Vec::from_iter(open.map(|episode| episode.id)) {
             self.update(view, log, id, |episode| {
-                let reason = Some(Cause::NodeRevoked.reason().into());
+                let reason = Some(EndReason::Known(Cause::NodeRevoked));
                 episode.end = Some(end_of(view, episode, reason, None));
             });
         }

@@ -5,7 +5,7 @@ use super::notice::Notice;
 use super::sync::Links;
 use super::view::View;
 use crate::describe::{Cause, HELD_BECAUSE};
-use crate::episode::{End, Episode, EpisodeId, Kind};
+use crate::episode::{End, EndReason, Episode, EpisodeId, Kind};
 use crate::episode_log::{Certainty, Entry, Held, Log};
 use crate::protocol::DropReason;
 use crate::routing::{Destination, Inhibitions, ResolvedRoute};
@@ -286,7 +286,7 @@ impl<'a> Planner<'a, '_> {
             .as_mut()
             .filter(|_| copies.iter().all(|c| self.is_refuted(c)))
         {
-            end.reason.get_or_insert(Cause::CutOff.reason().into());
+            end.reason.get_or_insert(EndReason::Known(Cause::CutOff));
         }
         // The message has the last value, as Alertmanager's does.
         let mut alert = Arc::clone(&known.alert);

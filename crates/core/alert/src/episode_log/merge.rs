@@ -9,7 +9,7 @@ use super::entry::{PAST_MAX, SEEN_MAX, copy_of, hearsay_of};
 use super::finished::Finished;
 use super::{Certainty, Changes, ENTRY_BASE_BYTES, Entry, Log, RETENTION, RUNS_MAX, Stream};
 use crate::describe::Cause;
-use crate::episode::{End, Episode, Kind};
+use crate::episode::{End, EndReason, Episode, Kind};
 use crate::moment::{Moment, is_live};
 use peermon_api::Alert;
 use peermon_model::{Instant, NodeId, Timestamp};
@@ -123,7 +123,7 @@ impl Log {
             let end = held.is_hearsay().then(|| End {
                 time: held.fired,
                 stated: None,
-                reason: Some(Cause::NodeRevoked.reason().into()),
+                reason: Some(EndReason::Known(Cause::NodeRevoked)),
                 owed: BTreeSet::new(),
             });
             let episode = Episode {

@@ -3,20 +3,27 @@
 use super::lookup::Lookup;
 use super::{Results, Tracked, Tracker};
 use crate::circumstances::Circumstances;
-use crate::describe::{self, Cause};
+use crate::describe::{self, Cause, Transition};
 use crate::fairness::{Claim, interleave};
 use crate::rule::Scope;
-use peermon_api::Alert;
 use peermon_model::LabelSet;
 use peermon_model::names::INSTANCE;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 /// The alerts of a rule that are remembered, unless they are all the host's.
 const ALERTS_MAX: usize = 10_240;
 /// The memory of a rule's alerts. The least is enough for a thousand, even if the ledger is full.
 const BYTES_MIN: usize = 3 << 20;
 const BYTES_MAX: usize = 48 << 20;
+
+/// The order in which alerts are kept at the limit.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Priority {
+    Returned,
+    New,
+    FiringWithoutResult,
+    PendingWithoutResult,
+}
 
 impl Tracker {
     /// A rule leaves a quarter of what it could take to others, and keeps what it has.
@@ -36,7 +43,7 @@ impl Tracker {
         &mut self,
         circumstances: &Circumstances<'_>,
         results: &Results<'_>,
-        changes: &mut Vec<Arc<Alert>>,
+        changes: &mut Vec<Transition>,
     ) {
         let when = &results.when;
         // An alert that waits for its `clear` has only a subject.
@@ -60,24 +67,24 @@ impl Tracker {
                 || self.memory_bytes(circumstances.rule) + added > self.bytes_max())
         {
             let old = self.alerts.iter().map(|(labels, tracked)| {
-                let rank = match when.get(labels) {
-                    Some(_) => 0,
-                    None if tracked.lifecycle.is_firing() => 2,
-                    None => 3,
+                let priority = match when.get(labels) {
+                    Some(_) => Priority::Returned,
+                    None if tracked.lifecycle.is_firing() => Priority::FiringWithoutResult,
+                    None => Priority::PendingWithoutResult,
                 };
-                (rank, labels, tracked.producer.as_ref())
+                (priority, labels, tracked.producer.as_ref())
             });
             let added = new
                 .iter()
-                .map(|(labels, e)| (1, *labels, e.producer.as_ref()));
+                .map(|(labels, e)| (Priority::New, *labels, e.producer.as_ref()));
             let mut candidates: Vec<_> = old.chain(added).collect();
-            candidates.sort_by_key(|(rank, ..)| *rank);
-            // The instances of a producer take turns too.
+            candidates.sort_by_key(|(priority, ..)| *priority);
+            // The instances of a producer take turns too, with old and new results alike.
             let mut used = BTreeMap::<_, usize>::new();
-            candidates.sort_by_cached_key(|&(rank, labels, producer)| {
+            candidates.sort_by_cached_key(|&(priority, labels, producer)| {
                 let turn = used.entry((producer, labels.get(INSTANCE))).or_default();
                 *turn += 1;
-                (rank.max(1), *turn)
+                (priority.max(Priority::New), *turn)
             });
             let candidates = interleave(candidates, |(_, labels, producer)| Claim {
                 producer: *producer,

@@ -7,7 +7,7 @@ mod verdict;
 
 use crate::circumstances::Circumstances;
 use crate::clock::ClockStep;
-use crate::describe::{self, Cause};
+use crate::describe::{self, Cause, Transition};
 use crate::episode::alert_size;
 use crate::gaps::Gap;
 use crate::moment::Moment;
@@ -268,7 +268,7 @@ impl Tracker {
         &mut self,
         circumstances: &Circumstances<'_>,
         observation: &Observation,
-    ) -> Vec<Arc<Alert>> {
+    ) -> Vec<Transition> {
         let results = Results::new(circumstances, observation);
         let now = observation.time;
         let has_all = matches!(circumstances.coverage, Coverage::Except(_))
@@ -314,7 +314,7 @@ impl Tracker {
     }
 
     /// Lets time pass between evaluations, and returns the same as [`Tracker::apply`].
-    pub(crate) fn advance(&mut self, circumstances: &Circumstances<'_>) -> Vec<Arc<Alert>> {
+    pub(crate) fn advance(&mut self, circumstances: &Circumstances<'_>) -> Vec<Transition> {
         let mut changes = Vec::new();
         self.update_all(
             circumstances,
@@ -329,7 +329,7 @@ impl Tracker {
         &mut self,
         circumstances: &Circumstances<'_>,
         now: Timestamp,
-        changes: &mut Vec<Arc<Alert>>,
+        changes: &mut Vec<Transition>,
         judge: impl Fn(&LabelSet, &mut Tracked) -> Option<Verdict>,
     ) {
         self.alerts.retain(|labels, tracked| {
@@ -385,7 +385,7 @@ impl Tracker {
     }
 
     /// Takes the alerts of a replay, unless this node's have come further. Returns those that now fire.
-    pub(crate) fn merge(&mut self, replayed: Tracker) -> Vec<Arc<Alert>> {
+    pub(crate) fn merge(&mut self, replayed: Tracker) -> Vec<Transition> {
         let mut fired = Vec::new();
         for (labels, new) in replayed
             .alerts
@@ -397,7 +397,8 @@ impl Tracker {
                 || own.alert.is_none()
                 || new.lifecycle.since() < own.lifecycle.since();
             if is_ahead && !own.lifecycle.is_firing() {
-                fired.extend(new.alert.clone().filter(|alert| alert.state.is_firing()));
+                let firing = new.alert.clone().filter(|alert| alert.state.is_firing());
+                fired.extend(firing.map(Transition::from));
                 *own = Tracked { last: None, ..new };
             }
         }
@@ -483,7 +484,7 @@ impl Tracker {
         moment: &Moment<'_>,
         rule: &CompiledRule,
         old: &str,
-    ) -> Vec<Arc<Alert>> {
+    ) -> Vec<Transition> {
         let relabel = |labels: &LabelSet| -> LabelSet {
             let pairs = labels.iter().map(|(name, value)| match name {
                 INSTANCE => (name, moment.name),
@@ -530,7 +531,7 @@ impl Tracker {
     pub(crate) fn close_departed(
         &mut self,
         cause: &dyn Fn(NodeId, &str) -> Option<Cause>,
-    ) -> Vec<Arc<Alert>> {
+    ) -> Vec<Transition> {
         let mut closed = Vec::new();
         self.alerts.retain(|labels, tracked| {
             let (Some(alert), Some(member)) = (&tracked.alert, tracked.member) else {

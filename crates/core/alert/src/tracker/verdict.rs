@@ -4,7 +4,7 @@ use super::lookup::Lookup;
 use super::trends::Trends;
 use super::{Results, Tracked, Verdict};
 use crate::circumstances::Circumstances;
-use crate::describe::{self, Cause, HELD_BECAUSE, Occurrence};
+use crate::describe::{self, Cause, HELD_BECAUSE, Occurrence, Transition};
 use crate::gaps::{self, GapCause, HOLD_MAX};
 use crate::observation::Element;
 use crate::rule::{CompiledRule, Scope};
@@ -278,7 +278,7 @@ impl Tracked {
         now: Timestamp,
         verdict: Verdict,
         trends: &Trends,
-    ) -> Option<Arc<Alert>> {
+    ) -> Option<Transition> {
         let before = self.alert.as_ref().map(|alert| alert.state);
         let held_since = self.lifecycle.holds_since();
         if verdict.reading == Reading::Bad && self.lifecycle.state().is_none() {
@@ -297,6 +297,7 @@ impl Tracked {
         self.alert
             .clone()
             .filter(|_| state.is_firing() && before != Some(state))
+            .map(Transition::from)
     }
 
     /// Lets `for` count from when the member went, if that was before this node started.
@@ -312,7 +313,7 @@ impl Tracked {
     }
 
     /// Removes the alert, and returns its end if it was firing.
-    fn resolve(&mut self, now: Timestamp, verdict: Verdict, trends: &Trends) -> Option<Arc<Alert>> {
+    fn resolve(&mut self, now: Timestamp, verdict: Verdict, trends: &Trends) -> Option<Transition> {
         self.end_hold();
         let mut alert = self.alert.take().filter(|alert| alert.state.is_firing())?;
         if let Some(cause) = verdict.cause {
@@ -324,7 +325,7 @@ impl Tracked {
             resolved.value = Some(value).filter(|value| value.is_finite());
             resolved.evidence.trend = trends.get(self.subject.as_ref(), now, value);
         }
-        Some(alert)
+        Some(alert.into())
     }
 
     /// Brings the alert's state, value and texts up to date.
