@@ -17,6 +17,15 @@ use std::time::Duration;
 /// The least time between two requests to one node, whose targets change one by one in a failover.
 const REQUEST_PAUSE: Duration = Duration::from_secs(2);
 
+/// Whether another node records series of a target that a rule may select.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Overlap {
+    Shared,
+    Exclusive,
+    /// A node that may have such series has not answered.
+    Unknown,
+}
+
 /// What the other running nodes are recording.
 #[derive(Debug, Default)]
 pub(crate) struct Sharing {
@@ -45,7 +54,7 @@ struct Answer {
 }
 
 impl Sharing {
-    /// Returns a number that changes whenever a result of [`Sharing::is_shared`] may.
+    /// Returns a number that changes whenever a result of [`Sharing::overlap`] may.
     pub(crate) fn version(&self) -> u64 {
         self.version
     }
@@ -75,14 +84,14 @@ impl Sharing {
         self.version += previous.len() as u64;
     }
 
-    /// Returns whether a target is shared, or `None` until some node has answered. `is_assigned` says
+    /// Returns whether a target is shared. `is_assigned` says
     /// that this node is the one that is meant to record the series that it has.
-    pub(crate) fn is_shared(
+    pub(crate) fn overlap(
         &mut self,
         circumstances: &Circumstances<'_>,
         target: &Target,
         is_assigned: bool,
-    ) -> Option<bool> {
+    ) -> Overlap {
         let rule = circumstances.rule;
         let is_own = target.instance == circumstances.moment.name;
         let is_host = target.job.as_deref() == Some(NODE_JOB);
@@ -91,27 +100,27 @@ impl Sharing {
             && ((!rule.is_per_series() && (is_host || target.job.is_none()))
                 || !member.record.target_labels().is_empty())
         {
-            return Some(true);
+            return Overlap::Shared;
         }
         let selectors = Vec::from_iter(rule.selectors_for(&target.instance));
         if selectors.is_empty()
             || (is_own && is_host && rule.is_per_series())
             || (is_assigned && rule.is_threshold())
         {
-            return Some(false);
+            return Overlap::Exclusive;
         }
 
-        let mut is_shared = Some(false);
+        let mut overlap = Overlap::Exclusive;
         for holder in self.holders.values_mut() {
-            // A node's alerts about itself must not depend on another, and one job has one poller.
-            let guess = holder.has_failed.then_some(!is_own && target.job.is_none());
-            match holder.records(target, &selectors).or(guess) {
-                Some(true) => return Some(true),
-                Some(false) => {}
-                None => is_shared = None,
+            match holder.overlap(target, &selectors) {
+                Overlap::Shared => return Overlap::Shared,
+                Overlap::Unknown if !holder.has_failed => overlap = Overlap::Unknown,
+                // A node's alerts about itself must not depend on another, and one job has one poller.
+                Overlap::Unknown if !is_own && target.job.is_none() => return Overlap::Shared,
+                Overlap::Unknown | Overlap::Exclusive => {}
             }
         }
-        is_shared
+        overlap
     }
 
     /// Asks the nodes whose answers are missing or out of date.
@@ -156,11 +165,11 @@ impl Sharing {
 }
 
 impl Holder {
-    /// Returns whether it records a selected series of the target, if that is known.
-    fn records(&mut self, target: &Target, selectors: &[&Selector]) -> Option<bool> {
+    /// Returns whether it records a selected series of the target.
+    fn overlap(&mut self, target: &Target, selectors: &[&Selector]) -> Overlap {
         let instance = &target.instance;
         if !self.instances.may_contain(instance) {
-            return Some(false);
+            return Overlap::Exclusive;
         }
         if !self.wanted.contains(instance) {
             self.wanted.insert(instance.clone());
@@ -169,11 +178,18 @@ impl Holder {
         let answer = self.answer.as_ref().filter(|answer| {
             answer.instances.contains(instance)
                 && (answer.version == self.version || self.has_failed)
-        })?;
-        Some(answer.jobs.iter().any(|held| {
+        });
+        let Some(answer) = answer else {
+            return Overlap::Unknown;
+        };
+        let has_series = answer.jobs.iter().any(|held| {
             held.instances.contains(instance)
                 && target.job.as_ref().is_none_or(|job| *job == held.job)
                 && selectors.iter().any(|selector| held.may_match(selector))
-        }))
+        });
+        match has_series {
+            true => Overlap::Shared,
+            false => Overlap::Exclusive,
+        }
     }
 }

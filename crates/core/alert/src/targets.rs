@@ -19,7 +19,7 @@ use crate::gaps::HOLD_MAX;
 use crate::query::EvaluateRule;
 use crate::query::Steps;
 use crate::rule::{CompiledRule, QUERY_INTERVAL, Scope};
-use crate::sharing::Sharing;
+use crate::sharing::{Overlap, Sharing};
 use peermon_model::names::JOB;
 use peermon_model::{LabelSet, Point, Principal, SeriesId, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -265,7 +265,7 @@ impl Targets {
         }
 
         let is_free =
-            |target: &Target| sharing.is_shared(circumstances, target, false) == Some(false);
+            |target: &Target| sharing.overlap(circumstances, target, false) == Overlap::Exclusive;
         for target in Vec::from_iter(self.left_to_others.extract_if(.., is_free)) {
             self.take(target, true);
         }
@@ -274,16 +274,16 @@ impl Targets {
         for (target, progress) in &mut self.all {
             let is_local = circumstances.rule.scope() == Scope::Local;
             let was_shared = progress.is_shared;
-            let shared = match is_local {
-                true => sharing.is_shared(
+            let overlap = match is_local {
+                true => sharing.overlap(
                     circumstances,
                     target,
                     progress.can_move && progress.series > 0,
                 ),
-                false => Some(true),
+                false => Overlap::Shared,
             };
             let is_own = target.instance == circumstances.moment.name && !progress.can_move;
-            progress.update(circumstances, shared, is_own);
+            progress.update(circumstances, overlap, is_own);
 
             let has_left = std::mem::take(&mut progress.has_left);
             if progress.series == 0
@@ -481,12 +481,15 @@ impl Progress {
     }
 
     /// `is_own` says that no other node can have evaluated it.
-    fn update(&mut self, circumstances: &Circumstances<'_>, shared: Option<bool>, is_own: bool) {
+    fn update(&mut self, circumstances: &Circumstances<'_>, overlap: Overlap, is_own: bool) {
         let now = circumstances.moment.wall.whole_millis();
         let was_by_query = self.by_query;
-        let is_new = std::mem::take(&mut self.is_new) || (self.is_shared && shared == Some(false));
-        self.is_shared = shared.unwrap_or(self.is_shared);
-        self.is_certain = shared.is_some();
+        let is_new =
+            std::mem::take(&mut self.is_new) || (self.is_shared && overlap == Overlap::Exclusive);
+        self.is_certain = overlap != Overlap::Unknown;
+        if self.is_certain {
+            self.is_shared = overlap == Overlap::Shared;
+        }
         if is_new && !is_own {
             self.takeover = Some(Takeover {
                 since: now,

@@ -81,6 +81,14 @@ enum Verdict {
     Unknown,
 }
 
+/// Whether history has a series.
+#[derive(Clone, Copy)]
+enum Presence {
+    Present,
+    Absent,
+    Unknown,
+}
+
 impl Unmatched {
     pub(crate) fn new(cx: &Context) -> Unmatched {
         Unmatched {
@@ -219,8 +227,8 @@ struct Search<'a> {
     recorded: BTreeSet<String>,
     /// Whether the rules have yet to run, and to have their metrics collected.
     is_before_apply: bool,
-    /// Whether each selector has had a series since a time. `None` is unknown.
-    found: BTreeMap<(String, Timestamp), Option<bool>>,
+    /// Whether each selector has had a series since a time.
+    found: BTreeMap<(String, Timestamp), Presence>,
     start: Timestamp,
     /// The names of the nodes whose history cannot be read, once an answer has been incomplete.
     unread: Option<Result<BTreeSet<String>, peermon_api::Error>>,
@@ -302,10 +310,10 @@ impl<'a> Search<'a> {
     /// Looks for the series of a selector in history. If there are none, it adds the matchers one
     /// label at a time, and blames the first that leaves nothing.
     async fn selector(&mut self, selector: &Selector, from: Timestamp) -> Verdict {
-        match self.exists(selector, from).await {
-            Some(true) => return Verdict::Matched,
-            Some(false) => {}
-            None => return Verdict::Unknown,
+        match self.presence(selector, from).await {
+            Presence::Present => return Verdict::Matched,
+            Presence::Absent => {}
+            Presence::Unknown => return Verdict::Unknown,
         }
 
         let mut labels = Vec::from_iter(selector.matchers().iter().map(Matcher::label));
@@ -319,10 +327,10 @@ impl<'a> Search<'a> {
         let mut matched = Selector::all();
         for (index, label) in labels.iter().enumerate() {
             let narrower = selector.filtered(|matcher| labels[..=index].contains(&matcher.label()));
-            match self.exists(&narrower, from).await {
-                Some(true) => matched = narrower,
-                Some(false) => return self.blame(selector, &matched, label, from).await,
-                None => break,
+            match self.presence(&narrower, from).await {
+                Presence::Present => matched = narrower,
+                Presence::Absent => return self.blame(selector, &matched, label, from).await,
+                Presence::Unknown => break,
             }
         }
         Verdict::Unknown
@@ -377,15 +385,15 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// Returns whether a selector has had a series since `from`, or `None` if that is unknown.
-    async fn exists(&mut self, selector: &Selector, from: Timestamp) -> Option<bool> {
+    /// Returns whether a selector has had a series since `from`.
+    async fn presence(&mut self, selector: &Selector, from: Timestamp) -> Presence {
         // Queries refuse such a selector, which nearly every series matches.
         if selector
             .matchers()
             .iter()
             .all(|matcher| matcher.matches(""))
         {
-            return Some(true);
+            return Presence::Present;
         }
         let key = (selector.to_promql(), from);
         if let Some(found) = self.found.get(&key) {
@@ -393,11 +401,11 @@ impl<'a> Search<'a> {
         }
 
         let found = match self.values(selector, NAME_LABEL, from, 1).await {
-            Some(list) if !list.values.is_empty() => Some(true),
-            Some(list) => {
-                (list.warnings.is_empty() || self.has_all_running().await).then_some(false)
+            Some(list) if !list.values.is_empty() => Presence::Present,
+            Some(list) if list.warnings.is_empty() || self.has_all_running().await => {
+                Presence::Absent
             }
-            None => None,
+            _ => Presence::Unknown,
         };
         self.found.insert(key, found);
         found

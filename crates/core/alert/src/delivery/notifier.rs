@@ -195,10 +195,10 @@ impl Notifier {
             if !leased.contains(alert.as_str()) && !busy.contains(alert.as_str()) {
                 self.carry_out(view.now(), &alert, &plan, shared.log, shared.outputs);
             }
-            let is_waiting = self.outbox.get(&alert).map(|due| !due.is_ready(view.now()));
-            match (plan.is_muted, is_waiting) {
-                (true, None) => drop(self.muted.insert(alert)),
-                (_, Some(true)) => {}
+            match self.outbox.get(&alert) {
+                // A message that is not due yet leaves the mark unchanged.
+                Some(due) if !due.is_ready(view.now()) => {}
+                None if plan.is_muted => drop(self.muted.insert(alert)),
                 _ => drop(self.muted.remove(&alert)),
             }
         }
