@@ -49,6 +49,7 @@ pub(crate) async fn run(service: Arc<Service>) {
     let mut driver = Driver {
         service: Arc::clone(&service),
         receivers: BTreeMap::new(),
+        sends_to: BTreeSet::new(),
         demands: Vec::new(),
         heartbeats: BTreeMap::new(),
         metrics: Metrics::default(),
@@ -112,6 +113,8 @@ pub(crate) async fn run(service: Arc<Service>) {
 struct Driver {
     service: Arc<Service>,
     receivers: BTreeMap<String, AlertReceiver>,
+    /// The receivers to which this node sends, as last logged.
+    sends_to: BTreeSet<String>,
     demands: Vec<DemandGuard>,
     /// When each heartbeat is next due.
     heartbeats: BTreeMap<String, Instant>,
@@ -132,6 +135,7 @@ impl Driver {
         let receivers = settings::receivers(cx);
         for (name, old) in &self.receivers {
             if receivers.get(name) != Some(old) {
+                tracing::info!(receiver = name, "a receiver was changed or removed");
                 self.heartbeats.remove(name);
                 self.service.faults.lock().forget(name);
                 self.service.lock().handle_receiver_change(name);
@@ -165,6 +169,11 @@ impl Driver {
                 movable_sources: self.movable.borrow_and_update().clone(),
                 unpolled: self.unpolled.borrow_and_update().clone(),
             };
+            tracing::debug!(
+                taken = placement.taken.len(),
+                unpolled = placement.unpolled.len(),
+                "rules follow a new placement of targets"
+            );
             self.service.lock().handle_placement(placement);
         }
     }
@@ -194,6 +203,7 @@ impl Driver {
             self.is_revoked = !self.is_revoked;
             self.service.lock().handle_revoked(revoked_nodes(cx));
         }
+        let table_changed = std::mem::take(&mut self.table_changed);
         let outputs = self.service.with(|alerter, moment| {
             set_agreed_boot_time(alerter.update_clock(&Moment {
                 wall: system_time(),
@@ -204,7 +214,7 @@ impl Driver {
                 ..*moment
             };
 
-            if std::mem::take(&mut self.table_changed) {
+            if table_changed {
                 alerter.handle_table_change(moment, |name| match self.receivers.get(name) {
                     Some(receiver) => senders::eligible(cx, name, receiver, moment.table),
                     None => moment.table.nodes.iter().collect(),
@@ -238,9 +248,28 @@ impl Driver {
             outputs
         });
         self.service.execute(outputs);
+        if table_changed {
+            self.log_duties();
+        }
         if !self.is_revoked {
             self.send_heartbeats();
         }
+    }
+
+    /// Logs the receivers to which this node starts or stops sending.
+    fn log_duties(&mut self) {
+        let me = self.service.cx.host.id();
+        let names = self.receivers.keys();
+        let own = names.filter(|name| self.service.lock().notifiers(name).contains(&me));
+        let sends_to = BTreeSet::from_iter(own.cloned());
+
+        for receiver in sends_to.difference(&self.sends_to) {
+            tracing::info!(receiver, "this node is now a sender");
+        }
+        for receiver in self.sends_to.difference(&sends_to) {
+            tracing::info!(receiver, "this node is no longer a sender");
+        }
+        self.sends_to = sends_to;
     }
 
     /// The standbys send heartbeats too: the cluster is lost only if none of them gets through.

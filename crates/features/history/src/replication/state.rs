@@ -118,6 +118,9 @@ impl Replication {
             store.receive(shipment, delivery)
         });
         let receipt = receipt.await?;
+        if is_returned {
+            tracing::debug!(?sender, "a holder has returned pages of this node");
+        }
 
         let incoming = Incoming {
             generation,

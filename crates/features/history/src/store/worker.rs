@@ -274,7 +274,9 @@ impl Worker {
 
     /// Says that the holders have returned whatever this node had lost before its start.
     pub(crate) fn set_restored(&self) {
-        self.signals.is_restored.send_replace(true);
+        if !self.signals.is_restored.send_replace(true) {
+            tracing::debug!("no longer waiting for holders to return lost history");
+        }
     }
 
     /// Returns whether that has been said, or history is off.
