@@ -1,7 +1,7 @@
 //! The command line of a script or plugin, which runs locally or over ssh.
 
 use crate::env::Env;
-use crate::error::CommandError;
+use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
 use crate::spec::{Origin, Spec};
 use serde::Deserialize;
 use std::process::Output;
@@ -23,26 +23,26 @@ pub(crate) struct Command {
 }
 
 impl Command {
-    pub(crate) fn new(spec: &Spec) -> Result<Command, String> {
+    pub(crate) fn new(spec: &Spec) -> Result<Command, DefinitionError> {
         let argv = split(spec.target())?;
         let options = spec.options::<Options>()?;
         if argv.is_empty() {
-            return Err("the target must be a command".into());
+            return Err(Invalid("the target must be a command".into()));
         }
         if spec.origin == Origin::Settings
             && (argv.len() > 1 || argv[0].contains('/') || !options.ssh_options.is_empty())
         {
-            return Err(
+            return Err(Invalid(
                 "cluster settings cannot choose a command line; put it under [sources.commands] \
                  in the nodes' configuration, and give its name as the target"
                     .into(),
-            );
+            ));
         }
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "@._-:".contains(c);
         if let Some(host) = &options.ssh
             && (host.is_empty() || host.starts_with('-') || !host.chars().all(is_allowed))
         {
-            return Err("ssh must be HOST or USER@HOST".into());
+            return Err(Invalid("ssh must be HOST or USER@HOST".into()));
         }
         Ok(Command { argv, options })
     }
@@ -58,7 +58,7 @@ impl Command {
     }
 
     /// Runs the command. Any exit status of the command itself is a success.
-    pub(crate) async fn output(&self, env: &Env) -> Result<Output, CommandError> {
+    pub(crate) async fn output(&self, env: &Env) -> Result<Output, RunError> {
         let Some(destination) = &self.options.ssh else {
             return env.output(&self.argv).await;
         };
@@ -70,7 +70,7 @@ impl Command {
         argv.extend(["--".into(), destination.clone(), remote.join(" ")]);
         let output = env.output(&argv).await?;
         if output.status.code() == Some(SSH_FAILED) {
-            return Err(CommandError::Ssh {
+            return Err(RunError::Ssh {
                 destination: destination.clone(),
                 stderr: message(&output),
             });
@@ -80,12 +80,8 @@ impl Command {
 }
 
 /// Describes a command that did not succeed.
-pub(crate) fn failure(output: &Output) -> String {
-    format!(
-        "the command failed ({}): {}",
-        output.status,
-        message(output)
-    )
+pub(crate) fn failure(output: &Output) -> RunError {
+    peermon_outbound::command::Error::Status(output.status, message(output)).into()
 }
 
 fn message(output: &Output) -> String {
@@ -93,7 +89,7 @@ fn message(output: &Output) -> String {
 }
 
 /// Splits a command line at spaces outside single or double quotes.
-fn split(line: &str) -> Result<Vec<String>, String> {
+fn split(line: &str) -> Result<Vec<String>, DefinitionError> {
     let mut words = Vec::new();
     let mut word = None::<String>;
     let mut quote = None;
@@ -109,7 +105,7 @@ fn split(line: &str) -> Result<Vec<String>, String> {
         }
     }
     if quote.is_some() {
-        return Err("the command has an unclosed quote".into());
+        return Err(Invalid("the command has an unclosed quote".into()));
     }
     words.extend(word);
     Ok(words)

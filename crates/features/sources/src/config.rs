@@ -1,6 +1,7 @@
 //! The `[[source]]` tables of the local configuration.
 
 use crate::api::SourceDefinition;
+use crate::error::{DefinitionError, DefinitionError::Invalid};
 use crate::scrape_job::Job;
 use crate::spec::Origin;
 use peermon_options::OptionSpec;
@@ -24,19 +25,19 @@ interval = "30s"
 pub(crate) struct FileSources(pub(crate) Vec<Job>);
 
 impl TryFrom<Vec<SourceDefinition>> for FileSources {
-    type Error = String;
+    type Error = DefinitionError;
 
-    fn try_from(tables: Vec<SourceDefinition>) -> Result<FileSources, String> {
+    fn try_from(tables: Vec<SourceDefinition>) -> Result<FileSources, DefinitionError> {
         let mut jobs = Vec::new();
         let mut names = BTreeSet::new();
         for (index, table) in tables.into_iter().enumerate() {
             let job = Job::new(table, Origin::File)
-                .map_err(|error| format!("source {}: {error}", index + 1))?;
+                .map_err(|error| DefinitionError::part(format!("source {}", index + 1), error))?;
             if !names.insert(job.name().to_string()) {
-                return Err(format!(
+                return Err(Invalid(format!(
                     "two sources are named {:?}; set `name` on one of them",
                     job.name()
-                ));
+                )));
             }
             jobs.push(job);
         }

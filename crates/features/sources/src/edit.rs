@@ -85,7 +85,7 @@ pub(crate) fn validate(definition: &SourceDefinition) -> Result<Job, Error> {
             DEFINITION_BYTES_MAX >> 10
         )));
     }
-    Job::new(definition.clone(), Origin::Settings).map_err(Error::BadRequest)
+    Ok(Job::new(definition.clone(), Origin::Settings)?)
 }
 
 /// Checks what depends on this node's table and configuration.

@@ -1,7 +1,7 @@
 //! Lets a running source report results, read secrets, run commands and receive messages.
 
-use crate::buffer::{Buffer, Jobs, Refusal, Update};
-use crate::error::CommandError;
+use crate::buffer::{Buffer, Jobs, Update};
+use crate::error::{DefinitionError::Invalid, Refusal, RunError};
 use crate::permissions::{self, Permissions};
 use crate::sample::Sample;
 use crate::spec::{Origin, Spec};
@@ -85,33 +85,30 @@ impl Env {
     ///
     /// Fails if the sample would exceed the limit on series or targets. A poll should return that
     /// error, and a listener should pass it to [`Env::warn`].
-    pub(crate) fn push(&self, sample: Sample) -> Result<(), String> {
+    pub(crate) fn push(&self, sample: Sample) -> Result<(), RunError> {
         self.warn_if_invalid(self.record(sample, Update::Set))
     }
 
     /// Like [`Env::push`], for [`Buffer::record_line`].
-    pub(crate) fn push_line(&self, series_text: &[u8], sample: Sample) -> Result<(), String> {
+    pub(crate) fn push_line(&self, series_text: &[u8], sample: Sample) -> Result<(), RunError> {
         let result = self
             .buffer()
             .record_line(series_text, sample, self.builtin());
         self.warn_if_invalid(result)
     }
 
-    fn warn_if_invalid(&self, result: Result<(), Refusal>) -> Result<(), String> {
+    fn warn_if_invalid(&self, result: Result<(), Refusal>) -> Result<(), RunError> {
         match result {
-            Ok(()) => Ok(()),
-            Err(Refusal::Invalid(problem)) => {
-                self.warn(problem);
-                Ok(())
-            }
-            Err(Refusal::Full(problem)) => Err(problem),
+            Ok(()) => {}
+            Err(refusal) if refusal.stops_poll() => return Err(refusal.into()),
+            Err(refusal) => self.warn(refusal),
         }
+        Ok(())
     }
 
     /// Like [`Env::push`], for a value that depends on earlier ones. Also fails if it is invalid.
-    pub(crate) fn update(&self, sample: Sample, update: Update) -> Result<(), String> {
-        let result = self.record(sample, update);
-        result.map_err(|(Refusal::Invalid(problem) | Refusal::Full(problem))| problem)
+    pub(crate) fn update(&self, sample: Sample, update: Update) -> Result<(), RunError> {
+        Ok(self.record(sample, update)?)
     }
 
     /// Records descriptive text, such as a model or location, about a target. `None` is the
@@ -127,8 +124,8 @@ impl Env {
     }
 
     /// Reports a problem that affects only part of the input. `peermon source list` shows it.
-    pub(crate) fn warn(&self, message: impl AsRef<str>) {
-        let message = self.redact(message.as_ref());
+    pub(crate) fn warn(&self, message: impl std::fmt::Display) {
+        let message = self.redact(&message.to_string());
         self.buffer().warn(&message);
     }
 
@@ -160,7 +157,7 @@ impl Env {
     }
 
     /// Returns the value of a credential. A file is read on each call, so it can be replaced.
-    pub(crate) async fn secret(&self, secret: &Credential) -> Result<String, String> {
+    pub(crate) async fn secret(&self, secret: &Credential) -> Result<String, RunError> {
         let path = match secret.name() {
             Some(name) => {
                 let path = self.permissions().secrets.remove(name);
@@ -177,16 +174,16 @@ impl Env {
                 .values()
                 .any(|named| named == path)
         {
-            return Err(format!(
+            return Err(RunError::NotAllowed(format!(
                 "this node does not allow {} as a credential; add its directory to \
                  sources.directories in the node's configuration",
                 path.display()
-            ));
+            )));
         }
         let value = match path {
             Some(path) => secret::read(&path)
                 .await
-                .map_err(|e| e.to_string())?
+                .map_err(RunError::other)?
                 .expose()
                 .to_string(),
             None => secret.expose().into(),
@@ -221,45 +218,47 @@ impl Env {
     /// Checks that the source may write bytes of its own choice to a connected `server`.
     ///
     /// A service on a loopback address often obeys whoever can connect to it.
-    pub(crate) fn permit_sending(&self, server: SocketAddr) -> Result<(), String> {
+    pub(crate) fn permit_sending(&self, server: SocketAddr) -> Result<(), RunError> {
         if self.spec().origin == Origin::File
             || !server.ip().to_canonical().is_loopback()
             || self.permissions().loopback_ports.contains(&server.port())
         {
             return Ok(());
         }
-        Err(
+        Err(RunError::NotAllowed(
             "this node does not allow `send` to a loopback address; add the port to \
              sources.loopback_ports in its configuration"
                 .into(),
-        )
+        ))
     }
 
     /// Returns the command line to run for `argv`.
     ///
     /// A source from the cluster settings may run only entries of `[sources.commands]`: the entry
     /// named `argv[0]` replaces it. The caller must not let a definition choose other arguments.
-    pub(crate) fn permit(&self, argv: &[String]) -> Result<Vec<String>, CommandError> {
-        let (name, arguments) = argv.split_first().ok_or(CommandError::Empty)?;
+    pub(crate) fn permit(&self, argv: &[String]) -> Result<Vec<String>, RunError> {
+        let (name, arguments) = argv
+            .split_first()
+            .ok_or_else(|| Invalid("the command is empty".into()))?;
         match self.permissions().commands.remove(name) {
             Some(allowed) if !allowed.is_empty() => Ok([&allowed[..], arguments].concat()),
             _ if self.spec().origin == Origin::File => Ok(argv.to_vec()),
-            _ => Err(CommandError::NotAllowed(self.not_allowed(name, "commands"))),
+            _ => Err(self.not_allowed(name, "commands")),
         }
     }
 
     /// Runs a permitted command and returns its standard output, if it succeeds.
-    pub(crate) async fn run(&self, argv: &[String], input: &[u8]) -> Result<Vec<u8>, CommandError> {
+    pub(crate) async fn run(&self, argv: &[String], input: &[u8]) -> Result<Vec<u8>, RunError> {
         Ok(command::run(&self.permit(argv)?, &[], input, self.spec().timeout).await?)
     }
 
     /// Like [`Env::run`], without input and for any exit status.
-    pub(crate) async fn output(&self, argv: &[String]) -> Result<Output, CommandError> {
+    pub(crate) async fn output(&self, argv: &[String]) -> Result<Output, RunError> {
         Ok(command::output(&self.permit(argv)?, &[], &[], self.spec().timeout).await?)
     }
 
     /// Binds a listener's UDP socket.
-    pub(crate) fn bind_udp(&self) -> Result<UdpSocket, String> {
+    pub(crate) fn bind_udp(&self) -> Result<UdpSocket, RunError> {
         let address = self.spec().address()?;
         let bind = || {
             let socket = std::net::UdpSocket::bind(address)?;
@@ -268,7 +267,7 @@ impl Env {
                 .or_else(|_| sockopt::set_socket_recv_buffer_size(&socket, RECEIVE_BUFFER_BYTES))?;
             UdpSocket::from_std(socket)
         };
-        bind().map_err(|error| format!("cannot listen on {address}: {error}"))
+        bind().map_err(|error| RunError::Listen(address, error))
     }
 
     /// Returns the next datagram that [`Env::admit`] accepts, and its sender. It is cancel-safe.
@@ -276,12 +275,12 @@ impl Env {
         &self,
         socket: &UdpSocket,
         buffer: &'a mut [u8],
-    ) -> Result<(&'a [u8], SocketAddr), String> {
+    ) -> Result<(&'a [u8], SocketAddr), RunError> {
         loop {
             let (length, sender) = socket
                 .recv_from(buffer)
                 .await
-                .map_err(|error| format!("cannot receive: {error}"))?;
+                .map_err(|error| RunError::context("cannot receive", error))?;
             if self.admit(sender.ip()) {
                 return Ok((&buffer[..length], sender));
             }
@@ -348,13 +347,13 @@ impl Env {
         self.context().map(read).unwrap_or_default()
     }
 
-    fn not_allowed(&self, name: &str, table: &str) -> String {
-        match self.context() {
+    fn not_allowed(&self, name: &str, table: &str) -> RunError {
+        RunError::NotAllowed(match self.context() {
             Some(cx) => format!(
                 "{} does not allow {name:?}; add it under [sources.{table}] in its configuration",
                 cx.host.name()
             ),
             None => format!("only the daemon reads [sources.{table}]; use file:PATH in a test"),
-        }
+        })
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::buffer::Buffer;
 use crate::env::Env;
+use crate::error::RunError;
 use crate::sample::Sample;
 use memchr::{memchr, memchr_iter, memchr2, memrchr};
 use parking_lot::MutexGuard;
@@ -14,6 +15,16 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 const HELP_CHARACTERS_MAX: usize = 256;
 /// The part of a comment that is read. It is enough for the longest name and help text.
 const COMMENT_BYTES_MAX: usize = 2 << 10;
+const WRONG_FORMAT: &str = "not in the Prometheus text format";
+
+/// Why a line is not a sample.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LineError {
+    #[error("it is longer than {LINE_BYTES_MAX} bytes")]
+    TooLong,
+    #[error("{0}")]
+    Syntax(&'static str),
+}
 
 /// A value, and its timestamp as it was written.
 type Reading = (f64, Option<f64>);
@@ -21,7 +32,7 @@ type Reading = (f64, Option<f64>);
 /// Pushes the samples in `text`, and warns about invalid lines.
 ///
 /// Fails at the series limit, and if there are only invalid lines.
-pub(crate) fn push_all(env: &Env, text: &[u8]) -> Result<(), String> {
+pub(crate) fn push_all(env: &Env, text: &[u8]) -> Result<(), RunError> {
     let mut reader = Reader::new(env);
     reader.push(text)?;
     reader.finish()
@@ -35,7 +46,7 @@ pub(crate) struct Reader<'a> {
     partial: Vec<u8>,
     line_number: usize,
     has_samples: bool,
-    first_error: Option<String>,
+    first_error: Option<RunError>,
     /// The milliseconds in the unit of timestamps, or `None` if they are ignored.
     time_unit: Option<f64>,
     /// Whether the line `# EOF` has yet to come.
@@ -67,7 +78,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the next piece of the text.
-    pub(crate) fn push(&mut self, mut text: &[u8]) -> Result<(), String> {
+    pub(crate) fn push(&mut self, mut text: &[u8]) -> Result<(), RunError> {
         let mut buffer = self.env.buffer();
         while let Some(length) = memchr(b'\n', text) {
             if self.partial.is_empty() {
@@ -83,13 +94,13 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the last line, which need not end with a line break.
-    pub(crate) fn finish(mut self) -> Result<(), String> {
+    pub(crate) fn finish(mut self) -> Result<(), RunError> {
         self.read_partial(&mut self.env.buffer())?;
         match self.first_error {
-            _ if self.awaits_end => Err("the OpenMetrics text does not end with # EOF".into()),
-            Some(error) if !self.has_samples => {
-                Err(format!("not in the Prometheus text format: {error}"))
-            }
+            _ if self.awaits_end => Err(RunError::Input(
+                "the OpenMetrics text does not end with # EOF".into(),
+            )),
+            Some(error) if !self.has_samples => Err(RunError::context(WRONG_FORMAT, error)),
             _ => Ok(()),
         }
     }
@@ -100,7 +111,7 @@ impl<'a> Reader<'a> {
         self.partial.extend(&piece[..piece.len().min(room)]);
     }
 
-    fn read_partial(&mut self, buffer: &mut MutexGuard<'_, Buffer>) -> Result<(), String> {
+    fn read_partial(&mut self, buffer: &mut MutexGuard<'_, Buffer>) -> Result<(), RunError> {
         let line = std::mem::take(&mut self.partial);
         self.read_line(buffer, &line)
     }
@@ -109,7 +120,7 @@ impl<'a> Reader<'a> {
         &mut self,
         buffer: &mut MutexGuard<'_, Buffer>,
         line: &[u8],
-    ) -> Result<(), String> {
+    ) -> Result<(), RunError> {
         self.line_number += 1;
         let Some(line) = self.comments.sample_line(line) else {
             self.awaits_end &= line.trim_ascii() != b"# EOF";
@@ -134,10 +145,10 @@ impl<'a> Reader<'a> {
                     .push_line(series_text, self.comments.family().describe(sample))
             }
             Err(error) => {
-                let error = format!("line {}: {error}", self.line_number);
+                let error = RunError::context(format!("line {}", self.line_number), error);
                 // Prometheus fails the whole scrape.
                 if self.env.spec().scrape.is_some() {
-                    return Err(format!("not in the Prometheus text format: {error}"));
+                    return Err(RunError::context(WRONG_FORMAT, error));
                 }
                 self.env.warn(&error);
                 self.first_error.get_or_insert(error);
@@ -150,7 +161,7 @@ impl<'a> Reader<'a> {
 /// Returns each sample, or the reason why its line is invalid, with its line number.
 ///
 /// Reasons never quote the text. Every viewer can read them, and the text may not be metrics.
-pub(crate) fn samples(text: &[u8]) -> impl Iterator<Item = (usize, Result<Sample, String>)> {
+pub(crate) fn samples(text: &[u8]) -> impl Iterator<Item = (usize, Result<Sample, LineError>)> {
     let mut comments = Comments::default();
     let lines = text.split(|byte| *byte == b'\n');
     lines.zip(1..).filter_map(move |(line, number)| {
@@ -301,20 +312,22 @@ fn split_line(line: &[u8]) -> Option<(&[u8], Reading)> {
 }
 
 /// Returns the name and labels as they were written, the sample and its timestamp.
-fn parse_line(line: &[u8]) -> Result<(&[u8], Sample, Option<f64>), String> {
+fn parse_line(line: &[u8]) -> Result<(&[u8], Sample, Option<f64>), LineError> {
     if line.len() > LINE_BYTES_MAX {
-        return Err(format!("it is longer than {LINE_BYTES_MAX} bytes"));
+        return Err(LineError::TooLong);
     }
-    let mut rest = str::from_utf8(line).map_err(|_| "it is not UTF-8")?;
+    let mut rest = str::from_utf8(line).map_err(|_| LineError::Syntax("it is not UTF-8"))?;
     let mut name = take_bare_name(&mut rest).map(Cow::Borrowed);
     let mut labels = Labels::new();
     let has_labels = take_symbol(&mut rest, '{');
     if has_labels {
         take_labels(&mut rest, &mut name, &mut labels)?;
     }
-    let name = name.ok_or("expected a metric name")?;
+    let name = name.ok_or(LineError::Syntax("expected a metric name"))?;
     if !has_labels && !rest.starts_with([' ', '\t']) {
-        return Err("expected a space and a value after the name".into());
+        return Err(LineError::Syntax(
+            "expected a space and a value after the name",
+        ));
     }
 
     let (value, time) = parse_value(rest)?;
@@ -323,16 +336,20 @@ fn parse_line(line: &[u8]) -> Result<(&[u8], Sample, Option<f64>), String> {
 }
 
 /// Parses the value and the timestamp after the labels. An exemplar may follow them.
-fn parse_value(text: &str) -> Result<Reading, &'static str> {
+fn parse_value(text: &str) -> Result<Reading, LineError> {
     if let Ok(value) = text.trim_ascii_start().parse() {
         return Ok((value, None));
     }
     let mut words = text.split_whitespace().take_while(|word| *word != "#");
-    let value = words.next().ok_or("the value is missing")?;
-    let value = value.parse().map_err(|_| "the value is not a number")?;
+    let value = words
+        .next()
+        .ok_or(LineError::Syntax("the value is missing"))?;
+    let value = value
+        .parse()
+        .map_err(|_| LineError::Syntax("the value is not a number"))?;
     match (words.next().map(str::parse).transpose(), words.next()) {
         (Ok(time), None) => Ok((value, time)),
-        _ => Err("unexpected text after the value"),
+        _ => Err(LineError::Syntax("unexpected text after the value")),
     }
 }
 
@@ -341,14 +358,14 @@ fn take_labels<'a>(
     rest: &mut &'a str,
     metric: &mut Option<Cow<'a, str>>,
     labels: &mut Labels,
-) -> Result<(), &'static str> {
+) -> Result<(), LineError> {
     loop {
         *rest = rest.trim_start_matches([' ', '\t', ',']);
         if take_symbol(rest, '}') {
             return Ok(());
         }
         let is_quoted = rest.starts_with('"');
-        let name = take_name(rest).ok_or("expected a label name or `}`")?;
+        let name = take_name(rest).ok_or(LineError::Syntax("expected a label name or `}`"))?;
         let has_value = take_symbol(rest, '=');
         if !has_value && is_quoted && metric.is_none() {
             *metric = Some(name);
@@ -356,11 +373,11 @@ fn take_labels<'a>(
         }
 
         if !has_value || !take_symbol(rest, '"') {
-            return Err("expected =\"VALUE\" after a label name");
+            return Err(LineError::Syntax("expected =\"VALUE\" after a label name"));
         }
-        let value = take_quoted(rest).ok_or("unclosed quote")?;
+        let value = take_quoted(rest).ok_or(LineError::Syntax("unclosed quote"))?;
         if labels.insert(name.into(), value.into()).is_some() {
-            return Err("a label is repeated");
+            return Err(LineError::Syntax("a label is repeated"));
         }
     }
 }
@@ -428,7 +445,7 @@ mod tests {
                     s.metric, s.labels, s.value, s.help
                 )
             }
-            Err(error) => error,
+            Err(error) => error.to_string(),
         }
     }
 

@@ -1,5 +1,6 @@
 //! The `keep` and `drop` filters of a source.
 
+use crate::error::{DefinitionError, DefinitionError::Invalid};
 use peermon_model::{Selector, SeriesKey};
 
 /// Each sample is compared with every selector.
@@ -15,10 +16,10 @@ pub(crate) struct Filter {
 }
 
 impl Filter {
-    pub(crate) fn new(keep: &[String], drop: &[String]) -> Result<Filter, String> {
+    pub(crate) fn new(keep: &[String], drop: &[String]) -> Result<Filter, DefinitionError> {
         Ok(Filter {
-            keep: parse(keep).map_err(|error| format!("keep: {error}"))?,
-            drop: parse(drop).map_err(|error| format!("drop: {error}"))?,
+            keep: parse(keep).map_err(|error| DefinitionError::part("keep", error))?,
+            drop: parse(drop).map_err(|error| DefinitionError::part("drop", error))?,
         })
     }
 
@@ -29,18 +30,18 @@ impl Filter {
     }
 }
 
-fn parse(texts: &[String]) -> Result<Vec<Selector>, String> {
+fn parse(texts: &[String]) -> Result<Vec<Selector>, DefinitionError> {
     let mut selectors = Vec::new();
     let mut bytes = 0;
     for text in texts {
-        let selector = text.parse::<Selector>().map_err(|e| e.to_string())?;
+        let selector = text.parse::<Selector>().map_err(DefinitionError::other)?;
         bytes += selector.memory_bytes();
         if selectors.len() >= SELECTORS_MAX || bytes > LIST_BYTES_MAX {
-            return Err(format!(
+            return Err(Invalid(format!(
                 "the limit is {SELECTORS_MAX} selectors and {} KiB of memory; prefer `*` to \
                  regular expressions, and combine names as in {{__name__=~\"a|b\"}}",
                 LIST_BYTES_MAX >> 10
-            ));
+            )));
         }
         selectors.push(selector);
     }

@@ -3,6 +3,7 @@
 use crate::api::SourceDefinition;
 use crate::config::{FileSources, SOURCES};
 use crate::discovery::Store;
+use crate::error::DefinitionError;
 use crate::runner::Runner;
 use crate::scrape_job::placement::{Cluster, Hosts, Placement};
 use crate::scrape_job::{Job, Resolved};
@@ -18,7 +19,7 @@ use tokio::sync::watch;
 pub(crate) type TargetId = (String, LabelSet);
 
 /// A stored definition as a job, or why this version cannot run it.
-type Stored = Result<Arc<Job>, String>;
+type Stored = Result<Arc<Job>, Arc<DefinitionError>>;
 
 pub(crate) type WithTargets = (Arc<Job>, Arc<Resolved>);
 
@@ -75,14 +76,16 @@ impl Manager {
                 {
                     job
                 }
-                _ => Job::stored(definition.clone(), readers).map(Arc::new),
+                _ => Job::stored(definition.clone(), readers)
+                    .map(Arc::new)
+                    .map_err(Arc::new),
             };
             match &job {
                 Ok(job) => {
                     let ignored = job.spec.ignored.iter().flat_map(|set| set.lock().clone());
                     settings.report_ignored(&key, &Vec::from_iter(ignored));
                 }
-                Err(error) => settings.report_skipped(&key, error),
+                Err(error) => settings.report_skipped(&key, &error.to_string()),
             }
             checked.insert(name, (definition, job));
         }

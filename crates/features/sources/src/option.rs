@@ -1,5 +1,6 @@
 //! Types of option that several kinds of source have.
 
+use crate::error::{DefinitionError, DefinitionError::Invalid};
 use crate::spec::Origin;
 use peermon_outbound::config::{Credential, HttpConfig};
 use serde::{Deserialize, Deserializer};
@@ -23,26 +24,8 @@ const SHORT_OPTIONS: [(&str, &str, &str); 4] = [
     ("token", "authorization", "credentials"),
 ];
 
-/// A mistake in the options of a source.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum OptionError {
-    #[error("{0} is short for {1}.{2}; set only one of them")]
-    Repeated(&'static str, &'static str, &'static str),
-    #[error(
-        "{0} must be secret:NAME, for a file under [sources.secrets] on the polling nodes, or \
-         stored:VALUE, to keep it encrypted in the cluster settings"
-    )]
-    Unprotected(&'static str),
-}
-
-impl From<OptionError> for String {
-    fn from(error: OptionError) -> String {
-        error.to_string()
-    }
-}
-
 /// Replaces the short options with Prometheus's fields.
-pub(crate) fn expand_short(options: &mut BTreeMap<String, Value>) -> Result<(), OptionError> {
+pub(crate) fn expand_short(options: &mut BTreeMap<String, Value>) -> Result<(), DefinitionError> {
     for (short, section, field) in SHORT_OPTIONS {
         if let Some(value) = options.remove(short) {
             let fields = options
@@ -52,7 +35,9 @@ pub(crate) fn expand_short(options: &mut BTreeMap<String, Value>) -> Result<(), 
                 .as_object_mut()
                 .is_none_or(|all| all.insert(field.into(), value).is_some())
             {
-                return Err(OptionError::Repeated(short, section, field));
+                return Err(Invalid(format!(
+                    "{short} is short for {section}.{field}; set only one of them"
+                )));
             }
         }
     }
@@ -90,10 +75,13 @@ impl Secrets {
     }
 
     /// Refuses a credential that the settings would not encrypt. A certificate is public.
-    pub(crate) fn check(&self, origin: Origin) -> Result<(), OptionError> {
+    pub(crate) fn check(&self, origin: Origin) -> Result<(), DefinitionError> {
         let mut secret = self.written.iter().filter(|(name, _)| *name != "cert");
         match secret.find(|(_, one)| origin == Origin::Settings && !one.is_protected()) {
-            Some((name, _)) => Err(OptionError::Unprotected(name)),
+            Some((name, _)) => Err(Invalid(format!(
+                "{name} must be secret:NAME, for a file under [sources.secrets] on the polling \
+                 nodes, or stored:VALUE, to keep it encrypted in the cluster settings"
+            ))),
             None => Ok(()),
         }
     }

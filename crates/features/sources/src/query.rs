@@ -92,7 +92,7 @@ async fn list_sources(
                     name,
                     in_settings: true,
                     state: SourceState::Failed,
-                    error: Some(error),
+                    error: Some(error.to_string()),
                     ..SourceView::default()
                 }),
         );

@@ -1,6 +1,7 @@
 //! Keeps the response of one target from taking the memory or the thread of the others.
 
 use crate::env::Env;
+use crate::error::RunError;
 use crate::spec::RESPONSES_BYTES_MAX;
 use peermon_model::memory::{Pool, Reservation};
 use tokio::sync::Semaphore;
@@ -27,11 +28,13 @@ impl<'a> Meter<'a> {
     }
 
     /// Charges buffers that have reached `bytes`. Fails if those of the source are too large.
-    pub(crate) fn hold(&mut self, bytes: usize) -> Result<(), String> {
+    pub(crate) fn hold(&mut self, bytes: usize) -> Result<(), RunError> {
         let added = bytes.saturating_sub(FREE_BYTES + self.memory.bytes());
         let permits = self.shared.try_acquire_many(added as u32).map_err(|_| {
             let limit = RESPONSES_BYTES_MAX >> 20;
-            format!("the targets of this source are sending more than {limit} MiB at once")
+            RunError::Limit(format!(
+                "the targets of this source are sending more than {limit} MiB at once"
+            ))
         })?;
         permits.forget();
         self.memory.set(self.memory.bytes() + added);

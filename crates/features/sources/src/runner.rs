@@ -4,6 +4,7 @@ use crate::api::{SourceState, SourceView};
 use crate::buffer::Jobs;
 use crate::endings::Endings;
 use crate::env::Env;
+use crate::error::{DefinitionError, RunError};
 use crate::kinds;
 use crate::scrape_job::Target;
 use crate::source::{self, Source};
@@ -129,12 +130,12 @@ struct Status {
 }
 
 /// Takes the place of a source that cannot be polled, so that its `up` is 0.
-struct Refused(String);
+struct Refused(Arc<DefinitionError>);
 
 #[async_trait::async_trait]
 impl Source for Refused {
-    async fn run(&mut self, _: &Env) -> Result<(), String> {
-        Err(self.0.clone())
+    async fn run(&mut self, _: &Env) -> Result<(), RunError> {
+        Err(RunError::other(Arc::clone(&self.0)))
     }
 }
 
@@ -225,7 +226,7 @@ impl Runner {
     async fn build_and_run(&self, delay: Duration) {
         let spec = self.env.spec();
         panic::checkpoint("source", &spec.name);
-        let mut source = kinds::build(spec).unwrap_or_else(|error| Box::new(Refused(error)));
+        let mut source = kinds::build(spec).unwrap_or_else(|error| Box::new(Refused(error.into())));
         match spec.is_listener() {
             true => self.listen(&mut *source).await,
             false => self.poll(&mut *source, delay).await,
@@ -255,7 +256,7 @@ impl Runner {
             let is_slow = has_failed || previous >= self.env.spec().timeout.as_secs_f64();
             let result = self.pool.run(is_slow, self.poll_once(source)).await;
             has_failed = result.is_err();
-            self.publish(result.err().as_deref());
+            self.publish(result.err().map(|error| error.to_string()).as_deref());
             if std::mem::take(&mut is_first) {
                 self.announce_first_poll();
             }
@@ -300,7 +301,7 @@ impl Runner {
         }
     }
 
-    async fn poll_once(&self, source: &mut dyn Source) -> Result<(), String> {
+    async fn poll_once(&self, source: &mut dyn Source) -> Result<(), RunError> {
         let start = Instant::now();
         let now = peermon_runtime::now();
         let jitter_max = JITTER_MAX.min(self.env.spec().interval / JITTER_DIVISOR);
@@ -336,8 +337,10 @@ impl Runner {
                 result = source.run(&self.env) => result,
                 () = publish => Ok(()),
             };
-            let error = result.err().unwrap_or("the listener stopped".into());
-            self.publish(Some(&self.env.redact(&error)));
+            let error = result
+                .err()
+                .unwrap_or(RunError::Stopped("the listener stopped"));
+            self.publish(Some(&self.env.redact(&error.to_string())));
             sleep_until(retry).await;
         }
     }

@@ -17,6 +17,7 @@ use crate::api::SourceState;
 use crate::discovery::{List, Mechanism, PINS_KEY};
 use crate::endings::RETENTION;
 use crate::env::Env;
+use crate::error::{RunError, TargetRefusal};
 use crate::hosts::own_names::OwnNames;
 use crate::manager::{Manager, TargetId};
 use crate::removed::Removed;
@@ -286,7 +287,10 @@ impl Scheduler {
         {
             return;
         }
-        let mut problem = self.assign_discoveries(&cluster).err();
+        let mut problem = self
+            .assign_discoveries(&cluster)
+            .err()
+            .map(|error| error.to_string());
         let mut plan = self.plan(cluster.clone()).await;
         if cx.is_in_safe_mode {
             let polls = std::mem::take(&mut plan.polls);
@@ -442,7 +446,7 @@ impl Scheduler {
         plan
     }
 
-    fn assign_discoveries(&mut self, cluster: &Cluster) -> Result<(), String> {
+    fn assign_discoveries(&mut self, cluster: &Cluster) -> Result<(), RunError> {
         if self.manager.cx.is_in_safe_mode {
             return Ok(());
         }
@@ -475,7 +479,7 @@ impl Scheduler {
         Ok(())
     }
 
-    fn pollers(&mut self) -> Result<Arc<Executor>, String> {
+    fn pollers(&mut self) -> Result<Arc<Executor>, RunError> {
         let worker = self
             .pollers
             .upgrade()
@@ -484,12 +488,19 @@ impl Scheduler {
         Ok(worker)
     }
 
-    fn start(&mut self, id: TargetId, runner: Arc<Runner>, delay: Duration) -> Result<(), String> {
+    fn start(
+        &mut self,
+        id: TargetId,
+        runner: Arc<Runner>,
+        delay: Duration,
+    ) -> Result<(), RunError> {
         let spec = runner.env.spec();
         let worker = if spec.is_listener() {
             let runners = self.polls.values().map(|task| &task.subject);
             if runners.filter(|one| one.env.spec().is_listener()).count() >= LISTENERS_MAX {
-                return Err(format!("a node runs at most {LISTENERS_MAX} listeners"));
+                return Err(RunError::Limit(format!(
+                    "a node runs at most {LISTENERS_MAX} listeners"
+                )));
             }
             start_worker(spec.kind())?
         } else {
@@ -683,18 +694,14 @@ fn spec_for(job: &Job, target: &Target, access: Access) -> Spec {
             .iter_mut()
             .for_each(|scrape| scrape.reads_host = true),
         Access::Unreachable(home) => {
-            spec.refusal = Some(format!(
-                "its address is local to {home}, which is down or may not poll this scrape job"
-            ));
+            spec.refusal = Some(TargetRefusal::LocalTo(home.into()));
         }
     }
     spec
 }
 
-fn start_worker(name: &str) -> Result<Arc<Executor>, String> {
-    Executor::start(name)
-        .map(Arc::new)
-        .map_err(|error| error.to_string())
+fn start_worker(name: &str) -> Result<Arc<Executor>, RunError> {
+    Executor::start(name).map(Arc::new).map_err(RunError::other)
 }
 
 fn describe_failures(what: &str, names: &BTreeSet<&str>) -> Option<String> {

@@ -2,6 +2,7 @@
 
 use crate::buffer::one_line;
 use crate::env::Env;
+use crate::error::{DefinitionError, RunError};
 use crate::spec::{Identity, Mode, Spec};
 use async_trait::async_trait;
 use std::time::Duration;
@@ -36,7 +37,7 @@ pub(crate) trait Source: Send {
     ///
     /// An error marks the source as failed and delays the next run. Samples that were pushed
     /// before it are still published.
-    async fn run(&mut self, env: &Env) -> Result<(), String>;
+    async fn run(&mut self, env: &Env) -> Result<(), RunError>;
 }
 
 /// A kind of source.
@@ -53,7 +54,7 @@ pub(crate) struct Kind {
 }
 
 /// Creates a source.
-pub(crate) type Build = fn(&Spec) -> Result<Box<dyn Source>, String>;
+pub(crate) type Build = fn(&Spec) -> Result<Box<dyn Source>, DefinitionError>;
 
 /// Collects what a source says about its target.
 pub(crate) fn identity(source: &dyn Source) -> Identity<'_> {
@@ -66,14 +67,11 @@ pub(crate) fn identity(source: &dyn Source) -> Identity<'_> {
 }
 
 /// Polls once, within the timeout.
-pub(crate) async fn poll(source: &mut dyn Source, env: &Env) -> Result<(), String> {
+pub(crate) async fn poll(source: &mut dyn Source, env: &Env) -> Result<(), RunError> {
     let timeout = env.spec().timeout;
     // The margin lets a source report its own, more specific, timeout.
     let limit = timeout + Duration::from_millis(200);
-    match tokio::time::timeout(limit, source.run(env)).await {
-        Ok(result) => result.map_err(|error| one_line(&env.redact(&error))),
-        Err(_) => Err(format!(
-            "timed out after {timeout:?}; check the target or raise `timeout`"
-        )),
-    }
+    let result = tokio::time::timeout(limit, source.run(env)).await;
+    let result = result.map_err(|_| RunError::Timeout(timeout))?;
+    result.map_err(|error| RunError::Redacted(one_line(&env.redact(&error.to_string()))))
 }

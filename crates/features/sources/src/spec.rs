@@ -1,6 +1,7 @@
 //! The settings with which one target is read.
 
 use crate::api::SourceDefinition;
+use crate::error::{DefinitionError, DefinitionError::Invalid, TargetRefusal};
 use crate::filter::Filter;
 use crate::scrape_job::config::{Period, ScrapeConfig};
 use parking_lot::Mutex;
@@ -118,7 +119,7 @@ pub(crate) struct Spec {
     /// Set if the source scrapes an exporter.
     pub(crate) scrape: Option<Scrape>,
     /// Why each poll fails without a request.
-    pub(crate) refusal: Option<String>,
+    pub(crate) refusal: Option<TargetRefusal>,
     /// If `None`, unknown options are errors.
     pub(crate) ignored: Option<Ignored>,
     /// What all targets have left of [`RESPONSES_BYTES_MAX`].
@@ -167,7 +168,7 @@ impl Spec {
         mode: Mode,
         kind_metrics: &'static [KindMetrics],
         ignored: Option<Ignored>,
-    ) -> Result<Spec, String> {
+    ) -> Result<Spec, DefinitionError> {
         let interval = duration("interval", definition.interval.as_deref(), DEFAULT_INTERVAL)?;
         let timeout = DEFAULT_TIMEOUT.min(interval);
         let ttl = match mode {
@@ -179,11 +180,16 @@ impl Spec {
             _ => DEFAULT_SERIES_MAX,
         });
         if !(1..=SERIES_MAX).contains(&series_max) {
-            return Err(format!("series_max must be from 1 to {SERIES_MAX}"));
+            return Err(Invalid(format!(
+                "series_max must be from 1 to {SERIES_MAX}"
+            )));
         }
         let allow: Result<_, _> = definition.allow.iter().map(|text| text.parse()).collect();
         let nodes = match (&definition.nodes, origin) {
-            (Some(text), _) => Some(text.parse().map_err(|error| format!("nodes: {error}"))?),
+            (Some(text), _) => Some(
+                text.parse::<NodeSelector>()
+                    .map_err(|error| DefinitionError::part("nodes", error))?,
+            ),
             (None, Origin::Settings) => Some(NodeSelector::all()),
             (None, Origin::File) => None,
         };
@@ -199,7 +205,7 @@ impl Spec {
             series_max: series_max as usize,
             filter: Filter::new(&definition.keep, &definition.drop)?,
             rate_max: definition.rate_max.unwrap_or(DEFAULT_RATE_MAX).into(),
-            allow: AllowList(allow.map_err(|error| format!("allow: {error}"))?),
+            allow: AllowList(allow.map_err(|error| DefinitionError::part("allow", error))?),
             nodes,
             job: String::new(),
             instance: None,
@@ -227,7 +233,7 @@ impl Spec {
     }
 
     /// Decodes the options of the kind. `T` should deny unknown fields.
-    pub(crate) fn options<T: DeserializeOwned>(&self) -> Result<T, String> {
+    pub(crate) fn options<T: DeserializeOwned>(&self) -> Result<T, DefinitionError> {
         let options = self.definition.options.clone().into_iter().collect();
         self.decode(&serde_json::Value::Object(options))
     }
@@ -236,20 +242,23 @@ impl Spec {
     pub(crate) fn decode<T: DeserializeOwned>(
         &self,
         options: &serde_json::Value,
-    ) -> Result<T, String> {
-        let invalid =
-            |error: &dyn std::fmt::Display| format!("invalid {} option: {error}", self.kind());
+    ) -> Result<T, DefinitionError> {
+        let part = || format!("invalid {} option", self.kind());
         let Some(ignored) = &self.ignored else {
-            return serde_path_to_error::deserialize(options).map_err(|error| invalid(&error));
+            return serde_path_to_error::deserialize(options)
+                .map_err(|error| DefinitionError::part(part(), error));
         };
-        let (decoded, unknown) =
-            peermon_runtime::decode_tolerantly(options).map_err(|error| invalid(&error))?;
+        let (decoded, unknown) = peermon_runtime::decode_tolerantly(options)
+            .map_err(|error| DefinitionError::part(part(), error))?;
         ignored.lock().extend(unknown);
         Ok(decoded)
     }
 
     /// See [`host_and_port`].
-    pub(crate) fn host_and_port(&self, default: Option<u16>) -> Result<(String, u16), String> {
+    pub(crate) fn host_and_port(
+        &self,
+        default: Option<u16>,
+    ) -> Result<(String, u16), DefinitionError> {
         host_and_port(self.target(), default)
     }
 
@@ -263,9 +272,9 @@ impl Spec {
     }
 
     /// Returns the address that a listener binds: `IP:PORT`, `IP`, `PORT` or nothing.
-    pub(crate) fn address(&self) -> Result<SocketAddr, String> {
+    pub(crate) fn address(&self) -> Result<SocketAddr, DefinitionError> {
         let Mode::Listen { port } = self.mode else {
-            return Err(format!("{} is not a listener", self.kind()));
+            return Err(Invalid(format!("{} is not a listener", self.kind())));
         };
         let text = self.target();
         let loopback = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
@@ -276,7 +285,11 @@ impl Spec {
             .ok()
             .or_else(|| text.trim_start_matches(':').parse().ok().map(loopback))
             .or_else(|| Some(SocketAddr::new(text.parse().ok()?, port)))
-            .ok_or_else(|| format!("invalid address {text:?}; write it like 127.0.0.1:{port}"))
+            .ok_or_else(|| {
+                Invalid(format!(
+                    "invalid address {text:?}; write it like 127.0.0.1:{port}"
+                ))
+            })
     }
 
     /// Returns the owner of its samples.
@@ -317,44 +330,44 @@ impl Spec {
         first_word.into()
     }
 
-    fn check_listener(&self) -> Result<(), String> {
+    fn check_listener(&self) -> Result<(), DefinitionError> {
         if let Mode::Listen { port: usual } = self.mode {
             let port = self.address()?.port();
             // A privileged daemon could otherwise be made to take the port of a system service.
             if self.origin == Origin::Settings && PRIVILEGED_PORTS.contains(&port) && port != usual
             {
-                return Err(format!(
+                return Err(Invalid(format!(
                     "cluster settings cannot open the privileged port {port}; choose one from \
                      1024 on, or use a [[source]] table"
-                ));
+                )));
             }
             return Ok(());
         }
         if !self.definition.allow.is_empty() || self.definition.rate_max.is_some() {
-            return Err("allow and rate_max apply only to listeners".into());
+            return Err(Invalid("allow and rate_max apply only to listeners".into()));
         }
         Ok(())
     }
 
-    fn check_labels(&self) -> Result<(), String> {
+    fn check_labels(&self) -> Result<(), DefinitionError> {
         let labels = &self.definition.labels;
         for name in labels.keys() {
             LABEL_NAMES.check(name).map_err(|error| match error {
-                InputError::ReservedLabel(_) => format!(
+                InputError::ReservedLabel(_) => Invalid(format!(
                     "the daemon sets the label {name}; use the key `job` for the job, and the key \
                      `instance` for the target"
-                ),
-                error => error.to_string(),
+                )),
+                error => DefinitionError::other(error),
             })?;
         }
         let is_valid = |(name, value): (&String, &String)| {
             name.len() + value.len() <= LABEL_BYTES_MAX && !value.contains(char::is_control)
         };
         if labels.len() > LABELS_MAX || !labels.iter().all(is_valid) {
-            return Err(format!(
+            return Err(Invalid(format!(
                 "invalid labels; use at most {LABELS_MAX} of up to {LABEL_BYTES_MAX} bytes, without \
                  control characters"
-            ));
+            )));
         }
         Ok(())
     }
@@ -364,7 +377,7 @@ impl Spec {
         mut self,
         source: &Identity<'_>,
         is_single: bool,
-    ) -> Result<Spec, String> {
+    ) -> Result<Spec, DefinitionError> {
         self.is_single = is_single;
         let job = self.definition.job.clone();
         let remote = source.host.filter(|host| !is_loopback(host));
@@ -376,7 +389,9 @@ impl Spec {
                 (Some(job), _) => job,
                 (None, true) => name.unwrap_or(self.kind()),
                 (None, false) => {
-                    return Err("a scrape job with several targets needs a `name`".into());
+                    return Err(Invalid(
+                        "a scrape job with several targets needs a `name`".into(),
+                    ));
                 }
             };
             let plain = name.replace(|c| !is_name_character(c), "-");
@@ -392,53 +407,55 @@ impl Spec {
         }
         self.job = job.unwrap_or_else(|| self.name.clone());
         if !(1..=LABEL_BYTES_MAX).contains(&self.job.len()) && self.definition.job.is_some() {
-            return Err(format!("job must have 1 to {LABEL_BYTES_MAX} bytes"));
+            return Err(Invalid(format!(
+                "job must have 1 to {LABEL_BYTES_MAX} bytes"
+            )));
         }
         if !(1..=NAME_BYTES_MAX).contains(&self.name.len())
             || !self.name.chars().all(is_name_character)
         {
-            return Err(format!(
+            return Err(Invalid(format!(
                 "invalid name \"{:.80}\"; set `name` to at most {NAME_BYTES_MAX} letters, digits, \
                  dots, hyphens and underscores",
                 self.name
-            ));
+            )));
         }
 
         self.instance = match &self.definition.instance {
             _ if !is_single && (self.definition.each || self.definition.instance.is_some()) => {
-                return Err(
+                return Err(Invalid(
                     "the series of several targets would collide with `each` or `instance`; \
                             list the targets by host, and set `instance` in relabel_configs"
                         .into(),
-                );
+                ));
             }
             Some(instance) => Some(self.check_instance(instance)?),
             None => self.default_instance(source).filter(|_| is_single),
         };
         if self.job == NODE_JOB && (self.scrape.is_none() || (is_single && self.instance.is_none()))
         {
-            return Err(format!(
+            return Err(Invalid(format!(
                 "the name {NODE_JOB} is the job of the node's own metrics; choose another"
-            ));
+            )));
         }
         Ok(self)
     }
 
-    fn check_instance(&self, instance: &str) -> Result<String, String> {
+    fn check_instance(&self, instance: &str) -> Result<String, DefinitionError> {
         if self.runs_on_each_node() {
-            return Err(
-                "a source that runs on each node cannot have `instance`, because the nodes' series \
-                 would collide; use `labels`"
+            return Err(Invalid(
+                "a source that runs on each node cannot have `instance`, because the nodes' \
+                 series would collide; use `labels`"
                     .into(),
-            );
+            ));
         }
         if !(1..=INSTANCE_BYTES_MAX).contains(&instance.len())
             || !instance.chars().all(|c| is_name_character(c) || c == ':')
         {
-            return Err(format!(
+            return Err(Invalid(format!(
                 "invalid instance \"{instance:.80}\"; use at most {INSTANCE_BYTES_MAX} letters, \
                  digits, dots, colons, hyphens and underscores"
-            ));
+            )));
         }
         Ok(instance.into())
     }
@@ -471,7 +488,10 @@ fn is_name_character(c: char) -> bool {
 }
 
 /// Splits a target such as `switch1`, `10.0.0.1:161` or `[::1]:161` into its host and port.
-pub(crate) fn host_and_port(text: &str, default: Option<u16>) -> Result<(String, u16), String> {
+pub(crate) fn host_and_port(
+    text: &str,
+    default: Option<u16>,
+) -> Result<(String, u16), DefinitionError> {
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) if text.parse::<IpAddr>().is_err() && !text.ends_with(']') => {
             (host, port.parse().ok())
@@ -481,25 +501,27 @@ pub(crate) fn host_and_port(text: &str, default: Option<u16>) -> Result<(String,
     let host = host.trim_matches(['[', ']']);
     match port {
         Some(port) if !host.is_empty() && !host.contains(['/', ' ']) => Ok((host.into(), port)),
-        _ => Err(format!("invalid target {text:?}; write it as HOST:PORT")),
+        _ => Err(Invalid(format!(
+            "invalid target {text:?}; write it as HOST:PORT"
+        ))),
     }
 }
 
 /// Refuses a URL that contains a password.
-pub(crate) fn check_url(text: &str) -> Result<(), String> {
+pub(crate) fn check_url(text: &str) -> Result<(), DefinitionError> {
     if url::Url::parse(text).is_ok_and(|url| url.password().is_some()) {
-        return Err(
+        return Err(Invalid(
             "the URL contains a password; move it to `basic_auth` or to the option `password`"
                 .into(),
-        );
+        ));
     }
     Ok(())
 }
 
-fn duration(key: &str, text: Option<&str>, default: Duration) -> Result<Duration, String> {
+fn duration(key: &str, text: Option<&str>, default: Duration) -> Result<Duration, DefinitionError> {
     let parse = |text: &str| Period::try_from(text.to_string()).map(|period| period.0);
     text.map_or(Ok(default), parse)
-        .map_err(|error| format!("{key}: {error}"))
+        .map_err(|error| DefinitionError::part(key, error))
 }
 
 #[cfg(test)]
@@ -507,7 +529,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn validate(kind: &str, target: &str, origin: Origin) -> Result<Spec, String> {
+    fn validate(kind: &str, target: &str, origin: Origin) -> Result<Spec, DefinitionError> {
         let definition = json!({"kind": kind, "target": target});
         crate::scrape_job::validate(serde_json::from_value(definition).unwrap(), origin)
     }

@@ -3,6 +3,7 @@
 use crate::api::{SourceDefinition, SourceTest, TestSample};
 use crate::buffer::Jobs;
 use crate::env::Env;
+use crate::error::RunError;
 use crate::kinds;
 use crate::scrape_job::Job;
 use crate::source;
@@ -28,7 +29,7 @@ impl Trial {
     /// # Errors
     ///
     /// Fails if the definition is invalid.
-    pub fn new(definition: SourceDefinition, node: &str) -> Result<Trial, String> {
+    pub fn new(definition: SourceDefinition, node: &str) -> Result<Trial, peermon_api::Error> {
         Ok(Trial {
             job: Job::new(definition, Origin::File)?,
             node: node.into(),
@@ -51,7 +52,7 @@ impl Trial {
                 .try_once(&self.env(Spec::clone(&self.job.spec)))
                 .await;
             groups.extend(found);
-            test.error = test.error.or(error);
+            test.error = test.error.or(error.map(|error| error.to_string()));
         }
         let resolved = self.job.resolve(groups.iter());
         let dropped = resolved.dropped.iter();
@@ -87,7 +88,7 @@ impl Trial {
         let env = self.env(spec);
         let spec = env.spec();
         let result = match kinds::build(spec) {
-            Err(error) => Err(error),
+            Err(error) => Err(error.into()),
             Ok(mut source) if spec.is_listener() => tokio::select! {
                 result = source.run(&env) => result,
                 () = tokio::time::sleep(spec.timeout) => Ok(()),
@@ -95,7 +96,7 @@ impl Trial {
             },
             Ok(mut source) => tokio::select! {
                 result = source::poll(&mut *source, &env) => result,
-                () = interrupted => Err("interrupted".into()),
+                () = interrupted => Err(RunError::Stopped("interrupted")),
             },
         };
         env.report(result)
@@ -108,7 +109,7 @@ impl Trial {
 
 impl Env {
     /// Takes everything that the source has reported.
-    pub(crate) fn report(&self, result: Result<(), String>) -> SourceTest {
+    pub(crate) fn report(&self, result: Result<(), RunError>) -> SourceTest {
         let mut buffer = self.buffer();
         let series = buffer.series.take_all();
         let samples = series.into_iter().map(|entry| TestSample {
@@ -126,7 +127,7 @@ impl Env {
             facts: facts.filter(|(_, facts)| !facts.is_empty()).collect(),
             events: std::mem::take(&mut buffer.events),
             warnings: buffer.take_warnings(),
-            error: result.err(),
+            error: result.err().map(|error| error.to_string()),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The HTTP client of the kinds that poll servers.
 
 use crate::env::Env;
-use crate::error::RequestError;
+use crate::error::{DefinitionError, DefinitionError::Invalid, RedirectError, RunError};
 use crate::sample::Sample;
 use peermon_localfile::Access;
 use peermon_model::memory::{Pool, Reservation};
@@ -61,20 +61,21 @@ impl Server {
         url: &str,
         mut config: HttpConfig,
         timeout: Duration,
-    ) -> Result<Server, String> {
-        let url =
-            web_url(url).ok_or("the target must be a URL that starts with http:// or https://")?;
-        config.check().map_err(|error| error.to_string())?;
+    ) -> Result<Server, DefinitionError> {
+        let url = web_url(url).ok_or_else(|| {
+            Invalid("the target must be a URL that starts with http:// or https://".into())
+        })?;
+        config.check()?;
         if let Some(basic) = &mut config.basic_auth
             && basic.username.is_none()
             && basic.username_file.is_none()
         {
             if url.username().is_empty() {
-                return Err(
+                return Err(Invalid(
                     "a password needs a user; write the URL as https://USER@HOST/, or set \
                             basic_auth.username"
                         .into(),
-                );
+                ));
             }
             basic.username = Some(url.username().into());
         }
@@ -96,7 +97,7 @@ impl Server {
     }
 
     /// Starts a GET request. Each uses a new connection and TLS session, as a new client would.
-    pub(crate) async fn get(&self, env: &Env) -> Result<(RequestBuilder, Handshake), RequestError> {
+    pub(crate) async fn get(&self, env: &Env) -> Result<(RequestBuilder, Handshake), RunError> {
         let client = self.connect(env, &self.url, None, None).await?;
         Ok((client.get(&self.url), client.connection.handshake))
     }
@@ -109,7 +110,7 @@ impl Server {
         headers: &HeaderMap,
         other_hosts: &[String],
         mut open: Option<Box<Client>>,
-    ) -> Result<(Response, Option<Box<Client>>), RequestError> {
+    ) -> Result<(Response, Option<Box<Client>>), RunError> {
         let mut url = self.url.clone();
         let mut address = None;
         let start = instant();
@@ -124,8 +125,8 @@ impl Server {
                 }
             };
             let response = response.map_err(|error| match self.config.proxy_url {
-                Some(_) => RequestError::SendThroughProxy(error),
-                None => RequestError::Send(error),
+                Some(_) => RunError::Proxy(error),
+                None => RunError::Http(error),
             })?;
             let location = response.headers().get(LOCATION);
             let is_redirect =
@@ -136,11 +137,11 @@ impl Server {
 
             address = address.or(response.remote_addr().map(|server| server.ip()));
             let next = location.to_str().ok().and_then(|text| url.join(text).ok());
-            let next = next.ok_or(RequestError::RedirectInvalid)?;
+            let next = next.ok_or(RedirectError::Invalid)?;
             self.check_redirect(&url, &next, other_hosts)?;
             url = next;
         }
-        Err(RequestError::TooManyRedirects(REDIRECTS_MAX))
+        Err(RedirectError::TooMany(REDIRECTS_MAX).into())
     }
 
     /// Keeps a server from making the daemon request an address that only the daemon can reach.
@@ -149,9 +150,9 @@ impl Server {
         from: &Url,
         to: &Url,
         other_hosts: &[String],
-    ) -> Result<(), RequestError> {
+    ) -> Result<(), RedirectError> {
         if to.scheme() != "https" && (to.scheme(), from.scheme()) != ("http", "http") {
-            return Err(RequestError::RedirectWithoutTls);
+            return Err(RedirectError::WithoutTls);
         }
         let own = self.host().unwrap_or_default();
         let host = to.host_str().unwrap_or_default();
@@ -161,7 +162,7 @@ impl Server {
             host == own || other_hosts.iter().any(|pattern| glob(pattern, host))
         };
         if !is_allowed {
-            return Err(RequestError::RedirectToOtherHost(host.into()));
+            return Err(RedirectError::ToOtherHost(host.into()));
         }
         Ok(())
     }
@@ -176,7 +177,7 @@ impl Server {
         url: &Url,
         address: Option<IpAddr>,
         open: Option<Box<Client>>,
-    ) -> Result<Box<Client>, RequestError> {
+    ) -> Result<Box<Client>, RunError> {
         let mut config = self.config.clone();
         if url.origin() != self.url.origin() {
             config = config.anonymous();
@@ -254,10 +255,10 @@ impl Client {
 pub(crate) async fn read_secrets(
     env: &Env,
     mut config: HttpConfig,
-) -> Result<HttpConfig, RequestError> {
+) -> Result<HttpConfig, RunError> {
     for (_, credential) in config.credentials() {
         let text = env.secret(credential).await;
-        *credential = Credential::stored(&text.map_err(RequestError::Prepare)?);
+        *credential = Credential::stored(&text?);
     }
     let mut texts = BTreeMap::new();
     for (field, path) in config.files() {
@@ -265,37 +266,39 @@ pub(crate) async fn read_secrets(
             "ca" => read_ca_file(env, path).await,
             _ => env.secret(&Credential::in_file(path)).await,
         };
-        texts.insert(path.clone(), text.map_err(RequestError::Prepare)?.into());
+        texts.insert(path.clone(), text?.into());
     }
     config.inline(&texts);
     Ok(config)
 }
 
 /// Unlike a credential, it may be any file that all users can read.
-async fn read_ca_file(env: &Env, path: &Path) -> Result<String, String> {
+async fn read_ca_file(env: &Env, path: &Path) -> Result<String, RunError> {
     let access = env.access(path);
     let owned = path.to_path_buf();
     let read = move || peermon_localfile::read(&owned, access, Files::BYTES_MAX);
     let bytes = peermon_runtime::blocking(read)
         .await
-        .map_err(|error| error.to_string())?;
+        .map_err(RunError::other)?;
     let shown = path.display();
     match (
         bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()),
         access,
     ) {
         (Ok(pem), _) if !certificates(&pem).is_empty() => Ok(pem),
-        (_, Access::Public) => Err(format!(
+        (_, Access::Public) => Err(RunError::NotAllowed(format!(
             "cannot use {shown}: ca_file must be a PEM file that all users can read, or one below \
              the node's sources.directories"
-        )),
-        (Ok(_), Access::Configured) => Err(format!("{shown} has no certificate in the PEM format")),
-        (Err(error), Access::Configured) => Err(format!("cannot read {shown}: {error}")),
+        ))),
+        (Ok(_), Access::Configured) => Err(RunError::Input(format!(
+            "{shown} has no certificate in the PEM format"
+        ))),
+        (Err(error), Access::Configured) => Err(RunError::File(path.into(), error)),
     }
 }
 
 /// Pushes the time until the server's chain expires, even if the chain was refused.
-pub(crate) fn push_expiry(env: &Env, handshake: &Handshake) -> Result<(), String> {
+pub(crate) fn push_expiry(env: &Env, handshake: &Handshake) -> Result<(), RunError> {
     let Some(expiry) = handshake.expiry() else {
         return Ok(());
     };
@@ -305,17 +308,15 @@ pub(crate) fn push_expiry(env: &Env, handshake: &Handshake) -> Result<(), String
 }
 
 /// Decompresses gzip. It stops after the first byte beyond `bytes_max`.
-pub(crate) fn gunzip(compressed: &[u8], bytes_max: usize) -> Result<Vec<u8>, String> {
+pub(crate) fn gunzip(compressed: &[u8], bytes_max: usize) -> Result<Vec<u8>, RunError> {
     let mut plain = Vec::new();
     let mut decoder = flate2::read::MultiGzDecoder::new(compressed).take(bytes_max as u64 + 1);
-    decoder
-        .read_to_end(&mut plain)
-        .map_err(|error| format!("invalid gzip: {error}"))?;
+    decoder.read_to_end(&mut plain).map_err(RunError::Gzip)?;
     Ok(plain)
 }
 
 /// Pushes the time that a check took.
-pub(crate) fn push_duration(env: &Env, start: std::time::Instant) -> Result<(), String> {
+pub(crate) fn push_duration(env: &Env, start: std::time::Instant) -> Result<(), RunError> {
     let sample = Sample::gauge(
         "check.duration",
         Unit::Seconds,

@@ -1,6 +1,7 @@
 //! Gives each sample the key of its series, and decides which keys a source may use.
 
 use super::{REPORTS, SOURCE_UP, Warnings};
+use crate::error::Refusal;
 use crate::protocol::format_bound;
 use crate::sample::Sample;
 use crate::spec::Spec;
@@ -132,18 +133,20 @@ impl Keys {
     }
 
     /// Returns why a series fails the whole scrape, if it does.
-    pub(super) fn check_limits(&self, key: &SeriesKey) -> Result<(), String> {
+    pub(super) fn check_limits(&self, key: &SeriesKey) -> Result<(), Refusal> {
         let Some(scrape) = self.spec.scrape else {
             return Ok(());
         };
         if key.metric.is_empty() {
-            return Err("metric_relabel_configs leaves a series without __name__".into());
+            return Err(Refusal::Limit(
+                "metric_relabel_configs leaves a series without __name__".into(),
+            ));
         }
         if scrape.needs_legacy_names && *Escaping::Underscores.apply(&[key]).keys[0] != *key {
-            return Err(format!(
+            return Err(Refusal::Limit(format!(
                 "{:.60} or one of its labels has no legacy name; set metric_name_validation_scheme to utf8",
                 key.metric
-            ));
+            )));
         }
         let limits = [
             ("label_limit", scrape.label_limit),
@@ -165,21 +168,23 @@ impl Keys {
             .zip(sizes)
             .find(|((_, limit), size)| (1..*size).contains(limit))
         {
-            Some(((name, limit), _)) => Err(format!(
+            Some(((name, limit), _)) => Err(Refusal::Limit(format!(
                 "{:.60} exceeds the job's {name} of {limit}",
                 key.metric
-            )),
+            ))),
             None => Ok(()),
         }
     }
 
     /// Returns why the source may not have a series, if that is so.
-    pub(super) fn check(&self, key: &SeriesKey, builtin: &Registry) -> Result<(), String> {
-        key.check().map_err(|error| error.to_string())?;
+    pub(super) fn check(&self, key: &SeriesKey, builtin: &Registry) -> Result<(), Refusal> {
+        key.check()
+            .map_err(|error| Refusal::invalid(&key.metric, error))?;
         let is_imitation = self.spec.is_listener()
             && (builtin.is_reserved(&key.metric) || self.is_of_other_kind(&key.metric));
         if is_imitation || self.is_report(key) {
-            return Err("the name is reserved for peermon's own metric; choose another".into());
+            let problem = "the name is reserved for peermon's own metric; choose another";
+            return Err(Refusal::invalid(&key.metric, problem));
         }
         Ok(())
     }

@@ -12,6 +12,7 @@ pub(crate) use keys::{Jobs, indirect_key, set_label, via};
 pub(crate) use table::Entry;
 pub(crate) use value::{Period, Update};
 
+use crate::error::Refusal;
 use crate::sample::Sample;
 use crate::spec::Spec;
 use keys::Keys;
@@ -116,15 +117,6 @@ pub(crate) struct Buffer {
     pub(crate) events: Vec<JournalEvent>,
     pub(crate) received: u64,
     pub(crate) dropped: u64,
-}
-
-/// Why a sample was not recorded.
-#[derive(Debug)]
-pub(crate) enum Refusal {
-    /// The sample is at fault.
-    Invalid(String),
-    /// The source has no room for another series or target, or the poll must fail for another reason.
-    Full(String),
 }
 
 /// A device or host, or the node itself.
@@ -276,7 +268,7 @@ impl Buffer {
         let Some(key) = self.keys.take_key(&mut sample, &mut self.warnings) else {
             return Ok(Outcome::Filtered);
         };
-        self.keys.check_limits(&key).map_err(Refusal::Full)?;
+        self.keys.check_limits(&key)?;
         self.poll.samples_kept += 1;
         let hash = self.series.hash(&key);
         if matches!(update, Update::End) {
@@ -284,29 +276,25 @@ impl Buffer {
             return Ok(Outcome::Recorded(hash));
         }
 
-        let skipped =
-            |problem| Refusal::Invalid(format!("skipped \"{:.60}\": {problem}", key.metric));
         if sample.has_own_time && sample.time.is_some_and(|time| !self.is_plausible(time)) {
             let problem = "its timestamp is over an hour old or ten minutes ahead; check the clock, \
                            or set honor_timestamps to false";
-            return Err(skipped(problem.into()));
+            return Err(Refusal::invalid(&key.metric, problem));
         }
         let is_new = !self.series.contains(hash);
         if is_new {
-            self.keys.check(&key, builtin).map_err(skipped)?;
+            self.keys.check(&key, builtin)?;
         }
         let room = self.series.check_room(&key, hash);
         self.poll.is_full |= room.is_err();
-        room.map_err(Refusal::Full)?;
+        room?;
         if self.spec.scrape.is_none() {
-            self.touch(&key.target).map_err(Refusal::Full)?;
+            self.touch(&key.target)?;
         }
 
         sample.time = sample.time.or(self.poll.start);
-        let result = self
-            .series
-            .record(key, hash, &sample, update, &mut self.warnings);
-        result.map_err(Refusal::Invalid)?;
+        self.series
+            .record(key, hash, &sample, update, &mut self.warnings)?;
         self.poll.series_added += usize::from(is_new);
         Ok(Outcome::Recorded(hash))
     }
@@ -327,7 +315,7 @@ impl Buffer {
         let is_own = target.is_none();
         let target = self.target_name(target);
         if let Err(error) = self.touch(&target) {
-            return self.warn(&error);
+            return self.warn(&error.to_string());
         }
         let facts = &mut self.targets.get_mut(&target).expect("touched above").facts;
         let name = one_line(name);
@@ -349,7 +337,7 @@ impl Buffer {
         }
         match self.touch(&self.target_name(target)) {
             Ok(target) => target.down = Some(one_line(reason)),
-            Err(error) => self.warn(&error),
+            Err(error) => self.warn(&error.to_string()),
         }
     }
 
@@ -556,18 +544,20 @@ impl Buffer {
         let result = self
             .reports
             .record(key, hash, &sample, Update::Set, &mut self.warnings);
-        result.unwrap_or_else(|error| self.warn(&error));
+        result.unwrap_or_else(|error| self.warn(&error.to_string()));
         hash
     }
 
     /// Marks a target as reported.
-    fn touch(&mut self, name: &str) -> Result<&mut Target, String> {
+    fn touch(&mut self, name: &str) -> Result<&mut Target, Refusal> {
         if !self.targets.contains_key(name) {
             SeriesKey::new(name, UP)
                 .check()
-                .map_err(|error| error.to_string())?;
+                .map_err(Refusal::TargetName)?;
             if self.targets.len() >= TARGETS_MAX {
-                return Err(format!("more than {TARGETS_MAX} targets, at {name}"));
+                return Err(Refusal::Limit(format!(
+                    "more than {TARGETS_MAX} targets, at {name}"
+                )));
             }
             self.targets.insert(name.into(), Target::default());
         }

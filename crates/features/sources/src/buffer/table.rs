@@ -3,6 +3,7 @@
 use super::order::Position;
 use super::value::{Baseline, Previous, RECENT, State, Update};
 use super::{Warnings, one_line};
+use crate::error::Refusal;
 use crate::sample::Sample;
 use crate::spec::Spec;
 use indexmap::IndexMap;
@@ -234,7 +235,7 @@ impl Table {
     }
 
     /// Fails if a sample of this series would exceed a limit.
-    pub(super) fn check_room(&self, key: &SeriesKey, hash: KeyHash) -> Result<(), String> {
+    pub(super) fn check_room(&self, key: &SeriesKey, hash: KeyHash) -> Result<(), Refusal> {
         if !self.is_full() || self.is_counted(self.entries.get(&hash)) {
             return Ok(());
         }
@@ -244,10 +245,10 @@ impl Table {
         } else {
             format!("{} MiB of labels", self.labels_bytes_max() >> 20)
         };
-        Err(format!(
+        Err(Refusal::Limit(format!(
             "more than {exceeded}, at {:.60}; use `drop` or raise `series_max`",
             key.metric
-        ))
+        )))
     }
 
     /// Sets the value of a polled series. Returns `false` if that takes [`Table::record`], because
@@ -281,8 +282,8 @@ impl Table {
         sample: &Sample,
         update: Update,
         warnings: &mut Warnings,
-    ) -> Result<(), String> {
-        let skipped = |problem| format!("skipped \"{:.60}\": {problem}", key.metric);
+    ) -> Result<(), Refusal> {
+        let skipped = |problem: &str| Refusal::invalid(&key.metric, problem);
         let entry = self.entries.get(&hash);
         let is_counted = self.is_counted(entry);
         if is_counted && !self.is_listener() {
@@ -354,18 +355,17 @@ impl Table {
     }
 
     /// Pays for a new series, takes its help text, and returns its size.
-    fn reserve(&mut self, key: &SeriesKey, help: &str) -> Result<usize, String> {
+    fn reserve(&mut self, key: &SeriesKey, help: &str) -> Result<usize, Refusal> {
         let bytes = key.memory_bytes() + share_help(&mut self.help, help);
         if let Some(bus) = &self.bus {
             self.has_reserved = true;
             let total = self.used.labels_bytes + bytes;
             if let Err(error) = bus.reserve(&self.registrar.share, self.used.series + 1, total) {
-                let message = error.to_string();
                 if !self.is_listener() {
                     self.used.refused += 1;
-                    self.used.shortage = Some(error);
+                    self.used.shortage = Some(error.clone());
                 }
-                return Err(message);
+                return Err(Refusal::Memory(error));
             }
         }
         Ok(bytes)

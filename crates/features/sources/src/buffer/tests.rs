@@ -43,8 +43,8 @@ impl Rig {
             let result = self
                 .buffer
                 .record(sample.clone(), *update, &Registry::new([]));
-            if let Err(Refusal::Invalid(problem) | Refusal::Full(problem)) = result {
-                self.buffer.warn(&problem);
+            if let Err(refusal) = result {
+                self.buffer.warn(&refusal.to_string());
             }
         }
         self.buffer.publish(&self.bus, error);

@@ -1,6 +1,7 @@
 //! Discovery from DNS records.
 
 use super::{Group, Refresh};
+use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
 use crate::scrape_job::config::{DnsConfig, RecordKind};
 use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig};
 use hickory_resolver::net::NetError;
@@ -10,16 +11,17 @@ use hickory_resolver::{Resolver, TokioResolver};
 use peermon_model::Labels;
 use std::net::SocketAddr;
 
-pub(super) fn check(config: &DnsConfig) -> Result<String, String> {
+pub(super) fn check(config: &DnsConfig) -> Result<String, DefinitionError> {
     if config.names.is_empty() {
-        return Err("`names` is empty".into());
+        return Err(Invalid("`names` is empty".into()));
     }
     if config.record != RecordKind::Srv && config.port.is_none() {
-        return Err("only SRV records have a port; set `port`".into());
+        return Err(Invalid("only SRV records have a port; set `port`".into()));
     }
     for name in &config.names {
-        Name::from_str_relaxed(name)
-            .map_err(|error| format!("invalid name \"{name:.80}\": {error}"))?;
+        Name::from_str_relaxed(name).map_err(|error| {
+            DefinitionError::part(format!("invalid name \"{name:.80}\""), error)
+        })?;
     }
     Ok(format!("{:?}", (&config.names, config.record, config.port)))
 }
@@ -27,7 +29,7 @@ pub(super) fn check(config: &DnsConfig) -> Result<String, String> {
 pub(super) async fn refresh(config: &DnsConfig) -> Refresh {
     let resolver = match resolver(config.nameserver) {
         Ok(resolver) => resolver,
-        Err(error) => return Refresh::failed(format!("cannot use DNS: {error}")),
+        Err(error) => return Refresh::failed(RunError::context("cannot use DNS", error)),
     };
     let record = match config.record {
         RecordKind::Srv => RecordType::SRV,
@@ -62,15 +64,14 @@ pub(super) async fn refresh(config: &DnsConfig) -> Refresh {
                 if let Err(error) = refresh.groups.extend(groups) {
                     refresh
                         .failures
-                        .push((origin(name), format!("{name}: {error}")));
+                        .push((origin(name), RunError::context(name, error)));
                 }
             }
             // The server has said that there are none.
             Err(error) if error.is_no_records_found() => {}
             Err(error) => {
-                refresh
-                    .failures
-                    .push((origin(name), format!("cannot look up {name}: {error}")));
+                let error = RunError::context(format!("cannot look up {name}"), error);
+                refresh.failures.push((origin(name), error));
             }
         }
     }

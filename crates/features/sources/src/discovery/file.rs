@@ -2,6 +2,7 @@
 
 use super::{Group, Groups, LIST_BYTES_MAX, Refresh, invalid_list, parse_json};
 use crate::env::Env;
+use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
 use peermon_localfile::{Access, Directory, Error};
 use std::path::{Path, PathBuf};
 
@@ -9,7 +10,7 @@ const EXTENSIONS: [&str; 3] = ["json", "yml", "yaml"];
 /// The files that one pattern may match.
 const FILES_MAX: usize = 5_000;
 
-pub(super) fn check(patterns: &[PathBuf]) -> Result<String, String> {
+pub(super) fn check(patterns: &[PathBuf]) -> Result<String, DefinitionError> {
     for pattern in patterns {
         let extension = pattern.extension().unwrap_or_default();
         let is_valid = pattern.is_absolute()
@@ -19,11 +20,11 @@ pub(super) fn check(patterns: &[PathBuf]) -> Result<String, String> {
             && split(pattern)
                 .is_some_and(|(directory, _)| !directory.to_string_lossy().contains('*'));
         if !is_valid {
-            return Err(format!(
+            return Err(Invalid(format!(
                 "invalid pattern {}; write an absolute path that ends with .json, .yml or .yaml, \
                  with `*` only in its last part",
                 pattern.display()
-            ));
+            )));
         }
     }
     Ok(format!("{patterns:?}"))
@@ -39,7 +40,7 @@ pub(super) async fn refresh(patterns: &[PathBuf], env: &Env) -> Refresh {
         refresh
     });
     read.await
-        .unwrap_or_else(|error| Refresh::failed(error.to_string()))
+        .unwrap_or_else(|error| Refresh::failed(RunError::other(error)))
 }
 
 fn split(pattern: &Path) -> Option<(&Path, glob::Pattern)> {
@@ -53,7 +54,7 @@ fn read_matching(pattern: &Path, access: Access, refresh: &mut Refresh) {
         Ok(paths) => paths,
         Err(error) => {
             let origin = directory.to_string_lossy().into_owned();
-            return refresh.failures.push((origin, describe(directory, &error)));
+            return refresh.failures.push((origin, describe(directory, error)));
         }
     };
     for path in paths {
@@ -81,10 +82,10 @@ fn list(directory: &Path, name: &glob::Pattern, access: Access) -> Result<Vec<Pa
     Ok(paths)
 }
 
-fn read(path: &Path, access: Access, groups: &mut Groups) -> Result<(), String> {
+fn read(path: &Path, access: Access, groups: &mut Groups) -> Result<(), RunError> {
     let is_trusted = peermon_localfile::is_protected(path);
     let bytes = peermon_localfile::read(path, access, LIST_BYTES_MAX as u64);
-    let bytes = bytes.map_err(|error| describe(path, &error))?;
+    let bytes = bytes.map_err(|error| describe(path, error))?;
     let entries = match path
         .extension()
         .is_some_and(|one| one.eq_ignore_ascii_case("json"))
@@ -96,19 +97,19 @@ fn read(path: &Path, access: Access, groups: &mut Groups) -> Result<(), String> 
     };
 
     let origin = path.to_string_lossy();
-    let entries = entries.map_err(|error| format!("{origin}: {error}"))?;
+    let entries = entries.map_err(|error| RunError::context(&*origin, error))?;
     let found = entries.into_groups("__meta_filepath", &origin);
     let added = groups.extend(found.map(|group| Group {
         is_trusted,
         ..group
     }));
-    added.map_err(|error| format!("{origin}: {error}"))
+    added.map_err(|error| RunError::context(&*origin, error))
 }
 
-fn describe(path: &Path, error: &Error) -> String {
-    let hint = match error {
-        Error::NotPublic => "; let all users read it, or add it to this node's sources.directories",
-        _ => "",
-    };
-    format!("cannot read {}: {error}{hint}", path.display())
+fn describe(path: &Path, error: Error) -> RunError {
+    match error {
+        Error::NotPublic => RunError::File(path.into(), error)
+            .hint("let all users read it, or add it to this node's sources.directories"),
+        _ => RunError::File(path.into(), error),
+    }
 }

@@ -25,6 +25,7 @@ pub(crate) use groups::{EXPANDED_BYTES_MAX, Groups, TooLarge};
 pub(crate) use store::{List, PINS_KEY, Pins, Store};
 
 use crate::env::Env;
+use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
 use crate::scrape_job::config::{DnsConfig, HttpSdConfig, Lists, Period, TARGETS_MAX};
 use crate::spec::{Origin, Spec, check_url};
 use crate::web::Server;
@@ -89,7 +90,7 @@ pub(crate) struct Group {
 struct Refresh {
     groups: Groups,
     /// What could not be read, and why. The previous groups whose origins start with that stay.
-    failures: Vec<(String, String)>,
+    failures: Vec<(String, RunError)>,
 }
 
 impl Mechanism {
@@ -99,7 +100,7 @@ impl Mechanism {
         lists: &Lists,
         home: Option<&NodeSelector>,
         local_hosts: &[String],
-    ) -> Result<Vec<Mechanism>, String> {
+    ) -> Result<Vec<Mechanism>, DefinitionError> {
         let files = lists
             .file_sd_configs
             .iter()
@@ -117,7 +118,7 @@ impl Mechanism {
             let name = method.name();
             let subject = method
                 .check(spec)
-                .map_err(|error| format!("{name}_sd_configs: {error}"))?;
+                .map_err(|error| DefinitionError::part(format!("{name}_sd_configs"), error))?;
             let is_local =
                 |host: &String| peermon_outbound::is_loopback(host) || local_hosts.contains(host);
             let is_on_home = matches!(method, Method::File(_))
@@ -126,7 +127,9 @@ impl Mechanism {
                 (Origin::File, _) => ("local", None),
                 (Origin::Settings, Some(home)) if is_on_home => ("shared", Some(home.clone())),
                 (Origin::Settings, None) if is_on_home => {
-                    return Err("file_sd_configs needs `home`, the node that has the files".into());
+                    return Err(Invalid(
+                        "file_sd_configs needs `home`, the node that has the files".into(),
+                    ));
                 }
                 (Origin::Settings, _) => ("shared", spec.nodes.clone()),
             };
@@ -144,9 +147,9 @@ impl Mechanism {
             }
         }
         if all.len() > MECHANISMS_MAX {
-            return Err(format!(
+            return Err(Invalid(format!(
                 "a scrape job can have {MECHANISMS_MAX} discoveries; combine some"
-            ));
+            )));
         }
         Ok(all)
     }
@@ -156,10 +159,10 @@ impl Mechanism {
         let mut lists = store.lists();
         loop {
             let found = tokio::time::timeout(TIMEOUT, self.method.refresh(&env)).await;
-            let found = found.unwrap_or_else(|_| Refresh::failed("timed out".into()));
+            let found = found.unwrap_or_else(|_| Refresh::failed(RunError::Stopped("timed out")));
             let previous = store.get(&self.key);
             let (groups, error) = found.merge(previous.as_ref().map_or(&[], |list| &list.groups));
-            let error = error.map(|error| env.redact(&error));
+            let error = error.map(|error| env.redact(&error.to_string()));
             store.publish(&self.key, previous.as_deref(), groups, error);
 
             tokio::time::sleep(PAUSE).await;
@@ -176,7 +179,7 @@ impl Mechanism {
     }
 
     /// Runs the mechanism once, and returns its groups and its first error.
-    pub(crate) async fn try_once(&self, env: &Env) -> (Vec<Group>, Option<String>) {
+    pub(crate) async fn try_once(&self, env: &Env) -> (Vec<Group>, Option<RunError>) {
         self.method.refresh(env).await.merge(&[])
     }
 }
@@ -205,7 +208,7 @@ impl Method {
     }
 
     /// Returns a text that identifies what is asked.
-    fn check(&self, spec: &Spec) -> Result<String, String> {
+    fn check(&self, spec: &Spec) -> Result<String, DefinitionError> {
         match self {
             Method::File(patterns) => file::check(patterns),
             Method::Dns(config) => dns::check(config),
@@ -237,7 +240,7 @@ impl Method {
                 },
                 Err(error) => {
                     let url = peermon_outbound::secret::redact_url(&config.url);
-                    Refresh::failed(format!("{url}: {error}"))
+                    Refresh::failed(RunError::context(url, error))
                 }
             },
         }
@@ -245,7 +248,7 @@ impl Method {
 }
 
 impl Refresh {
-    fn failed(error: String) -> Refresh {
+    fn failed(error: RunError) -> Refresh {
         Refresh {
             groups: Groups::default(),
             failures: vec![(String::new(), error)],
@@ -253,7 +256,7 @@ impl Refresh {
     }
 
     /// Returns the new groups, with the `previous` ones of what has failed, and the first error.
-    fn merge(self, previous: &[Group]) -> (Vec<Group>, Option<String>) {
+    fn merge(self, previous: &[Group]) -> (Vec<Group>, Option<RunError>) {
         let Refresh {
             mut groups,
             failures,
@@ -267,7 +270,7 @@ impl Refresh {
         };
         let kept = Vec::from_iter(previous.iter().filter(has_failed).cloned());
         if let Err(error) = groups.extend(kept) {
-            return (previous.to_vec(), Some(error.to_string()));
+            return (previous.to_vec(), Some(RunError::other(error)));
         }
         let mut groups = groups.into_vec();
         groups.sort_by(|a, b| a.origin.cmp(&b.origin));
@@ -276,13 +279,13 @@ impl Refresh {
         if bytes > LIST_BYTES_MAX {
             let megabytes = LIST_BYTES_MAX >> 20;
             let error = format!("it finds more than {megabytes} MiB; divide the job");
-            return (previous.to_vec(), Some(error));
+            return (previous.to_vec(), Some(RunError::Limit(error)));
         }
         (groups, failures.into_iter().next().map(|(_, error)| error))
     }
 }
 
-async fn fetch(config: &HttpSdConfig, interval: Duration, env: &Env) -> Result<Groups, String> {
+async fn fetch(config: &HttpSdConfig, interval: Duration, env: &Env) -> Result<Groups, RunError> {
     let server = Server::new(&config.url, config.http(), TIMEOUT)?;
     let mut headers = HeaderMap::new();
     headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
@@ -291,20 +294,18 @@ async fn fetch(config: &HttpSdConfig, interval: Duration, env: &Env) -> Result<G
         interval.as_secs().into(),
     );
     let (response, _) = server.follow(env, &headers, &[], None).await?;
-    let body = http::read(response, LIST_BYTES_MAX)
-        .await
-        .map_err(|error| error.to_string())?;
+    let body = http::read(response, LIST_BYTES_MAX).await?;
 
     let url = public_url(config)?;
     let found = parse_json(&body)?.into_groups("__meta_url", url.as_str());
     let mut groups = Groups::default();
-    groups.extend(found).map_err(|error| error.to_string())?;
+    groups.extend(found).map_err(RunError::other)?;
     Ok(groups)
 }
 
 /// Returns the part of the URL that every node knows.
-fn public_url(config: &HttpSdConfig) -> Result<String, String> {
-    let mut url = url::Url::parse(&config.url).map_err(|error| error.to_string())?;
+fn public_url(config: &HttpSdConfig) -> Result<String, DefinitionError> {
+    let mut url = url::Url::parse(&config.url).map_err(DefinitionError::other)?;
     url.set_username("").ok();
     url.set_query(None);
     url.set_fragment(None);
@@ -312,7 +313,7 @@ fn public_url(config: &HttpSdConfig) -> Result<String, String> {
 }
 
 /// The error does not quote the text, which may be something else than a list of targets.
-fn parse_json(bytes: &[u8]) -> Result<Answer, String> {
+fn parse_json(bytes: &[u8]) -> Result<Answer, RunError> {
     let groups = serde_json::from_slice::<Option<_>>(bytes).map(Option::unwrap_or_default);
     groups.map_err(|error| invalid_list(error.line() as u64))
 }
@@ -324,13 +325,13 @@ pub(crate) fn fuzz(bytes: &[u8]) -> bool {
     parse_json(bytes).is_ok() || yaml.is_ok()
 }
 
-fn invalid_list(line: u64) -> String {
+fn invalid_list(line: u64) -> RunError {
     let limits = format!(
         "with at most {TARGETS_MAX} targets, {} KiB of labels for each, and {} MiB for all",
         LabelSet::BYTES_MAX >> 10,
         EXPANDED_BYTES_MAX >> 20
     );
-    format!(
+    RunError::Input(format!(
         r#"line {line} is invalid or too large; write the list like [{{"targets": ["db1:9187"], "labels": {{"rack": "a"}}}}], {limits}"#
-    )
+    ))
 }

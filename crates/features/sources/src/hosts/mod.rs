@@ -182,7 +182,7 @@ async fn discover(manager: &Manager, job: &Job, checked: &mut CheckedHosts) -> V
                 checked.notes.push(format!(
                     "scrape job {name} has no standby for reading {files}; its targets stay as they are while {node} is down"
                 ));
-                let error = error.or(found
+                let error = error.map(|error| error.to_string()).or(found
                     .is_empty()
                     .then(|| format!("no target is listed in {files}")));
                 checked.warnings.extend(error.map(|error| {

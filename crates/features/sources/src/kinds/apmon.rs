@@ -1,6 +1,7 @@
 //! Receives the UDP datagrams of MonALISA's ApMon libraries.
 
 use crate::env::{DATAGRAM_BYTES_MAX, Env};
+use crate::error::RunError;
 use crate::option::Secrets;
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
@@ -23,8 +24,6 @@ pub(crate) const KIND: Kind = Kind {
     build: |spec| Ok(Box::new(spec.options::<ApMon>()?)),
 };
 
-const TRUNCATED: &str = "it is truncated or not an ApMon datagram";
-
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct ApMon {
@@ -34,7 +33,7 @@ struct ApMon {
 
 #[async_trait]
 impl Source for ApMon {
-    async fn run(&mut self, env: &Env) -> Result<(), String> {
+    async fn run(&mut self, env: &Env) -> Result<(), RunError> {
         let mut password = None;
         if let Some(secret) = &self.password {
             password = Some(env.secret(secret).await?);
@@ -50,11 +49,13 @@ impl Source for ApMon {
     }
 }
 
-fn read(env: &Env, mut xdr: Xdr<'_>, password: Option<&str>) -> Result<(), String> {
+fn read(env: &Env, mut xdr: Xdr<'_>, password: Option<&str>) -> Result<(), RunError> {
     let header = xdr.string()?.strip_prefix("v:");
-    let (_version, given) = header.and_then(|h| h.split_once("p:")).ok_or(TRUNCATED)?;
+    let (_version, given) = header
+        .and_then(|h| h.split_once("p:"))
+        .ok_or_else(truncated)?;
     if password.is_some_and(|password| password != given) {
-        return Err("the password is wrong".into());
+        return Err(RunError::Input("the password is wrong".into()));
     }
     // The sender's ID and sequence number.
     xdr.bytes::<8>()?;
@@ -72,7 +73,11 @@ fn read(env: &Env, mut xdr: Xdr<'_>, password: Option<&str>) -> Result<(), Strin
             2 => i32::from_be_bytes(xdr.bytes()?).into(),
             4 => f32::from_be_bytes(xdr.bytes()?).into(),
             5 => f64::from_be_bytes(xdr.bytes()?),
-            code => return Err(format!("\"{name:.60}\" has the unknown type {code}")),
+            code => {
+                return Err(RunError::Input(format!(
+                    "\"{name:.60}\" has the unknown type {code}"
+                )));
+            }
         };
         let mut sample = Sample::gauge(["apmon.", name].concat(), Unit::None, value);
         sample.time = Some(peermon_runtime::now());
@@ -81,26 +86,33 @@ fn read(env: &Env, mut xdr: Xdr<'_>, password: Option<&str>) -> Result<(), Strin
     Ok(())
 }
 
+fn truncated() -> RunError {
+    RunError::Input("it is truncated or not an ApMon datagram".into())
+}
+
 /// The unread part of a message in the XDR format (RFC 4506).
 struct Xdr<'a>(&'a [u8]);
 
 impl<'a> Xdr<'a> {
-    fn bytes<const N: usize>(&mut self) -> Result<[u8; N], &'static str> {
-        let (bytes, rest) = self.0.split_first_chunk().ok_or(TRUNCATED)?;
+    fn bytes<const N: usize>(&mut self) -> Result<[u8; N], RunError> {
+        let (bytes, rest) = self.0.split_first_chunk().ok_or_else(truncated)?;
         self.0 = rest;
         Ok(*bytes)
     }
 
-    fn string(&mut self) -> Result<&'a str, &'static str> {
+    fn string(&mut self) -> Result<&'a str, RunError> {
         let length = u32::from_be_bytes(self.bytes()?) as usize;
-        let bytes = self.0.get(..length).ok_or(TRUNCATED)?;
-        self.0 = self.0.get(length.next_multiple_of(4)..).ok_or(TRUNCATED)?;
-        str::from_utf8(bytes).map_err(|_| "a string is not UTF-8")
+        let bytes = self.0.get(..length).ok_or_else(truncated)?;
+        self.0 = self
+            .0
+            .get(length.next_multiple_of(4)..)
+            .ok_or_else(truncated)?;
+        str::from_utf8(bytes).map_err(|_| RunError::Input("a string is not UTF-8".into()))
     }
 }
 
 /// See [`crate::fuzzing`].
-pub(super) fn fuzz(env: &Env, datagram: &[u8]) -> Result<(), String> {
+pub(super) fn fuzz(env: &Env, datagram: &[u8]) -> Result<(), RunError> {
     read(env, Xdr(datagram), None)
 }
 
@@ -117,7 +129,7 @@ mod tests {
     fn captured_datagram_gives_samples_and_facts() {
         let (_, env) = source(json!({"kind": "apmon"}));
         let error = read(&env, Xdr(CAPTURED), Some("other"));
-        assert_eq!(error, Err("the password is wrong".into()));
+        assert_eq!(error.unwrap_err().to_string(), "the password is wrong");
 
         let test = env.report(read(&env, Xdr(CAPTURED), Some("pw")));
         let expected = [

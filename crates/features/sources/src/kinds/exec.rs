@@ -2,6 +2,7 @@
 
 use crate::command::{Command, failure};
 use crate::env::Env;
+use crate::error::RunError;
 use crate::exposition;
 use crate::response::{Meter, TURN_BYTES};
 use crate::source::{Kind, Source};
@@ -28,7 +29,7 @@ impl Source for Exec {
         self.0.name()
     }
 
-    async fn run(&mut self, env: &Env) -> Result<(), String> {
+    async fn run(&mut self, env: &Env) -> Result<(), RunError> {
         let output = self.0.output(env).await?;
         if !output.status.success() {
             return Err(failure(&output));

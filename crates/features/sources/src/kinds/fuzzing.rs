@@ -96,7 +96,7 @@ pub fn with_each_credential(text: &str) -> Vec<serde_json::Value> {
             let definition = serde_json::from_value(define(&path, json!({"?": 0}))).ok();
             let error = definition
                 .and_then(|one| crate::scrape_job::Job::new(one, crate::spec::Origin::File).err());
-            let error = error.unwrap_or_default();
+            let error = error.map(|error| error.to_string()).unwrap_or_default();
             if error.contains("expected a credential")
                 && path.last().is_some_and(|last| last != "0")
             {

@@ -1,6 +1,7 @@
 //! Checks a web server, and picks values from a JSON response.
 
 use crate::env::Env;
+use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
 use crate::option::Secrets;
 use crate::response::Meter;
 use crate::sample::Sample;
@@ -69,24 +70,28 @@ struct Http {
     options: Options,
 }
 
-fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
+fn build(spec: &Spec) -> Result<Box<dyn Source>, DefinitionError> {
     let options: Options = spec.options()?;
     for pick in &options.json {
         let mut paths = pick.labels.values().chain(&pick.each).chain([&pick.path]);
         if let Some(path) = paths.find(|path| !path.is_empty() && !path.starts_with('/')) {
-            return Err(format!(
+            return Err(Invalid(format!(
                 "invalid JSON path {path:?}; write it like /items/0/size"
-            ));
+            )));
         }
     }
     if options
         .status
         .is_some_and(|status| !(100..600).contains(&status))
     {
-        return Err("status must be an HTTP status, from 100 to 599".into());
+        return Err(Invalid(
+            "status must be an HTTP status, from 100 to 599".into(),
+        ));
     }
     if options.follow_redirects == Some(true) {
-        return Err("a check does not follow redirects; use the final URL as the target".into());
+        return Err(Invalid(
+            "a check does not follow redirects; use the final URL as the target".into(),
+        ));
     }
     let server = Server::new(spec.target(), options.http(), spec.timeout)?;
     Ok(Box::new(Http { server, options }))
@@ -98,7 +103,7 @@ impl Source for Http {
         self.server.host()
     }
 
-    async fn run(&mut self, env: &Env) -> Result<(), String> {
+    async fn run(&mut self, env: &Env) -> Result<(), RunError> {
         let (request, handshake) = self.server.get(env).await?;
         let result = self.check(env, request).await;
         push_expiry(env, &handshake)?;
@@ -106,21 +111,24 @@ impl Source for Http {
             Ok(_) if self.options.json.is_empty() => return Ok(()),
             Ok(body) => body,
             Err(problem) => {
-                env.down(None, &problem);
+                env.down(None, &problem.to_string());
                 return Ok(());
             }
         };
 
         if body.len() > BODY_BYTES_MAX {
-            return Err(http::Error::TooLarge(BODY_BYTES_MAX).to_string());
+            return Err(http::Error::TooLarge(BODY_BYTES_MAX).into());
         }
         // An object with one field takes 7 bytes of text, and a node of a B-tree in memory.
         let mut memory = env.reservation(peermon_model::memory::Pool::Requests);
         memory.set(JSON_BYTES_MAX.min(100 * body.len()));
         let root = peermon_api::codec::from_json_within(&body, JSON_BYTES_MAX).map_err(
             |error| match error.is_data() {
-                true => format!("the JSON needs more than {} MiB", JSON_BYTES_MAX >> 20),
-                false => format!("the response is not JSON: {error}"),
+                true => RunError::Limit(format!(
+                    "the JSON needs more than {} MiB",
+                    JSON_BYTES_MAX >> 20
+                )),
+                false => RunError::context("the response is not JSON", error),
             },
         )?;
         self.options
@@ -132,16 +140,13 @@ impl Source for Http {
 
 impl Http {
     /// Returns the start of the body, or why the check failed.
-    async fn check(&self, env: &Env, request: RequestBuilder) -> Result<Vec<u8>, String> {
-        let describe = |error| http::Error::from(error).to_string();
+    async fn check(&self, env: &Env, request: RequestBuilder) -> Result<Vec<u8>, RunError> {
         let start = instant();
-        let mut response = http::send(request)
-            .await
-            .map_err(|error| error.to_string())?;
+        let mut response = http::send(request).await?;
         let mut body = Vec::new();
         let mut meter = Meter::new(env);
         while body.len() <= BODY_BYTES_MAX
-            && let Some(chunk) = response.chunk().await.map_err(describe)?
+            && let Some(chunk) = response.chunk().await.map_err(http::Error::from)?
         {
             meter.hold(body.len() + chunk.len())?;
             body.extend_from_slice(&chunk);
@@ -158,17 +163,19 @@ impl Http {
             .status
             .map_or(code >= 400, |expected| code != expected)
         {
-            return Err(format!("the server returned {status}"));
+            return Err(http::Error::Status(status, String::new()).into());
         }
         if !String::from_utf8_lossy(&body).contains(contains) {
-            return Err(format!("the response does not contain {contains:?}"));
+            return Err(RunError::Input(format!(
+                "the response does not contain {contains:?}"
+            )));
         }
         Ok(body)
     }
 }
 
 impl Pick {
-    fn push(&self, env: &Env, root: &Value) -> Result<(), String> {
+    fn push(&self, env: &Env, root: &Value) -> Result<(), RunError> {
         let Some(each) = &self.each else {
             return self.push_element(env, root, None);
         };
@@ -192,7 +199,7 @@ impl Pick {
         }
     }
 
-    fn push_element(&self, env: &Env, element: &Value, key: Option<&str>) -> Result<(), String> {
+    fn push_element(&self, env: &Env, element: &Value, key: Option<&str>) -> Result<(), RunError> {
         let Some(number) = lookup(element, &self.path).and_then(number) else {
             env.warn(format!("{}: no number at {:?}", self.metric, self.path));
             return Ok(());
@@ -245,9 +252,9 @@ fn number(value: &Value) -> Option<f64> {
 }
 
 /// See [`crate::fuzzing`].
-pub(super) fn fuzz(env: &Env, body: &[u8]) -> Result<(), String> {
+pub(super) fn fuzz(env: &Env, body: &[u8]) -> Result<(), RunError> {
     let options: Options = env.spec().options()?;
-    let root = serde_json::from_slice(body).map_err(|error| error.to_string())?;
+    let root = serde_json::from_slice(body)?;
     options
         .json
         .iter()

@@ -3,6 +3,7 @@
 //! This runs `ldapsearch`, because the `ldap3` crate panics on a malformed response.
 
 use crate::env::Env;
+use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
 use crate::option::Secrets;
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
@@ -45,7 +46,7 @@ struct Ldap {
     password: Option<Credential>,
 }
 
-fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
+fn build(spec: &Spec) -> Result<Box<dyn Source>, DefinitionError> {
     let options: Options = spec.options()?;
     let url = Url::parse(spec.target()).ok();
     let url = url.filter(|url| matches!(url.scheme(), "ldap" | "ldaps") && url.path().len() < 2);
@@ -53,9 +54,13 @@ fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
     let is_separator = |c: char| c == ',' || c.is_whitespace();
     let url = url.filter(|_| !spec.target().contains(is_separator));
     let host = url.as_ref().and_then(Url::host_str);
-    let host = host.ok_or("write the target as ldap://HOST or ldaps://HOST, and set `base`")?;
+    let host = host.ok_or_else(|| {
+        Invalid("write the target as ldap://HOST or ldaps://HOST, and set `base`".into())
+    })?;
     if options.bind_dn.is_some() != options.password.is_some() {
-        return Err("set both `bind_dn` and `password`, or neither".into());
+        return Err(Invalid(
+            "set both `bind_dn` and `password`, or neither".into(),
+        ));
     }
 
     let mut argv = vec!["ldapsearch", "-x", "-LLL", "-o", "ldif-wrap=no"];
@@ -80,7 +85,7 @@ impl Source for Ldap {
         Some(&self.host)
     }
 
-    async fn run(&mut self, env: &Env) -> Result<(), String> {
+    async fn run(&mut self, env: &Env) -> Result<(), RunError> {
         let password = match &self.password {
             Some(secret) => env.secret(secret).await?,
             None => String::new(),
@@ -91,7 +96,7 @@ impl Source for Ldap {
     }
 }
 
-pub(super) fn parse(ldif: &str, env: &Env) -> Result<(), String> {
+pub(super) fn parse(ldif: &str, env: &Env) -> Result<(), RunError> {
     let mut dn = String::new();
     let mut entries = 0_u32;
     for (attribute, value) in ldif.lines().filter_map(|line| line.split_once(':')) {

@@ -16,6 +16,7 @@ mod statsd;
 mod tcp;
 mod textfile;
 
+use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
 use crate::source::{Kind, Source};
 use crate::spec::{KindMetrics, Spec};
 use std::sync::LazyLock;
@@ -55,9 +56,9 @@ pub(crate) static METRICS: LazyLock<Vec<KindMetrics>> = LazyLock::new(|| {
 });
 
 /// Creates the source that `spec` describes.
-pub(crate) fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
+pub(crate) fn build(spec: &Spec) -> Result<Box<dyn Source>, DefinitionError> {
     match &spec.refusal {
-        Some(refusal) => Err(refusal.clone()),
+        Some(refusal) => Err(refusal.clone().into()),
         None => (find(spec.kind())?.build)(spec),
     }
 }
@@ -67,20 +68,20 @@ pub(crate) fn reports_hosts(kind: &str) -> bool {
     [ganglia::KIND.name, ldap::KIND.name].contains(&kind) || batch::is_scheduler(kind)
 }
 
-pub(crate) fn find(name: &str) -> Result<&'static Kind, String> {
+pub(crate) fn find(name: &str) -> Result<&'static Kind, DefinitionError> {
     KINDS.iter().find(|kind| kind.name == name).ok_or_else(|| {
         let names: Vec<_> = KINDS.iter().map(|kind| kind.name).collect();
-        format!(
+        Invalid(format!(
             "unknown kind \"{name:.40}\"; use one of {}",
             names.join(", ")
-        )
+        ))
     })
 }
 
 /// Parses a large response on a worker thread.
 async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
+    work: impl FnOnce() -> Result<T, RunError> + Send + 'static,
+) -> Result<T, RunError> {
     let result = peermon_runtime::blocking(work).await;
-    result.map_err(|error| error.to_string())?
+    result.map_err(RunError::other)?
 }

@@ -2,6 +2,7 @@
 
 use crate::command::{Command, failure};
 use crate::env::Env;
+use crate::error::{DefinitionError, RunError};
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
@@ -25,7 +26,7 @@ struct Nagios {
     status: usize,
 }
 
-fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
+fn build(spec: &Spec) -> Result<Box<dyn Source>, DefinitionError> {
     let command = Command::new(spec)?;
     Ok(Box::new(Nagios { command, status: 0 }))
 }
@@ -40,7 +41,7 @@ impl Source for Nagios {
         self.command.name()
     }
 
-    async fn run(&mut self, env: &Env) -> Result<(), String> {
+    async fn run(&mut self, env: &Env) -> Result<(), RunError> {
         let output = self.command.output(env).await?;
         let Some(status @ 0..=3) = output.status.code() else {
             return Err(failure(&output));
@@ -74,7 +75,7 @@ impl Source for Nagios {
 }
 
 /// Records performance data.
-fn push_data<'a>(env: &Env, data: impl IntoIterator<Item = &'a str>) -> Result<(), String> {
+fn push_data<'a>(env: &Env, data: impl IntoIterator<Item = &'a str>) -> Result<(), RunError> {
     for mut rest in data {
         while !rest.trim().is_empty() {
             match take_item(&mut rest) {
@@ -96,9 +97,9 @@ fn split_output(text: &str) -> (&str, [&str; 2]) {
 }
 
 /// Consumes one `label=value[unit];warning;critical;min;max`. Returns `None` for an unknown value.
-fn take_item(rest: &mut &str) -> Result<Option<Sample>, String> {
+fn take_item(rest: &mut &str) -> Result<Option<Sample>, RunError> {
     let text = std::mem::take(rest).trim_start();
-    let invalid = || format!("invalid performance data at \"{text:.40}\"");
+    let invalid = || RunError::Input(format!("invalid performance data at \"{text:.40}\""));
     let (label, after) = match text.strip_prefix('\'') {
         Some(quoted) => quoted.split_once("'="),
         None => text.split_once('='),
@@ -140,7 +141,7 @@ fn take_item(rest: &mut &str) -> Result<Option<Sample>, String> {
 }
 
 /// See [`crate::fuzzing`].
-pub(super) fn fuzz(env: &Env, output: &str) -> Result<(), String> {
+pub(super) fn fuzz(env: &Env, output: &str) -> Result<(), RunError> {
     let (_, data) = split_output(output);
     push_data(env, data)
 }

@@ -2,6 +2,7 @@
 
 use super::textfile;
 use crate::env::Env;
+use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
 use crate::exposition::Reader;
 use crate::option::Secrets;
 use crate::protocol::{FormatError, PrometheusVersion, Protocol};
@@ -57,14 +58,16 @@ struct Prometheus {
     text_files: Option<textfile::Reader>,
 }
 
-fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
+fn build(spec: &Spec) -> Result<Box<dyn Source>, DefinitionError> {
     let options: ScrapeConfig = spec.options()?;
     let escaping = match (
         options.needs_legacy_names(),
         options.metric_name_escaping_scheme,
     ) {
         (true, Some(Escaping::AllowUtf8)) => {
-            return Err("allow-utf-8 needs the metric_name_validation_scheme utf8".into());
+            return Err(Invalid(
+                "allow-utf-8 needs the metric_name_validation_scheme utf8".into(),
+            ));
         }
         (true, escaping) => escaping.unwrap_or(Escaping::Underscores),
         (false, escaping) => escaping.unwrap_or(Escaping::AllowUtf8),
@@ -75,7 +78,7 @@ fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
         .fallback_scrape_protocol
         .or((!is_strict).then_some(Protocol::Text));
     if protocols == [Protocol::Protobuf] || fallback == Some(Protocol::Protobuf) {
-        return Err(FormatError::Protobuf.to_string());
+        return Err(DefinitionError::other(FormatError::Protobuf));
     }
     let accept = Protocol::accept(protocols, escaping)
         .parse()
@@ -84,9 +87,9 @@ fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
     if let Some(directory) = &options.textfile_directory
         && (options.from_members != Some(true) || directory.is_relative())
     {
-        return Err(
+        return Err(Invalid(
             "textfile_directory must be an absolute path, in a job with from_members".into(),
-        );
+        ));
     }
     let limit = options
         .body_size_limit
@@ -115,7 +118,7 @@ impl Source for Prometheus {
         self.server.address()
     }
 
-    async fn run(&mut self, env: &Env) -> Result<(), String> {
+    async fn run(&mut self, env: &Env) -> Result<(), RunError> {
         let scrape = env.spec().scrape.expect("the job has decoded the options");
         if scrape.reads_host && self.is_this_host(env).await {
             read_host(env).await?;
@@ -128,9 +131,9 @@ impl Source for Prometheus {
         let kept = env.buffer().samples_kept();
         if (1..kept).contains(&scrape.sample_limit) {
             let limit = scrape.sample_limit;
-            return Err(format!(
+            return Err(RunError::Limit(format!(
                 "{kept} samples exceed the job's sample_limit of {limit}"
-            ));
+            )));
         }
         Ok(())
     }
@@ -163,7 +166,7 @@ impl Prometheus {
         true
     }
 
-    async fn request(&mut self, env: &Env) -> Result<(), String> {
+    async fn request(&mut self, env: &Env) -> Result<(), RunError> {
         let mut headers = HeaderMap::new();
         headers.insert(ACCEPT, self.accept.clone());
         if self.accepts_gzip {
@@ -187,8 +190,9 @@ impl Prometheus {
 }
 
 /// Pushes the host metrics that node_exporter would have returned.
-async fn read_host(env: &Env) -> Result<(), String> {
-    let bus = &env.context().ok_or("only a daemon has host metrics")?.bus;
+async fn read_host(env: &Env) -> Result<(), RunError> {
+    let no_daemon = RunError::Stopped("only a daemon has host metrics");
+    let bus = &env.context().ok_or(no_daemon)?.bus;
     let selector: Selector = format!("{NODE_EXPORTER_PREFIX}*")
         .parse()
         .expect("a valid selector");
@@ -234,29 +238,27 @@ async fn read_body(
     mut response: Response,
     fallback: Option<Protocol>,
     bytes_max: usize,
-) -> Result<usize, String> {
+) -> Result<usize, RunError> {
     if response.status() != StatusCode::OK {
         let status = response.status();
-        return Err(http::Error::Status(status, String::new()).to_string());
+        return Err(http::Error::Status(status, String::new()).into());
     }
     let encoding = response.headers().get(CONTENT_ENCODING);
     let is_gzip = encoding.is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"gzip"));
     let mut decoder = is_gzip.then(|| MultiGzDecoder::new(Vec::new()));
-    let invalid = |error: io::Error| format!("invalid gzip: {error}");
-    let failed = |error: reqwest::Error| http::Error::from(error).to_string();
 
     let mut reader = Reader::new(env);
     let format = response.headers().get(CONTENT_TYPE);
     let format = format
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default();
-    if Protocol::of(format, fallback).map_err(|error| error.to_string())? == Protocol::OpenMetrics {
+    if Protocol::of(format, fallback).map_err(RunError::other)? == Protocol::OpenMetrics {
         reader.expect_open_metrics();
     }
     let mut meter = Meter::new(env);
     let mut received_bytes = 0;
     let mut text_bytes = 0;
-    while let Some(chunk) = response.chunk().await.map_err(failed)? {
+    while let Some(chunk) = response.chunk().await.map_err(http::Error::from)? {
         count(&mut received_bytes, &chunk, bytes_max)?;
         let mut rest = &chunk[..];
         while !rest.is_empty() {
@@ -266,14 +268,14 @@ async fn read_body(
                 Some(decoder) => {
                     decoder.get_mut().clear();
                     (
-                        decoder.write(piece).map_err(invalid)?,
+                        decoder.write(piece).map_err(RunError::Gzip)?,
                         &decoder.get_ref()[..],
                     )
                 }
                 None => (piece.len(), piece),
             };
             if used == 0 {
-                return Err(invalid(io::ErrorKind::InvalidData.into()));
+                return Err(RunError::Gzip(io::ErrorKind::InvalidData.into()));
             }
             rest = &rest[used..];
 
@@ -286,16 +288,16 @@ async fn read_body(
     }
     if let Some(mut decoder) = decoder {
         decoder.get_mut().clear();
-        reader.push(&decoder.finish().map_err(invalid)?)?;
+        reader.push(&decoder.finish().map_err(RunError::Gzip)?)?;
     }
     reader.finish().map(|()| received_bytes)
 }
 
 /// Adds the size of a piece of the response to `total`, within the limit.
-fn count(total: &mut usize, piece: &[u8], bytes_max: usize) -> Result<(), String> {
+fn count(total: &mut usize, piece: &[u8], bytes_max: usize) -> Result<(), RunError> {
     *total += piece.len();
     if *total > bytes_max {
-        return Err(http::Error::TooLarge(bytes_max).to_string());
+        return Err(http::Error::TooLarge(bytes_max).into());
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use crate::buffer::{Update, set_label};
 use crate::env::{DATAGRAM_BYTES_MAX, Env};
+use crate::error::{DefinitionError, RunError};
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
@@ -64,14 +65,14 @@ struct Line<'a> {
     labels: Labels,
 }
 
-fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
+fn build(spec: &Spec) -> Result<Box<dyn Source>, DefinitionError> {
     let Options {} = spec.options()?;
     Ok(Box::new(StatsD::default()))
 }
 
 #[async_trait]
 impl Source for StatsD {
-    async fn run(&mut self, env: &Env) -> Result<(), String> {
+    async fn run(&mut self, env: &Env) -> Result<(), RunError> {
         let spec = env.spec();
         let period = spec
             .definition
@@ -101,10 +102,12 @@ impl StatsD {
         }
     }
 
-    fn read_line(&mut self, env: &Env, text: &[u8]) -> Result<(), String> {
+    fn read_line(&mut self, env: &Env, text: &[u8]) -> Result<(), RunError> {
         let invalid = || {
             let text = String::from_utf8_lossy(text);
-            format!("invalid line \"{text:.60}\"; expected NAME:VALUE|TYPE")
+            RunError::Input(format!(
+                "invalid line \"{text:.60}\"; expected NAME:VALUE|TYPE"
+            ))
         };
         let line = Line::parse(text).ok_or_else(invalid)?;
         if line.kind == "s" {
@@ -136,7 +139,7 @@ impl StatsD {
         Ok(())
     }
 
-    fn add_to_set(&mut self, env: &Env, line: Line<'_>) -> Result<(), String> {
+    fn add_to_set(&mut self, env: &Env, line: Line<'_>) -> Result<(), RunError> {
         let key = (line.name.into(), line.labels.clone());
         if !self.sets.contains_key(&key) {
             let size = Sample::gauge(line.name, Unit::Count, 0.0).labels(line.labels);
@@ -157,7 +160,7 @@ impl StatsD {
         line: &Line<'_>,
         unit: Unit,
         value: f64,
-    ) -> Result<(), String> {
+    ) -> Result<(), RunError> {
         line.increment(env, ".count", Unit::Count, 1.0)?;
         // The other statistics are still right for a negative value.
         line.increment(env, ".sum", unit, value)
@@ -179,32 +182,33 @@ impl StatsD {
         Ok(())
     }
 
-    fn reserve_value(&mut self) -> Result<(), String> {
+    fn reserve_value(&mut self) -> Result<(), RunError> {
         if self.values >= VALUES_MAX {
-            return Err(format!(
+            return Err(RunError::Limit(format!(
                 "more than {VALUES_MAX} timer and set values in one interval; sample them or \
                  shorten `interval`"
-            ));
+            )));
         }
         self.values += 1;
         Ok(())
     }
 
     /// Counts a new timer or set in a table that has `entries`.
-    fn reserve_key(&mut self, env: &Env, entries: usize, key: &Key) -> Result<(), String> {
+    fn reserve_key(&mut self, env: &Env, entries: usize, key: &Key) -> Result<(), RunError> {
         let (name, labels) = key;
         let limit = env.spec().series_max;
         if entries >= limit {
-            return Err(format!(
+            return Err(RunError::Limit(format!(
                 "more than {limit} series, at {name:.60}; use `drop` or raise `series_max`"
-            ));
+            )));
         }
         let keys = self
             .keys
             .get_or_insert_with(|| env.reservation(Pool::Recording));
         keys.grow(name.len() + labels_bytes(labels))
             .map_err(|error| {
-                format!("timers and sets need more memory, at {name:.60}: {error}; use fewer tags")
+                let what = format!("timers and sets need more memory, at {name:.60}");
+                RunError::context(what, error).hint("use fewer tags")
             })
     }
 
@@ -270,7 +274,7 @@ impl<'a> Line<'a> {
         Sample::gauge([self.name, suffix].concat(), Unit::None, value).labels(self.labels.clone())
     }
 
-    fn increment(&self, env: &Env, suffix: &str, unit: Unit, value: f64) -> Result<(), String> {
+    fn increment(&self, env: &Env, suffix: &str, unit: Unit, value: f64) -> Result<(), RunError> {
         let sample = Sample::counter([self.name, suffix].concat(), unit, value * self.weight);
         env.update(sample.labels(self.labels.clone()), INCREMENT)
     }

@@ -1,6 +1,7 @@
 //! Checks that a TCP port accepts connections and gives the expected answer.
 
 use crate::env::Env;
+use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
 use crate::option::Secrets;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
@@ -50,15 +51,15 @@ struct Tcp {
     options: Options,
 }
 
-fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
+fn build(spec: &Spec) -> Result<Box<dyn Source>, DefinitionError> {
     let (host, port) = spec.host_and_port(None)?;
     let options: Options = spec.options()?;
     if options.tls_config != TlsConfig::default() && !options.tls {
-        return Err("tls_config, ca_file and insecure_skip_verify need tls = true".into());
+        return Err(Invalid(
+            "tls_config, ca_file and insecure_skip_verify need tls = true".into(),
+        ));
     }
-    HttpConfig::from(options.tls_config.clone())
-        .check()
-        .map_err(|error| error.to_string())?;
+    HttpConfig::from(options.tls_config.clone()).check()?;
     Ok(Box::new(Tcp {
         host,
         port,
@@ -72,11 +73,11 @@ impl Source for Tcp {
         Some(&self.host)
     }
 
-    async fn run(&mut self, env: &Env) -> Result<(), String> {
+    async fn run(&mut self, env: &Env) -> Result<(), RunError> {
         let mut tls = None;
         if self.options.tls {
             let config = read_secrets(env, self.options.tls_config.clone().into()).await?;
-            tls = Some(config.tls_config.handshake().map_err(|e| e.to_string())?);
+            tls = Some(config.tls_config.handshake()?);
         }
 
         let start = instant();

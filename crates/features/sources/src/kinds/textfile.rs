@@ -1,7 +1,8 @@
 //! Reads `*.prom` files, like the textfile collector of node_exporter.
 
-use crate::buffer::{Refusal, Update};
+use crate::buffer::Update;
 use crate::env::Env;
+use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
 use crate::exposition;
 use crate::response::Meter;
 use crate::sample::Sample;
@@ -46,7 +47,7 @@ struct TextFiles {
 pub(super) struct Reader {
     directory: PathBuf,
     /// A read that outlasted its timeout. No other is started, because each occupies a thread.
-    reading: Option<JoinHandle<Result<Vec<TextFile>, String>>>,
+    reading: Option<JoinHandle<Result<Vec<TextFile>, RunError>>>,
 }
 
 struct TextFile {
@@ -55,14 +56,16 @@ struct TextFile {
     contents: io::Result<(SystemTime, Vec<u8>)>,
 }
 
-fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
+fn build(spec: &Spec) -> Result<Box<dyn Source>, DefinitionError> {
     let options: Options = spec.options()?;
     let max_age = options.max_age.as_deref().map(units::parse_duration);
     let max_age = max_age
         .transpose()
-        .map_err(|error| format!("max_age: {error}"))?;
+        .map_err(|error| DefinitionError::part("max_age", error))?;
     if spec.target().is_empty() {
-        return Err("the target must be a directory of *.prom files".into());
+        return Err(Invalid(
+            "the target must be a directory of *.prom files".into(),
+        ));
     }
     Ok(Box::new(TextFiles {
         reader: Reader::new(spec.target().into()),
@@ -72,7 +75,7 @@ fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
 
 #[async_trait]
 impl Source for TextFiles {
-    async fn run(&mut self, env: &Env) -> Result<(), String> {
+    async fn run(&mut self, env: &Env) -> Result<(), RunError> {
         for TextFile { name, contents } in self.reader.read(env).await? {
             let errors = match contents {
                 Ok((changed, text)) => {
@@ -101,7 +104,7 @@ impl TextFiles {
         name: &str,
         age: Duration,
         text: &[u8],
-    ) -> Result<u32, String> {
+    ) -> Result<u32, RunError> {
         let sample = Sample::gauge("textfile.age", Unit::Seconds, age.as_secs_f64());
         env.push(
             sample
@@ -127,10 +130,10 @@ impl Reader {
 
     /// Adds the files to a scrape, with node_exporter's metrics about them. As there, a file that
     /// cannot be read does not fail the scrape.
-    pub(super) async fn push_as_exporter(&mut self, env: &Env) -> Result<(), String> {
+    pub(super) async fn push_as_exporter(&mut self, env: &Env) -> Result<(), RunError> {
         let files = self.read(env).await;
         let mut has_failed = files.is_err();
-        let files = files.inspect_err(|error| env.warn(error.clone()));
+        let files = files.inspect_err(|error| env.warn(error));
         for TextFile { name, contents } in files.unwrap_or_default() {
             let contents = contents.inspect_err(|error| env.warn(format!("{name}: {error}")));
             let Ok((changed, text)) = contents else {
@@ -151,7 +154,7 @@ impl Reader {
         env.push(sample.help("1 if a file could not be read in full."))
     }
 
-    async fn read(&mut self, env: &Env) -> Result<Vec<TextFile>, String> {
+    async fn read(&mut self, env: &Env) -> Result<Vec<TextFile>, RunError> {
         let directory = self.directory.clone();
         let access = env.access(&directory);
         let reading = self.reading.get_or_insert_with(|| {
@@ -159,12 +162,12 @@ impl Reader {
         });
         let files = reading.await;
         self.reading = None;
-        files.map_err(|error| error.to_string())?
+        files.map_err(RunError::other)?
     }
 }
 
 /// Pushes the valid samples of the file `name`, and returns the number of invalid lines.
-async fn push_samples(env: &Env, name: &str, text: &[u8]) -> Result<u32, String> {
+async fn push_samples(env: &Env, name: &str, text: &[u8]) -> Result<u32, RunError> {
     let mut errors = 0;
     let mut meter = Meter::new(env);
     meter.hold(text.len())?;
@@ -174,10 +177,12 @@ async fn push_samples(env: &Env, name: &str, text: &[u8]) -> Result<u32, String>
         let problem = match sample {
             Ok(sample) => match env.record(sample, Update::Set) {
                 Ok(()) => continue,
-                Err(Refusal::Invalid(problem)) => problem,
-                Err(Refusal::Full(error)) => return Err(format!("{name}:{line}: {error}")),
+                Err(refusal) if refusal.stops_poll() => {
+                    return Err(RunError::context(format!("{name}:{line}"), refusal));
+                }
+                Err(refusal) => refusal.to_string(),
             },
-            Err(problem) => problem,
+            Err(problem) => problem.to_string(),
         };
         env.warn(format!("{name}:{line}: {problem}"));
         errors += 1;
@@ -186,12 +191,12 @@ async fn push_samples(env: &Env, name: &str, text: &[u8]) -> Result<u32, String>
 }
 
 /// Reads the files, smallest first, so that one that reaches a limit does not hide the others.
-fn read_all(path: &Path, access: Access) -> Result<Vec<TextFile>, String> {
-    let hint = match access {
-        Access::Configured => "",
-        Access::Public => "; change that, or add it to the node's sources.directories",
+fn read_all(path: &Path, access: Access) -> Result<Vec<TextFile>, RunError> {
+    let unreadable = |error| match access {
+        Access::Configured => RunError::File(path.into(), error),
+        Access::Public => RunError::File(path.into(), error)
+            .hint("change that, or add it to the node's sources.directories"),
     };
-    let unreadable = |error| format!("cannot read {}: {error}{hint}", path.display());
     let directory = Directory::open(path, access).map_err(unreadable)?;
 
     let mut names = Vec::new();
@@ -201,7 +206,9 @@ fn read_all(path: &Path, access: Access) -> Result<Vec<TextFile>, String> {
             names.push((directory.size(&name), name));
         }
         if names.len() > FILES_MAX {
-            return Err(format!("the directory has more than {FILES_MAX} files"));
+            return Err(RunError::Limit(format!(
+                "the directory has more than {FILES_MAX} files"
+            )));
         }
     }
     names.sort();

@@ -162,17 +162,26 @@ pub(crate) enum Scheme {
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct Period(pub(crate) Duration);
 
-impl TryFrom<String> for Period {
-    type Error = String;
+/// Why a text is no [`Period`].
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub(crate) enum PeriodError {
+    #[error(transparent)]
+    Syntax(#[from] units::ParseError),
+    #[error("it must be from 1s to 7d")]
+    OutOfRange,
+}
 
-    fn try_from(text: String) -> Result<Period, String> {
+impl TryFrom<String> for Period {
+    type Error = PeriodError;
+
+    fn try_from(text: String) -> Result<Period, PeriodError> {
         let duration = match peermon_promql::notation::duration(&text) {
             Ok(millis) => Duration::from_millis(millis.unsigned_abs()),
-            Err(_) => units::parse_duration(&text).map_err(|error| error.to_string())?,
+            Err(_) => units::parse_duration(&text)?,
         };
         match DURATIONS.contains(&duration) && !text.starts_with('-') {
             true => Ok(Period(duration)),
-            false => Err("it must be from 1s to 7d".into()),
+            false => Err(PeriodError::OutOfRange),
         }
     }
 }
@@ -189,16 +198,16 @@ impl From<Period> for String {
 pub(crate) struct Size(pub(crate) usize);
 
 impl TryFrom<String> for Size {
-    type Error = String;
+    type Error = units::ParseError;
 
-    fn try_from(text: String) -> Result<Size, String> {
+    fn try_from(text: String) -> Result<Size, units::ParseError> {
         let is_decimal = ["KB", "MB", "GB"].iter().any(|unit| text.ends_with(unit));
         let text = if is_decimal {
             text.replace('B', "iB")
         } else {
             text
         };
-        let bytes = units::parse_bytes(&text).map_err(|error| error.to_string())?;
+        let bytes = units::parse_bytes(&text)?;
         Ok(Size(bytes as usize))
     }
 }

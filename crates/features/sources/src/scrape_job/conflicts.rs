@@ -110,7 +110,7 @@ mod tests {
             fields["kind"] = "prometheus".into();
             fields["target"] = "http://db/metrics".into();
             let job = Job::new(serde_json::from_value(fields).unwrap(), Origin::Settings);
-            let error = job.err().expect(expected);
+            let error = job.err().expect(expected).to_string();
             assert!(error.contains(expected), "{error}");
         }
     }

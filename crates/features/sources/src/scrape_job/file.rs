@@ -3,6 +3,7 @@
 use super::config::{Period, ScrapeConfig, Size};
 use super::{Job, SCRAPE};
 use crate::api::SourceDefinition;
+use crate::error::{DefinitionError, DefinitionError::Invalid};
 use crate::protocol::{NameValidation, PrometheusVersion, Protocol};
 use crate::spec::Origin;
 use peermon_model::names::NODE_JOB;
@@ -174,8 +175,11 @@ fn convert(
     paths: &Paths,
     additions: &Additions,
     notes: &mut Vec<String>,
-) -> Result<SourceDefinition, String> {
-    let name = job.job_name.clone().ok_or("job_name is missing")?;
+) -> Result<SourceDefinition, DefinitionError> {
+    let name = job
+        .job_name
+        .clone()
+        .ok_or_else(|| Invalid("job_name is missing".into()))?;
     let interval = job
         .scrape_interval
         .or(global.scrape_interval)
@@ -185,7 +189,9 @@ fn convert(
         .unwrap_or(DEFAULT_TIMEOUT)
         .min(interval);
     if *job.scrape_timeout.get_or_insert(usual_timeout) > interval {
-        return Err("scrape_timeout is longer than scrape_interval".into());
+        return Err(Invalid(
+            "scrape_timeout is longer than scrape_interval".into(),
+        ));
     }
     job.scrape_interval = Some(interval);
     job.prometheus_version = job.prometheus_version.or(additions.version);
@@ -235,9 +241,8 @@ fn convert(
         ));
     }
 
-    let reads_files =
-        import_files(&mut job, paths, additions.secret_files).map_err(|e| e.to_string())?;
-    let mut fields = serde_json::to_value(&job).map_err(|error| error.to_string())?;
+    let reads_files = import_files(&mut job, paths, additions.secret_files)?;
+    let mut fields = serde_json::to_value(&job).map_err(DefinitionError::other)?;
     if reads_files && job.nodes.is_none() {
         fields["nodes"] = additions.home.clone().into();
         notes.push(format!(
@@ -250,7 +255,8 @@ fn convert(
     fields["imported"] = true.into();
     fields["kind"] = SCRAPE.into();
     fields["home"] = additions.home.clone().into();
-    let mut source: SourceDefinition = serde_json::from_value(fields).map_err(|e| e.to_string())?;
+    let mut source: SourceDefinition =
+        serde_json::from_value(fields).map_err(DefinitionError::other)?;
     source.name = Some(Job::new(source.clone(), Origin::Settings)?.name().into());
     Ok(source)
 }

@@ -1,6 +1,7 @@
 //! Finds valid definitions that cannot do what their author meant.
 
 use super::{Job, SCRAPE};
+use crate::error::{DefinitionError, DefinitionError::Invalid};
 use crate::permissions;
 use peermon_runtime::{Context, LocalName, LocalTable, missing_local_names};
 use std::collections::BTreeSet;
@@ -10,7 +11,7 @@ const COMMAND_KINDS: [&str; 2] = ["exec", "nagios"];
 
 impl Job {
     /// Refuses a list that is written as one target, and a regular expression in place of a pattern.
-    pub(super) fn check_mistakes(&self) -> Result<(), String> {
+    pub(super) fn check_mistakes(&self) -> Result<(), DefinitionError> {
         let has_lists = super::WITH_LISTS
             .iter()
             .any(|(kind, _)| *kind == self.spec.kind());
@@ -24,10 +25,10 @@ impl Job {
                 .chain(listed)
                 .any(|address| is_list(address))
         {
-            return Err(
+            return Err(Invalid(
                 "a target has several addresses; give each as an argument or list item of its own"
                     .into(),
-            );
+            ));
         }
 
         let definition = &self.definition;
@@ -37,11 +38,11 @@ impl Job {
                 // Only other kinds have families of metrics such as `disk.*`.
                 let has_no_dots = self.spec.kind() == SCRAPE && name.contains(".*");
                 if has_no_dots || name.contains("_.*") || name.starts_with(".*") {
-                    return Err(format!(
+                    return Err(Invalid(format!(
                         "{field}: in a name, `*` matches any text and `.` only a dot; write {:.80}, \
                          or the regular expression as {{__name__=~\"{name:.80}\"}}",
                         name.replace(".*", "*")
-                    ));
+                    )));
                 }
             }
         }

@@ -13,6 +13,7 @@ pub(crate) use target::{Resolved, Target};
 
 use crate::api::{SourceDefinition, SourceView};
 use crate::discovery::{Group, Groups, Mechanism, Method};
+use crate::error::{DefinitionError, DefinitionError::Invalid};
 use crate::kinds;
 use crate::option::{Secrets, expand_short};
 use crate::source::{Kind, Source, identity};
@@ -62,25 +63,33 @@ pub(crate) struct Job {
 
 impl Job {
     /// Checks a definition, including the options of its kind, and fills in its defaults.
-    pub(crate) fn new(definition: SourceDefinition, origin: Origin) -> Result<Job, String> {
+    pub(crate) fn new(
+        definition: SourceDefinition,
+        origin: Origin,
+    ) -> Result<Job, DefinitionError> {
         let job = Job::validate(definition, origin, None)?;
         job.check_mistakes()?;
-        job.conflict().map_or(Ok(()), Err)?;
+        if let Some(conflict) = job.conflict() {
+            return Err(Invalid(conflict.into()));
+        }
         for dropped in job.resolve(std::iter::empty()).dropped {
             let hint = match dropped.reason {
-                Reason::Invalid(_) | Reason::TooLarge(_) => "",
+                Reason::Invalid(_)
+                | Reason::Period(..)
+                | Reason::Labels(_)
+                | Reason::TooLarge(_) => "",
                 // Prometheus takes a repetition in a list for one target.
                 Reason::Repeated if job.static_groups.is_empty() => {
                     "; add a source for each, or give each its own labels in static_configs"
                 }
                 _ => continue,
             };
-            return Err(format!(
+            return Err(Invalid(format!(
                 "target {:.80}: {}{hint}",
                 // What precedes `@` can be a password.
                 dropped.address().rsplit('@').next().unwrap_or_default(),
                 dropped.reason
-            ));
+            )));
         }
         Ok(job)
     }
@@ -90,7 +99,7 @@ impl Job {
     pub(crate) fn stored(
         definition: SourceDefinition,
         readers: Option<Readers>,
-    ) -> Result<Job, String> {
+    ) -> Result<Job, DefinitionError> {
         let job = Job::validate(definition, Origin::Settings, Some(Ignored::default()))?;
         Ok(Job { readers, ..job })
     }
@@ -99,7 +108,7 @@ impl Job {
         definition: SourceDefinition,
         origin: Origin,
         ignored: Option<Ignored>,
-    ) -> Result<Job, String> {
+    ) -> Result<Job, DefinitionError> {
         let kind = kinds::find(&definition.kind)?;
         let example = WITH_LISTS.iter().find(|(name, _)| *name == kind.name);
         let written = written_targets(&definition, example.is_some())?;
@@ -130,8 +139,12 @@ impl Job {
         let spec = Arc::new(spec.identify(&identity(&*source), is_single)?);
         let lists: Lists = spec.decode(&lists)?;
         check_rules("relabel_configs", &lists.relabel_configs)?;
-        let home = definition.home.as_deref().map(str::parse).transpose();
-        let home = home.map_err(|error| format!("home: {error}"))?;
+        let home = definition
+            .home
+            .as_deref()
+            .map(str::parse::<NodeSelector>)
+            .transpose();
+        let home = home.map_err(|error| DefinitionError::part("home", error))?;
 
         let secrets = (kind.credentials)(&spec).unwrap_or_default();
         let scrape: Option<ScrapeConfig> =
@@ -215,22 +228,24 @@ impl Job {
         }
     }
 
-    fn check_targets(&self) -> Result<(), String> {
+    fn check_targets(&self) -> Result<(), DefinitionError> {
         let is_remote = |one: &Mechanism| !matches!(one.method, Method::File(_));
         if self.has_credentials
             && self.lists.credential_hosts.is_empty()
             && self.mechanisms.iter().any(is_remote)
         {
-            return Err("whoever answers the discovery could choose where the job's credentials go; \
-                        list the hosts that may get them, as in credential_hosts = [\"*.example.org\"]"
-                .into());
+            return Err(Invalid(
+                "whoever answers the discovery could choose where the job's credentials go; \
+                 list the hosts that may get them, as in credential_hosts = [\"*.example.org\"]"
+                    .into(),
+            ));
         }
         if self.is_from_members() && (self.spec.origin == Origin::File || self.definition.each) {
-            return Err(
+            return Err(Invalid(
                 "every node must know a job with from_members, and each target has one \
                         poller; use `peermon source add` or `import`, without --each"
                     .into(),
-            );
+            ));
         }
         for address in &self.written {
             let mut spec = Spec::clone(&self.spec);
@@ -243,10 +258,14 @@ impl Job {
 }
 
 /// Returns the settings of the first target that a definition lists.
-pub(crate) fn validate(definition: SourceDefinition, origin: Origin) -> Result<Spec, String> {
+pub(crate) fn validate(
+    definition: SourceDefinition,
+    origin: Origin,
+) -> Result<Spec, DefinitionError> {
     let job = Job::new(definition, origin)?;
     let targets = job.resolve(std::iter::empty()).targets;
-    Ok(job.spec_of(targets.first().ok_or("it has no target")?))
+    let first = targets.first();
+    Ok(job.spec_of(first.ok_or_else(|| Invalid("it has no target".into()))?))
 }
 
 /// Checks the settings that all targets have.
@@ -255,7 +274,7 @@ fn common_spec(
     origin: Origin,
     kind: &Kind,
     ignored: Option<Ignored>,
-) -> Result<(Spec, Box<dyn Source>), String> {
+) -> Result<(Spec, Box<dyn Source>), DefinitionError> {
     check_url(&definition.target)?;
     let rules = definition.options.remove("metric_relabel_configs");
     if ["http", SCRAPE, "tcp"].contains(&kind.name) {
@@ -279,23 +298,26 @@ fn common_spec(
     Ok((spec, source))
 }
 
-fn check_rules(field: &str, rules: &[Rule]) -> Result<(), String> {
+fn check_rules(field: &str, rules: &[Rule]) -> Result<(), DefinitionError> {
     if rules.len() > RULES_MAX {
-        return Err(format!(
+        return Err(Invalid(format!(
             "{field} can have {RULES_MAX} rules; combine some with `|`"
-        ));
+        )));
     }
     Ok(())
 }
 
-fn written_targets(definition: &SourceDefinition, has_lists: bool) -> Result<Vec<String>, String> {
+fn written_targets(
+    definition: &SourceDefinition,
+    has_lists: bool,
+) -> Result<Vec<String>, DefinitionError> {
     if !has_lists {
         if !definition.targets.is_empty() {
             let kinds = WITH_LISTS.map(|(kind, _)| kind).join(", ");
-            return Err(format!(
+            return Err(Invalid(format!(
                 "only these kinds take several targets: {kinds}; put a command in quotes, or add a \
                  source for each target"
-            ));
+            )));
         }
         return Ok(vec![definition.target.clone()]);
     }
@@ -303,7 +325,7 @@ fn written_targets(definition: &SourceDefinition, has_lists: bool) -> Result<Vec
     expand(first.into_iter().chain(&definition.targets))
 }
 
-fn static_groups(lists: &Lists) -> Result<Vec<Group>, String> {
+fn static_groups(lists: &Lists) -> Result<Vec<Group>, DefinitionError> {
     let mut groups = Groups::default();
     for config in &lists.static_configs {
         let group = Group {
@@ -312,28 +334,28 @@ fn static_groups(lists: &Lists) -> Result<Vec<Group>, String> {
             is_trusted: true,
             ..Group::default()
         };
-        groups.extend([group]).map_err(|error| error.to_string())?;
+        groups.extend([group]).map_err(DefinitionError::other)?;
     }
     Ok(groups.into_vec())
 }
 
 /// Replaces each address whose host is a node set, such as `gpu[01-36]:9100`, with its members.
-fn expand<'a>(addresses: impl Iterator<Item = &'a String>) -> Result<Vec<String>, String> {
+fn expand<'a>(addresses: impl Iterator<Item = &'a String>) -> Result<Vec<String>, DefinitionError> {
     let mut all = Vec::new();
     for address in addresses {
         match node_set(address) {
             Some(Range { start, end }) => {
                 let hosts = nodeset::unfold(&address[start..end])
-                    .map_err(|error| format!("invalid set of hosts: {error}"))?;
+                    .map_err(|error| DefinitionError::part("invalid set of hosts", error))?;
                 let with_host = |host| format!("{}{host}{}", &address[..start], &address[end..]);
                 all.extend(hosts.iter().map(with_host));
             }
             None => all.push(address.clone()),
         }
         if all.len() > TARGETS_MAX {
-            return Err(format!(
+            return Err(Invalid(format!(
                 "a scrape job can have {TARGETS_MAX} targets; divide it"
-            ));
+            )));
         }
     }
     Ok(all)

@@ -1,11 +1,12 @@
 //! Turns the addresses of a job into targets, with the labels that Prometheus would give them.
 
 use super::Job;
-use super::config::{Period, Scheme, ScrapeConfig, TARGETS_MAX};
+use super::config::{Period, PeriodError, Scheme, ScrapeConfig, TARGETS_MAX};
 use crate::discovery::{EXPANDED_BYTES_MAX, Group, TooLarge};
+use crate::error::TargetRefusal;
 use crate::spec::Spec;
 use peermon_model::names::{INSTANCE, JOB, PUSHED_BY, UP};
-use peermon_model::{LabelSet, Labels, SeriesKey, glob};
+use peermon_model::{InvalidKey, LabelSet, Labels, SeriesKey, glob};
 use peermon_outbound::host_in;
 use peermon_runtime::secrets::is_public_parameter;
 use std::collections::{BTreeMap, HashSet};
@@ -52,7 +53,7 @@ pub(crate) struct Target {
     pub(crate) interval: Duration,
     pub(crate) timeout: Duration,
     /// Why its polls fail without a request.
-    pub(crate) refusal: Option<String>,
+    pub(crate) refusal: Option<TargetRefusal>,
 }
 
 /// An address that is not polled.
@@ -72,7 +73,11 @@ pub(crate) enum Reason {
     #[error(transparent)]
     TooLarge(TooLarge),
     #[error("{0}")]
-    Invalid(String),
+    Invalid(&'static str),
+    #[error("{0}: {1}")]
+    Period(&'static str, #[source] PeriodError),
+    #[error(transparent)]
+    Labels(#[from] InvalidKey),
 }
 
 /// An address, and what is known about it before relabelling.
@@ -172,9 +177,7 @@ impl Job {
             .iter_mut()
             .filter(|_| (1..count).contains(&limit))
         {
-            target.refusal = Some(format!(
-                "the job has more targets than its target_limit of {limit}"
-            ));
+            target.refusal = Some(TargetRefusal::TargetLimit(limit));
         }
         resolved
     }
@@ -300,9 +303,7 @@ impl Job {
     fn relabel(&self, mut candidate: Candidate, discovered: &LabelSet) -> Result<Target, Reason> {
         let shows_all = discovered.to_map() == candidate.labels;
         match peermon_relabel::apply(&self.lists.relabel_configs, &mut candidate.labels) {
-            Ok(()) => self
-                .complete(candidate, discovered)
-                .map_err(Reason::Invalid),
+            Ok(()) => self.complete(candidate, discovered),
             Err(dropped) if shows_all => Err(Reason::Rule(dropped.to_string())),
             Err(dropped) => Err(Reason::Rule(format!(
                 "rule {} dropped it",
@@ -312,27 +313,29 @@ impl Job {
     }
 
     /// Makes a target from the labels that relabelling has left.
-    fn complete(&self, candidate: Candidate, discovered: &LabelSet) -> Result<Target, String> {
-        let period = |name: &str| {
+    fn complete(&self, candidate: Candidate, discovered: &LabelSet) -> Result<Target, Reason> {
+        let period = |name: &'static str| {
             let text = candidate.labels.get(name).cloned().unwrap_or_default();
-            Period::try_from(text).map_err(|error| format!("{name}: {error}"))
+            Period::try_from(text).map_err(|error| Reason::Period(name, error))
         };
         let (Period(interval), Period(timeout)) = (period(INTERVAL)?, period(TIMEOUT)?);
         if timeout > interval.max(self.spec.timeout) {
-            return Err(format!("its {TIMEOUT} is longer than its {INTERVAL}"));
+            return Err(Reason::Invalid(
+                "its __scrape_timeout__ is longer than its __scrape_interval__",
+            ));
         }
 
         let address = candidate
             .labels
             .get(ADDRESS)
-            .ok_or("it has no __address__")?;
+            .ok_or(Reason::Invalid("it has no __address__"))?;
         let (address, public_address, instance) = match &self.scrape {
             Some(scrape) => scrape_address(scrape, &candidate, address)?,
             None => check_address(&candidate, address),
         };
         let host = self
             .host_of(&address)
-            .ok_or("its __address__ has no valid host")?;
+            .ok_or(Reason::Invalid("its __address__ has no valid host"))?;
         let probed = candidate.labels.get(PROBED).map(String::as_str);
         let measured = probed
             .or(discovered.get(ADDRESS))
@@ -344,7 +347,7 @@ impl Job {
         }
         let mut up = SeriesKey::from_labels(labels.clone());
         up.metric = UP.into();
-        up.check().map_err(|error| error.to_string())?;
+        up.check()?;
         Ok(Target {
             refusal: (self.has_credentials && !candidate.is_trusted)
                 .then(|| self.withhold_credentials(&address, &host))
@@ -361,24 +364,20 @@ impl Job {
     }
 
     /// Returns why the job's credentials may not go to an address that a discovery has chosen.
-    fn withhold_credentials(&self, address: &str, host: &str) -> Option<String> {
+    fn withhold_credentials(&self, address: &str, host: &str) -> Option<TargetRefusal> {
         let url = Url::parse(address).ok().filter(Url::has_host);
         let needs_tls = self
             .scrape
             .as_ref()
             .is_some_and(|scrape| scheme(scrape) == "https");
         if needs_tls && url.as_ref().is_some_and(|url| url.scheme() != "https") {
-            return Some("the discovery asks to send the job's credentials without TLS".into());
+            return Some(TargetRefusal::WithoutTls);
         }
         let port = url.and_then(|url| url.port_or_known_default());
         let with_port = port.map_or(address.into(), |port| format!("{host}:{port}"));
         let is_listed = |pattern: &String| glob(pattern, host) || glob(pattern, &with_port);
-        (!self.lists.credential_hosts.iter().any(is_listed)).then(|| {
-            format!(
-                "the job's credentials may not go to {host:.80}, because someone who is not an \
-                 administrator can have listed it; add it to credential_hosts"
-            )
-        })
+        (!self.lists.credential_hosts.iter().any(is_listed))
+            .then(|| TargetRefusal::UnlistedHost(host.into()))
     }
 
     /// Returns the host that a poll of `address` connects to, for a kind that takes lists.
@@ -431,12 +430,12 @@ fn scrape_address(
     scrape: &ScrapeConfig,
     candidate: &Candidate,
     address: &str,
-) -> Result<(String, String, String), String> {
+) -> Result<(String, String, String), Reason> {
     let label = |name| candidate.labels.get(name).map_or("", String::as_str);
     let port = match label(SCHEME) {
         "http" => 80,
         "https" => 443,
-        _ => return Err(format!("its {SCHEME} must be http or https")),
+        _ => return Err(Reason::Invalid("its __scheme__ must be http or https")),
     };
     let has_port = address
         .rsplit_once(':')
@@ -455,7 +454,9 @@ fn scrape_address(
     let url = Url::parse(&format!("{}://{host}{address}", label(SCHEME))).ok();
     let mut url = url
         .filter(|_| !address.contains(['/', '\\', '@', '?', '#']))
-        .ok_or_else(|| format!("its {ADDRESS} is not HOST:PORT; a path belongs in metrics_path"))?;
+        .ok_or(Reason::Invalid(
+            "its __address__ is not HOST:PORT; a path belongs in metrics_path",
+        ))?;
     url.set_path(label(PATH));
 
     let mut parameters = candidate.parameters.clone();

@@ -13,6 +13,7 @@ fn job(definition: Value) -> Result<Job, String> {
         serde_json::from_value(definition).unwrap(),
         Origin::Settings,
     )
+    .map_err(|error| error.to_string())
 }
 
 /// Returns a scrape job named `web` with further fields.

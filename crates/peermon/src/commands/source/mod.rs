@@ -256,7 +256,8 @@ fn test(definition: SourceDefinition, output: &mut Output<'_>) -> Result<SourceT
         }
     };
 
-    let trial = peermon_sources::Trial::new(definition, "localhost").map_err(Failure::new)?;
+    let trial = peermon_sources::Trial::new(definition, "localhost")
+        .map_err(|error| Failure::new(error.to_string()))?;
     if let Some((address, time)) = trial.listens() {
         output.hint(&format!("Listening on {address} for {time:?} ..."))?;
     }

@@ -2,6 +2,7 @@
 
 use super::{Commands, Node, Scheduler, State, Totals};
 use crate::env::Env;
+use crate::error::RunError;
 use crate::source::Kind;
 use async_trait::async_trait;
 use serde_json::Value;
@@ -15,7 +16,7 @@ pub(super) struct HtCondor;
 
 #[async_trait]
 impl Scheduler for HtCondor {
-    async fn nodes(commands: &Commands<'_>) -> Result<Vec<Node>, String> {
+    async fn nodes(commands: &Commands<'_>) -> Result<Vec<Node>, RunError> {
         let arguments = ["-json", "-attributes", "Machine,State,Cpus,DrainReason"];
         let slots = commands.run("condor_status", &arguments, parse).await?;
 
@@ -47,7 +48,7 @@ impl Scheduler for HtCondor {
         Ok(nodes.into_values().collect())
     }
 
-    async fn report(commands: &Commands<'_>, env: &Env) -> Result<(), String> {
+    async fn report(commands: &Commands<'_>, env: &Env) -> Result<(), RunError> {
         let attributes = format!("Name,{}", JOB_COUNTS.join(","));
         let arguments = ["-schedd", "-json", "-attributes", &attributes];
         let mut jobs = Totals::default();
@@ -60,9 +61,9 @@ impl Scheduler for HtCondor {
 }
 
 /// Parses a list of ClassAds. An empty pool prints nothing.
-fn parse(text: &str) -> Result<Vec<Value>, String> {
+fn parse(text: &str) -> Result<Vec<Value>, RunError> {
     match text.trim() {
         "" => Ok(Vec::new()),
-        text => serde_json::from_str(text).map_err(|error| format!("invalid JSON: {error}")),
+        text => serde_json::from_str(text).map_err(RunError::Json),
     }
 }

@@ -1,7 +1,8 @@
 //! IBM Spectrum LSF, through `bhosts`, `bqueues`, `bjobs` and `lsload`.
 
-use super::{Commands, JobState, Node, ProgramError, Scheduler, State, Totals, report_queue};
+use super::{Commands, JobState, Node, Scheduler, State, Totals, report_queue};
 use crate::env::Env;
+use crate::error::RunError;
 use crate::sample::Sample;
 use crate::source::Kind;
 use async_trait::async_trait;
@@ -36,7 +37,7 @@ pub(super) struct Lsf;
 
 #[async_trait]
 impl Scheduler for Lsf {
-    async fn nodes(commands: &Commands<'_>) -> Result<Vec<Node>, String> {
+    async fn nodes(commands: &Commands<'_>) -> Result<Vec<Node>, RunError> {
         // Without -X, a group of hosts can be condensed into one line.
         let rows = commands.run("bhosts", &["-w", "-X"], |text| table(text, "HOST_NAME"));
         let rows = rows.await?;
@@ -57,7 +58,7 @@ impl Scheduler for Lsf {
         Ok(nodes.collect())
     }
 
-    async fn report(commands: &Commands<'_>, env: &Env) -> Result<(), String> {
+    async fn report(commands: &Commands<'_>, env: &Env) -> Result<(), RunError> {
         let mut jobs = Totals::default();
         let mut cpus = Totals::default();
         let rows = commands.run("bqueues", &["-w"], |text| table(text, "QUEUE_NAME"));
@@ -93,19 +94,15 @@ impl Scheduler for Lsf {
     }
 }
 
-async fn list_jobs(commands: &Commands<'_>) -> Result<Vec<Row>, ProgramError> {
+async fn list_jobs(commands: &Commands<'_>) -> Result<Vec<Row>, RunError> {
     let arguments = ["-u", "all", "-o", JOB_FORMAT];
     match commands.run("bjobs", &arguments, job_table).await {
-        Err(ProgramError::Run { cause, .. })
-            if cause.stderr().is_some_and(|text| text.contains(NO_JOBS)) =>
-        {
-            Ok(Vec::new())
-        }
+        Err(error) if error.stderr().is_some_and(|text| text.contains(NO_JOBS)) => Ok(Vec::new()),
         rows => rows,
     }
 }
 
-fn job_table(text: &str) -> Result<Vec<Row>, String> {
+fn job_table(text: &str) -> Result<Vec<Row>, RunError> {
     if text.lines().any(|line| line.starts_with(NO_JOBS)) {
         return Ok(Vec::new());
     }
@@ -113,12 +110,12 @@ fn job_table(text: &str) -> Result<Vec<Row>, String> {
 }
 
 /// Parses a table whose header starts with `first`. Bars or spaces separate its columns.
-fn table(text: &str, first: &str) -> Result<Vec<Row>, String> {
+fn table(text: &str, first: &str) -> Result<Vec<Row>, RunError> {
     let mut lines = text.lines().skip_while(|line| !line.starts_with(first));
     let Some(header) = lines.next() else {
         return match text.trim() {
             "" => Ok(Vec::new()),
-            text => Err(format!("unexpected output \"{text:.80}\"")),
+            text => Err(RunError::Input(format!("unexpected output \"{text:.80}\""))),
         };
     };
     let split = |line: &str| -> Vec<String> {

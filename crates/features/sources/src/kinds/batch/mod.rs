@@ -10,7 +10,7 @@ mod slurm_gpus;
 mod tests;
 
 use crate::env::Env;
-use crate::error::CommandError;
+use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
@@ -30,10 +30,10 @@ type Allocations = BTreeMap<String, Vec<GpuAllocation>>;
 #[async_trait]
 trait Scheduler: Send + 'static {
     /// Returns the nodes. A node may be listed more than once.
-    async fn nodes(commands: &Commands<'_>) -> Result<Vec<Node>, String>;
+    async fn nodes(commands: &Commands<'_>) -> Result<Vec<Node>, RunError>;
 
     /// Reports queues, jobs and anything else.
-    async fn report(commands: &Commands<'_>, env: &Env) -> Result<(), String>;
+    async fn report(commands: &Commands<'_>, env: &Env) -> Result<(), RunError>;
 }
 
 const fn kind<S: Scheduler>(name: &'static str) -> Kind {
@@ -141,15 +141,15 @@ impl Totals {
         self.queue(queue)[state as usize] += amount;
     }
 
-    fn report_jobs(&self, env: &Env) -> Result<(), String> {
+    fn report_jobs(&self, env: &Env) -> Result<(), RunError> {
         self.report(env, "batch.jobs", "Jobs by queue and state.")
     }
 
-    fn report_cpus(&self, env: &Env) -> Result<(), String> {
+    fn report_cpus(&self, env: &Env) -> Result<(), RunError> {
         self.report(env, "batch.jobs.cpus", "CPUs that jobs use or wait for.")
     }
 
-    fn report(&self, env: &Env, metric: &str, help: &'static str) -> Result<(), String> {
+    fn report(&self, env: &Env, metric: &str, help: &'static str) -> Result<(), RunError> {
         for (queue, totals) in &self.0 {
             for (state, total) in ["pending", "running", "held"].into_iter().zip(totals) {
                 let sample = Sample::gauge(metric, Unit::Count, *total).help(help);
@@ -160,7 +160,7 @@ impl Totals {
     }
 }
 
-fn report_queue(env: &Env, queue: &str, is_open: bool) -> Result<(), String> {
+fn report_queue(env: &Env, queue: &str, is_open: bool) -> Result<(), RunError> {
     let open = Sample::gauge("batch.queue.open", Unit::None, u8::from(is_open).into());
     let open = open.help("1 if the queue accepts and starts jobs.");
     env.push(open.label("queue", queue))
@@ -187,42 +187,17 @@ impl Commands<'_> {
         &self,
         program: &str,
         arguments: &[&str],
-        parse: fn(&str) -> Result<T, String>,
-    ) -> Result<T, ProgramError> {
+        parse: fn(&str) -> Result<T, RunError>,
+    ) -> Result<T, RunError> {
         let output = match &self.outputs {
             Some(outputs) => Ok(outputs.lock().next().copied().unwrap_or_default().to_vec()),
             None => self.env.run(&self.argv(program, arguments), &[]).await,
         };
-        let output = output.map_err(|cause| ProgramError::Run {
-            program: program.into(),
-            cause,
-        })?;
+        let failed = |cause| RunError::Program(program.into(), Box::new(cause));
+        let output = output.map_err(failed)?;
 
         let parsed = super::blocking(move || parse(&String::from_utf8_lossy(&output))).await;
-        parsed.map_err(|reason| ProgramError::Output {
-            program: program.into(),
-            reason,
-        })
-    }
-}
-
-/// The reason why one of the scheduler's programs gave no result.
-#[derive(Debug, thiserror::Error)]
-enum ProgramError {
-    #[error("{program}: {cause}")]
-    Run {
-        program: String,
-        #[source]
-        cause: CommandError,
-    },
-    /// The program succeeded, but its output cannot be parsed.
-    #[error("{program}: {reason}")]
-    Output { program: String, reason: String },
-}
-
-impl From<ProgramError> for String {
-    fn from(error: ProgramError) -> String {
-        error.to_string()
+        parsed.map_err(failed)
     }
 }
 
@@ -240,10 +215,12 @@ struct Batch<S> {
     scheduler: PhantomData<S>,
 }
 
-fn build<S: Scheduler>(spec: &Spec) -> Result<Box<dyn Source>, String> {
+fn build<S: Scheduler>(spec: &Spec) -> Result<Box<dyn Source>, DefinitionError> {
     let options: Options = spec.options()?;
     if !spec.target().is_empty() && !spec.target().starts_with('/') {
-        return Err("the target is the directory of the commands; omit it to use PATH".into());
+        return Err(Invalid(
+            "the target is the directory of the commands; omit it to use PATH".into(),
+        ));
     }
     Ok(Box::new(Batch::<S> {
         notifier: reservations::Notifier::default(),
@@ -254,7 +231,7 @@ fn build<S: Scheduler>(spec: &Spec) -> Result<Box<dyn Source>, String> {
 
 #[async_trait]
 impl<S: Scheduler> Source for Batch<S> {
-    async fn run(&mut self, env: &Env) -> Result<(), String> {
+    async fn run(&mut self, env: &Env) -> Result<(), RunError> {
         let commands = Commands { env, outputs: None };
         let mut nodes = S::nodes(&commands).await?;
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
@@ -290,7 +267,7 @@ fn cluster_has_gpus(env: &Env) -> bool {
     })
 }
 
-fn report_totals(nodes: &[Node], env: &Env) -> Result<(), String> {
+fn report_totals(nodes: &[Node], env: &Env) -> Result<(), RunError> {
     for (state, name) in STATES {
         let count = nodes.iter().filter(|node| node.state() == state).count();
         let sample = Sample::gauge("batch.nodes", Unit::Count, count as f64);
@@ -304,7 +281,7 @@ fn report_totals(nodes: &[Node], env: &Env) -> Result<(), String> {
     env.push(allocated.help("CPUs that are allocated to jobs."))
 }
 
-fn report_node(node: &Node, env: &Env) -> Result<(), String> {
+fn report_node(node: &Node, env: &Env) -> Result<(), RunError> {
     let is_usable = !matches!(node.state, State::Drained | State::Down | State::Unknown);
     let usable = Sample::gauge("batch.host.usable", Unit::None, u8::from(is_usable).into());
     let usable = usable.help("0 if the node is drained, down or in an unknown state.");
@@ -319,8 +296,8 @@ fn report_node(node: &Node, env: &Env) -> Result<(), String> {
 }
 
 /// See [`crate::fuzzing`].
-pub(super) async fn fuzz(env: &Env, outputs: &[&[u8]]) -> Result<(), String> {
-    async fn poll<S: Scheduler>(commands: &Commands<'_>) -> Result<(), String> {
+pub(super) async fn fuzz(env: &Env, outputs: &[&[u8]]) -> Result<(), RunError> {
+    async fn poll<S: Scheduler>(commands: &Commands<'_>) -> Result<(), RunError> {
         let nodes = S::nodes(commands).await?;
         report_totals(&nodes, commands.env)?;
         for node in &nodes {

@@ -2,6 +2,7 @@
 
 use super::{Commands, JobState, Node, Scheduler, State, Totals, report_queue};
 use crate::env::Env;
+use crate::error::RunError;
 use crate::source::Kind;
 use async_trait::async_trait;
 use serde_json::Value;
@@ -44,12 +45,12 @@ pub(super) struct Pbs;
 
 #[async_trait]
 impl Scheduler for Pbs {
-    async fn nodes(commands: &Commands<'_>) -> Result<Vec<Node>, String> {
+    async fn nodes(commands: &Commands<'_>) -> Result<Vec<Node>, RunError> {
         let objects = list(commands, "pbsnodes", &["-a"]).await?;
         Ok(objects.iter().map(node).collect())
     }
 
-    async fn report(commands: &Commands<'_>, env: &Env) -> Result<(), String> {
+    async fn report(commands: &Commands<'_>, env: &Env) -> Result<(), RunError> {
         // These counts include the jobs that this user may not list.
         let mut jobs = Totals::default();
         let mut cpus = Totals::default();
@@ -86,16 +87,16 @@ async fn list(
     commands: &Commands<'_>,
     program: &str,
     arguments: &[&str],
-) -> Result<Vec<Object>, String> {
+) -> Result<Vec<Object>, RunError> {
     let json = [arguments, &["-F", "json"]].concat();
     match commands.run(program, &json, parse_json).await {
         Ok(objects) => Ok(objects),
-        Err(_) => Ok(commands.run(program, arguments, parse_text).await?),
+        Err(_) => commands.run(program, arguments, parse_text).await,
     }
 }
 
-fn parse_json(text: &str) -> Result<Vec<Object>, String> {
-    let root: BTreeMap<String, Value> = serde_json::from_str(text).map_err(|e| e.to_string())?;
+fn parse_json(text: &str) -> Result<Vec<Object>, RunError> {
+    let root: BTreeMap<String, Value> = serde_json::from_str(text)?;
     let string = |value: &Value| value.as_str().map_or_else(|| value.to_string(), Into::into);
     let objects = root.values().filter_map(Value::as_object).flatten();
     let objects = objects.map(|(name, object)| {
@@ -115,7 +116,7 @@ fn parse_json(text: &str) -> Result<Vec<Object>, String> {
 }
 
 /// Parses blocks of a heading and indented `name = value` lines, which continue after a tab.
-fn parse_text(text: &str) -> Result<Vec<Object>, String> {
+fn parse_text(text: &str) -> Result<Vec<Object>, RunError> {
     let mut objects: Vec<Object> = Vec::new();
     for line in text.replace("\n\t", "").lines() {
         if line.starts_with(' ') {
@@ -139,7 +140,7 @@ fn parse_text(text: &str) -> Result<Vec<Object>, String> {
     let has_headings = !objects.is_empty();
     objects.retain(|object| !object.attributes.is_empty());
     if has_headings && objects.is_empty() {
-        return Err(format!("unexpected output \"{text:.80}\""));
+        return Err(RunError::Input(format!("unexpected output \"{text:.80}\"")));
     }
     Ok(objects)
 }

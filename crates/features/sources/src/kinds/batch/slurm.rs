@@ -2,6 +2,7 @@
 
 use super::{Commands, JobState, Node, Scheduler, State, Totals, report_queue};
 use crate::env::Env;
+use crate::error::RunError;
 use crate::source::Kind;
 use async_trait::async_trait;
 use serde_json::Value;
@@ -22,7 +23,7 @@ pub(super) struct Slurm;
 
 #[async_trait]
 impl Scheduler for Slurm {
-    async fn nodes(commands: &Commands<'_>) -> Result<Vec<Node>, String> {
+    async fn nodes(commands: &Commands<'_>) -> Result<Vec<Node>, RunError> {
         let text = ["--all", "--Node", "--noheader", "--format=%N,%T,%C,%E"];
         match commands
             .run("sinfo", &["--all", "--Node", "--json"], parse_json)
@@ -30,11 +31,11 @@ impl Scheduler for Slurm {
         {
             Ok(nodes) => Ok(nodes),
             // JSON needs Slurm 21.08 and an optional plugin.
-            Err(_) => Ok(commands.run("sinfo", &text, parse_text).await?),
+            Err(_) => commands.run("sinfo", &text, parse_text).await,
         }
     }
 
-    async fn report(commands: &Commands<'_>, env: &Env) -> Result<(), String> {
+    async fn report(commands: &Commands<'_>, env: &Env) -> Result<(), RunError> {
         let arguments = ["--all", "--noheader", "--format=%R,%a"];
         let queues = commands.run("sinfo", &arguments, |t| Ok(t.to_string()));
         let queues = queues.await?;
@@ -52,11 +53,11 @@ impl Scheduler for Slurm {
 }
 
 /// Accepts a list of nodes, as before Slurm 23.02, or a list of groups of similar nodes.
-fn parse_json(text: &str) -> Result<Vec<Node>, String> {
-    let root: Value = serde_json::from_str(text).map_err(|e| format!("invalid JSON: {e}"))?;
+fn parse_json(text: &str) -> Result<Vec<Node>, RunError> {
+    let root: Value = serde_json::from_str(text)?;
     // Slurm exits with status 0 and an empty list if it cannot reach the controller.
     if let Some(error) = root["errors"].get(0) {
-        return Err(error.to_string());
+        return Err(RunError::Input(error.to_string()));
     }
     let string = |value: &Value| value.as_str().unwrap_or_default().to_string();
 
@@ -71,7 +72,9 @@ fn parse_json(text: &str) -> Result<Vec<Node>, String> {
         return Ok(nodes.collect());
     }
 
-    let groups = root["sinfo"].as_array().ok_or("no list of nodes")?;
+    let groups = root["sinfo"]
+        .as_array()
+        .ok_or_else(|| RunError::Input("no list of nodes".into()))?;
     let nodes = groups.iter().flat_map(|group| {
         let count = words(&group["nodes"]["nodes"]).count() as f64;
         let per_node = move |key| group["cpus"][key].as_f64().map(|cpus| cpus / count);
@@ -91,10 +94,10 @@ fn parse_json(text: &str) -> Result<Vec<Node>, String> {
 }
 
 /// Parses lines such as `n1,drained*,0/0/8/8,bad disk`.
-fn parse_text(text: &str) -> Result<Vec<Node>, String> {
+fn parse_text(text: &str) -> Result<Vec<Node>, RunError> {
     let node = |line: &str| {
         let [name, word, cpus, reason] = line.splitn(4, ',').collect::<Vec<_>>()[..] else {
-            return Err(format!("unexpected line \"{line:.80}\""));
+            return Err(RunError::Input(format!("unexpected line \"{line:.80}\"")));
         };
         let flag = word.ends_with('*').then_some("not_responding");
         let mut cpus = cpus.split('/').map(|count| count.parse().ok());
@@ -110,13 +113,13 @@ fn parse_text(text: &str) -> Result<Vec<Node>, String> {
 }
 
 /// Parses lines such as `PENDING,8,short,long|Resources`. A job counts towards its first partition.
-fn parse_jobs(text: &str) -> Result<(Totals, Totals), String> {
+fn parse_jobs(text: &str) -> Result<(Totals, Totals), RunError> {
     let mut jobs = Totals::default();
     let mut cpus = Totals::default();
     for line in text.lines() {
         let (job, reason) = line.split_once('|').unwrap_or((line, ""));
         let [state, count, queue, ..] = job.split(',').collect::<Vec<_>>()[..] else {
-            return Err(format!("unexpected line \"{line:.80}\""));
+            return Err(RunError::Input(format!("unexpected line \"{line:.80}\"")));
         };
         let state = match state {
             "PENDING" | "REQUEUED" if is_hold(reason) => JobState::Held,

@@ -2,6 +2,7 @@
 //! has their indices and jobs.
 
 use super::{Allocations, Commands};
+use crate::error::RunError;
 use peermon_api::gpus::GpuAllocation;
 use peermon_expr::nodeset;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +25,7 @@ struct Used {
     gpus: Vec<GpuAllocation>,
 }
 
-pub(super) async fn read(commands: &Commands<'_>) -> Result<Allocations, String> {
+pub(super) async fn read(commands: &Commands<'_>) -> Result<Allocations, RunError> {
     let format = "--Format=NodeList:256,GresUsed:1024";
     let arguments = ["--all", "--Node", "--noheader", format];
     let used = commands.run("sinfo", &arguments, parse_nodes).await?;
@@ -43,7 +44,7 @@ pub(super) async fn read(commands: &Commands<'_>) -> Result<Allocations, String>
 }
 
 /// Parses lines such as `n1  gpu:a100:2(IDX:0,3),nic:0` and `n2  gpu:1`.
-fn parse_nodes(text: &str) -> Result<BTreeMap<String, Used>, String> {
+fn parse_nodes(text: &str) -> Result<BTreeMap<String, Used>, RunError> {
     let count = |resource: &str| {
         let amount = resource.strip_prefix("gpu:")?.split("(IDX").next()?;
         amount.rsplit(':').next()?.parse::<u16>().ok()
@@ -65,7 +66,7 @@ fn parse_nodes(text: &str) -> Result<BTreeMap<String, Used>, String> {
 ///
 /// Users choose some of the fields, such as the job's name. So this applies only to nodes on which
 /// `sinfo` counts allocated GPUs.
-fn parse_jobs(text: &str) -> Result<Allocations, String> {
+fn parse_jobs(text: &str) -> Result<Allocations, RunError> {
     let mut allocations = Allocations::new();
     for line in text.lines().filter(|line| line.contains("(IDX:")) {
         let fields = || line.split(' ').filter_map(|word| word.split_once('='));

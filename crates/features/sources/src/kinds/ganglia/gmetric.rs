@@ -2,6 +2,7 @@
 
 use super::{Metadata, NoOptions};
 use crate::env::{DATAGRAM_BYTES_MAX, Env};
+use crate::error::{DefinitionError, RunError};
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
 use async_trait::async_trait;
@@ -35,14 +36,14 @@ enum Body {
     Request,
 }
 
-fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
+fn build(spec: &Spec) -> Result<Box<dyn Source>, DefinitionError> {
     let NoOptions {} = spec.options()?;
     Ok(Box::<Gmetric>::default())
 }
 
 #[async_trait]
 impl Source for Gmetric {
-    async fn run(&mut self, env: &Env) -> Result<(), String> {
+    async fn run(&mut self, env: &Env) -> Result<(), RunError> {
         let socket = env.bind_udp()?;
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         loop {
@@ -73,9 +74,9 @@ impl Gmetric {
                 let (host, name) = &key;
                 let result = match self.0.get(&key) {
                     Some(metadata) => metadata.report(env, host, name, &value),
-                    None => Err(format!(
+                    None => Err(RunError::Input(format!(
                         "no metadata from {host} yet; set send_metadata_interval in gmond.conf"
-                    )),
+                    ))),
                 };
                 result.unwrap_or_else(|error| env.warn(error));
             }

@@ -3,6 +3,7 @@
 pub(crate) mod gmetric;
 
 use crate::env::Env;
+use crate::error::{DefinitionError, RunError};
 use crate::response::Meter;
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
@@ -37,7 +38,7 @@ struct Ganglia {
     port: u16,
 }
 
-fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
+fn build(spec: &Spec) -> Result<Box<dyn Source>, DefinitionError> {
     let NoOptions {} = spec.options()?;
     let (host, port) = spec.host_and_port(Some(8649))?;
     Ok(Box::new(Ganglia { host, port }))
@@ -49,22 +50,22 @@ impl Source for Ganglia {
         Some(&self.host)
     }
 
-    async fn run(&mut self, env: &Env) -> Result<(), String> {
+    async fn run(&mut self, env: &Env) -> Result<(), RunError> {
         let stream = TcpStream::connect((&*self.host, self.port))
             .await
-            .map_err(|error| format!("cannot connect: {error}"))?;
+            .map_err(|error| RunError::context("cannot connect", error))?;
         let mut bytes = Vec::new();
         let mut stream = stream.take(XML_BYTES_MAX as u64 + 1);
         let mut meter = Meter::new(env);
-        let failed = |error| format!("cannot read: {error}");
+        let failed = |error| RunError::context("cannot read", error);
         while stream.read_buf(&mut bytes).await.map_err(failed)? > 0 {
             meter.hold(bytes.len())?;
         }
         if bytes.len() > XML_BYTES_MAX {
             let limit = XML_BYTES_MAX >> 20;
-            return Err(format!(
+            return Err(RunError::Limit(format!(
                 "the XML exceeds {limit} MiB; poll each cluster's gmond instead"
-            ));
+            )));
         }
 
         let env = env.clone();
@@ -78,7 +79,7 @@ struct Host {
     is_up: bool,
 }
 
-pub(super) fn parse(bytes: &[u8], env: &Env) -> Result<(), String> {
+pub(super) fn parse(bytes: &[u8], env: &Env) -> Result<(), RunError> {
     let latin1 = match bytes.is_ascii() {
         true => String::from_utf8_lossy(bytes),
         false => bytes.iter().copied().map(char::from).collect(),
@@ -90,7 +91,9 @@ pub(super) fn parse(bytes: &[u8], env: &Env) -> Result<(), String> {
     loop {
         let event = reader.read_event();
         // The parser's error would quote the reply.
-        match event.map_err(|_| format!("invalid XML at byte {}", reader.error_position()))? {
+        let invalid =
+            |_| RunError::Input(format!("invalid XML at byte {}", reader.error_position()));
+        match event.map_err(invalid)? {
             Event::Start(element) | Event::Empty(element) => match element.name().0 {
                 "CLUSTER" => cluster = Attributes::of(&element).text("NAME").into(),
                 "HOST" => host = Some(read_host(&Attributes::of(&element), &cluster, env)),
@@ -103,11 +106,11 @@ pub(super) fn parse(bytes: &[u8], env: &Env) -> Result<(), String> {
             },
             Event::End(element) if element.name().0 == "GANGLIA_XML" => return Ok(()),
             Event::Eof => {
-                return Err(
+                return Err(RunError::Input(
                     "no complete Ganglia XML; check the port, and gmond's acl and gzip_output or \
                      gmetad's trusted_hosts"
                         .into(),
-                );
+                ));
             }
             _ => {}
         }
@@ -130,7 +133,7 @@ fn read_host(attributes: &Attributes, cluster: &str, env: &Env) -> Host {
     }
 }
 
-fn read_metric(attributes: &Attributes, host: &str, env: &Env) -> Result<(), String> {
+fn read_metric(attributes: &Attributes, host: &str, env: &Env) -> Result<(), RunError> {
     let lifetime = attributes.seconds("DMAX");
     if lifetime > 0.0 && attributes.seconds("TN") > lifetime {
         return Ok(());
@@ -203,7 +206,7 @@ impl Metadata {
     }
 
     /// Records a number as a sample, and text as a fact.
-    fn report(self, env: &Env, host: &str, name: &str, value: &str) -> Result<(), String> {
+    fn report(self, env: &Env, host: &str, name: &str, value: &str) -> Result<(), RunError> {
         if self.is_text {
             env.fact(Some(host), name, value);
             return Ok(());

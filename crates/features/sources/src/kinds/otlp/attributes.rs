@@ -11,10 +11,28 @@ const DEPTH_MAX: usize = 8;
 /// The size of an encoded array or map, which takes many times as much memory when decoded.
 const CONTAINER_BYTES_MAX: usize = 64 << 10;
 
+/// Why a part of a request cannot be decoded.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DecodeError {
+    #[error("{0}")]
+    Encoding(String),
+    #[error("more than {ATTRIBUTES_MAX} attributes in a list")]
+    TooManyAttributes,
+    #[error("an attribute's array or map is too large or too deeply nested")]
+    TooDeep,
+}
+
+/// Converts the error of [`Encoding::decode`].
+impl From<String> for DecodeError {
+    fn from(message: String) -> Self {
+        Self::Encoding(message)
+    }
+}
+
 /// Keeps the keys. As OpenTelemetry specifies, a value that is not a string is written as JSON.
-pub(super) fn labels(encoding: Encoding, attributes: &[Vec<u8>]) -> Result<Labels, String> {
+pub(super) fn labels(encoding: Encoding, attributes: &[Vec<u8>]) -> Result<Labels, DecodeError> {
     if attributes.len() > ATTRIBUTES_MAX {
-        return Err(format!("more than {ATTRIBUTES_MAX} attributes in a list"));
+        return Err(DecodeError::TooManyAttributes);
     }
     let mut labels = Labels::new();
     for encoded in attributes {
@@ -36,10 +54,10 @@ pub(super) fn labels(encoding: Encoding, attributes: &[Vec<u8>]) -> Result<Label
 }
 
 /// Converts a value with at most `depth` levels of arrays and maps.
-fn json(encoding: Encoding, value: AnyValue, depth: usize) -> Result<Value, String> {
+fn json(encoding: Encoding, value: AnyValue, depth: usize) -> Result<Value, DecodeError> {
     let inner = |value| match depth.checked_sub(1) {
         Some(depth) => json(encoding, value, depth),
-        None => Err("an attribute's array or map is too large or too deeply nested".into()),
+        None => Err(DecodeError::TooDeep),
     };
     if let Some(array) = value.array_value {
         let items = array.values.iter();

@@ -7,6 +7,7 @@ mod tests;
 mod translate;
 
 use crate::env::Env;
+use crate::error::RunError;
 use crate::source::{Kind, Source};
 use crate::spec::Mode;
 use crate::web::gunzip;
@@ -65,11 +66,11 @@ type HttpError = (StatusCode, String);
 
 #[async_trait]
 impl Source for Otlp {
-    async fn run(&mut self, env: &Env) -> Result<(), String> {
+    async fn run(&mut self, env: &Env) -> Result<(), RunError> {
         let address = env.spec().address()?;
         let listener = TcpListener::bind(address)
             .await
-            .map_err(|error| format!("cannot listen on {address}: {error}"))?;
+            .map_err(|error| RunError::Listen(address, error))?;
         let receiver = Arc::new(Receiver {
             env: env.clone(),
             budget: Semaphore::new(BODIES_BYTES_MAX),
@@ -79,7 +80,8 @@ impl Source for Otlp {
         loop {
             tokio::select! {
                 accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
-                    let (stream, peer) = accepted.map_err(|e| format!("cannot accept: {e}"))?;
+                    let (stream, peer) =
+                        accepted.map_err(|error| RunError::context("cannot accept", error))?;
                     if env.admit(peer.ip()) {
                         connections.push(serve(Arc::clone(&receiver), stream, peer.ip()));
                     }
@@ -158,7 +160,7 @@ async fn read_body(
         Some(b"gzip") => match gunzip(&body, BODY_BYTES_MAX) {
             Ok(plain) if plain.len() <= BODY_BYTES_MAX => Ok(plain),
             Ok(_) => Err(too_large()),
-            Err(error) => Err((StatusCode::BAD_REQUEST, error)),
+            Err(error) => Err((StatusCode::BAD_REQUEST, error.to_string())),
         },
         Some(_) => {
             let message = "set OTEL_EXPORTER_OTLP_COMPRESSION to gzip or none";
@@ -198,14 +200,14 @@ fn too_large() -> HttpError {
 }
 
 /// See [`crate::fuzzing`].
-pub(super) fn fuzz(env: &Env, bodies: &[&[u8]]) -> Result<(), String> {
+pub(super) fn fuzz(env: &Env, bodies: &[&[u8]]) -> Result<(), RunError> {
     let mut senders = Senders::default();
     for body in bodies {
         let encoding = match body.first() {
             Some(b'{') => Encoding::Json,
             _ => Encoding::Protobuf,
         };
-        translate::read_request(env, &mut senders, encoding, body)?;
+        translate::read_request(env, &mut senders, encoding, body).map_err(RunError::other)?;
     }
     Ok(())
 }

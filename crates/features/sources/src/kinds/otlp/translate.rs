@@ -1,10 +1,11 @@
 //! Converts OTLP to series, by OpenTelemetry's specification for Prometheus compatibility. Names
 //! and values are not translated.
 
-use super::attributes::labels;
+use super::attributes::{DecodeError, labels};
 use super::senders::{Digest, Sender, Senders, digest};
 use crate::buffer::{Period, Update, one_line, set_label};
 use crate::env::Env;
+use crate::error::Refusal;
 use crate::sample::Sample;
 use peermon_model::{Float, Kind, LabelSet, Labels, Timestamp, Unit, labels_bytes};
 use peermon_otlp::{
@@ -26,7 +27,7 @@ pub(super) fn read_request(
     senders: &mut Senders,
     encoding: Encoding,
     body: &[u8],
-) -> Result<Option<Rejected>, String> {
+) -> Result<Option<Rejected>, DecodeError> {
     let mut reader = Reader {
         env,
         senders,
@@ -81,10 +82,10 @@ enum Shape {
 }
 
 /// Decodes a point of a metric.
-type Decode = fn(Encoding, &Data, &[u8]) -> Result<Point, String>;
+type Decode = fn(Encoding, &Data, &[u8]) -> Result<Point, DecodeError>;
 
 impl Reader<'_> {
-    fn read_resource(&mut self, resource: ResourceMetrics) -> Result<(), String> {
+    fn read_resource(&mut self, resource: ResourceMetrics) -> Result<(), DecodeError> {
         let attributes = resource.resource.unwrap_or_default().attributes;
         let sender = self.senders.identify(labels(self.encoding, &attributes)?);
         for scope in &resource.scope_metrics {
@@ -101,7 +102,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn read_scope(&mut self, sender: &Sender, metrics: ScopeMetrics) -> Result<(), String> {
+    fn read_scope(&mut self, sender: &Sender, metrics: ScopeMetrics) -> Result<(), DecodeError> {
         let scope = metrics.scope.unwrap_or_default();
         let attributes = labels(self.encoding, &scope.attributes)?.into_iter();
         let mut labels: Labels = attributes
@@ -123,7 +124,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn read_metric(&mut self, origin: &Origin<'_>, mut metric: Metric) -> Result<(), String> {
+    fn read_metric(&mut self, origin: &Origin<'_>, mut metric: Metric) -> Result<(), DecodeError> {
         metric.description = one_line(&metric.description);
         let names = origin.sender.job.iter().chain(&origin.sender.instance);
         let common_bytes = metric.name.len()
@@ -156,11 +157,11 @@ impl Reader<'_> {
                         is_sender_known,
                     }
                 };
-                if let Err(message) = self.record(origin, &metric, point, update) {
+                if let Err(refusal) = self.record(origin, &metric, point, update) {
                     self.senders.forget(origin.scope);
                     let rejected = self.rejected.get_or_insert_default();
                     rejected.rejected_data_points += 1;
-                    rejected.error_message = message;
+                    rejected.error_message = refusal.to_string();
                 }
             }
         }
@@ -174,15 +175,16 @@ impl Reader<'_> {
         metric: &Metric,
         point: Point,
         update: Update,
-    ) -> Result<(), String> {
-        let skipped = |problem: &str| format!("skipped \"{:.60}\": {problem}", metric.name);
+    ) -> Result<(), Refusal> {
+        let skipped = |problem: &str| Refusal::invalid(&metric.name, problem);
         let parts = point.parts.map_err(skipped)?;
-        let mut labels = labels(self.encoding, &point.attributes).map_err(|e| skipped(&e))?;
+        let mut labels = labels(self.encoding, &point.attributes)
+            .map_err(|error| Refusal::invalid(&metric.name, error))?;
         for (name, value) in &origin.labels {
             set_label(&mut labels, name, value);
         }
 
-        LabelSet::check(&labels).map_err(|error| skipped(&error.to_string()))?;
+        LabelSet::check(&labels).map_err(|error| Refusal::invalid(&metric.name, error))?;
 
         let mut result = Err(skipped("a point has no value"));
         let mut refusal = None;
@@ -195,7 +197,7 @@ impl Reader<'_> {
             };
             let sample = part.sample(metric, labels.clone(), value);
             let sample = self.sent_by(origin.sender, sample);
-            refusal = self.env.update(sample, update).err().or(refusal);
+            refusal = self.env.record(sample, update).err().or(refusal);
             result = Ok(());
         }
         refusal.map_or(result, Err)
@@ -260,11 +262,11 @@ impl Part {
     }
 }
 
-fn gauge(encoding: Encoding, _: &Data, encoded: &[u8]) -> Result<Point, String> {
+fn gauge(encoding: Encoding, _: &Data, encoded: &[u8]) -> Result<Point, DecodeError> {
     Ok(number(encoding.decode(encoded)?, Shape::Gauge))
 }
 
-fn sum(encoding: Encoding, data: &Data, encoded: &[u8]) -> Result<Point, String> {
+fn sum(encoding: Encoding, data: &Data, encoded: &[u8]) -> Result<Point, DecodeError> {
     let shape = if data.is_monotonic {
         Shape::Counter
     } else {
@@ -282,7 +284,7 @@ fn number(point: NumberPoint, shape: Shape) -> Point {
     }
 }
 
-fn histogram(encoding: Encoding, _: &Data, encoded: &[u8]) -> Result<Point, String> {
+fn histogram(encoding: Encoding, _: &Data, encoded: &[u8]) -> Result<Point, DecodeError> {
     let point: HistogramPoint = encoding.decode(encoded)?;
     Ok(Point {
         parts: buckets(&point),
@@ -316,7 +318,11 @@ fn buckets(point: &HistogramPoint) -> Result<Vec<Part>, &'static str> {
 }
 
 /// Only Prometheus's native histograms can hold the buckets.
-fn exponential_histogram(encoding: Encoding, _: &Data, encoded: &[u8]) -> Result<Point, String> {
+fn exponential_histogram(
+    encoding: Encoding,
+    _: &Data,
+    encoded: &[u8],
+) -> Result<Point, DecodeError> {
     let point: ExponentialPoint = encoding.decode(encoded)?;
     Ok(Point {
         parts: Ok(totals(point.count, point.sum)),
@@ -325,7 +331,7 @@ fn exponential_histogram(encoding: Encoding, _: &Data, encoded: &[u8]) -> Result
     })
 }
 
-fn summary(encoding: Encoding, _: &Data, encoded: &[u8]) -> Result<Point, String> {
+fn summary(encoding: Encoding, _: &Data, encoded: &[u8]) -> Result<Point, DecodeError> {
     let point: SummaryPoint = encoding.decode(encoded)?;
     let mut parts = totals(point.count, Some(point.sum));
     for encoded in point.quantile_values.iter().take(BUCKETS_MAX) {

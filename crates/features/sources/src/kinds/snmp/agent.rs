@@ -2,6 +2,7 @@
 
 use super::bulk::BulkSize;
 use super::credentials::Login;
+use crate::error::RunError;
 use async_snmp::{
     Client, Error, ErrorKind, ErrorStatus, Oid, Retry, UdpClient, Value, VarBind, Version,
 };
@@ -40,7 +41,7 @@ impl Agent {
         login: &Login,
         timeout: Duration,
         walking: &Arc<Walking>,
-    ) -> Result<Agent, String> {
+    ) -> Result<Agent, RunError> {
         let mut builder = Client::builder((host, port), login.auth.clone())
             .request_timeout((timeout / (RETRIES + 2)).min(REQUEST_TIMEOUT_MAX))
             // The library would repeat a bulk request without making it smaller.
@@ -52,13 +53,13 @@ impl Agent {
 
         walking.bulk_size.lock().begin_poll();
         Ok(Agent {
-            client: client.map_err(|error| describe(&error))?,
+            client: client.map_err(describe)?,
             walking: Arc::clone(walking),
         })
     }
 
     /// Returns a value, or `None` if the agent does not have it.
-    pub(super) async fn get(&self, oid: &[u32]) -> Result<Option<Value>, String> {
+    pub(super) async fn get(&self, oid: &[u32]) -> Result<Option<Value>, RunError> {
         let oid = Oid::from_slice(oid);
         let mut timeouts = 0;
         loop {
@@ -69,13 +70,13 @@ impl Agent {
                 }
                 Err(error) if status(&error) == Some(ErrorStatus::NoSuchName) => return Ok(None),
                 Err(error) if is_timeout(&error) && timeouts < RETRIES => timeouts += 1,
-                Err(error) => return Err(describe(&error)),
+                Err(error) => return Err(describe(error)),
             }
         }
     }
 
     /// Returns all values below `table` followed by `column`.
-    pub(super) async fn walk(&self, table: &[u32], column: &[u32]) -> Result<Column, String> {
+    pub(super) async fn walk(&self, table: &[u32], column: &[u32]) -> Result<Column, RunError> {
         let root = Oid::from([table, column].concat());
         let mut last = root.clone();
         let mut rows = Column::new();
@@ -89,9 +90,9 @@ impl Agent {
                     return Ok(rows);
                 }
                 if oid <= last && !self.walking.allow_nonincreasing_oids {
-                    return Err(format!(
+                    return Err(RunError::Input(format!(
                         "the OIDs below {root} do not increase; set allow_nonincreasing_oids = true"
-                    ));
+                    )));
                 }
 
                 let index = oid.arcs()[root.len()..].to_vec();
@@ -100,9 +101,9 @@ impl Agent {
                     return Ok(rows);
                 }
                 if rows.len() >= ROWS_MAX {
-                    return Err(format!(
+                    return Err(RunError::Limit(format!(
                         "{root} has more than {ROWS_MAX} values; walk a smaller subtree"
-                    ));
+                    )));
                 }
                 rows.insert(index, compact(value));
                 last = oid;
@@ -111,7 +112,7 @@ impl Agent {
     }
 
     /// Returns some of the rows after `last`, or none at the end of the agent's view.
-    async fn next_rows(&self, last: &Oid) -> Result<Vec<VarBind>, String> {
+    async fn next_rows(&self, last: &Oid) -> Result<Vec<VarBind>, RunError> {
         let size = &self.walking.bulk_size;
         let mut timeouts = 0;
         loop {
@@ -146,7 +147,7 @@ impl Agent {
                     timeouts += 1;
                     size.lock().handle_timeout(timeouts);
                 }
-                _ => return Err(describe(&error)),
+                _ => return Err(describe(error)),
             }
         }
     }
@@ -225,15 +226,14 @@ pub(super) fn distinct(names: BTreeMap<&Vec<u32>, String>) -> BTreeMap<&Vec<u32>
     rows.collect()
 }
 
-fn describe(error: &Error) -> String {
+fn describe(error: Box<Error>) -> RunError {
     match error.kind() {
         // An agent ignores a request with the wrong community.
-        ErrorKind::Timeout => {
-            "no response; check the address, the credentials and the device's access list".into()
-        }
+        ErrorKind::Timeout => RunError::Stopped("no response")
+            .hint("check the address, the credentials and the device's access list"),
         ErrorKind::Auth | ErrorKind::Report => {
-            format!("{error}; check `user`, the passwords and their protocols")
+            RunError::Other(error).hint("check `user`, the passwords and their protocols")
         }
-        _ => error.to_string(),
+        _ => RunError::Other(error),
     }
 }

@@ -1,6 +1,7 @@
 //! Communities and SNMPv3 users.
 
 use crate::env::Env;
+use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
 use crate::option::Secrets;
 use crate::spec::Spec;
 use async_snmp::{
@@ -43,20 +44,25 @@ enum Version {
 
 impl Credentials {
     /// Decodes and validates the options.
-    pub(super) fn new(spec: &Spec, options: &serde_json::Value) -> Result<Credentials, String> {
+    pub(super) fn new(
+        spec: &Spec,
+        options: &serde_json::Value,
+    ) -> Result<Credentials, DefinitionError> {
         let this: Credentials = spec.decode(options)?;
         this.protocols()?;
         if (this.version()? == Version::V3) != this.user.is_some() {
-            return Err("version 3 needs `user`, and other versions need `community`".into());
+            return Err(Invalid(
+                "version 3 needs `user`, and other versions need `community`".into(),
+            ));
         }
         if this.community.is_some() && this.user.is_some() && !spec.is_listener() {
-            return Err("set only one of `community` and `user`".into());
+            return Err(Invalid("set only one of `community` and `user`".into()));
         }
         if this.auth_password.is_some() && this.user.is_none() {
-            return Err("`auth_password` needs `user`".into());
+            return Err(Invalid("`auth_password` needs `user`".into()));
         }
         if this.priv_password.is_some() && this.auth_password.is_none() {
-            return Err("`priv_password` needs `auth_password`".into());
+            return Err(Invalid("`priv_password` needs `auth_password`".into()));
         }
         Ok(this)
     }
@@ -84,7 +90,7 @@ impl Credentials {
         &self,
         env: &Env,
         cache: &'a mut Option<Login>,
-    ) -> Result<&'a Login, String> {
+    ) -> Result<&'a Login, RunError> {
         let options = [&self.community, &self.auth_password, &self.priv_password];
         let mut secrets = [None, None, None];
         for (value, option) in secrets.iter_mut().zip(options) {
@@ -99,10 +105,10 @@ impl Credentials {
         Ok(cache.insert(login))
     }
 
-    async fn derive(&self, secrets: [Option<String>; 3]) -> Result<Login, String> {
+    async fn derive(&self, secrets: [Option<String>; 3]) -> Result<Login, RunError> {
         let [community, auth_password, priv_password] = secrets.clone();
         let (auth_protocol, priv_protocol) = self.protocols()?;
-        let invalid = |error| format!("invalid SNMPv3 password: {error}");
+        let invalid = |error| RunError::context("invalid SNMPv3 password", error);
 
         let keys = match auth_password {
             None => None,
@@ -114,7 +120,7 @@ impl Credentials {
                         None => Ok(keys),
                     }
                 });
-                let keys = keys.await.map_err(|error| error.to_string())?;
+                let keys = keys.await.map_err(RunError::other)?;
                 Some(keys.map_err(invalid)?)
             }
         };
@@ -141,23 +147,26 @@ impl Credentials {
         })
     }
 
-    fn version(&self) -> Result<Version, String> {
+    fn version(&self) -> Result<Version, DefinitionError> {
         let text = self.version.as_ref().map(ToString::to_string);
         match text.as_deref().map(|text| text.trim_matches(['"', 'v'])) {
             None if self.user.is_some() => Ok(Version::V3),
             Some("1") => Ok(Version::V1),
             None | Some("2" | "2c") => Ok(Version::V2c),
             Some("3") => Ok(Version::V3),
-            Some(_) => Err("version must be 1, 2c or 3".into()),
+            Some(_) => Err(Invalid("version must be 1, 2c or 3".into())),
         }
     }
 
-    fn protocols(&self) -> Result<(AuthProtocol, PrivProtocol), String> {
+    fn protocols(&self) -> Result<(AuthProtocol, PrivProtocol), DefinitionError> {
         let auth = self.auth_protocol.as_deref().unwrap_or("sha");
         let privacy = self.priv_protocol.as_deref().unwrap_or("aes");
         Ok((
-            auth.parse().map_err(|e| format!("auth_protocol: {e}"))?,
-            privacy.parse().map_err(|e| format!("priv_protocol: {e}"))?,
+            auth.parse::<AuthProtocol>()
+                .map_err(|error| DefinitionError::part("auth_protocol", error))?,
+            privacy
+                .parse::<PrivProtocol>()
+                .map_err(|error| DefinitionError::part("priv_protocol", error))?,
         ))
     }
 }
@@ -168,7 +177,7 @@ pub(super) fn boots() -> u32 {
     ((peermon_runtime::now().as_seconds() - START_OF_2020) as u32).max(1)
 }
 
-fn des_salt() -> Result<DesSaltState, String> {
-    let previous = PersistedDesSaltState::new(boots()).map_err(|error| error.to_string())?;
-    DesSaltState::restart(previous, |_| Ok::<_, Infallible>(())).map_err(|error| error.to_string())
+fn des_salt() -> Result<DesSaltState, RunError> {
+    let previous = PersistedDesSaltState::new(boots()).map_err(RunError::other)?;
+    DesSaltState::restart(previous, |_| Ok::<_, Infallible>(())).map_err(RunError::other)
 }

@@ -3,6 +3,7 @@
 use super::agent::{Agent, Column, distinct, dotted, is_placeholder, number, text};
 use super::counters::Counters;
 use crate::env::Env;
+use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
 use crate::sample::Sample;
 use async_snmp::{Oid, Value};
 use peermon_model::Unit;
@@ -31,13 +32,15 @@ pub(super) struct CustomOid {
 struct NumericOid(Oid);
 
 impl TryFrom<String> for NumericOid {
-    type Error = String;
+    type Error = DefinitionError;
 
-    fn try_from(text: String) -> Result<NumericOid, String> {
+    fn try_from(text: String) -> Result<NumericOid, DefinitionError> {
         let oid = Oid::parse(text.trim_start_matches('.')).ok();
         let oid = oid.filter(|oid| oid.validate_for_wire().is_ok());
         oid.map(NumericOid).ok_or_else(|| {
-            format!("\"{text:.80}\" is not a numeric OID; convert it with `snmptranslate -On`")
+            Invalid(format!(
+                "\"{text:.80}\" is not a numeric OID; convert it with `snmptranslate -On`"
+            ))
         })
     }
 }
@@ -48,7 +51,7 @@ impl CustomOid {
         agent: &Agent,
         counters: &mut Counters,
         env: &Env,
-    ) -> Result<(), String> {
+    ) -> Result<(), RunError> {
         let oid = &self.oid.0;
         let values = if self.walk || self.names.is_some() {
             agent.walk(oid.arcs(), &[]).await?

@@ -3,6 +3,7 @@
 use super::scripted::{ScriptedAgent, encode};
 use crate::api::SourceDefinition;
 use crate::env::Env;
+use crate::error::RunError;
 use crate::spec::Origin;
 use async_snmp::ber::Decoder;
 use async_snmp::{Oid, Value};
@@ -16,7 +17,7 @@ pub(in crate::kinds) async fn poll(
     env: &Env,
     mut definition: SourceDefinition,
     rows: &[&[u8]],
-) -> Result<(), String> {
+) -> Result<(), RunError> {
     let agent = ScriptedAgent {
         rows: rows.iter().filter_map(|row| parse_row(row)).collect(),
         bulk_max: u8::MAX,
@@ -33,7 +34,7 @@ pub(in crate::kinds) async fn poll(
     };
     tokio::select! {
         result = polls => result,
-        () = agent.serve(&socket) => Err("the agent stopped".into()),
+        () = agent.serve(&socket) => Err(RunError::Stopped("the agent stopped")),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::agent::{Agent, distinct, is_placeholder, number, text};
 use crate::env::Env;
+use crate::error::RunError;
 use crate::sample::Sample;
 use peermon_model::Unit::{self, Bytes, Count};
 
@@ -31,7 +32,7 @@ const SCALARS: &[Scalar] = &[
     ("host.load.15", "Fifteen-minute load average.", Count, UCD, &[10, 1, 3, 3], 1.0),
 ];
 
-pub(super) async fn poll(agent: &Agent, env: &Env) -> Result<(), String> {
+pub(super) async fn poll(agent: &Agent, env: &Env) -> Result<(), RunError> {
     for &(metric, help, unit, mib, rest, factor) in SCALARS {
         let value = agent.get(&[mib, rest].concat()).await?;
         let value = value.as_ref().and_then(number);
@@ -53,7 +54,7 @@ pub(super) async fn poll(agent: &Agent, env: &Env) -> Result<(), String> {
     file_systems(agent, env).await
 }
 
-async fn file_systems(agent: &Agent, env: &Env) -> Result<(), String> {
+async fn file_systems(agent: &Agent, env: &Env) -> Result<(), RunError> {
     let types = agent.walk(HOST, &[2, 3, 1, 2]).await?;
     let names = agent.walk(HOST, &[2, 3, 1, 3]).await?;
     let block_sizes = agent.walk(HOST, &[2, 3, 1, 4]).await?;

@@ -16,6 +16,7 @@ mod tests;
 pub(crate) mod trap;
 
 use crate::env::Env;
+use crate::error::{DefinitionError, RunError};
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
@@ -91,7 +92,7 @@ struct Snmp {
     walking: Arc<Walking>,
 }
 
-fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
+fn build(spec: &Spec) -> Result<Box<dyn Source>, DefinitionError> {
     let options: Options = spec.options()?;
     let (host, port) = spec.host_and_port(Some(161))?;
     Ok(Box::new(Snmp {
@@ -120,7 +121,7 @@ impl Source for Snmp {
         true
     }
 
-    async fn run(&mut self, env: &Env) -> Result<(), String> {
+    async fn run(&mut self, env: &Env) -> Result<(), RunError> {
         let login = self.credentials.login(env, &mut self.login).await?;
         let timeout = env.spec().timeout;
         let agent = Agent::connect(&self.host, self.port, login, timeout, &self.walking).await?;

@@ -3,6 +3,7 @@
 use super::agent::{Agent, distinct, dotted, number, text};
 use super::counters::Counters;
 use crate::env::Env;
+use crate::error::RunError;
 use crate::sample::Sample;
 use peermon_model::Unit;
 
@@ -24,7 +25,11 @@ const COUNTERS: &[(&str, &str, u32, Option<u32>)] = &[
     ),
 ];
 
-pub(super) async fn poll(agent: &Agent, counters: &mut Counters, env: &Env) -> Result<(), String> {
+pub(super) async fn poll(
+    agent: &Agent,
+    counters: &mut Counters,
+    env: &Env,
+) -> Result<(), RunError> {
     let descriptions = agent.walk(IF_TABLE, &[2]).await?;
     let speeds = agent.walk(IF_TABLE, &[5]).await?;
     let states = agent.walk(IF_TABLE, &[8]).await?;

@@ -3,6 +3,7 @@
 use super::credentials::{self, Credentials, Login};
 use crate::buffer::one_line;
 use crate::env::Env;
+use crate::error::{DefinitionError, RunError};
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
 use async_snmp::{
@@ -36,25 +37,24 @@ const STANDARD_NAMES: [&str; 5] = [
 
 struct Traps(Credentials);
 
-fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
+fn build(spec: &Spec) -> Result<Box<dyn Source>, DefinitionError> {
     Ok(Box::new(Traps(Credentials::new(spec, &spec.options()?)?)))
 }
 
 #[async_trait]
 impl Source for Traps {
-    async fn run(&mut self, env: &Env) -> Result<(), String> {
+    async fn run(&mut self, env: &Env) -> Result<(), RunError> {
         let mut cache = None;
         let login = self.0.login(env, &mut cache).await?;
         let address = env.spec().address()?;
         let builder = self.builder(env, login).await?.bind(address.to_string());
         let receiver = Box::pin(builder.build()).await.map_err(|error| {
-            format!("cannot listen on {address}: {error}; ports below 1024 need a privilege")
+            RunError::context(format!("cannot listen on {address}"), error)
+                .hint("ports below 1024 need a privilege")
         })?;
 
         loop {
-            let received = Box::pin(receiver.recv())
-                .await
-                .map_err(|error| error.to_string())?;
+            let received = Box::pin(receiver.recv()).await.map_err(RunError::other)?;
             record(env, received.source.ip(), &received.notification);
         }
     }
@@ -65,7 +65,7 @@ impl Traps {
         &self,
         env: &Env,
         login: &Login,
-    ) -> Result<NotificationReceiverBuilder, String> {
+    ) -> Result<NotificationReceiverBuilder, RunError> {
         let mut builder = NotificationReceiver::builder();
         if let Some(user) = self.0.user.clone() {
             let keys = login.keys.clone();
@@ -75,7 +75,7 @@ impl Traps {
                     Some(keys) => user.with_master_keys(keys),
                     None => Ok(user),
                 })
-                .map_err(|error| error.to_string())?;
+                .map_err(RunError::other)?;
         }
         if let Some(salt) = &login.des_salt {
             builder = builder.des_salt_state(salt.clone());
@@ -109,7 +109,7 @@ impl Traps {
 }
 
 /// Records the trap in `datagram`, if it has one. See [`crate::fuzzing`].
-pub(in crate::kinds) async fn fuzz(env: &Env, datagram: &[u8]) -> Result<(), String> {
+pub(in crate::kinds) async fn fuzz(env: &Env, datagram: &[u8]) -> Result<(), RunError> {
     /// A valid trap from another socket shows that the first datagram was ignored.
     const LAST: &[u8] = b"\x30\x21\x02\x01\x00\x04\x06public\xa4\x14\x06\x01\x2b\
         \x40\x04\x7f\x00\x00\x01\x02\x01\x00\x02\x01\x00\x43\x01\x00\x30\x00";
@@ -131,20 +131,20 @@ pub(in crate::kinds) async fn fuzz(env: &Env, datagram: &[u8]) -> Result<(), Str
         .local_addr()
         .is_ok_and(|last| last == received.source)
     {
-        return Err("not a trap".into());
+        return Err(RunError::Input("not a trap".into()));
     }
     record(env, received.source.ip(), &received.notification);
     Ok(())
 }
 
 /// Returns the engine that receives informs. Its ID is the node's name in RFC 3411's text format.
-fn engine(env: &Env) -> Result<AuthoritativeEngine, String> {
+fn engine(env: &Env) -> Result<AuthoritativeEngine, RunError> {
     let name = env.context().map(|cx| cx.host.name());
     let name = name.as_deref().unwrap_or("peermon").bytes().take(27);
     let id: Vec<u8> = [0x80, 0, 0, 0, 4].into_iter().chain(name).collect();
     PersistedAuthoritativeEngine::new(id, credentials::boots())
         .and_then(|last| AuthoritativeEngine::restart(last, |_| Ok::<_, Infallible>(())))
-        .map_err(|error| error.to_string())
+        .map_err(RunError::other)
 }
 
 fn record(env: &Env, sender: IpAddr, notification: &Notification) {
