@@ -176,11 +176,19 @@ pub(crate) fn samples(text: &[u8]) -> impl Iterator<Item = (usize, Result<Sample
 /// The latest comments. They are most of a page, so they are parsed only when a new series needs them.
 #[derive(Default)]
 struct Comments {
-    /// What follows `HELP`, `TYPE` and `UNIT`.
+    /// What follows each [`Keyword`].
     texts: [Vec<u8>; 3],
-    /// The index of the last one.
-    last: usize,
+    last: Keyword,
     family: Option<Family>,
+}
+
+/// The first word of a comment.
+#[derive(Clone, Copy, Default)]
+enum Keyword {
+    #[default]
+    Help,
+    Type,
+    Unit,
 }
 
 /// The metric that the latest comments describe.
@@ -213,12 +221,12 @@ impl Comments {
             return;
         };
         self.last = match keyword {
-            b"HELP" => 0,
-            b"TYPE" => 1,
-            b"UNIT" => 2,
+            b"HELP" => Keyword::Help,
+            b"TYPE" => Keyword::Type,
+            b"UNIT" => Keyword::Unit,
             _ => return,
         };
-        text[..text.len().min(COMMENT_BYTES_MAX)].clone_into(&mut self.texts[self.last]);
+        text[..text.len().min(COMMENT_BYTES_MAX)].clone_into(&mut self.texts[self.last as usize]);
         self.family = None;
     }
 
@@ -232,7 +240,7 @@ impl Comments {
                 let mut rest = text.trim_start();
                 (take_name(&mut rest).unwrap_or_default(), rest.trim())
             });
-            let (name, _) = &comments[self.last];
+            let (name, _) = &comments[self.last as usize];
             let [_, (_, latest_kind), _] = comments;
             let [help, kind, unit] = comments
                 .each_ref()

@@ -18,17 +18,26 @@ pub(crate) const KIND: Kind = Kind {
     build,
 };
 
-/// The meaning of each exit status.
-const STATES: [&str; 4] = ["ok", "warning", "critical", "unknown"];
+/// The result of a plugin, with the exit status that means it.
+#[derive(Clone, Copy, PartialEq)]
+enum Status {
+    Ok = 0,
+    Warning = 1,
+    Critical = 2,
+    Unknown = 3,
+}
 
 struct Nagios {
     command: Command,
-    status: usize,
+    status: Status,
 }
 
 fn build(spec: &Spec) -> Result<Box<dyn Source>, DefinitionError> {
     let command = Command::new(spec)?;
-    Ok(Box::new(Nagios { command, status: 0 }))
+    Ok(Box::new(Nagios {
+        command,
+        status: Status::Ok,
+    }))
 }
 
 #[async_trait]
@@ -43,22 +52,25 @@ impl Source for Nagios {
 
     async fn run(&mut self, env: &Env) -> Result<(), RunError> {
         let output = self.command.output(env).await?;
-        let Some(status @ 0..=3) = output.status.code() else {
-            return Err(failure(&output));
+        let (status, name) = match output.status.code() {
+            Some(0) => (Status::Ok, "ok"),
+            Some(1) => (Status::Warning, "warning"),
+            Some(2) => (Status::Critical, "critical"),
+            Some(3) => (Status::Unknown, "unknown"),
+            _ => return Err(failure(&output)),
         };
-        let status = status as usize;
         let check = &env.spec().name;
         let text = String::from_utf8_lossy(&output.stdout);
         let (summary, data) = split_output(&text);
 
-        let message = format!("{}: {summary}", STATES[status]);
+        let message = format!("{name}: {summary}");
         match status {
-            0 => env.fact(None, "description", summary),
-            1 => env.warn(&message),
-            _ => env.down(None, &message),
+            Status::Ok => env.fact(None, "description", summary),
+            Status::Warning => env.warn(&message),
+            Status::Critical | Status::Unknown => env.down(None, &message),
         }
         if std::mem::replace(&mut self.status, status) != status {
-            let data = json!({ "check": check, "status": STATES[status] });
+            let data = json!({ "check": check, "status": name });
             env.event(
                 None,
                 "nagios.status",
@@ -67,7 +79,7 @@ impl Source for Nagios {
             );
         }
 
-        let sample = Sample::gauge("nagios.status", Unit::None, status as f64)
+        let sample = Sample::gauge("nagios.status", Unit::None, f64::from(status as u8))
             .help("The plugin's status: 0 ok, 1 warning, 2 critical or 3 unknown.");
         env.push(sample.label("check", check))?;
         push_data(env, data)
