@@ -236,6 +236,7 @@ fn choose_moves(mut units: Vec<Unit>, mut loads: BTreeMap<NodeId, u64>) -> Pins 
         if from as f64 > to as f64 * RATIO_MAX && from >= to + unit.load + DIFFERENCE_MIN {
             loads.insert(unit.poller, from - unit.load);
             loads.insert(node, to + unit.load);
+            tracing::debug!(key = unit.key, from = %unit.poller, to = %node, "pinning a target");
             moves.insert(unit.key, node);
         }
     }

@@ -132,6 +132,9 @@ impl Endings {
                 takeover.searches += 1;
                 if !is_complete && takeover.searches <= RETRIES.len() {
                     self.takeovers.lock().push(takeover);
+                } else if !is_complete {
+                    let target = &takeover.key.target;
+                    tracing::debug!(target, "giving up the search for earlier instances");
                 }
             }
         }

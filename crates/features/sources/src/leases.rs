@@ -100,6 +100,7 @@ async fn reserve(
 async fn advertise(cx: Context, leases: watch::Sender<Leases>) {
     let mut changes = leases.subscribe();
     let mut revoked = cx.host.revoked();
+    let mut advertised = None;
     loop {
         let is_valid = |lease: &Lease| {
             lease.expiry > Instant::now() && !revoked.borrow().contains(&lease.author)
@@ -109,6 +110,13 @@ async fn advertise(cx: Context, leases: watch::Sender<Leases>) {
         let text = first
             .as_ref()
             .map(|lease| lease.text.replace(char::is_control, " "));
+        if advertised != text {
+            match &text {
+                Some(reason) => tracing::info!(reason, "a batch scheduler reserves this node"),
+                None => tracing::info!("no batch scheduler reserves this node any more"),
+            }
+            advertised.clone_from(&text);
+        }
         cx.host
             .advertise(Extension::SCHEDULER, text.map(String::into_bytes));
 

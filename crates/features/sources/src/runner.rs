@@ -383,7 +383,10 @@ impl Runner {
             let (target, state) = (&spec.instance, state.name());
             match &message {
                 Some(message) => tracing::warn!(source, target, state, "{message}"),
-                None => tracing::debug!(source, target, state, "the source works"),
+                None if view.state == SourceState::Pending => {
+                    tracing::debug!(source, target, state, "the source works");
+                }
+                None => tracing::info!(source, target, state, "the source works again"),
             }
         }
         if (state, targets) != (view.state, status.targets) {

@@ -223,6 +223,7 @@ impl Scheduler {
         let found = self.manager.discovery.lists().borrow().clone();
         let count = self.jobs.len();
         for (_, old) in self.jobs.extract_if(.., |name, _| !jobs.contains_key(name)) {
+            tracing::info!(source = old.job.name(), "the source was removed");
             self.removed.add(&old.job, &old.resolved, None);
         }
         let mut changed = Vec::new();
@@ -251,6 +252,12 @@ impl Scheduler {
         };
         let changed = peermon_runtime::blocking(resolve).await;
         for known in changed.expect("relabelling does not fail") {
+            tracing::info!(
+                source = known.job.name(),
+                targets = known.resolved.targets.len(),
+                dropped = known.resolved.dropped.len(),
+                "loaded the source"
+            );
             let old = self.jobs.insert(known.job.name().into(), known.clone());
             if let Some(added) = &mut self.added {
                 added.extend(known.targets_beyond(old.as_ref()));
@@ -332,8 +339,18 @@ impl Scheduler {
         };
         let mut stopped = self.stop(is_unwanted).await;
         plan.polls.retain(|id, _| !self.polls.contains_key(id));
+        if !plan.polls.is_empty() || !stopped.is_empty() {
+            tracing::info!(
+                starting = plan.polls.len(),
+                stopped = stopped.len(),
+                handed_over = plan.elsewhere.len(),
+                "this node's targets changed"
+            );
+        }
         for (id, runner) in stopped.extract_if(.., |id, _| !plan.polls.contains_key(id)) {
             if plan.elsewhere.contains(&id) {
+                let target = runner.target.instance();
+                tracing::debug!(source = id.0, target, "handing over");
                 runner.env.buffer().hand_over();
                 self.removed.handle_handover(id);
             } else if runner.env.spec().scrape.is_some() {
@@ -458,12 +475,17 @@ impl Scheduler {
                 .filter(|one| cluster.is_mine(&one.key, one.nodes.as_ref(), job.readers_for(one)));
             wanted.extend(own.map(|one| (one.key.clone(), (one.clone(), Arc::clone(&job.spec)))));
         }
-        self.discoveries
-            .retain(|key, task| wanted.get(key).is_some_and(|(one, _)| *one == task.subject));
+        self.discoveries.retain(|key, task| {
+            let is_wanted = wanted.get(key).is_some_and(|(one, _)| *one == task.subject);
+            if !is_wanted {
+                tracing::info!(key, "stopping a discovery");
+            }
+            is_wanted
+        });
         wanted.retain(|key, _| !self.discoveries.contains_key(key));
 
         for (key, (mechanism, spec)) in wanted {
-            tracing::debug!(key, "starting a discovery");
+            tracing::info!(key, "starting a discovery");
             let env = Env::new(
                 spec,
                 &self.name,
@@ -509,7 +531,7 @@ impl Scheduler {
 
         let span =
             tracing::debug_span!(parent: None, "source", name = spec.name, target = spec.instance);
-        tracing::debug!(parent: &span, "starting");
+        tracing::debug!(parent: &span, taken_over = runner.is_taken_over, "starting");
         let work = Arc::clone(&runner).run(delay).instrument(span);
         self.manager
             .running

@@ -277,6 +277,7 @@ impl Store {
                     .lock()
                     .resize(&self.cx, &held.list.key, held.memory_bytes());
             if is_kept {
+                tracing::debug!(key = held.list.key, author = %held.list.author, "storing a list");
                 lists.insert(held.list.key.clone(), Arc::new(held));
             }
             is_kept
