@@ -3,8 +3,6 @@
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 /// The labels of a series or an alert. The name of a metric is `__name__`.
 pub type Labels = BTreeMap<String, String>;
@@ -108,7 +106,7 @@ impl NotifiedAlert {
                 labels: Labels::deserialize(&alert["labels"])?,
                 annotations: Labels::deserialize(&alert["annotations"])?,
                 is_firing: alert["status"] == "firing",
-                starts_at: OffsetDateTime::parse(starts_at, &Rfc3339)?.unix_timestamp(),
+                starts_at: starts_at.parse::<jiff::Timestamp>()?.as_second(),
             });
         }
         Ok(alerts)

@@ -16,6 +16,7 @@
 
 mod backoff;
 mod bucket;
+mod calendar;
 mod claim;
 pub mod columns;
 mod contention;

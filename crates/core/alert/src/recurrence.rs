@@ -112,8 +112,13 @@ pub struct TimeOfDay {
     minutes: u16,
 }
 
+/// A text that is not a [`TimeOfDay`].
+#[derive(Debug, thiserror::Error)]
+#[error("expected a time of day from 00:00 to 23:59")]
+pub struct ParseTimeOfDayError;
+
 impl FromStr for TimeOfDay {
-    type Err = &'static str;
+    type Err = ParseTimeOfDayError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (hour, minute) = text.split_once(':').unwrap_or_default();
@@ -121,7 +126,7 @@ impl FromStr for TimeOfDay {
             (Ok(hour @ 0..24), Ok(minute @ 0..60)) => Ok(TimeOfDay {
                 minutes: hour * 60 + minute,
             }),
-            _ => Err("expected a time of day from 00:00 to 23:59"),
+            _ => Err(ParseTimeOfDayError),
         }
     }
 }
@@ -133,7 +138,7 @@ impl fmt::Display for TimeOfDay {
 }
 
 impl TryFrom<String> for TimeOfDay {
-    type Error = &'static str;
+    type Error = ParseTimeOfDayError;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         text.parse()
@@ -151,13 +156,10 @@ mod tests {
     use super::*;
     use crate::Silence;
     use std::time::Duration;
-    use time::OffsetDateTime;
-    use time::format_description::well_known::Rfc3339;
 
     /// Parses a UTC time in 2027, such as `03-28T01:00`.
     fn utc(text: &str) -> Timestamp {
-        let time = OffsetDateTime::parse(&format!("2027-{text}:00Z"), &Rfc3339).expect("a time");
-        Timestamp(time.unix_timestamp() * 1_000_000)
+        Timestamp::parse_rfc3339(&format!("2027-{text}:00Z")).expect("a time")
     }
 
     fn in_berlin(days: &[Weekday], at: &str, hours: u64) -> Silence {

@@ -1,9 +1,10 @@
 //! Time zones, for time intervals and for templates.
 
 use crate::ZoneOffset;
-use peermon_model::Timestamp;
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
 use serde::{Deserialize, Serialize};
-use time::{OffsetDateTime, UtcOffset};
 
 /// The rules of a time zone.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -16,17 +17,18 @@ pub struct Zone {
 }
 
 impl Zone {
-    /// Returns the offset at a Unix second, in seconds east of UTC.
-    pub(crate) fn offset(&self, second: i64) -> i32 {
-        let passed = self.offsets.partition_point(|offset| offset.0 <= second);
+    /// Returns the offset at `time`. One that is missing or invalid counts as UTC.
+    pub(crate) fn offset(&self, time: Timestamp) -> Offset {
+        let passed = self
+            .offsets
+            .partition_point(|offset| offset.0 <= time.as_second());
         self.offsets
             .get(passed.saturating_sub(1))
-            .map_or(0, |offset| offset.1)
+            .and_then(|offset| Offset::from_seconds(offset.1).ok())
+            .unwrap_or(Offset::UTC)
     }
 
-    pub(crate) fn local(&self, time: Timestamp) -> Option<OffsetDateTime> {
-        let utc = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time.0) * 1_000).ok()?;
-        let offset = UtcOffset::from_whole_seconds(self.offset(utc.unix_timestamp()));
-        utc.checked_to_offset(offset.ok()?)
+    pub(crate) fn local(&self, time: Timestamp) -> DateTime {
+        self.offset(time).to_datetime(time)
     }
 }

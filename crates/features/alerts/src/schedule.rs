@@ -1,6 +1,7 @@
 //! Converts the requested times of a silence to the form that every node evaluates alike.
 
 use crate::api::{CreateSilence, SilenceRepeat};
+use jiff::tz::TimeZone;
 use peermon_alert::routing::{RoutingConfig, Zone};
 use peermon_alert::{Recurrence, Silence, ZoneOffset};
 use peermon_model::Timestamp;
@@ -8,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
-use tz::TimeZone;
 
 const ZONE_DIRECTORY: &str = "/usr/share/zoneinfo";
 /// The lifetime of a recurring silence. It bounds the offsets that the silence stores.
@@ -21,8 +21,6 @@ const OFFSETS_MAX: usize = 32;
 /// depend on the present, so that the same files give the same settings.
 const ROUTING_PERIOD: Range<Timestamp> =
     Timestamp(1_735_689_600_000_000)..Timestamp(3_313_526_400_000_000);
-/// Seconds between the times at which a zone is examined. No offset applies more briefly.
-const SCAN_STEP: i64 = 86_400;
 
 /// The reason why the times of a silence are refused.
 #[derive(Debug, thiserror::Error)]
@@ -90,11 +88,13 @@ pub(crate) async fn zone(name: String) -> Result<Zone, Error> {
     let rules = read_zone(&name).await;
     let zone = rules.and_then(|rules| {
         let offsets = offsets(&rules, ROUTING_PERIOD)?;
-        let kinds = offsets
-            .iter()
-            .filter_map(|offset| rules.find_local_time_type(offset.0).ok());
-        let named = kinds.map(|kind| (kind.ut_offset(), kind.time_zone_designation().to_string()));
-        let abbreviations = BTreeMap::from_iter(named.filter(|(_, name)| !name.is_empty()));
+        let mut abbreviations = BTreeMap::new();
+        for &ZoneOffset(since, offset) in &offsets {
+            let info = rules.to_offset_info(jiff::Timestamp::from_second(since).ok()?);
+            if !info.abbreviation().is_empty() {
+                abbreviations.insert(offset, info.abbreviation().to_string());
+            }
+        }
         Some(Zone {
             offsets,
             abbreviations: abbreviations.into_iter().collect(),
@@ -148,14 +148,13 @@ fn longest_interval(repeat: &SilenceRepeat) -> Duration {
     Duration::from_hours(24 * intervals.max().unwrap_or_default())
 }
 
+/// Reads one file. jiff's database would keep the names of all zones in the daemon's memory.
 async fn read_zone(name: &str) -> Option<TimeZone> {
     if name == "UTC" {
-        return Some(TimeZone::utc());
+        return Some(TimeZone::UTC);
     } else if name == "Local" {
         let data = read_file("/etc/localtime".into()).await;
-        return data.map_or(Some(TimeZone::utc()), |data| {
-            TimeZone::from_tz_data(&data).ok()
-        });
+        return data.map_or(Some(TimeZone::UTC), |data| TimeZone::tzif(name, &data).ok());
     }
     // The name comes from a client, so it must not lead out of the directory.
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "/_+-".contains(c);
@@ -163,7 +162,7 @@ async fn read_zone(name: &str) -> Option<TimeZone> {
         return None;
     }
     let data = read_file(Path::new(ZONE_DIRECTORY).join(name)).await;
-    TimeZone::from_tz_data(&data.ok()?).ok()
+    TimeZone::tzif(name, &data.ok()?).ok()
 }
 
 async fn read_file(path: std::path::PathBuf) -> std::io::Result<Vec<u8>> {
@@ -172,23 +171,16 @@ async fn read_file(path: std::path::PathBuf) -> std::io::Result<Vec<u8>> {
 
 /// Lists the offsets of a zone during `period`.
 fn offsets(zone: &TimeZone, period: Range<Timestamp>) -> Option<Vec<ZoneOffset>> {
-    let offset_at = |second| Some(zone.find_local_time_type(second).ok()?.ut_offset());
-    let mut second = period.start.0 / 1_000_000;
-    let mut current = offset_at(second)?;
-    let mut offsets = vec![ZoneOffset(second, current)];
+    let start = jiff::Timestamp::from_microsecond(period.start.0).ok()?;
+    let changes = zone
+        .following(start)
+        .take_while(|change| change.timestamp().as_microsecond() <= period.end.0)
+        .map(|change| ZoneOffset(change.timestamp().as_second(), change.offset().seconds()));
 
-    while second < period.end.0 / 1_000_000 {
-        // Halving the step finds the last second of the current offset.
-        let mut step = SCAN_STEP;
-        while step > 1 && offset_at(second + step)? != current {
-            step /= 2;
-        }
-        second += step;
-        if offset_at(second)? != current {
-            current = offset_at(second)?;
-            offsets.push(ZoneOffset(second, current));
-        }
-    }
+    let first = ZoneOffset(start.as_second(), zone.to_offset(start).seconds());
+    let mut offsets = Vec::from_iter(std::iter::once(first).chain(changes));
+    // A transition may change only the abbreviation.
+    offsets.dedup_by_key(|offset| offset.1);
     Some(offsets)
 }
 
@@ -207,8 +199,7 @@ mod tests {
 
     #[test]
     fn changes_of_the_offset_are_found_to_the_second() {
-        let settings = tz::TimeZoneSettings::new(&[], |_| Err("no database".into()));
-        let zone = settings.parse_posix_tz("CET-1CEST,M3.5.0,M10.5.0/3");
+        let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3");
         let found = offsets(&zone.expect("a zone"), NOW..NOW + LIFETIME_MAX).expect("offsets");
         assert_eq!(found.len(), 11);
         assert_eq!(

@@ -1,9 +1,9 @@
 //! Line charts made of Braille characters, shared by `peermon top` and `peermon history`.
 
+use jiff::tz::TimeZone;
 use peermon_api::history::HistorySeries;
 use peermon_model::{Timestamp, Unit, units};
 use std::ops::Range;
-use time::{OffsetDateTime, UtcOffset};
 
 /// Columns for the labels of the value axis.
 const LABEL_WIDTH: usize = 10;
@@ -127,13 +127,8 @@ impl Plot<'_> {
 }
 
 /// Formats a time as `2026-01-31 03:00:00` in the local time zone.
-pub fn format_time(time: Timestamp) -> String {
-    let utc = OffsetDateTime::from_unix_timestamp(time.0.max(0) / 1_000_000)
-        .unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let offset = UtcOffset::local_offset_at(utc).unwrap_or(UtcOffset::UTC);
-    let local = utc.checked_to_offset(offset).unwrap_or(utc);
-    let (hour, minute, second) = local.to_hms();
-    format!("{} {hour:02}:{minute:02}:{second:02}", local.date())
+pub(crate) fn format_time(time: Timestamp) -> String {
+    time.format_in(&TimeZone::system())
 }
 
 fn axis_label(unit: Unit, value: f64) -> String {

@@ -11,9 +11,9 @@ use peermon_api::history::{HistorySource, StoredEventsQuery};
 use peermon_api::{ConnectionExt, Event, NextEvent, Service};
 use peermon_client::Client;
 use peermon_history::api::{COPY_FROM, REPORTED_BY};
+use peermon_model::Timestamp;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
-use time::OffsetDateTime;
 
 /// List past events and administrative actions, or stream changes of membership
 ///
@@ -234,16 +234,12 @@ fn print(event: &Event, json: bool, output: &mut Output<'_>) -> Result<(), Failu
 fn timestamp(event: &Event) -> String {
     let time = match event {
         Event::Member { time_ms, .. } | Event::Record { time_ms, .. } => {
-            OffsetDateTime::from_unix_timestamp_nanos(i128::from(*time_ms) * 1_000_000)
-                .unwrap_or(OffsetDateTime::UNIX_EPOCH)
+            Timestamp::from_millis(*time_ms as i64)
         }
-        Event::Lost { .. } => OffsetDateTime::now_utc(),
+        Event::Lost { .. } => peermon_runtime::now(),
     };
-    let (hour, minute, second, milli) = time.to_hms_milli();
-    format!(
-        "{}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z",
-        time.date()
-    )
+    let time = jiff::Timestamp::from_microsecond(time.0).unwrap_or_default();
+    format!("{time:.3}")
 }
 
 #[cfg(test)]

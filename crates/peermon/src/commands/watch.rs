@@ -1,6 +1,7 @@
 use super::channel;
 use crate::Failure;
 use crate::cli::StopArgs;
+use crate::clock::LOCAL_ZONE;
 use crate::output::{Output, brief_series_name, sanitise};
 use crate::subscription::{Interruption, WatchOptions, next_item, reconnect};
 use peermon_api::channels::{Watch, WatchEvent, WatchNotice, WatchSample};
@@ -8,7 +9,6 @@ use peermon_api::{Connection, ConnectionExt, Error};
 use peermon_model::Timestamp;
 use peermon_model::units;
 use std::time::{Duration, Instant};
-use time::{OffsetDateTime, UtcOffset};
 
 /// Stream any metric or query from any nodes
 ///
@@ -174,11 +174,8 @@ fn series_text(sample: &WatchSample) -> String {
 
 /// Formats local time with milliseconds.
 fn time_of_day(time: Timestamp) -> String {
-    let utc = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time.0) * 1000).ok();
-    let offset = UtcOffset::current_local_offset().unwrap_or(UtcOffset::UTC);
-    let Some(local) = utc.and_then(|utc| utc.checked_to_offset(offset)) else {
-        return "?".into();
-    };
-    let (hour, minute, second, milli) = local.to_hms_milli();
-    format!("{hour:02}:{minute:02}:{second:02}.{milli:03}")
+    match time.to_local(&LOCAL_ZONE) {
+        Some(local) => format!("{:.3}", local.time()),
+        None => "?".into(),
+    }
 }

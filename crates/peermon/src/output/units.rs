@@ -2,7 +2,7 @@
 
 use peermon_model::units::format_metric;
 pub(crate) use peermon_model::units::{age, bytes, number, parse_bytes, percent, rate, seconds};
-use peermon_model::{facts, vitals};
+use peermon_model::{Timestamp, facts, vitals};
 
 /// Formats a value in the unit of the vital or fact `name`, or as a plain number if it is unknown.
 pub(crate) fn value(name: &str, n: f64) -> String {
@@ -16,8 +16,8 @@ pub(crate) fn value(name: &str, n: f64) -> String {
 
 /// Formats Unix seconds as `2023-11-14 22:13 UTC`, or `?` if out of range.
 fn timestamp(unix: f64) -> String {
-    match time::OffsetDateTime::from_unix_timestamp(unix as i64) {
-        Ok(t) if unix >= 0.0 => format!("{} {:02}:{:02} UTC", t.date(), t.hour(), t.minute()),
+    match Timestamp::from_seconds(unix).to_utc() {
+        Some(utc) if unix >= 0.0 => utc.strftime("%F %R UTC").to_string(),
         _ => "?".to_string(),
     }
 }

@@ -6,8 +6,6 @@ use peermon_model::{NodeId, rendezvous};
 use peermon_testbed::{contains, eventually, report};
 use std::collections::BTreeMap;
 use std::time::Instant;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 #[test]
 fn killed_node_gives_one_message_and_a_quick_restart_none() -> Result<()> {
@@ -165,7 +163,7 @@ fn episode_that_ends_in_an_outage_arrives_with_its_times_and_has_a_story() -> Re
     lab.daemons
         .iter_mut()
         .try_for_each(peermon_testbed::Daemon::stop)?;
-    let stopped = OffsetDateTime::now_utc();
+    let stopped = jiff::Timestamp::now();
     lab.webhook.set_failing(false);
     lab.daemons
         .iter_mut()
@@ -173,7 +171,7 @@ fn episode_that_ends_in_an_outage_arrives_with_its_times_and_has_a_story() -> Re
     lab.expect_messages("queue", &[("RESOLVED", "n1")])?;
     let end = lab.messages("queue")[0]["alerts"][0]["endsAt"].take();
     ensure!(
-        OffsetDateTime::parse(end.as_str().context("no end")?, &Rfc3339)? <= stopped,
+        end.as_str().context("no end")?.parse::<jiff::Timestamp>()? <= stopped,
         "{end}"
     );
 

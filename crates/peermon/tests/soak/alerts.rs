@@ -11,8 +11,6 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 /// Only the stable daemons send to the first receiver, and only the others to the second.
 const RECEIVERS: [&str; 2] = ["stable", "killed"];
@@ -183,7 +181,7 @@ impl<'a> Alerts<'a> {
 
     /// Prints the number of Alertmanager's episodes, and returns how the cluster's messages differ.
     pub(super) fn compare_with_alertmanager(&self) -> Vec<String> {
-        let now = unix_seconds(OffsetDateTime::now_utc());
+        let now = unix_seconds(jiff::Timestamp::now());
         let episodes = &self.inbox.episodes;
         let (count, problems) = episodes.judge(RECEIVERS[0], DEADLINE.as_secs_f64(), now);
         report(&format!(
@@ -304,20 +302,20 @@ impl Inbox<'_> {
     fn note_episode(&mut self, receiver: &str, alert: &Value) -> Result<()> {
         let time = |field: &str| {
             let text = alert[field].as_str().unwrap_or_default();
-            OffsetDateTime::parse(text, &Rfc3339).map(unix_seconds)
+            text.parse::<jiff::Timestamp>().map(unix_seconds)
         };
         let start = time("startsAt")?;
         let end = (alert["status"] == "resolved").then(|| time("endsAt"));
         let end = end.transpose()?;
         let instance = alert["labels"]["instance"].as_str().unwrap_or_default();
-        let now = unix_seconds(OffsetDateTime::now_utc());
+        let now = unix_seconds(jiff::Timestamp::now());
         self.episodes.note(receiver, instance, now, (start, end));
         let line = format!("{receiver}: wave {instance} from {start} to {end:?}");
         append_line(&self.record, &line)
     }
 
     fn check_absence(&mut self, node: &str, start: &str) -> Result<()> {
-        let time = SystemTime::from(OffsetDateTime::parse(start, &Rfc3339)?);
+        let time = SystemTime::try_from(start.parse::<jiff::Timestamp>()?)?;
         let mut absences = self.absences.get(node).into_iter().flatten();
         if !absences.any(|seen| (time - DETECTION..time + DETECTION).contains(seen)) {
             self.false_pages.push(format!(
@@ -342,6 +340,6 @@ impl Inbox<'_> {
     }
 }
 
-fn unix_seconds(time: OffsetDateTime) -> f64 {
-    time.unix_timestamp() as f64
+fn unix_seconds(time: jiff::Timestamp) -> f64 {
+    time.as_second() as f64
 }

@@ -173,8 +173,8 @@ fn start_daemons(cluster: &mut Cluster) -> Result<()> {
 /// Appends a line to a file, after the time in the format of the daemons' logs.
 fn append_line(path: &Path, line: &str) -> Result<()> {
     let mut file = File::options().create(true).append(true).open(path)?;
-    let now = time::OffsetDateTime::now_utc();
-    Ok(writeln!(file, "{}T{}Z {line}", now.date(), now.time())?)
+    let now = jiff::Timestamp::now();
+    Ok(writeln!(file, "{now} {line}")?)
 }
 
 fn converge(cluster: &Cluster) -> Result<()> {

@@ -8,9 +8,9 @@ use crate::column::{ABSENT, Column, Groups, Table, describe, is_present};
 use crate::functions::histogram::{self, Bucket};
 use crate::functions::{Body, Function, PRESENT_OVER_TIME, Special, labels, statistics};
 use crate::{Error, Grid};
+use jiff::civil::DateTime;
 use peermon_model::names::NAME_LABEL;
-use peermon_model::{LabelSet, Unit};
-use time::OffsetDateTime;
+use peermon_model::{LabelSet, Timestamp, Unit};
 
 /// The label that holds the upper bound of a bucket.
 const BOUND_LABEL: &str = "le";
@@ -100,14 +100,14 @@ impl Evaluator<'_> {
 
     fn date(
         &self,
-        part: fn(OffsetDateTime) -> f64,
+        part: fn(DateTime) -> f64,
         argument: Option<&Expr>,
         grid: Grid,
         sink: &mut Sink<'_>,
     ) -> Result<(), Error> {
         let mut convert = |mut column: Column| {
             column.update(|_, seconds| {
-                let date = OffsetDateTime::from_unix_timestamp(seconds as i64);
+                let date = Timestamp((seconds as i64).saturating_mul(1_000_000)).to_utc();
                 Some(date.map_or(f64::NAN, part))
             });
             sink(derived(column, Unit::None))

@@ -7,8 +7,8 @@ pub(crate) mod window;
 
 use crate::ValueType;
 use crate::ast::AGGREGATORS;
+use jiff::civil::DateTime;
 use peermon_model::Unit;
-use time::OffsetDateTime;
 use window::{Estimate, Window, WindowFunction};
 
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub(crate) enum Body {
     /// Transforms each value of a vector, given the scalars that follow it.
     Bounded(fn(f64, &[f64]) -> Option<f64>),
     /// Gives a part of the date for each value of a vector, or for the evaluation time.
-    Date(fn(OffsetDateTime) -> f64),
+    Date(fn(DateTime) -> f64),
     /// Reduces each window of a range vector.
     Window(WindowFunction),
     Special(Special),
@@ -157,11 +157,11 @@ static FUNCTIONS: &[Function] = &[
     bounded("round", round),
     date("minute", |date| date.minute().into()),
     date("hour", |date| date.hour().into()),
-    date("day_of_week", |date| date.weekday().number_days_from_sunday().into()),
+    date("day_of_week", |date| date.weekday().to_sunday_zero_offset().into()),
     date("day_of_month", |date| date.day().into()),
-    date("day_of_year", |date| date.ordinal().into()),
-    date("days_in_month", |date| date.month().length(date.year()).into()),
-    date("month", |date| u8::from(date.month()).into()),
+    date("day_of_year", |date| date.day_of_year().into()),
+    date("days_in_month", |date| date.days_in_month().into()),
+    date("month", |date| date.month().into()),
     date("year", |date| date.year().into()),
     windowed("rate", window::rate, per_second, Estimate::Counter),
     windowed("increase", window::increase, same, Estimate::Counter),
@@ -208,7 +208,7 @@ const fn bounded(name: &'static str, apply: fn(f64, &[f64]) -> Option<f64>) -> F
     Function { name, body }
 }
 
-const fn date(name: &'static str, part: fn(OffsetDateTime) -> f64) -> Function {
+const fn date(name: &'static str, part: fn(DateTime) -> f64) -> Function {
     let body = Body::Date(part);
     Function { name, body }
 }

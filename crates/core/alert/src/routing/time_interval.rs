@@ -137,10 +137,11 @@ impl TimeInterval {
 
     pub(super) fn contains(&self, time: Timestamp, zones: &BTreeMap<String, Zone>) -> bool {
         let zone = self.location.as_ref().and_then(|name| zones.get(name));
-        let Some(local) = zone.unwrap_or(&Zone::default()).local(time) else {
+        let Ok(time) = jiff::Timestamp::from_microsecond(time.0) else {
             return false;
         };
-        let days = i32::from(local.month().length(local.year()));
+        let local = zone.unwrap_or(&Zone::default()).local(time);
+        let days = i32::from(local.days_in_month());
         let range = |[first, last]: [i32; 2]| -> RangeInclusive<i32> {
             let from_start = |value: i32| if value < 0 { days + value + 1 } else { value };
             from_start(first)..=from_start(last)
@@ -152,11 +153,11 @@ impl TimeInterval {
             ),
             (
                 &self.weekdays,
-                local.weekday().number_days_from_sunday().into(),
+                local.weekday().to_sunday_zero_offset().into(),
             ),
             (&self.days_of_month, local.day().into()),
-            (&self.months, u8::from(local.month()).into()),
-            (&self.years, local.year()),
+            (&self.months, local.month().into()),
+            (&self.years, local.year().into()),
         ];
         fields.into_iter().all(|(ranges, value)| {
             ranges
@@ -186,7 +187,6 @@ fn parse_range(
 mod tests {
     use super::*;
     use crate::ZoneOffset;
-    use time::macros::datetime;
 
     #[test]
     fn all_fields_must_contain_the_local_time() -> Result<(), IntervalError> {
@@ -204,14 +204,14 @@ mod tests {
         };
         let zones = [("east".into(), zone)].into();
         for (time, expected) in [
-            (datetime!(2028-02-28 21:00 UTC), true),
-            (datetime!(2028-02-29 22:59:59 UTC), true),
-            (datetime!(2028-02-29 23:00 UTC), false),
-            (datetime!(2028-02-28 20:59 UTC), false),
-            (datetime!(2028-02-25 21:00 UTC), false),
-            (datetime!(2027-02-28 21:00 UTC), false),
+            ("2028-02-28T21:00:00Z", true),
+            ("2028-02-29T22:59:59Z", true),
+            ("2028-02-29T23:00:00Z", false),
+            ("2028-02-28T20:59:00Z", false),
+            ("2028-02-25T21:00:00Z", false),
+            ("2027-02-28T21:00:00Z", false),
         ] {
-            let at = Timestamp(time.unix_timestamp() * 1_000_000);
+            let at = Timestamp::parse_rfc3339(time).expect("a time");
             assert_eq!(interval.contains(at, &zones), expected, "{time}");
         }
         assert!(TimeInterval::parse_weekdays("saturday:sunday").is_err());

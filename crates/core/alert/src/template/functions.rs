@@ -218,7 +218,7 @@ fn is_equal(left: &Value, right: &Value) -> Option<bool> {
     match (left, right) {
         (Value::Nil, other) | (other, Value::Nil) => Some(matches!(other, Value::Nil)),
         (Value::Bool(left), Value::Bool(right)) => Some(left == right),
-        (Value::Time(left), Value::Time(right)) => Some(left.local == right.local),
+        (Value::Time(left), Value::Time(right)) => Some(left.instant == right.instant),
         _ => compare(left, right).map(Ordering::is_eq),
     }
 }

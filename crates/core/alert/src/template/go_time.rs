@@ -1,10 +1,11 @@
 //! Go's times, and their layouts, which spell out 2006-01-02 15:04:05 in the zone -0700.
 
 use crate::zone::Zone;
+use jiff::Span;
+use jiff::civil::DateTime;
+use jiff::fmt::strtime::BrokenDownTime;
 use peermon_model::Timestamp;
 use std::sync::Arc;
-use time::parsing::Parsed;
-use time::{Date, Month, OffsetDateTime, UtcOffset};
 
 /// How Go prints a time.
 pub(super) const DEFAULT_LAYOUT: &str = "2006-01-02 15:04:05.999999999 -0700 MST";
@@ -36,7 +37,7 @@ impl Location {
 
 #[derive(Clone, Debug)]
 pub(super) struct Time {
-    pub(super) local: OffsetDateTime,
+    pub(super) instant: jiff::Timestamp,
     pub(super) location: Arc<Location>,
 }
 
@@ -44,14 +45,10 @@ impl Time {
     /// Go's zero time in Unix nanoseconds, which is the end of an alert that fires.
     pub(super) const ZERO: i128 = -62_135_596_800_000_000_000;
 
-    /// Converts Unix nanoseconds, unless the year has more than four digits.
+    /// Converts Unix nanoseconds, if they are from about the year -9999 to 9999.
     pub(super) fn new(nanoseconds: i128, location: Arc<Location>) -> Option<Time> {
-        let second = i64::try_from(nanoseconds / 1_000_000_000).ok()?;
-        let offset = UtcOffset::from_whole_seconds(location.zone.offset(second)).ok()?;
-        let local = OffsetDateTime::from_unix_timestamp_nanos(nanoseconds)
-            .ok()?
-            .checked_to_offset(offset)?;
-        Some(Time { local, location })
+        let instant = jiff::Timestamp::from_nanosecond(nanoseconds).ok()?;
+        Some(Time { instant, location })
     }
 
     /// Returns a time in UTC, or else the zero time.
@@ -62,28 +59,29 @@ impl Time {
     }
 
     pub(super) fn nanoseconds(&self) -> i128 {
-        self.local.unix_timestamp_nanos()
+        self.instant.as_nanosecond()
+    }
+
+    pub(super) fn local(&self) -> DateTime {
+        self.location.zone.local(self.instant)
     }
 
     /// Keeps the time of day. Days beyond the end of a month count towards the next.
     pub(super) fn add_date(&self, years: i64, months: i64, days: i64) -> Option<Time> {
-        let months = months.checked_add(self.local.month() as i64 - 1)?;
-        let year = years.checked_add(i64::from(self.local.year()) + months.div_euclid(12))?;
-        let month = Month::January.nth_next(months.rem_euclid(12) as u8);
-        let first = Date::from_calendar_date(year.try_into().ok()?, month, 1).ok()?;
-        let day =
-            days.checked_add(i64::from(first.to_julian_day()) + i64::from(self.local.day()) - 1)?;
-        let moved = self
-            .local
-            .replace_date(Date::from_julian_day(day.try_into().ok()?).ok()?);
+        let local = self.local();
+        let months = years.checked_mul(12)?.checked_add(months)?;
+        let months = Span::new().try_months(months).ok()?;
+        let days = days.checked_add(i64::from(local.day()) - 1)?;
+        let days = Span::new().try_days(days).ok()?;
+        let first = local.first_of_month().checked_add(months).ok()?;
+        let moved = first.checked_add(days).ok()?;
 
-        let offset =
-            UtcOffset::from_whole_seconds(self.location.zone.offset(moved.unix_timestamp()))
-                .ok()?;
-        Time::new(
-            moved.replace_offset(offset).unix_timestamp_nanos(),
-            Arc::clone(&self.location),
-        )
+        let zone = &self.location.zone;
+        let estimate = zone.offset(self.instant).to_timestamp(moved).ok()?;
+        Some(Time {
+            instant: zone.offset(estimate).to_timestamp(moved).ok()?,
+            location: Arc::clone(&self.location),
+        })
     }
 
     pub(super) fn format(&self, layout: &str) -> String {
@@ -91,9 +89,9 @@ impl Time {
         for part in parts(layout) {
             match part {
                 Part::Literal(literal) => text += literal,
-                Part::Field(name) => text += &field(name, self.local, &self.location.zone),
+                Part::Field(name) => text += &field(name, self),
                 Part::Fraction(pattern) => {
-                    let all = format!("{}{:09}", &pattern[..1], self.local.nanosecond());
+                    let all = format!("{}{:09}", &pattern[..1], self.local().subsec_nanosecond());
                     let digits = &all[..pattern.len().min(all.len())];
                     text += match pattern.ends_with('9') {
                         true => digits.trim_end_matches('0').trim_end_matches(['.', ',']),
@@ -107,48 +105,38 @@ impl Time {
 
     /// Parses a time, which is in UTC unless it has an offset.
     pub(super) fn parse(layout: &str, text: &str) -> Option<Time> {
-        let mut parsed = Parsed::new()
-            .with_year(0)?
-            .with_month(Month::January)?
-            .with_day(1.try_into().ok()?)?
-            .with_minute(0)?
-            .with_second(0)?
-            .with_offset_hour(0)?;
-        let mut rest = text.as_bytes();
+        // The fields are collected for one call of jiff, in which they replace these defaults.
+        let mut format = String::from("%F %T %z");
+        let mut fields = String::from("0000-01-01 00:00:00 +0000");
+        let mut rest = text;
         for part in parts(layout) {
             rest = match part {
-                Part::Literal(literal) => rest.strip_prefix(literal.as_bytes())?,
+                Part::Literal(literal) => rest.strip_prefix(literal)?,
                 Part::Fraction(_) => rest,
-                Part::Field("MST") => {
-                    &rest[rest
-                        .iter()
-                        .take_while(|byte| byte.is_ascii_uppercase())
-                        .count()..]
-                }
-                Part::Field(name) if name.starts_with('Z') && rest.starts_with(b"Z") => &rest[1..],
+                Part::Field("MST") => rest.trim_start_matches(|c: char| c.is_ascii_uppercase()),
+                Part::Field(name) if name.starts_with('Z') && rest.starts_with('Z') => &rest[1..],
                 Part::Field(name) => {
-                    let description =
-                        time::format_description::parse_owned::<2>(component(name)).ok()?;
-                    parsed.parse_item(rest, &description).ok()?
+                    let (directive, value) = find_field(name, rest)?;
+                    format.extend([" ", directive]);
+                    fields.extend([" ", value]);
+                    &rest[value.len()..]
                 }
             };
         }
-        if let Some(year) = parsed.year_last_two() {
-            parsed.set_year(i32::from(year) + if year < 69 { 2000 } else { 1900 })?;
-        }
-        if parsed.hour_24().is_none() && parsed.hour_12_is_pm().is_none() {
-            parsed.set_hour_24(parsed.hour_12().map_or(0, u8::from))?;
-        }
 
-        let local = OffsetDateTime::try_from(parsed)
-            .ok()
-            .filter(|_| rest.is_empty())?;
+        let mut parsed = BrokenDownTime::parse(format, fields).ok()?;
+        // Go does not compare the weekday with the date.
+        parsed.set_weekday(None);
+        if parsed.day_of_year().is_some() {
+            parsed.set_day(None).ok()?;
+        }
+        let instant = parsed.to_timestamp().ok().filter(|_| rest.is_empty())?;
         let zone = Zone {
-            offsets: vec![crate::ZoneOffset(0, local.offset().whole_seconds())],
+            offsets: vec![crate::ZoneOffset(0, parsed.offset()?.seconds())],
             ..Zone::default()
         };
         Some(Time {
-            local,
+            instant,
             location: Arc::new(Location {
                 name: String::new(),
                 zone,
@@ -196,47 +184,57 @@ fn fraction(layout: &str) -> Option<&str> {
         .filter(|_| !after.starts_with(|c: char| c.is_ascii_digit()))
 }
 
-/// Translates a field into the notation of the `time` crate.
-fn component(name: &str) -> &'static str {
-    match name {
-        "January" => "[month repr:long]",
-        "Jan" => "[month repr:short]",
-        "Monday" => "[weekday]",
-        "Mon" => "[weekday repr:short]",
-        "2006" => "[year]",
-        "06" => "[year repr:last_two]",
-        "002" => "[ordinal]",
-        "01" | "1" => "[month padding:none]",
-        "02" | "2" | "_2" => "[optional [ ]][day padding:none]",
-        "15" => "[hour padding:none]",
-        "03" | "3" => "[hour repr:12 padding:none]",
-        "04" | "4" => "[minute padding:none]",
-        "05" | "5" => "[second padding:none][optional [[first [.] [,]][subsecond]]]",
-        "PM" | "pm" => "[period case_sensitive:false]",
-        _ => "[offset_hour sign:mandatory][optional [[optional [:]][offset_minute]]]",
-    }
+/// Translates a field into the notation of `strftime`, unless it is about the zone.
+fn directive(name: &str) -> Option<&'static str> {
+    Some(match name {
+        "January" => "%B",
+        "Jan" => "%b",
+        "Monday" => "%A",
+        "Mon" => "%a",
+        "2006" => "%Y",
+        "06" => "%y",
+        "002" => "%j",
+        "01" => "%m",
+        "1" => "%-m",
+        "02" => "%d",
+        "2" => "%-d",
+        "_2" => "%e",
+        "15" => "%H",
+        "03" => "%I",
+        "3" => "%-I",
+        "04" => "%M",
+        "4" => "%-M",
+        "05" => "%S",
+        "5" => "%-S",
+        "PM" => "%p",
+        "pm" => "%P",
+        _ => return None,
+    })
 }
 
-fn field(name: &str, time: OffsetDateTime, zone: &Zone) -> String {
-    let padded = |number: u8| format!("{number:0width$}", width = name.len());
-    let offset = time.offset().whole_seconds();
+/// Returns the directive that reads a field at the start of `text`, and the text that it reads.
+fn find_field<'a>(name: &str, text: &'a str) -> Option<(&'static str, &'a str)> {
+    let candidates = match directive(name) {
+        // Go accepts a fraction after the seconds, even if the layout has none.
+        Some("%S" | "%-S") => vec!["%S.%f", "%S,%f", "%S"],
+        Some(directive) => vec![directive],
+        None => vec!["%z", "%:::z"],
+    };
+    candidates.into_iter().find_map(|directive| {
+        let (_, length) = BrokenDownTime::parse_prefix(directive, text).ok()?;
+        let lacks_digits = matches!(name, "2006" | "06" | "002") && length < name.len();
+        (!lacks_digits).then_some((directive, text.get(..length)?))
+    })
+}
+
+fn field(name: &str, time: &Time) -> String {
+    if let Some(directive) = directive(name) {
+        return time.local().strftime(directive).to_string();
+    }
+
+    let zone = &time.location.zone;
+    let offset = zone.offset(time.instant).seconds();
     match name {
-        "January" => time.month().to_string(),
-        "Jan" => time.month().to_string()[..3].into(),
-        "Monday" => time.weekday().to_string(),
-        "Mon" => time.weekday().to_string()[..3].into(),
-        "2006" => format!("{:04}", time.year()),
-        "06" => format!("{:02}", time.year() % 100),
-        "002" => format!("{:03}", time.ordinal()),
-        "01" | "1" => padded(time.month().into()),
-        "02" | "2" => padded(time.day()),
-        "_2" => format!("{:2}", time.day()),
-        "15" => padded(time.hour()),
-        "03" | "3" => padded((time.hour() + 11) % 12 + 1),
-        "04" | "4" => padded(time.minute()),
-        "05" | "5" => padded(time.second()),
-        "PM" => if time.hour() < 12 { "AM" } else { "PM" }.into(),
-        "pm" => if time.hour() < 12 { "am" } else { "pm" }.into(),
         "MST" => {
             let known = zone
                 .abbreviations
@@ -245,7 +243,7 @@ fn field(name: &str, time: OffsetDateTime, zone: &Zone) -> String {
             match known {
                 Some((_, name)) => name.clone(),
                 None if offset == 0 => "UTC".into(),
-                None => field("-0700", time, zone),
+                None => field("-0700", time),
             }
         }
         _ if name.starts_with('Z') && offset == 0 => "Z".into(),

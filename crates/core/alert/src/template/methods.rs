@@ -145,28 +145,28 @@ fn other_time(
 }
 
 fn of_time(time: &Time, name: &str, arguments: &[Value]) -> Option<Value> {
-    let local = time.local;
+    let local = time.local();
     Some(match (name, arguments) {
         ("Sub", [Value::Time(other)]) => duration(time.nanoseconds() - other.nanoseconds()),
-        ("After", [Value::Time(other)]) => Value::Bool(local > other.local),
-        ("Before", [Value::Time(other)]) => Value::Bool(local < other.local),
-        ("Equal", [Value::Time(other)]) => Value::Bool(local == other.local),
-        ("Compare", [Value::Time(other)]) => Value::Int(local.cmp(&other.local) as i64),
+        ("After", [Value::Time(other)]) => Value::Bool(time.instant > other.instant),
+        ("Before", [Value::Time(other)]) => Value::Bool(time.instant < other.instant),
+        ("Equal", [Value::Time(other)]) => Value::Bool(time.instant == other.instant),
+        ("Compare", [Value::Time(other)]) => Value::Int(time.instant.cmp(&other.instant) as i64),
         ("IsZero", []) => Value::Bool(time.nanoseconds() == Time::ZERO),
         ("Location", []) => Value::Location(Arc::clone(&time.location)),
-        ("Month", []) => Value::Named(local.month().into(), local.month().to_string().into()),
+        ("Month", []) => Value::Named(local.month() as u8, time.format("January").into()),
         ("Weekday", []) => Value::Named(
-            local.weekday().number_days_from_sunday(),
-            local.weekday().to_string().into(),
+            local.weekday().to_sunday_zero_offset() as u8,
+            time.format("Monday").into(),
         ),
         ("Year", []) => Value::Int(local.year().into()),
-        ("YearDay", []) => Value::Int(local.ordinal().into()),
+        ("YearDay", []) => Value::Int(local.day_of_year().into()),
         ("Day", []) => Value::Int(local.day().into()),
         ("Hour", []) => Value::Int(local.hour().into()),
         ("Minute", []) => Value::Int(local.minute().into()),
         ("Second", []) => Value::Int(local.second().into()),
-        ("Nanosecond", []) => Value::Int(local.nanosecond().into()),
-        ("Unix", []) => Value::Int(local.unix_timestamp()),
+        ("Nanosecond", []) => Value::Int(local.subsec_nanosecond().into()),
+        ("Unix", []) => Value::Int(time.nanoseconds().div_euclid(1_000_000_000) as i64),
         ("UnixMilli", []) => Value::Int(time.nanoseconds().div_euclid(1_000_000) as i64),
         ("UnixMicro", []) => Value::Int(time.nanoseconds().div_euclid(1_000) as i64),
         ("UnixNano", []) => Value::Int(time.nanoseconds() as i64),

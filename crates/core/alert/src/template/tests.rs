@@ -202,6 +202,14 @@ fn newer_functions_of_messages_work() {
             "2021-03-04 14:32:03.5 +0000 UTC",
         ),
         ("(toDate `2006` `never`).IsZero", "true"),
+        (
+            "(mustToDate `2006 002 3PM MST` `2024 060 12AM UTC`).UTC",
+            "2024-02-29 00:00:00 +0000 UTC",
+        ),
+        (
+            "(mustToDate `Mon 20060102 05 -0700` `Mon 20240229 07,25 -0130`).UTC",
+            "2024-02-29 01:30:07.25 +0000 UTC",
+        ),
     ] {
         let text = format!("{{{{ {call} }}}}");
         let result = Templates::new([].into()).expand(&text, &Data::default(), Markup::Text);

@@ -14,8 +14,6 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use utoipa::ToSchema;
 
 /// The version whose API this matches. `amtool` warns if its own differs.
@@ -538,20 +536,17 @@ fn parse_body<T: peermon_api::Message>(request: &RawRequest) -> Result<T, Error>
 
 /// Returns `None` for Go's zero time, which stands for no time.
 fn parse_time(text: &str) -> Result<Option<Timestamp>, Error> {
-    let time = OffsetDateTime::parse(text, &Rfc3339);
-    let time = time.map_err(|_| {
+    let time = Timestamp::parse_rfc3339(text).ok_or_else(|| {
         bad_request(format!(
             "{text:.40?} is not a time such as 2030-01-31T12:00:00Z"
         ))
     })?;
-    Ok((time.year() > 1).then(|| Timestamp((time.unix_timestamp_nanos() / 1_000) as i64)))
+    let is_zero = time.to_utc().is_some_and(|utc| utc.year() <= 1);
+    Ok((!is_zero).then_some(time))
 }
 
 fn format_time(time: Timestamp) -> String {
-    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time.0 / 1_000) * 1_000_000);
-    time.ok()
-        .and_then(|time| time.format(&Rfc3339).ok())
-        .unwrap_or_default()
+    time.whole_millis().to_rfc3339().unwrap_or_default()
 }
 
 fn bad_request(error: impl std::fmt::Display) -> Error {

@@ -6,8 +6,6 @@ use peermon_api::{Alert, AlertSeverity, AlertState};
 use peermon_expr::nodeset;
 use peermon_model::{Timestamp, units};
 use std::collections::BTreeSet;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use url::form_urlencoded::byte_serialize;
 
 /// Alerts described in a message for people. The subject still names all nodes.
@@ -236,9 +234,8 @@ pub(crate) fn values(alert: &Alert, values: &[f64]) -> String {
 }
 
 pub(crate) fn rfc3339(time: Timestamp) -> String {
-    let time = OffsetDateTime::from_unix_timestamp(time.0 / 1_000_000).ok();
-    time.and_then(|time| time.format(&Rfc3339).ok())
-        .unwrap_or_default()
+    let whole_seconds = Timestamp(time.0 / 1_000_000 * 1_000_000);
+    whole_seconds.to_rfc3339().unwrap_or_default()
 }
 
 pub(crate) fn truncate(text: &str, bytes: usize) -> &str {

@@ -4,8 +4,6 @@ use peermon_api::Error;
 use peermon_model::Timestamp;
 use peermon_promql::notation;
 use std::time::Duration;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 /// Far more than the selectors of one request. Each takes more memory than its encoded form.
 const PARAMETERS_MAX: usize = 1024;
@@ -106,10 +104,7 @@ pub(super) fn missing(name: &str) -> Error {
 fn parse_time(text: &str) -> Option<Timestamp> {
     let millis = match text.parse::<f64>() {
         Ok(seconds) if seconds.is_finite() => (seconds * 1000.0).round() as i64,
-        _ => {
-            let time = OffsetDateTime::parse(text, &Rfc3339).ok()?;
-            time.unix_timestamp() * 1000 + i64::from(time.millisecond())
-        }
+        _ => Timestamp::parse_rfc3339(text)?.as_millis(),
     };
     Some(Timestamp::from_millis(millis))
 }

@@ -10,8 +10,6 @@ use peermon_promql::Query;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeMap;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 /// The group of the rules that did not come from a Prometheus rule file. Also the name of the file.
 const DEFAULT_GROUP: &str = "peermon";
@@ -206,9 +204,7 @@ fn describe_alert(alert: &Alert) -> serde_json::Value {
 
 /// Formats a time as RFC 3339.
 pub(super) fn timestamp(time: Option<peermon_model::Timestamp>) -> String {
-    let nanoseconds = time.map(|time| i128::from(time.as_millis()) * 1_000_000);
-    let time = nanoseconds.and_then(|time| OffsetDateTime::from_unix_timestamp_nanos(time).ok());
-    let text = time.and_then(|time| time.format(&Rfc3339).ok());
+    let text = time.and_then(|time| time.whole_millis().to_rfc3339());
     text.unwrap_or_else(|| UNKNOWN_TIME.into())
 }
 

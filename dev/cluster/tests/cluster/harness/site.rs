@@ -9,8 +9,6 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::time::Duration;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use tokio::sync::Notify;
 
 pub(super) const WEBHOOK: &str = "http://10.0.1.2/hook";
@@ -197,9 +195,8 @@ impl Notice {
 }
 
 fn unix_seconds(value: &Value) -> i64 {
-    OffsetDateTime::parse(text(value), &Rfc3339)
-        .expect("a time")
-        .unix_timestamp()
+    let time = peermon_model::Timestamp::parse_rfc3339(text(value)).expect("a time");
+    time.as_millis().div_euclid(1000)
 }
 
 fn text(value: &Value) -> &str {

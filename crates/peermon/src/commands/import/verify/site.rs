@@ -11,8 +11,6 @@ use peermon_targets::{ListTargets, TargetView};
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 /// A process with `prometheus_build_info` is the Prometheus that is compared if their start times
 /// are within this many seconds.
@@ -257,14 +255,13 @@ fn their_jobs(
 fn find_itself(sides: &Sides<'_>) -> Result<BTreeSet<TargetId>, Failure> {
     // Other programs with this API, and proxies, may not serve this endpoint.
     let info = sides.get::<RuntimeInfo>("status/runtimeinfo", &[]).ok();
-    let Some(start) = info.and_then(|info| OffsetDateTime::parse(&info.start_time, &Rfc3339).ok())
-    else {
+    let Some(start) = info.and_then(|info| Timestamp::parse_rfc3339(&info.start_time)) else {
         return Ok(BTreeSet::new());
     };
     let query = format!(
         "abs(process_start_time_seconds - {}) < {SAME_START_SECONDS} \
          and on (job, instance) prometheus_build_info",
-        start.unix_timestamp()
+        start.as_seconds().floor()
     );
     Ok(sides
         .theirs(&query, When::Now)?
