@@ -242,7 +242,8 @@ impl Expansion {
                 "the rule's templates need too many queries".into(),
             ));
         }
-        let query = rule::parse(text, self.rule.ignores_daemons()).map_err(TemplateError::Query)?;
+        let query = rule::parse(text, self.rule.ignores_daemons())
+            .map_err(|error| TemplateError::Query(error.to_string()))?;
         wanted.insert(text.into(), query);
         Ok(())
     }

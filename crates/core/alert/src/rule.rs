@@ -3,6 +3,7 @@
 use crate::config::AlertRule;
 use crate::observation::Condition;
 use crate::probes::PROBE_FAILING;
+use crate::rule_error::{RuleError, RuleMistake};
 use crate::targets::Target;
 use crate::{members, template};
 use peermon_model::names::{
@@ -10,7 +11,6 @@ use peermon_model::names::{
 };
 use peermon_model::{LabelSet, Selector};
 use peermon_promql::{Buffer, Query, ValueType};
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,28 +43,6 @@ pub enum Scope {
     Cluster,
 }
 
-/// A mistake in a rule.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RuleError {
-    /// The name of the rule.
-    pub rule: String,
-    /// The field that has the mistake, if it is only one.
-    pub field: Option<&'static str>,
-    /// The problem and the next step. For a query, it starts with the position.
-    pub cause: String,
-}
-
-impl fmt::Display for RuleError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.field {
-            Some(field) => write!(f, "rule {}, `{field}`, {}", self.rule, self.cause),
-            None => write!(f, "rule {}: {}", self.rule, self.cause),
-        }
-    }
-}
-
-impl std::error::Error for RuleError {}
-
 /// A checked rule.
 #[derive(Clone, Debug)]
 pub struct CompiledRule {
@@ -91,11 +69,7 @@ impl CompiledRule {
     ///
     /// Fails on an invalid query or template, and on fields that do not suit each other.
     pub fn new(name: &str, rule: &AlertRule) -> Result<CompiledRule, RuleError> {
-        let error = |field, cause| RuleError {
-            rule: name.into(),
-            field,
-            cause,
-        };
+        let error = |field, cause| RuleError::new(name, field, cause);
         let written = Query::parse(&rule.when).ok();
         let mut names = written
             .iter()
@@ -107,7 +81,7 @@ impl CompiledRule {
         let mut compile = |field, text: &str| {
             let query = parse(text, ignores_daemons).map_err(|cause| error(Some(field), cause))?;
             let buffer =
-                Buffer::new(&query, 0).map_err(|cause| error(Some(field), cause.to_string()))?;
+                Buffer::new(&query, 0).map_err(|cause| error(Some(field), cause.into()))?;
             window = window.max(Duration::from_millis(buffer.window().unsigned_abs()));
             Ok(Condition::new(query))
         };
@@ -147,7 +121,7 @@ impl CompiledRule {
         compiled.charted_metric =
             written.and_then(|query| query.selectors().first().map(ToString::to_string));
         match compiled.conflict() {
-            Some(cause) => Err(error(None, cause.into())),
+            Some(cause) => Err(error(None, RuleMistake::Invalid(cause))),
             None => Ok(compiled),
         }
     }
@@ -421,10 +395,12 @@ impl CompiledRule {
 }
 
 /// Parses the query of a rule's field or template.
-pub(crate) fn parse(text: &str, ignores_daemons: bool) -> Result<Query, String> {
-    let written = Query::parse(text).map_err(|error| error.to_string())?;
+pub(crate) fn parse(text: &str, ignores_daemons: bool) -> Result<Query, RuleMistake> {
+    let written = Query::parse(text)?;
     if !matches!(written.value_type(), ValueType::Vector | ValueType::Scalar) {
-        return Err("expected an instant vector, such as `rate(errors[5m]) > 0`".into());
+        return Err(RuleMistake::Invalid(
+            "expected an instant vector, such as `rate(errors[5m]) > 0`",
+        ));
     }
 
     let mut failure = None;
@@ -435,16 +411,18 @@ pub(crate) fn parse(text: &str, ignores_daemons: bool) -> Result<Query, String> 
         labels
             .try_fold(selector.clone(), without_label)
             .unwrap_or_else(|error| {
-                failure = Some(error.to_string());
+                failure = Some(error);
                 selector.clone()
             })
     });
     if let Some(failure) = failure {
-        return Err(failure);
+        return Err(failure.into());
     }
     // Other nodes get the query as text, which has grown.
     if !query.is_per_instance() && Query::parse(&query.to_string()).is_err() {
-        return Err("the query is too long; move a part of it to a recording rule".into());
+        return Err(RuleMistake::Invalid(
+            "the query is too long; move a part of it to a recording rule",
+        ));
     }
 
     Ok(query)
@@ -466,33 +444,29 @@ fn without_label(
 
 /// Checks the templates of a rule, and returns those that are deferred.
 fn check_templates(name: &str, rule: &AlertRule) -> Result<Vec<Arc<str>>, RuleError> {
-    let error = |field, cause| RuleError {
-        rule: name.into(),
-        field: Some(field),
-        cause,
-    };
+    let error = |field, cause| RuleError::new(name, Some(field), cause);
     if rule
         .message
         .as_ref()
         .is_some_and(|text| text.contains("{% "))
     {
         let cause = "this is a Go template; write {{ if ... }} and {{ end }}, not {% ... %}";
-        return Err(error("message", cause.into()));
+        return Err(error("message", RuleMistake::Invalid(cause)));
     }
 
     let fields = [("labels", &rule.labels), ("annotations", &rule.annotations)];
     let named = fields.into_iter().flat_map(|(field, templates)| {
         templates
             .iter()
-            .map(move |(key, text)| (field, format!("{key}: "), text))
+            .map(move |(key, text)| (field, Some(key), text))
     });
-    let message = rule
-        .message
-        .iter()
-        .map(|text| ("message", String::new(), text));
+    let message = rule.message.iter().map(|text| ("message", None, text));
     let mut deferred = Vec::new();
-    for (field, prefix, text) in named.chain(message).filter(|_| rule.record.is_none()) {
-        let describe = |cause| error(field, format!("{prefix}{cause}"));
+    for (field, key, text) in named.chain(message).filter(|_| rule.record.is_none()) {
+        let describe = |cause| match key {
+            Some(key) => error(field, RuleMistake::Template(key.clone(), cause)),
+            None => error(field, RuleMistake::Message(cause)),
+        };
         let checked = template::check(text).map_err(describe)?;
         // Prometheus runs such a rule. Its file reports the mistake.
         if let Some(mistake) = checked.mistake.filter(|_| rule.group.is_none()) {

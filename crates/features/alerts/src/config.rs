@@ -1,5 +1,6 @@
 //! The `[alerts]` section of the local configuration.
 
+use crate::notify::Error;
 use peermon_options::options;
 use peermon_options::syntax::{List, Parsed, Syntax, TableOf};
 use peermon_runtime::Context;
@@ -37,7 +38,7 @@ options! {
 }
 
 /// Returns the program and arguments of an allowed command.
-pub(crate) fn command(cx: &Context, name: &str) -> Result<Vec<String>, String> {
+pub(crate) fn command(cx: &Context, name: &str) -> Result<Vec<String>, Error> {
     cx.config::<Config>(KEY)
         .commands
         .remove(name)
@@ -53,17 +54,19 @@ pub(crate) fn is_sender(cx: &Context, token: &str) -> bool {
 }
 
 /// Reads a secret. It is not cached, so the file can be replaced at any time.
-pub(crate) async fn secret(cx: &Context, name: &str) -> Result<peermon_model::Secret, String> {
+pub(crate) async fn secret(cx: &Context, name: &str) -> Result<peermon_model::Secret, Error> {
     let path = cx
         .config::<Config>(KEY)
         .secrets
         .remove(name)
         .ok_or_else(|| missing(cx, name, "secrets"))?;
-    let secret = peermon_outbound::secret::read(&path).await;
-    secret.map_err(|error| error.to_string())
+    Ok(peermon_outbound::secret::read(&path).await?)
 }
 
-fn missing(cx: &Context, name: &str, table: &str) -> String {
-    let node = cx.host.name();
-    format!("{node} does not allow {name}; add it under [alerts.{table}] in its configuration")
+fn missing(cx: &Context, name: &str, table: &'static str) -> Error {
+    Error::NotAllowed {
+        node: cx.host.name(),
+        name: name.into(),
+        table,
+    }
 }

@@ -17,7 +17,12 @@ pub(crate) async fn send(cx: &Context, notification: &Notification) -> Result<De
     let message = message(cx, notification.clone(), Some(&receiver));
 
     let result = in_time(attempt(cx, receiver, &message)).await;
-    tracing::debug!(receiver = name, ?result, "{}", message.subject());
+    tracing::debug!(
+        receiver = name,
+        problem = problem(&result),
+        "{}",
+        message.subject()
+    );
     cx.count(
         if result.is_ok() {
             "alerts.sent"
@@ -50,17 +55,14 @@ pub(crate) async fn probe(cx: &Context, name: &str) -> SendOutcome {
 pub(crate) async fn reach(cx: &Context, name: &str) -> Result<(), Error> {
     let receiver = settings::usable_receiver(cx, name)?;
     if receiver.kind == ReceiverKind::Command {
-        return Ok(config::command(cx, receiver.target.expose()).map(drop)?);
+        return config::command(cx, receiver.target.expose()).map(drop);
     }
     in_time(integration(cx, &receiver).await?.reach()).await
 }
 
 async fn in_time<T>(attempt: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let result = tokio::time::timeout(SEND_TIMEOUT, attempt).await;
-    result.map_err(|_| Error {
-        message: format!("no response within {SEND_TIMEOUT:?}"),
-        outcome: SendOutcome::Unconfirmed,
-    })?
+    result.map_err(|_| Error::Timeout)?
 }
 
 /// Describes what went wrong, even if some of the recipients got the message.
@@ -107,7 +109,7 @@ pub(crate) async fn run_action(
     let message = message(cx, single(name, Arc::clone(&alert), attempt), None);
     let result = match config::command(cx, name) {
         Ok(argv) => command::run(&argv, &message, action.timeout.get()).await,
-        Err(error) => Err(error.into()),
+        Err(error) => Err(error),
     };
 
     cx.count(
@@ -118,7 +120,7 @@ pub(crate) async fn run_action(
         },
         1,
     );
-    let outcome = result.map_or_else(|error| error.message, |()| "succeeded".into());
+    let outcome = result.map_or_else(|error| error.to_string(), |()| "succeeded".into());
     events::record(
         cx,
         "action",
@@ -143,7 +145,7 @@ async fn attempt(
     integration(cx, &receiver).await?.send(message).await
 }
 
-async fn integration(cx: &Context, receiver: &AlertReceiver) -> Result<Integration, String> {
+async fn integration(cx: &Context, receiver: &AlertReceiver) -> Result<Integration, Error> {
     let mut integration = receiver.integration();
     if let Some(name) = receiver.target.expose().strip_prefix(settings::SECRET) {
         integration.target = config::secret(cx, name).await?;

@@ -44,7 +44,8 @@ async fn apply(
     let mut without_warning = BTreeMap::new();
     for (name, rule) in &request.rules {
         let count = warnings.len();
-        validate::rule(&cx, name, rule, &mut warnings).map_err(Error::BadRequest)?;
+        validate::rule(&cx, name, rule, &mut warnings)
+            .map_err(|error| Error::BadRequest(error.to_string()))?;
         if warnings.len() == count {
             without_warning.insert(name.clone(), rule.clone());
         }

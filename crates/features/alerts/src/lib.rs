@@ -37,6 +37,7 @@ mod why;
 
 pub use edit::check_size;
 pub use metrics::ALL as METRICS;
+pub use notify::ReceiverError;
 pub use validate::{check_receiver, check_rule, find_misspelling};
 
 use peermon_runtime::{Context, Feature};

@@ -121,7 +121,7 @@ mod tests {
             fields["target"] = fields["target"].as_str().unwrap_or("http://a/").into();
             let receiver = serde_json::from_value(fields).expect("a receiver");
             let error = crate::check_receiver("a", &receiver).expect_err(expected);
-            assert!(error.contains(expected), "{error}");
+            assert!(error.to_string().contains(expected), "{error}");
         }
     }
 

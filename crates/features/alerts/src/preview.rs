@@ -100,7 +100,8 @@ fn compile(cx: &Context, request: &PreviewAlertRule) -> Result<CompiledRule, Err
     }
     // A replay runs no action, so the query need not suit it.
     rule.action = AlertAction::default();
-    validate::rule(cx, name, &rule, &mut Vec::new()).map_err(Error::BadRequest)
+    validate::rule(cx, name, &rule, &mut Vec::new())
+        .map_err(|error| Error::BadRequest(error.to_string()))
 }
 
 /// Divides the period of a replay into range queries.

@@ -126,5 +126,5 @@ impl Call for Reach {
 async fn reach(cx: Context, _: NodeId, request: Reach) -> Result<Option<String>, Error> {
     settings::wait_for_receiver(&cx, &request.name, request.written).await?;
     let result = Box::pin(delivery::reach(&cx, &request.name)).await;
-    Ok(result.err().map(|error| error.message))
+    Ok(result.err().map(|error| error.to_string()))
 }

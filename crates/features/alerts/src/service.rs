@@ -158,15 +158,10 @@ impl Service {
         let delivery = delivery::send(&self.cx, &notification);
         let result = panic::catch_async(Box::pin(delivery))
             .await
-            .unwrap_or_else(|error| {
-                Err(crate::notify::Error {
-                    message: format!("the delivery {error}"),
-                    outcome: SendOutcome::Unconfirmed,
-                })
-            });
+            .unwrap_or_else(|error| Err(crate::notify::Error::Panicked(error)));
         let outcome = result
             .as_ref()
-            .map_or_else(|error| error.outcome, |_| SendOutcome::Accepted);
+            .map_or_else(crate::notify::Error::outcome, |_| SendOutcome::Accepted);
         self.faults
             .lock()
             .handle_attempt(&notification.receiver, &result);

@@ -1,6 +1,7 @@
 //! The layout of alerting in cluster settings.
 
 use crate::api::{AlertReceiver, ApplyAlerts, ReceiverKind};
+use crate::notify::ReceiverError;
 use peermon_alert::routing::{Router, RoutingConfig, Zone};
 use peermon_alert::{AlertRule, Policy, Routing, Silence, default_rules};
 use peermon_api::Error;
@@ -102,17 +103,17 @@ pub(crate) async fn wait_for_receiver(cx: &Context, name: &str, time: i64) -> Re
 }
 
 /// Returns a receiver with its secrets.
-pub(crate) fn usable_receiver(cx: &Context, name: &str) -> Result<AlertReceiver, String> {
+pub(crate) fn usable_receiver(cx: &Context, name: &str) -> Result<AlertReceiver, ReceiverError> {
     let settings = cx.settings.watch();
     let settings = settings.borrow();
     let readers = settings.readers(&format!("{RECEIVERS}{name}"));
     if readers.is_some_and(|readers| !readers.includes_local) {
-        return Err(
-            "this node cannot read its secrets; see `peermon config list --secrets`".into(),
-        );
+        return Err(ReceiverError::Invalid(
+            "this node cannot read its secrets; see `peermon config list --secrets`",
+        ));
     }
     let receiver = settings.get(RECEIVERS, name);
-    receiver.ok_or_else(|| "the receiver does not exist".into())
+    receiver.ok_or(ReceiverError::Invalid("the receiver does not exist"))
 }
 
 /// Returns all silences by key, including those that members wrote for themselves.

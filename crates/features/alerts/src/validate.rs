@@ -2,9 +2,13 @@
 
 use crate::api::{AlertReceiver, ReceiverKind};
 use crate::metrics;
+use crate::notify::ReceiverError;
 use crate::settings::SECRET;
 use peermon_alert::prometheus::severity_mistake;
-use peermon_alert::{AlertRule, CompiledRule, MEMBER_METRICS, Routing, RuleError, default_rules};
+use peermon_alert::{
+    AlertRule, CompiledRule, MEMBER_METRICS, Routing, RuleError, RuleMistake, check_name,
+    default_rules,
+};
 use peermon_model::input::LabelNames;
 use peermon_model::names::{self, INSTANCE, JOB, PUSHED_BY, Quoted};
 use peermon_model::{LabelSet, Labels, Point, Registry, Selector};
@@ -14,7 +18,6 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-const NAME_BYTES_MAX: usize = 64;
 /// Every alert carries a copy of its rule's advice and labels.
 const LABEL_BYTES_MAX: usize = 1_024;
 /// It also carries the annotations.
@@ -33,9 +36,9 @@ pub(crate) fn rule(
     name: &str,
     rule: &AlertRule,
     warnings: &mut Vec<String>,
-) -> Result<CompiledRule, String> {
+) -> Result<CompiledRule, RuleError> {
     let builtin = cx.bus.builtin();
-    let compiled = check_rule(name, rule, builtin).map_err(|error| error.to_string())?;
+    let compiled = check_rule(name, rule, builtin)?;
 
     let mut found = BTreeSet::new();
     for (_, query) in queries(rule) {
@@ -47,7 +50,7 @@ pub(crate) fn rule(
     if let Some(error) = find_misspelling(name, rule, builtin, &exists) {
         // Prometheus accepts any name, so its rule files must not fail here.
         if rule.group.is_none() {
-            return Err(error.to_string());
+            return Err(error);
         }
         found.insert(error.to_string());
     }
@@ -65,28 +68,24 @@ pub fn find_misspelling(
     builtin: &Registry,
     exists: &dyn Fn(&Selector) -> bool,
 ) -> Option<RuleError> {
-    let mistake = |field, cause: String| RuleError {
-        rule: name.into(),
-        field: Some(field),
-        cause,
-    };
+    let mistake = |field, cause| RuleError::new(name, Some(field), cause);
     for (field, query) in queries(rule) {
         for selector in query.selectors() {
             if let Some(metric) = selector.name().filter(|name| !is_declared(builtin, name))
                 && let Some(error) = misspelling(builtin, &query, metric)
                 && !exists(selector)
             {
-                return Some(mistake(field, error.to_string()));
+                return Some(mistake(field, error.into()));
             }
         }
         if let Some(cause) = query
             .constant_outcome(builtin)
             .filter(|_| rule.record.is_none() && rule.enabled)
         {
-            return Some(mistake(field, cause.into()));
+            return Some(mistake(field, RuleMistake::Invalid(cause)));
         }
         if let Some(error) = query.out_of_range(builtin) {
-            return Some(mistake(field, error.to_string()));
+            return Some(mistake(field, error.into()));
         }
     }
 
@@ -105,7 +104,7 @@ pub fn find_misspelling(
         .labels
         .keys()
         .find_map(|label| allowed.check(label).err())?;
-    Some(mistake("labels", error.to_string()))
+    Some(mistake("labels", error.into()))
 }
 
 /// Describes a label in a query that its series lack on this node, and that is close to one they have.
@@ -159,29 +158,22 @@ pub fn check_rule(
     rule: &AlertRule,
     builtin: &Registry,
 ) -> Result<CompiledRule, RuleError> {
-    let error = |cause| RuleError {
-        rule: name.into(),
-        field: None,
-        cause,
-    };
-    check_name(name).map_err(error)?;
+    let error = |cause| RuleError::new(name, None, cause);
+    check_name(name).map_err(|cause| error(cause.into()))?;
     let rule = &*completed(name, rule);
     if rule.when.is_empty() && !rule.enabled {
-        return Err(error(
-            "no default rule has this name; check it with `peermon alert rule list`, or add `when`"
-                .into(),
-        ));
+        return Err(error(RuleMistake::Invalid(
+            "no default rule has this name; check it with `peermon alert rule list`, or add `when`",
+        )));
     }
 
     let bytes = |texts: &Labels| texts.iter().map(|(k, v)| k.len() + v.len()).sum::<usize>();
     if bytes(&rule.labels) + rule.advice.len() > LABEL_BYTES_MAX {
-        return Err(error(format!(
-            "the advice and labels exceed {LABEL_BYTES_MAX} bytes"
-        )));
+        return Err(error(RuleMistake::LabelsTooLarge(LABEL_BYTES_MAX)));
     }
     if bytes(&rule.annotations) > ANNOTATION_BYTES_MAX {
-        return Err(error(format!(
-            "the annotations exceed {ANNOTATION_BYTES_MAX} bytes; link to a runbook"
+        return Err(error(RuleMistake::AnnotationsTooLarge(
+            ANNOTATION_BYTES_MAX,
         )));
     }
     if let Some(metric) = rule
@@ -189,9 +181,7 @@ pub fn check_rule(
         .as_ref()
         .filter(|name| builtin.is_reserved(name))
     {
-        return Err(error(format!(
-            "{metric} belongs to peermon; record under another name"
-        )));
+        return Err(error(RuleMistake::ReservedMetric(metric.clone())));
     }
     CompiledRule::new(name, rule)
 }
@@ -240,20 +230,17 @@ pub(crate) fn receiver(
     name: &str,
     receiver: &AlertReceiver,
     templates: &peermon_alert::template::Templates,
-) -> Result<(), String> {
+) -> Result<(), ReceiverError> {
     check_receiver(name, receiver)?;
     receiver.integration().check(Some(templates))?;
     if let Some(Ok(nodes)) = receiver.nodes.as_deref().map(str::parse::<NodeSelector>) {
         nodes
             .require(&cx.host.table())
-            .map_err(|error| error.to_string())?;
+            .map_err(ReceiverError::Nodes)?;
     }
     match &receiver.home {
         Some(home) if crate::senders::allowed(receiver, &cx.host.table()).is_empty() => {
-            Err(format!(
-                "its address is local to {home}, which may not send; add that node to --nodes, or run this \
-             on the machine that has the receiver"
-            ))
+            Err(ReceiverError::ExcludedHome(home.clone()))
         }
         _ => Ok(()),
     }
@@ -264,7 +251,7 @@ pub(crate) fn receiver(
 /// # Errors
 ///
 /// Returns the first mistake, and the next step.
-pub fn check_receiver(name: &str, receiver: &AlertReceiver) -> Result<(), String> {
+pub fn check_receiver(name: &str, receiver: &AlertReceiver) -> Result<(), ReceiverError> {
     check_name(name)?;
     let local_name = match receiver.kind {
         ReceiverKind::Command => Some(receiver.target.expose()),
@@ -272,16 +259,18 @@ pub fn check_receiver(name: &str, receiver: &AlertReceiver) -> Result<(), String
     };
     match local_name {
         Some(local_name) if check_name(local_name).is_err() => {
-            return Err("expected a name from [alerts.commands] or [alerts.secrets]".into());
+            return Err(ReceiverError::Invalid(
+                "expected a name from [alerts.commands] or [alerts.secrets]",
+            ));
         }
         Some(local_name) if receiver.nodes.is_none() => {
-            return Err(format!(
-                "say which nodes have {local_name} with --nodes SET or --nodes @all"
-            ));
+            return Err(ReceiverError::MissingNodes(local_name.into()));
         }
         Some(_) => {}
         None if receiver.target.expose() == crate::notify::HIDDEN => {
-            return Err("give the key again; it is never shown".into());
+            return Err(ReceiverError::Invalid(
+                "give the key again; it is never shown",
+            ));
         }
         None => drop(receiver.integration().url()?),
     }
@@ -289,34 +278,34 @@ pub fn check_receiver(name: &str, receiver: &AlertReceiver) -> Result<(), String
     if let Some(link) = &receiver.link {
         ReceiverKind::Webhook
             .parse_url(link)
-            .map_err(|error| format!("`link`: {error}"))?;
+            .map_err(|error| ReceiverError::Link(Box::new(error)))?;
     }
     if let Some(nodes) = &receiver.nodes {
         nodes
             .parse::<NodeSelector>()
-            .map_err(|error| error.to_string())?;
+            .map_err(ReceiverError::Nodes)?;
     }
 
     check_routing(&receiver.routing)?;
     let mut stored = receiver.clone();
     keep_alive(&mut stored);
-    crate::mistakes::conflict(&stored).map_or(Ok(()), |conflict| Err(conflict.into()))
+    crate::mistakes::conflict(&stored)
+        .map_or(Ok(()), |conflict| Err(ReceiverError::Invalid(conflict)))
 }
 
-fn check_routing(routing: &Routing) -> Result<(), String> {
+fn check_routing(routing: &Routing) -> Result<(), ReceiverError> {
     let allowed = Duration::from_secs(1)..=Duration::from_hours(7 * 24);
     let mut intervals = routing.group_interval.into_iter().chain([routing.repeat]);
     if !intervals.all(|interval| allowed.contains(&interval.get())) {
-        return Err("the group interval and the repeat interval must be from 1s to 7d".into());
+        return Err(ReceiverError::Invalid(
+            "the group interval and the repeat interval must be from 1s to 7d",
+        ));
     }
     if routing.group_wait.get() > *allowed.end() {
-        return Err("the group wait can be at most 7d".into());
+        return Err(ReceiverError::Invalid("the group wait can be at most 7d"));
     }
     if let Some(label) = routing.matchers.contradiction() {
-        return Err(format!(
-            "an alert must match all matchers, and no value of {label} does; for either of two \
-             values, write {label}=~\"a|b\""
-        ));
+        return Err(ReceiverError::Contradiction(label.into()));
     }
     let without_route = Routing {
         routed_as: routing.routed_as.clone(),
@@ -324,11 +313,11 @@ fn check_routing(routing: &Routing) -> Result<(), String> {
         ..Routing::default()
     };
     if routing.routed_as.is_some() && *routing != without_route {
-        return Err(
-            "the route tree decides what it gets; leave out matchers, severity and timing".into(),
-        );
+        return Err(ReceiverError::Invalid(
+            "the route tree decides what it gets; leave out matchers, severity and timing",
+        ));
     }
-    peermon_alert::routing::check_group_by(&routing.group_by).map_err(|error| error.to_string())
+    Ok(peermon_alert::routing::check_group_by(&routing.group_by)?)
 }
 
 /// Replaces the default repeat interval of a receiver that expects to hear regularly.
@@ -343,16 +332,6 @@ pub(crate) fn keep_alive(receiver: &mut AlertReceiver) {
     {
         receiver.routing.repeat = KEEPALIVE.into();
     }
-}
-
-fn check_name(name: &str) -> Result<(), String> {
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.:".contains(c);
-    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_allowed) {
-        return Ok(());
-    }
-    Err(format!(
-        "invalid name {name:?}: use 1 to {NAME_BYTES_MAX} letters, digits, `-`, `_`, `.` or `:`"
-    ))
 }
 
 /// Returns whether a rule reads a series that matches its selector.
@@ -371,7 +350,7 @@ fn is_declared(builtin: &Registry, name: &str) -> bool {
 
 /// Returns an error if a built-in metric of the same family is one keystroke away from `name`. Any
 /// other unknown name may be an application's metric that does not exist yet.
-fn misspelling(builtin: &Registry, query: &Query, name: &str) -> Option<peermon_expr::Error> {
+fn misspelling(builtin: &Registry, query: &Query, name: &str) -> Option<peermon_promql::Error> {
     let family = |name| str::split(name, ['.', '_']).next();
     let long = builtin.iter().chain(MEMBER_METRICS);
     let short = names::aliases().map(|(alias, _)| alias);
@@ -384,7 +363,8 @@ fn misspelling(builtin: &Registry, query: &Query, name: &str) -> Option<peermon_
     let start = text.find(name)?;
     let message = format!("unknown metric {name}");
     let error = peermon_expr::Error::new(&text, start..start + name.len(), message);
-    Some(error.with_hint(format!("did you mean {intended}?")))
+    let hint = format!("did you mean {intended}?");
+    Some(peermon_promql::Error::Syntax(error.with_hint(hint)))
 }
 
 #[cfg(test)]

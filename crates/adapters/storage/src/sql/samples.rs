@@ -44,11 +44,11 @@ pub struct Scan {
     pub range: Range<Timestamp>,
 }
 
-/// Series, or parts of them, that are read as they are needed. An error is a message for the user.
-pub type SeriesIter = Box<dyn Iterator<Item = Result<SeriesData, String>>>;
+/// Series, or parts of them, that are read as they are needed.
+pub type SeriesIter = Box<dyn Iterator<Item = Result<SeriesData, peermon_api::Error>>>;
 
 /// Starts reading samples.
-pub type Source = Arc<dyn Fn(Scan) -> Result<SeriesIter, String> + Send + Sync>;
+pub type Source = Arc<dyn Fn(Scan) -> Result<SeriesIter, peermon_api::Error> + Send + Sync>;
 
 pub(super) fn register(db: &Connection, source: Source) -> Result<()> {
     const MODULE: Module<Table> = Module::eponymous_only_module();
@@ -259,7 +259,7 @@ unsafe impl VTabCursor for Cursor {
             scan.selector = name.clone();
         }
 
-        self.remaining = (self.source)(scan).map_err(failure)?;
+        self.remaining = (self.source)(scan).map_err(|error| failure(&error))?;
         self.next()
     }
 
@@ -270,7 +270,7 @@ unsafe impl VTabCursor for Cursor {
             let Some(data) = self.remaining.next() else {
                 break;
             };
-            let data = data.map_err(failure)?;
+            let data = data.map_err(|error| failure(&error))?;
             if self.names.iter().all(|name| name.matches(&data.series.key)) {
                 self.samples = rows(&data);
                 self.index = 0;
@@ -306,6 +306,6 @@ unsafe impl VTabCursor for Cursor {
     }
 }
 
-fn failure(message: String) -> Error {
-    Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_ERROR), Some(message))
+fn failure(error: &peermon_api::Error) -> Error {
+    Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_ERROR), Some(error.to_string()))
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Serves several metrics with the values 0 to 9 at the times 0 to 9, `special` and `rollup`.
 /// Reading `broken` fails, so a statement succeeds only if its condition on the metric reaches the
 /// source.
-fn source(scan: Scan) -> Result<SeriesIter, String> {
+fn source(scan: Scan) -> Result<SeriesIter, peermon_api::Error> {
     let Scan {
         selector, range, ..
     } = scan;
@@ -50,7 +50,7 @@ fn source(scan: Scan) -> Result<SeriesIter, String> {
         };
         (name != "broken")
             .then_some(data)
-            .ok_or("unreadable".into())
+            .ok_or(peermon_api::Error::Unavailable("unreadable".into()))
     })))
 }
 

@@ -3,7 +3,7 @@
 use crate::notify::Error;
 use crate::notify::message::Message;
 use crate::notify::webhook;
-use peermon_alert::{NotifiedAlert, SendOutcome};
+use peermon_alert::NotifiedAlert;
 use peermon_outbound::command;
 use std::time::Duration;
 
@@ -45,13 +45,6 @@ pub(crate) async fn run(
         .map(|(name, value)| (format!("ALERT_{name}"), value.replace('\0', "")))
         .collect();
     let input = webhook::payload(message, 0).to_string() + "\n";
-    let result = command::run(argv, &environment, input.as_bytes(), timeout).await;
-    result.map(drop).map_err(|error| Error {
-        outcome: match error {
-            command::Error::Start(..) => SendOutcome::TryLater(None),
-            command::Error::Status(..) => SendOutcome::Failed,
-            _ => SendOutcome::Unconfirmed,
-        },
-        message: error.to_string(),
-    })
+    command::run(argv, &environment, input.as_bytes(), timeout).await?;
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! Expands the options of a receiver for one message.
 
 use crate::notify::message::Message;
-use crate::notify::{Integration, ReceiverKind, webhook};
+use crate::notify::{Integration, ReceiverError, ReceiverKind, webhook};
 use peermon_alert::template::{Data, Markup, TemplateError, Templates};
 use serde_json::Value;
 use std::sync::OnceLock;
@@ -120,26 +120,27 @@ impl<'a> Fields<'a> {
 pub(crate) fn check(
     integration: &Integration,
     templates: Option<&Templates>,
-) -> Result<(), String> {
+) -> Result<(), ReceiverError> {
     let options = serde_json::json!(integration.options);
     let mut track = serde_path_to_error::Track::new();
     let input = serde_path_to_error::Deserializer::new(&options, &mut track);
     let decoded = serde::de::DeserializeSeed::deserialize(integration.kind, input);
-    decoded.map_err(|error| format!("invalid option {}: {error}", track.path()))?;
+    decoded.map_err(|error| ReceiverError::Option(track.path(), error))?;
     for (name, value) in &integration.options {
-        check_texts(value, templates).map_err(|error| format!("{name}: {error}"))?;
+        check_texts(value, templates)
+            .map_err(|error| ReceiverError::Template(name.clone(), error))?;
     }
     check_text(integration.url_template().unwrap_or_default(), templates)
-        .map_err(|error| format!("url: {error}"))?;
+        .map_err(|error| ReceiverError::Template("url".into(), error))?;
     if let Some(templates) = templates {
         let kind = integration.kind.name().replace("smtp", "email");
         templates
             .check_defaults(&kind)
-            .map_err(|error| error.to_string())?;
+            .map_err(ReceiverError::DefaultTemplate)?;
     }
     let mut addresses = integration.to.iter().chain(&integration.from);
     addresses.try_for_each(|text| {
-        check_text(text, templates).map_err(|error| format!("{text}: {error}"))
+        check_text(text, templates).map_err(|error| ReceiverError::Template(text.clone(), error))
     })
 }
 

@@ -1,6 +1,6 @@
 //! The kinds of receiver, and their options.
 
-use crate::notify::{discord, msteams, pagerduty, slack, smtp, telegram, webhook};
+use crate::notify::{ReceiverError, discord, msteams, pagerduty, slack, smtp, telegram, webhook};
 use serde::de::{DeserializeSeed, Deserializer};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -60,7 +60,7 @@ impl ReceiverKind {
     /// # Errors
     ///
     /// Fails if the URL is malformed or does not suit this kind of receiver.
-    pub fn parse_url(self, text: &str) -> Result<Url, String> {
+    pub fn parse_url(self, text: &str) -> Result<Url, ReceiverError> {
         let schemes = if self == ReceiverKind::Smtp {
             ["smtp", "smtps"]
         } else {
@@ -69,15 +69,12 @@ impl ReceiverKind {
         let url = Url::parse(text)
             .ok()
             .filter(|url| schemes.contains(&url.scheme()) && url.has_host());
-        let url = url.ok_or_else(|| {
-            format!(
-                "expected a URL that starts with {}:// or {}://",
-                schemes[0], schemes[1]
-            )
-        })?;
+        let url = url.ok_or(ReceiverError::Url(schemes[0]))?;
         match self {
             ReceiverKind::Smtp => smtp::secure(url),
-            ReceiverKind::Ntfy if url.path() == "/" => Err("add the ntfy topic to the URL".into()),
+            ReceiverKind::Ntfy if url.path() == "/" => {
+                Err(ReceiverError::Invalid("add the ntfy topic to the URL"))
+            }
             _ => Ok(url),
         }
     }

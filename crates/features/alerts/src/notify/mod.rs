@@ -5,6 +5,7 @@
 mod alertmanager;
 pub(crate) mod command;
 mod discord;
+mod error;
 mod fields;
 mod kind;
 mod message;
@@ -19,6 +20,8 @@ mod telegram;
 mod tests;
 mod webhook;
 
+pub(crate) use error::Error;
+pub use error::ReceiverError;
 pub use kind::ReceiverKind;
 pub(crate) use message::Message;
 
@@ -27,7 +30,6 @@ use peermon_alert::SendOutcome;
 use peermon_alert::template::{Markup, Templates};
 use peermon_outbound::config::{self, HttpConfig};
 use peermon_outbound::connection::Connection;
-use peermon_outbound::http;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -64,49 +66,29 @@ pub(crate) struct Delivery {
     pub(crate) template_error: Option<String>,
 }
 
-/// A failed attempt.
-#[derive(Debug, thiserror::Error)]
-#[error("{message}")]
-pub(crate) struct Error {
-    /// The cause.
-    pub(crate) message: String,
-    /// What it means for the next attempt. A wait that the server asks for is at most 5 minutes.
-    pub(crate) outcome: SendOutcome,
-}
-
-/// A failure that has nothing to do with the message, such as a mistake in the settings.
-impl From<String> for Error {
-    fn from(message: String) -> Error {
-        Error {
-            message,
-            outcome: SendOutcome::TryLater(None),
-        }
-    }
-}
-
 impl Integration {
     /// Checks everything but the target, which may be in a secret.
     ///
     /// # Errors
     ///
     /// Returns the first mistake. `templates` are those that the options can include, if they are known.
-    pub(crate) fn check(&self, templates: Option<&Templates>) -> Result<(), String> {
+    pub(crate) fn check(&self, templates: Option<&Templates>) -> Result<(), ReceiverError> {
         fields::check(self, templates)?;
         if serde_json::json!(self.http_config)
             .to_string()
             .contains(HIDDEN)
         {
-            return Err("give http_config again; it is never shown".into());
+            return Err(ReceiverError::Invalid(
+                "give http_config again; it is never shown",
+            ));
         }
         if !config::is_default(&self.http_config) {
-            self.http_config
-                .check_complete()
-                .map_err(|error| error.to_string())?;
+            self.http_config.check_complete()?;
         }
         match self.kind {
             ReceiverKind::Smtp => smtp::check(self),
-            ReceiverKind::Telegram => Ok(telegram::check(&self.options())?),
-            ReceiverKind::Pagerduty => Ok(pagerduty::check(&self.options())?),
+            ReceiverKind::Telegram => telegram::check(&self.options()),
+            ReceiverKind::Pagerduty => pagerduty::check(&self.options()),
             _ => Ok(()),
         }
     }
@@ -122,20 +104,7 @@ impl Integration {
             Some(false) => client,
             _ => client.redirect(post::redirects()).referer(false),
         };
-        let connection = Box::pin(self.http_config.connect(url, adjust)).await;
-        connection.map_err(|error| {
-            let cause = match &error {
-                config::Error::OAuth2(cause) => cause,
-                other => other,
-            };
-            Error {
-                outcome: match cause {
-                    config::Error::Request(http::Error::Unreachable(_)) => SendOutcome::Unreachable,
-                    _ => SendOutcome::TryLater(None),
-                },
-                message: error.to_string(),
-            }
-        })
+        Ok(Box::pin(self.http_config.connect(url, adjust)).await?)
     }
 
     /// Returns the URL to which messages go.
@@ -143,7 +112,7 @@ impl Integration {
     /// # Errors
     ///
     /// Fails if it is malformed or does not suit the kind of receiver.
-    pub(crate) fn url(&self) -> Result<Url, String> {
+    pub(crate) fn url(&self) -> Result<Url, ReceiverError> {
         match self.kind {
             ReceiverKind::Pagerduty => self.kind.parse_url(&pagerduty::url(self)?),
             ReceiverKind::Telegram => self.kind.parse_url(&telegram::url(self)?),
@@ -171,8 +140,9 @@ impl Integration {
                     .templates
                     .expand(template, fields.data(), Markup::Text);
                 // The cause could show a part of the URL.
-                self.kind
-                    .parse_url(&url.map_err(|_| "the template in the URL failed".to_string())?)?
+                let url =
+                    url.map_err(|_| ReceiverError::Invalid("the template in the URL failed"))?;
+                self.kind.parse_url(&url)?
             }
             None => self.url()?,
         };
@@ -194,10 +164,10 @@ impl Integration {
             (ReceiverKind::Smtp, Ok(url)) => Box::pin(smtp::probe(&url)).await,
             (_, Ok(url)) => match self.connect(&url).await {
                 Ok(client) => match post::probe(&client, &url).await {
-                    Err(error) if error.outcome != SendOutcome::Unconfirmed => error.outcome,
+                    Err(error) if error.outcome() != SendOutcome::Unconfirmed => error.outcome(),
                     _ => SendOutcome::Accepted,
                 },
-                Err(error) if error.outcome == SendOutcome::Unreachable => error.outcome,
+                Err(error) if error.outcome() == SendOutcome::Unreachable => error.outcome(),
                 Err(_) => SendOutcome::Accepted,
             },
             _ => SendOutcome::Accepted,
@@ -245,7 +215,7 @@ impl Integration {
             ReceiverKind::Alertmanager => alertmanager::request(&client, &url, message),
             ReceiverKind::Heartbeat => client.request(reqwest::Method::GET, url.clone()),
             ReceiverKind::Smtp | ReceiverKind::Command => {
-                return Err(format!("a {} receiver does not use HTTP", self.kind.name()).into());
+                unreachable!("a {} receiver does not use HTTP", self.kind.name())
             }
         };
         post::send(request, message).await

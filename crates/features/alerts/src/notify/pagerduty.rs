@@ -1,7 +1,7 @@
 //! PagerDuty's Events API, in version 2 or, with `api_version = 1`, in version 1.
 
-use crate::notify::Integration;
 use crate::notify::fields::{Fields, ellipsis, without_empty};
+use crate::notify::{Integration, ReceiverError};
 use peermon_alert::template::Markup;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -53,7 +53,7 @@ peermon_outbound::section! {
 }
 
 /// Refuses the values for which PagerDuty would refuse every event.
-pub(crate) fn check(options: &Options) -> Result<(), &'static str> {
+pub(crate) fn check(options: &Options) -> Result<(), ReceiverError> {
     let severity = options
         .severity
         .as_deref()
@@ -61,19 +61,19 @@ pub(crate) fn check(options: &Options) -> Result<(), &'static str> {
         .to_lowercase();
     let is_known = ["", "critical", "error", "warning", "info"].contains(&severity.trim());
     match options.api_version.unwrap_or(2) {
-        2 if !is_known && !severity.contains("{{") => {
-            Err("severity must be critical, error, warning or info")
-        }
+        2 if !is_known && !severity.contains("{{") => Err(ReceiverError::Invalid(
+            "severity must be critical, error, warning or info",
+        )),
         1 | 2 => Ok(()),
-        _ => Err("api_version must be 1 or 2"),
+        _ => Err(ReceiverError::Invalid("api_version must be 1 or 2")),
     }
 }
 
-pub(crate) fn url(integration: &Integration) -> Result<String, String> {
+pub(crate) fn url(integration: &Integration) -> Result<String, ReceiverError> {
     if integration.target.expose().is_empty() || integration.target.expose().contains("://") {
-        return Err(
-            "expected PagerDuty's integration key; for another URL, add --option url=URL".into(),
-        );
+        return Err(ReceiverError::Invalid(
+            "expected PagerDuty's integration key; for another URL, add --option url=URL",
+        ));
     }
     let options: Options = integration.options();
     let usual = match options.api_version {

@@ -2,7 +2,6 @@
 
 use crate::notify::message::Message;
 use crate::notify::{Delivery, Error, PROBE_TIMEOUT};
-use peermon_alert::SendOutcome;
 use peermon_outbound::http;
 use reqwest::header::{DATE, RETRY_AFTER};
 use reqwest::redirect::Policy;
@@ -73,27 +72,16 @@ pub(crate) async fn probe(
         .expect("an HTTP origin is a URL");
     let request = client.request(reqwest::Method::HEAD, root);
     let response = http::send(request.timeout(PROBE_TIMEOUT)).await;
-    let status = response.map_err(|error| failure(&error))?.status();
+    let status = response?.status();
     match status.as_u16() {
-        // A proxy has not passed the request on.
-        407 | 502..=504 => Err(format!("the server returned {status}").into()),
+        407 | 502..=504 => Err(Error::Proxy(status)),
         _ => Ok(()),
     }
 }
 
 async fn attempt(request: RequestBuilder, message: &Message) -> Result<Response, Error> {
     let request = request.header("Idempotency-Key", &message.notification.id);
-    http::send(request).await.map_err(|error| failure(&error))
-}
-
-fn failure(error: &http::Error) -> Error {
-    Error {
-        outcome: match error {
-            http::Error::Unreachable(_) => SendOutcome::Unreachable,
-            _ => SendOutcome::Unconfirmed,
-        },
-        message: error.to_string(),
-    }
+    Ok(http::send(request).await?)
 }
 
 /// Ignores the body, because error pages often repeat the path of the request.
@@ -109,21 +97,9 @@ fn outcome(response: &Response, message: &Message) -> Result<Delivery, Error> {
     let now = date.and_then(|value| parse_date(value.to_str().ok()?));
     let now = now.unwrap_or(message.time.as_seconds());
     let retry_after = header.and_then(|value| parse_delay(value.to_str().ok()?, now));
-    let advice = retry_after.map(|delay| format!("; waiting {} s as it asks", delay.as_secs()));
-    Err(Error {
-        message: format!("the server returned {status}{}", advice.unwrap_or_default()),
-        outcome: match status {
-            _ if retry_after.is_some() => SendOutcome::TryLater(retry_after),
-            StatusCode::PAYLOAD_TOO_LARGE => SendOutcome::TooLarge,
-            StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY => SendOutcome::Refused,
-            // A firewall for web applications answers 403 to a body that it dislikes.
-            StatusCode::INTERNAL_SERVER_ERROR
-            | StatusCode::FORBIDDEN
-            | StatusCode::NOT_ACCEPTABLE => SendOutcome::Failed,
-            // The proxy has passed the message on.
-            StatusCode::GATEWAY_TIMEOUT => SendOutcome::Unconfirmed,
-            _ => SendOutcome::TryLater(None),
-        },
+    Err(match retry_after {
+        Some(delay) => Error::RetryAfter { status, delay },
+        None => Error::Status(status),
     })
 }
 

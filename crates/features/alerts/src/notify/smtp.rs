@@ -3,7 +3,7 @@
 use crate::notify::PROBE_TIMEOUT;
 use crate::notify::fields::Fields;
 use crate::notify::message::truncate;
-use crate::notify::{Delivery, Error, Integration};
+use crate::notify::{Delivery, Error, Integration, ReceiverError};
 use lettre::message::header::{ContentType, HeaderName, HeaderValue};
 use lettre::message::{Mailbox, Mailboxes, MessageBuilder, MultiPart};
 use lettre::transport::smtp;
@@ -38,26 +38,30 @@ peermon_outbound::section! {
 }
 
 /// Checks the settings of TLS, and the addresses that are not templates.
-pub(crate) fn check(integration: &Integration) -> Result<(), String> {
+pub(crate) fn check(integration: &Integration) -> Result<(), ReceiverError> {
     let tls = &integration.http_config.tls_config;
     if integration.http_config != tls.clone().into() || tls.max_version == Some(TlsVersion::Tls12) {
-        return Err("mail takes only tls_config, without max_version; remove the rest".into());
+        return Err(ReceiverError::Invalid(
+            "mail takes only tls_config, without max_version; remove the rest",
+        ));
     }
     if integration.to.is_empty() {
-        return Err("mail needs a recipient; add --to ADDRESS".into());
+        return Err(ReceiverError::Invalid(
+            "mail needs a recipient; add --to ADDRESS",
+        ));
     }
     let all = integration.to.iter().chain(&integration.from);
     all.filter(|text| !text.contains("{{"))
         .try_for_each(|text| parse_addresses(text).map(drop))
 }
 
-fn parse_addresses(text: &str) -> Result<Vec<Mailbox>, String> {
+fn parse_addresses(text: &str) -> Result<Vec<Mailbox>, ReceiverError> {
     // A template that loops over alerts leaves a comma at the end.
     let list = text.trim_matches(|c: char| c == ',' || c.is_whitespace());
     let parsed = list.parse::<Mailboxes>().ok().map(Vec::from);
     parsed
         .filter(|list| !list.is_empty())
-        .ok_or_else(|| format!("{text:.100?} is not a mail address"))
+        .ok_or_else(|| ReceiverError::Address(text.into()))
 }
 
 fn compose(fields: &Fields<'_>) -> Result<lettre::Message, Error> {
@@ -66,26 +70,20 @@ fn compose(fields: &Fields<'_>) -> Result<lettre::Message, Error> {
         message,
         ..
     } = fields;
-    // The labels of one alert can make an address invalid.
-    let addresses = |text: &String| {
-        parse_addresses(&fields.expand(text, Markup::Text)).map_err(|message| Error {
-            message,
-            outcome: SendOutcome::Refused,
-        })
-    };
+    let addresses = |text: &String| parse_addresses(&fields.expand(text, Markup::Text));
     let to: Result<Vec<_>, _> = integration.to.iter().map(addresses).collect();
     let to = to?.concat();
     let from = integration.from.as_ref().map(addresses).transpose()?;
     let from = from.iter().flatten().chain(&to).next();
-    let from = from.ok_or("mail needs a recipient".to_string())?.clone();
+    let from = from.ok_or(ReceiverError::Invalid("mail needs a recipient"))?;
 
     let mut recipients = Vec::from_iter(to.iter().map(|mailbox| mailbox.email.clone()));
     let mut seen = std::collections::BTreeSet::new();
     recipients.retain(|address| seen.insert(address.clone()));
-    let envelope = lettre::address::Envelope::new(Some(from.email.clone()), recipients);
+    let envelope = lettre::address::Envelope::new(Some(from.email.clone()), recipients)?;
     let mut builder = MessageBuilder::new()
-        .envelope(envelope.map_err(|error| describe(&error))?)
-        .from(from)
+        .envelope(envelope)
+        .from(from.clone())
         .message_id(Some(format!(
             "<{}@peermon.invalid>",
             message.notification.id
@@ -110,7 +108,7 @@ fn compose(fields: &Fields<'_>) -> Result<lettre::Message, Error> {
         match HeaderName::new_from_ascii(name.clone()) {
             _ if name.eq_ignore_ascii_case("subject") => subject = value,
             Ok(name) => builder = builder.raw_header(HeaderValue::new(name, value)),
-            Err(_) => return Err(format!("{name:?} is not the name of a mail header").into()),
+            Err(_) => return Err(Error::MailHeader(name.clone())),
         }
     }
     builder = builder.subject(truncate(subject.trim(), SUBJECT_BYTES_MAX).replace('\n', " "));
@@ -134,19 +132,25 @@ fn compose(fields: &Fields<'_>) -> Result<lettre::Message, Error> {
         (text, html) if text.is_empty() => builder.header(ContentType::TEXT_HTML).body(html),
         (text, html) => builder.multipart(MultiPart::alternative_plain_html(text, html)),
     };
-    Ok(mail.map_err(|error| describe(&error))?)
+    Ok(mail?)
 }
 
 /// Requires STARTTLS if the URL has a password, unless it says `tls=none`.
-pub(crate) fn secure(mut url: Url) -> Result<Url, String> {
+pub(crate) fn secure(mut url: Url) -> Result<Url, ReceiverError> {
     match url.query() {
         None if url.password().is_some() => url.set_query(Some("tls=required")),
         Some("tls=none") if url.scheme() == "smtps" => {
-            return Err("smtps:// always uses TLS; write smtp://, or remove ?tls=none".into());
+            return Err(ReceiverError::Invalid(
+                "smtps:// always uses TLS; write smtp://, or remove ?tls=none",
+            ));
         }
         Some("tls=none") => url.set_query(None),
         None | Some("tls=required" | "tls=opportunistic") => {}
-        Some(_) => return Err("expected ?tls=required, ?tls=opportunistic or ?tls=none".into()),
+        Some(_) => {
+            return Err(ReceiverError::Invalid(
+                "expected ?tls=required, ?tls=opportunistic or ?tls=none",
+            ));
+        }
     }
     Ok(url)
 }
@@ -155,8 +159,7 @@ fn transport(
     server: &Url,
     integration: &Integration,
 ) -> Result<AsyncSmtpTransport<Tokio1Executor>, Error> {
-    let builder = AsyncSmtpTransport::<Tokio1Executor>::from_url(server.as_str());
-    let mut builder = builder.map_err(|error| describe(&error))?;
+    let mut builder = AsyncSmtpTransport::<Tokio1Executor>::from_url(server.as_str())?;
     // The library greets with the URL's path if there is one, and otherwise as 127.0.0.1.
     if server.path().len() <= 1
         && let Some(name) = host_name()
@@ -166,7 +169,7 @@ fn transport(
     let host = server.host_str().unwrap_or_default();
     let tls = &integration.http_config.tls_config;
     if *tls != TlsConfig::default() {
-        let parameters = tls_parameters(tls, host).map_err(|error| describe(&error))?;
+        let parameters = tls_parameters(tls, host)?;
         builder = builder.tls(match (server.scheme(), server.query()) {
             ("smtps", _) => Tls::Wrapper(parameters),
             (_, Some("tls=required")) => Tls::Required(parameters),
@@ -180,9 +183,10 @@ fn transport(
 /// Opens a session with TLS and the login, and sends no mail.
 pub(crate) async fn log_in(server: &Url, integration: &Integration) -> Result<(), Error> {
     let result = transport(server, integration)?.test_connection().await;
-    result
-        .map(drop)
-        .map_err(|error| describe_failure(server, &error).into())
+    result.map(drop).map_err(|error| Error::MailSession {
+        redacted: describe_failure(server, &error),
+        may_have_arrived: false,
+    })
 }
 
 pub(crate) async fn send(server: &Url, fields: &Fields<'_>) -> Result<Delivery, Error> {
@@ -197,17 +201,13 @@ pub(crate) async fn send(server: &Url, fields: &Fields<'_>) -> Result<Delivery, 
     let mut refusals = Vec::new();
     let mut pending = vec![recipients];
     while let Some(group) = pending.pop() {
-        let envelope = lettre::address::Envelope::new(sender.cloned(), group.to_vec());
-        let envelope = envelope.map_err(|error| describe(&error))?;
+        let envelope = lettre::address::Envelope::new(sender.cloned(), group.to_vec())?;
         match (transport.send_raw(&envelope, &content).await, group) {
             (Ok(_), _) => {}
             (Err(error), _) if !may_concern_recipient(&error, group) => {
-                return Err(Error {
-                    message: describe_failure(server, &error),
-                    outcome: match error.status() {
-                        Some(_) => SendOutcome::TryLater(None),
-                        None => SendOutcome::Unconfirmed,
-                    },
+                return Err(Error::MailSession {
+                    redacted: describe_failure(server, &error),
+                    may_have_arrived: error.status().is_none(),
                 });
             }
             (Err(error), [address]) => {
@@ -225,10 +225,7 @@ pub(crate) async fn send(server: &Url, fields: &Fields<'_>) -> Result<Delivery, 
 
     if refusals.len() == recipients.len() {
         // A filter that refuses the content looks the same.
-        return Err(Error {
-            message: refusals.join("; "),
-            outcome: SendOutcome::Failed,
-        });
+        return Err(Error::AllRefused(refusals));
     }
     Ok(Delivery {
         refusals,

@@ -1,7 +1,7 @@
 //! The method `sendMessage` of Telegram's Bot API.
 
-use crate::notify::Integration;
 use crate::notify::fields::{Fields, ellipsis, without_empty};
+use crate::notify::{Integration, ReceiverError};
 use peermon_alert::template::Markup;
 use serde_json::{Value, json};
 
@@ -21,18 +21,24 @@ peermon_outbound::section! {
 }
 
 /// Refuses the values for which Telegram would refuse every message.
-pub(crate) fn check(options: &Options) -> Result<(), &'static str> {
+pub(crate) fn check(options: &Options) -> Result<(), ReceiverError> {
     match options.parse_mode.as_deref().unwrap_or_default() {
-        _ if options.chat_id == 0 => Err("Telegram needs a chat; add --option chat_id=NUMBER"),
+        _ if options.chat_id == 0 => Err(ReceiverError::Invalid(
+            "Telegram needs a chat; add --option chat_id=NUMBER",
+        )),
         "" | "HTML" | "Markdown" | "MarkdownV2" => Ok(()),
-        _ => Err("parse_mode must be HTML, Markdown, MarkdownV2 or empty"),
+        _ => Err(ReceiverError::Invalid(
+            "parse_mode must be HTML, Markdown, MarkdownV2 or empty",
+        )),
     }
 }
 
-pub(crate) fn url(integration: &Integration) -> Result<String, String> {
+pub(crate) fn url(integration: &Integration) -> Result<String, ReceiverError> {
     let token = integration.target.expose();
     if token.is_empty() || token.contains(['/', '?', '#', ' ']) {
-        return Err("expected the token of a Telegram bot, such as 123456:ABC".into());
+        return Err(ReceiverError::Invalid(
+            "expected the token of a Telegram bot, such as 123456:ABC",
+        ));
     }
     let base = integration.options::<Options>().api_url;
     Ok(format!(

@@ -153,7 +153,7 @@ async fn retry_after_is_returned_within_its_limit() {
         let (server, _) = http_server(0, format!("429 Too Many Requests\r\nRetry-After: {header}"));
         let error = post(ReceiverKind::Webhook, server, "").await;
         let expected = SendOutcome::TryLater(seconds.map(Duration::from_secs));
-        assert_eq!(error.expect_err("refused").outcome, expected, "{header}");
+        assert_eq!(error.expect_err("refused").outcome(), expected, "{header}");
     }
 }
 
@@ -187,7 +187,7 @@ async fn status_tells_whether_to_try_again_and_whether_the_server_is_reachable()
         });
         let kind = ReceiverKind::Webhook;
         let error = post(kind, server, "").await.expect_err("refused");
-        assert_eq!(error.outcome, expected, "{status}");
+        assert_eq!(error.outcome(), expected, "{status}");
         assert_eq!(
             integration(kind, format!("http://{server}/x"))
                 .probe()
@@ -201,7 +201,7 @@ async fn status_tells_whether_to_try_again_and_whether_the_server_is_reachable()
     let error = post(ReceiverKind::Webhook, closed, "")
         .await
         .expect_err("no server");
-    assert_eq!(error.outcome, SendOutcome::Unreachable);
+    assert_eq!(error.outcome(), SendOutcome::Unreachable);
     Ok(())
 }
 

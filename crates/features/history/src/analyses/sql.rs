@@ -181,7 +181,7 @@ impl Reader {
                 reader: Arc::clone(self),
                 scan,
             }),
-            Err(error) => Box::new(std::iter::once(Err(error.to_string()))),
+            Err(error) => Box::new(std::iter::once(Err(error))),
         }
     }
 
@@ -216,7 +216,7 @@ struct Parts {
 }
 
 impl Iterator for Parts {
-    type Item = Result<SeriesData, String>;
+    type Item = Result<SeriesData, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let reader = &self.reader;
@@ -231,8 +231,10 @@ impl Iterator for Parts {
                 reader.record(std::mem::take(&mut self.scan.unanswered));
                 None
             }
-            Some(Ok(Err(error))) => Some(Err(error.to_string())),
-            Some(Err(_)) | None => Some(Err("reading samples was interrupted".into())),
+            Some(Ok(Err(error))) => Some(Err(error)),
+            Some(Err(_)) | None => Some(Err(Error::Unavailable(
+                "reading samples was interrupted".into(),
+            ))),
         }
     }
 }

@@ -6,7 +6,8 @@ use crate::observation::{Element, Observation, elements};
 use crate::output::{ALERTS, alert_series};
 use crate::prometheus::FileRule;
 use crate::replay;
-use crate::rule::{CompiledRule, RuleError};
+use crate::rule::CompiledRule;
+use crate::rule_error::RuleError;
 use crate::tracker::Tracker;
 use peermon_api::Alert;
 
