@@ -71,7 +71,6 @@ const SANS_IO_LIBRARIES: &[&str] = &[
     "miniz_oxide",
     "pco",
     "postcard",
-    "promql-parser",
     "prost",
     "rand_xoshiro",
     "rangemap",

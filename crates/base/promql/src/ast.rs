@@ -123,6 +123,11 @@ pub(crate) enum Operator {
     Unless,
 }
 
+/// The precedence of `+` and `-`.
+pub(crate) const SUM: u8 = 4;
+/// The precedence of `^`, which is the highest.
+pub(crate) const POWER: u8 = 6;
+
 /// Each operator with its text and its precedence. A higher one binds more tightly.
 pub(crate) const OPERATORS: [(Operator, &str, u8); 16] = [
     (Operator::Or, "or", 1),
@@ -134,13 +139,13 @@ pub(crate) const OPERATORS: [(Operator, &str, u8); 16] = [
     (Operator::Less, "<", 3),
     (Operator::GreaterOrEqual, ">=", 3),
     (Operator::Greater, ">", 3),
-    (Operator::Add, "+", 4),
-    (Operator::Subtract, "-", 4),
+    (Operator::Add, "+", SUM),
+    (Operator::Subtract, "-", SUM),
     (Operator::Multiply, "*", 5),
     (Operator::Divide, "/", 5),
     (Operator::Modulo, "%", 5),
     (Operator::Atan2, "atan2", 5),
-    (Operator::Power, "^", 6),
+    (Operator::Power, "^", POWER),
 ];
 
 impl Operator {
@@ -297,17 +302,23 @@ impl Expr {
         }
     }
 
+    /// Returns the modifiers of this expression itself, if it can have any.
+    pub(crate) fn timing_mut(&mut self) -> Option<&mut Timing> {
+        match self {
+            Expr::Instant(selection) | Expr::Range(selection, _) => Some(&mut selection.timing),
+            Expr::Subquery(subquery) => Some(&mut subquery.timing),
+            _ => None,
+        }
+    }
+
     /// Replaces `@ start()` and `@ end()` with the times of the whole query.
     pub(crate) fn pin(&mut self, grid: Grid) {
-        let at = match self {
-            Expr::Instant(selection) | Expr::Range(selection, _) => &mut selection.timing.at,
-            Expr::Subquery(subquery) => &mut subquery.timing.at,
-            _ => &mut None,
-        };
-        match at {
-            Some(At::Start) => *at = Some(At::Time(grid.start())),
-            Some(At::End) => *at = Some(At::Time(grid.end())),
-            _ => {}
+        if let Some(timing) = self.timing_mut() {
+            match timing.at {
+                Some(At::Start) => timing.at = Some(At::Time(grid.start())),
+                Some(At::End) => timing.at = Some(At::Time(grid.end())),
+                _ => {}
+            }
         }
         for child in self.children_mut() {
             child.pin(grid);

@@ -3,13 +3,10 @@
 use super::literal::{is_word_char, prefix_length, skip_space};
 use super::syntax;
 use crate::Error;
-use crate::ast::{OPERATORS, Operator};
+use crate::ast::{OPERATORS, Operator, POWER, SUM};
 
 /// The reader recurses for each parenthesis, sign and power.
 const DEPTH_MAX: usize = 32;
-/// The precedence of `+` and of `^` in [`OPERATORS`].
-const SUM: u8 = 4;
-const POWER: u8 = 6;
 
 /// Returns the value and the length of the number that starts at a byte of the query.
 type ReadNumber<'a> = &'a dyn Fn(usize) -> Result<(f64, usize), Error>;

@@ -1,26 +1,31 @@
-//! Splits a query into tokens of plain PromQL, and expands dots and units.
+//! Splits a query into tokens, and expands dots and units.
 //!
-//! Each selector is parsed by [`Selector`] and replaced with a placeholder, so that selectors have
-//! one syntax and one set of limits everywhere. The scanner also enforces the limits that the
-//! library lacks: it recurses for each token, and panics on a huge duration.
+//! The meaning of a word or a `%` depends on whether a value or an operator is due, so the scanner
+//! alternates between the two. Each selector is parsed by [`Selector`], so that selectors have one
+//! syntax and one set of limits everywhere.
 
 use super::duration::DurationReader;
 use super::literal::{self, QUOTES, is_word_char, prefix_length, skip_space};
 use super::{syntax, syntax_with_hint};
-use crate::Error;
-use crate::ast::{AGGREGATORS, OPERATORS};
-use crate::functions::{self, EXPERIMENTAL, NATIVE_HISTOGRAM};
+use crate::ast::{
+    AGGREGATORS, Aggregator, At, Expr, Grouping, OPERATORS, Operator, Selection, Side, Timing,
+};
+use crate::functions::{self, EXPERIMENTAL, Function, NATIVE_HISTOGRAM};
+use crate::{Error, Millis};
 use peermon_model::names::Quoted;
 use peermon_model::{Selector, units};
 use std::ops::Range;
 
-/// A selector counts as one token. The longest of the common rules and dashboards have about 100.
+/// Each selector, word, number and symbol counts, also within a modifier. The longest of the common
+/// rules and dashboards have about 100.
 const TOKENS_MAX: usize = 600;
 const SELECTORS_MAX: usize = 64;
 /// Their memory, which allows a short pattern in each.
 const SELECTOR_BYTES_MAX: usize = 2 << 20;
 /// A century.
 const DURATION_SECONDS_MAX: f64 = 100.0 * 365.0 * 86_400.0;
+/// The step of a subquery that gives none. It is Prometheus's default evaluation interval.
+const SUBQUERY_STEP: Millis = 60_000;
 const EXPECTED_DURATION: &str = "expected a duration, such as 5m";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,27 +35,58 @@ pub(super) enum Syntax {
     Extended,
 }
 
-#[derive(Debug)]
 pub(super) struct Token {
-    pub(super) text: String,
+    pub(super) kind: Kind,
+    /// For a token that opens a call or group, this extends to the closing parenthesis.
     pub(super) span: Range<usize>,
 }
 
-#[derive(Default, Debug)]
-pub(super) struct Scanned {
-    pub(super) tokens: Vec<Token>,
-    /// The selector that the token `sN` stands for, with its position.
-    pub(super) selectors: Vec<(Selector, Range<usize>)>,
-    /// The tokens of each call and each pair of parentheses, inner ones first.
-    pub(super) groups: Vec<Range<usize>>,
+pub(super) enum Kind {
+    /// A number, a string or a selector.
+    Value(Box<Expr>),
+    Plus,
+    Minus,
+    /// The opening parenthesis of a group. That of a call or an aggregation has no token.
+    Open,
+    Function(&'static Function),
+    Aggregator(Aggregator),
+    /// `by` or `without`.
+    Grouping(Grouping),
+    Comma,
+    Close,
+    Infix(Infix),
+    Suffix(Suffix),
 }
 
-pub(super) fn scan(text: &str, syntax: Syntax) -> Result<Scanned, Error> {
+/// A binary operator with its modifiers. See [`Binary`](crate::ast::Binary).
+pub(super) struct Infix {
+    pub(super) operator: Operator,
+    pub(super) symbol: &'static str,
+    pub(super) precedence: u8,
+    pub(super) returns_bool: bool,
+    pub(super) matching: Grouping,
+    pub(super) many: Option<(Side, Vec<String>)>,
+}
+
+/// A window or a modifier that follows a value.
+#[derive(Clone, Copy)]
+pub(super) enum Suffix {
+    Range(Millis),
+    Subquery { range: Millis, step: Millis },
+    At(At),
+    Offset(Millis),
+}
+
+pub(super) fn scan(text: &str, syntax: Syntax) -> Result<Vec<Token>, Error> {
     let mut scanner = Scanner {
         text,
         at: 0,
+        end: 0,
         syntax,
-        output: Scanned::default(),
+        tokens: Vec::new(),
+        consumed: 0,
+        selectors: 0,
+        selector_bytes: 0,
         open: Vec::new(),
     };
     scanner.skip(0);
@@ -62,10 +98,10 @@ pub(super) fn scan(text: &str, syntax: Syntax) -> Result<Scanned, Error> {
     }
     match scanner.open.pop() {
         Some(first) => {
-            let span = scanner.output.tokens[first].span.clone();
+            let span = scanner.tokens[first].span.clone();
             Err(super::syntax(text, span, "this has no closing parenthesis"))
         }
-        None => Ok(scanner.output),
+        None => Ok(scanner.tokens),
     }
 }
 
@@ -73,8 +109,14 @@ struct Scanner<'a> {
     text: &'a str,
     /// The start of the next token.
     at: usize,
+    /// The end of the last token.
+    end: usize,
     syntax: Syntax,
-    output: Scanned,
+    tokens: Vec<Token>,
+    /// The count that [`TOKENS_MAX`] limits.
+    consumed: usize,
+    selectors: usize,
+    selector_bytes: usize,
     /// The first token of each call or group that is not yet closed.
     open: Vec<usize>,
 }
@@ -87,39 +129,56 @@ impl<'a> Scanner<'a> {
             let word = self.word();
             let keyword = word.to_ascii_lowercase();
             let after = skip_space(&rest[word.len()..]);
-            let is_aggregation = AGGREGATORS.iter().any(|(_, name)| *name == keyword)
-                && (after.starts_with('(') || starts_with_keyword(after, &["by", "without"]));
+            let aggregator = AGGREGATORS.iter().find(|(_, name)| *name == keyword);
 
-            if rest.starts_with(['+', '-']) {
-                self.copy(1)?;
+            if rest.starts_with('+') {
+                self.emit(Kind::Plus, 1)?;
+            } else if rest.starts_with('-') {
+                self.emit(Kind::Minus, 1)?;
             } else if rest.starts_with('(') {
-                self.open.push(self.output.tokens.len());
-                self.copy(1)?;
-            } else if is_aggregation {
-                self.open.push(self.output.tokens.len());
-                self.emit(keyword, word.len())?;
-                self.modifier(&["by", "without"])?;
+                self.open.push(self.tokens.len());
+                self.emit(Kind::Open, 1)?;
+            } else if let Some((aggregator, _)) = aggregator
+                && (after.starts_with('(') || starts_with_keyword(after, &["by", "without"]))
+            {
+                self.open.push(self.tokens.len());
+                self.emit(Kind::Aggregator(*aggregator), word.len())?;
+                let start = self.at;
+                if let Some(grouping) = self.grouping("by", "without")? {
+                    self.push(Kind::Grouping(grouping), start);
+                }
                 self.expect('(', "expected `(` and the series to aggregate")?;
             } else if !word.is_empty()
                 && (after.starts_with('(') || matches!(&*keyword, "limitk" | "limit_ratio"))
             {
-                self.check_function(word)?;
-                self.open.push(self.output.tokens.len());
-                self.copy(word.len())?;
-                self.copy(1)?;
+                let function = self.function(word)?;
+                self.open.push(self.tokens.len());
+                self.emit(Kind::Function(function), word.len())?;
+                self.consume(1)?;
                 if self.rest().starts_with(')') {
                     return Ok(());
                 }
-            } else if matches!(&*keyword, "inf" | "nan") {
-                return self.copy(word.len());
-            } else if !word.is_empty() || rest.starts_with('{') {
-                return self.selector(word.len());
-            } else if rest.starts_with(QUOTES) {
-                return self.string();
             } else {
-                let (value, length) = self.number("expected a metric, a function or a number")?;
-                return self.emit(number_token(value), length);
+                let (value, length) = self.value(word)?;
+                return self.emit(Kind::Value(Box::new(value)), length);
             }
+        }
+    }
+
+    /// Reads a number, a string or a selector that starts with `word`, without consuming it.
+    fn value(&mut self, word: &str) -> Result<(Expr, usize), Error> {
+        if word.eq_ignore_ascii_case("inf") {
+            Ok((Expr::Number(f64::INFINITY), word.len()))
+        } else if word.eq_ignore_ascii_case("nan") {
+            Ok((Expr::Number(f64::NAN), word.len()))
+        } else if !word.is_empty() || self.rest().starts_with('{') {
+            self.selector(word.len())
+        } else if self.rest().starts_with(QUOTES) {
+            let (text, length) = self.string()?;
+            Ok((Expr::Text(text), length))
+        } else {
+            let (value, length) = self.number("expected a metric, a function or a number")?;
+            Ok((Expr::Number(value), length))
         }
     }
 
@@ -128,140 +187,175 @@ impl<'a> Scanner<'a> {
     fn operator(&mut self) -> Result<bool, Error> {
         while self.suffix()? {}
 
+        let start = self.at;
         let rest = self.rest();
         if rest.is_empty() {
             return Ok(false);
         }
         if rest.starts_with(',') && !self.open.is_empty() {
-            self.copy(1)?;
+            self.emit(Kind::Comma, 1)?;
             return Ok(true);
         }
-        let symbol = OPERATORS.iter().map(|entry| entry.1).find(|symbol| {
+        let entry = OPERATORS.into_iter().find(|&(_, symbol, _)| {
             if symbol.starts_with(is_word_char) {
                 starts_with_keyword(rest, &[symbol])
             } else {
                 rest.starts_with(symbol)
             }
         });
-        let symbol = symbol.ok_or_else(|| self.unexpected_operator())?;
-        self.copy(symbol.len())?;
+        let (operator, symbol, precedence) = entry.ok_or_else(|| self.unexpected_operator())?;
+        self.consume(symbol.len())?;
 
-        if starts_with_keyword(self.rest(), &["bool"]) {
-            self.copy("bool".len())?;
-        }
-        if self.modifier(&["on", "ignoring"])? {
-            self.modifier(&["group_left", "group_right"])?;
-        }
+        let returns_bool = self.keyword("bool")?;
+        let (matching, many) = match self.grouping("on", "ignoring")? {
+            Some(matching) => (matching, self.many()?),
+            None => (Grouping::Except(Vec::new()), None),
+        };
+        let infix = Infix {
+            operator,
+            symbol,
+            precedence,
+            returns_bool,
+            matching,
+            many,
+        };
+        self.push(Kind::Infix(infix), start);
         Ok(true)
     }
 
     /// Consumes a closing parenthesis, a window or a modifier, if one follows.
     fn suffix(&mut self) -> Result<bool, Error> {
+        let start = self.at;
         let rest = self.rest();
-        if rest.starts_with(')') {
+        let kind = if rest.starts_with(')') {
             let first = self.open.pop();
             let first = first.ok_or_else(|| self.error(1, "this has no opening parenthesis"))?;
-            self.copy(1)?;
-            self.output.groups.push(first..self.output.tokens.len());
-        } else if rest.starts_with('[') {
-            self.window()?;
-        } else if rest.starts_with('@') {
-            self.at_modifier()?;
-        } else if starts_with_keyword(rest, &["offset"]) {
-            self.copy("offset".len())?;
-            self.offset()?;
+            self.consume(1)?;
+            self.tokens[first].span.end = self.end;
+            Kind::Close
+        } else if self.symbol('[')? {
+            Kind::Suffix(self.window()?)
+        } else if self.symbol('@')? {
+            Kind::Suffix(Suffix::At(self.time()?))
+        } else if self.keyword("offset")? {
+            Kind::Suffix(Suffix::Offset(self.offset()?))
         } else if starts_with_keyword(rest, &["anchored", "smoothed"]) {
             return Err(self.experimental(self.word()));
+        } else if let Some(grouping) = self.grouping("by", "without")? {
+            Kind::Grouping(grouping)
         } else {
-            return self.modifier(&["by", "without"]);
-        }
+            return Ok(false);
+        };
+        self.push(kind, start);
         Ok(true)
     }
 
-    fn window(&mut self) -> Result<(), Error> {
-        self.copy(1)?;
-        self.length()?;
-        if self.rest().starts_with(':') {
-            self.copy(1)?;
-            if !self.rest().starts_with(']') {
-                self.length()?;
-            }
+    /// Consumes what follows `[`.
+    fn window(&mut self) -> Result<Suffix, Error> {
+        let range = self.length()?;
+        let mut window = Suffix::Range(range);
+        if self.symbol(':')? {
+            let has_step = !self.rest().starts_with(']');
+            let step = if has_step {
+                self.length()?
+            } else {
+                SUBQUERY_STEP
+            };
+            window = Suffix::Subquery { range, step };
         }
-        self.expect(']', "expected `]`")
+        self.expect(']', "expected `]`")?;
+        Ok(window)
     }
 
-    fn at_modifier(&mut self) -> Result<(), Error> {
-        self.copy(1)?;
-        if starts_with_keyword(self.rest(), &["start", "end"]) {
-            self.copy(self.word().len())?;
-            self.expect('(', "expected `()`")?;
-            return self.expect(')', "expected `)`");
+    /// Consumes what follows `@`.
+    fn time(&mut self) -> Result<At, Error> {
+        for (name, at) in [("start", At::Start), ("end", At::End)] {
+            if self.keyword(name)? {
+                self.expect('(', "expected `()`")?;
+                self.expect(')', "expected `)`")?;
+                return Ok(at);
+            }
         }
-        self.sign()?;
+
+        let is_negative = !self.symbol('+')? && self.symbol('-')?;
         let (time, length) = self.number("expected a time in Unix seconds, start() or end()")?;
         if time * 1000.0 > crate::grid::TIME_MAX as f64 {
             return Err(self.error(length, "this time is out of range"));
         }
-        self.emit(number_token(time), length)
-    }
-
-    fn sign(&mut self) -> Result<(), Error> {
-        if self.rest().starts_with(['+', '-']) {
-            self.copy(1)?;
-        }
-        Ok(())
+        self.consume(length)?;
+        Ok(At::Time(millis(if is_negative { -time } else { time })))
     }
 
     /// Consumes the length of a window or of a subquery's step.
-    fn length(&mut self) -> Result<(), Error> {
+    fn length(&mut self) -> Result<Millis, Error> {
         let number = |at| self.number_at(at, EXPECTED_DURATION);
         let (seconds, length) = DurationReader::new(self.text, self.at, &number).expression()?;
         if !(0.001..=DURATION_SECONDS_MAX).contains(&seconds) {
             return Err(self.error(length, "a duration must be between 1ms and 100y"));
         }
-        self.emit(number_token(seconds), length)
+        self.consume(length)?;
+        Ok(millis(seconds))
     }
 
     /// Consumes the duration of an offset. An operator after it belongs to the query.
-    fn offset(&mut self) -> Result<(), Error> {
+    fn offset(&mut self) -> Result<Millis, Error> {
         let number = |at| self.number_at(at, EXPECTED_DURATION);
         let (seconds, length) = DurationReader::new(self.text, self.at, &number).operand()?;
         if !(0.0..=DURATION_SECONDS_MAX).contains(&seconds.abs()) {
             return Err(self.error(length, "an offset must be between -100y and 100y"));
         }
-        let sign = if seconds < 0.0 { "- " } else { "" };
-        self.emit(format!("{sign}{}", number_token(seconds.abs())), length)
+        self.consume(length)?;
+        Ok(millis(seconds))
     }
 
-    /// Consumes one of the keywords and its list of labels, if one follows.
-    fn modifier(&mut self, keywords: &[&str]) -> Result<bool, Error> {
-        if !starts_with_keyword(self.rest(), keywords) {
-            return Ok(false);
+    /// Consumes one of the two keywords and its labels, if one follows.
+    fn grouping(&mut self, only: &str, except: &str) -> Result<Option<Grouping>, Error> {
+        if self.keyword(only)? {
+            Ok(Some(Grouping::Only(self.labels()?)))
+        } else if self.keyword(except)? {
+            Ok(Some(Grouping::Except(self.labels()?)))
+        } else {
+            Ok(None)
         }
-        self.copy(self.word().len())?;
-        if keywords.contains(&"group_left") && !self.rest().starts_with('(') {
-            return Ok(true);
-        }
+    }
 
+    /// Consumes `group_left` or `group_right` and its optional labels, if one follows.
+    fn many(&mut self) -> Result<Option<(Side, Vec<String>)>, Error> {
+        for (name, side) in [("group_left", Side::Left), ("group_right", Side::Right)] {
+            if self.keyword(name)? {
+                let has_labels = self.rest().starts_with('(');
+                let labels = if has_labels {
+                    self.labels()?
+                } else {
+                    Vec::new()
+                };
+                return Ok(Some((side, labels)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn labels(&mut self) -> Result<Vec<String>, Error> {
         self.expect('(', "expected a list of labels, such as (instance)")?;
-        while !self.rest().starts_with(')') {
-            match self.word() {
+        let mut labels = Vec::new();
+        while !self.symbol(')')? {
+            let (label, length) = match self.word() {
                 "" if self.rest().starts_with(QUOTES) => self.string()?,
                 "" => return Err(self.error(1, "expected a label name")),
-                name => self.emit(Quoted(name).to_string(), name.len())?,
-            }
+                name => (name.to_string(), name.len()),
+            };
+            self.consume(length)?;
+            labels.push(label);
             if !self.rest().starts_with(')') {
                 self.expect(',', "expected `,` or `)`")?;
             }
         }
-        self.copy(1)?;
-        Ok(true)
+        Ok(labels)
     }
 
-    fn string(&mut self) -> Result<(), Error> {
-        let found = literal::string(self.rest());
-        let (value, length) = found.map_err(|error| self.error(1, error.to_string()))?;
-        self.emit(Quoted(&value).to_string(), length)
+    /// Reads a string, without consuming it.
+    fn string(&self) -> Result<(String, usize), Error> {
+        literal::string(self.rest()).map_err(|error| self.error(1, error.to_string()))
     }
 
     /// Reads a number or duration with its unit, without consuming it.
@@ -301,8 +395,8 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Consumes a name of this length, and the matchers after it.
-    fn selector(&mut self, name_length: usize) -> Result<(), Error> {
+    /// Reads a name of this length and the matchers after it, and counts the selector.
+    fn selector(&mut self, name_length: usize) -> Result<(Expr, usize), Error> {
         let rest = self.rest();
         let mut text = rest[..name_length].to_string();
         let mut length = name_length;
@@ -320,21 +414,26 @@ impl<'a> Scanner<'a> {
             return Err(self.error(length, message));
         }
 
-        let selectors = &mut self.output.selectors;
-        let placeholder = format!("s{}", selectors.len());
-        selectors.push((selector, self.at..self.at + length));
-        let bytes: usize = selectors.iter().map(|(one, _)| one.memory_bytes()).sum();
-        if selectors.len() > SELECTORS_MAX || bytes > SELECTOR_BYTES_MAX {
+        let index = self.selectors;
+        self.selectors += 1;
+        self.selector_bytes += selector.memory_bytes();
+        if self.selectors > SELECTORS_MAX || self.selector_bytes > SELECTOR_BYTES_MAX {
             let message = "the query has too many selectors or patterns; split it";
             return Err(self.error(length, message));
         }
-        self.emit(placeholder, length)
+        let selection = Selection {
+            index,
+            span: self.at..self.at + length,
+            selector,
+            timing: Timing::default(),
+        };
+        Ok((Expr::Instant(selection), length))
     }
 
-    fn check_function(&self, name: &str) -> Result<(), Error> {
+    fn function(&self, name: &str) -> Result<&'static Function, Error> {
         let span = self.at..self.at + name.len();
-        if functions::find(name).is_some() {
-            Ok(())
+        if let Some(function) = functions::find(name) {
+            Ok(function)
         } else if EXPERIMENTAL.contains(&name) {
             Err(self.experimental(name))
         } else if NATIVE_HISTOGRAM.contains(&name) {
@@ -402,22 +501,48 @@ impl<'a> Scanner<'a> {
         if !self.rest().starts_with(wanted) {
             return Err(self.error(1, message));
         }
-        self.copy(1)
+        self.consume(1)
+    }
+
+    /// Consumes `symbol` if it follows.
+    fn symbol(&mut self, symbol: char) -> Result<bool, Error> {
+        let follows = self.rest().starts_with(symbol);
+        if follows {
+            self.consume(1)?;
+        }
+        Ok(follows)
+    }
+
+    /// Consumes `keyword` if it follows, in upper or lower case.
+    fn keyword(&mut self, keyword: &str) -> Result<bool, Error> {
+        let follows = starts_with_keyword(self.rest(), &[keyword]);
+        if follows {
+            self.consume(keyword.len())?;
+        }
+        Ok(follows)
     }
 
     /// Consumes `length` bytes as a token.
-    fn copy(&mut self, length: usize) -> Result<(), Error> {
-        self.emit(self.rest()[..length].to_string(), length)
+    fn emit(&mut self, kind: Kind, length: usize) -> Result<(), Error> {
+        let start = self.at;
+        self.consume(length)?;
+        self.push(kind, start);
+        Ok(())
     }
 
-    /// Consumes `length` bytes, and replaces them with the token `text`.
-    fn emit(&mut self, text: String, length: usize) -> Result<(), Error> {
-        if self.output.tokens.len() == TOKENS_MAX {
+    /// Adds a token for all that was consumed since the byte `start`.
+    fn push(&mut self, kind: Kind, start: usize) {
+        let span = start..self.end;
+        self.tokens.push(Token { kind, span });
+    }
+
+    fn consume(&mut self, length: usize) -> Result<(), Error> {
+        if self.consumed == TOKENS_MAX {
             let message = format!("the query has more than {TOKENS_MAX} tokens; split it");
             return Err(self.error(length, message));
         }
-        let span = self.at..self.at + length;
-        self.output.tokens.push(Token { text, span });
+        self.consumed += 1;
+        self.end = self.at + length;
         self.skip(length);
         Ok(())
     }
@@ -488,11 +613,6 @@ fn quoted_length(text: &str, quote: char) -> Option<usize> {
     }
 }
 
-/// The library reads some numbers without a point, such as `0e0`, as octal.
-fn number_token(value: f64) -> String {
-    match value.to_string() {
-        _ if value.is_infinite() => "Inf".into(),
-        text if text.contains('.') => text,
-        text => text + ".0",
-    }
+fn millis(seconds: f64) -> Millis {
+    (seconds * 1000.0).round() as Millis
 }

@@ -97,6 +97,48 @@ fn mistakes_have_a_position_and_a_hint() {
 }
 
 #[test]
+fn grammar_and_type_errors_point_at_the_innermost_group() {
+    for (text, expected) in [
+        ("a, b", "invalid promql query"),
+        ("sum by (b) (a) by (b)", "invalid promql query"),
+        ("(a)[5m]", "ranges only allowed"),
+        ("a offset 0s [5m]", "no offset modifiers allowed"),
+        ("a @ 1 [5m]", "no @ modifiers allowed"),
+        ("(a) offset 1m", "must be preceded by a selector"),
+        ("a offset 1m offset 1m", "multiple times"),
+        ("a @ 1 @ end()", "multiple times"),
+        ("a[5m][5m:]", "got range vector instead"),
+        ("+a[5m]", "unary expression"),
+        ("-'a'", "unary expression"),
+        ("a + bool b", "only be used on comparison"),
+        ("1 < 2", "must use BOOL"),
+        ("a * on (c) group_left (c) b", "label 'c' must not"),
+        ("a or 1", "set operator 'or'"),
+        ("a and on () group_left b", "no grouping allowed"),
+        ("a + b[5m]", "only scalar and instant vector"),
+        ("a + on (c) 1", "only allowed between vectors"),
+    ] {
+        check_error(&format!("abs(({text}))"), 5, expected);
+    }
+
+    check_error("1 + topk(a)", 5, "expected 2, got 1");
+    check_error("1 + topk(a, a)", 5, "expected type scalar");
+    check_error("1 + time(a)", 5, "expected 0 argument(s)");
+    check_error("1 + round()", 5, "at least 1");
+    check_error("1 + hour(a, a)", 5, "at most 1");
+    check_error("1 + label_join(a, 'b', '', 'c', 1)", 5, "type string");
+}
+
+#[test]
+fn depth_is_limited_for_every_kind_of_nesting() {
+    for (before, after) in [("(", ")"), ("abs(", ")"), ("-", ""), ("1^", ""), ("", "+1")] {
+        let nested = |depth| before.repeat(depth) + "a" + &after.repeat(depth);
+        assert!(Query::parse(&nested(127)).is_ok(), "{before}a{after}");
+        check_error(&nested(128), 1, "more than 128 deep");
+    }
+}
+
+#[test]
 fn misspelled_metrics_get_a_suggestion() {
     let suggest = |text| Query::parse(text).unwrap().misspelling(&["node_load1"]);
     let error = suggest("1 + mem.avialable").unwrap().to_string();
