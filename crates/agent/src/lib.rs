@@ -1,7 +1,7 @@
 //! The daemon: drives a sans-IO [`peermon_node::Node`] with real sockets, clocks and collectors.
 //!
 //! This crate contains the configuration, the state directory and the event loop. Frontends access
-//! a running daemon through [`peermon_api::Service`].
+//! a running daemon through [`peermon_api::Local`].
 //!
 //! ```no_run
 //! use peermon_agent::{Config, Daemon, Overrides};

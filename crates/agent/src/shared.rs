@@ -311,7 +311,7 @@ impl Fanout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use peermon_api::NextEvent;
+    use peermon_api::Next;
 
     #[test]
     fn subscribers_are_limited_and_removed_on_disconnect() {
@@ -335,11 +335,11 @@ mod tests {
             sequence: 2,
         };
         fanout.broadcast(&event);
-        assert_eq!(streams[0].next(Duration::ZERO), NextEvent::Event(event));
+        assert_eq!(streams[0].next(Duration::ZERO), Next::Item(event));
         assert!(fanout.subscribe().is_some());
 
         fanout.close();
         assert!(fanout.is_empty());
-        assert_eq!(streams[0].next(Duration::ZERO), NextEvent::Closed);
+        assert_eq!(streams[0].next(Duration::ZERO), Next::Closed);
     }
 }

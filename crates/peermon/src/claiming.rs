@@ -4,7 +4,8 @@ use crate::Failure;
 use crate::output::Output;
 use crate::selection::{no_eligible_nodes, warn_if_busy};
 use peermon_api::{
-    Api, BestQuery, BestResponse, CancelClaim, ChooseRequest, ClaimTerms, ConnectionExt, Error,
+    BestQuery, BestResponse, CancelClaim, ChooseRequest, ClaimTerms, Connection, ConnectionExt,
+    Error,
 };
 
 /// Claim options for commands that claim by default.
@@ -64,7 +65,7 @@ impl ClaimArgs {
     /// otherwise this prints a hint and continues without it.
     pub(crate) fn choose(
         &self,
-        service: &dyn Api,
+        service: &dyn Connection,
         query: &BestQuery,
         output: &mut Output<'_>,
     ) -> Result<BestResponse, Failure> {
@@ -81,7 +82,7 @@ impl ClaimArgs {
     /// Like [`ClaimArgs::choose`], but returns an empty selection if no node is eligible.
     pub(crate) fn try_claim(
         &self,
-        service: &dyn Api,
+        service: &dyn Connection,
         request: &ChooseRequest,
         output: &mut Output<'_>,
     ) -> Result<BestResponse, Error> {
@@ -90,10 +91,10 @@ impl ClaimArgs {
             Some(Err(e)) if self.claim.is_none() && is_claim_error(&e, query) => {
                 let hint = format!("Continuing without a claim (silence with --no-claim): {e}");
                 output.hint(&hint).ok();
-                service.best(query)
+                service.call(query)
             }
             Some(result) => result,
-            None => service.best(query),
+            None => service.call(query),
         }
     }
 }
@@ -110,7 +111,7 @@ fn is_claim_error(e: &Error, query: &BestQuery) -> bool {
 
 /// Runs `action` and cancels the claims in `response` if it fails, because no job will use them.
 pub(crate) fn release_on_error<T>(
-    service: &dyn Api,
+    service: &dyn Connection,
     response: &BestResponse,
     action: impl FnOnce() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
@@ -118,7 +119,7 @@ pub(crate) fn release_on_error<T>(
 }
 
 /// Cancels claims. Errors are ignored because claims expire anyway.
-pub(crate) fn release(service: &dyn Api, numbers: impl IntoIterator<Item = u16>) {
+pub(crate) fn release(service: &dyn Connection, numbers: impl IntoIterator<Item = u16>) {
     for number in numbers {
         drop(service.call(&CancelClaim { number }));
     }

@@ -4,7 +4,7 @@ use crate::Failure;
 use crate::group::retain_nodeset;
 use crate::output::{Output, sanitise};
 use owo_colors::Style;
-use peermon_api::{NodesQuery, Service};
+use peermon_api::{Connection, ConnectionExt, GetNode, NodesQuery};
 
 /// The characters that only node sets and groups contain.
 const SET_SYNTAX: [char; 8] = ['[', ',', '!', '&', '^', '@', '=', '*'];
@@ -16,14 +16,14 @@ const SET_SYNTAX: [char; 8] = ['[', ',', '!', '&', '^', '@', '=', '*'];
 /// # Errors
 ///
 /// Fails if a node set is invalid or has an unknown name, or if there is no node in it.
-pub(crate) fn expand(text: &str, service: &dyn Service) -> Result<Option<Vec<String>>, Failure> {
+pub(crate) fn expand(text: &str, service: &dyn Connection) -> Result<Option<Vec<String>>, Failure> {
     // The name of a polled target can be an address, such as `[fd00::1]:9100`.
     let is_word = !text.contains(SET_SYNTAX) || text.contains(':');
-    if is_word && service.node(text).is_ok() {
+    if is_word && service.call(&GetNode::new(text)).is_ok() {
         return Ok(None);
     }
 
-    let mut nodes = service.nodes(&NodesQuery {
+    let mut nodes = service.call(&NodesQuery {
         all: true,
         ..NodesQuery::default()
     })?;
@@ -51,7 +51,7 @@ pub(crate) fn expand(text: &str, service: &dyn Service) -> Result<Option<Vec<Str
 pub(crate) fn each_node(
     nodes: Option<&str>,
     json: bool,
-    service: &dyn Service,
+    service: &dyn Connection,
     output: &mut Output<'_>,
     mut report: impl FnMut(Option<&str>, &mut Output<'_>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {

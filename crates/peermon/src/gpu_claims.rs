@@ -4,7 +4,8 @@ use crate::Failure;
 use crate::output::{Output, sanitise};
 use peermon_api::gpus::{AssignedGpu, ListGpus, visibility_variables};
 use peermon_api::{
-    Api, BestNode, BestQuery, BestResponse, ClaimRequest, ClaimTerms, ClaimView, ConnectionExt,
+    BestNode, BestQuery, BestResponse, ClaimRequest, ClaimTerms, ClaimView, Connection,
+    ConnectionExt, ListClaims,
 };
 use peermon_node::gpus::{GpuRequirement, pick};
 use std::time::{Duration, Instant};
@@ -19,7 +20,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 ///
 /// Fails if a node names no valid devices, because the command would then use any of them.
 pub(crate) fn shell_prefixes(
-    api: &dyn Api,
+    api: &dyn Connection,
     query: &BestQuery,
     response: &BestResponse,
 ) -> Result<Vec<String>, Failure> {
@@ -49,7 +50,7 @@ pub(crate) fn shell_prefixes(
 
 /// Returns GPUs that are free now. Without a claim, another job can get the same ones.
 fn unclaimed_devices(
-    api: &dyn Api,
+    api: &dyn Connection,
     query: &BestQuery,
     node: &BestNode,
 ) -> Result<Vec<AssignedGpu>, Failure> {
@@ -90,7 +91,7 @@ impl HeldClaim {
     }
 
     /// Renews the GPUs if that is due. By then the CPUs and memory show in the node's metrics.
-    pub(crate) fn keep(&mut self, api: &dyn Api, output: &mut Output<'_>) {
+    pub(crate) fn keep(&mut self, api: &dyn Connection, output: &mut Output<'_>) {
         let now = Instant::now();
         if self.renew_at.is_none_or(|at| now < at) {
             return;
@@ -122,7 +123,7 @@ impl HeldClaim {
     }
 
     /// Cancels the claim unless it has ended, as its number may have been reused.
-    pub(crate) fn release(&mut self, api: &dyn Api) {
+    pub(crate) fn release(&mut self, api: &dyn Connection) {
         let now = Instant::now();
         if now < self.expiry && (self.claim.devices.is_empty() || self.is_listed(api)) {
             crate::claiming::release(api, [self.claim.number]);
@@ -132,7 +133,7 @@ impl HeldClaim {
     }
 
     /// Like [`HeldClaim::release`], for a claim whose GPUs another process has been renewing.
-    pub(crate) fn release_after_renewals(mut self, api: &dyn Api) {
+    pub(crate) fn release_after_renewals(mut self, api: &dyn Connection) {
         if !self.claim.devices.is_empty() {
             self.expiry = Instant::now() + self.lifetime;
         }
@@ -145,7 +146,7 @@ impl HeldClaim {
     }
 
     /// Returns whether the claim still exists. A restarted daemon gives its number to another.
-    fn is_listed(&self, api: &dyn Api) -> bool {
+    fn is_listed(&self, api: &dyn Connection) -> bool {
         let ours = &self.claim;
         let is_same = |other: &ClaimView| {
             other.own
@@ -153,6 +154,7 @@ impl HeldClaim {
                 && other.node_id == ours.node_id
                 && other.devices == ours.devices
         };
-        api.claims().is_ok_and(|claims| claims.iter().any(is_same))
+        api.call(&ListClaims {})
+            .is_ok_and(|claims| claims.iter().any(is_same))
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::Failure;
 use crate::output::sanitise;
-use peermon_api::{FactValue, NodeView, NodesQuery, Service};
+use peermon_api::{Connection, ConnectionExt, FactValue, NodeView, NodesQuery};
 use peermon_expr::nodeset;
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ pub(crate) const LABEL_PREFIX: &str = "label.";
 
 /// Fails unless `name` is a built-in group or some node matches its `condition`.
 pub(crate) fn ensure_exists(
-    service: &dyn Service,
+    service: &dyn Connection,
     name: &str,
     condition: &str,
 ) -> Result<(), Failure> {
@@ -36,7 +36,7 @@ pub(crate) fn ensure_exists(
         conditions: vec![condition.to_string()],
         ..NodesQuery::default()
     };
-    match service.nodes(&query) {
+    match service.call(&query) {
         Ok(nodes) if !nodes.is_empty() => Ok(()),
         Ok(_) | Err(peermon_api::Error::BadRequest(_)) => Err(unknown_group(())),
         Err(e) => Err(e.into()),
@@ -66,9 +66,9 @@ pub(crate) fn from_labels(node: &NodeView) -> BTreeSet<String> {
 pub(crate) fn retain_nodeset(
     nodes: &mut Vec<NodeView>,
     set: &str,
-    service: &dyn Service,
+    service: &dyn Connection,
 ) -> Result<(), Failure> {
-    let all = service.nodes(&NodesQuery {
+    let all = service.call(&NodesQuery {
         all: true,
         ..NodesQuery::default()
     })?;
@@ -123,15 +123,15 @@ pub(crate) fn retain_nodeset(
 /// Returns the names of a group's members. `all` and ClusterShell's `*` mean all nodes.
 ///
 /// Fails if a member shares its name with a non-member, because the name would select both.
-fn group_members(group: &str, service: &dyn Service) -> Result<Vec<String>, Failure> {
-    let all = service.nodes(&NodesQuery::default())?;
+fn group_members(group: &str, service: &dyn Connection) -> Result<Vec<String>, Failure> {
+    let all = service.call(&NodesQuery::default())?;
     if matches!(group, "*" | "all") {
         return Ok(all.into_iter().map(|n| n.name).collect());
     }
 
     let condition = condition(group);
     ensure_exists(service, group, &condition)?;
-    let mut members = service.nodes(&NodesQuery {
+    let mut members = service.call(&NodesQuery {
         conditions: vec![condition],
         ..NodesQuery::default()
     })?;
@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn name_shared_with_a_live_non_member_conflicts() {
         let mut all = FakeService::duplicate_names()
-            .nodes(&NodesQuery::default())
+            .call(&NodesQuery::default())
             .expect("node list");
         assert_eq!(find_name_conflict(&all, &all), None);
         let members = [all[0].clone()];

@@ -5,7 +5,7 @@
 //! depend on it.
 
 use crate::Failure;
-use peermon_api::{Api, BestNode, ConnectionExt, Error, VerifyAddress};
+use peermon_api::{BestNode, Connection, ConnectionExt, Error, GetNode, VerifyAddress};
 use std::net::{IpAddr, ToSocketAddrs};
 use std::process::{Command, Stdio};
 use std::{fs, thread};
@@ -21,7 +21,7 @@ const SSH_CONFIG_DIRECTORY: &str = "/etc/ssh/ssh_config.d";
 ///
 /// Fails if a node needs an address and has none.
 pub(crate) fn connect_hosts(
-    api: &dyn Api,
+    api: &dyn Connection,
     nodes: &[BestNode],
     use_addresses: bool,
 ) -> Result<Vec<String>, Failure> {
@@ -31,7 +31,7 @@ pub(crate) fn connect_hosts(
 
 /// Like [`connect_hosts`], with a result for each node.
 pub(crate) fn host_of_each(
-    api: &dyn Api,
+    api: &dyn Connection,
     nodes: &[BestNode],
     use_addresses: bool,
 ) -> Vec<Result<String, Error>> {
@@ -61,7 +61,7 @@ pub(crate) fn host_of_each(
 ///
 /// Fails if there is none.
 pub(crate) fn verified_address(
-    api: &dyn Api,
+    api: &dyn Connection,
     node: &BestNode,
     prefer: Vec<IpAddr>,
 ) -> Result<IpAddr, Error> {
@@ -70,7 +70,11 @@ pub(crate) fn verified_address(
 }
 
 /// `resolved` are the addresses of the node's name. Without any, it leads to no other machine either.
-fn name_or_address(api: &dyn Api, node: &BestNode, resolved: &[IpAddr]) -> Result<String, Error> {
+fn name_or_address(
+    api: &dyn Connection,
+    node: &BestNode,
+    resolved: &[IpAddr],
+) -> Result<String, Error> {
     if resolved.is_empty() && !lacks_dns(api, node) {
         return Ok(node.name.clone());
     }
@@ -82,8 +86,8 @@ fn name_or_address(api: &dyn Api, node: &BestNode, resolved: &[IpAddr]) -> Resul
 }
 
 /// A name that does not resolve may still work through a jump host, but not while the site's name server is down.
-fn lacks_dns(api: &dyn Api, node: &BestNode) -> bool {
-    api.node(&node.id).is_ok_and(|node| {
+fn lacks_dns(api: &dyn Connection, node: &BestNode) -> bool {
+    api.call(&GetNode::new(&node.id)).is_ok_and(|node| {
         node.notices
             .iter()
             .any(|notice| notice.topic == "health.resolver")
@@ -159,7 +163,7 @@ fn ssh_host_name(name: &str) -> Option<String> {
 mod tests {
     use super::*;
     use crate::testing::FakeService;
-    use peermon_api::{BestQuery, Service};
+    use peermon_api::BestQuery;
 
     #[test]
     fn options_users_and_addresses_are_not_host_names() {
@@ -188,7 +192,7 @@ mod tests {
     #[test]
     fn name_is_used_unless_it_leads_to_another_machine() -> anyhow::Result<()> {
         let fake = FakeService::five_nodes();
-        let node = &fake.best(&BestQuery::default())?.best[0];
+        let node = &fake.call(&BestQuery::default())?.best[0];
         let (own, other) = (node.address.parse()?, "192.0.2.7".parse()?);
         assert_eq!(name_or_address(&fake, node, &[])?, node.name);
         assert_eq!(name_or_address(&fake, node, &[other, own])?, node.name);

@@ -3,7 +3,7 @@
 use crate::Failure;
 use crate::output::{Output, parse_bytes};
 use clap::ValueEnum;
-use peermon_api::{BestNode, BestQuery, BestResponse, RankBy, Service};
+use peermon_api::{BestNode, BestQuery, BestResponse, Connection, ConnectionExt, RankBy};
 
 /// Node requirements and ranking options.
 #[derive(clap::Args, Clone, Debug)]
@@ -185,10 +185,10 @@ pub(crate) fn next_best<'a>(query: &BestQuery, names: impl Iterator<Item = &'a s
 
 /// Returns the best nodes, or an error with the exclusion reasons if none is eligible.
 pub(crate) fn select_nodes(
-    service: &dyn Service,
+    service: &dyn Connection,
     query: &BestQuery,
 ) -> Result<BestResponse, Failure> {
-    let response = service.best(query)?;
+    let response = service.call(query)?;
     if response.best.is_empty() {
         Err(no_eligible_nodes(service, query)?)
     } else {
@@ -252,10 +252,10 @@ pub(crate) fn warn_if_busy(
 ///
 /// This is a second request because explaining thousands of nodes costs more than ranking them.
 pub(crate) fn no_eligible_nodes(
-    service: &dyn Service,
+    service: &dyn Connection,
     query: &BestQuery,
 ) -> Result<Failure, Failure> {
-    Ok(Failure::new(describe_exclusions(&service.best(
+    Ok(Failure::new(describe_exclusions(&service.call(
         &BestQuery {
             explain: true,
             ..query.clone()

@@ -104,11 +104,11 @@ fn memory_used(node: &NodeView) -> Option<Key<'_>> {
 mod tests {
     use super::*;
     use crate::testing::FakeService;
-    use peermon_api::{NodesQuery, Service};
+    use peermon_api::{ConnectionExt, NodesQuery};
 
     /// Sorts the five fake nodes and returns their numbers. Node 5 has no vitals.
     fn order(spec: &str) -> Result<String, Failure> {
-        let mut nodes = FakeService::five_nodes().nodes(&NodesQuery::default())?;
+        let mut nodes = FakeService::five_nodes().call(&NodesQuery::default())?;
         sort_nodes(&mut nodes, spec)?;
         Ok(nodes.iter().map(|node| &node.id[1..2]).collect())
     }

@@ -20,7 +20,7 @@ pub(crate) fn check_text(name: &str, actual: &str) {
     });
 }
 
-/// A [`Service`] that returns fixed responses.
+/// A [`Connection`] that returns fixed responses.
 pub(crate) struct FakeService {
     nodes: Vec<NodeView>,
     best: BestResponse,
@@ -224,7 +224,7 @@ impl FakeService {
     }
 }
 
-impl Service for FakeService {
+impl FakeService {
     fn nodes(&self, query: &NodesQuery) -> Result<Vec<NodeView>, Error> {
         Ok(self
             .nodes
@@ -292,10 +292,6 @@ impl Service for FakeService {
             }),
         };
         Ok(vec![zone("here", true), zone("rack-7", false)])
-    }
-
-    fn series(&self, _: &SeriesQuery) -> Result<SeriesResponse, Error> {
-        Err(Error::Unavailable("only `top` reads sparklines".into()))
     }
 
     fn status(&self) -> Result<Status, Error> {
@@ -376,32 +372,6 @@ impl Service for FakeService {
             ],
         })
     }
-
-    fn events(&self) -> Result<EventStream, Error> {
-        let (sink, stream) = EventStream::pair();
-        let name = "replay-idle".to_string();
-        let id = "04".repeat(32);
-        sink.send(Event::Member {
-            time_ms: 1_700_000_000_123,
-            name: name.clone(),
-            id: id.clone(),
-            state: State::Down,
-            incarnation: 3,
-        });
-        sink.send(Event::Record {
-            time_ms: 1_700_000_000_123,
-            name,
-            id,
-            incarnation: 4,
-            sequence: 1,
-        });
-        sink.send(Event::Lost { count: 7 });
-        Ok(stream)
-    }
-
-    fn claims(&self) -> Result<Vec<ClaimView>, Error> {
-        Ok(self.claims.lock().expect("not poisoned").clone())
-    }
 }
 
 impl Connection for FakeService {
@@ -416,7 +386,11 @@ impl Connection for FakeService {
                 encode(&peermon_api::VerifiedAddress { address })
             }
             "announce" => encode(&self.announce(&decode(&bytes)?)?),
+            "best" if route.method.is_get() => encode(&self.best(&decode(&bytes)?)?),
             "best" => encode(&self.choose(&decode(&bytes)?)?),
+            "claims" if route.method.is_get() => {
+                encode(&*self.claims.lock().expect("not poisoned"))
+            }
             "claims/cancel" => {
                 let CancelClaim { number } = decode(&bytes)?;
                 encode(&self.cancel_claim(number)?)
@@ -426,6 +400,9 @@ impl Connection for FakeService {
             "devices" => encode(&DeviceStats::default()),
             "health" => encode(&self.health()?),
             "status" => encode(&self.status()?),
+            "zones" => encode(&self.zones()?),
+            "nodes" => encode(&self.nodes(&decode(&bytes)?)?),
+            "nodes/{node}" => encode(&self.node(&decode::<GetNode>(&bytes)?.node)?),
             path if path.starts_with("nodes/{node}/") => {
                 let peermon_api::GetNode { node } = decode(&bytes)?;
                 self.node(&node)?;
@@ -437,7 +414,31 @@ impl Connection for FakeService {
     }
 
     fn open(&self, route: &Route, _: Vec<u8>) -> Result<Receive, Error> {
-        Err(Error::NotFound(route.path.into()))
+        if *route != WatchEvents::ROUTE {
+            return Err(Error::NotFound(route.path.into()));
+        }
+
+        let name = "replay-idle".to_string();
+        let id = "04".repeat(32);
+        let member = Event::Member {
+            time_ms: 1_700_000_000_123,
+            name: name.clone(),
+            id: id.clone(),
+            state: State::Down,
+            incarnation: 3,
+        };
+        let record = Event::Record {
+            time_ms: 1_700_000_000_123,
+            name,
+            id,
+            incarnation: 4,
+            sequence: 1,
+        };
+        let mut events = [member, record, Event::Lost { count: 7 }].into_iter();
+        Ok(Box::new(move |_| match events.next() {
+            Some(event) => codec::to_json(&event).map(Next::Item),
+            None => Ok(Next::Closed),
+        }))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use peermon_api::channels::*;
-use peermon_api::{ConnectionExt, Error, Next, Service, Subscription};
+use peermon_api::{ConnectionExt, Error, GetNode, Next, Subscription};
 use peermon_testbed::{Cluster, Daemon, Family, Signal, report, until, wait_for};
 use std::io::{Read, Seek, Write};
 use std::process::{Command, Stdio};
@@ -391,7 +391,12 @@ fn pushed_metrics_work_like_built_in_ones_and_expire() {
             );
             ensure!(run(here, "status node-2 --info", "")?.contains("app.queue{"));
             until("the vital", || {
-                Ok(here.client().node("node-2")?.vitals.get("app.x") == Some(&7.0))
+                Ok(here
+                    .client()
+                    .call(&GetNode::new("node-2"))?
+                    .vitals
+                    .get("app.x")
+                    == Some(&7.0))
             })?;
 
             let mut socket = std::os::unix::net::UnixStream::connect(source.socket())?;
@@ -402,7 +407,11 @@ fn pushed_metrics_work_like_built_in_ones_and_expire() {
 
             run(source, "push app.x 7 --ttl 100ms", "")?;
             until("expiry", || {
-                Ok(!here.client().node("node-2")?.vitals.contains_key("app.x"))
+                Ok(!here
+                    .client()
+                    .call(&GetNode::new("node-2"))?
+                    .vitals
+                    .contains_key("app.x"))
             })?;
             ensure!(!run(here, "metrics app --nodes node-2", "")?.contains("app.x"));
             Ok(())

@@ -1,7 +1,7 @@
 //! Tests the DNS frontend with `dig`, and `peermon dns` with BIND 9.
 
 use anyhow::{Context, Result, bail, ensure};
-use peermon_api::Service;
+use peermon_api::{ConnectionExt, GetStatus};
 use peermon_testbed::{
     Daemon, DaemonSpec, Process, TestDir, free_address, require_program, wait_for, within_since,
 };
@@ -46,7 +46,7 @@ fn cluster(directory: &TestDir, n: u8, dns: &str) -> Result<Vec<Daemon>> {
             };
             let eligible = d
                 .client()
-                .best(&query)
+                .call(&query)
                 .map_err(|e| e.to_string())?
                 .best
                 .len();
@@ -124,7 +124,7 @@ fn dig_parses_every_response_type() {
         let zone =
             "dns.listen = [\"127.0.0.1:0\"]\ndns.zone = \"c.example.org\"\ndns.rate_max = 0\n";
         let mut daemons = cluster(directory, 3, zone)?;
-        let api = daemons[0].client().status()?.api;
+        let api = daemons[0].client().call(&GetStatus {})?.api;
         let port = api
             .iter()
             .find_map(|a| a.strip_prefix("dns://127.0.0.1:"))
@@ -238,7 +238,7 @@ fn dig_parses_every_response_type() {
         check("node-3.c.example.org TXT", &[ok, "\"state=down\""])?;
         check("best.c.example.org A", &[ok, "ANSWER: 2"])?;
 
-        let counters = daemons[0].client().status()?.counters;
+        let counters = daemons[0].client().call(&GetStatus {})?.counters;
         for (name, min) in [
             ("dns.answers", 10),
             ("dns.nxdomain", 1),
@@ -475,7 +475,7 @@ fn updaters_fail_over_and_withdraw_dead_nodes() {
             // The leader's machine dies: another updater takes over and removes its address.
             let ids: Vec<String> = daemons
                 .iter()
-                .map(|d| Ok(d.client().status()?.id))
+                .map(|d| Ok(d.client().call(&GetStatus {})?.id))
                 .collect::<Result<_>>()?;
             let first = bind.last_writer().map_err(anyhow::Error::msg)?;
             let dead = ids
@@ -602,7 +602,7 @@ fn leader_steps_down_when_bind_is_unreachable() {
         ];
         let ids: Vec<String> = daemons
             .iter()
-            .map(|d| Ok(d.client().status()?.id))
+            .map(|d| Ok(d.client().call(&GetStatus {})?.id))
             .collect::<Result<_>>()?;
         let logs = || {
             daemons

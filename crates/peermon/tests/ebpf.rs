@@ -2,7 +2,7 @@
 #![cfg(feature = "ebpf")]
 
 use anyhow::{Context, Result, ensure};
-use peermon_api::{NodesQuery, Service};
+use peermon_api::{ConnectionExt, GetStatus, NodesQuery};
 use peermon_testbed::{Daemon, DaemonSpec, TestDir, free_address, require_program, skip, wait_for};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -55,7 +55,10 @@ fn ebpf_log_line(daemon: &Daemon) -> Result<String> {
 
 /// Returns whether `collector` is active. Fails if it has an error or no collector has run yet.
 fn has_collector(daemon: &Daemon, collector: &str) -> Result<bool, String> {
-    let status = daemon.client().status().map_err(|e| e.to_string())?;
+    let status = daemon
+        .client()
+        .call(&GetStatus {})
+        .map_err(|e| e.to_string())?;
     if status.collectors.is_empty() {
         return Err("no collector has reported".into());
     }
@@ -142,7 +145,7 @@ fn unprivileged_daemon_logs_once_and_continues() -> Result<()> {
     wait_for("the daemon's first vitals", TIMEOUT, || {
         let nodes = daemon
             .client()
-            .nodes(&NodesQuery::default())
+            .call(&NodesQuery::default())
             .map_err(|e| e.to_string())?;
         if nodes.iter().any(|n| n.vitals.len() > 3) {
             Ok(())

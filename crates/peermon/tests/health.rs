@@ -2,7 +2,7 @@
 //! node from placement, and sees it recover.
 
 use anyhow::{Context, Result, ensure};
-use peermon_api::{BestQuery, Service};
+use peermon_api::{BestQuery, ConnectionExt};
 use peermon_testbed::{
     Cluster, DaemonSpec, Family, Host, Impairment, Process, SmallDisk, WITHOUT_PROBES, report,
     wait_for, within, within_since,
@@ -264,7 +264,7 @@ fn exclusion_reason(cluster: &Cluster, node: usize) -> Result<String, String> {
     };
     let response = cluster.daemons[OBSERVER]
         .client()
-        .best(&query)
+        .call(&query)
         .map_err(|e| e.to_string())?;
     let found = response
         .left_out

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use peermon_api::history::HistoryQuery;
-use peermon_api::{ConnectionExt, Service, State};
+use peermon_api::{ConnectionExt, GetNode, GetStatus, State};
 use peermon_model::{Kind, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
 use peermon_runtime::now;
 use peermon_storage::{Limits, Store};
@@ -142,7 +142,13 @@ fn full_disk_is_reported_and_loses_nothing() -> Result<()> {
 
     disk.free_space()?;
     eventually("recovery", || {
-        ensure!(!daemon.client().status()?.problems.contains_key("history"));
+        ensure!(
+            !daemon
+                .client()
+                .call(&GetStatus {})?
+                .problems
+                .contains_key("history")
+        );
         Ok(())
     })?;
     daemon.kill()?;
@@ -238,8 +244,8 @@ fn dead_node_is_readable_until_5_seconds_before_its_death() -> Result<()> {
     let _other = start(&directory, "n2", Some(&survivor))?;
     let mut victim = start(&directory, "n3", Some(&survivor))?;
     eventually("joining", || {
-        ensure!(survivor.client().node("n3")?.state == State::Alive);
-        Ok(victim.client().node("n2")?)
+        ensure!(survivor.client().call(&GetNode::new("n3"))?.state == State::Alive);
+        Ok(victim.client().call(&GetNode::new("n2"))?)
     })?;
 
     let before = record(&victim, 8.0)?;
@@ -408,7 +414,7 @@ fn explorer_works_in_a_browser() -> Result<()> {
 fn wait_for_full_copies(daemons: &[Daemon]) -> Result<()> {
     eventually("full copies", || {
         for daemon in daemons {
-            let status = daemon.client().status()?;
+            let status = daemon.client().call(&GetStatus {})?;
             ensure!(
                 status.nodes.get("alive") == Some(&daemons.len()),
                 "{:?}",

@@ -4,7 +4,7 @@
 //! [`MARGIN`] times the bound.
 
 use anyhow::{Context, Result, ensure};
-use peermon_api::{Event, NextEvent, NodesQuery, Service, State};
+use peermon_api::{ConnectionExt, Event, GetStatus, Next, NodesQuery, State, WatchEvents};
 use peermon_testbed::{
     Cluster, DaemonSpec, Family, Impairment, MARGIN, report, wait_for, within, within_since,
 };
@@ -175,7 +175,7 @@ fn no_false_failures_at_20_percent_loss() {
         let streams: Vec<_> = cluster
             .daemons
             .iter()
-            .map(|daemon| daemon.client().events())
+            .map(|daemon| daemon.client().subscribe(&WatchEvents {}))
             .collect::<Result<_, _>>()?;
         cluster.testbed.impair_all(&Impairment {
             loss_percent: 20,
@@ -188,7 +188,7 @@ fn no_false_failures_at_20_percent_loss() {
         let mut oldest = 0.0_f64;
         while start.elapsed() < LOSS_DURATION {
             for daemon in &cluster.daemons {
-                for n in daemon.client().nodes(&NodesQuery::default())? {
+                for n in daemon.client().call(&NodesQuery::default())? {
                     ensure!(
                         n.state <= State::Suspect,
                         "{} shows {} as {:?}",
@@ -205,8 +205,8 @@ fn no_false_failures_at_20_percent_loss() {
             std::thread::sleep(Duration::from_millis(100));
         }
 
-        for (stream, daemon) in streams.iter().zip(&cluster.daemons) {
-            while let NextEvent::Event(e) = stream.next(Duration::from_millis(10)) {
+        for (mut stream, daemon) in streams.into_iter().zip(&cluster.daemons) {
+            while let Next::Item(e) = stream.next_timeout(Duration::from_millis(10))? {
                 match e {
                     Event::Member { name, state, .. } => {
                         ensure!(
@@ -284,7 +284,7 @@ fn node_with_another_key_cannot_join() {
             within(JOIN_BOUND, "foreign packets are dropped", || {
                 let status = cluster.daemons[0]
                     .client()
-                    .status()
+                    .call(&GetStatus {})
                     .map_err(|e| e.to_string())?;
                 let dropped: u64 = status
                     .counters
@@ -300,7 +300,7 @@ fn node_with_another_key_cannot_join() {
             })?;
 
             for (i, expected) in [(0, 2), (1, 2), (2, 1)] {
-                let nodes = cluster.daemons[i].client().nodes(&NodesQuery {
+                let nodes = cluster.daemons[i].client().call(&NodesQuery {
                     all: true,
                     ..NodesQuery::default()
                 })?;

@@ -6,7 +6,8 @@
 use anyhow::{Context, Result, bail, ensure};
 use peermon_admin::api::{ListKeys, RotateKey};
 use peermon_api::{
-    ConnectionExt, Error, Event, EventStream, FactValue, NextEvent, NodesQuery, Service, State,
+    ConnectionExt, Error, Event, FactValue, GetNode, GetStatus, Next, NodesQuery, State,
+    Subscription, WatchEvents,
 };
 use peermon_testbed::{
     Cluster, DaemonSpec, Family, Impairment, MARGIN, PORT, Signal, SmallDisk, report, skip,
@@ -101,7 +102,7 @@ fn check_invariant(
 fn counters(cluster: &Cluster, i: usize) -> Result<BTreeMap<String, u64>, String> {
     Ok(cluster.daemons[i]
         .client()
-        .status()
+        .call(&GetStatus {})
         .map_err(|e| format!("{}: {e}", cluster.daemons[i].name()))?
         .counters)
 }
@@ -115,14 +116,14 @@ fn check_counter(cluster: &Cluster, i: usize, name: &str, at_least: u64) -> Resu
 }
 
 /// Records the membership events of several daemons.
-struct MembershipWatch(Vec<(String, EventStream)>);
+struct MembershipWatch(Vec<(String, Subscription<WatchEvents>)>);
 
 impl MembershipWatch {
     fn new(cluster: &Cluster, observers: &[usize]) -> Result<MembershipWatch> {
         let streams = observers.iter().map(|&i| {
             Ok((
                 cluster.daemons[i].name().to_string(),
-                cluster.daemons[i].client().events()?,
+                cluster.daemons[i].client().subscribe(&WatchEvents {})?,
             ))
         });
         Ok(MembershipWatch(streams.collect::<Result<_>>()?))
@@ -130,8 +131,8 @@ impl MembershipWatch {
 
     /// Checks that no node other than `allowed` was declared down during the watch.
     fn check_none_down_except(self, allowed: &str) -> Result<()> {
-        for (observer, stream) in self.0 {
-            while let NextEvent::Event(e) = stream.next(Duration::from_millis(50)) {
+        for (observer, mut stream) in self.0 {
+            while let Ok(Next::Item(e)) = stream.next_timeout(Duration::from_millis(50)) {
                 match e {
                     Event::Member { name, state, .. } => {
                         ensure!(
@@ -350,7 +351,7 @@ fn keeps_running_on_a_full_disk() {
             within(JOIN_BOUND, "the node joins with a new identity", || {
                 let nodes = cluster.daemons[0]
                     .client()
-                    .nodes(&NodesQuery::default())
+                    .call(&NodesQuery::default())
                     .map_err(|e| e.to_string())?;
                 let new = nodes
                     .iter()
@@ -546,7 +547,7 @@ fn isolated_node_reports_accurate_ages() {
                 let since = partitioned.elapsed().as_secs_f64();
                 let nodes = cluster.daemons[3]
                     .client()
-                    .nodes(&NodesQuery::default())
+                    .call(&NodesQuery::default())
                     .map_err(|e| e.to_string())?;
                 if nodes.len() != 4 {
                     return Err(format!("expected 4 nodes, got {}", nodes.len()));
@@ -777,7 +778,7 @@ fn listen_only_node_receives_but_is_not_listed() {
             let roles = publishers.iter().map(|&i| {
                 Ok(cluster.daemons[i]
                     .client()
-                    .status()
+                    .call(&GetStatus {})
                     .map_err(|e| e.to_string())?
                     .links)
             });
@@ -797,7 +798,7 @@ fn listen_only_node_receives_but_is_not_listed() {
         for i in 0..4 {
             let names: Vec<String> = cluster.daemons[i]
                 .client()
-                .nodes(&all)?
+                .call(&all)?
                 .into_iter()
                 .map(|n| n.name)
                 .collect();
@@ -811,7 +812,7 @@ fn listen_only_node_receives_but_is_not_listed() {
             ensure!(eligible == names, "node-{} selects {eligible:?}", i + 1);
         }
         for i in publishers {
-            let result = cluster.daemons[i].client().node("node-4");
+            let result = cluster.daemons[i].client().call(&GetNode::new("node-4"));
             ensure!(
                 matches!(result, Err(Error::NotFound(_))),
                 "node-{} returned {result:?}",

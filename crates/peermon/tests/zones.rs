@@ -1,7 +1,7 @@
 //! Tests three zones on routed LANs: convergence, placement, relay failover and partitions.
 
 use anyhow::{Context, Result, ensure};
-use peermon_api::{Service, State, ZoneView};
+use peermon_api::{ConnectionExt, ListZones, State, ZoneView};
 use peermon_testbed::{Cluster, report, within};
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ fn lan_nodes(lan: usize) -> std::ops::Range<usize> {
 fn zone(cluster: &Cluster, i: usize, lan: usize) -> Result<ZoneView, String> {
     let zones = cluster.daemons[i]
         .client()
-        .zones()
+        .call(&ListZones {})
         .map_err(|e| e.to_string())?;
     zones
         .into_iter()

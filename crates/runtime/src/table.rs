@@ -7,8 +7,8 @@ use crate::{Router, Slots, blocking};
 use futures_util::{StreamExt, stream};
 use peermon_api::{
     BestQuery, Call, Caller, Error, Event, GetNode, GetStatus, ListClaims, ListScrapeTargets,
-    ListZones, LiveQuery, LiveReader, Local, NextEvent, NodesQuery, SeriesQuery, Stream,
-    WatchEvents, codec, scrape_targets,
+    ListZones, LiveQuery, LiveReader, Local, Next, NodesQuery, SeriesQuery, Stream, WatchEvents,
+    codec, scrape_targets,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,8 +62,8 @@ impl Table {
         let events = self.service.events()?;
         let events = stream::poll_fn(move |cx| {
             events.poll(cx).map(|next| match next {
-                NextEvent::Event(event) => Some(Ok(event)),
-                NextEvent::Closed | NextEvent::Timeout => None,
+                Next::Item(event) => Some(Ok(event)),
+                Next::Closed | Next::Timeout => None,
             })
         });
         Ok(events.boxed())

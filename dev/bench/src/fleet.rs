@@ -9,7 +9,9 @@ use crate::preflight::{self, Requirements};
 use crate::process::{CpuSample, ProcessMonitor};
 use crate::udp::UdpCounters;
 use anyhow::{Context, Result, bail, ensure};
-use peermon_api::{Event, EventStream, NextEvent, NodesQuery, Service, State, Status};
+use peermon_api::{
+    ConnectionExt, Event, GetStatus, Next, NodesQuery, State, Status, Subscription, WatchEvents,
+};
 use peermon_collector::replay::BUILTIN;
 use peermon_testbed::{Daemon, DaemonSpec, LoopbackCluster, wait_for};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -143,7 +145,7 @@ impl Fleet {
         self.cluster.daemons.iter().try_for_each(|daemon| {
             let status = daemon
                 .client()
-                .status()
+                .call(&GetStatus {})
                 .map_err(|e| format!("{}: {e}\n{}", daemon.name(), daemon.log()))?;
             let alive = status.nodes.get("alive").copied().unwrap_or(0);
             let nodes = self.cluster.daemons.len();
@@ -181,7 +183,7 @@ impl Fleet {
                 break;
             }
 
-            let nodes = daemon.client().nodes(&NodesQuery::default())?;
+            let nodes = daemon.client().call(&NodesQuery::default())?;
             ages.false_positives += self.cluster.daemons.len().saturating_sub(nodes.len());
             for n in nodes.iter().filter(|n| !n.this) {
                 if n.state == State::Alive {
@@ -207,11 +209,11 @@ impl Fleet {
     /// Fails if the daemon was not running or detection times out.
     pub fn crash(&mut self, index: usize) -> Result<Detection> {
         let mut victim = self.cluster.daemons.remove(index);
-        let streams: Vec<EventStream> = self
+        let mut streams: Vec<_> = self
             .cluster
             .daemons
             .iter()
-            .map(|daemon| Ok(daemon.client().events()?))
+            .map(|daemon| Ok(daemon.client().subscribe(&WatchEvents {})?))
             .collect::<Result<_>>()?;
         let mut suspected = vec![None; streams.len()];
         let mut down = vec![None; streams.len()];
@@ -230,7 +232,7 @@ impl Fleet {
                 );
             }
 
-            for (i, stream) in streams.iter().enumerate() {
+            for (i, stream) in streams.iter_mut().enumerate() {
                 while let Some(state) =
                     next_state_change(stream, victim.name(), self.cluster.daemons[i].name())?
                 {
@@ -306,7 +308,7 @@ pub fn costs(daemons: &[Daemon], duration: Duration) -> Result<Vec<Cost>> {
     let mut start = Vec::new();
     for (daemon, monitor) in daemons.iter().zip(&mut monitors) {
         start.push(Reading {
-            status: daemon.client().status()?,
+            status: daemon.client().call(&GetStatus {})?,
             at: Instant::now(),
             usage: monitor.sample()?,
         });
@@ -318,7 +320,7 @@ pub fn costs(daemons: &[Daemon], duration: Duration) -> Result<Vec<Cost>> {
         let usage = monitor.sample()?;
         let memory = monitor.memory()?;
         let after = Reading {
-            status: daemon.client().status()?,
+            status: daemon.client().call(&GetStatus {})?,
             at: Instant::now(),
             usage,
         };
@@ -365,18 +367,22 @@ fn requirements(nodes: usize) -> Requirements {
 }
 
 /// Returns the next queued state change of `subject`, without blocking.
-fn next_state_change(stream: &EventStream, subject: &str, observer: &str) -> Result<Option<State>> {
+fn next_state_change(
+    stream: &mut Subscription<WatchEvents>,
+    subject: &str,
+    observer: &str,
+) -> Result<Option<State>> {
     loop {
-        match stream.next(Duration::ZERO) {
-            NextEvent::Event(Event::Member { name, state, .. }) if name == subject => {
+        match stream.next_timeout(Duration::ZERO) {
+            Ok(Next::Item(Event::Member { name, state, .. })) if name == subject => {
                 return Ok(Some(state));
             }
-            NextEvent::Event(Event::Lost { count }) => {
+            Ok(Next::Item(Event::Lost { count })) => {
                 bail!("{count} events from {observer} were lost: this machine is overloaded")
             }
-            NextEvent::Event(_) => {}
-            NextEvent::Timeout => return Ok(None),
-            NextEvent::Closed => bail!("the event stream of {observer} closed"),
+            Ok(Next::Item(_)) => {}
+            Ok(Next::Timeout) => return Ok(None),
+            Ok(Next::Closed) | Err(_) => bail!("the event stream of {observer} closed"),
         }
     }
 }

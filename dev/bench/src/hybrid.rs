@@ -2,7 +2,7 @@
 //! sockets.
 
 use anyhow::{Context, Result, ensure};
-use peermon_api::Service;
+use peermon_api::{ConnectionExt, GetStatus};
 use peermon_bench::fleet::{Cost, costs};
 use peermon_bench::table::Table;
 use peermon_sim::ClusterEmulator;
@@ -123,7 +123,7 @@ fn observe(daemon: &Daemon, nodes: usize, duration: Duration) -> Result<Cost> {
 
     let alive = daemon
         .client()
-        .status()?
+        .call(&GetStatus {})?
         .nodes
         .get("alive")
         .copied()

@@ -3,7 +3,7 @@
 use crate::load::{LOOPS_PER_CORE, Load};
 use crate::table;
 use anyhow::{Context, Result};
-use peermon_api::Service;
+use peermon_api::{ConnectionExt, GetNode};
 use peermon_shm::{Reader, table_path};
 use peermon_testbed::{Daemon, Family, Process, RoutedPath, TestDir, wait_for};
 use rustix::process::Signal;
@@ -66,7 +66,7 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
         Method {
             name: "API",
             batch: 1,
-            read: &|| Ok(client.node("b").map(drop)?),
+            read: &|| Ok(client.call(&GetNode::new("b")).map(drop)?),
         },
     ];
     for method in &methods {

@@ -2,10 +2,7 @@
 
 use crate::gossip::TABLE;
 use crate::{Target, text, texts};
-use peermon_api::{
-    BestNode, BestQuery, BestResponse, ClaimView, Error, EventStream, NodeView, NodesQuery,
-    SeriesQuery, SeriesResponse, Service, Status, ZoneView,
-};
+use peermon_api::{BestNode, BestQuery, BestResponse, ClusterTable, Error, NodeView, NodesQuery};
 use peermon_dns::{Responder, Transport, Zone};
 use peermon_model::Instant;
 use std::sync::Arc;
@@ -62,7 +59,7 @@ fn query(prefix: &str, kind: u8) -> Vec<u8> {
 /// Serves what the DNS server reads: the nodes, all of which are equally good.
 struct Table;
 
-impl Service for Table {
+impl ClusterTable for Table {
     fn nodes(&self, query: &NodesQuery) -> Result<Vec<NodeView>, Error> {
         Ok(peermon_api::list_nodes(&TABLE, query, TABLE.taken))
     }
@@ -84,32 +81,4 @@ impl Service for Table {
             ..BestResponse::default()
         })
     }
-
-    fn node(&self, _: &str) -> Result<NodeView, Error> {
-        unavailable()
-    }
-
-    fn zones(&self) -> Result<Vec<ZoneView>, Error> {
-        unavailable()
-    }
-
-    fn series(&self, _: &SeriesQuery) -> Result<SeriesResponse, Error> {
-        unavailable()
-    }
-
-    fn status(&self) -> Result<Status, Error> {
-        unavailable()
-    }
-
-    fn events(&self) -> Result<EventStream, Error> {
-        unavailable()
-    }
-
-    fn claims(&self) -> Result<Vec<ClaimView>, Error> {
-        unavailable()
-    }
-}
-
-fn unavailable<T>() -> Result<T, Error> {
-    Err(Error::Unavailable("only the nodes are available".into()))
 }

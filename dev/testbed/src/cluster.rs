@@ -3,7 +3,7 @@ use crate::net::{Family, RoutedPath, Testbed};
 use crate::spec::DaemonSpec;
 use crate::wait::{TestDir, wait_for};
 use anyhow::Result;
-use peermon_api::{BestQuery, NodeView, Service, State};
+use peermon_api::{BestQuery, ConnectionExt, GetNode, NodeView, State};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -120,7 +120,7 @@ impl Cluster {
         let name = self.daemons[member].name();
         self.daemons[i]
             .client()
-            .node(name)
+            .call(&GetNode::new(name))
             .map_err(|e| format!("querying {} for {name}: {e}", self.daemons[i].name()))
     }
 
@@ -186,7 +186,7 @@ impl Cluster {
         };
         let response = self.daemons[i]
             .client()
-            .best(&query)
+            .call(&query)
             .map_err(|e| format!("{}: {e}", self.daemons[i].name()))?;
         Ok(response.best.into_iter().map(|b| b.name).collect())
     }
@@ -251,8 +251,8 @@ impl RoutedPath {
         let b = b?;
         wait_for("the daemons to meet", Duration::from_secs(60), || {
             a.client()
-                .node("b")
-                .and(b.client().node("a"))
+                .call(&GetNode::new("b"))
+                .and(b.client().call(&GetNode::new("a")))
                 .map(drop)
                 .map_err(|error| error.to_string())
         })?;

@@ -2,7 +2,7 @@ use crate::net::Host;
 use crate::spec::DaemonSpec;
 use crate::wait::{TestDir, eventually, report, wait_for};
 use anyhow::{Context, Result, bail, ensure};
-use peermon_api::{NodesQuery, Service};
+use peermon_api::{ConnectionExt, GetStatus, NodesQuery};
 use peermon_client::{Client, Target};
 use rustix::io::Errno;
 use rustix::net::{SocketType, sockopt};
@@ -254,14 +254,17 @@ impl Daemon {
 
     /// Waits until the API responds.
     pub fn wait_until_ready(&self) -> Result<()> {
-        eventually("the API", || Ok(self.client().status().map(drop)?)).with_context(|| self.log())
+        eventually("the API", || {
+            Ok(self.client().call(&GetStatus {}).map(drop)?)
+        })
+        .with_context(|| self.log())
     }
 
     /// Waits until exactly these nodes are up. `names` are sorted and separated by spaces.
     #[track_caller]
     pub fn sees(&self, names: &str) -> Result<()> {
         eventually(names, || {
-            let mut nodes = self.client().nodes(&NodesQuery::default())?;
+            let mut nodes = self.client().call(&NodesQuery::default())?;
             nodes.retain(|node| node.state.is_live());
             let up: Vec<_> = nodes.into_iter().map(|node| node.name).collect();
             ensure!(up.join(" ") == names, "{} sees {up:?}", self.name());

@@ -7,7 +7,7 @@ use crate::process::{Process, wait_for_listener};
 use crate::spec::DaemonSpec;
 use crate::wait::{TestDir, eventually};
 use anyhow::{Context, Result, ensure};
-use peermon_api::{NodesQuery, Service, State};
+use peermon_api::{ConnectionExt, NodesQuery, State};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -72,10 +72,7 @@ impl LoopbackCluster {
         };
         eventually("the cluster to converge", || {
             for daemon in &self.daemons {
-                let nodes = daemon
-                    .client()
-                    .nodes(&alive)
-                    .with_context(|| daemon.log())?;
+                let nodes = daemon.client().call(&alive).with_context(|| daemon.log())?;
                 ensure!(nodes.len() == self.daemons.len());
             }
             Ok(())

@@ -3,7 +3,7 @@
 #![expect(clippy::print_stdout, reason = "the example prints its results")]
 
 use peermon_api::channels::{Push, PushSample, Wait, Watch};
-use peermon_api::{BestQuery, ConnectionExt, Error, NodesQuery, Service};
+use peermon_api::{BestQuery, ConnectionExt, Error, NodesQuery};
 use peermon_client::{Client, Target};
 
 fn main() -> Result<(), Error> {
@@ -11,10 +11,10 @@ fn main() -> Result<(), Error> {
     let target = Target::find(None, configured.as_deref(), &Target::defaults())?;
     let client = Client::new(target, None)?;
 
-    for node in client.nodes(&NodesQuery::default())? {
+    for node in client.call(&NodesQuery::default())? {
         println!("{} is {:?}", node.name, node.state);
     }
-    for node in client.best(&BestQuery::default())?.best {
+    for node in client.call(&BestQuery::default())?.best {
         println!("the best node is {}", node.name);
     }
 

@@ -1,5 +1,5 @@
-//! A blocking client that implements [`peermon_api::Service`] and [`peermon_api::Connection`] over
-//! a daemon's Unix socket, HTTP or HTTPS.
+//! A blocking client that implements [`peermon_api::Connection`] over a daemon's Unix socket, HTTP
+//! or HTTPS.
 //!
 //! Calls reuse connections. A subscription costs one file descriptor and no thread. Responses are
 //! treated as untrusted and are subject to [`limits`] on size and time.
@@ -7,14 +7,14 @@
 //! # Examples
 //!
 //! ```no_run
-//! use peermon_api::{NodesQuery, Service};
+//! use peermon_api::{ConnectionExt, NodesQuery};
 //! use peermon_client::{Client, Target};
 //!
 //! # fn main() -> Result<(), peermon_api::Error> {
 //! let from_env = std::env::var("PEERMON_API").ok();
 //! let target = Target::find(None, from_env.as_deref(), &Target::defaults())?;
 //! let client = Client::new(target, None)?;
-//! for node in client.nodes(&NodesQuery::default())? {
+//! for node in client.call(&NodesQuery::default())? {
 //!     println!("{} {:?}", node.name, node.state);
 //! }
 //! # Ok(()) }
@@ -23,7 +23,6 @@
 mod client;
 mod events;
 mod http;
-mod service;
 mod signing;
 mod socket;
 mod target;

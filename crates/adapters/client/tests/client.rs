@@ -99,7 +99,7 @@ fn client_results_match_direct_service_calls() {
                 ..NodesQuery::default()
             },
         ] {
-            assert_eq!(client.nodes(&query), env.fake.nodes(&query));
+            assert_eq!(client.call(&query), env.fake.nodes(&query));
         }
         for name in [
             "alpha",
@@ -112,7 +112,11 @@ fn client_results_match_direct_service_calls() {
             "a+b&node={node}",
             &"b".repeat(64),
         ] {
-            assert_eq!(client.node(name), env.fake.node(name), "{name}");
+            assert_eq!(
+                client.call(&GetNode::new(name)),
+                env.fake.node(name),
+                "{name}"
+            );
         }
 
         for query in [
@@ -148,7 +152,7 @@ fn client_results_match_direct_service_calls() {
                 ..BestQuery::default()
             },
         ] {
-            assert_eq!(client.best(&query), env.fake.best(&query));
+            assert_eq!(client.call(&query), env.fake.best(&query));
         }
 
         for query in [
@@ -164,11 +168,11 @@ fn client_results_match_direct_service_calls() {
                 aggregate: Aggregation::Max,
             },
         ] {
-            assert_eq!(client.series(&query), env.fake.series(&query));
+            assert_eq!(client.call(&query), env.fake.series(&query));
         }
 
-        assert_eq!(client.status(), env.fake.status());
-        assert_eq!(client.claims(), env.fake.claims());
+        assert_eq!(client.call(&GetStatus {}), env.fake.status());
+        assert_eq!(client.call(&ListClaims {}), env.fake.claims());
         assert_eq!(report(client, Some("alpha")), env.fake.health());
 
         // Larger than the socket buffers in both directions.
@@ -198,19 +202,27 @@ fn http_errors_map_to_api_errors() {
         matches!(&large, Error::BadRequest(m) if m.contains("too large")),
         "{large}"
     );
-    let long = env.unix.node(&"x".repeat(15_000)).unwrap_err();
+    let long = env
+        .unix
+        .call(&GetNode::new(&"x".repeat(15_000)))
+        .unwrap_err();
     assert!(
         matches!(&long, Error::BadRequest(m) if m.contains("bytes long")),
         "{long}"
     );
-    assert!(matches!(env.unix.node("panics"), Err(Error::Unavailable(m)) if m.contains("log")));
-    assert!(matches!(env.unix.node(""), Err(Error::BadRequest(_))));
+    assert!(
+        matches!(env.unix.call(&GetNode::new("panics")), Err(Error::Unavailable(m)) if m.contains("log"))
+    );
+    assert!(matches!(
+        env.unix.call(&GetNode::new("")),
+        Err(Error::BadRequest(_))
+    ));
 
     let env = setup(Some(crate::backend::TOKEN));
     for token in [None, Some("wrong")] {
         let client = Client::new(env.tcp.target().clone(), token.map(Into::into)).unwrap();
         assert!(
-            matches!(client.nodes(&NodesQuery::default()), Err(Error::Unauthorised(m)) if m.contains("token"))
+            matches!(client.call(&NodesQuery::default()), Err(Error::Unauthorised(m)) if m.contains("token"))
         );
     }
     for bad in ["", "a b", "a\r\nX: y", "é"] {
@@ -267,9 +279,9 @@ fn connection_is_reused_until_the_daemon_closes_it() {
     let Target::Unix(path) = env.unix.target() else {
         panic!("expected a socket")
     };
-    env.unix.zones().unwrap();
+    env.unix.call(&ListZones {}).unwrap();
     std::fs::remove_file(path).unwrap();
-    env.unix.zones().unwrap();
+    env.unix.call(&ListZones {}).unwrap();
 
     env.server.stop();
     let config = Config {
@@ -277,7 +289,7 @@ fn connection_is_reused_until_the_daemon_closes_it() {
         ..Config::default()
     };
     let _restarted = Server::start(config, backend(env.fake)).unwrap();
-    env.unix.zones().unwrap();
+    env.unix.call(&ListZones {}).unwrap();
 }
 
 fn event(i: u32) -> Event {
@@ -290,11 +302,17 @@ fn event(i: u32) -> Event {
     }
 }
 
+/// Returns whether the stream ends without another event. An error may give the reason.
+fn has_ended(stream: &mut Subscription<WatchEvents>) -> bool {
+    let next = stream.next_timeout(TIMEOUT);
+    next.or_else(|_| stream.next_timeout(TIMEOUT)) == Ok(Next::Closed)
+}
+
 #[test]
 fn events_arrive_until_either_side_closes() {
     let env = setup(None);
     for client in [&env.unix, &env.tcp] {
-        let stream = client.events().unwrap();
+        let mut stream = client.subscribe(&WatchEvents {}).unwrap();
         let member = Event::Member {
             time_ms: 1_700_000_000_123,
             name: "a".into(),
@@ -304,13 +322,13 @@ fn events_arrive_until_either_side_closes() {
         };
         for e in [member, event(1), event(2), Event::Lost { count: 9 }] {
             assert_eq!(env.fake.emit(&e), 1);
-            assert_eq!(stream.next(TIMEOUT), NextEvent::Event(e));
+            assert_eq!(stream.next_timeout(TIMEOUT), Ok(Next::Item(e)));
         }
-        assert_eq!(stream.next(Duration::ZERO), NextEvent::Timeout);
+        assert_eq!(stream.next_timeout(Duration::ZERO), Ok(Next::Timeout));
         env.fake.end_events();
-        assert_eq!(stream.next(TIMEOUT), NextEvent::Closed);
+        assert_eq!(stream.next_timeout(TIMEOUT), Ok(Next::Closed));
 
-        let stream = client.events().unwrap();
+        let stream = client.subscribe(&WatchEvents {}).unwrap();
         drop(stream);
         wait_until("the daemon notices the disconnect", || {
             env.fake.emit(&event(3));
@@ -318,9 +336,9 @@ fn events_arrive_until_either_side_closes() {
         });
     }
 
-    let stream = env.tcp.events().unwrap();
+    let mut stream = env.tcp.subscribe(&WatchEvents {}).unwrap();
     env.server.stop();
-    assert_eq!(stream.next(TIMEOUT), NextEvent::Closed);
+    assert!(has_ended(&mut stream));
 }
 
 #[test]
@@ -338,13 +356,13 @@ fn missing_daemon_error_suggests_starting_one() {
         format!("http://{free}"),
     ] {
         let client = Client::new(Target::parse(&text).unwrap(), None).unwrap();
-        let e = client.status().unwrap_err();
+        let e = client.call(&GetStatus {}).unwrap_err();
         let expected = format!(
             "cannot connect to a peermon daemon at {text}; start one with `peermon daemon`, or \
              select one with --api"
         );
         assert_eq!(e, Error::Unavailable(expected));
-        assert_eq!(client.events().unwrap_err(), e);
+        assert_eq!(client.subscribe(&WatchEvents {}).err(), Some(e));
     }
     std::fs::remove_file(refused).unwrap();
 
@@ -354,7 +372,7 @@ fn missing_daemon_error_suggests_starting_one() {
     )
     .unwrap();
     assert!(
-        matches!(client.status(), Err(Error::Unavailable(m)) if m.contains("http://no-such-host.invalid:1"))
+        matches!(client.call(&GetStatus {}), Err(Error::Unavailable(m)) if m.contains("http://no-such-host.invalid:1"))
     );
 
     let candidates = [
@@ -484,7 +502,7 @@ fn malformed_responses_report_the_reason() {
         (&huge, "too large"),
     ] {
         let client = default_client(serve_once(response.into(), false));
-        let e = client.status().unwrap_err();
+        let e = client.call(&GetStatus {}).unwrap_err();
         let address = client.target().to_string();
         assert!(
             matches!(&e, Error::Unavailable(m) if m.contains(expected) && m.contains(&address)),
@@ -502,7 +520,7 @@ fn incomplete_responses_time_out() {
         "HTTP/1.1 100 Continue\r\n\r\n",
     ] {
         let e = short_timeout_client(serve_once(partial.into(), true))
-            .status()
+            .call(&GetStatus {})
             .unwrap_err();
         assert!(
             matches!(&e, Error::Unavailable(m) if m.contains("did not respond within 0.15 s")),
@@ -526,7 +544,7 @@ fn incomplete_responses_time_out() {
         port,
         tls: false,
     })
-    .status()
+    .call(&GetStatus {})
     .unwrap_err();
     assert!(
         e.to_string().contains("did not respond within 0.15 s"),
@@ -539,7 +557,8 @@ fn incomplete_responses_time_out() {
 fn idle_or_malformed_event_stream_closes() {
     let head =
         "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n";
-    let message = "data: {\"event\":\"lost\",\"count\":1}\n\n";
+    // The first event is from a newer version, and is skipped.
+    let message = "data: {\"event\":\"new\"}\n\ndata: {\"event\":\"lost\",\"count\":1}\n\n";
     let chunk = format!("{:x}\r\n{message}\r\n", message.len());
     for (rest, keep_open) in [
         ("", true),
@@ -552,20 +571,16 @@ fn idle_or_malformed_event_stream_closes() {
             ..Timeouts::default()
         };
         let server = serve_once(format!("{head}{chunk}{rest}").into(), keep_open);
-        let stream = Client::with_timeouts(server, None, timeouts)
+        let mut stream = Client::with_timeouts(server, None, timeouts)
             .unwrap()
-            .events()
+            .subscribe(&WatchEvents {})
             .unwrap();
         assert_eq!(
-            stream.next(TIMEOUT),
-            NextEvent::Event(Event::Lost { count: 1 }),
+            stream.next_timeout(TIMEOUT),
+            Ok(Next::Item(Event::Lost { count: 1 })),
             "{rest:?}"
         );
-        assert_eq!(
-            stream.next(TIMEOUT),
-            NextEvent::Closed,
-            "{rest:?} {keep_open}"
-        );
+        assert!(has_ended(&mut stream), "{rest:?} {keep_open}");
     }
 }
 
@@ -579,7 +594,8 @@ proptest! {
     ) {
         let response = [head.as_bytes(), &body].concat();
         let client = default_client(serve_once(response, false));
-        prop_assert!(client.status().is_err());
+        let status = client.call(&GetStatus {});
+        prop_assert!(status.is_err());
     }
 
     #[test]

@@ -12,7 +12,7 @@ use super::*;
 use crate::config::{DefaultPaths, Seed};
 use crate::testing::TempDir;
 use peermon_api::{
-    Aggregation, BestQuery, ChooseRequest, ClaimRequest, ClaimTerms, Error, NextEvent, NodeView,
+    Aggregation, BestQuery, ChooseRequest, ClaimRequest, ClaimTerms, Error, Next, NodeView,
     NodesQuery, SeriesQuery, State,
 };
 use std::path::{Path, PathBuf};

@@ -11,8 +11,8 @@ use crate::clock;
 use crate::message::{Message, Reply, reply_channel, wait_for_reply};
 use crate::shared::{SUBSCRIBERS_MAX, Shared};
 use peermon_api::{
-    BestQuery, BestResponse, ClaimView, Error, EventStream, LiveQuery, LiveReader, LiveUpdate,
-    Local, NodeView, NodesQuery, SeriesQuery, SeriesResponse, Service, Status, ZoneView,
+    BestQuery, BestResponse, ClaimView, ClusterTable, Error, EventStream, LiveQuery, LiveReader,
+    LiveUpdate, Local, NodeView, NodesQuery, SeriesQuery, SeriesResponse, Status, ZoneView,
 };
 use peermon_model::{Point, SeriesId, Snapshot};
 
@@ -21,8 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Implements [`Service`] and [`Local`] on published snapshots. Changes go through the event
-/// loop.
+/// Implements [`Local`] on published snapshots. Changes go through the event loop.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalService(pub(crate) Arc<Shared>);
 
@@ -77,19 +76,21 @@ fn random_seed() -> u64 {
     u64::from_le_bytes(std::array::from_fn(|i| bytes[i]))
 }
 
-impl Service for LocalService {
+impl ClusterTable for LocalService {
     fn nodes(&self, query: &NodesQuery) -> Result<Vec<NodeView>, Error> {
         nodes::list(&self.snapshot(), query, clock::now())
     }
 
+    fn best(&self, query: &BestQuery) -> Result<BestResponse, Error> {
+        peermon_node::best::rank(&self.snapshot(), query, clock::now(), random_seed())
+    }
+}
+
+impl Local for LocalService {
     fn node(&self, name_or_id: &str) -> Result<NodeView, Error> {
         let snapshot = self.snapshot();
         peermon_api::find_node(&snapshot, name_or_id)
             .map(|entry| NodeView::from_entry(entry, &snapshot, clock::now()))
-    }
-
-    fn best(&self, query: &BestQuery) -> Result<BestResponse, Error> {
-        peermon_node::best::rank(&self.snapshot(), query, clock::now(), random_seed())
     }
 
     fn zones(&self) -> Result<Vec<ZoneView>, Error> {
@@ -116,9 +117,7 @@ impl Service for LocalService {
     fn claims(&self) -> Result<Vec<ClaimView>, Error> {
         Ok(self.with_owners(peermon_api::claims(&self.snapshot(), clock::now())))
     }
-}
 
-impl Local for LocalService {
     fn latest(&self) -> Vec<Point> {
         self.0.read_samples();
         // A scraper takes the values as current.

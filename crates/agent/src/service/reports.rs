@@ -3,7 +3,7 @@
 use super::LocalService;
 use crate::clock;
 use crate::message::Message;
-use peermon_api::{DeviceStats, Error, ProcessesResponse, ReportKind, Service};
+use peermon_api::{DeviceStats, Error, Local, ProcessesResponse, ReportKind};
 use peermon_model::Series;
 
 impl LocalService {

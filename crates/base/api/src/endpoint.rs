@@ -31,6 +31,9 @@ pub trait Subscribe: Message {
     type Item: Message;
     /// Where the request is served, and to whom.
     const ROUTE: Route;
+    /// Whether a client skips the items that it cannot decode, because a newer daemon may send new
+    /// kinds.
+    const SKIPS_UNKNOWN_ITEMS: bool = false;
 
     /// Returns the name of the server-sent event for an encoded item, unless it is the default one.
     fn event_name(_item: &[u8]) -> Option<&'static str> {
@@ -309,7 +312,7 @@ impl<C: Connection + ?Sized> ConnectionExt for C {}
 /// The responses to the request `R`, as a blocking iterator.
 pub struct Subscription<R>(Receive, PhantomData<R>);
 
-/// The result of waiting on a [`Subscription`].
+/// The result of waiting on a [`Subscription`] or an [`EventStream`](crate::EventStream).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Next<T> {
     /// A response arrived.
@@ -321,13 +324,18 @@ pub enum Next<T> {
 }
 
 impl<R: Subscribe> Subscription<R> {
-    /// Waits up to `timeout` for the next response.
-    pub fn next_timeout(&mut self, timeout: Duration) -> Result<Next<R::Item>, Error> {
-        Ok(match (self.0)(timeout)? {
-            Next::Item(bytes) => Next::Item(codec::decode_item::<R>(&bytes)?),
-            Next::Timeout => Next::Timeout,
-            Next::Closed => Next::Closed,
-        })
+    /// Waits up to `timeout` for the next response. A skipped item ends the wait early.
+    pub fn next_timeout(&mut self, mut timeout: Duration) -> Result<Next<R::Item>, Error> {
+        loop {
+            match (self.0)(timeout)? {
+                Next::Item(bytes) => match codec::decode_item::<R>(&bytes) {
+                    Err(_) if R::SKIPS_UNKNOWN_ITEMS => timeout = Duration::ZERO,
+                    item => return item.map(Next::Item),
+                },
+                Next::Timeout => return Ok(Next::Timeout),
+                Next::Closed => return Ok(Next::Closed),
+            }
+        }
     }
 }
 

@@ -1,5 +1,5 @@
 //! Cluster events and the bounded channel that delivers them to a subscriber.
-use crate::{Route, Subscribe};
+use crate::{Next, Route, Subscribe};
 use serde::{Deserialize, Serialize};
 use std::sync::mpsc::{
     Receiver, RecvTimeoutError, SyncSender, TryRecvError, TrySendError, sync_channel,
@@ -17,6 +17,7 @@ pub struct WatchEvents {}
 impl Subscribe for WatchEvents {
     type Item = Event;
     const ROUTE: Route = Route::query("events").table_stream();
+    const SKIPS_UNKNOWN_ITEMS: bool = true;
 
     fn event_name(item: &[u8]) -> Option<&'static str> {
         let event: Event = serde_json::from_slice(item).ok()?;
@@ -94,17 +95,6 @@ struct Shared {
     waker: Mutex<Option<Waker>>,
 }
 
-/// The result of waiting for an event.
-#[derive(Clone, Debug, PartialEq)]
-pub enum NextEvent {
-    /// An event arrived.
-    Event(Event),
-    /// No event arrived before the timeout.
-    Timeout,
-    /// The sender closed the stream.
-    Closed,
-}
-
 impl EventStream {
     /// Queue capacity, enough for a few hundred nodes joining at once. Further events are dropped
     /// and counted.
@@ -125,28 +115,28 @@ impl EventStream {
 
     /// Waits up to `timeout` for the next event. Dropped events are reported first, as
     /// [`Event::Lost`].
-    pub fn next(&self, timeout: Duration) -> NextEvent {
+    pub fn next(&self, timeout: Duration) -> Next<Event> {
         if let Some(lost) = self.take_lost() {
-            return NextEvent::Event(lost);
+            return Next::Item(lost);
         }
         match self.queue.recv_timeout(timeout) {
-            Ok(e) => NextEvent::Event(e),
-            Err(RecvTimeoutError::Timeout) => NextEvent::Timeout,
-            Err(RecvTimeoutError::Disconnected) => NextEvent::Closed,
+            Ok(e) => Next::Item(e),
+            Err(RecvTimeoutError::Timeout) => Next::Timeout,
+            Err(RecvTimeoutError::Disconnected) => Next::Closed,
         }
     }
 
-    /// Polls for the next event without blocking. Never returns [`NextEvent::Timeout`].
-    pub fn poll(&self, context: &mut Context<'_>) -> Poll<NextEvent> {
+    /// Polls for the next event without blocking. Never returns [`Next::Timeout`].
+    pub fn poll(&self, context: &mut Context<'_>) -> Poll<Next<Event>> {
         if let Some(lost) = self.take_lost() {
-            return Poll::Ready(NextEvent::Event(lost));
+            return Poll::Ready(Next::Item(lost));
         }
 
         // Register the waker before checking the queue, to avoid a lost wake-up.
         *self.shared.waker() = Some(context.waker().clone());
         match self.queue.try_recv() {
-            Ok(e) => Poll::Ready(NextEvent::Event(e)),
-            Err(TryRecvError::Disconnected) => Poll::Ready(NextEvent::Closed),
+            Ok(e) => Poll::Ready(Next::Item(e)),
+            Err(TryRecvError::Disconnected) => Poll::Ready(Next::Closed),
             Err(TryRecvError::Empty) => Poll::Pending,
         }
     }
@@ -228,12 +218,12 @@ mod tests {
     #[test]
     fn events_arrive_in_order_before_close() {
         let (sink, stream) = EventStream::pair();
-        assert_eq!(stream.next(NO_WAIT), NextEvent::Timeout);
+        assert_eq!(stream.next(NO_WAIT), Next::Timeout);
         assert!(sink.send(record(1)) && sink.send(record(2)));
         drop(sink);
-        assert_eq!(stream.next(NO_WAIT), NextEvent::Event(record(1)));
-        assert_eq!(stream.next(NO_WAIT), NextEvent::Event(record(2)));
-        assert_eq!(stream.next(NO_WAIT), NextEvent::Closed);
+        assert_eq!(stream.next(NO_WAIT), Next::Item(record(1)));
+        assert_eq!(stream.next(NO_WAIT), Next::Item(record(2)));
+        assert_eq!(stream.next(NO_WAIT), Next::Closed);
     }
 
     #[test]
@@ -245,14 +235,11 @@ mod tests {
                 "a full queue should not disconnect the sink"
             );
         }
-        assert_eq!(
-            stream.next(NO_WAIT),
-            NextEvent::Event(Event::Lost { count: 7 })
-        );
-        assert_eq!(stream.next(NO_WAIT), NextEvent::Event(record(0)));
+        assert_eq!(stream.next(NO_WAIT), Next::Item(Event::Lost { count: 7 }));
+        assert_eq!(stream.next(NO_WAIT), Next::Item(record(0)));
         assert!(sink.send(record(9999)));
         let rest = std::iter::from_fn(|| match stream.next(NO_WAIT) {
-            NextEvent::Event(e) => Some(e),
+            Next::Item(e) => Some(e),
             _ => None,
         });
         assert_eq!(rest.last(), Some(record(9999)));
@@ -285,15 +272,12 @@ mod tests {
         assert_eq!(stream.poll(&mut cx), Poll::Pending);
         sink.send(record(1));
         assert_eq!(calls.0.load(Ordering::SeqCst), 1);
-        assert_eq!(
-            stream.poll(&mut cx),
-            Poll::Ready(NextEvent::Event(record(1)))
-        );
+        assert_eq!(stream.poll(&mut cx), Poll::Ready(Next::Item(record(1))));
         assert_eq!(stream.poll(&mut cx), Poll::Pending);
 
         drop(sink);
         assert_eq!(calls.0.load(Ordering::SeqCst), 2);
-        assert_eq!(stream.poll(&mut cx), Poll::Ready(NextEvent::Closed));
+        assert_eq!(stream.poll(&mut cx), Poll::Ready(Next::Closed));
     }
 
     #[test]

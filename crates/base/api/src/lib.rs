@@ -1,9 +1,8 @@
 //! The interface between the daemon and its frontends.
 //!
 //! Every request is an endpoint: a type that implements [`Call`] or [`Subscribe`], and is served on
-//! behalf of a [`Caller`]. [`Service`] has a method for each endpoint that reads the cluster table,
-//! so that a frontend works the same inside the daemon and through a client. A client has both, as
-//! an [`Api`].
+//! behalf of a [`Caller`]. A client sends them over a [`Connection`]. Inside the daemon, handlers
+//! and frontends read its state through [`Local`].
 //!
 //! The doc comments of the serialisable types also appear in the OpenAPI document.
 
@@ -53,7 +52,7 @@ pub use discovery::{
 };
 pub use endpoint::*;
 pub use error::Error;
-pub use events::{Event, EventSink, EventStream, NextEvent, WatchEvents};
+pub use events::{Event, EventSink, EventStream, WatchEvents};
 pub use health::{HealthResponse, PeerHealthView, ProbeView, Reachability, ReasonView};
 pub use journal::JournalEvent;
 pub use live::{LiveNode, LiveQuery, LiveReader, LiveRow, LiveUpdate};
@@ -69,19 +68,22 @@ pub use view::{claims, find_node, list_nodes, select_nodes, zones};
 use peermon_model::{Point, SeriesId};
 use std::borrow::Cow;
 
-/// Reads a node's view of the cluster. Every role may call every method.
-///
-/// In the daemon, no method waits for the gossip thread, a disk or another node.
-pub trait Service: Send + Sync {
+/// Lists and ranks the nodes inside the daemon, without encoding them.
+pub trait ClusterTable: Send + Sync {
     /// Returns the nodes that match `query`, sorted by name and then ID unless `query.order` is
     /// set.
     fn nodes(&self, query: &NodesQuery) -> Result<Vec<NodeView>, Error>;
 
-    /// Looks up a node by name, full ID, or an ID prefix of at least 4 digits.
-    fn node(&self, name_or_id: &str) -> Result<NodeView, Error>;
-
     /// Ranks the eligible nodes for a job, best first.
     fn best(&self, query: &BestQuery) -> Result<BestResponse, Error>;
+}
+
+/// The daemon's state, from which it answers `/metrics` and the endpoints about the cluster table.
+///
+/// No method waits for the gossip thread, a disk or another node.
+pub trait Local: ClusterTable {
+    /// Looks up a node by name, full ID, or an ID prefix of at least 4 digits.
+    fn node(&self, name_or_id: &str) -> Result<NodeView, Error>;
 
     /// Returns all zones: the local zone first, then the others by name.
     fn zones(&self) -> Result<Vec<ZoneView>, Error>;
@@ -97,15 +99,7 @@ pub trait Service: Send + Sync {
 
     /// Returns all active claims in the cluster.
     fn claims(&self) -> Result<Vec<ClaimView>, Error>;
-}
 
-/// A client's access to both the cluster table and the endpoints.
-pub trait Api: Service + Connection {}
-
-impl<T: Service + Connection> Api for T {}
-
-/// Extends [`Service`] with data that is only available inside the daemon process.
-pub trait Local: Service {
     /// Returns the latest sample of every series on this node, sorted by key. This counts as
     /// demand for the collectors that only run while their metrics are read.
     fn latest(&self) -> Vec<Point>;

@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 ///
 /// # Errors
 ///
-/// Fails like [`crate::Service::node`], or with [`Error::Unavailable`] if the node is down or
+/// Fails like [`crate::GetNode`], or with [`Error::Unavailable`] if the node is down or
 /// cannot be reached over TCP within a few seconds.
 pub fn report<T: Report>(daemon: &dyn Connection, node: Option<&str>) -> Result<T, Error> {
     match node {

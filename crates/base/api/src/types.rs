@@ -68,6 +68,13 @@ pub struct GetNode {
     pub node: String,
 }
 
+impl GetNode {
+    /// Creates the request for a name or ID.
+    pub fn new(node: &str) -> GetNode {
+        GetNode { node: node.into() }
+    }
+}
+
 impl Call for GetNode {
     type Response = NodeView;
     const ROUTE: Route = Route::query("nodes/{node}");

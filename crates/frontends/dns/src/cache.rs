@@ -5,7 +5,7 @@ use crate::names::{self, ID_DIGITS_MIN};
 use crate::zone::Zone;
 use hickory_proto::rr::Name;
 use peermon_api::{
-    BestNode, BestQuery, Error, FactValue, NodeView, NodesQuery, RankBy, Service, State,
+    BestNode, BestQuery, ClusterTable, Error, FactValue, NodeView, NodesQuery, RankBy, State,
 };
 use peermon_model::Instant;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -156,15 +156,15 @@ pub(crate) enum RankingKind {
 
 type Ranking = Arc<Vec<BestNode>>;
 
-/// A read-through cache in front of the [`Service`].
+/// A read-through cache in front of the [`ClusterTable`].
 pub(crate) struct NodeCache {
-    service: Arc<dyn Service>,
+    service: Arc<dyn ClusterTable>,
     nodes: Option<(Instant, Arc<NodeIndex>)>,
     rankings: Vec<(RankingKind, Instant, Ranking)>,
 }
 
 impl NodeCache {
-    pub(crate) fn new(service: Arc<dyn Service>) -> NodeCache {
+    pub(crate) fn new(service: Arc<dyn ClusterTable>) -> NodeCache {
         NodeCache {
             service,
             nodes: None,

@@ -10,9 +10,9 @@
 //! | `_NAME._tcp.ZONE`, `_NAME._udp.ZONE` | SRV of the same instances |
 //! | `ns.ZONE` | A and AAAA of this server, unless other name servers are configured |
 //!
-//! [`Responder`] builds responses from [`peermon_api::Service`] without network I/O. [`Server`]
-//! runs it on its own thread and enforces the [`limits`]. Recursion, zone transfers and DNSSEC are
-//! not supported.
+//! [`Responder`] builds responses from a [`peermon_api::ClusterTable`] without network I/O.
+//! [`Server`] runs it on its own thread and enforces the [`limits`]. Recursion, zone transfers and
+//! DNSSEC are not supported.
 //!
 //! The [`ddns`] module points a record on an external server at the best nodes.
 //!

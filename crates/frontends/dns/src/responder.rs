@@ -10,7 +10,7 @@ use crate::zone::Zone;
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, ResponseCode};
 use hickory_proto::rr::rdata::{A, AAAA, HINFO, NS as NsData, SOA, SRV, TXT};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
-use peermon_api::{Error, Service};
+use peermon_api::{ClusterTable, Error};
 use peermon_model::Instant;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ impl Lookup {
 
 impl Responder {
     /// Creates a responder that reads nodes from `service`.
-    pub fn new(zone: Zone, service: Arc<dyn Service>, counters: Arc<Counters>) -> Responder {
+    pub fn new(zone: Zone, service: Arc<dyn ClusterTable>, counters: Arc<Counters>) -> Responder {
         Responder {
             zone,
             cache: NodeCache::new(service),

@@ -10,7 +10,7 @@ use crate::rate::RateLimiter;
 use crate::responder::{Responder, Transport};
 use crate::services::ServiceLookup;
 use crate::zone::{self, Zone};
-use peermon_api::Service;
+use peermon_api::ClusterTable;
 use peermon_model::{AllowList, Instant};
 use socket2::{Domain, Socket, Type};
 use std::collections::HashMap;
@@ -75,7 +75,7 @@ impl Server {
     /// Fails if the configuration is invalid or an address cannot be bound.
     pub fn start(
         config: &Config,
-        service: Arc<dyn Service>,
+        service: Arc<dyn ClusterTable>,
         services: Option<ServiceLookup>,
         runtime: &Handle,
     ) -> Result<Server, StartError> {

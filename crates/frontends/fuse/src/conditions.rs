@@ -4,11 +4,11 @@ use crate::control::{clauses, parse_seconds};
 use crate::failure::{Failure, Result};
 use crate::layout::Name;
 use crate::members::Members;
-use crate::{Daemon, TICK, workers};
+use crate::{TICK, workers};
 use fuser::{Errno, PollNotifier};
 use parking_lot::{Condvar, Mutex};
 use peermon_api::channels::{Wait, WatchEvent};
-use peermon_api::{ConnectionExt, Next, Subscription};
+use peermon_api::{Connection, ConnectionExt, Next, Subscription};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -117,7 +117,7 @@ impl Condition {
     pub(crate) fn set(
         self: Arc<Self>,
         text: &str,
-        daemon: Arc<dyn Daemon>,
+        daemon: Arc<dyn Connection>,
         members: Arc<Members>,
     ) -> Result<()> {
         let request = parse(&self.node, text)?;

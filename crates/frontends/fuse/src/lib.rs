@@ -26,7 +26,7 @@ mod workers;
 pub use enter::{Namespace, RemoteNode, SpawnError};
 
 use fuser::{Config, MountOption, Session, SessionACL};
-use peermon_api::{Connection, Service};
+use peermon_api::Connection;
 use rustix::io::Errno;
 use std::io;
 use std::path::Path;
@@ -37,11 +37,6 @@ use std::time::Duration;
 
 /// How often a waiting thread checks whether it is still needed.
 const TICK: Duration = Duration::from_millis(200);
-
-/// A client of the local daemon. Its timeouts bound the time for which a file operation can block.
-pub trait Daemon: Service + Connection {}
-
-impl<T: Service + Connection> Daemon for T {}
 
 /// The settings of a mount.
 #[derive(Clone, Copy, Debug)]
@@ -56,14 +51,15 @@ pub struct Options {
 
 /// Mounts the file system and returns the thread that serves it until it is unmounted.
 ///
-/// A mount that a killed process left at `directory` is replaced.
+/// A mount that a killed process left at `directory` is replaced. The timeouts of `daemon` bound
+/// the time for which a file operation can block.
 ///
 /// # Errors
 ///
 /// Fails if the daemon does not respond or the mount is refused.
 pub fn mount(
     directory: &Path,
-    daemon: Arc<dyn Daemon>,
+    daemon: Arc<dyn Connection>,
     options: Options,
 ) -> io::Result<JoinHandle<io::Result<()>>> {
     if rustix::fs::statfs(directory).err() == Some(Errno::NOTCONN) {

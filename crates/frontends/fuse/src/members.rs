@@ -1,11 +1,11 @@
 //! Tracks the nodes' states and whether the daemon responds, so that requests can fail at once.
 
 use crate::failure::{Failure, Result};
-use crate::{Daemon, TICK, workers};
+use crate::{TICK, workers};
 use fuser::Errno;
 use parking_lot::Mutex;
 use peermon_api::files::WatchMembers;
-use peermon_api::{ConnectionExt, Next, State, Subscription};
+use peermon_api::{Connection, ConnectionExt, Next, State, Subscription};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ pub(crate) struct Members {
 
 impl Members {
     /// Fetches the states and follows them until the result is dropped.
-    pub(crate) fn start(daemon: Arc<dyn Daemon>) -> Result<Arc<Members>> {
+    pub(crate) fn start(daemon: Arc<dyn Connection>) -> Result<Arc<Members>> {
         let members = Arc::new(Members::default());
         let mut subscription = Some(members.receive(&*daemon, None)?);
 
@@ -73,7 +73,7 @@ impl Members {
     /// Applies one update, subscribing first if necessary.
     fn receive(
         &self,
-        daemon: &dyn Daemon,
+        daemon: &dyn Connection,
         subscription: Option<Subscription<WatchMembers>>,
     ) -> Result<Subscription<WatchMembers>> {
         let mut subscription =

@@ -1,14 +1,13 @@
 //! The files that are generated from one request when they are opened.
 
-use crate::Daemon;
 use crate::failure::Result;
 use crate::layout::Report;
 use crate::source::{format_value, series_key};
 use peermon_api::channels::ListMetrics;
-use peermon_api::{BestQuery, ConnectionExt, NodeView, NodesQuery, State};
+use peermon_api::{BestQuery, Connection, ConnectionExt, GetNode, NodeView, NodesQuery, State};
 use peermon_model::vitals::VITALS;
 
-pub(crate) fn generate(daemon: &dyn Daemon, report: &Report) -> Result<String> {
+pub(crate) fn generate(daemon: &dyn Connection, report: &Report) -> Result<String> {
     Ok(match report {
         Report::Nodes => {
             let query = NodesQuery {
@@ -16,18 +15,18 @@ pub(crate) fn generate(daemon: &dyn Daemon, report: &Report) -> Result<String> {
                 ..NodesQuery::default()
             };
             daemon
-                .nodes(&query)?
+                .call(&query)?
                 .into_iter()
                 .map(|node| node.name + "\n")
                 .collect()
         }
         Report::Best => {
-            let best = daemon.best(&BestQuery::default())?.best;
+            let best = daemon.call(&BestQuery::default())?.best;
             best.into_iter().map(|node| node.name + "\n").collect()
         }
-        Report::Table => table(&daemon.nodes(&NodesQuery::default())?),
+        Report::Table => table(&daemon.call(&NodesQuery::default())?),
         Report::Status(node) => {
-            let node = daemon.node(node)?;
+            let node = daemon.call(&GetNode::new(node))?;
             format!(
                 "state {}\nage_seconds {}\nstate_seconds {:.0}\nzone {}\nid {}\n",
                 state(&node),

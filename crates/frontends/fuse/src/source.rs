@@ -1,12 +1,12 @@
 //! Turns subscriptions into file contents.
 
+use crate::TICK;
 use crate::failure::{Failure, Result};
 use crate::layout::Item;
-use crate::{Daemon, TICK};
 use fuser::Errno;
 use peermon_api::channels::{ListMetrics, Watch, WatchEvent, WatchSample, WatchUpdate};
 use peermon_api::files::WatchFile;
-use peermon_api::{ConnectionExt, FactValue, Next, Subscription};
+use peermon_api::{Connection, ConnectionExt, FactValue, GetNode, Next, Subscription};
 use peermon_model::{Float, Selector, SeriesKey, Timestamp, names};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +32,11 @@ pub(crate) trait Source {
 }
 
 /// Subscribes to `item` with the values of its control files.
-pub(crate) fn open(daemon: &dyn Daemon, item: &Item, controls: &Watch) -> Result<Box<dyn Source>> {
+pub(crate) fn open(
+    daemon: &dyn Connection,
+    item: &Item,
+    controls: &Watch,
+) -> Result<Box<dyn Source>> {
     let source = subscribe(daemon, item, controls)?;
 
     // A subscription would wait for a missing metric to appear.
@@ -58,7 +62,7 @@ pub(crate) fn open(daemon: &dyn Daemon, item: &Item, controls: &Watch) -> Result
     Ok(source)
 }
 
-fn subscribe(daemon: &dyn Daemon, item: &Item, controls: &Watch) -> Result<Box<dyn Source>> {
+fn subscribe(daemon: &dyn Connection, item: &Item, controls: &Watch) -> Result<Box<dyn Source>> {
     let request = match item {
         Item::Proc(node, file) => {
             let request = file_request(node, file, controls);
@@ -104,7 +108,7 @@ fn as_query(name: &str) -> String {
 }
 
 /// Checks the values of an item's control files.
-pub(crate) fn validate(daemon: &dyn Daemon, item: &Item, controls: &Watch) -> Result<()> {
+pub(crate) fn validate(daemon: &dyn Connection, item: &Item, controls: &Watch) -> Result<()> {
     match item {
         Item::Proc(node, file) => Ok(file_request(node, file, controls).validate().map(drop)?),
         _ => subscribe(daemon, item, controls).map(drop),
@@ -175,8 +179,8 @@ struct Fact {
 }
 
 impl Fact {
-    fn fetch(daemon: &dyn Daemon, node: &str, name: &str) -> Result<Fact> {
-        let text = match daemon.node(node)?.facts.remove(name) {
+    fn fetch(daemon: &dyn Connection, node: &str, name: &str) -> Result<Fact> {
+        let text = match daemon.call(&GetNode::new(node))?.facts.remove(name) {
             Some(FactValue::Number(number)) => format!("{number}\n"),
             Some(FactValue::Text(text)) => text + "\n",
             None => {

@@ -6,13 +6,13 @@ use crate::control::Control;
 use crate::failure::{Failure, Result};
 use crate::layout::{Directory, Entry, Item};
 use crate::members::Members;
-use crate::{Daemon, Options, reports, source};
+use crate::{Options, reports, source};
 use fuser::Errno;
 use parking_lot::Mutex;
-use peermon_api::ConnectionExt;
 use peermon_api::channels::{
     ChannelScope, CreateChannel, DeleteChannel, ListChannels, ListMetrics, SetChannel, Watch,
 };
+use peermon_api::{Connection, ConnectionExt, GetNode};
 use peermon_model::{Selector, Timestamp};
 use peermon_targets::ListTargets;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -28,7 +28,7 @@ const NEW_CHANNEL_SELECTOR: &str = "cpu.busy";
 
 pub(crate) struct Tree {
     pub(crate) conditions: Conditions,
-    daemon: Arc<dyn Daemon>,
+    daemon: Arc<dyn Connection>,
     options: Options,
     members: Arc<Members>,
     cache: Arc<Cache>,
@@ -40,7 +40,7 @@ pub(crate) struct Tree {
 }
 
 impl Tree {
-    pub(crate) fn new(daemon: Arc<dyn Daemon>, options: Options) -> Result<Tree> {
+    pub(crate) fn new(daemon: Arc<dyn Connection>, options: Options) -> Result<Tree> {
         Ok(Tree {
             conditions: Conditions::default(),
             members: Members::start(Arc::clone(&daemon))?,
@@ -288,7 +288,7 @@ impl Tree {
             });
         Ok(self
             .daemon()?
-            .node(node)?
+            .call(&GetNode::new(node))?
             .vitals
             .into_keys()
             .chain(in_use)
@@ -311,7 +311,7 @@ impl Tree {
     }
 
     /// Returns the daemon unless it is known to be unavailable.
-    fn daemon(&self) -> Result<&dyn Daemon> {
+    fn daemon(&self) -> Result<&dyn Connection> {
         self.members.check(None)?;
         Ok(&*self.daemon)
     }

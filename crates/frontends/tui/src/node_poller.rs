@@ -4,7 +4,7 @@
 use crate::app::Input;
 use crate::processes::NodeStats;
 use peermon_api::gpus::ListGpus;
-use peermon_api::{Api, ConnectionExt, report};
+use peermon_api::{Connection, ConnectionExt, report};
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, TryRecvError, sync_channel};
@@ -19,7 +19,7 @@ pub(crate) struct NodePoller(SyncSender<()>);
 impl NodePoller {
     /// Fetches the details of the node `id` once, and again after each [`NodePoller::refresh`].
     pub(crate) fn start(
-        service: Arc<dyn Api>,
+        service: Arc<dyn Connection>,
         id: String,
         inputs: SyncSender<Input>,
     ) -> io::Result<NodePoller> {
@@ -44,7 +44,7 @@ impl NodePoller {
     }
 }
 
-fn fetch(service: &dyn Api, id: &str) -> NodeStats {
+fn fetch(service: &dyn Connection, id: &str) -> NodeStats {
     let mut stats = match report(service, Some(id)) {
         Ok(health) => NodeStats {
             id: id.into(),

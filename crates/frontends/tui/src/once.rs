@@ -7,7 +7,7 @@ use crate::poller;
 use crate::table::{ClusterState, Totals};
 use crate::text::width;
 use crate::theme::Theme;
-use peermon_api::{Api, NodeView, ZoneView};
+use peermon_api::{Connection, NodeView, ZoneView};
 use peermon_expr::Error as ExpressionError;
 use peermon_model::Instant;
 use ratatui::buffer::Buffer;
@@ -81,7 +81,7 @@ pub struct ReportTotals {
 ///
 /// See [`ReportError`].
 pub fn render_text(
-    service: &dyn Api,
+    service: &dyn Connection,
     options: &Options,
     columns: u16,
 ) -> Result<String, ReportError> {
@@ -127,7 +127,7 @@ pub fn render_text(
 /// # Errors
 ///
 /// See [`ReportError`].
-pub fn report(service: &dyn Api, options: &Options) -> Result<Report, ReportError> {
+pub fn report(service: &dyn Connection, options: &Options) -> Result<Report, ReportError> {
     let alerts = poller::fetch_alerts(service);
     let cluster = poller::fetch_cluster(service, &alerts).map_err(ReportError::Daemon)?;
     let best = cluster.best.iter().map(|node| node.id.clone()).collect();

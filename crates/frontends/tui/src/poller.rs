@@ -10,8 +10,8 @@ use crate::processes::ProcessDetails;
 use crate::table::{BEST_COUNT, ClusterState};
 use crate::targets;
 use peermon_api::{
-    Alert, AlertSeverity, Api, BestQuery, ConnectionExt, Error, ListAlerts, NodesQuery,
-    SeriesQuery, Service,
+    Alert, AlertSeverity, BestQuery, Connection, ConnectionExt, Error, ListAlerts, ListZones,
+    NodesQuery, SeriesQuery,
 };
 use peermon_model::Backoff;
 use std::collections::BTreeSet;
@@ -45,7 +45,7 @@ pub type ProcessInspector = Arc<dyn Fn(u32, Option<u64>) -> Option<ProcessDetail
 /// Handle of the polling and process inspection threads. After it is dropped, they exit as soon as
 /// their current blocking call returns.
 pub(crate) struct Poller {
-    service: Arc<dyn Api>,
+    service: Arc<dyn Connection>,
     input_tx: SyncSender<Input>,
     commands: Sender<Command>,
     /// Inspection has its own thread because reading `/proc` files of a hung process can block.
@@ -55,7 +55,7 @@ pub(crate) struct Poller {
 
 impl Poller {
     pub(crate) fn start(
-        service: Arc<dyn Api>,
+        service: Arc<dyn Connection>,
         interval: Duration,
         inspector: Option<ProcessInspector>,
     ) -> Result<Poller, String> {
@@ -138,7 +138,7 @@ impl Poller {
         name: &str,
         interval: Duration,
         mut request: R,
-        fetch: fn(&dyn Api, R) -> Input,
+        fetch: fn(&dyn Connection, R) -> Input,
     ) -> std::io::Result<Sender<R>> {
         let (requests, changes) = channel();
         let daemon = Arc::clone(&self.service);
@@ -186,7 +186,7 @@ impl Poller {
 }
 
 fn run(
-    service: &dyn Api,
+    service: &dyn Connection,
     mut interval: Duration,
     command_rx: &Receiver<Command>,
     input_tx: &SyncSender<Input>,
@@ -258,7 +258,7 @@ fn run(
 /// If the time since the last response would leave a gap in the sparklines (at startup, after an
 /// outage or a pause, or with a long interval), this also fetches and sends the missing history.
 fn deliver(
-    service: &dyn Api,
+    service: &dyn Connection,
     cluster: ClusterState,
     alerts: &mut Vec<Alert>,
     last_response: &mut Option<Instant>,
@@ -291,7 +291,7 @@ fn deliver(
 }
 
 /// Fetches the last `seconds` of history, at the highest resolution that fits in one response.
-fn fetch_history(service: &dyn Api, nodes: usize, seconds: usize) -> Option<RawHistory> {
+fn fetch_history(service: &dyn Connection, nodes: usize, seconds: usize) -> Option<RawHistory> {
     let max_points = SeriesQuery::VALUES_MAX / (nodes.max(1) * METRICS.len());
     let query = SeriesQuery {
         metric: METRICS.iter().map(|a| (*a).to_string()).collect(),
@@ -300,7 +300,7 @@ fn fetch_history(service: &dyn Api, nodes: usize, seconds: usize) -> Option<RawH
         ..SeriesQuery::default()
     };
 
-    let response = service.series(&query).ok()?;
+    let response = service.call(&query).ok()?;
     let series = response.series.into_iter().map(|s| HistorySeries {
         node: s.id,
         metric: s.metric,
@@ -314,7 +314,7 @@ fn fetch_history(service: &dyn Api, nodes: usize, seconds: usize) -> Option<RawH
 }
 
 /// Fetches the firing alerts, or none if the daemon cannot list them.
-pub(crate) fn fetch_alerts(service: &dyn Api) -> Vec<Alert> {
+pub(crate) fn fetch_alerts(service: &dyn Connection) -> Vec<Alert> {
     let mut alerts = service
         .call(&ListAlerts::default())
         .unwrap_or_default()
@@ -330,7 +330,7 @@ pub(crate) fn unsuppressed(alerts: &[Alert]) -> Vec<Alert> {
 
 /// Fetches the nodes, the zones and the best nodes.
 pub(crate) fn fetch_cluster(
-    service: &dyn Service,
+    service: &dyn Connection,
     alerts: &[Alert],
 ) -> Result<ClusterState, Error> {
     let critical: BTreeSet<_> = alerts
@@ -338,13 +338,13 @@ pub(crate) fn fetch_cluster(
         .filter(|alert| alert.severity == AlertSeverity::Critical)
         .map(|alert| alert.node.clone())
         .collect();
-    let nodes = service.nodes(&NodesQuery::default())?;
-    let best = service.best(&BestQuery {
+    let nodes = service.call(&NodesQuery::default())?;
+    let best = service.call(&BestQuery {
         n: BEST_COUNT,
         top_tier: true,
         ..BestQuery::default()
     })?;
-    let zones = service.zones()?;
+    let zones = service.call(&ListZones {})?;
     Ok(ClusterState {
         nodes,
         best: best.best,

@@ -6,7 +6,7 @@ use crate::charts::ChartRequest;
 use crate::node_poller::NodePoller;
 use crate::poller::{Poller, ProcessInspector};
 use crate::processes::NodeStats;
-use peermon_api::Api;
+use peermon_api::Connection;
 use peermon_model::Instant;
 use ratatui::backend::CrosstermBackend;
 use ratatui::crossterm::event::{self, Event};
@@ -49,7 +49,7 @@ type Screen = Terminal<CrosstermBackend<BufWriter<Stdout>>>;
 ///
 /// Returns a message if an option is invalid, the first request fails or terminal I/O fails.
 pub fn run(
-    service: Arc<dyn Api>,
+    service: Arc<dyn Connection>,
     options: &Options,
     mouse: bool,
     inspector: Option<ProcessInspector>,

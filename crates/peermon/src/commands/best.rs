@@ -4,7 +4,7 @@ use crate::hosts::connect_hosts;
 use crate::output::{Cell, Column, Output, Screen, Table, age, bytes, number, sanitise, wrap};
 use crate::selection::{CountArg, SelectionArgs, no_eligible_nodes, warn_if_busy, warn_if_too_few};
 use owo_colors::Style;
-use peermon_api::{Api, BestNode, BestQuery, BestResponse, ConnectionExt, RankBy};
+use peermon_api::{BestNode, BestQuery, BestResponse, Connection, ConnectionExt, RankBy};
 use peermon_placement::lsf::Lsf;
 use std::io::Write;
 
@@ -70,7 +70,11 @@ pub(crate) enum Ranking {
     Expression,
 }
 
-pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let query = BestQuery {
         explain: args.explain,
         ..args.choice.query(args.count.n)
@@ -89,7 +93,7 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
     let response = match (args.claim, &args.service) {
         (Some(_), _) => service.call(&choose_request(query.clone(), args.claim, None))?,
         (None, Some(name)) => super::service::best_nodes(service, &query, name)?,
-        (None, None) => service.best(&query)?,
+        (None, None) => service.call(&query)?,
     };
 
     match (args.json, args.explain) {
@@ -232,7 +236,7 @@ mod tests {
     use crate::output::capture;
     use crate::testing::{FakeService, check_text, terminal};
     use clap::Parser;
-    use peermon_api::Service;
+    use peermon_api::ListClaims;
 
     #[derive(Parser)]
     struct TestCli {
@@ -358,7 +362,7 @@ mod tests {
     fn nodes_are_claimed_only_on_request() {
         let fake = FakeService::five_nodes();
         let claims = || {
-            fake.claims()
+            fake.call(&ListClaims {})
                 .expect("claims")
                 .iter()
                 .map(|c| (c.cpus, c.gpus, c.left_seconds))

@@ -6,7 +6,7 @@ use crate::output::{Output, Progress, sanitise};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use peermon_api::diagnostics::{Diagnostics, GetClusterDiagnostics, GetNodeDiagnostics};
-use peermon_api::{Api, ConnectionExt, Error};
+use peermon_api::{Connection, ConnectionExt, Error, GetNode, GetStatus};
 use peermon_model::Timestamp;
 use serde::Serialize;
 use serde_json::Value;
@@ -37,7 +37,7 @@ pub(super) fn run(
     file: &Path,
     nodes: Option<&str>,
     json: bool,
-    daemon: &dyn Api,
+    daemon: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let cannot_write = |error: io::Error| {
@@ -52,7 +52,7 @@ pub(super) fn run(
     }
     let names = match nodes {
         Some(text) => expand(text, daemon)?.unwrap_or_else(|| vec![text.into()]),
-        None => vec![daemon.status()?.name],
+        None => vec![daemon.call(&GetStatus {})?.name],
     };
 
     let mut bundle = Bundle::new();
@@ -63,7 +63,9 @@ pub(super) fn run(
         match daemon.call(&GetNodeDiagnostics { node: name.clone() }) {
             Ok(diagnostics) => bundle.add_node(name, diagnostics)?,
             // The only name is a mistake.
-            Err(error @ Error::NotFound(_)) if daemon.node(name).is_err() && names.len() == 1 => {
+            Err(error @ Error::NotFound(_))
+                if daemon.call(&GetNode::new(name)).is_err() && names.len() == 1 =>
+            {
                 progress.hide(output)?;
                 return Err(error.into());
             }

@@ -1,7 +1,7 @@
 use crate::Failure;
 use crate::output::{Cell, Column, Output, Table, bytes, number, sanitise};
 use owo_colors::Style;
-use peermon_api::{Api, CancelClaim, ClaimView, ConnectionExt};
+use peermon_api::{CancelClaim, ClaimView, Connection, ConnectionExt, ListClaims};
 
 /// List or remove temporary reservations
 ///
@@ -55,7 +55,11 @@ struct Cancel {
     json: bool,
 }
 
-pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     if let Some(Action::Remove(cancel)) = &args.action {
         let mut cancelled = Vec::new();
         let mut errors = Vec::new();
@@ -82,7 +86,7 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
         };
     }
 
-    let claims = service.claims()?;
+    let claims = service.call(&ListClaims {})?;
 
     let mut table = Table::new(&[
         Column::text("NODE", 255).shrinks_to(14),

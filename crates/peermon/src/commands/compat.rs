@@ -11,7 +11,7 @@ use crate::hosts::connect_hosts;
 use crate::output::{Cell, Column, Output, Table, number};
 use crate::selection::{parse_count, select_nodes};
 use clap::Parser;
-use peermon_api::{Api, BestQuery, BestResponse, FactValue, NodeView, RankBy};
+use peermon_api::{BestQuery, BestResponse, Connection, FactValue, NodeView, RankBy};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
@@ -146,7 +146,7 @@ impl CommonArgs {
 
     fn list(
         &self,
-        service: &dyn Api,
+        service: &dyn Connection,
         response: &BestResponse,
         output: &mut Output<'_>,
     ) -> Result<(), Failure> {
@@ -186,7 +186,7 @@ impl SmarterSsh {
         self.run_with(&connect(&self.common.connection())?, output)
     }
 
-    fn run_with(&self, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+    fn run_with(&self, service: &dyn Connection, output: &mut Output<'_>) -> Result<(), Failure> {
         let query = self
             .common
             .query(self.n.unwrap_or(1), BestQuery::default().mem_delta);
@@ -215,7 +215,7 @@ impl AutoMpiGen {
         self.run_with(&connect(&self.common.connection())?, output)
     }
 
-    fn run_with(&self, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+    fn run_with(&self, service: &dyn Connection, output: &mut Output<'_>) -> Result<(), Failure> {
         let n = if self.cpus { BestQuery::N_MAX } else { self.n };
         let mut response = select_nodes(service, &self.common.query(n, HOSTFILE_MEM_DELTA))?;
 
@@ -257,7 +257,7 @@ impl AutoMpiGen {
 
     fn write(
         &self,
-        service: &dyn Api,
+        service: &dyn Connection,
         file: &Path,
         response: &BestResponse,
     ) -> Result<(), Failure> {

@@ -8,7 +8,7 @@ use crate::{Failure, group, sort};
 use clap::{Arg, Command};
 use clap_complete::env::Shells;
 use clap_complete::{ArgValueCompleter, CompleteEnv, CompletionCandidate, Shell};
-use peermon_api::{ConnectionExt, NodeView, NodesQuery, Service};
+use peermon_api::{ConnectionExt, NodeView, NodesQuery};
 use peermon_client::Client;
 use peermon_history::api::StoredMetricsQuery;
 use peermon_model::{Registry, names};
@@ -171,7 +171,7 @@ fn fetch(names: Names) -> Result<Known, Failure> {
     let mut known = Known::default();
     match names {
         Names::Series => known.stored_metrics = client.call(&StoredMetricsQuery {})?,
-        _ => known.nodes = client.nodes(&NodesQuery::default())?,
+        _ => known.nodes = client.call(&NodesQuery::default())?,
     }
     Ok(known)
 }
@@ -194,7 +194,7 @@ mod tests {
     use crate::testing::FakeService;
 
     fn known() -> Known {
-        let nodes = FakeService::five_nodes().nodes(&NodesQuery::default());
+        let nodes = FakeService::five_nodes().call(&NodesQuery::default());
         Known {
             nodes: nodes.expect("node list"),
             stored_metrics: vec!["http_requests_total".into()],

@@ -2,13 +2,15 @@
 
 use crate::Failure;
 use crate::output::{Cell, Column, Output, Table, bytes, number, percent, rate, seconds};
-use peermon_api::{Api, CpuView, DeviceStats, DiskView, FileSystemView, GpuView, InterfaceView};
+use peermon_api::{
+    Connection, CpuView, DeviceStats, DiskView, FileSystemView, GpuView, InterfaceView,
+};
 use peermon_model::{Unit, units};
 
 pub(super) fn run(
     node: Option<&str>,
     json: bool,
-    client: &dyn Api,
+    client: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let stats: DeviceStats = peermon_api::report(client, node)?;

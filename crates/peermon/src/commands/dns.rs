@@ -3,7 +3,10 @@ use crate::duration::whole_seconds;
 use crate::output::{Output, sanitise};
 use crate::selection::SelectionArgs;
 use crate::signals;
-use peermon_api::{Api, BestNode, BestQuery, ConnectionExt, EventStream, NextEvent, NodesQuery};
+use peermon_api::{
+    BestNode, BestQuery, Connection, ConnectionExt, GetStatus, Next, NodesQuery, Subscription,
+    WatchEvents,
+};
 use peermon_dns::ddns::election::{ClusterView, Election, NAME_BYTES_MAX, announcement};
 use peermon_dns::ddns::exchange::NameServer;
 use peermon_dns::ddns::{self, Action, Key, Name, Settings, Updater, format_addresses};
@@ -105,7 +108,11 @@ impl Args {
 
 const DNS_PORT: u16 = 53;
 
-pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let name = ddns::parse_name(&args.name).map_err(failure)?;
     if announcement(&name).len() > NAME_BYTES_MAX {
         return Err(Failure::new(format!(
@@ -226,7 +233,7 @@ fn resolve_server(text: &str) -> Result<SocketAddr, Failure> {
 /// Sends (or, with `--dry-run`, prints) a single update without leader election.
 fn update_once(
     args: &Args,
-    service: &dyn Api,
+    service: &dyn Connection,
     server: &NameServer,
     name: &Name,
     output: &mut Output<'_>,
@@ -234,7 +241,7 @@ fn update_once(
     let records = server.read().map_err(failure)?;
     args.settings().check_ownership(&records).map_err(failure)?;
 
-    let nodes = service.nodes(&NodesQuery::default())?;
+    let nodes = service.call(&NodesQuery::default())?;
     let best = ranking(args, service)?;
     if best.is_empty() {
         return Err(Failure::new(
@@ -242,7 +249,7 @@ fn update_once(
         ));
     }
 
-    let id = service.status()?.id;
+    let id = service.call(&GetStatus {})?.id;
     let view = ClusterView {
         nodes: &nodes,
         best: &best,
@@ -263,21 +270,21 @@ fn update_once(
     )
 }
 
-fn ranking(args: &Args, service: &dyn Api) -> Result<Vec<BestNode>, Failure> {
+fn ranking(args: &Args, service: &dyn Connection) -> Result<Vec<BestNode>, Failure> {
     let query = BestQuery {
         top_tier: true,
         ..args.selection.query(Some(BestQuery::N_MAX))
     };
-    Ok(service.best(&query)?.best)
+    Ok(service.call(&query)?.best)
 }
 
 /// Performs the I/O of an [`Updater`].
 struct Driver<'a> {
     args: &'a Args,
-    service: &'a dyn Api,
+    service: &'a dyn Connection,
     server: NameServer,
     updater: Updater,
-    events: Option<EventStream>,
+    events: Option<Subscription<WatchEvents>>,
     started: std::time::Instant,
 }
 
@@ -324,11 +331,11 @@ impl Driver<'_> {
             self.service.call(&announcement)?;
         }
         if self.events.is_none() {
-            self.events = Some(self.service.events()?);
+            self.events = Some(self.service.subscribe(&WatchEvents {})?);
             self.updater.handle_connected(self.now());
         }
         if self.updater.needs_nodes(self.now()) {
-            let nodes = self.service.nodes(&NodesQuery::default())?;
+            let nodes = self.service.call(&NodesQuery::default())?;
             self.updater.handle_nodes(self.now(), nodes);
         }
         if self.updater.needs_ranking(self.now()) {
@@ -342,13 +349,13 @@ impl Driver<'_> {
     fn wait(&mut self) {
         loop {
             let remaining = self.updater.deadline() - self.now();
-            let Some(events) = &self.events else {
+            let Some(events) = &mut self.events else {
                 return std::thread::sleep(remaining);
             };
-            match events.next(remaining) {
-                NextEvent::Timeout => return,
-                NextEvent::Closed => self.events = None,
-                NextEvent::Event(_) => {
+            match events.next_timeout(remaining) {
+                Ok(Next::Timeout) => return,
+                Ok(Next::Closed) | Err(_) => self.events = None,
+                Ok(Next::Item(_)) => {
                     if self.updater.handle_event(self.now()) {
                         return;
                     }

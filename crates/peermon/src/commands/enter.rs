@@ -3,7 +3,7 @@ use crate::Failure;
 use crate::cli::ConnectArgs;
 use crate::output::Output;
 use crate::signals::termination_signals;
-use peermon_api::Service;
+use peermon_api::{ConnectionExt, GetNode};
 use peermon_fuse::{Namespace, RemoteNode, SpawnError};
 use rustix::process::{Pid, Signal, kill_process};
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
@@ -50,7 +50,7 @@ pub(crate) fn run(
     })?;
 
     let client = file_system_client(connection)?;
-    let name = client.node(&args.node)?.name;
+    let name = client.call(&GetNode::new(&args.node))?.name;
     // Report an unreachable node here, because the command would only see an error number.
     let node = RemoteNode::connect(&name, client, args.interval)?;
     if node.hides_processes() {

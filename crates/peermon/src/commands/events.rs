@@ -8,7 +8,7 @@ use crate::stored::{ScopeArgs, warn_unanswered};
 use crate::subscription::is_stdout_closed;
 use clap::ArgGroup;
 use peermon_api::history::{HistorySource, StoredEventsQuery};
-use peermon_api::{ConnectionExt, Event, NextEvent, Service};
+use peermon_api::{Connection, ConnectionExt, Event, Next, WatchEvents};
 use peermon_client::Client;
 use peermon_history::api::{COPY_FROM, REPORTED_BY};
 use peermon_model::Timestamp;
@@ -155,8 +155,8 @@ fn suggest_kinds(
     output.hint(&sanitise(&hint))
 }
 
-fn stream(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
-    let stream = service.events()?;
+fn stream(args: &Args, service: &dyn Connection, output: &mut Output<'_>) -> Result<(), Failure> {
+    let mut stream = service.subscribe(&WatchEvents {})?;
     let deadline = args.stop.deadline();
     let mut seen = 0;
 
@@ -169,16 +169,16 @@ fn stream(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result
             return args.stop.timed_out(seen, "events");
         }
 
-        match stream.next(remaining.unwrap_or(POLL_INTERVAL).min(POLL_INTERVAL)) {
+        match stream.next_timeout(remaining.unwrap_or(POLL_INTERVAL).min(POLL_INTERVAL)) {
             // An idle stream writes nothing, so it would never see EPIPE.
-            NextEvent::Timeout if is_stdout_closed() => return Err(Failure::OutputClosed),
-            NextEvent::Timeout => {}
-            NextEvent::Closed => {
+            Ok(Next::Timeout) if is_stdout_closed() => return Err(Failure::OutputClosed),
+            Ok(Next::Timeout) => {}
+            Ok(Next::Closed) | Err(_) => {
                 return Err(Failure::new(
                     "the daemon closed the stream; check `peermon status`",
                 ));
             }
-            NextEvent::Event(event) => {
+            Ok(Next::Item(event)) => {
                 print(&event, args.json, output)?;
                 output.out.flush()?;
                 seen += 1;

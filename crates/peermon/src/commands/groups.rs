@@ -1,7 +1,7 @@
 use crate::Failure;
 use crate::group::{self, BUILTIN_GROUPS};
 use crate::output::{Cell, Column, Output, Table, sanitise};
-use peermon_api::{NodesQuery, Service};
+use peermon_api::{Connection, ConnectionExt, GetNode, NodesQuery};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ struct Group {
 
 pub(crate) fn run(
     args: &Args,
-    service: &dyn Service,
+    service: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let mut groups = Vec::new();
@@ -41,7 +41,7 @@ pub(crate) fn run(
             conditions: vec![(*condition).to_string()],
             ..NodesQuery::default()
         };
-        let nodes = service.nodes(&query)?.into_iter().map(|n| n.name).collect();
+        let nodes = service.call(&query)?.into_iter().map(|n| n.name).collect();
         groups.push(Group {
             name: (*name).to_string(),
             nodes,
@@ -49,7 +49,7 @@ pub(crate) fn run(
     }
 
     let mut labels: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for node in service.nodes(&NodesQuery::default())? {
+    for node in service.call(&NodesQuery::default())? {
         for label in group::from_labels(&node) {
             labels.entry(label).or_default().push(node.name.clone());
         }
@@ -64,7 +64,7 @@ pub(crate) fn run(
     if let Some(text) = &args.nodes {
         let names = match crate::each_node::expand(text, service)? {
             Some(names) => names,
-            None => vec![service.node(text)?.name],
+            None => vec![service.call(&GetNode::new(text))?.name],
         };
         groups.retain(|group| group.nodes.iter().any(|node| names.contains(node)));
     }

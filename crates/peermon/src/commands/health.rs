@@ -3,13 +3,13 @@
 use crate::Failure;
 use crate::output::{Cell, Column, Output, Table, sanitise, seconds};
 use owo_colors::Style;
-use peermon_api::{Api, HealthResponse};
+use peermon_api::{Connection, HealthResponse};
 
 /// Prints the probes of `node`, or of this node, and which peers it can reach.
 pub(super) fn run(
     node: Option<&str>,
     json: bool,
-    service: &dyn Api,
+    service: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let health: HealthResponse = peermon_api::report(service, node)?;

@@ -6,7 +6,7 @@ use crate::output::Progress;
 use peermon_admin::api::{Join, Joined};
 use peermon_agent::config::Seed;
 use peermon_agent::{Config, Overrides, store_invitation};
-use peermon_api::{ConnectionExt, NodesQuery, Service, State};
+use peermon_api::{Connection, ConnectionExt, GetNode, GetStatus, NodesQuery, State};
 use peermon_client::Client;
 use peermon_model::units::parse_duration;
 use peermon_settings::Token;
@@ -123,7 +123,7 @@ fn join_now(
     });
     progress.hide(output)?;
     let Some(nodes) = nodes? else {
-        let local = service.node(&service.status()?.id)?;
+        let local = service.call(&GetNode::new(&service.call(&GetStatus {})?.id))?;
         return Err(no_response(&response.contacting, &local.addresses));
     };
 
@@ -140,7 +140,7 @@ fn join_now(
 
 /// Blocks until the join succeeds and returns the number of live nodes, or `None` on timeout.
 fn wait_for_cluster(
-    service: &dyn Service,
+    service: &dyn Connection,
     join: &Joined,
     timeout: Duration,
     mut on_wait: impl FnMut(Duration) -> Result<(), Failure>,
@@ -148,8 +148,8 @@ fn wait_for_cluster(
     let started = Instant::now();
     let mut previous = None;
     loop {
-        let pending = service.status()?.seeds_waiting;
-        let mut nodes = service.nodes(&NodesQuery::default())?;
+        let pending = service.call(&GetStatus {})?.seeds_waiting;
+        let mut nodes = service.call(&NodesQuery::default())?;
         nodes.retain(|node| node.state == State::Alive);
 
         // In a new cluster, any peer proves success. Otherwise the peers may predate this request.
@@ -287,7 +287,7 @@ mod tests {
     fn existing_peers_do_not_hide_an_unreachable_address() {
         let service = FakeService::five_nodes();
         let join = Joined {
-            contacting: service.status().expect("status").seeds_waiting,
+            contacting: service.call(&GetStatus {}).expect("status").seeds_waiting,
             new_cluster: false,
         };
         let nodes = wait_for_cluster(&service, &join, Duration::ZERO, |_| Ok(()));

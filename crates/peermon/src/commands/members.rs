@@ -4,7 +4,7 @@ use crate::cli::SubjectArg;
 use crate::output::{Cell, Column, Output, Table};
 use crate::{Failure, each_node};
 use peermon_admin::api::{Forget, ListMembers, Revoke};
-use peermon_api::{Api, ConnectionExt};
+use peermon_api::{Connection, ConnectionExt};
 
 /// Remove nodes that are not running from all lists, or exclude a node permanently
 ///
@@ -30,7 +30,11 @@ pub(super) struct RemoveArgs {
     json: bool,
 }
 
-pub(super) fn list(json: bool, daemon: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) fn list(
+    json: bool,
+    daemon: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let members = daemon.call(&ListMembers {})?;
 
     let mut table = Table::new(&[
@@ -58,7 +62,7 @@ pub(super) fn list(json: bool, daemon: &dyn Api, output: &mut Output<'_>) -> Res
 
 pub(super) fn remove(
     args: &RemoveArgs,
-    daemon: &dyn Api,
+    daemon: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let text = args.nodes.get().unwrap_or_default();
@@ -75,7 +79,7 @@ pub(super) fn remove(
 fn forget(
     names: Vec<String>,
     json: bool,
-    daemon: &dyn Api,
+    daemon: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let mut removed = Vec::new();
@@ -100,7 +104,7 @@ fn forget(
 fn revoke(
     node: String,
     json: bool,
-    daemon: &dyn Api,
+    daemon: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let revoked = daemon.call(&Revoke { node })?;

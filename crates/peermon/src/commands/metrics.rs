@@ -3,7 +3,7 @@ use crate::each_node::each_node;
 use crate::output::{Cell, Column, Output, Table, series_name};
 use owo_colors::Style;
 use peermon_api::channels::{ListMetrics, MetricSeries};
-use peermon_api::{Api, ConnectionExt};
+use peermon_api::{Connection, ConnectionExt};
 use peermon_model::units;
 
 /// List a node's metrics with their latest values
@@ -27,7 +27,11 @@ pub(crate) struct Args {
     json: bool,
 }
 
-pub(crate) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    client: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let nodes = args.nodes.as_deref();
     each_node(nodes, args.json, client, output, |node, output| {
         report(node, args, client, output)
@@ -37,7 +41,7 @@ pub(crate) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Res
 fn report(
     node: Option<&str>,
     args: &Args,
-    client: &dyn Api,
+    client: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let list = client.call(&ListMetrics {

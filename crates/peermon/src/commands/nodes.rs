@@ -6,7 +6,7 @@ use crate::output::{Cell, Column, Output, Screen, Table, age, bytes, number, per
 use crate::sort::sort_nodes;
 use clap::ValueEnum;
 use owo_colors::Style;
-use peermon_api::{Api, FactValue, NodeView, NodesQuery, State};
+use peermon_api::{Connection, ConnectionExt, FactValue, NodeView, NodesQuery, State};
 use peermon_expr::nodeset;
 use peermon_model::Finding;
 use peermon_model::units::vital_rate;
@@ -119,7 +119,11 @@ struct NodeJson<'a> {
     alerts: BTreeSet<&'a str>,
 }
 
-pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     match &args.action {
         None => list(&args.list, service, output),
         Some(Action::List(args)) => list(args, service, output),
@@ -129,7 +133,7 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
     }
 }
 
-fn list(args: &ListArgs, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+fn list(args: &ListArgs, service: &dyn Connection, output: &mut Output<'_>) -> Result<(), Failure> {
     if args.members {
         return members::list(args.json, service, output);
     }
@@ -151,7 +155,7 @@ fn list(args: &ListArgs, service: &dyn Api, output: &mut Output<'_>) -> Result<(
 
     // A search for failed nodes should also find those that failed hours ago.
     let all = args.all || matches!(state, Some(State::Down | State::Left));
-    let mut nodes = service.nodes(&NodesQuery {
+    let mut nodes = service.call(&NodesQuery {
         state,
         all,
         conditions,
@@ -561,8 +565,8 @@ mod tests {
 
     #[test]
     fn narrow_terminal_names_the_failing_probes() {
-        let service: &dyn Api = &FakeService::alone();
-        let mut nodes = service.nodes(&NodesQuery::default()).expect("nodes");
+        let service: &dyn Connection = &FakeService::alone();
+        let mut nodes = service.call(&NodesQuery::default()).expect("nodes");
         for topic in [
             "health.ssh",
             "health.mount",

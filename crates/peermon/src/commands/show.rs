@@ -5,19 +5,21 @@ use crate::Failure;
 use crate::output::{self, Cell, Column, Output, Table, age, sanitise, seconds, series_name};
 use owo_colors::Style;
 use peermon_api::channels::{ListMetrics, MetricSeries};
-use peermon_api::{Api, Connection, ConnectionExt, Error, FactValue, NodeView, State};
+use peermon_api::{
+    Connection, ConnectionExt, Error, FactValue, GetNode, GetStatus, NodeView, State,
+};
 use peermon_model::{units, vitals};
 
 /// Prints the state, vitals, facts and pushed metrics of `node`, or of this node.
 pub(super) fn run(
     node: Option<&str>,
     json: bool,
-    service: &dyn Api,
+    service: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let node = match node {
-        Some(node) => service.node(node)?,
-        None => service.node(&service.status()?.id)?,
+        Some(node) => service.call(&GetNode::new(node))?,
+        None => service.call(&GetNode::new(&service.call(&GetStatus {})?.id))?,
     };
     if json {
         let pushed = pushed_metrics(&node, service, output)?;

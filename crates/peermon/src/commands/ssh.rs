@@ -6,7 +6,7 @@ use crate::output::{Output, sanitise};
 use crate::selection::{SelectionArgs, next_best, no_eligible_nodes, warn_if_busy};
 use crate::signals;
 use crate::ssh_log::{SSH_ERROR, SshLog, UNREACHABLE_MAX};
-use peermon_api::{Api, BestQuery, BestResponse};
+use peermon_api::{BestQuery, BestResponse, Connection};
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, waitpid};
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Write};
@@ -62,7 +62,11 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The options of ssh that take a value.
 const OPTIONS_WITH_VALUES: &str = "BbcDEeFIiJLlmOoPpQRSWw";
 
-pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let login = Login {
         service,
         query: args.selection.query(Some(1)),
@@ -78,7 +82,7 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
 
 /// A connection to the best node that accepts one.
 pub(super) struct Login<'a> {
-    pub(super) service: &'a dyn Api,
+    pub(super) service: &'a dyn Connection,
     pub(super) query: BestQuery,
     pub(super) claiming: &'a ClaimArgs,
     pub(super) use_addresses: bool,

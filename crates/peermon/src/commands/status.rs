@@ -7,7 +7,10 @@ use crate::duration::parse_seconds;
 use crate::each_node::each_node;
 use crate::output::{Cell, Column, Output, Table, age, bytes, rate, sanitise, seconds};
 use owo_colors::Style;
-use peermon_api::{Api, ConnectionExt, CopiesView, ListAlerts, NodeView, RetentionView, Status};
+use peermon_api::{
+    Connection, ConnectionExt, CopiesView, GetNode, GetStatus, ListAlerts, NodeView, RetentionView,
+    Status,
+};
 use peermon_history::api::StoredCopiesQuery;
 use peermon_history::sizing::{Sizing, SizingQuery};
 use std::path::PathBuf;
@@ -70,7 +73,11 @@ pub(crate) struct Args {
     json: bool,
 }
 
-pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     if let Some(file) = &args.bundle {
         return bundle::run(file, args.nodes.get(), args.json, service, output);
     }
@@ -87,13 +94,13 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
 fn print_overview(
     node: Option<&str>,
     args: &Args,
-    service: &dyn Api,
+    service: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let status = match node {
         Some(node) => peermon_api::report::<Status>(service, Some(node)),
         // Unlike the report, this includes the HTTP server's counters.
-        None => service.status(),
+        None => service.call(&GetStatus {}),
     };
     if args.json {
         return output.json(&status?);
@@ -101,7 +108,7 @@ fn print_overview(
     let status = match status {
         Ok(status) => status,
         Err(error) => {
-            if let Some(Ok(node)) = node.map(|node| service.node(node)) {
+            if let Some(Ok(node)) = node.map(|node| service.call(&GetNode::new(node))) {
                 print_heading(&node.name, "last known condition", output)?;
                 print_condition(&node, service, output)?;
                 let node = Some(node.id.clone());
@@ -120,7 +127,7 @@ fn print_overview(
         daemon += &format!(", incarnation {}", status.incarnation);
     }
     print_heading(&status.name, &daemon, output)?;
-    match service.node(&status.id) {
+    match service.call(&GetNode::new(&status.id)) {
         Ok(node) => print_condition(&node, service, output)?,
         // The table does not list a node that only listens.
         Err(peermon_api::Error::NotFound(_)) => {}
@@ -148,7 +155,7 @@ fn print_heading(name: &str, text: &str, output: &mut Output<'_>) -> Result<(), 
 /// Prints what the cluster knows of a node, which needs no answer from the node itself.
 fn print_condition(
     node: &NodeView,
-    service: &dyn Api,
+    service: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let state = format!("{} for {}", node.state.name(), seconds(node.state_seconds));
@@ -165,7 +172,7 @@ fn print_condition(
     output.entry("alerts", &describe_alerts(&node.name, service))
 }
 
-fn describe_alerts(node: &str, service: &dyn Api) -> String {
+fn describe_alerts(node: &str, service: &dyn Connection) -> String {
     let list = match service.call(&ListAlerts::default()) {
         Ok(list) => list,
         Err(error) => return format!("unknown: {error}"),
@@ -324,7 +331,7 @@ fn print_budget(status: &Status, output: &mut Output<'_>) -> Result<(), Failure>
 
 fn print_sizing(
     node: Option<&str>,
-    service: &dyn Api,
+    service: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let query = SizingQuery {

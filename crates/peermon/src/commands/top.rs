@@ -7,7 +7,7 @@ use crate::process;
 use clap::ValueEnum;
 use peermon_admin::api::Drain;
 use peermon_alerts::api::CreateSilence;
-use peermon_api::{Api, ConnectionExt, Error};
+use peermon_api::{Connection, ConnectionExt, Error};
 use peermon_client::Target;
 use peermon_tui::{
     Action, ActionHandler, ColourDepth, Options, REFRESH_INTERVALS, ReportError, Theme,
@@ -107,14 +107,14 @@ pub(crate) fn run(
         matches!(client.target(), Target::Unix(_)).then(|| -> peermon_tui::ProcessInspector {
             Arc::new(|pid, seconds| process::read_details(Path::new("/proc"), pid, seconds))
         });
-    let client: Arc<dyn Api> = Arc::new(client);
+    let client: Arc<dyn Connection> = Arc::new(client);
     let daemon = Arc::clone(&client);
     let actions: ActionHandler = Arc::new(move |action| perform(&*daemon, action));
     peermon_tui::run(client, &options, !args.no_mouse, read_details, &actions).map_err(Failure::new)
 }
 
 /// Makes a change that the user has confirmed, and describes it.
-fn perform(daemon: &dyn Api, action: Action) -> Result<String, Error> {
+fn perform(daemon: &dyn Connection, action: Action) -> Result<String, Error> {
     match action {
         Action::Silence {
             rule,
@@ -174,7 +174,7 @@ fn options(args: &Args) -> Options {
 fn print(
     args: &Args,
     options: &Options,
-    service: &dyn Api,
+    service: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let to_failure = |p: ReportError| match p {

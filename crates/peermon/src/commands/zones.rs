@@ -1,7 +1,7 @@
 use crate::Failure;
 use crate::output::{Cell, Column, Output, Table, age, bytes, percent, seconds};
 use owo_colors::Style;
-use peermon_api::{Service, ZoneView};
+use peermon_api::{Connection, ConnectionExt, ListZones, ZoneView};
 
 /// List zones and their capacity
 ///
@@ -21,10 +21,10 @@ pub(crate) struct Args {
 
 pub(crate) fn run(
     args: &Args,
-    service: &dyn Service,
+    service: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let zones = service.zones()?;
+    let zones = service.call(&ListZones {})?;
     if args.json {
         return output.json(&zones);
     }

@@ -65,7 +65,7 @@ fn only_the_owner_or_an_admin_changes_a_claim() {
             assert_eq!(daemon.client().call(&renew)?.owner.unwrap(), "nobody");
             as_user(canceller, || daemon.client().call(&cancel))?;
         }
-        assert_eq!(daemon.client().claims()?, []);
+        assert_eq!(daemon.client().call(&ListClaims {})?, []);
         Ok(())
     });
 }
@@ -78,7 +78,9 @@ fn one_user_cannot_claim_everything() {
         until("the node is eligible", || {
             Ok(cluster.eligible_nodes(0).is_ok_and(|n| n.len() == 1))
         })?;
-        let FactValue::Number(cpus) = daemon.client().node("node-1")?.facts["cpu.threads"] else {
+        let FactValue::Number(cpus) =
+            daemon.client().call(&GetNode::new("node-1"))?.facts["cpu.threads"]
+        else {
             panic!("cpu.threads is not a number");
         };
         let whole_node = claim(terms("cpus", cpus));

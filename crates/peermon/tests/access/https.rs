@@ -1,5 +1,5 @@
 use super::support::*;
-use peermon_api::{Error, Role, Service};
+use peermon_api::{ConnectionExt, Error, GetStatus, Role};
 use peermon_testbed::{require_program, until};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -30,13 +30,13 @@ fn generated_certificate_is_kept_and_accepted_by_curl() {
         assert!(run(&mut curl)?.contains("authentication required"));
         assert!(run(curl.args(["--oauth2-bearer", &token]))?.contains("# TYPE"));
 
-        let untrusted = client(HTTPS, &token).status();
+        let untrusted = client(HTTPS, &token).call(&GetStatus {});
         assert!(matches!(untrusted, Err(Error::Unavailable(m)) if m.contains("--ca-file")));
 
         daemon.stop()?;
         daemon.restart()?;
         until("the daemon restarts", || {
-            Ok(daemon.client().status().is_ok())
+            Ok(daemon.client().call(&GetStatus {}).is_ok())
         })?;
         let mut whoami = Command::new(BINARY);
         whoami
@@ -82,7 +82,7 @@ fn supplied_certificate_is_reloaded_once_it_matches_its_key() -> anyhow::Result<
         let verifies = |url, ca| {
             client(url, &token)
                 .with_ca_file(Some(path(ca)))
-                .status()
+                .call(&GetStatus {})
                 .is_ok()
         };
 

@@ -1,7 +1,7 @@
 //! An unprivileged user exhausts each limit, and others must not notice.
 
 use super::support::*;
-use peermon_api::{Role, Service};
+use peermon_api::{ConnectionExt, GetStatus, Next, Role, WatchEvents};
 use peermon_http::limits;
 use peermon_testbed::until;
 use rustix::process::{Resource, getrlimit, setrlimit};
@@ -62,7 +62,10 @@ fn partial_requests_do_not_lock_out_others() {
     with_cluster(1, "", |cluster| {
         let daemon = &cluster.daemons[0];
         let token = create_token(daemon, Role::Viewer);
-        let streams = [daemon.client().events()?, client(HTTP, &token).events()?];
+        let streams = [
+            daemon.client().subscribe(&WatchEvents {})?,
+            client(HTTP, &token).subscribe(&WatchEvents {})?,
+        ];
 
         for partial in PARTIAL_REQUESTS {
             let _held = as_user(NOBODY, || {
@@ -77,17 +80,12 @@ fn partial_requests_do_not_lock_out_others() {
                 200
             );
         }
-        assert!(daemon.client().status()?.counters["http.refused.connections"] >= 100);
+        assert!(daemon.client().call(&GetStatus {})?.counters["http.refused.connections"] >= 100);
 
-        for stream in streams {
-            let next = || stream.next(std::time::Duration::ZERO);
-            let end = std::iter::repeat_with(next)
-                .find(|n| !matches!(n, peermon_api::NextEvent::Event(_)));
-            assert_eq!(
-                end,
-                Some(peermon_api::NextEvent::Timeout),
-                "the stream was evicted"
-            );
+        for mut stream in streams {
+            let next = || stream.next_timeout(std::time::Duration::ZERO);
+            let end = std::iter::repeat_with(next).find(|n| !matches!(n, Ok(Next::Item(_))));
+            assert_eq!(end, Some(Ok(Next::Timeout)), "the stream was evicted");
         }
         Ok(())
     });

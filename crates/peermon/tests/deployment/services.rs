@@ -2,7 +2,7 @@
 
 use crate::admin::fixture::{start, start_with};
 use anyhow::{Context, Result, ensure};
-use peermon_api::Service;
+use peermon_api::{ConnectionExt, GetStatus};
 use peermon_testbed::{
     Daemon, Listen, Process, ReferenceServer, Signal, TestDir, eventually, report, require_program,
 };
@@ -14,7 +14,7 @@ use std::time::Instant;
 /// Waits until `dig +short` prints `expected`.
 fn resolves(daemon: &Daemon, query: &str, expected: &str) -> Result<()> {
     eventually("the DNS answer", || {
-        let urls = daemon.client().status()?.api;
+        let urls = daemon.client().call(&GetStatus {})?.api;
         let mut ports = urls
             .iter()
             .filter_map(|u| u.strip_prefix("dns://127.0.0.1:"));

@@ -4,7 +4,7 @@
 
 use crate::admin::fixture::BINARY;
 use anyhow::{Context, Result, ensure};
-use peermon_api::{ConnectionExt, NodesQuery, Service};
+use peermon_api::{ConnectionExt, GetStatus, NodesQuery};
 use peermon_testbed::{
     Daemon, DaemonSpec, Signal, TestDir, WITHOUT_PROBES, eventually, require_program, stdout,
 };
@@ -188,7 +188,7 @@ fn five_nodes_update_while_answering_and_keep_their_history() -> Result<()> {
         let progress = std::thread::scope(|scope| {
             let rollout = scope.spawn(|| lab.nodes[0].run(&apply));
             while !rollout.is_finished() {
-                let answers = |n: &&Daemon| n.client().nodes(&NodesQuery::default()).is_ok();
+                let answers = |n: &&Daemon| n.client().call(&NodesQuery::default()).is_ok();
                 let answering = lab.nodes.iter().filter(answers).count();
                 // A batch of two is down, and one round of queries can overlap two batches.
                 ensure!(answering >= 1, "no node answers");
@@ -284,7 +284,10 @@ fn canary_rolls_back_after_a_crash_a_hang_and_kill_9() -> Result<()> {
         lab.nodes[1].kill()?;
         let canary = &mut lab.nodes[1];
         eventually("the trial to end", || {
-            ensure!(canary.client().status().is_err(), "the trial still runs");
+            ensure!(
+                canary.client().call(&GetStatus {}).is_err(),
+                "the trial still runs"
+            );
             Ok(())
         })?;
         canary.restart()?;
@@ -330,7 +333,10 @@ fn kill_9_at_any_time_leaves_a_working_daemon() -> Result<()> {
             let node = &mut lab.nodes[0];
             node.kill()?;
             eventually("the trial to end", || {
-                ensure!(node.client().status().is_err(), "the trial still runs");
+                ensure!(
+                    node.client().call(&GetStatus {}).is_err(),
+                    "the trial still runs"
+                );
                 Ok(())
             })?;
 

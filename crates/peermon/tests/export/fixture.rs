@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use peermon_api::history::{HistoryQuery, HistorySource};
-use peermon_api::{ConnectionExt, Service};
+use peermon_api::{ConnectionExt, GetStatus};
 use peermon_model::Timestamp;
 use peermon_runtime::now;
 use peermon_testbed::{Daemon, DaemonSpec, Family, Process, TestDir, Testbed, eventually};
@@ -82,7 +82,7 @@ pub(crate) fn await_copy(
 pub(crate) fn outage(server: &mut Process, writer: &mut Daemon) -> Result<Timestamp> {
     server.stop();
     eventually("a failed write", || {
-        let problems = format!("{:?}", writer.client().status()?.problems);
+        let problems = format!("{:?}", writer.client().call(&GetStatus {})?.problems);
         ensure!(problems.contains("cannot write"), "{problems}");
         Ok(())
     })?;

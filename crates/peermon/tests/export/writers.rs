@@ -4,8 +4,8 @@ use super::fixture::{
     METRIC, Points, await_copy, block_on, command, daemon, get, isolated, outage,
 };
 use anyhow::{Context, Result, ensure};
-use peermon_api::Service;
 use peermon_api::archive::{LogPage, RawSeries};
+use peermon_api::{ConnectionExt, GetStatus};
 use peermon_backends::prometheus::RemoteWrite;
 use peermon_backends::{Command, Endpoint, Otlp, Writer};
 use peermon_model::{Escaping, Kind, SeriesKey, Timestamp, Unit, float};
@@ -176,7 +176,7 @@ fn otlp_and_command_writers_catch_up_after_failing() -> Result<()> {
         );
         let node = daemon(directory, 0, &config)?;
         eventually("both failures", || {
-            let problems = format!("{:?}", node.client().status()?.problems);
+            let problems = format!("{:?}", node.client().call(&GetStatus {})?.problems);
             ensure!(
                 problems.contains("refused") && problems.contains("tee:"),
                 "{problems}"

@@ -2,7 +2,7 @@
 
 use super::pair::Pair;
 use anyhow::{Context, Result, ensure};
-use peermon_api::Service;
+use peermon_api::{ConnectionExt, GetNode};
 use peermon_model::MemberState;
 use peermon_shm::{Error, Reader, table_path};
 use peermon_testbed::{eventually, require_program};
@@ -11,7 +11,7 @@ use peermon_testbed::{eventually, require_program};
 fn rust_and_c_read_shared_memory_and_detect_a_dead_daemon() -> Result<()> {
     let mut pair = Pair::start("")?;
     let path = table_path(&pair.local.socket());
-    let expected = pair.local.client().node("remote")?;
+    let expected = pair.local.client().call(&GetNode::new("remote"))?;
     let open = || {
         let reader = Reader::open(&path)?;
         let row = reader.find("remote")?.context("no row")?;

@@ -1,7 +1,7 @@
 //! The nodes `local` and `remote`. The latter monitors a copy of a recorded host.
 
 use anyhow::{Context, Result, ensure};
-use peermon_api::Service;
+use peermon_api::{ConnectionExt, GetNode};
 use peermon_testbed::{Daemon, DaemonSpec, Process, TestDir, eventually, skip};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -70,12 +70,12 @@ impl Pair {
         eventually("the exchange of vitals", || {
             remote
                 .client()
-                .node("local")?
+                .call(&GetNode::new("local"))?
                 .age_seconds
                 .context("no vitals")?;
             local
                 .client()
-                .node("remote")?
+                .call(&GetNode::new("remote"))?
                 .age_seconds
                 .context("no vitals")
         })?;

@@ -3,7 +3,7 @@
 use crate::admin::fixture::start_with;
 use anyhow::{Context, Result, ensure};
 use peermon_alert::SavedState;
-use peermon_api::{Service, codec};
+use peermon_api::{ConnectionExt, GetStatus, codec};
 use peermon_testbed::{Daemon, TestDir};
 use std::fs::{self, DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -51,7 +51,10 @@ fn check(frozen: &Path) -> Result<()> {
     let dir = TestDir::new()?;
     copy(frozen, &dir.path().join(NAME).join("state"))?;
     let daemon = start(&dir)?;
-    ensure!(daemon.client().status()?.id == id, "the node has a new ID");
+    ensure!(
+        daemon.client().call(&GetStatus {})?.id == id,
+        "the node has a new ID"
+    );
     daemon.shows("config list labels", "labels.rack r7")?;
     daemon.shows("alert rule list", "kept-rule")?;
     daemon.shows("alert list", "kept-rule")?;
@@ -77,7 +80,7 @@ fn record(frozen: &Path) -> Result<()> {
     daemon.shows("query app.kept==42", NAME)?;
     let time = peermon_runtime::now().as_seconds();
     daemon.shows("alert list", "kept-rule")?;
-    let id = daemon.client().status()?.id;
+    let id = daemon.client().call(&GetStatus {})?.id;
     daemon.stop()?;
 
     let bytes = copy(&daemon.state_dir(), frozen)?;

@@ -2,7 +2,7 @@
 
 use super::fixture::{A, B, Lab, assert_fails, link};
 use anyhow::{Context, Result, ensure};
-use peermon_api::{ConnectionExt, Event, NextEvent, Service, State, Subscription};
+use peermon_api::{ConnectionExt, Event, Next, State, Subscription, WatchEvents};
 use peermon_diagnosis::{Report, Verdict, export};
 use peermon_paths::api::*;
 use peermon_testbed::{Signal, until, wait_for};
@@ -52,12 +52,12 @@ fn flooding_a_deep_queue_keeps_nodes_up() -> Result<()> {
 /// Runs a test and checks that neither node marked the other as down.
 fn saturate(lab: &Lab, arguments: &str) -> Result<Report> {
     let streams = [
-        lab.daemons[A].client().events()?,
-        lab.daemons[B].client().events()?,
+        lab.daemons[A].client().subscribe(&WatchEvents {})?,
+        lab.daemons[B].client().subscribe(&WatchEvents {})?,
     ];
     let report = lab.test(arguments)?;
-    for events in streams {
-        while let NextEvent::Event(event) = events.next(Duration::from_millis(100)) {
+    for mut events in streams {
+        while let Next::Item(event) = events.next_timeout(Duration::from_millis(100))? {
             assert!(!is_down(&event), "{event:?}");
         }
     }

@@ -5,7 +5,9 @@ mod drill_down;
 mod reach;
 
 use anyhow::{Result, ensure};
-use peermon_api::{DeviceStats, NodesQuery, ProcessesResponse, Service, State, Status, report};
+use peermon_api::{
+    ConnectionExt, DeviceStats, GetStatus, NodesQuery, ProcessesResponse, State, Status, report,
+};
 use peermon_testbed::{Cluster, Family, PORT, wait_for};
 use std::time::Duration;
 
@@ -107,7 +109,7 @@ fn reports_come_from_the_named_node_with_its_privacy_setting() {
                 "{command}: {json}"
             );
         }
-        ensure!(cluster.daemons[1].client().status()?.counters["peer.accepted"] >= 1);
+        ensure!(cluster.daemons[1].client().call(&GetStatus {})?.counters["peer.accepted"] >= 1);
         Ok(())
     });
 }
@@ -153,7 +155,7 @@ fn blocked_tcp_names_the_port_and_leaves_the_table_working() {
                     .iter()
                     .all(std::thread::ScopedJoinHandle::is_finished)
                 {
-                    ensure!(client.nodes(&NodesQuery::default())?.len() == 2);
+                    ensure!(client.call(&NodesQuery::default())?.len() == 2);
                 }
 
                 for request in requests {

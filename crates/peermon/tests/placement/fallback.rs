@@ -3,7 +3,7 @@
 use super::ssh_env::SshEnv;
 use super::with_cluster;
 use anyhow::{Result, ensure};
-use peermon_api::Service;
+use peermon_api::{ConnectionExt, ListClaims};
 use rustix::process::Signal;
 use std::fs;
 use std::io::Write;
@@ -53,7 +53,7 @@ fn unreachable_node_is_replaced_by_the_next() {
             check(client, 0, &["node-3"])?;
         }
 
-        let claims = cluster.daemons[0].client().claims()?;
+        let claims = cluster.daemons[0].client().call(&ListClaims {})?;
         ensure!(claims.iter().all(|c| c.node == "node-3"), "{claims:?}");
         Ok(())
     });

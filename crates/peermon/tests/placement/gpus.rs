@@ -5,7 +5,7 @@ use super::ssh_env::{BINARY, SshEnv};
 use super::{SSH, TIMEOUT, installed};
 use anyhow::{Result, ensure};
 use peermon_api::gpus::{GpuStatus, ListGpus};
-use peermon_api::{BestQuery, ConnectionExt, ListAlerts, Service};
+use peermon_api::{BestQuery, ConnectionExt, ListAlerts};
 use peermon_testbed::{Cluster, Family, wait_for};
 use std::collections::BTreeSet;
 use std::fs;
@@ -93,7 +93,7 @@ fn await_offers(cluster: &Cluster, gpus: u32, expected: &[&str]) -> Result<()> {
     };
     wait_for("the nodes with free GPUs", TIMEOUT, || {
         for daemon in &cluster.daemons {
-            let response = daemon.client().best(&query).map_err(|e| e.to_string())?;
+            let response = daemon.client().call(&query).map_err(|e| e.to_string())?;
             let names: BTreeSet<_> = response.best.iter().map(|node| &*node.name).collect();
             if !names.iter().eq(expected) {
                 return Err(format!("{response:?}"));

@@ -6,7 +6,7 @@ mod gpus;
 mod ssh_env;
 
 use anyhow::{Context, Result, ensure};
-use peermon_api::{BestNode, BestQuery, Service};
+use peermon_api::{BestNode, BestQuery, ConnectionExt, ListClaims};
 use peermon_testbed::{
     Cluster, DaemonSpec, Family, find_program, report, require_program, skip, wait_for, within,
 };
@@ -624,7 +624,7 @@ fn job_ends_with_its_client_or_when_cancelled() {
             let stat = format!("/proc/{}/stat", std::fs::read_to_string(&file)?.trim());
             wait_for("the end of the job and its claim", TIMEOUT, || {
                 let stat = std::fs::read_to_string(&stat).ok();
-                let claims = cluster.daemons[0].client().claims();
+                let claims = cluster.daemons[0].client().call(&ListClaims {});
                 match (stat.filter(|stat| !stat.contains(") Z ")), claims) {
                     (None, Ok(claims)) if claims.is_empty() => Ok(()),
                     other => Err(format!("{other:?}")),
@@ -643,7 +643,7 @@ fn selected_nodes_are_claimed_until_the_job_ends() {
         let claims = |node: usize| {
             cluster.daemons[node]
                 .client()
-                .claims()
+                .call(&ListClaims {})
                 .map_err(|e| e.to_string())
         };
         let wait_for_claims = |description: &str, n: usize| {
@@ -660,7 +660,7 @@ fn selected_nodes_are_claimed_until_the_job_ends() {
         let cancel = || -> Result<()> {
             let numbers: Vec<String> = cluster.daemons[0]
                 .client()
-                .claims()?
+                .call(&ListClaims {})?
                 .iter()
                 .map(|c| c.number.to_string())
                 .collect();
@@ -765,7 +765,7 @@ fn selected_nodes_are_claimed_until_the_job_ends() {
         ] {
             env.run(&[&["peermon"], args].concat())?;
         }
-        assert_eq!(cluster.daemons[0].client().claims()?.len(), 0);
+        assert_eq!(cluster.daemons[0].client().call(&ListClaims {})?.len(), 0);
 
         // After exec, nothing can release this claim, so it must expire.
         env.run(&["peermon", "ssh", "--claim=2", "--", "true"])?;
@@ -842,7 +842,7 @@ fn add_replaying_daemon(cluster: &mut Cluster, mut spec: DaemonSpec, rows: &str)
 }
 
 fn check_best(cluster: &Cluster, expected: impl Fn(&BestNode) -> bool) -> Result<(), String> {
-    let response = cluster.daemons[0].client().best(&BestQuery::default());
+    let response = cluster.daemons[0].client().call(&BestQuery::default());
     match &response.map_err(|e| e.to_string())?.best[..] {
         [node] if expected(node) => Ok(()),
         other => Err(format!("{other:?}")),

@@ -5,7 +5,7 @@ mod grafana;
 mod node_exporter;
 
 use anyhow::{Context, Result, ensure};
-use peermon_api::{NodesQuery, Service};
+use peermon_api::{ConnectionExt, GetStatus, NodesQuery};
 use peermon_testbed::{
     Daemon, DaemonSpec, Listen, ReferenceServer, TestDir, free_address, require_program, wait_for,
 };
@@ -58,7 +58,7 @@ fn start_daemon(directory: &TestDir, flags: Vec<String>) -> Result<(Daemon, Sock
     wait_for("the daemon's first vitals", TIMEOUT, || {
         let nodes = daemon
             .client()
-            .nodes(&NodesQuery::default())
+            .call(&NodesQuery::default())
             .map_err(|e| e.to_string())?;
         if nodes.iter().any(|n| n.vitals.len() > 3) {
             Ok(())
@@ -101,14 +101,20 @@ fn names_are_escaped_as_the_scraper_asks() -> Result<()> {
         ensure!(head.contains(utf8), "{head}");
         ensure!(body.contains("\n{\"queue.size\"} 7\n"), "{body}");
     }
-    ensure!(!daemon.client().status()?.problems.contains_key("metrics"));
+    ensure!(
+        !daemon
+            .client()
+            .call(&GetStatus {})?
+            .problems
+            .contains_key("metrics")
+    );
 
     for path in paths {
         let (_, body) = get(http, path).map_err(anyhow::Error::msg)?;
         ensure!(body.contains("\nU__queue_2e_size 7\n"), "{body}");
         ensure!(body.contains("\nqueue_size 7\n"), "{body}");
     }
-    ensure!(daemon.client().status()?.problems["metrics"].contains("queue.size"));
+    ensure!(daemon.client().call(&GetStatus {})?.problems["metrics"].contains("queue.size"));
 
     wait_for("the daemon's counters", TIMEOUT, || {
         let (_, body) = get(http, "/metrics")?;

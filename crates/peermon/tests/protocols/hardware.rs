@@ -5,7 +5,7 @@ use super::jobs::check_passes;
 use super::{await_metrics, programs, slurm};
 use crate::export::fixture::{command, daemon, isolated};
 use anyhow::{Context, Result, ensure};
-use peermon_api::Service;
+use peermon_api::{ConnectionExt, GetStatus};
 use peermon_testbed::{Daemon, Process, eventually, skip, stdout};
 use std::fs;
 use std::path::Path;
@@ -40,7 +40,9 @@ fn example(text: &str) -> Result<&'static str> {
 
 /// Runs the guide's commands that contain `text` against a daemon.
 fn run_example(daemon: &Daemon, text: &str) -> Result<String> {
-    eventually("the daemon", || Ok(daemon.client().status().map(drop)?))?;
+    eventually("the daemon", || {
+        Ok(daemon.client().call(&GetStatus {}).map(drop)?)
+    })?;
     let script = format!(
         "peermon() {{ \"$0\" --api \"$API\" \"$@\"; }}\n{}",
         example(text)?

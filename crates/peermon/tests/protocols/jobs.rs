@@ -5,7 +5,7 @@ use crate::export::fixture::{daemon, isolated};
 use anyhow::{Result, ensure};
 use peermon_api::history::StoredEventsQuery;
 use peermon_api::workloads::{CPU, CPU_LIMIT, START_TIME};
-use peermon_api::{ConnectionExt, Service};
+use peermon_api::{ConnectionExt, GetStatus};
 use peermon_jobs::api::{FinishRun, GetJob, JobList, JobOrder, JobState, ListJobs};
 use peermon_model::Point;
 use peermon_model::Principal;
@@ -207,7 +207,7 @@ fn ten_thousand_short_jobs_are_recorded_in_bounded_memory() -> Result<()> {
         for first in (0..JOBS).step_by(WAVE as usize) {
             replace_jobs(&root, first..first + WAVE)?;
             peermon_testbed::eventually("the next jobs", || {
-                let counters = client.status()?.counters;
+                let counters = client.call(&GetStatus {})?.counters;
                 let finished = counters.get("jobs.finished").copied().unwrap_or(0);
                 ensure!(finished >= u64::from(first), "{finished} jobs have ended");
                 Ok(client.call(&get(&first.to_string())).map(drop)?)

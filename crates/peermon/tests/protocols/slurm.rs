@@ -4,7 +4,7 @@ use super::{await_metrics, programs};
 use crate::export::fixture::{command, daemon, isolated};
 use anyhow::{Result, ensure};
 use peermon_api::gpus::{GpuStatus, ListGpus};
-use peermon_api::{BestQuery, ConnectionExt, Service};
+use peermon_api::{BestQuery, ConnectionExt, GetNode};
 use peermon_testbed::{Daemon, Process, eventually, stdout};
 use std::path::Path;
 
@@ -23,7 +23,7 @@ pub(crate) fn configuration(directory: &Path) -> String {
 /// Waits until the daemon ranks `count` nodes and its explanation contains `text`.
 fn await_placement(daemon: &Daemon, count: usize, text: &str) -> Result<()> {
     eventually("placement", || {
-        let response = daemon.client().best(&BestQuery {
+        let response = daemon.client().call(&BestQuery {
             n: 10,
             explain: true,
             ..BestQuery::default()
@@ -121,7 +121,13 @@ fn placement_avoids_allocated_and_drained_nodes() -> Result<()> {
         await_placement(&observer, 2, "reserved by slurm: allocated")?;
         await_metrics(&[&["batch_jobs{", r#"queue="main",state="running""#, " 1;"]])?;
         // A reservation is not a drain.
-        ensure!(observer.client().node("n1")?.drained.is_none());
+        ensure!(
+            observer
+                .client()
+                .call(&GetNode::new("n1"))?
+                .drained
+                .is_none()
+        );
 
         stdout(&mut slurm(
             &scontrol,

@@ -9,7 +9,7 @@ use crate::comparison::{Comparison, milliseconds};
 use anyhow::{Context, Result, ensure};
 use peermon_api::archive::{LogPage, RawSeries};
 use peermon_api::select::Select;
-use peermon_api::{ConnectionExt, Service};
+use peermon_api::{ConnectionExt, GetStatus};
 use peermon_bench::process::cpu_seconds;
 use peermon_bench::table::Table;
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL};
@@ -221,7 +221,7 @@ fn start_daemon(options: &Options, directory: &TestDir, config: &str) -> Result<
     let daemon = Daemon::start(&options.peermon, None, directory, spec)?;
     wait_for("the daemon", TIMEOUT, || {
         TcpStream::connect(address).map_err(|error| error.to_string())?;
-        let status = daemon.client().status();
+        let status = daemon.client().call(&GetStatus {});
         status.map(drop).map_err(|error| error.to_string())
     })?;
     Ok(daemon)

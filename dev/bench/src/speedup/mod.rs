@@ -10,7 +10,7 @@ mod work;
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use machine::Machine;
-use peermon_api::{BestQuery, Service};
+use peermon_api::{BestQuery, ConnectionExt};
 use peermon_testbed::{TestDir, wait_for};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
@@ -182,7 +182,7 @@ fn deal_loads(machines: &mut [Machine], rng: &mut impl RngCore) -> Result<()> {
 }
 
 fn choose_best(machines: &[Machine], count: usize) -> Result<Vec<&Machine>> {
-    let response = machines[0].client()?.best(&BestQuery {
+    let response = machines[0].client()?.call(&BestQuery {
         n: count,
         mem_delta: MEMORY_DELTA as f64,
         ..BestQuery::default()

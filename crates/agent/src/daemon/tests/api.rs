@@ -113,7 +113,7 @@ fn snapshot_is_updated_before_event_is_sent() {
             "no down event for b; received {received:?}"
         );
         match events.next(Duration::from_millis(100)) {
-            NextEvent::Event(peermon_api::Event::Member { name, state, .. }) if name == "b" => {
+            Next::Item(peermon_api::Event::Member { name, state, .. }) if name == "b" => {
                 let found = node(&a, "b").expect("entry exists").state;
                 let rank = |s| {
                     [State::Alive, State::Suspect, State::Down]
@@ -284,7 +284,7 @@ fn events_carry_time_of_observation() {
     let after = clock::unix_millis();
 
     let time = wait_for("an event for b", || match events.next(PERIOD) {
-        NextEvent::Event(peermon_api::Event::Member { name, time_ms, .. }) if name == "b" => {
+        Next::Item(peermon_api::Event::Member { name, time_ms, .. }) if name == "b" => {
             Some(time_ms)
         }
         _ => None,

@@ -144,7 +144,7 @@ fn node_stays_alive_when_collectors_hang() {
         (counter(&b, "peermon.rounds.late") >= 8).then_some(())
     });
     assert_eq!(node(&a, "b").expect("entry exists").state, State::Alive);
-    while let NextEvent::Event(e) = events.next(Duration::ZERO) {
+    while let Next::Item(e) = events.next(Duration::ZERO) {
         let bad = matches!(
             &e,
             peermon_api::Event::Member { name, state: State::Suspect | State::Down, .. }

@@ -41,7 +41,7 @@ fn crash_leave_and_restart_update_membership() {
     wait_for_state(&b, "a", State::Alive);
 
     let mut received = Vec::new();
-    while let NextEvent::Event(e) = events.next(Duration::ZERO) {
+    while let Next::Item(e) = events.next(Duration::ZERO) {
         if let peermon_api::Event::Member { name, state, .. } = e {
             received.push((name, state));
         }
@@ -55,8 +55,8 @@ fn crash_leave_and_restart_update_membership() {
 
     let service = a.service();
     a.stop();
-    while let NextEvent::Event(_) = events.next(Duration::ZERO) {}
-    assert_eq!(events.next(Duration::ZERO), NextEvent::Closed);
+    while let Next::Item(_) = events.next(Duration::ZERO) {}
+    assert_eq!(events.next(Duration::ZERO), Next::Closed);
     assert!(service.ready().is_err());
 }
 

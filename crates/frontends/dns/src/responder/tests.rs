@@ -2,8 +2,7 @@ use super::*;
 use crate::limits::{REQUEST_BYTES_MAX, SRV_TARGETS_MAX};
 use hickory_proto::op::{OpCode, Query};
 use peermon_api::{
-    BestNode, BestQuery, BestResponse, ClaimView, EventStream, FactValue, NodeView, NodesQuery,
-    RankBy, SeriesQuery, SeriesResponse, State, Status,
+    BestNode, BestQuery, BestResponse, FactValue, NodeView, NodesQuery, RankBy, State,
 };
 use proptest::prelude::*;
 use std::sync::Mutex;
@@ -85,7 +84,7 @@ impl FakeService {
     }
 }
 
-impl Service for FakeService {
+impl ClusterTable for FakeService {
     fn nodes(&self, _: &NodesQuery) -> Result<Vec<NodeView>, Error> {
         if self.broken {
             Err(Error::Unavailable("stopping".into()))
@@ -123,25 +122,6 @@ impl Service for FakeService {
             best,
             ..BestResponse::default()
         })
-    }
-
-    fn node(&self, _: &str) -> Result<NodeView, Error> {
-        Err(Error::NotFound("not used in these tests".into()))
-    }
-    fn zones(&self) -> Result<Vec<peermon_api::ZoneView>, Error> {
-        Ok(vec![])
-    }
-    fn series(&self, _: &SeriesQuery) -> Result<SeriesResponse, Error> {
-        Err(Error::NotFound("not used in these tests".into()))
-    }
-    fn claims(&self) -> Result<Vec<ClaimView>, Error> {
-        Ok(vec![])
-    }
-    fn status(&self) -> Result<Status, Error> {
-        Ok(Status::default())
-    }
-    fn events(&self) -> Result<EventStream, Error> {
-        Err(Error::TooMany("none".into()))
     }
 }
 

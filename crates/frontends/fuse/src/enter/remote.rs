@@ -1,9 +1,8 @@
 //! Fetches a node's files when they are read. Nothing old is served in place of an error.
 
-use crate::Daemon;
 use parking_lot::Mutex;
 use peermon_api::files::{ProcessFiles, ProcessStat, ReadFiles, ReadProcessFiles};
-use peermon_api::{ConnectionExt, Error};
+use peermon_api::{Connection, ConnectionExt, Error};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,7 +26,7 @@ pub(super) type Processes = BTreeMap<u32, ProcessFiles>;
 /// The node that a command sees.
 pub struct RemoteNode {
     name: String,
-    daemon: Arc<dyn Daemon>,
+    daemon: Arc<dyn Connection>,
     interval: Duration,
     files: Mutex<HashMap<String, Option<Response<Files>>>>,
     processes: Mutex<ProcessCache>,
@@ -81,7 +80,7 @@ impl RemoteNode {
     /// Fails if the node does not answer.
     pub fn connect(
         name: &str,
-        daemon: Arc<dyn Daemon>,
+        daemon: Arc<dyn Connection>,
         interval: Duration,
     ) -> Result<Arc<RemoteNode>, Error> {
         let node = RemoteNode {

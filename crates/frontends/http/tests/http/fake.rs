@@ -1,4 +1,4 @@
-//! A fake [`Service`] with fixed data. Special node names trigger errors, panics and hangs.
+//! A fake [`Local`] with fixed data. Special node names trigger errors, panics and hangs.
 
 use peermon_api::*;
 use peermon_model::Principal;
@@ -145,7 +145,7 @@ impl FakeService {
     }
 }
 
-impl Service for FakeService {
+impl ClusterTable for FakeService {
     fn nodes(&self, query: &NodesQuery) -> Result<Vec<NodeView>, Error> {
         // Echo expressions in an error instead of evaluating them, so that tests can check what
         // arrived.
@@ -158,33 +158,6 @@ impl Service for FakeService {
         let include =
             |n: &&NodeView| query.state.is_none_or(|s| s == n.state) && (query.all || !hidden(n));
         Ok(self.nodes.iter().filter(include).cloned().collect())
-    }
-
-    fn node(&self, name_or_id: &str) -> Result<NodeView, Error> {
-        match name_or_id {
-            "panics" => panic!("panic requested by the test"),
-            "held" => {
-                let held = self.held.lock().unwrap();
-                drop(self.released.wait_while(held, |h| *h).unwrap());
-            }
-            "conflict" => return Err(Error::Conflict("not now".into())),
-            "many" => return Err(Error::TooMany("too many".into())),
-            "unavailable" => return Err(Error::Unavailable("not yet".into())),
-            _ => {}
-        }
-        let found: Vec<_> = self
-            .nodes
-            .iter()
-            .filter(|n| n.name == name_or_id || n.id == name_or_id)
-            .collect();
-        match found[..] {
-            [n] => Ok(n.clone()),
-            [] => Err(Error::NotFound(format!("no node is named {name_or_id:?}"))),
-            _ => Err(Error::Ambiguous(format!(
-                "{} nodes are named {name_or_id:?}",
-                found.len()
-            ))),
-        }
     }
 
     fn best(&self, query: &BestQuery) -> Result<BestResponse, Error> {
@@ -229,6 +202,35 @@ impl Service for FakeService {
             per_node: query.select.as_ref().map(|_| 2),
             claims: vec![],
         })
+    }
+}
+
+impl Local for FakeService {
+    fn node(&self, name_or_id: &str) -> Result<NodeView, Error> {
+        match name_or_id {
+            "panics" => panic!("panic requested by the test"),
+            "held" => {
+                let held = self.held.lock().unwrap();
+                drop(self.released.wait_while(held, |h| *h).unwrap());
+            }
+            "conflict" => return Err(Error::Conflict("not now".into())),
+            "many" => return Err(Error::TooMany("too many".into())),
+            "unavailable" => return Err(Error::Unavailable("not yet".into())),
+            _ => {}
+        }
+        let found: Vec<_> = self
+            .nodes
+            .iter()
+            .filter(|n| n.name == name_or_id || n.id == name_or_id)
+            .collect();
+        match found[..] {
+            [n] => Ok(n.clone()),
+            [] => Err(Error::NotFound(format!("no node is named {name_or_id:?}"))),
+            _ => Err(Error::Ambiguous(format!(
+                "{} nodes are named {name_or_id:?}",
+                found.len()
+            ))),
+        }
     }
 
     fn series(&self, q: &SeriesQuery) -> Result<SeriesResponse, Error> {
@@ -354,9 +356,7 @@ impl Service for FakeService {
             ..ClaimView::default()
         }])
     }
-}
 
-impl Local for FakeService {
     fn live(&self, reader: &mut LiveReader, query: &LiveQuery) -> Result<LiveUpdate, Error> {
         if query.conditions.iter().any(|c| c == "wrong") {
             return Err(Error::BadRequest("where: column 1: wrong".into()));

@@ -8,7 +8,7 @@ use crate::Failure;
 use crate::output::{Output, sanitise};
 use peermon_access::api::WhoAmI;
 use peermon_admin::api::{ListMembers, MemberRole};
-use peermon_api::{ConnectionExt, Role, Service};
+use peermon_api::{ConnectionExt, GetStatus, Role};
 use peermon_client::Client;
 
 /// Show your identity and role, or manage administrators, tokens and keys
@@ -47,7 +47,7 @@ pub(crate) fn run(args: Args, daemon: &Client, output: &mut Output<'_>) -> Resul
         Some(Action::Token(args)) => token::run(args, daemon, output),
         Some(Action::Key(args)) => key::run(&args, daemon, output),
         Some(Action::NodeId) => {
-            let status = daemon.status()?;
+            let status = daemon.call(&GetStatus {})?;
             let json = serde_json::json!({ "name": status.name, "id": status.id });
             output.result(args.json, &json, &status.id)
         }

@@ -3,7 +3,7 @@ use crate::Failure;
 use crate::cli::parse_label;
 use crate::output::Output;
 use peermon_alerts::api::{AlertAction, AlertRule, ApplyAlerts, ListAlertRules, Seconds};
-use peermon_api::{AlertSeverity, Api, ConnectionExt};
+use peermon_api::{AlertSeverity, Connection, ConnectionExt};
 
 /// Add, replace or adjust a rule
 ///
@@ -78,7 +78,11 @@ pub(super) struct Args {
     json: bool,
 }
 
-pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) fn run(
+    args: Args,
+    client: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let name = args.name;
     let existing = client
         .call(&ListAlertRules {})?

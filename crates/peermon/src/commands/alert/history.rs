@@ -5,7 +5,7 @@ use crate::clock::format_time;
 use crate::output::{Cell, Column, Output, Table};
 use crate::stored::warn_unanswered;
 use peermon_api::history::StoredEventsQuery;
-use peermon_api::{Api, ConnectionExt};
+use peermon_api::{Connection, ConnectionExt};
 
 const DEFAULT_SECONDS: f64 = 86_400.0;
 
@@ -29,7 +29,11 @@ pub(super) struct Args {
     json: bool,
 }
 
-pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) fn run(
+    args: Args,
+    client: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let stored = client.call(&StoredEventsQuery {
         kind: "alert.".into(),
         nodes: args.nodes.set,

@@ -2,7 +2,7 @@ use super::shared::{one_line, parse_matchers, severity_cell, text_cell};
 use crate::Failure;
 use crate::output::{Cell, Column, Output, Table, sanitise, seconds};
 use peermon_alerts::api::ListAlertReceivers;
-use peermon_api::{Alert, Api, ConnectionExt, ListAlerts};
+use peermon_api::{Alert, Connection, ConnectionExt, ListAlerts};
 use peermon_expr::nodeset;
 use peermon_model::units;
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ pub(super) struct Options {
 
 pub(super) fn run(
     options: &Options,
-    client: &dyn Api,
+    client: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let matchers = parse_matchers(&options.matchers, output)?;
@@ -70,7 +70,7 @@ pub(super) fn run(
 }
 
 /// Returns the firing alerts that are not suppressed, or none if the daemon cannot list them.
-pub(in crate::commands) fn firing(client: &dyn Api) -> Vec<Alert> {
+pub(in crate::commands) fn firing(client: &dyn Connection) -> Vec<Alert> {
     let mut alerts = client
         .call(&ListAlerts::default())
         .unwrap_or_default()

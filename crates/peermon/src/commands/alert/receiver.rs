@@ -8,7 +8,7 @@ use peermon_alerts::api::{
     CheckAlertReceivers, CheckOutcome, ListAlertReceivers, ReceiverKind, Routing, Seconds,
     TestAlertReceiver,
 };
-use peermon_api::{AlertSeverity, Api, ConnectionExt};
+use peermon_api::{AlertSeverity, Connection, ConnectionExt};
 
 /// Manage where notifications go
 #[derive(clap::Args, Debug)]
@@ -161,7 +161,11 @@ struct AddArgs {
     json: bool,
 }
 
-pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) fn run(
+    args: Args,
+    client: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     match args.command.unwrap_or(Command::List { json: args.json }) {
         Command::Add(args) => add(*args, client, output),
         Command::List { json } => list(json, client, output),
@@ -183,7 +187,7 @@ pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Resu
     }
 }
 
-fn add(args: AddArgs, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+fn add(args: AddArgs, client: &dyn Connection, output: &mut Output<'_>) -> Result<(), Failure> {
     let targets = [
         (ReceiverKind::Webhook, args.webhook),
         (ReceiverKind::Smtp, args.smtp),
@@ -284,7 +288,7 @@ fn describe_routing(view: &AlertReceiverView) -> String {
     parts.join(", ")
 }
 
-fn list(json: bool, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+fn list(json: bool, client: &dyn Connection, output: &mut Output<'_>) -> Result<(), Failure> {
     let views = client.call(&ListAlertReceivers {})?;
 
     let mut table = Table::new(&[
@@ -316,7 +320,7 @@ fn list(json: bool, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Fai
 }
 
 /// Returns `name`, or else the receivers that have it in the route tree.
-fn receivers_named(name: String, client: &dyn Api) -> Result<Vec<String>, Failure> {
+fn receivers_named(name: String, client: &dyn Connection) -> Result<Vec<String>, Failure> {
     let mut views = client.call(&ListAlertReceivers {})?;
     let is_known = views.iter().any(|view| view.name == name);
     views.retain(|view| view.receiver.routing.routed_as.as_ref() == Some(&name));
@@ -329,7 +333,7 @@ fn receivers_named(name: String, client: &dyn Api) -> Result<Vec<String>, Failur
 fn check(
     name: String,
     json: bool,
-    client: &dyn Api,
+    client: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let mut checks = Vec::new();
@@ -358,7 +362,7 @@ fn check(
 fn test(
     request: &TestAlertReceiver,
     json: bool,
-    client: &dyn Api,
+    client: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let trials = client.call(request)?;

@@ -2,7 +2,7 @@ use super::shared::print_change;
 use crate::Failure;
 use crate::output::Output;
 use peermon_alerts::api::{AlertSettingKind, RemoveAlertSetting};
-use peermon_api::{Api, ConnectionExt};
+use peermon_api::{Connection, ConnectionExt};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
@@ -16,7 +16,7 @@ pub(super) struct Args {
 pub(super) fn run(
     args: Args,
     kind: AlertSettingKind,
-    client: &dyn Api,
+    client: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let request = RemoveAlertSetting {
@@ -33,7 +33,11 @@ pub(super) fn run(
     )
 }
 
-pub(super) fn reset(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) fn reset(
+    args: Args,
+    client: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let request = RemoveAlertSetting {
         kind: AlertSettingKind::Rule,
         name: args.name,

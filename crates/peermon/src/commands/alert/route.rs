@@ -4,7 +4,7 @@ use crate::Failure;
 use crate::output::{Output, format_labels, sanitise};
 use owo_colors::Style;
 use peermon_alerts::api::{AlertRouteView, AlertRoutes, ListAlertRoutes, Seconds};
-use peermon_api::{AlertSeverity, Api, ConnectionExt};
+use peermon_api::{AlertSeverity, Connection, ConnectionExt};
 
 /// Show the routes, or those that an alert with some labels takes
 ///
@@ -27,7 +27,11 @@ pub(super) struct Args {
     json: bool,
 }
 
-pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) fn run(
+    args: &Args,
+    client: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let labels = (!args.labels.is_empty()).then(|| args.labels.join(","));
     let all = client.call(&ListAlertRoutes { labels })?;
     match &all.labels {

@@ -2,7 +2,7 @@ use super::shared::{one_line, severity_cell};
 use crate::Failure;
 use crate::output::{Cell, Column, Output, Table, seconds};
 use peermon_alerts::api::{AlertRule, AlertRuleView, ListAlertRules};
-use peermon_api::{Api, ConnectionExt};
+use peermon_api::{Connection, ConnectionExt};
 use std::collections::BTreeMap;
 
 /// List the rules, or show one
@@ -34,7 +34,11 @@ impl Args {
     }
 }
 
-pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) fn run(
+    args: &Args,
+    client: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let mut rules = client.call(&ListAlertRules {})?;
     if let Some(name) = &args.name {
         rules.retain(|view| {

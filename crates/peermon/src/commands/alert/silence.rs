@@ -7,7 +7,7 @@ use peermon_alerts::api::{
     AlertSettingKind, CreateSilence, ListAlertRules, ListSilences, Seconds, SilenceRepeat,
     SilenceView, TimeOfDay, Weekday,
 };
-use peermon_api::{Api, ConnectionExt, NodesQuery};
+use peermon_api::{Connection, ConnectionExt, NodesQuery};
 use peermon_expr::nodeset;
 use peermon_model::{Timestamp, glob, units};
 use std::collections::BTreeSet;
@@ -105,7 +105,11 @@ struct ListArgs {
     json: bool,
 }
 
-pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) fn run(
+    args: Args,
+    client: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     match args.command {
         None => add(args.add, client, output),
         Some(Command::Add(args)) => add(*args, client, output),
@@ -114,7 +118,7 @@ pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Resu
     }
 }
 
-fn add(args: AddArgs, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+fn add(args: AddArgs, client: &dyn Connection, output: &mut Output<'_>) -> Result<(), Failure> {
     let mut matchers = parse_matchers(&args.matchers, output)?;
     for label in matchers.iter().map(peermon_model::Matcher::label) {
         if let Some(intended) = misspelled_label(label) {
@@ -231,7 +235,7 @@ fn describe_recurrence(view: &SilenceView) -> Option<String> {
 /// devices and about nodes that join later.
 fn warn_unknown_nodes(
     names: &BTreeSet<String>,
-    client: &dyn Api,
+    client: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let query = NodesQuery {
@@ -239,7 +243,7 @@ fn warn_unknown_nodes(
         ..NodesQuery::default()
     };
     let mut unknown = names.clone();
-    for node in client.nodes(&query)? {
+    for node in client.call(&query)? {
         unknown.remove(node.name.as_str());
     }
     if unknown.is_empty() {
@@ -251,7 +255,7 @@ fn warn_unknown_nodes(
     ))
 }
 
-fn list(args: &ListArgs, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+fn list(args: &ListArgs, client: &dyn Connection, output: &mut Output<'_>) -> Result<(), Failure> {
     let silences = client.call(&ListSilences {})?;
 
     let mut table = Table::new(&[

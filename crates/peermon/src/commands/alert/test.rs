@@ -4,7 +4,7 @@ use crate::cli::{NodesArg, StartArgs};
 use crate::clock::format_time;
 use crate::output::{Cell, Column, Output, Table, seconds};
 use peermon_alerts::api::{PreviewAlertRule, Seconds};
-use peermon_api::{Api, ConnectionExt};
+use peermon_api::{Connection, ConnectionExt};
 use peermon_model::units;
 use std::time::Duration;
 
@@ -38,7 +38,11 @@ pub(super) struct Args {
     json: bool,
 }
 
-pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) fn run(
+    args: Args,
+    client: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let elapsed = |since| peermon_runtime::now().since(since);
     let last = args.start.last.map(Duration::from_secs_f64);
     let preview = client.call(&PreviewAlertRule {

@@ -4,7 +4,7 @@ use crate::cli::{NodesArg, PeriodArgs};
 use crate::clock::format_time;
 use crate::output::{Cell, Column, Output, Table, sanitise};
 use peermon_alerts::api::{AlertStep, ExplainAlert};
-use peermon_api::{Api, ConnectionExt};
+use peermon_api::{Connection, ConnectionExt};
 
 const DEFAULT_SECONDS: f64 = 86_400.0;
 
@@ -29,7 +29,11 @@ pub(super) struct Args {
     json: bool,
 }
 
-pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) fn run(
+    args: Args,
+    client: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let story = client.call(&ExplainAlert {
         name: args.name,
         nodes: args.nodes.set,

@@ -1,6 +1,6 @@
 use crate::Failure;
 use crate::secret::random;
-use peermon_api::{NodesQuery, Service, State};
+use peermon_api::{ConnectionExt, NodesQuery, State};
 use peermon_client::{Client, Target};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -103,9 +103,7 @@ impl Cluster {
     }
 
     fn check_converged(&self, member: &Member) -> Result<(), String> {
-        let table = member
-            .client()
-            .and_then(|c| c.nodes(&NodesQuery::default()));
+        let table = member.client().and_then(|c| c.call(&NodesQuery::default()));
         let table = table.map_err(|e| format!("{} is not responding: {e}", member.name))?;
 
         for other in &self.members {

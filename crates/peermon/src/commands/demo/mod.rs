@@ -18,7 +18,7 @@ use crate::duration::whole_seconds;
 use crate::output::{Cell, Column, Output, Progress, Table};
 use crate::signals;
 use cluster::{Cluster, Member, NotReady};
-use peermon_api::{BestQuery, ConnectionExt, NodesQuery, Role, Service};
+use peermon_api::{BestQuery, ConnectionExt, NodesQuery, Role};
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -207,7 +207,7 @@ fn print_overview(members: &[Member], token: &str, output: &mut Output<'_>) -> R
     };
     let client = first.client()?;
     super::nodes::print(
-        &client.nodes(&NodesQuery::default())?,
+        &client.call(&NodesQuery::default())?,
         output.out,
         output.screen,
     )?;
@@ -219,7 +219,7 @@ fn print_overview(members: &[Member], token: &str, output: &mut Output<'_>) -> R
     }
 
     let query = BestQuery::default();
-    let best = client.best(&query)?.best;
+    let best = client.call(&query)?.best;
     if let Some(node) = best.first() {
         output.line("")?;
         output.paragraph(&format!(

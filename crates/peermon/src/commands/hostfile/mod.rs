@@ -11,7 +11,7 @@ use crate::output::Output;
 use crate::selection::{CountArg, SelectionArgs, select_nodes, warn_if_too_few};
 use clap::ValueEnum;
 use format::Host;
-use peermon_api::{Api, BestQuery, BestResponse};
+use peermon_api::{BestQuery, BestResponse, Connection, ConnectionExt, GetNode};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -130,7 +130,11 @@ fn parse_slots(text: &str) -> Result<Slots, String> {
     }
 }
 
-pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     if let Some(template) = &args.template {
         if args.json || args.format != Format::Template {
             return Err(Failure::new("--template requires --format template"));
@@ -195,7 +199,7 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
 /// With `--watch`, `members` carries the selected node IDs from one call to the next.
 fn select(
     args: &Args,
-    service: &dyn Api,
+    service: &dyn Connection,
     members: &mut Vec<String>,
     output: &mut Output<'_>,
 ) -> Result<BestResponse, Failure> {
@@ -212,7 +216,11 @@ fn select(
 }
 
 /// Returns the hostfile text for the selected nodes.
-fn render(args: &Args, service: &dyn Api, response: &BestResponse) -> Result<String, Failure> {
+fn render(
+    args: &Args,
+    service: &dyn Connection,
+    response: &BestResponse,
+) -> Result<String, Failure> {
     if args.slots == Some(Slots::Claim) && response.claims.is_empty() {
         return Err(Failure::new(
             "--slots claim needs a claim, but none could be made; give a number instead",
@@ -268,7 +276,7 @@ fn render(args: &Args, service: &dyn Api, response: &BestResponse) -> Result<Str
 ///
 /// Without this hysteresis, random tie-breaking would change the file on every refresh.
 fn select_sticky(
-    service: &dyn Api,
+    service: &dyn Connection,
     query: &BestQuery,
     members: &mut Vec<String>,
 ) -> Result<BestResponse, Failure> {
@@ -295,7 +303,7 @@ fn select_sticky(
         .collect();
     let nodes = best
         .iter()
-        .map(|b| service.node(&b.id))
+        .map(|b| service.call(&GetNode::new(&b.id)))
         .collect::<Result<_, _>>()?;
     Ok(BestResponse {
         best,
@@ -322,7 +330,7 @@ mod tests {
     use crate::output::{Screen, capture};
     use crate::testing::FakeService;
     use clap::Parser;
-    use peermon_api::Service;
+    use peermon_api::ListClaims;
 
     #[derive(Parser)]
     struct TestCli {
@@ -466,7 +474,10 @@ mod tests {
             let args = TestCli::parse_from(line.split(' ')).args;
             let (_, _, result) = capture(Screen::PIPE, |o| run(&args, &service, o));
             assert_eq!(result.is_ok(), claims > 0, "{line}");
-            assert_eq!(service.claims().expect("list claims").len(), claims);
+            assert_eq!(
+                service.call(&ListClaims {}).expect("list claims").len(),
+                claims
+            );
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The connection to a running Alertmanager, and the copying of its silences.
 
 use super::Args;
-use super::prometheus::{Connection, Prometheus};
+use super::prometheus::{ConnectionArgs, Prometheus};
 use crate::Failure;
 use crate::commands::alert::shared::{count, describe_difference};
 use crate::output::Output;
@@ -10,7 +10,7 @@ use peermon_alerts::api::{
     AlertDifference, AlertEffect, AlertSettingKind, CompareAlerting, CreateSilence, ListSilences,
     RemoveAlertSetting, SilenceView,
 };
-use peermon_api::{Api, ConnectionExt};
+use peermon_api::{Connection, ConnectionExt};
 use peermon_model::Timestamp;
 use peermon_outbound::describe;
 use peermon_yaml::Document;
@@ -36,7 +36,7 @@ pub(super) struct Alertmanager(Prometheus);
 
 impl Alertmanager {
     /// Creates a client without connecting.
-    fn new(url: &str, connection: &Connection) -> Result<Alertmanager, Failure> {
+    fn new(url: &str, connection: &ConnectionArgs) -> Result<Alertmanager, Failure> {
         Prometheus::new(url, connection).map(Alertmanager)
     }
 
@@ -119,7 +119,7 @@ impl Alertmanager {
 pub(super) fn run(
     url: &str,
     args: &Args,
-    client: &dyn Api,
+    client: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let theirs = Alertmanager::new(url, &args.prometheus)?.silences()?;
@@ -174,7 +174,9 @@ pub(super) fn find_silences(
     // Replicas have the same silences.
     let mut all = BTreeMap::new();
     for url in listed {
-        match Alertmanager::new(url, &Connection::default()).and_then(|server| server.silences()) {
+        match Alertmanager::new(url, &ConnectionArgs::default())
+            .and_then(|server| server.silences())
+        {
             Ok(silences) => all.extend(silences.into_iter().map(|one| (one.id.clone(), one))),
             Err(error) => notes.push(format!(
                 "silences are not copied: {error}; if it is gone, remove it from prometheus.yml"
@@ -188,7 +190,7 @@ pub(super) fn find_silences(
 /// or ended. Returns the changes.
 pub(super) fn copy_silences(
     theirs: &[ListedSilence],
-    client: &dyn Api,
+    client: &dyn Connection,
     dry_run: bool,
 ) -> Result<Vec<AlertDifference>, Failure> {
     if theirs.is_empty() {

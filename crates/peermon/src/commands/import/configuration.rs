@@ -13,7 +13,7 @@ use peermon_alerts::alertmanager::AlertmanagerFile;
 use peermon_alerts::api::{
     AlertDifference, AlertEffect, AlertRuleView, ApplyAlerts, ListAlertReceivers, ListAlertRules,
 };
-use peermon_api::{Api, ConnectionExt, Error};
+use peermon_api::{Connection, ConnectionExt, Error};
 use peermon_export::ApplyRemoteWrites;
 use peermon_outbound::config::Files;
 use peermon_outbound::paths::Paths;
@@ -100,7 +100,11 @@ struct Report {
     notes: Vec<String>,
 }
 
-pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) fn run(
+    args: &Args,
+    client: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let options = &args.configuration;
     for (_, to) in &options.map_path {
         std::fs::metadata(to)
@@ -199,7 +203,7 @@ pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Res
 
 impl Site {
     fn read(
-        client: &dyn Api,
+        client: &dyn Connection,
         files: &[PathBuf],
         options: &Options,
         home: &str,
@@ -311,7 +315,7 @@ impl Site {
     /// Returns whether the file names an Alertmanager.
     fn add_prometheus(
         &mut self,
-        client: &dyn Api,
+        client: &dyn Connection,
         source: &Source,
         paths: &Paths,
         options: &Options,
@@ -509,7 +513,11 @@ impl Site {
     }
 
     /// Fails if an imported rule or receiver would replace one that somebody added in another way.
-    fn check_names(&self, stored: &[AlertRuleView], client: &dyn Api) -> Result<(), Failure> {
+    fn check_names(
+        &self,
+        stored: &[AlertRuleView],
+        client: &dyn Connection,
+    ) -> Result<(), Failure> {
         let rules = stored.iter().filter(|view| {
             view.rule.group.is_none()
                 && self
@@ -548,7 +556,7 @@ impl Site {
         }
     }
 
-    fn apply(&mut self, client: &dyn Api, dry_run: bool) -> Result<Report, Failure> {
+    fn apply(&mut self, client: &dyn Connection, dry_run: bool) -> Result<Report, Failure> {
         let mut report = Report {
             is_applied: !dry_run,
             notes: self.notes.clone(),

@@ -1,7 +1,7 @@
 //! Keeps the addresses of imported files on the machine where they have their meaning.
 
 use peermon_alerts::api::AlertReceiver;
-use peermon_api::{Api, ConnectionExt, Error};
+use peermon_api::{Connection, ConnectionExt, Error};
 use peermon_export::RemoteWrite;
 use peermon_sources::api::{CheckHosts, CheckedHosts, SourceDefinition};
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ pub(super) struct Destinations<'a> {
 /// Has the cluster resolve the host names, and binds those that are local to `home`. The result has notes about
 /// these, and about names that do not resolve.
 pub(super) fn bind_local_names(
-    client: &dyn Api,
+    client: &dyn Connection,
     home: &str,
     sources: &mut [SourceDefinition],
     Destinations {

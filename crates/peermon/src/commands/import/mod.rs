@@ -17,7 +17,7 @@ use crate::Failure;
 use crate::cli::ConnectArgs;
 use crate::connect::connect;
 use crate::output::Output;
-use prometheus::{Connection, Prometheus};
+use prometheus::{ConnectionArgs, Prometheus};
 use std::path::PathBuf;
 
 /// Switch from Prometheus and Alertmanager: their configuration, their history, and a comparison
@@ -61,7 +61,7 @@ pub(crate) struct Args {
     #[command(flatten, next_help_heading = "History")]
     history_options: history::Options,
     #[command(flatten)]
-    prometheus: Connection,
+    prometheus: ConnectionArgs,
 }
 
 pub(crate) fn run(

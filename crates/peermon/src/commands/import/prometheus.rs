@@ -19,7 +19,7 @@ const ERROR_BYTES_MAX: u64 = 1024;
 // How to connect to Prometheus. `--token-file` and `--ca-file` are for the daemon, in every command.
 #[derive(clap::Args, Debug, Default)]
 #[group(id = "prometheus-connection")]
-pub(super) struct Connection {
+pub(super) struct ConnectionArgs {
     /// File containing a bearer token; for basic authentication, put USER:PASSWORD@ in the URL
     #[arg(long, value_name = "FILE", help_heading = "Prometheus")]
     prometheus_token_file: Option<PathBuf>,
@@ -67,7 +67,7 @@ impl From<Error> for Failure {
 
 impl Prometheus {
     /// Creates a client without connecting. `url` can have a path, and defaults to HTTP.
-    pub(super) fn new(url: &str, connection: &Connection) -> Result<Prometheus, Failure> {
+    pub(super) fn new(url: &str, connection: &ConnectionArgs) -> Result<Prometheus, Failure> {
         let url = parse_url(url)?;
         let token = connection.prometheus_token_file.as_deref().map(read_token);
         let token = token.transpose()?;

@@ -1,7 +1,7 @@
 //! Estimates what a poller will need for the imported jobs.
 
 use crate::commands::alert::shared::count;
-use peermon_api::{Api, ConnectionExt, Error};
+use peermon_api::{Connection, ConnectionExt, Error};
 use peermon_history::sizing::{COPIES, Sizing, SizingQuery};
 use peermon_sources::api::JobSize;
 use peermon_targets::{ListTargets, TargetView};
@@ -25,7 +25,7 @@ pub(super) struct Estimate {
 impl Estimate {
     /// Must be called before the jobs are applied, because it adds their growth to the present load.
     pub(super) fn new(
-        client: &dyn Api,
+        client: &dyn Connection,
         jobs: &BTreeMap<String, JobSize>,
     ) -> Result<Estimate, Error> {
         let (query, assumed_targets) = growth(jobs, &client.call(&ListTargets::default())?.targets);

@@ -1,8 +1,8 @@
 //! Finds out which version of Prometheus an import replaces.
 
-use super::prometheus::{Connection, Prometheus};
+use super::prometheus::{ConnectionArgs, Prometheus};
 use crate::Failure;
-use peermon_api::{Api, ConnectionExt};
+use peermon_api::{Connection, ConnectionExt};
 use peermon_sources::PrometheusVersion;
 use peermon_targets::GetScrapeSummary;
 use serde::Deserialize;
@@ -33,7 +33,7 @@ pub(super) fn parse(text: &str) -> Result<PrometheusVersion, peermon_sources::Un
 
 /// Returns the version of the previous import, or else that of a local server which has a job of `file`.
 pub(super) fn find(
-    client: &dyn Api,
+    client: &dyn Connection,
     file: &str,
     notes: &mut Vec<String>,
 ) -> Result<Option<PrometheusVersion>, Failure> {
@@ -50,7 +50,7 @@ pub(super) fn find(
 }
 
 fn of_local_server(file: &str) -> Option<PrometheusVersion> {
-    let server = Prometheus::new(LOCAL_SERVER, &Connection::default()).ok()?;
+    let server = Prometheus::new(LOCAL_SERVER, &ConnectionArgs::default()).ok()?;
     let get = |path, field: &str| {
         let data: serde_json::Value = server.get(path, &[]).ok()?;
         data[field].as_str().map(String::from)

@@ -9,7 +9,7 @@ use crate::commands::run::targets::to_target;
 use crate::hosts::connect_hosts;
 use crate::output::{Output, sanitise};
 use crate::stored::warn_unanswered;
-use peermon_api::{BestNode, ConnectionExt, Error, NodesQuery, Service};
+use peermon_api::{BestNode, ConnectionExt, Error, GetNode, NodesQuery};
 use peermon_client::Client;
 use peermon_expr::nodeset;
 use peermon_jobs::api::{GetJob, JobReport, JobResponse, JobState};
@@ -65,7 +65,7 @@ pub(super) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
         outcomes: BTreeMap::new(),
     };
     if let Some(set) = &args.nodes {
-        let mut nodes = client.nodes(&NodesQuery::default())?;
+        let mut nodes = client.call(&NodesQuery::default())?;
         crate::group::retain_nodeset(&mut nodes, set, client)?;
         cancellation.cancel_on(&Vec::from_iter(nodes.into_iter().map(to_target)), output)?;
         return cancellation.conclude(None, output);
@@ -130,7 +130,7 @@ impl Cancellation<'_> {
             if !may_run || self.outcomes.contains_key(&node.node) {
                 continue;
             }
-            match self.client.node(&node.node) {
+            match self.client.call(&GetNode::new(&node.node)) {
                 Ok(view) => targets.push(to_target(view)),
                 Err(error) => {
                     let outcome = Outcome::Failed(error.to_string());

@@ -5,7 +5,7 @@ use crate::connect::connect;
 use crate::output::{Output, sanitise};
 use crate::subscription::next_item;
 use peermon_api::channels::{Watch, WatchSample};
-use peermon_api::{ConnectionExt, Service};
+use peermon_api::{ConnectionExt, GetStatus};
 use peermon_model::Timestamp;
 use peermon_model::units::{self, parse_duration};
 use peermon_modules::Trial;
@@ -106,7 +106,7 @@ impl Session {
                         .collect(),
                     nodes: Some(match &args.nodes {
                         Some(nodes) => nodes.clone(),
-                        None => daemon.status()?.name,
+                        None => daemon.call(&GetStatus {})?.name,
                     }),
                     ..Watch::default()
                 })?,

@@ -5,7 +5,7 @@ use super::session::Outcome;
 use crate::Failure;
 use crate::output::Output;
 use peermon_api::gpus::AssignedGpu;
-use peermon_api::{Api, BestNode, ConnectionExt, Error};
+use peermon_api::{BestNode, Connection, ConnectionExt, Error};
 use peermon_collector::RunMarker;
 use peermon_expr::nodeset;
 use peermon_jobs::api::{FinishRun, StartRun};
@@ -27,7 +27,7 @@ impl Accounting {
     }
 
     /// Tells the nodes to expect a job.
-    pub(super) fn start(id: String, args: &Args, api: &dyn Api, nodes: &[BestNode]) -> Self {
+    pub(super) fn start(id: String, args: &Args, api: &dyn Connection, nodes: &[BestNode]) -> Self {
         let marker = RunMarker {
             id,
             node: String::new(),
@@ -52,7 +52,7 @@ impl Accounting {
     }
 
     /// Records the job's nodes, and tells them. Without that, they only find the job later.
-    pub(super) fn set_nodes(&mut self, api: &dyn Api, nodes: &[BestNode]) {
+    pub(super) fn set_nodes(&mut self, api: &dyn Connection, nodes: &[BestNode]) {
         let nodes = nodeset::fold(nodes.iter().map(|node| node.name.as_str())).text;
         self.record.nodes.clone_from(&nodes);
         api.call(&StartRun { nodes }).ok();
@@ -78,7 +78,7 @@ impl Accounting {
     /// Records the end, which is the only trace of a job that no node has sampled.
     pub(super) fn finish(
         &self,
-        api: &dyn Api,
+        api: &dyn Connection,
         outcomes: &[Option<Outcome>],
         output: &mut Output<'_>,
     ) {
@@ -98,7 +98,7 @@ impl Accounting {
     }
 
     /// Records the end of a job whose `peermon run` was killed after `duration`.
-    pub(super) fn record_killed(api: &dyn Api, record: &FinishRun, duration: Duration) {
+    pub(super) fn record_killed(api: &dyn Connection, record: &FinishRun, duration: Duration) {
         let record = FinishRun {
             seconds: duration.as_secs_f64(),
             failed: record.node_count,

@@ -7,7 +7,7 @@ use super::accounting::Accounting;
 use super::remote;
 use super::session::{self, Session, Streams};
 use crate::gpu_claims::HeldClaim;
-use peermon_api::{Api, ClaimView, ConnectionExt};
+use peermon_api::{ClaimView, Connection, ConnectionExt};
 use peermon_jobs::api::{FinishRun, JobState, ListJobs};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
@@ -75,7 +75,7 @@ pub(super) fn is_guard() -> bool {
 }
 
 /// Runs the guard until nothing is left to clean up.
-pub(super) fn serve(api: &dyn Api, ssh_options: &[String]) {
+pub(super) fn serve(api: &dyn Connection, ssh_options: &[String]) {
     let started = Instant::now();
     let mut claims = BTreeMap::new();
     let mut detached = Vec::new();
@@ -144,7 +144,7 @@ fn cancel_over_shared_connections(id: &str, hosts: &BTreeMap<usize, String>, opt
 }
 
 /// Releases the claims of a detached job if it ends before they expire.
-fn release_when_ended(api: &dyn Api, job: &FinishRun, mut claims: Vec<HeldClaim>) {
+fn release_when_ended(api: &dyn Connection, job: &FinishRun, mut claims: Vec<HeldClaim>) {
     let started = Instant::now();
     while claims.iter().any(HeldClaim::is_current) {
         std::thread::sleep(POLL_INTERVAL);

@@ -16,7 +16,7 @@ use crate::signals;
 use crate::ssh_log::{SSH_ERROR, SshLog, UNREACHABLE_MAX};
 use accounting::Accounting;
 use guard::{Guard, Note};
-use peermon_api::{Api, BestNode, Error};
+use peermon_api::{BestNode, Connection, Error};
 use peermon_expr::nodeset;
 use remote::RemoteJob;
 use rustix::process::{Pid, Signal, kill_process};
@@ -163,7 +163,11 @@ impl Args {
     }
 }
 
-pub(crate) fn run(args: &Args, api: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    api: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     if guard::is_guard() {
         guard::serve(api, &args.ssh_option);
         return Ok(());
@@ -247,7 +251,7 @@ fn die_from(signal: usize) {
 /// A job whose nodes have been chosen. The lists have the order of `nodes`.
 struct Run<'a> {
     args: &'a Args,
-    api: &'a dyn Api,
+    api: &'a dyn Connection,
     directory: String,
     streams: Streams,
     /// Whether one node was asked for, so that its output and status need no name.
@@ -619,13 +623,12 @@ fn summarise(nodes: &[BestNode], outcomes: &[Option<Outcome>]) -> Result<(), Fai
 mod tests {
     use super::*;
     use crate::testing::FakeService;
-    use peermon_api::BestQuery;
-    use peermon_api::Service;
+    use peermon_api::{BestQuery, ConnectionExt};
 
     #[test]
     fn failures_are_grouped_by_reason() {
         let best = FakeService::five_nodes()
-            .best(&BestQuery {
+            .call(&BestQuery {
                 n: 2,
                 ..BestQuery::default()
             })

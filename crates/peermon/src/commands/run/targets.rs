@@ -8,8 +8,8 @@ use crate::group;
 use crate::output::{Output, bytes, seconds};
 use crate::selection::{SelectionArgs, describe_exclusions, next_best, warn_if_busy};
 use peermon_api::{
-    Api, BestNode, BestQuery, BestResponse, ChooseRequest, ClaimView, Error, FactValue, NodeView,
-    NodesQuery,
+    BestNode, BestQuery, BestResponse, ChooseRequest, ClaimView, Connection, ConnectionExt, Error,
+    FactValue, NodeView, NodesQuery,
 };
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -34,7 +34,7 @@ pub(super) struct Targets {
 /// Returns the nodes for the job `job`, or none if `stop` was set while it waited.
 pub(super) fn select(
     args: &Args,
-    api: &dyn Api,
+    api: &dyn Connection,
     job: Option<String>,
     stop: &AtomicUsize,
     output: &mut Output<'_>,
@@ -58,7 +58,7 @@ pub(super) fn select(
 /// Claims the best node for `job` that has none of the `used` names, if there is one.
 pub(super) fn select_another<'a>(
     args: &Args,
-    api: &dyn Api,
+    api: &dyn Connection,
     job: Option<String>,
     used: impl Iterator<Item = &'a str>,
     output: &mut Output<'_>,
@@ -70,7 +70,7 @@ pub(super) fn select_another<'a>(
 }
 
 fn to_targets(
-    api: &dyn Api,
+    api: &dyn Connection,
     query: &BestQuery,
     response: BestResponse,
     output: &mut Output<'_>,
@@ -104,13 +104,13 @@ pub(in crate::commands) fn to_target(node: NodeView) -> BestNode {
 /// A request for the best nodes, among those of `--nodes` if that was given.
 struct Placement<'a> {
     args: &'a Args,
-    api: &'a dyn Api,
+    api: &'a dyn Connection,
     request: ChooseRequest,
     allowed: Option<BTreeSet<String>>,
 }
 
 impl<'a> Placement<'a> {
-    fn new(args: &'a Args, api: &'a dyn Api, job: Option<String>) -> Result<Self, Failure> {
+    fn new(args: &'a Args, api: &'a dyn Connection, job: Option<String>) -> Result<Self, Failure> {
         let mut query = args.selection.query(args.count.n);
         let mut allowed = None;
         if let Some(set) = &args.nodes {
@@ -208,7 +208,7 @@ impl<'a> Placement<'a> {
 
     /// Claims the nodes if there are enough. A waiting job holds nothing.
     fn attempt(&self, output: &mut Output<'_>) -> Result<Option<BestResponse>, Error> {
-        if self.api.best(&self.request.query)?.best.len() < self.count() {
+        if self.api.call(&self.request.query)?.best.len() < self.count() {
             return Ok(None);
         }
         let response = self
@@ -262,7 +262,7 @@ impl<'a> Placement<'a> {
 
     /// Ranks the nodes again, with the reasons for excluding those that were allowed.
     fn explain(&self) -> Result<BestResponse, Error> {
-        let mut response = self.api.best(&BestQuery {
+        let mut response = self.api.call(&BestQuery {
             explain: true,
             ..self.request.query.clone()
         })?;
@@ -298,15 +298,15 @@ impl<'a> Placement<'a> {
     }
 }
 
-fn all_nodes(api: &dyn Api) -> Result<Vec<NodeView>, Error> {
-    api.nodes(&NodesQuery {
+fn all_nodes(api: &dyn Connection) -> Result<Vec<NodeView>, Error> {
+    api.call(&NodesQuery {
         all: true,
         ..NodesQuery::default()
     })
 }
 
 /// Returns every node of `--nodes` or `--group` that passes the filters.
-fn named_nodes(args: &Args, service: &dyn Api) -> Result<Vec<NodeView>, Failure> {
+fn named_nodes(args: &Args, service: &dyn Connection) -> Result<Vec<NodeView>, Failure> {
     let mut query = NodesQuery {
         all: true,
         conditions: filter_conditions(&args.selection),
@@ -318,13 +318,13 @@ fn named_nodes(args: &Args, service: &dyn Api) -> Result<Vec<NodeView>, Failure>
         query.conditions.push(condition);
     }
 
-    let mut found = service.nodes(&query)?;
+    let mut found = service.call(&query)?;
     let is_gone = |n: &NodeView| n.state.is_gone();
     if let Some(set) = &args.nodes {
         crate::group::retain_nodeset(&mut found, set, service)?;
         // A reinstalled machine leaves a dead entry with the same name. Do not run there twice.
         let live_names = service
-            .nodes(&NodesQuery::default())?
+            .call(&NodesQuery::default())?
             .into_iter()
             .filter(|n| !is_gone(n))
             .map(|n| n.name);

@@ -4,7 +4,7 @@ use crate::cli::parse_label;
 use crate::duration::parse_seconds;
 use crate::output::{Output, seconds};
 use crate::{Failure, signals};
-use peermon_api::{Api, ConnectionExt};
+use peermon_api::{Connection, ConnectionExt};
 use peermon_services::api::{DeregisterService, RegisterService};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use signal_hook::consts::{SIGCHLD, SIGINT};
@@ -51,7 +51,7 @@ pub(super) struct Options {
 pub(super) fn register(
     options: &Options,
     json: bool,
-    daemon: &dyn Api,
+    daemon: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let record = daemon.call(&options.request(options.run_check(CHECK_TIMEOUT_MAX)))?;
@@ -71,7 +71,7 @@ pub(super) fn register(
 pub(super) fn run(
     options: &Options,
     command: &[OsString],
-    daemon: &dyn Api,
+    daemon: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let mut signals = Signals::new(signals::termination_signals().chain([SIGCHLD]))
@@ -120,7 +120,7 @@ fn wait(child: &mut Child, signals: &mut Signals) -> io::Result<ExitStatus> {
 }
 
 /// Renews the lease until `stopped` is disconnected. A restarted daemon learns of it again.
-fn renew(options: &Options, daemon: &dyn Api, stopped: &Receiver<()>) {
+fn renew(options: &Options, daemon: &dyn Connection, stopped: &Receiver<()>) {
     let period = options.ttl / RENEWALS_PER_TTL;
     let timeout = Duration::from_secs_f64(period).min(CHECK_TIMEOUT_MAX);
     let pause = Duration::from_secs_f64(period.min(options.check_interval));

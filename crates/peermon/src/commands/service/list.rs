@@ -4,7 +4,7 @@ use crate::Failure;
 use crate::output::{Cell, Column, Output, Table, format_labels, sanitise};
 use crate::subscription::next_item;
 use owo_colors::Style;
-use peermon_api::{Api, BestQuery, BestResponse, ConnectionExt, ExcludedNode};
+use peermon_api::{BestQuery, BestResponse, Connection, ConnectionExt, ExcludedNode};
 use peermon_placement::lsf::Lsf;
 use peermon_services::api::{ListServices, ServiceChange, ServiceHealth, WatchServices};
 use std::collections::HashMap;
@@ -22,7 +22,7 @@ pub(super) fn list(
     Filter { name, label }: Filter,
     healthy: bool,
     json: bool,
-    daemon: &dyn Api,
+    daemon: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let list = daemon.call(&ListServices {
@@ -80,7 +80,7 @@ pub(super) fn list(
 pub(super) fn watch(
     Filter { name, label }: Filter,
     json: bool,
-    daemon: &dyn Api,
+    daemon: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let mut events = daemon.subscribe(&WatchServices { name, label })?;
@@ -112,7 +112,7 @@ pub(super) fn watch(
 
 /// Ranks the nodes that have a healthy instance of the service `name`.
 pub(crate) fn best_nodes(
-    daemon: &dyn Api,
+    daemon: &dyn Connection,
     query: &BestQuery,
     name: &str,
 ) -> Result<BestResponse, Failure> {
@@ -129,7 +129,7 @@ pub(crate) fn best_nodes(
 
     let span = || Lsf::parse(query.select.as_deref()?).ok()?.nodes;
     let count = Some(query.n).filter(|n| *n > 0).or_else(span).unwrap_or(1);
-    let mut response = daemon.best(&BestQuery {
+    let mut response = daemon.call(&BestQuery {
         n: BestQuery::N_MAX,
         ..query.clone()
     })?;

@@ -7,7 +7,7 @@ pub(super) use list::best_nodes;
 
 use crate::Failure;
 use crate::output::Output;
-use peermon_api::{Api, ConnectionExt};
+use peermon_api::{Connection, ConnectionExt};
 use peermon_services::api::DeregisterService;
 
 /// Register, find and watch network services
@@ -66,7 +66,11 @@ enum Action {
     Watch(list::Filter),
 }
 
-pub(crate) fn run(args: Args, daemon: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: Args,
+    daemon: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let action = args.action.unwrap_or(Action::List {
         filter: list::Filter::default(),
         healthy: false,

@@ -17,7 +17,7 @@ use super::prometheus::Prometheus;
 use crate::Failure;
 use crate::output::{Output, seconds};
 use findings::{Findings, Round, Subjects};
-use peermon_api::Api;
+use peermon_api::Connection;
 use report::Report;
 use sides::Sides;
 use site::Site;
@@ -56,7 +56,7 @@ const PARTS: [(&str, Compare); 7] = [
 pub(super) fn run(
     prometheus: &Prometheus,
     alertmanager: Option<&str>,
-    daemon: &dyn Api,
+    daemon: &dyn Connection,
     json: bool,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {

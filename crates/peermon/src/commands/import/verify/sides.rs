@@ -4,7 +4,7 @@ use super::super::prometheus::Prometheus;
 use crate::Failure;
 use peermon_api::history::HistorySource;
 use peermon_api::query::Evaluate;
-use peermon_api::{Api, Call, ConnectionExt};
+use peermon_api::{Call, Connection, ConnectionExt};
 use peermon_model::names::{NAME_LABEL, Quoted};
 use peermon_model::{Labels, Timestamp};
 use serde::Deserialize;
@@ -33,7 +33,7 @@ pub(super) struct Sides<'a> {
     pub(super) prometheus: &'a Prometheus,
     /// The Alertmanager to compare with, in place of those that Prometheus sends to.
     pub(super) alertmanager: Option<&'a str>,
-    daemon: &'a dyn Api,
+    daemon: &'a dyn Connection,
     /// Why answers were partial.
     gaps: RefCell<BTreeSet<String>>,
 }
@@ -42,7 +42,7 @@ impl<'a> Sides<'a> {
     pub(super) fn new(
         prometheus: &'a Prometheus,
         alertmanager: Option<&'a str>,
-        daemon: &'a dyn Api,
+        daemon: &'a dyn Connection,
     ) -> Sides<'a> {
         Sides {
             prometheus,
