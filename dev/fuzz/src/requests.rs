@@ -144,7 +144,7 @@ pub(crate) const PEER_MESSAGE: Target = Target {
             codec::decode_item::<ReadWindow>(input).is_ok(),
             codec::from_binary::<Shipment>(input).is_ok(),
             codec::decode_request::<SyncLog>(input).is_ok(),
-            codec::decode_response::<ReadLog>(input).is_ok(),
+            codec::decode_item::<ReadLog>(input).is_ok(),
         ];
         accepted.contains(&true).then_some(())
     },

@@ -1,7 +1,7 @@
 //! Requests between a node's own history and external stores.
 
 use crate::select::SelectedSeries;
-use crate::{Call, JournalEvent, Route};
+use crate::{Call, JournalEvent, Route, Subscribe};
 use peermon_model::{Kind, Selector, SeriesKey, Timestamp, Unit};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -31,8 +31,9 @@ pub struct ReadLog {
     pub author: Option<peermon_model::NodeId>,
 }
 
-impl Call for ReadLog {
-    type Response = LogPage;
+impl Subscribe for ReadLog {
+    /// A batch can be larger than a message, so its series come in pieces. The last item has the rest, and no series.
+    type Item = LogPage;
     const ROUTE: Route = Route::peer("history/log").timeout(READ_TIMEOUT);
 }
 
@@ -62,6 +63,13 @@ pub struct RawSeries {
     /// series.
     #[serde(with = "peermon_model::float::points")]
     pub points: Vec<(Timestamp, f64)>,
+}
+
+impl RawSeries {
+    /// Estimates its memory, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        size_of::<RawSeries>() + self.key.memory_bytes() + size_of_val(&self.points[..])
+    }
 }
 
 impl From<SelectedSeries> for RawSeries {

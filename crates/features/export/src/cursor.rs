@@ -1,7 +1,9 @@
 //! The position of an export in each node's log.
 
-use peermon_api::archive::{LogPage, ReadLog};
-use peermon_model::{NodeId, Timestamp};
+use futures_util::TryStreamExt;
+use peermon_api::archive::{LogPage, RawSeries, ReadLog};
+use peermon_api::{Error, Subscribe};
+use peermon_model::{NodeId, Principal, Timestamp};
 use peermon_page_log::{Number, Numbers};
 use peermon_runtime::{Context, blocking};
 use serde::de::DeserializeOwned;
@@ -13,6 +15,8 @@ use std::path::PathBuf;
 
 /// Each start of a node adds a range. Beyond this many, the gaps between the oldest count as done.
 const RANGES_MAX: usize = 64;
+/// The memory of one batch. That is over twice a scrape of the most series that a source can have.
+const BATCH_BYTES_MAX: usize = 128 << 20;
 
 /// A position in one node's log.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
@@ -34,14 +38,17 @@ impl Cursor {
         cx: &Context,
         node: NodeId,
         request: ReadLog,
-    ) -> Result<LogPage, peermon_api::Error> {
+    ) -> Result<LogPage, Error> {
         let request = ReadLog {
             done: self.done.ranges().into(),
             since: self.since,
             again: self.pending.clone(),
             ..request
         };
-        let mut page = cx.peer_call(node, &request).await?;
+        let reading = tokio::time::timeout(ReadLog::ROUTE.timeout, read_batch(cx, node, &request));
+        let mut page = reading
+            .await
+            .map_err(|_| Error::Unavailable("timed out".into()))??;
         // Only progress can be followed by another page at once.
         page.more &= !self.done.covers(&page.numbers.clone().into());
         Ok(page)
@@ -64,6 +71,30 @@ impl Cursor {
         }
         self
     }
+}
+
+async fn read_batch(cx: &Context, node: NodeId, request: &ReadLog) -> Result<LogPage, Error> {
+    let mut pieces = cx.peer_subscribe(node, request).await?;
+    let mut series = Vec::new();
+    let mut bytes = 0;
+    while let Some(mut piece) = pieces.try_next().await? {
+        if piece.series.is_empty() {
+            return Ok(LogPage { series, ..piece });
+        }
+        cx.memory.admit(&Principal::Peer(node))?;
+        bytes += piece
+            .series
+            .iter()
+            .map(RawSeries::memory_bytes)
+            .sum::<usize>();
+        if bytes > BATCH_BYTES_MAX {
+            return Err(Error::TooMany(
+                "a batch is too large; export fewer metrics".into(),
+            ));
+        }
+        series.append(&mut piece.series);
+    }
+    Err(Error::Unavailable("the batch ends early".into()))
 }
 
 /// The cursors of one export, with one file per node.

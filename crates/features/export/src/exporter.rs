@@ -412,11 +412,14 @@ mod tests {
         let cx = cluster.node(0);
         let start = u128::MAX / 2;
         cx.router
-            .peer_call(&start, |start, _, _: ReadLog| async move {
-                Ok(LogPage {
+            .peer_subscribe(&start, |start, _, _: ReadLog| async move {
+                let batch = LogPage {
                     numbers: start..start + 9,
                     ..LogPage::default()
-                })
+                };
+                Ok(futures_util::StreamExt::boxed(futures_util::stream::iter(
+                    [Ok(batch)],
+                )))
             });
         let mut first = exporter(&cx);
         assert!(first.cursors.get(cx.host.id()).await.since.is_some());

@@ -112,7 +112,7 @@ impl Sender {
             batches
                 .iter()
                 .flat_map(|batch| &batch.page.series)
-                .map(memory_bytes)
+                .map(RawSeries::memory_bytes)
                 .sum(),
         );
 
@@ -359,12 +359,6 @@ fn requests(logs: Vec<Vec<RawSeries>>, start: Millis) -> Vec<Vec<RawSeries>> {
         }
     }
     requests
-}
-
-fn memory_bytes(series: &RawSeries) -> usize {
-    size_of::<RawSeries>()
-        + series.key.memory_bytes()
-        + series.points.len() * size_of::<(Timestamp, f64)>()
 }
 
 fn times(page: &LogPage) -> impl Iterator<Item = Millis> {

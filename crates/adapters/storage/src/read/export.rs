@@ -11,8 +11,9 @@ use peermon_timeseries::Bucket;
 use std::ops::Range;
 use std::time::Instant;
 
-/// A batch with more samples, or more bytes of events, is shortened if it has several numbers.
+/// A batch with more samples, series or bytes of events, is shortened if it has several numbers.
 const POINTS_MAX: usize = 150_000;
+const SERIES_MAX: usize = 50_000;
 const EVENT_BYTES_MAX: usize = 2 << 20;
 
 /// A batch that is being read. See [`Store::start_export`](crate::Store::start_export).
@@ -154,7 +155,7 @@ impl ExportCursor {
                 kind: series.kind,
                 points,
             }));
-        Ok(self.points <= POINTS_MAX)
+        Ok(self.points <= POINTS_MAX && self.batch.series.len() <= SERIES_MAX)
     }
 }
 

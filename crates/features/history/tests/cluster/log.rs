@@ -1,6 +1,7 @@
 //! The log as exports read it.
 
 use super::{TestResult, ago, emit, publish, select, wait_for_replica};
+use futures_util::TryStreamExt;
 use peermon_api::Error;
 use peermon_api::archive::{LogPage, ReadLog};
 use peermon_api::query::Evaluate;
@@ -21,11 +22,24 @@ fn request(selector: &str) -> ReadLog {
     }
 }
 
+pub(crate) async fn read_batch(cx: &Context, request: &ReadLog) -> Result<LogPage, Error> {
+    let mut pieces: Vec<_> = cx
+        .peer_subscribe(cx.host.id(), request)
+        .await?
+        .try_collect()
+        .await?;
+    let mut batch = pieces.pop().expect("a last item");
+    batch
+        .series
+        .extend(pieces.into_iter().flat_map(|piece| piece.series));
+    Ok(batch)
+}
+
 /// Reads until it has caught up, and advances `request`.
 async fn read(cx: &Context, request: &mut ReadLog) -> Result<Vec<LogPage>, Error> {
     let mut batches: Vec<LogPage> = Vec::new();
     while batches.last().is_none_or(|batch| batch.more) {
-        let batch = cx.peer_call(cx.host.id(), &*request).await?;
+        let batch = read_batch(cx, request).await?;
         request.done.push(batch.numbers.clone());
         batches.push(batch);
     }
@@ -64,10 +78,7 @@ async fn each_sample_is_delivered_once_whatever_its_time() -> TestResult {
 
     request.done.clear();
     request.again = Some(first[0].numbers.clone());
-    assert_eq!(
-        values(&[cx.peer_call(cx.host.id(), &request).await?]),
-        [1.0]
-    );
+    assert_eq!(values(&[read_batch(&cx, &request).await?]), [1.0]);
     Ok(())
 }
 
@@ -123,7 +134,7 @@ async fn batch_is_not_repeated_before_a_lost_store_has_been_restored() -> TestRe
     let mut request = request("cpu.busy");
     let read = async |cx: &Context, request: &ReadLog| {
         eventually("a batch", async || {
-            let batch = cx.peer_call(cx.host.id(), request).await.ok()?;
+            let batch = read_batch(cx, request).await.ok()?;
             (!batch.numbers.is_empty()).then_some(batch)
         })
         .await

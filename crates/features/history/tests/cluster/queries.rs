@@ -154,7 +154,7 @@ async fn special_values_and_milliseconds_reach_every_reader() -> TestResult {
         selectors: request.selector.clone(),
         ..ReadLog::default()
     };
-    let page = cx.peer_call(cx.host.id(), &log).await?;
+    let page = super::log::read_batch(&cx, &log).await?;
     assert_eq!(bits(&page.series[0].points), expected);
 
     let raw = HistoryQuery {
