@@ -4,6 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
   # New advisories appear without a commit.
   schedule:
     - cron: "17 4 * * 1"
@@ -21,10 +22,12 @@ jobs:
     timeout-minutes: 90
     # The tests compare with Debian 12's programs, and create network namespaces and cgroups.
     container:
-      image: rust:1-bookworm
+      image: rust:1.95.0-bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - run: .ci/run
@@ -32,6 +35,10 @@ jobs:
   audit:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
+    container:
+      image: rust:1.95.0-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
       - run: make audit

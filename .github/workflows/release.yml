@@ -8,13 +8,20 @@ permissions:
   contents: read
 
 jobs:
+  # The tests and the audit.
+  ci:
+    uses: ./.github/workflows/ci.yml
+
   build:
+    needs: ci
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
-      image: rust:1-bookworm
+      image: rust:1.95.0-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Check that the tag is the version
         run: test "v$(cargo pkgid --locked -p peermon | sed 's/.*[#@]//')" = "$GITHUB_REF_NAME"
@@ -22,12 +29,12 @@ jobs:
       - run: make dist ARCHITECTURES="x86_64 aarch64"
       - name: Write the bills of materials
         run: |
-          cargo install --locked cargo-cyclonedx
+          cargo install --locked cargo-cyclonedx@0.5.10
           cargo cyclonedx --manifest-path crates/peermon/Cargo.toml --format json --target all
           cp crates/peermon/peermon.cdx.json target/dist/
-          (cd web && npx --yes npm@10 sbom --sbom-format cyclonedx --omit dev) >target/dist/peermon-web.cdx.json
+          (cd web && npx --yes npm@10.9.11 sbom --sbom-format cyclonedx --omit dev) >target/dist/peermon-web.cdx.json
           cd target/dist && sha256sum -- *.cdx.json >>SHA256SUMS
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: dist
           path: target/dist
@@ -40,11 +47,17 @@ jobs:
     timeout-minutes: 15
     permissions:
       contents: write
+      id-token: write
+      attestations: write
+      artifact-metadata: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           name: dist
       - run: sha256sum --check SHA256SUMS
+      - uses: actions/attest@1e69f48acb82d1966a394da916b4c1698aa569d6 # v4.2.2
+        with:
+          subject-checksums: SHA256SUMS
       - run: gh release create "$GITHUB_REF_NAME" ./* --repo "$GITHUB_REPOSITORY" --draft --verify-tag --generate-notes
         env:
           GH_TOKEN: ${{ github.token }}
