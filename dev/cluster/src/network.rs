@@ -6,6 +6,7 @@ use crate::world::{MachineState, World, address};
 use peermon_platform::Stream;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::time::sleep;
 
@@ -13,10 +14,16 @@ use tokio::time::sleep;
 const WINDOW_BYTES: usize = 64 << 10;
 /// The milliseconds that a packet takes.
 const LATENCY: std::ops::RangeInclusive<u32> = 1..=3;
+/// Linux's shortest and longest waits before it sends a TCP segment again.
+const RETRANSMISSION_MIN: Duration = Duration::from_millis(200);
+const RETRANSMISSION_MAX: Duration = Duration::from_secs(120);
 
 pub(crate) async fn carry_datagram(world: Arc<World>, from: usize, to: usize, payload: Vec<u8>) {
     trace::note((from, to, &payload));
     sleep(world.milliseconds(LATENCY)).await;
+    if is_lost(&world, to) {
+        return;
+    }
     let machines = world.machines.borrow();
     if passes(&machines, from, to)
         && let Some(process) = &machines[to].process
@@ -82,6 +89,12 @@ async fn carry(
 
 /// Waits until a TCP segment has arrived, with all its retransmissions.
 async fn cross(world: &World, from: usize, to: usize) {
+    let mut timeout = RETRANSMISSION_MIN;
+    while is_lost(world, to) {
+        sleep(timeout).await;
+        timeout = RETRANSMISSION_MAX.min(2 * timeout);
+    }
+
     let is_open = |machines: &[MachineState]| {
         passes(machines, from, to)
             && [from, to]
@@ -93,6 +106,12 @@ async fn cross(world: &World, from: usize, to: usize) {
     }
     let delays = [from, to].map(|node| world.machines.borrow()[node].conditions.call_delay);
     sleep(delays[0].max(delays[1]) + world.milliseconds(LATENCY)).await;
+}
+
+fn is_lost(world: &World, to: usize) -> bool {
+    let machines = world.machines.borrow();
+    let percent = machines.get(to).map_or(0, |to| to.conditions.loss_percent);
+    percent > 0 && world.random.lock().integer(1..=100) <= percent
 }
 
 fn passes(machines: &[MachineState], from: usize, to: usize) -> bool {

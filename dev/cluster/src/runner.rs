@@ -356,6 +356,7 @@ fn conditions(scenario: &Scenario, node: usize, time: u32) -> Conditions {
             .all_nodes()
             .filter(|other| scenario.is_cut(node, *other, time))
             .collect(),
+        loss_percent: scenario.loss_percent(time),
         clock_error: scenario.clock_error(node, time).into(),
         is_suspended: has(NodeFault::Suspend),
         is_starved: has(NodeFault::Starve),

@@ -30,6 +30,8 @@ pub trait Site: Send + Sync {
 pub struct Conditions {
     /// The nodes that do not get its packets.
     pub cut_from: BTreeSet<usize>,
+    /// The percentage of the packets to it that are lost.
+    pub loss_percent: u32,
     /// The names that it can resolve.
     pub hosts: std::collections::BTreeMap<String, std::net::IpAddr>,
     /// The seconds by which its wall clock is ahead.

@@ -31,6 +31,8 @@ pub enum FaultKind {
     },
     /// What `nodes` send to the other nodes is lost, but they still receive.
     OneWayPartition { nodes: Vec<usize> },
+    /// Each packet between two nodes is lost with a probability of `percent`.
+    PacketLoss { percent: u32 },
     /// The clock of `node` is `ahead` by that many seconds.
     ClockError { node: usize, ahead: i32 },
     /// A target answers with status 503.
@@ -190,13 +192,18 @@ impl FaultKind {
         self.stops_daemon()
             || self.is_partition()
             || matches!(self, Self::JobMoved { .. })
-            || self.node_fault() == Some(NodeFault::Starve)
+            || self.causes_suspicion()
+    }
+
+    /// Returns whether a running node can be suspected at any time meanwhile, which moves its targets.
+    pub fn causes_suspicion(&self) -> bool {
+        matches!(self, Self::PacketLoss { .. }) || self.node_fault() == Some(NodeFault::Starve)
     }
 
     /// Returns whether nodes that see each other as running may be unable to work together.
     pub fn hinders_calls(&self) -> bool {
         use NodeFault::{HangingCalls, SlowCalls, Starve};
-        matches!(self, Self::OneWayPartition { .. })
+        matches!(self, Self::OneWayPartition { .. } | Self::PacketLoss { .. })
             || matches!(self.node_fault(), Some(Starve | SlowCalls | HangingCalls))
     }
 }

@@ -45,6 +45,15 @@ impl Scenario {
         })
     }
 
+    /// Returns the percentage of the packets between nodes that are lost.
+    pub fn loss_percent(&self, time: u32) -> u32 {
+        let losses = self.faults_at(time).map(|kind| match kind {
+            FaultKind::PacketLoss { percent } => *percent,
+            _ => 0,
+        });
+        losses.max().unwrap_or(0)
+    }
+
     /// Returns whether the network connects `node` with the receivers.
     pub fn reaches_receivers(&self, node: usize, time: u32) -> bool {
         !self.faults_at(time).any(|kind| matches!(kind, FaultKind::Partition { nodes, cuts_receivers: true } if nodes.contains(&node)))

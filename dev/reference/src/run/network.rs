@@ -34,7 +34,7 @@ impl<'a> Network<'a> {
         &self.hosts()[self.scenario.nodes + 1]
     }
 
-    /// Puts the partitions and hanging calls of `time` into force, and ends all others.
+    /// Puts the partitions, packet loss and hanging calls of `time` into force, and ends all others.
     pub(super) fn apply(&self, time: u32) -> Result<()> {
         for (node, current) in (1..).zip(self.rules.lock().iter_mut()) {
             let rules = self.input_rules(node, time);
@@ -64,6 +64,13 @@ impl<'a> Network<'a> {
         // Each webhook request needs a handshake, because the receivers close their connections.
         if !scenario.reaches_receivers(node, time) {
             rules += &format!("ip saddr {} drop; ", self.receiver_host().address());
+        }
+        let loss = scenario.loss_percent(time);
+        if loss > 0 {
+            // The oracle requires that the scrapes of a healthy target succeed.
+            let targets = self.target_host().address();
+            rules +=
+                &format!("iif != lo ip saddr != {targets} numgen random mod 100 < {loss} drop; ");
         }
         rules
     }

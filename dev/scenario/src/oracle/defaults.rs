@@ -204,7 +204,7 @@ fn cut_off(scenario: &Scenario, node: usize) -> Bounds {
         scenario,
         node,
         &changes
-            .or(&scenario.during(disturbs_gossip))
+            .or(&scenario.during(|kind| kind.is_partition() || kind.causes_suspicion()))
             .widen(0, FAILOVER),
     )
 }

@@ -27,9 +27,9 @@ impl Scenario {
             self.all_nodes()
                 .all(|node| !self.can_record(&self.side_of(node, time), job, target, time))
         });
-        let starved = self.during(|kind| kind.node_fault() == Some(NodeFault::Starve));
+        let suspected = self.during(FaultKind::causes_suspicion);
         let mut lost = unpolled
-            .or(&starved)
+            .or(&suspected)
             .or(&self.edges(FaultKind::moves_work))
             .widen(0, FAILOVER);
         for fault in &self.faults {
@@ -185,5 +185,5 @@ impl Scenario {
 }
 
 fn is_of_cluster(kind: &FaultKind) -> bool {
-    kind.node_fault().is_some() || kind.is_partition()
+    kind.node_fault().is_some() || kind.is_partition() || kind.hinders_calls()
 }
