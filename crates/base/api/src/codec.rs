@@ -257,6 +257,15 @@ pub fn from_json_within<T: DeserializeOwned>(
     read_json(bytes, &Allowance::new(memory_max))
 }
 
+/// Like [`from_stored_json`], for JSON that is already parsed, such as the data of an event.
+///
+/// # Errors
+///
+/// Fails if a known field is missing or invalid.
+pub fn from_stored_value<T: DeserializeOwned>(value: &serde_json::Value) -> serde_json::Result<T> {
+    flattened(value)
+}
+
 /// Reads a flattened field of a response as far as this version knows it. Serde buffers such fields,
 /// which takes them past the decoder of the whole response. Use it with `deserialize_with`.
 ///

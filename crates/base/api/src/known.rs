@@ -22,9 +22,14 @@ const FALLBACKS: &[(&str, &str)] = &[
     ("JobState", "running"),
     ("Kind", "gauge"),
     ("ModuleState", "pending"),
+    ("ServiceChange", "changed"),
     ("ServiceHealth", "failing"),
+    ("Severity", "warning"),
     ("SourceState", "warning"),
+    ("State", "stale"),
     ("Unit", "none"),
+    ("Verdict", "inconclusive"),
+    ("WatchEvent", "dropped"),
     ("WorkloadKind", "service"),
 ];
 
@@ -237,6 +242,25 @@ mod tests {
         assert!(check_known::<Old>(false, &json).is_err());
         assert!(from_json::<Old>(&json).is_err(), "requests stay strict");
         assert_eq!(crate::codec::decode_response::<GetOld>(&json)?, old());
+        Ok(())
+    }
+
+    #[test]
+    fn new_kind_of_notice_or_state_does_not_end_a_stream() -> Result<(), Error> {
+        use crate::channels::{Watch, WatchEvent};
+        use crate::codec::decode_item;
+
+        let update = br#"{"id": 1, "samples": [],
+            "notices": [{"event": "paused", "node": "a", "time": 1.0, "message": "a is paused"}]}"#;
+        let update = decode_item::<Watch>(update)?;
+        assert_eq!(update.notices[0].event, WatchEvent::Dropped);
+        assert_eq!(update.notices[0].message, "a is paused");
+
+        let members = decode_item::<crate::files::WatchMembers>(br#"{"nodes": {"a": "asleep"}}"#)?;
+        assert_eq!(
+            members.nodes,
+            Some([("a".into(), crate::State::Stale)].into())
+        );
         Ok(())
     }
 

@@ -6,12 +6,12 @@ use crate::api::{
 };
 use crate::events::{ALERT_EVENTS, ATTEMPT_EVENTS, Attempt};
 use peermon_alert::{CompiledRule, Scope, UNREACHABLE};
+use peermon_api::codec::from_stored_value;
 use peermon_api::history::StoredEventsQuery;
 use peermon_api::{Alert, AlertState, Caller, Error, JournalEvent, ListAlerts};
 use peermon_expr::nodeset;
 use peermon_model::{Unit, units};
 use peermon_runtime::{Context, NodeSelector};
-use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -83,7 +83,7 @@ async fn explain(cx: Context, caller: Caller, request: ExplainAlert) -> Result<A
 
     let past = changes
         .iter()
-        .filter_map(|event| Alert::deserialize(&event.data).ok());
+        .filter_map(|event| from_stored_value::<Alert>(&event.data).ok());
     let alerts = Vec::from_iter(current.iter().cloned().chain(past));
     story.summary.extend(rules.iter().map(describe_rule));
     story.summary.extend(describe_present(&current));
@@ -276,7 +276,7 @@ fn steps(
 ) -> Vec<AlertStep> {
     let mut steps = Vec::from_iter(changes.iter().flat_map(steps_of_change));
     for event in attempts {
-        let Ok(attempt) = Attempt::deserialize(&event.data) else {
+        let Ok(attempt) = from_stored_value::<Attempt>(&event.data) else {
             continue;
         };
         let is_about_nodes = nodes
@@ -295,7 +295,7 @@ fn steps_of_change(event: &JournalEvent) -> Vec<AlertStep> {
         .split_once(": ")
         .map_or(&*event.message, |(_, text)| text);
     let change = step(event, by, text.into());
-    let since = Alert::deserialize(&event.data).map(|alert| alert.since);
+    let since = from_stored_value::<Alert>(&event.data).map(|alert| alert.since);
     match since {
         Ok(since) if change.kind == "firing" && event.time.since(since) >= PENDING_MIN => {
             let pending = AlertStep {
@@ -355,4 +355,25 @@ fn fold<'a>(nodes: impl IntoIterator<Item = &'a String>) -> String {
 
 fn seconds(duration: Duration) -> String {
     units::format(Unit::Seconds, duration.as_secs_f64())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_model::Timestamp;
+
+    #[test]
+    fn event_with_the_severity_of_a_later_version_is_explained() {
+        let mut data = serde_json::json!(Alert::default());
+        data["severity"] = "page".into();
+        let event = JournalEvent {
+            time: Timestamp::from_seconds(600.0),
+            kind: "alert.firing".into(),
+            node: "a".into(),
+            message: "busy: a is busy".into(),
+            data,
+        };
+        let kinds = steps_of_change(&event).into_iter().map(|step| step.kind);
+        assert_eq!(Vec::from_iter(kinds), ["pending", "firing"]);
+    }
 }

@@ -1,6 +1,7 @@
 //! Converts the records of jobs to and from events.
 
 use peermon_api::JournalEvent;
+use peermon_api::codec::from_stored_value;
 use peermon_job_report::{JobState, Launch, Summary};
 use peermon_model::{Timestamp, units};
 use serde::{Deserialize, Serialize};
@@ -44,14 +45,14 @@ impl Record {
     /// Returns the record in an event, unless it is of another kind or invalid.
     pub(crate) fn from_event(event: &JournalEvent) -> Option<Record> {
         let summary = |state| {
-            let summary = Summary::deserialize(&event.data).ok()?;
+            let summary = from_stored_value::<Summary>(&event.data).ok()?;
             Some(Record::Summary(Summary { state, ..summary }))
         };
         let record = match event.kind.as_str() {
             FINISHED => summary(JobState::Finished)?,
             // If the job is still running, its node has a newer summary.
             CHECKPOINT => summary(JobState::Lost)?,
-            LAUNCHED => Record::Launch(Launch::deserialize(&event.data).ok()?),
+            LAUNCHED => Record::Launch(from_stored_value::<Launch>(&event.data).ok()?),
             _ => return None,
         };
         record.is_valid().then_some(record)
@@ -96,5 +97,27 @@ impl Record {
             Record::Summary(summary) => summary.start..summary.end,
             Record::Launch(launch) => launch.start..launch.end,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn job_with_the_state_of_a_later_version_is_kept() {
+        let time = Timestamp::from_seconds(1_800_000_000.0);
+        let summary = Summary {
+            id: "7".into(),
+            state: JobState::Finished,
+            start: time,
+            end: time,
+            ..Summary::default()
+        };
+        let mut event = summary_event("a", time, &summary);
+        event.data["state"] = "preempted".into();
+        assert!(
+            matches!(Record::from_event(&event), Some(Record::Summary(read)) if read == summary)
+        );
     }
 }

@@ -42,6 +42,7 @@ pub struct RunPathTest {
 impl Subscribe for RunPathTest {
     type Item = PathEvent;
     const ROUTE: Route = Route::control("paths/run", Role::User).timeout(TIMEOUT);
+    const SKIPS_UNKNOWN_ITEMS: bool = true;
 }
 
 /// An event of a running path test.

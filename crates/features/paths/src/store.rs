@@ -3,11 +3,11 @@
 use crate::api::{ListPathTests, PathTestSummary, PathTests, ShowPathTest};
 use crate::local::random_id;
 use parking_lot::Mutex;
+use peermon_api::codec::from_stored_value;
 use peermon_api::history::StoredEventsQuery;
 use peermon_api::{Caller, Error, JournalEvent};
 use peermon_diagnosis::{Baseline, Measurements, Report, Verdict};
 use peermon_runtime::{Context, now};
-use serde::Deserialize;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -114,7 +114,7 @@ impl Store {
         stored
             .events
             .iter()
-            .filter_map(|event| Report::deserialize(&event.data["report"]).ok())
+            .filter_map(|event| from_stored_value::<Report>(&event.data["report"]).ok())
             .find(|report| report.id == id)
             .ok_or_else(|| {
                 Error::NotFound(format!(
@@ -147,9 +147,9 @@ impl Store {
 
         let mut tests: Vec<PathTestSummary> = self.recent.lock().iter().map(summarise).collect();
         tests.extend(
-            events
-                .iter()
-                .filter_map(|event| PathTestSummary::deserialize(&event.data["summary"]).ok()),
+            events.iter().filter_map(|event| {
+                from_stored_value::<PathTestSummary>(&event.data["summary"]).ok()
+            }),
         );
         tests.retain(|test| hosts.iter().all(|host| *host == test.a || *host == test.b));
         tests.sort_by(|left, right| (right.time, &right.id).cmp(&(left.time, &left.id)));

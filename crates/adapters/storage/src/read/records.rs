@@ -75,7 +75,7 @@ impl ProcessList {
 
     /// Decodes the list, or returns `None` if it is malformed.
     pub fn decode(&self) -> Option<ProcessesResponse> {
-        serde_json::from_slice(&self.json).ok()
+        peermon_api::codec::from_stored_json(&self.json).ok()
     }
 }
 
