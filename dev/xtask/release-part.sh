@@ -50,9 +50,10 @@ reference | old-data)
     run_tests
     ;;
 soak)
-    run_make deps
+    run_make deps test-build
     build_binary
-    run_tests SOAK_PEERMON="$binary" SOAK_DURATION="${DURATION:-}" SOAK_SEED="${SEED:-}" SOAK_NODES="${NODES:-8}"
+    "$target/debug/peermon-reference" soak --peermon "$binary" --keep "$target/soak" \
+        --seed "${SEED:-$RANDOM}" ${DURATION:+--duration "$DURATION"} ${NODES:+--nodes "$NODES"}
     ;;
 lab)
     # 50 daemons need the optimised build. LAB_DAY and LAB_NIGHT give the lengths in seconds.

@@ -22,7 +22,6 @@ mod placement;
 mod prometheus;
 mod protocols;
 mod resilience;
-mod soak;
 mod sources;
 mod systemd;
 mod tmux;

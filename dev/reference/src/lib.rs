@@ -11,5 +11,4 @@ pub mod http;
 pub mod old_data;
 mod reduce;
 pub mod run;
-pub mod soak;
 pub mod suite;

@@ -5,7 +5,7 @@
 use anyhow::Result;
 use clap::{Args, Parser};
 use peermon_reference::suite::{Case, Suite, find_peermon};
-use peermon_scenario::{Length, judge, parse_seeds};
+use peermon_scenario::{Length, Soak, judge, parse_seeds};
 use std::num::NonZeroUsize;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -15,6 +15,8 @@ use std::path::{Path, PathBuf};
 enum Command {
     /// Run scenarios, and judge them against the list of known differences; needs root
     Run(RunArgs),
+    /// Run a long scenario with a workload over all features, and check for leaks; needs root
+    Soak(SoakArgs),
     /// Print every difference in a case that `run --keep` has saved, and judge it again
     Judge {
         /// Directory of the case
@@ -36,12 +38,36 @@ struct RunArgs {
     /// Generate scenarios of 5 minutes instead of 65
     #[arg(long, requires = "seeds")]
     short: bool,
-    /// The daemon [default: $PEERMON, or the one beside this program]
-    #[arg(long, value_name = "PATH")]
-    peermon: Option<PathBuf>,
     /// Number of scenarios that run at once
     #[arg(long, default_value = "1")]
     jobs: NonZeroUsize,
+    #[command(flatten)]
+    paths: Paths,
+}
+
+#[derive(Args)]
+struct SoakArgs {
+    /// Seed of the scenario
+    #[arg(long)]
+    seed: u32,
+    /// Number of daemons
+    #[arg(long, default_value = "8")]
+    nodes: usize,
+    /// Time in which there are faults
+    #[arg(long, value_name = "SECONDS", default_value = "900")]
+    duration: u32,
+    /// Only print the scenario, which the simulator can also run
+    #[arg(long)]
+    print: bool,
+    #[command(flatten)]
+    paths: Paths,
+}
+
+#[derive(Args)]
+struct Paths {
+    /// The daemon [default: $PEERMON, or the one beside this program]
+    #[arg(long, value_name = "PATH")]
+    peermon: Option<PathBuf>,
     /// Save each case's scenario, records and logs below this directory
     #[arg(long, value_name = "DIRECTORY")]
     keep: Option<PathBuf>,
@@ -50,6 +76,7 @@ struct RunArgs {
 fn main() -> Result<()> {
     match Command::parse() {
         Command::Run(args) => run(args),
+        Command::Soak(args) => soak(args),
         Command::Judge {
             directory,
             timelines,
@@ -69,12 +96,35 @@ fn run(args: RunArgs) -> Result<()> {
         cases.push(Case::read(path)?);
     }
 
-    let suite = Suite {
-        peermon: args.peermon.map_or_else(find_peermon, Ok)?,
-        jobs: args.jobs.get(),
-        keep: args.keep,
+    suite(args.paths, args.jobs.get())?.check(&cases)
+}
+
+fn soak(args: SoakArgs) -> Result<()> {
+    let soak = Soak {
+        seed: args.seed,
+        nodes: args.nodes,
+        duration: args.duration,
     };
-    suite.check(&cases)
+    if args.print {
+        print!("{}", soak.scenario()?.to_toml());
+        return Ok(());
+    }
+
+    println!(
+        "soak: NODES={} DURATION={} SEED={}",
+        soak.nodes, soak.duration, soak.seed
+    );
+    suite(args.paths, 1)?.check(&[Case::soak(soak)?])?;
+    println!("PASSED");
+    Ok(())
+}
+
+fn suite(paths: Paths, jobs: usize) -> Result<Suite> {
+    Ok(Suite {
+        peermon: std::path::absolute(paths.peermon.map_or_else(find_peermon, Ok)?)?,
+        jobs,
+        keep: paths.keep,
+    })
 }
 
 fn judge_again(directory: &Path, prints_timelines: bool) -> Result<()> {

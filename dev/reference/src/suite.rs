@@ -1,12 +1,12 @@
 //! Runs several scenarios at once, and judges them against the list of known differences.
 
 use crate::reduce;
-use crate::run::{Outcome, run};
+use crate::run::{CLIENTS_LOG, Outcome, run};
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use peermon_scenario::judge::{self, SUITE};
 use peermon_scenario::record::Record;
-use peermon_scenario::{Length, Scenario};
+use peermon_scenario::{Length, Scenario, Soak};
 use peermon_testbed::{TestDir, report};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,6 +19,7 @@ const STAGGER: Duration = Duration::from_secs(7);
 pub struct Case {
     name: String,
     scenario: Scenario,
+    soak: Option<Soak>,
 }
 
 /// How to run cases.
@@ -63,7 +64,7 @@ impl Suite {
 
     fn check_case(&self, case: &Case) -> Result<()> {
         let directory = TestDir::new()?;
-        let outcome = run(&case.scenario, &self.peermon, &directory);
+        let outcome = run(&case.scenario, case.soak, &self.peermon, &directory);
         if let Some(keep) = &self.keep {
             let kept = keep.join(case.name.replace(' ', "-"));
             case.save(outcome.as_ref().ok(), directory.path(), &kept)?;
@@ -80,6 +81,18 @@ impl Case {
             Length::Full => format!("real long seed {seed}"),
         };
         Case::new(name, Scenario::generate(seed, length))
+    }
+
+    /// Returns the case `soak seed N`, which also has a workload and checks of resources.
+    ///
+    /// # Errors
+    ///
+    /// See [`Soak::scenario`].
+    pub fn soak(soak: Soak) -> Result<Case> {
+        Ok(Case {
+            soak: Some(soak),
+            ..Case::new(format!("soak seed {}", soak.seed), soak.scenario()?)
+        })
     }
 
     /// Returns the case `real FILE` of a scenario file, and reports what it leaves out.
@@ -105,7 +118,7 @@ impl Case {
         let scenario = Case::read(&directory.join("scenario.toml"))?.scenario;
         let bytes = std::fs::read(directory.join("records")).context("cannot read the records")?;
         let (name, outcome) = postcard::from_bytes(&bytes)?;
-        Ok((Case { name, scenario }, outcome))
+        Ok((Case::new(name, scenario), outcome))
     }
 
     /// Returns the name, scenario and record of the daemons, and then those of Prometheus.
@@ -125,8 +138,11 @@ impl Case {
     /// # Errors
     ///
     /// Fails if the machine was overloaded, if Prometheus and Alertmanager differ from the oracle
-    /// at all, or if peermon disagrees with the list.
+    /// at all, if peermon disagrees with the list, or if a check of the soak test has failed.
     pub fn verdict(&self, outcome: &Outcome) -> Result<()> {
+        for failure in &outcome.failures {
+            report(&format!("{}: {failure}", self.name));
+        }
         outcome.stalls.check()?;
         let [peermon, prometheus] = self.sides(outcome).map(|(side, scenario, record)| {
             let findings = judge::findings(&scenario, record);
@@ -142,6 +158,10 @@ impl Case {
         for id in peermon_differences::judge(SUITE, &self.name, &peermon)? {
             report(&format!("{}: known difference {id}", self.name));
         }
+        ensure!(
+            outcome.failures.is_empty(),
+            "checks of features or resources failed; see above"
+        );
         Ok(())
     }
 
@@ -151,7 +171,11 @@ impl Case {
                 "{name}: leaving out {part}, which only the simulator supports"
             ));
         }
-        Case { name, scenario }
+        Case {
+            name,
+            scenario,
+            soak: None,
+        }
     }
 
     fn save(&self, outcome: Option<&Outcome>, files: &Path, kept: &Path) -> Result<()> {
@@ -168,9 +192,13 @@ impl Case {
         for entry in std::fs::read_dir(files)? {
             let entry = entry?;
             // A daemon's log is in its directory, and a server's is beside those.
-            for log in [entry.path().join("log"), entry.path().with_extension("log")] {
+            for (log, extension) in [
+                (entry.path().join("log"), "log"),
+                (entry.path().with_extension("log"), "log"),
+                (entry.path().join(CLIENTS_LOG), CLIENTS_LOG),
+            ] {
                 if log.exists() {
-                    std::fs::copy(log, kept.join(entry.file_name()).with_extension("log"))?;
+                    std::fs::copy(log, kept.join(entry.file_name()).with_extension(extension))?;
                 }
             }
         }

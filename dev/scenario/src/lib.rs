@@ -24,7 +24,7 @@ pub mod steps;
 
 pub use exposition::{Function, HOST_METRIC, Incident, Series};
 pub use fault::{Fault, FaultKind, NodeFault};
-pub use generate::Length;
+pub use generate::{Length, Soak};
 pub use scenario::{
     AlertingRule, Inhibition, Job, NODE_JOB, Receiver, RecordingRule, Route, Scenario, node_name,
     parse_seeds,

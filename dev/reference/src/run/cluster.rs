@@ -30,13 +30,14 @@ pub(super) struct Cluster<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    /// Gives the daemons the scenario's routes and jobs, and no rules.
+    /// Gives the daemons the scenario's routes and jobs, but not yet its rules.
     pub(super) fn configure(
         scenario: &'a Scenario,
         daemons: &'a Daemons<'a>,
         network: &'a Network<'a>,
         services: &'a Services,
         directory: &'a Path,
+        has_default_rules: bool,
     ) -> Result<Cluster<'a>> {
         let cluster = Cluster {
             scenario,
@@ -45,7 +46,9 @@ impl<'a> Cluster<'a> {
             services,
             directory: directory.into(),
         };
-        cluster.disable_default_rules()?;
+        if !has_default_rules {
+            cluster.disable_default_rules()?;
+        }
         cluster.apply_routes()?;
         for job in scenario.scraped_jobs() {
             cluster.apply_job(&job.name, 1, 0)?;

@@ -1,5 +1,6 @@
 //! Starts, stops and invites real daemons.
 
+use super::soak::Setup;
 use crate::api::Api;
 use crate::http::Endpoint;
 use anyhow::{Context, Result, anyhow, ensure};
@@ -24,6 +25,7 @@ pub(super) struct Daemons<'a> {
     binary: &'a Path,
     hosts: &'a [Host],
     directory: &'a TestDir,
+    soak: Option<&'a Setup<'a>>,
     nodes: Vec<Mutex<Node>>,
 }
 
@@ -50,12 +52,14 @@ impl<'a> Daemons<'a> {
         binary: &'a Path,
         hosts: &'a [Host],
         directory: &'a TestDir,
+        soak: Option<&'a Setup<'a>>,
     ) -> Result<Daemons<'a>> {
         let daemons = Daemons {
             scenario,
             binary,
             hosts,
             directory,
+            soak,
             nodes: scenario.all_nodes().map(|_| Mutex::default()).collect(),
         };
         let mut founders = Vec::from_iter(scenario.all_nodes());
@@ -68,11 +72,18 @@ impl<'a> Daemons<'a> {
             }
         }
 
-        let names = Vec::from_iter(founders.iter().copied().map(node_name)).join(" ");
-        for node in founders {
-            daemons.node(node).daemon()?.sees(&names)?;
-        }
+        daemons.wait_until_converged(&founders)?;
         Ok(daemons)
+    }
+
+    /// Waits until each of `nodes` sees exactly those as running.
+    pub(super) fn wait_until_converged(&self, nodes: &[usize]) -> Result<()> {
+        let mut names = Vec::from_iter(nodes.iter().copied().map(node_name));
+        names.sort();
+        for &node in nodes {
+            self.node(node).daemon()?.sees(&names.join(" "))?;
+        }
+        Ok(())
     }
 
     /// Starts a daemon with an empty state directory, as a cluster of its own. Does not wait for it.
@@ -105,6 +116,9 @@ impl<'a> Daemons<'a> {
             .with_flags(["--realtime=off".into()]);
         if self.scenario.ephemeral.contains(&node) {
             spec = spec.with_config("labels.ephemeral = \"true\"");
+        }
+        if let Some(soak) = self.soak {
+            spec = soak.extend(node, spec);
         }
         spec.creates_key = true;
         let environment = wrong_clock(self.scenario.clock_error(node, 0))?;
@@ -183,10 +197,18 @@ impl<'a> Daemons<'a> {
     }
 
     pub(super) fn api(&self, node: usize) -> Api {
-        Api::peermon(Endpoint {
+        Api::peermon(self.endpoint(node))
+    }
+
+    pub(super) fn pid(&self, node: usize) -> Option<u32> {
+        self.node(node).daemon.as_ref()?.pid()
+    }
+
+    pub(super) fn endpoint(&self, node: usize) -> Endpoint {
+        Endpoint {
             host: Some(self.hosts[node - 1].clone()),
             address: HTTP,
-        })
+        }
     }
 
     /// Runs a command against `node`, and returns its standard output.

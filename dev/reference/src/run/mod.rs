@@ -7,9 +7,11 @@ pub mod jobs;
 mod network;
 mod runner;
 mod services;
+mod soak;
 mod stack;
 mod stalls;
 
+pub(crate) use soak::CLIENTS_LOG;
 pub use stalls::Stalls;
 
 use crate::reduce;
@@ -18,11 +20,12 @@ use clock::Clock;
 use cluster::Cluster;
 use daemons::Daemons;
 use network::Network;
-use peermon_scenario::Scenario;
 use peermon_scenario::record::Record;
+use peermon_scenario::{Scenario, Soak};
 use peermon_testbed::TestDir;
 use serde::{Deserialize, Serialize};
 use services::Services;
+use soak::{Activity, Setup};
 use stack::Stack;
 use std::path::Path;
 use std::sync::Arc;
@@ -40,12 +43,19 @@ pub struct Outcome {
     pub prometheus: Record,
     /// When the machine was too busy.
     pub stalls: Stalls,
+    /// The failed checks of features and resources, which only a soak test has.
+    pub failures: Vec<String>,
 }
 
 /// Runs `scenario` with the files of all programs in `directory`. Needs root.
 ///
 /// Fails if a program cannot be set up. Later errors are in the records.
-pub(crate) fn run(scenario: &Scenario, binary: &Path, directory: &TestDir) -> Result<Outcome> {
+pub(crate) fn run(
+    scenario: &Scenario,
+    soak: Option<Soak>,
+    binary: &Path,
+    directory: &TestDir,
+) -> Result<Outcome> {
     let network = Network::new(scenario)?;
     let clock = Arc::new(Clock::default());
 
@@ -59,8 +69,22 @@ pub(crate) fn run(scenario: &Scenario, binary: &Path, directory: &TestDir) -> Re
     )?;
 
     let services = Services::start(scenario, &clock, &network, PEERMON_PORT)?;
-    let daemons = Daemons::form(scenario, binary, network.hosts(), directory)?;
-    let cluster = Cluster::configure(scenario, &daemons, &network, &services, directory.path())?;
+    let setup = soak
+        .map(|soak| Setup::new(soak, directory.path()))
+        .transpose()?;
+    let daemons = Daemons::form(scenario, binary, network.hosts(), directory, setup.as_ref())?;
+    let cluster = Cluster::configure(
+        scenario,
+        &daemons,
+        &network,
+        &services,
+        directory.path(),
+        soak.is_some(),
+    )?;
+    let mut activity = setup
+        .as_ref()
+        .map(|setup| setup.start(&daemons, binary, network.hosts()))
+        .transpose()?;
 
     // A rule with `absent` would fire before the first scrapes.
     stack_services.wait_for_scrapes()?;
@@ -69,11 +93,14 @@ pub(crate) fn run(scenario: &Scenario, binary: &Path, directory: &TestDir) -> Re
     cluster.apply_rules(1, 0)?;
 
     clock.start(scenario.interval);
-    std::thread::scope(|scope| {
+    let mut outcome = std::thread::scope(|scope| {
         let clock = &*clock;
         let cluster = &cluster;
         for node in scenario.all_nodes() {
             scope.spawn(move || cluster.pause_as_scheduled(node, clock));
+        }
+        if let Some(activity) = &mut activity {
+            scope.spawn(move || activity.watch(clock));
         }
         let stalls = scope.spawn(|| Stalls::watch(clock, scenario.duration));
         let prometheus = scope.spawn(|| runner::run(&single, &stack, &stack_services, clock));
@@ -85,10 +112,18 @@ pub(crate) fn run(scenario: &Scenario, binary: &Path, directory: &TestDir) -> Re
                 .into_iter()
                 .map(|text| (scenario.duration, text)),
         );
-        Ok(Outcome {
+        Outcome {
             peermon,
             prometheus: prometheus.join().expect("the runner does not panic"),
             stalls: stalls.join().expect("the watcher does not panic"),
-        })
-    })
+            failures: Vec::new(),
+        }
+    });
+
+    if let Some(failures) = activity.map(Activity::finish) {
+        outcome.failures = failures;
+        outcome.peermon.has_default_rules = true;
+        soak::remove_other_alerts(scenario, &mut outcome.peermon);
+    }
+    Ok(outcome)
 }

@@ -238,7 +238,7 @@ impl<'a> Draw<'a> {
     }
 }
 
-fn of_node(node: usize, fault: NodeFault, at: u32, seconds: u32) -> Fault {
+pub(super) fn of_node(node: usize, fault: NodeFault, at: u32, seconds: u32) -> Fault {
     Fault {
         at,
         seconds,

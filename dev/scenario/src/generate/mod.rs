@@ -2,6 +2,9 @@
 
 mod faults;
 mod rules;
+mod soak;
+
+pub use soak::Soak;
 
 use crate::grammar::{Grammar, Kind, Metric};
 use crate::random::Random;

@@ -79,6 +79,13 @@ pub(super) fn add(scenario: &mut Scenario, scale: &Scale, random: &mut Random) {
     }
 }
 
+/// Adds a rule of each shape that real daemons can run.
+pub(super) fn add_all(scenario: &mut Scenario, scale: &Scale, random: &mut Random) {
+    for shape in SHAPES.iter().filter(|shape| shape.name != "Host") {
+        add_rule(scenario, *shape, scale, random);
+    }
+}
+
 fn add_rule(scenario: &mut Scenario, shape: Shape, scale: &Scale, random: &mut Random) {
     let number = scenario.alerts.len() + 1;
     let (job, metric) = match (shape.name, shape.function) {
@@ -120,7 +127,8 @@ fn add_rule(scenario: &mut Scenario, shape: Shape, scale: &Scale, random: &mut R
         .iter()
         .position(|other| other.name == job)
         .expect("every site has these jobs");
-    let incidents = incidents(scenario, &rule, tail, scenario.jobs[index].targets, random);
+    let targets = scenario.jobs[index].targets;
+    let incidents = incidents(scenario, scale, &rule, tail, targets, random);
     scenario.jobs[index].series.push(Series {
         metric,
         function: shape.function,
@@ -135,6 +143,7 @@ fn add_rule(scenario: &mut Scenario, shape: Shape, scale: &Scale, random: &mut R
 /// The rule's condition outlasts each incident by `tail` seconds.
 fn incidents(
     scenario: &Scenario,
+    scale: &Scale,
     rule: &AlertingRule,
     tail: u32,
     targets: usize,
@@ -142,7 +151,7 @@ fn incidents(
 ) -> Vec<Incident> {
     let interval = scenario.interval;
     let margin = 5 * interval + scenario.route.group_wait + 15;
-    let spread = scenario.duration / 12;
+    let spread = scale.duration / 12;
     let last_start = scenario
         .duration
         .saturating_sub(rule.hold + 2 * margin + scenario.route.group_interval);

@@ -52,8 +52,8 @@ mod tests {
 
     #[test]
     fn tier_that_no_command_runs_is_rejected() {
-        assert!(Tier::parse("release/soak").is_ok());
-        for text in ["", "slow", "release", "release/saok", "system/soak"] {
+        assert!(Tier::parse("release/lab").is_ok());
+        for text in ["", "slow", "release", "release/lba", "system/lab"] {
             assert!(Tier::parse(text).is_err(), "{text}");
         }
     }

@@ -90,7 +90,7 @@ pub fn compare(seed: u32, binary: &Path, directory: &TestDir) -> Result<()> {
         faults: Vec::new(),
         ..Scenario::generate(seed, Length::Short)
     };
-    let daemons = Daemons::form(&scenario, binary, testbed.hosts(), directory)?;
+    let daemons = Daemons::form(&scenario, binary, testbed.hosts(), directory, None)?;
     let file = directory.path().join("prometheus.yml");
     std::fs::write(&file, &config)?;
     daemons.run(

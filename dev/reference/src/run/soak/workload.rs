@@ -1,8 +1,9 @@
 //! Uses every feature through the stable daemons, with the functions in `workload.sh`.
 
-use super::{FILES, STABLE, TICK, TIMEOUT, node_count};
+use super::TICK;
 use anyhow::{Context, Result, ensure};
-use peermon_testbed::{Cluster, Host, Signal, report, wait_for};
+use peermon_scenario::{Soak, node_name};
+use peermon_testbed::{Host, Signal, report, wait_for};
 use rustix::process::{Pid, kill_process};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -14,10 +15,13 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 /// The file in a daemon's directory that has the errors of its clients.
-pub(super) const LOG: &str = "clients.log";
+pub(crate) const LOG: &str = "clients.log";
 /// The functions that run for the whole test, on each stable daemon.
-const CLIENTS: [&str; 3] = ["mount", "follow", "subscribe"];
+const CLIENTS: [&str; 4] = ["mount", "follow", "subscribe", "alarms"];
 const PAUSE: Duration = Duration::from_millis(300);
+/// Time allowed for a feature to work when there is no fault.
+const TIMEOUT: Duration = Duration::from_secs(90);
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/run/soak/workload.sh");
 
 pub(super) struct Workload {
     nodes: Vec<Node>,
@@ -29,19 +33,14 @@ pub(super) struct Workload {
 
 impl Workload {
     /// Configures the cluster, starts the clients, and runs the checks in a loop.
-    pub(super) fn start(cluster: &Cluster, binary: &Path, webhook: &str) -> Result<Workload> {
-        let nodes: Vec<_> = cluster
-            .daemons
-            .iter()
-            .zip(cluster.testbed.hosts())
-            .take(STABLE)
-            .map(|(daemon, host)| Node {
-                host: host.clone(),
-                binary: binary.into(),
-                directory: cluster.directory.path().join(daemon.name()),
-            })
-            .collect();
-        nodes[0].run(&["configure", webhook])?;
+    pub(super) fn start(hosts: &[Host], binary: &Path, directory: &Path) -> Result<Workload> {
+        let nodes = Vec::from_iter((1..=Soak::STABLE).map(|node| Node {
+            host: hosts[node - 1].clone(),
+            binary: binary.into(),
+            directory: directory.join(node_name(node)),
+            cluster_size: hosts.len(),
+        }));
+        nodes[0].run(&["configure"])?;
         let checks = nodes[0].run(&["list_checks"])?;
         let mut workload = Workload {
             nodes,
@@ -63,7 +62,7 @@ impl Workload {
             let node = node.clone();
             let mut checks = workload.checks.clone();
             let is_stopped = Arc::clone(&workload.is_stopped);
-            checks.rotate_left(index * workload.checks.len() / STABLE);
+            checks.rotate_left(index * workload.checks.len() / Soak::STABLE);
             workload.threads.push(thread::spawn(move || {
                 checks
                     .iter()
@@ -113,7 +112,7 @@ impl Workload {
             .filter(|(_, (passed, total))| passed * 4 <= *total)
             .map(|(check, _)| format!("{check} passed in at most a quarter of its runs"))
             .collect();
-        let shares = self.checks.chunks(self.checks.len().div_ceil(STABLE));
+        let shares = self.checks.chunks(self.checks.len().div_ceil(Soak::STABLE));
         let errors: Vec<_> = thread::scope(|scope| {
             let threads: Vec<_> = self
                 .nodes
@@ -135,10 +134,10 @@ impl Workload {
         failures
     }
 
-    /// Checks that the history of the last node is available after it was killed.
-    pub(super) fn check_replicas(&self) -> Result<()> {
+    /// Checks that the history of `node` is available after it was killed.
+    pub(super) fn check_replicas(&self, node: usize) -> Result<()> {
         retry("replicated history", || {
-            self.nodes[0].run(&["read_replicas", &format!("node-{}", node_count())])
+            self.nodes[0].run(&["read_replicas", &node_name(node)])
         })
     }
 
@@ -170,6 +169,7 @@ struct Node {
     host: Host,
     binary: PathBuf,
     directory: PathBuf,
+    cluster_size: usize,
 }
 
 impl Node {
@@ -177,7 +177,7 @@ impl Node {
     fn check_eventually(&self, checks: &[String]) -> Vec<String> {
         checks
             .iter()
-            .filter_map(|check| retry(check, || self.check(check, node_count())).err())
+            .filter_map(|check| retry(check, || self.check(check, self.cluster_size)).err())
             .map(|error| error.to_string())
             .collect()
     }
@@ -194,9 +194,9 @@ impl Node {
         let output = self.command(timeout)?.args(arguments).output()?;
         ensure!(
             output.status.success(),
-            "{arguments:?} failed ({}); see {}",
+            "{arguments:?} failed ({}); see {}.{LOG}",
             output.status,
-            self.directory.join(LOG).display()
+            self.directory.file_name().unwrap_or_default().display()
         );
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
@@ -207,7 +207,8 @@ impl Node {
         let log = File::options().create(true).append(true).open(path);
         wrapper
             .arg("bash")
-            .arg(Path::new(FILES).join("workload.sh"))
+            .arg(SCRIPT)
+            .env("SOAK_NODES", self.cluster_size.to_string())
             .env("PEERMON", &self.binary)
             .env("PEERMON_API", self.directory.join("sock"))
             .current_dir(&self.directory)

@@ -1,14 +1,14 @@
 //! Measures the CPU use of the daemons, and whether they leave the machine any.
 
-use super::resources::PERIODS;
+use super::{Daemons, PERIODS};
 use anyhow::{Context, Result};
-use peermon_testbed::{Cluster, report};
+use peermon_scenario::{Soak, node_name};
+use peermon_testbed::report;
 use std::collections::BTreeMap;
 use std::fs;
-use std::time::Duration;
 
 pub(super) struct Load {
-    duration: Duration,
+    soak: Soak,
     /// By the name of the daemon, or `idle`.
     counters: BTreeMap<String, Counter>,
 }
@@ -21,33 +21,33 @@ struct Counter {
 }
 
 impl Load {
-    pub(super) fn new(duration: Duration) -> Load {
+    pub(super) fn new(soak: Soak) -> Load {
         Load {
-            duration,
+            soak,
             counters: BTreeMap::new(),
         }
     }
 
-    pub(super) fn sample(&mut self, now: Duration, cluster: &Cluster) -> Result<()> {
-        let period = (now.div_duration_f64(self.duration) * PERIODS as f64) as usize;
-        let mut readings = vec![("idle", sum_of_fields("/proc/stat", 4)?)];
-        for daemon in &cluster.daemons {
-            let ticks = daemon
-                .pid()
-                .map_or(Ok(0), |pid| sum_of_fields(&format!("/proc/{pid}/stat"), 13))?;
-            readings.push((daemon.name(), ticks));
+    pub(super) fn sample(&mut self, period: usize, daemons: &Daemons<'_>) -> Result<()> {
+        let mut readings = vec![("idle".to_string(), sum_of_fields("/proc/stat", 4)?)];
+        for node in 1..=self.soak.nodes {
+            // The scenario can kill the process at any time.
+            let ticks = daemons
+                .pid(node)
+                .and_then(|pid| sum_of_fields(&format!("/proc/{pid}/stat"), 13).ok());
+            readings.push((node_name(node), ticks.unwrap_or(0)));
         }
         for (name, ticks) in readings {
-            let counter = self.counters.entry(name.into()).or_default();
+            let counter = self.counters.entry(name).or_default();
             let last = counter.last.replace(ticks).unwrap_or(ticks);
-            counter.periods[period.min(PERIODS - 1)] += ticks.saturating_sub(last);
+            counter.periods[period] += ticks.saturating_sub(last);
         }
         Ok(())
     }
 
     pub(super) fn report(&self) {
         report("percent of one CPU in each sixth of the run; a third of all CPUs should be idle:");
-        let seconds = self.duration.as_secs_f64() / PERIODS as f64;
+        let seconds = f64::from(self.soak.duration) / PERIODS as f64;
         for (name, counter) in &self.counters {
             let shares = counter
                 .periods

@@ -4,7 +4,7 @@
 set -eu -o pipefail
 call=$*
 trap 'status=$?; echo "$(date -u +%FT%TZ) $call: status $status after $SECONDS s" >&2' EXIT
-repository=$(dirname "$0")/../../../..
+repository=$(dirname "$0")/../../../../..
 number=${PWD##*-}
 
 peermon() { "$PEERMON" "$@"; }
@@ -18,16 +18,12 @@ has_metric() { peermon watch "$2" --timeout 2s --json | grep -v '"event"' | cut 
 # Succeeds if at least $1 daemons wrote the file $2 recently.
 has_file() { find ../node-*/"$2" -newermt '45 seconds ago' | has_nodes "$1"; }
 
-configure() { # WEBHOOK_URL
-    peermon alert receiver add stable --webhook "$1" --nodes 'node-[1-4]'
-    peermon alert receiver add killed --webhook "$1" --nodes "node-[5-$SOAK_NODES]"
+configure() {
     peermon alert rule add soak --when 'soak.alarm > 0'
     peermon alert rule add action --when 'soak_exec > 0' --run record --attempts 1000 --cooldown 20s
     # A flapping alert is neither resolved nor sent again, and nodes fail here every few minutes.
     peermon alert rule add node-down --flap-limit 0
     peermon alert rule add containers --when 'rate(peermon_workload_cpu_seconds_total[1m]) > 100'
-    peermon import ../oracle/jobs.yml
-    peermon import ../oracle/rules.yml
     peermon watch channel add busy cpu.busy --interval 1s
     peermon module add "$repository/examples/modules/anomaly.wasm" --timeout 0
     peermon path mesh add soak --nodes all --interval 10s
@@ -36,6 +32,15 @@ configure() { # WEBHOOK_URL
 client_mount() { exec "$PEERMON" mount cluster --idle-timeout 2s; }
 client_follow() { exec "$PEERMON" history load.1 --last 10s --follow --json >>follow; }
 client_subscribe() { exec "$PEERMON" watch --channel busy --json >>subscribe; }
+
+# Raises and ends alerts whose labels never recur.
+client_alarms() {
+    for ((alarm = 2; ; alarm++)); do
+        peermon push soak.alarm 1 --label "number=$alarm" --ttl 30s
+        peermon push soak.alarm 0 --label "number=$((alarm - 2))" --ttl 30s
+        sleep 8
+    done >/dev/null
+}
 
 # Succeeds if the client that writes the file $2 gets new samples of at least $1 nodes.
 has_output() {
@@ -89,9 +94,9 @@ check_services() {
 check_settings() {
     local value=$RANDOM
     peermon alert rule add "changing-$number" --when "load.1 > 1000 + $value"
-    # This fails if any node is unreachable.
-    peermon config set "labels.from$number" "$value" || true
-    peermon nodes --where "label.from$number == \"$value\"" | has_nodes "$1"
+    # This fails if any node is unreachable. A new label would change the series that are judged.
+    { peermon config set forget_after "$((3000 + value % 1000))h" --json || true; } |
+        grep -B 1 '"applied": true' | has_nodes "$1"
 }
 
 check_statsd() {
