@@ -7,7 +7,7 @@ use crate::output::{Cell, Column, Output, Table, sanitise};
 use crate::stored::{ScopeArgs, warn_unanswered};
 use crate::subscription::is_stdout_closed;
 use clap::ArgGroup;
-use peermon_api::history::{HistorySource, StoredEventsQuery};
+use peermon_api::history::StoredEventsQuery;
 use peermon_api::{Connection, ConnectionExt, Event, Next, WatchEvents};
 use peermon_client::Client;
 use peermon_history::api::{COPY_FROM, REPORTED_BY};
@@ -17,20 +17,19 @@ use std::time::{Duration, Instant};
 
 /// List past events and administrative actions, or stream changes of membership
 ///
-/// With a period or a filter, lists the stored events in local time. The default period is the last
-/// day. Otherwise it prints a line, with the time in UTC, whenever a node joins, leaves or fails.
+/// Times are local, and the default period is the last day.
 #[derive(clap::Args, Debug, Default)]
 #[command(group = ArgGroup::new("stored").multiple(true))]
 #[command(mut_group("stored", |g| g.args(["until", "nodes", "source", "kind", "limit", "audit"])))]
-#[command(mut_group("StopArgs", |g| g.conflicts_with_all(["start", "stored"])))]
+#[command(mut_group("StopArgs", |g| g.requires("follow").conflicts_with_all(["start", "stored"])))]
 #[command(after_help = "\
 Examples:
   peermon events
   peermon events --since 2d --kind member.down
   peermon events --since 'yesterday 22:00' --nodes node-7
   peermon events --audit              # who changed what
-  peermon events -n 1 --timeout 1m    # wait up to a minute for an event
-  peermon events --json | jq -c 'select(.state == \"down\")'")]
+  peermon events -f -n 1 --timeout 1m # wait up to a minute for a change
+  peermon events --follow --json | jq -c 'select(.state == \"down\")'")]
 pub(crate) struct Args {
     #[command(flatten)]
     period: PeriodArgs,
@@ -45,6 +44,9 @@ pub(crate) struct Args {
     /// List the signed log of administrative actions, of which every member keeps the last 1,000
     #[arg(long, conflicts_with_all = ["nodes", "source", "kind"])]
     audit: bool,
+    /// Print a line, with the time in UTC, whenever a node joins, stops or fails
+    #[arg(long, short, conflicts_with_all = ["start", "stored"])]
+    follow: bool,
     #[command(flatten)]
     stop: StopArgs,
     /// Print JSON Lines; with --audit, an array: time, author, action, detail
@@ -59,22 +61,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
     if args.audit {
         audit::run(args.period, args.limit, args.json, client, output)
-    } else if args.asks_for_stored() {
-        list_stored(args, client, output)
-    } else {
+    } else if args.follow {
         stream(args, client, output)
-    }
-}
-
-impl Args {
-    fn asks_for_stored(&self) -> bool {
-        let PeriodArgs { start, until } = self.period;
-        let has_period = start.since.is_some() || start.last.is_some() || until.is_some();
-        has_period
-            || self.kind.is_some()
-            || self.limit.is_some()
-            || self.scope.nodes.set.is_some()
-            || self.scope.source != HistorySource::Auto
+    } else {
+        list_stored(args, client, output)
     }
 }
 

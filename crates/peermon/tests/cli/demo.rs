@@ -261,7 +261,7 @@ fn demo_serves_every_command_and_cleans_up() -> Result<()> {
         &["status"],
         &["nodes", "--json"],
         &["best", "-n", "5"],
-        &["events"],
+        &["events", "--follow"],
     ] {
         let mut command = peermon(home);
         command.env("PEERMON_API", &demo.socket).args(args);
@@ -278,7 +278,7 @@ fn demo_serves_every_command_and_cleans_up() -> Result<()> {
     let mut follower = peermon(home);
     follower
         .env("PEERMON_API", &demo.socket)
-        .args(["events", "--json"])
+        .args(["events", "--follow", "--json"])
         .stdout(Stdio::piped());
     let mut follower = follower.spawn().context("starting peermon events")?;
     let events = BufReader::new(follower.stdout.take().context("stdout is piped")?);

@@ -111,6 +111,8 @@ fn errors_name_the_invalid_argument() -> Result<()> {
         ),
         (&["history", "sum(load.1"], 2, &["no closing", "^^^"]),
         (&["query", "-x < 1Gib"], 2, &["column 7", "^^^", "GiB"]),
+        (&["events", "-n", "1"], 2, &["--follow"]),
+        (&["events", "-f", "--kind", "a"], 2, &["--follow"]),
         (&["events", "--kind", "a", "--audit"], 2, &["--audit"]),
         (&["events", "--last", "1h", "-n", "1"], 2, &["--count"]),
         (
