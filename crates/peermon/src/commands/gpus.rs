@@ -1,5 +1,6 @@
 use super::ps::report_unanswered;
 use crate::Failure;
+use crate::cli::SubjectArg;
 use crate::output::{Cell, Column, Output, Table, bytes, percent, sanitise, seconds};
 use owo_colors::Style;
 use peermon_api::ConnectionExt;
@@ -15,12 +16,11 @@ use peermon_client::Client;
 #[command(after_help = "\
 Examples:
   peermon gpus
-  peermon gpus --nodes 'gpu[1-4]'
+  peermon gpus 'gpu[1-4]'
   peermon gpus --json | jq '.[] | select(.idle_seconds > 3600)'")]
 pub(crate) struct Args {
-    /// Node name, node set or group to list
-    #[arg(long, short = 'w', value_name = "SET")]
-    nodes: Option<String>,
+    #[command(flatten)]
+    nodes: SubjectArg,
     /// Print a JSON array: node, index, model, state, reason, busy, holders, idle_seconds and more
     #[arg(long)]
     json: bool,
@@ -28,7 +28,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
     let list = client.call(&ListGpus {
-        nodes: args.nodes.clone(),
+        nodes: args.nodes.get().map(String::from),
     })?;
 
     let is_incomplete = !list.unanswered.is_empty();

@@ -1,5 +1,6 @@
 use super::ps::report_unanswered;
 use crate::Failure;
+use crate::cli::SubjectArg;
 use crate::output::{Cell, Column, Output, Table, bytes, number, percent, rate, sanitise};
 use peermon_api::ConnectionExt;
 use peermon_api::workloads::{ListWorkloads, Workload, WorkloadKind, WorkloadView};
@@ -13,13 +14,12 @@ use peermon_client::Client;
 #[command(after_help = "\
 Examples:
   peermon workloads
-  peermon workloads --nodes node-7
+  peermon workloads node-7
   peermon workloads --kind job --user ada
   peermon workloads --json | jq '.[] | select(.oom_kills > 0)'")]
 pub(crate) struct Args {
-    /// Node name, node set or group to list
-    #[arg(long, short = 'w', value_name = "SET")]
-    nodes: Option<String>,
+    #[command(flatten)]
+    nodes: SubjectArg,
     /// Show only one kind: job, service, container, vm or user
     #[arg(long, value_name = "KIND")]
     kind: Option<WorkloadKind>,
@@ -33,7 +33,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
     let list = client.call(&ListWorkloads {
-        nodes: args.nodes.clone(),
+        nodes: args.nodes.get().map(String::from),
         kind: args.kind,
         user: args.user.clone(),
     })?;

@@ -262,7 +262,7 @@ fn names_a_podman_container_whose_oom_kill_is_its_own() -> Result<()> {
         })
     };
     let check = || -> Result<()> {
-        let list = ["workloads", "--nodes", "busy", "--kind", "container"];
+        let list = ["workloads", "busy", "--kind", "container"];
         wait(&list, "number-cruncher")?;
         wait(&list, "unhealthy")?;
         wait(
