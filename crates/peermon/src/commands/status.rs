@@ -54,7 +54,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
     #[arg(requires = "doctor", conflicts_with_all = ["info", "devices", "health", "all", "bundle"])]
     rtt: Option<f64>,
-    /// Also show the daemon's internals: addresses, gossip, memory, peers, collectors and counters
+    /// Also show the daemon's internals: sizing, addresses, gossip, memory, peers, collectors and counters
     #[arg(long, short, group = "view")]
     all: bool,
     /// Write what a bug report needs to a .tar.gz file, without secrets
@@ -136,7 +136,7 @@ fn print_overview(
     print_problems(&status, output)?;
     print_summary(&status, output)?;
     if !status.retention.is_empty() {
-        print_sizing(node, service, output)?;
+        print_sizing(node, args.all, service, output)?;
     }
     if args.all {
         print_internals(&status, output)?;
@@ -329,8 +329,10 @@ fn print_budget(status: &Status, output: &mut Output<'_>) -> Result<(), Failure>
     output.entry("CPU budget", &format!("{budget}{throttling}"))
 }
 
+/// Prints the estimates if the node lacks memory or disk space, or if `all` is set.
 fn print_sizing(
     node: Option<&str>,
+    all: bool,
     service: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
@@ -339,6 +341,9 @@ fn print_sizing(
         ..SizingQuery::default()
     };
     let [fits, needs] = match service.call(&query) {
+        Ok(sizing) if !all && sizing.has_enough_memory && !sizing.is_disk_too_small => {
+            return Ok(());
+        }
         Ok(sizing) => describe_sizing(&sizing),
         Err(error) => return output.entry("capacity", &format!("unknown: {error}")),
     };

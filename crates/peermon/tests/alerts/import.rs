@@ -70,7 +70,9 @@ fn cluster_follows_the_files_and_keeps_what_was_added_by_hand() -> Result<()> {
         contains(&printed, text)?;
     }
     lab.expect(0, "alert why Down", "would have sent a firing alert")?;
-    lab.expect(0, "status", "of 15 days of samples fit")?;
+    lab.expect(0, "status --all", "of 15 days of samples fit")?;
+    let status = lab.shell(0, "status")?;
+    ensure!(status.contains("samples fit") == status.contains("has less room"));
     lab.expect(0, "alert route team=ops", "ops.webhook")?;
     ensure!(lab.webhook.requests().is_empty());
     ensure!(!lab.shell(0, "alert receiver list --json")?.contains("/key"));
