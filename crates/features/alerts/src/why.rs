@@ -154,7 +154,8 @@ fn describe_rule(view: &AlertRuleView) -> String {
         Duration::ZERO => "at once".into(),
         hold => format!("after {}", seconds(hold)),
     };
-    format!("The rule {name} fires {wait}. {place}.")
+    let condition = Vec::from_iter(rule.when.split_whitespace()).join(" ");
+    format!("The rule {name} fires {wait} on `{condition}`. {place}.")
 }
 
 fn describe_present(alerts: &[Alert]) -> Vec<String> {

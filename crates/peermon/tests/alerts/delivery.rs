@@ -185,5 +185,7 @@ fn episode_that_ends_in_an_outage_arrives_with_its_times_and_has_a_story() -> Re
         "alert why queue --nodes n0",
         "No alert is pending or firing",
     )?;
+    lab.expect(0, "alert why queue", "fires at once on `app.queue > 5`")?;
+    lab.expect(0, "events", "alert.firing")?;
     lab.expect_error("alert why qeueu", "there is no rule")
 }
