@@ -262,7 +262,8 @@ fn validate(
     match existing.get(name) {
         Some(token) if is_current(&token.view, now) => {
             return Err(Error::Conflict(format!(
-                "the token {name} already exists; revoke it or choose another name"
+                "the token {name} already exists; choose another name, or run \
+                 `peermon access token remove {name}` first"
             )));
         }
         Some(_) => return Ok(()),

@@ -87,7 +87,8 @@ fn print_current(
         () if args.json => output.json(&usage),
         () if args.users => print_users(&usage, output),
         () if usage.processes.is_empty() => output.hint(
-            "No process data: nothing has been sampled yet, or the `processes` option is off.",
+            "No process data: nothing has been sampled yet, or the `processes` option is off. \
+             `peermon workloads` lists jobs, services and containers.",
         ),
         () => print_processes(&[usage], false, output),
     }

@@ -41,7 +41,8 @@ pub(crate) fn time_range(
     let range = from.max(Timestamp(0))..to.min(crate::timestamp(SECONDS_MAX));
     if range.is_empty() {
         return Err(Error::BadRequest(
-            "the time range is empty; start it before its end".into(),
+            "the time range is empty; start it before its end, and check the day of each time"
+                .into(),
         ));
     }
     Ok(range)

@@ -211,7 +211,9 @@ fn cause(report: &ResourceReport, capacity: Capacity) -> String {
         Resource::Disk => {
             "No recorded process accounts for it; the daemon may not see other users' I/O."
         }
-        _ if report.processes.is_empty() => "No processes are recorded for that time.",
+        _ if report.processes.is_empty() => {
+            "No processes are recorded for that time; `peermon workloads` lists what runs now."
+        }
         _ => "No recorded process accounts for it; suspect short-lived processes or the kernel.",
     }
     .into()
