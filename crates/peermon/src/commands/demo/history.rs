@@ -91,8 +91,15 @@ fn replayed_hour(node: &str, trace: &str, now: i64) -> Vec<Point> {
 fn append_day(store: &mut Store, now: i64) -> Vec<Arc<Series>> {
     let time = |ago: i64| Timestamp((now - ago) * 1_000_000);
     let heartbeat = series(SeriesKey::new(NODE, HEARTBEAT), Unit::None);
-    let metrics =
-        ["cpu.busy", "load.1", "mem.available", "disk.busy"].map(|name| aliased(NODE, name));
+    let metrics = [
+        "cpu.busy",
+        "load.1",
+        "mem.available",
+        "disk.busy",
+        "cpu.threads",
+        "mem.total",
+    ]
+    .map(|name| aliased(NODE, name));
 
     let mut points = Vec::new();
     for ago in (1..24 * HOUR).rev().filter(|ago| !OUTAGE.contains(ago)) {
@@ -200,8 +207,9 @@ fn processes(ago: i64) -> ProcessesResponse {
     list
 }
 
-/// Returns the CPU usage, load, available memory and disk busy time that the processes cause.
-fn totals(list: &ProcessesResponse) -> [f64; 4] {
+/// Returns the CPU usage, load, available memory and disk busy time that the processes cause,
+/// and then the [`CHARTED_FACTS`].
+fn totals(list: &ProcessesResponse) -> [f64; 6] {
     let sum = |field: fn(&UserView) -> f64| list.users.iter().map(field).sum::<f64>();
     let cpus = sum(|user| user.cpus);
     [
@@ -209,12 +217,25 @@ fn totals(list: &ProcessesResponse) -> [f64; 4] {
         cpus,
         MEMORY - sum(|user| user.mem as f64),
         sum(UserView::disk_rate) / 200e6,
+        CPUS,
+        MEMORY,
     ]
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn invented_day_has_the_facts_that_charts_need() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut store = Store::open(directory.path(), Limits::default()).expect("a store");
+        let day = append_day(&mut store, 48 * HOUR);
+        for name in CHARTED_FACTS {
+            let wanted = aliased(NODE, name);
+            assert!(day.iter().any(|series| series.key == wanted.key), "{name}");
+        }
+    }
 
     #[test]
     fn every_trace_fills_the_past_hour() {
