@@ -12,7 +12,7 @@ const PAGES = [
   ...["overview", "nodes", "which", "workloads", "jobs", "jobs/4712", "compare", "dashboards"],
   ...[
     "dashboards/example",
-    "cluster",
+    "saved",
     "gpus",
     "storage",
     "switches",

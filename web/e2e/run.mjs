@@ -420,11 +420,11 @@ const VIEWS = Object.entries({
   "#/jobs": "[aria-label='Unused allocation'] td",
   "#/jobs/4712": ".chart canvas",
   "#/compare": "[aria-label=Groups] td",
-  "#/cluster": ".chart canvas",
+  "#/dashboards": ".chart canvas",
   "#/gpus": ".gpu-cells li",
   "#/storage": ".chart canvas",
   "#/switches": ".chart:not([data-state=loading])",
-  "#/dashboards": "[aria-label='Saved dashboards'] td",
+  "#/saved": "[aria-label='Saved dashboards'] td",
   "#/dashboards/example": ".chart table",
   "#/explorer": ".explorer canvas",
   "#/watch?selector=cpu.busy": ".spark",
@@ -686,7 +686,7 @@ await step("every view reports that it is loading or disconnected", async () => 
 
 await step("a panel that failed to load recovers by itself", async () => {
   const tab = await page.context().newPage();
-  await tab.route("**/api/v1/history?*", (route) => route.abort(), { times: 1 });
+  await tab.route("**/api/v1/query?*chart=*", (route) => route.abort(), { times: 1 });
   const to = Math.round(Date.now() / 1000);
   await tab.goto(`${local.http}/#/explorer?from=${to - 600}&to=${to}`);
   await tab.locator(".explorer canvas").waitFor();

@@ -17,14 +17,14 @@ import "./style/placement.css";
 import "./style/zones.css";
 import "./style/states.css";
 import "./style/narrow.css";
-import { fullTitle, VIEWS } from "./app/views";
+import { fullTitle, VIEWS, viewOf } from "./app/views";
 import { Empty } from "./components";
 
 function App() {
   const [help, setHelp] = useState(false);
   const { view, param } = route.value;
   const main = useRef<HTMLElement>(null);
-  const current = VIEWS.find(({ path }) => path === view);
+  const current = viewOf(route.value);
   const View = view === "node" ? NodePage : current?.component;
 
   useEffect(() => {

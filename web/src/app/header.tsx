@@ -8,7 +8,7 @@ import { Prose, StateMark } from "../components";
 import { dark, navigate, nodeUrl, route, type Theme, theme } from "../dom";
 import * as u from "../units";
 import { Account } from "./sign-in";
-import { SECTIONS, sectionOf } from "./views";
+import { SECTIONS, sectionOf, viewOf } from "./views";
 
 export function Header({ onHelp }: { onHelp: () => void }) {
   void tick.value;
@@ -82,8 +82,8 @@ export function Header({ onHelp }: { onHelp: () => void }) {
 /** Shows the views of the current section, if it has several, and the cluster totals. */
 export function SectionBar() {
   void tick.value;
-  const { view } = route.value;
-  const section = sectionOf(view);
+  const section = sectionOf(route.value.view);
+  const view = viewOf(route.value)?.path;
   return (
     <div class="section-bar">
       {section && section.views.length > 1 && (

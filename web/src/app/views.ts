@@ -51,11 +51,11 @@ export const SECTIONS: Section[] = [
   {
     title: "Dashboards",
     views: [
-      { path: "cluster", title: "Cluster", key: "c", component: ClusterPage },
+      { path: "dashboards", title: "Cluster", key: "c", component: ClusterPage },
       { path: "gpus", title: "GPUs", key: "g", component: GpuPage },
       { path: "storage", title: "Storage", key: "f", component: StoragePage },
       { path: "switches", title: "Switches", key: "h", component: SwitchPage },
-      { path: "dashboards", title: "Saved", key: "b", component: Dashboards },
+      { path: "saved", title: "Saved", key: "b", component: Dashboards },
     ],
   },
   {
@@ -85,6 +85,12 @@ export const SECTIONS: Section[] = [
 ];
 
 export const VIEWS = SECTIONS.flatMap((section) => section.views);
+
+/** Returns the view that a route shows. `#/dashboards/NAME` is a saved dashboard. */
+export function viewOf({ view, param }: { view: string; param: string }): View | undefined {
+  const listed = view === "dashboards" && param ? "saved" : view;
+  return VIEWS.find(({ path }) => path === listed);
+}
 
 /** Returns the section that contains a view. The page of a node belongs to Nodes. */
 export function sectionOf(path: string): Section | undefined {

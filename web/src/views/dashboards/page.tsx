@@ -48,7 +48,7 @@ export function SavedDashboard({ name }: { name: string }) {
     return (
       <Empty title="Cannot show this dashboard">
         <Status loading={false} error={error} />
-        <a href="#/dashboards">Show all dashboards</a>
+        <a href="#/saved">Show all dashboards</a>
       </Empty>
     );
 
@@ -66,7 +66,7 @@ export function SavedDashboard({ name }: { name: string }) {
     if (!confirm(`Remove the dashboard ${name} from every node?`)) return;
     await control("dashboards/remove", { name });
     setDraft(null);
-    navigate("#/dashboards");
+    navigate("#/saved");
   }
 
   const controls = draft ? (

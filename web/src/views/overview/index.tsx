@@ -193,7 +193,7 @@ function Cards() {
             .join(", ") || "all up"}
         </p>
       </Card>
-      <RatioCard title="CPU" href="#/cluster" ratio={busy} state="busy">
+      <RatioCard title="CPU" href="#/dashboards" ratio={busy} state="busy">
         <p class="dim">
           of {bound}
           {u.integer(t.threads)} CPUs, load {bound}
@@ -203,7 +203,7 @@ function Cards() {
       </RatioCard>
       <RatioCard
         title="Memory"
-        href="#/cluster"
+        href="#/dashboards"
         ratio={used}
         state="in use"
         thresholds={THRESHOLDS.capacity}
@@ -219,7 +219,7 @@ function Cards() {
       </RatioCard>
       <Card
         title="Network"
-        href="#/cluster"
+        href="#/dashboards"
         value={u.optional(traffic, (rate) => bound + u.vitalRate(rate))}
       >
         <p class="dim">
