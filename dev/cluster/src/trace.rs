@@ -43,7 +43,6 @@ pub(crate) fn install() {
     let filter: Targets = filter.parse().expect("SIMULATE_LOG is a filter");
     let format = tracing_subscriber::fmt::layer()
         .without_time()
-        .with_target(false)
         .with_ansi(false)
         .with_writer(|| LogWriter);
     let subscriber = tracing_subscriber::registry().with(filter).with(format);

@@ -190,8 +190,8 @@ impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} {:?}: {}",
-            self.check, self.circumstances, self.detail
+            "{}: {}; circumstances: {:?}",
+            self.check, self.detail, self.circumstances
         )
     }
 }

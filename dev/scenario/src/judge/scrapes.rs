@@ -88,7 +88,7 @@ impl<'a> Scrapes<'a> {
                         "missing-scrape",
                         about,
                         second(previous),
-                        format!("{asked} has no scrape for {gap} ms"),
+                        format!("{asked} answers with a gap of {gap} ms in `up`"),
                     );
                 }
             }

@@ -114,8 +114,12 @@ fn print_timeline(scenario: &Scenario, outcome: &Outcome, finding: &Finding) {
             format!("node {} begins to scrape the target", event.node),
         )
     });
+    // All scrapes during the setup have the time 0.
+    let mut events = Vec::from_iter(events);
+    events.dedup();
+
     // As comments, they keep the whole output a valid scenario file.
-    for line in judge::timeline(scenario, &outcome.record, finding, events.collect()).lines() {
+    for line in judge::timeline(scenario, &outcome.record, finding, events).lines() {
         println!("# {line}");
     }
 }
@@ -203,6 +207,10 @@ fn keep_only(scenario: &mut Scenario, subject: &str) {
             .rule()
             .is_none_or(|name| scenario.alerts.iter().any(|rule| rule.name == name))
     });
+    // A scenario in which nothing is judged would still fail after the bug is fixed.
+    if scenario.queries.is_empty() && scenario.alerts.is_empty() {
+        scenario.queries.push(r#"up{job!="node"}"#.into());
+    }
 
     let mut used = subject.to_owned();
     used.extend(scenario.alerts.iter().map(|rule| rule.expr.as_str()));
