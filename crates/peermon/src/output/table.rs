@@ -84,12 +84,9 @@ impl Column {
     fn piped_text(&self, text: &str) -> String {
         if text.trim().is_empty() {
             "-".to_string()
-        } else if self.wraps {
+        } else if self.wraps || self.folds {
+            // A series keeps its spaces, so that it can be pasted into a query.
             text.to_string()
-        } else if self.folds {
-            // With this escape, the text still selects the same series.
-            let (indent, series) = text.split_at(text.len() - text.trim_start().len());
-            format!("{indent}{}", series.replace(' ', "\\u0020"))
         } else {
             join_words(text, if self.align_right { "" } else { "_" })
         }
@@ -338,7 +335,7 @@ mod tests {
             colour: false,
         };
         assert_eq!(print(narrow), r#"name{a="x y",      1|  b="z"}"#);
-        assert_eq!(print(Screen::PIPE), r#"name{a="x\u0020y",b="z"}      1"#);
+        assert_eq!(print(Screen::PIPE), r#"name{a="x y",b="z"}      1"#);
     }
 
     #[test]
