@@ -143,11 +143,22 @@ class Client:
         Counters are rates per second unless `raw` is set. An argument that is more than a selector,
         such as `sum by (zone) (mem.available)`, is evaluated as PromQL at each step.
         """
-        time_range = {"last": last, "from": start, "to": end, "step": step}
-        query = dict(selector=selectors, nodes=nodes, raw=raw)
-        response = self._transport.get("history", {**query, **time_range})
-        for item in response["series"]:
-            item["points"] = [[time, decode_value(value)] for time, value in item["points"]]
-        series = decode(Series, response["series"])
-        unanswered = decode(Unanswered, response["unanswered"])
-        return History(response["step"], series, unanswered, response["warnings"])
+        request = {"last": last, "from": start, "to": end, "step": step, "nodes": nodes}
+        request["chart"] = "raw" if raw else "means"
+        series: list[Series] = []
+        unanswered: list[Unanswered] = []
+        warnings: list[str] = []
+        for query in selectors:
+            response = self._transport.get("query", {**request, "query": query})
+            # The first answer sets the times of the others.
+            step = response.get("step")
+            request.update(step=step, to=response["time"])
+            for item in response["series"]:
+                item["node"] = item["labels"].pop("instance", "*")
+                item["metric"] = item["labels"].pop("__name__", query)
+                item["points"] = [[time, decode_value(value)] for time, value in item["points"]]
+            series += decode(Series, response["series"])
+            missing = decode(Unanswered, response["unanswered"])
+            unanswered += [node for node in missing if node not in unanswered]
+            warnings += [text for text in response["warnings"] if text not in warnings]
+        return History(step or 0, series, unanswered, warnings)

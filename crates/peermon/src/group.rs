@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 pub(crate) use peermon_placement::group::{BUILTIN_GROUPS, condition, label_condition, quote};
 
 /// Prefix of the facts that hold labels.
-pub(crate) const LABEL_PREFIX: &str = "label.";
+const LABEL_PREFIX: &str = "label.";
 
 /// Fails unless `name` is a built-in group or some node matches its `condition`.
 pub(crate) fn ensure_exists(

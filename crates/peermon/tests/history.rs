@@ -1,7 +1,7 @@
 //! History on real daemons: crashes, failing disks, dead nodes and the commands.
 
 use anyhow::{Context, Result, ensure};
-use peermon_api::history::HistoryQuery;
+use peermon_api::query::{ChartValues, Evaluate};
 use peermon_api::{ConnectionExt, GetNode, GetStatus, State};
 use peermon_model::{Kind, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
 use peermon_runtime::now;
@@ -62,13 +62,12 @@ fn wait_for_output(daemon: &Daemon, line: &str, expected: &str) -> Result<()> {
 /// Waits until the daemon has a sample from `seconds` after now, and returns all its samples.
 fn record(daemon: &Daemon, seconds: f64) -> Result<Vec<(Timestamp, f64)>> {
     let until = now() + Duration::from_secs_f64(seconds);
-    let selector = vec!["mem.available".into()];
     let nodes = Some(daemon.name().into());
-    let query = HistoryQuery {
-        selector,
+    let query = Evaluate {
+        query: "mem.available".into(),
         nodes,
-        raw: true,
-        ..HistoryQuery::default()
+        chart: Some(ChartValues::Raw),
+        ..Evaluate::default()
     };
     eventually("new samples", || {
         let mut response = daemon.client().call(&query)?;
@@ -311,6 +310,10 @@ fn commands_print_stored_data_and_follow_new_samples() -> Result<()> {
         ),
         ("history --list", "\npeermon_cpu_busy_ratio\n"),
         ("history count(cpu.busy) --csv", ",*,count(cpu.busy),{},1\n"),
+        (
+            "history load.1>=0 load.1 --last 1m --csv",
+            ",n1,load.1>=0,{},",
+        ),
         ("history mem.avialable", "did you mean `mem.available`?"),
         ("query mem.avialable", "did you mean `mem.available`?"),
         ("query -count(cpu.busy) --nodes n1", "VALUE\n   -1\n"),

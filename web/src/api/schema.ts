@@ -228,15 +228,6 @@ export interface Responses {
       };
     };
     health: HealthResponse;
-    history: {
-      from: number;
-      infos?: string[];
-      series: HistorySeries[];
-      step: number;
-      to: number;
-      unanswered: UnansweredNode[];
-      warnings?: string[];
-    };
     "history/copies": CopiesView[];
     "history/events": {
       events: JournalEvent[];
@@ -414,10 +405,12 @@ export interface Responses {
     };
     "prometheus/targets": ScrapeTarget[];
     query: {
+      from?: number | null;
       incomplete?: IncompleteRecord[];
       infos: string[];
       result_type: "scalar" | "string" | "vector" | "matrix";
       series: ResultSeries[];
+      step?: number | null;
       text?: string | null;
       time: number;
       unanswered: UnansweredNode[];
@@ -1475,38 +1468,6 @@ export interface ReasonView {
   severity: string;
   text: string;
 }
-export interface HistorySeries {
-  bands?: (number | ("NaN" | "+Inf" | "-Inf" | "stale"))[][];
-  forecast?: HistoryForecast | null;
-  kind: "gauge" | "counter";
-  labels: {
-    [k: string]: string;
-  };
-  metric: string;
-  node: string;
-  points: (number | ("NaN" | "+Inf" | "-Inf" | "stale"))[][];
-  unit:
-    | "ratio"
-    | "bytes"
-    | "bytes/s"
-    | "bits/s"
-    | "seconds"
-    | "1/s"
-    | "count"
-    | "hertz"
-    | "celsius"
-    | "watts"
-    | "rpm"
-    | "none";
-}
-export interface HistoryForecast {
-  limit?: number | null;
-  limit_time?: number | null;
-  r_squared: number;
-  slope: number;
-  time: number;
-  value: number;
-}
 export interface CopiesView {
   bytes: number;
   holders: string[];
@@ -1822,6 +1783,8 @@ export interface IncompleteRecord {
   nodes: string[];
 }
 export interface ResultSeries {
+  bands?: (number | ("NaN" | "+Inf" | "-Inf" | "stale"))[][];
+  kind?: "gauge" | "counter" | null;
   labels: {
     [k: string]: string;
   };

@@ -209,6 +209,8 @@ mod tests {
             labels: [("job".into(), "a".into())].into(),
             unit: Unit::None,
             points: vec![(time, 2.0), (Timestamp::from_millis(5250), 0.5)],
+            kind: None,
+            bands: Vec::new(),
         };
         for (result_type, expected) in [
             (ResultType::Scalar, r#""scalar","result":[4,"2"]"#),
@@ -231,6 +233,8 @@ mod tests {
                 warnings: vec!["late".into()],
                 infos: Vec::new(),
                 unanswered: Vec::new(),
+                from: None,
+                step: None,
             };
             assert_eq!(
                 String::from_utf8_lossy(&encode(&evaluation, None)?),

@@ -1,8 +1,8 @@
 //! PromQL queries over the series of the cluster, and the lists that help to write them.
 
-use crate::history::{HistorySeries, HistorySource, NO_NODE, QUERY_TIMEOUT, UnansweredNode};
+use crate::history::{HistorySource, QUERY_TIMEOUT, UnansweredNode};
 use crate::{Call, Route, Subscribe};
-use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NODE_JOB};
+use peermon_model::names::{INSTANCE, JOB, NODE_JOB};
 use peermon_model::{Float, Kind, LabelSet, Labels, Selector, Series, Timestamp, Unit};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -27,6 +27,29 @@ pub struct Evaluate {
     pub timeout: Option<f64>,
     /// The stores to read.
     pub source: HistorySource,
+    /// Omits the labels that follow from `instance`, unless the query names them: the node's zone
+    /// and labels, and `job` if it is `node`.
+    pub brief: bool,
+    /// Makes this a range query for a chart, and says what a plain selector gives. Other PromQL is
+    /// evaluated at each step. The range starts at a multiple of the step, which is in whole
+    /// seconds, and excludes `to`. `from` and `step` become optional, and `brief` is implied.
+    pub chart: Option<ChartValues>,
+    /// The length of a chart in seconds, instead of `from`. Defaults to one hour.
+    pub last: Option<f64>,
+    /// The most points per series of a chart without `step`. Defaults to 1,000.
+    pub points: Option<u32>,
+}
+
+/// What a plain selector gives in a chart. A step without samples has no point.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum ChartValues {
+    /// The mean of the step that starts at each point, or a counter's rate per second.
+    Means,
+    /// The same, with the lowest and highest value of each step.
+    Bands,
+    /// The samples as stored, and counters as totals. Other PromQL is refused.
+    Raw,
 }
 
 impl Call for Evaluate {
@@ -41,6 +64,12 @@ pub struct Evaluation {
     pub result_type: ResultType,
     /// The time of an instant query, or the end of a range, in Unix seconds.
     pub time: Timestamp,
+    /// The start of a range, in Unix seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<Timestamp>,
+    /// Seconds between the points of a range. Raw samples have no step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<f64>,
     /// The series. Those of a vector have one point, and a scalar is one series without labels.
     pub series: Vec<ResultSeries>,
     /// The value of a string.
@@ -91,39 +120,30 @@ pub struct ResultSeries {
     #[serde(with = "peermon_model::float::points")]
     #[schema(value_type = Vec<Vec<Float>>)]
     pub points: Vec<(Timestamp, f64)>,
+    /// The kind of the stored series, for a plain selector in a chart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<Kind>,
+    /// `[min, max]` for each point, for a plain selector in a chart with bands.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(with = "crate::chart::bands")]
+    #[schema(value_type = Vec<Vec<Float>>)]
+    pub bands: Vec<(f64, f64)>,
 }
 
-impl HistorySeries {
-    /// Converts one series of the result of `query`. `node_labels` has the zone and labels of each
-    /// node, by its name.
-    pub fn from_result(
-        result: ResultSeries,
-        query: &str,
-        node_labels: &BTreeMap<String, LabelSet>,
-    ) -> HistorySeries {
-        let mut labels = result.labels;
-        let metric = labels.remove(NAME_LABEL);
-        let node = labels.remove(INSTANCE);
-        if let Some(node) = &node {
-            let of_node = node_labels.get(node);
-            labels.retain(|name, value| {
-                let is_implied = (name == JOB && value == NODE_JOB)
-                    || of_node.is_some_and(|labels| labels.get(name) == Some(value));
-                let mut words = query.split(|c: char| !c.is_alphanumeric() && !"_.".contains(c));
-                !is_implied || words.any(|word| word == name)
-            });
-        }
-
-        HistorySeries {
-            node: node.unwrap_or_else(|| NO_NODE.into()),
-            metric: metric.unwrap_or_else(|| query.into()),
-            labels,
-            unit: result.unit,
-            kind: Kind::Gauge,
-            points: result.points,
-            bands: Vec::new(),
-            forecast: None,
-        }
+impl ResultSeries {
+    /// Removes the labels that follow from `instance`, unless `query` names them. `node_labels` has
+    /// the zone and labels of each node, by its name.
+    pub fn omit_node_labels(&mut self, query: &str, node_labels: &BTreeMap<String, LabelSet>) {
+        let Some(node) = self.labels.get(INSTANCE) else {
+            return;
+        };
+        let of_node = node_labels.get(node);
+        self.labels.retain(|name, value| {
+            let is_implied = (name == JOB && value == NODE_JOB)
+                || of_node.is_some_and(|labels| labels.get(name) == Some(value));
+            let mut words = query.split(|c: char| !c.is_alphanumeric() && !"_.".contains(c));
+            !is_implied || words.any(|word| word == name)
+        });
     }
 }
 

@@ -189,6 +189,8 @@ fn evaluate(comparer: &Comparer, machines: &[Machine]) -> Vec<ResultSeries> {
             .iter()
             .map(|sample| (Timestamp::from_millis(sample.time), sample.value))
             .collect(),
+        kind: None,
+        bands: Vec::new(),
     });
     series.collect()
 }

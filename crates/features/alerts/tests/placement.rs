@@ -1,8 +1,7 @@
 //! A rule gives what its query gives, whichever nodes have its series.
 
 use peermon_alerts::api::ApplyAlerts;
-use peermon_api::history::HistoryQuery;
-use peermon_api::query::Evaluate;
+use peermon_api::query::{ChartValues, Evaluate};
 use peermon_api::{Error, ListAlerts};
 use peermon_history::api::SqlQuery;
 use peermon_model::names::{JOB, SOURCE_UP};
@@ -188,9 +187,10 @@ async fn result_that_was_recorded_without_a_node_keeps_its_warning() -> Result<(
     assert_eq!(record.metric, "all:twice");
     assert_eq!(record.nodes, [name]);
     for (metric, count) in [("all:twice", 1), ("used", 0)] {
-        let history = HistoryQuery {
-            selector: vec![metric.into()],
-            ..HistoryQuery::default()
+        let history = Evaluate {
+            query: metric.into(),
+            chart: Some(ChartValues::Means),
+            ..Evaluate::default()
         };
         assert_eq!(cx.call(&history).await?.warnings.len(), count);
         let statement = SqlQuery {

@@ -1,6 +1,8 @@
 //! The history screen: charts of one node's stored metrics over a chosen period.
 
-use peermon_api::history::{HistoryQuery, HistoryResponse, HistorySeries, StoredEventsQuery};
+use peermon_api::chart::{Chart, ChartSeries};
+use peermon_api::history::StoredEventsQuery;
+use peermon_api::query::{ChartValues, Evaluate};
 use peermon_api::{Connection, ConnectionExt, JournalEvent};
 use peermon_model::Timestamp;
 use ratatui::crossterm::event::KeyCode;
@@ -89,7 +91,7 @@ pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Tab {
     /// Returns the title of a series' chart, such as `eth0 sent` or `CPU 3 busy`.
-    pub(crate) fn title(&self, series: &HistorySeries) -> String {
+    pub(crate) fn title(&self, series: &ChartSeries) -> String {
         let subject = self.subject(series);
         let measure = self.position(series).map_or("", |i| self.metrics[i].1);
         match self.label {
@@ -99,8 +101,16 @@ impl Tab {
         }
     }
 
+    fn selector(&self) -> String {
+        let names = Vec::from_iter(self.metrics.iter().map(|(name, _)| *name));
+        match names[..] {
+            [CPU_SECONDS] => format!(r#"{CPU_SECONDS}{{mode="idle"}}"#),
+            _ => format!(r#"{{__name__=~"{}"}}"#, names.join("|")),
+        }
+    }
+
     /// Puts the charts of each device together, and numbered devices in numerical order.
-    fn sort(&self, series: &mut [HistorySeries]) {
+    fn sort(&self, series: &mut [ChartSeries]) {
         series.sort_by_cached_key(|series| {
             let subject = self.subject(series);
             let number = subject.parse::<u32>().ok();
@@ -108,11 +118,11 @@ impl Tab {
         });
     }
 
-    fn subject<'a>(&self, series: &'a HistorySeries) -> &'a str {
+    fn subject<'a>(&self, series: &'a ChartSeries) -> &'a str {
         series.labels.get(self.label).map_or("", String::as_str)
     }
 
-    fn position(&self, series: &HistorySeries) -> Option<usize> {
+    fn position(&self, series: &ChartSeries) -> Option<usize> {
         self.metrics
             .iter()
             .position(|(metric, _)| *metric == series.metric)
@@ -137,7 +147,7 @@ pub struct ChartData {
     /// The request.
     pub request: ChartRequest,
     /// The series, or an error message.
-    pub history: Result<HistoryResponse, String>,
+    pub history: Result<Chart, String>,
     /// The node's events in the period, oldest first.
     pub events: Vec<JournalEvent>,
 }
@@ -219,17 +229,19 @@ pub(crate) fn fetch(daemon: &dyn Connection, request: ChartRequest) -> ChartData
     let to = request.to;
     let last = Some(PERIODS[request.period].1 as f64 * 60.0);
     let tab = &TABS[request.tab];
-    let mut history = daemon.call(&HistoryQuery {
-        selector: tab.metrics.iter().map(|(name, _)| selector(name)).collect(),
+    let query = Evaluate {
+        query: tab.selector(),
         nodes: nodes.clone(),
         to,
         last,
         points: Some(POINTS),
-        bands: true,
-        ..HistoryQuery::default()
-    });
+        chart: Some(ChartValues::Bands),
+        ..Evaluate::default()
+    };
+    let result = daemon.call(&query);
+    let mut history = result.map(|evaluation| Chart::new(evaluation, &query.query));
     if let Ok(history) = &mut history {
-        let is_cpu = |series: &&mut HistorySeries| series.metric == CPU_SECONDS;
+        let is_cpu = |series: &&mut ChartSeries| series.metric == CPU_SECONDS;
         history
             .series
             .iter_mut()
@@ -254,15 +266,8 @@ pub(crate) fn fetch(daemon: &dyn Connection, request: ChartRequest) -> ChartData
     }
 }
 
-fn selector(metric: &str) -> String {
-    match metric {
-        CPU_SECONDS => format!("{metric}{{mode=\"idle\"}}"),
-        _ => metric.into(),
-    }
-}
-
 /// Converts idle seconds per second to the share of the time in which the CPU was not idle.
-fn idle_to_busy(series: &mut HistorySeries) {
+fn idle_to_busy(series: &mut ChartSeries) {
     let busy = |idle: f64| (1.0 - idle).clamp(0.0, 1.0);
     for (_, value) in &mut series.points {
         *value = busy(*value);
@@ -280,7 +285,7 @@ mod tests {
     #[test]
     fn idle_time_is_shown_as_its_complement() {
         let time = Timestamp::from_seconds(1.0);
-        let mut series = HistorySeries {
+        let mut series = ChartSeries {
             node: "n1".into(),
             metric: CPU_SECONDS.into(),
             labels: Default::default(),
@@ -298,7 +303,7 @@ mod tests {
     fn titles(tab: &Tab, subjects: &[&str]) -> Vec<String> {
         let mut series = Vec::new();
         for (metric, _) in tab.metrics {
-            series.extend(subjects.iter().map(|subject| HistorySeries {
+            series.extend(subjects.iter().map(|subject| ChartSeries {
                 node: "n1".into(),
                 metric: (*metric).into(),
                 labels: [(tab.label.into(), (*subject).into())].into(),
@@ -326,7 +331,7 @@ mod tests {
     #[test]
     fn panning_ignores_old_answers_and_returns_to_the_present() {
         let mut charts = Charts::new("n1".into(), 3);
-        let history = Ok(HistoryResponse {
+        let history = Ok(Chart {
             to: Timestamp::from_seconds(9000.0),
             ..Default::default()
         });

@@ -1,7 +1,7 @@
 //! Line charts made of Braille characters, shared by `peermon top` and `peermon history`.
 
 use jiff::tz::TimeZone;
-use peermon_api::history::HistorySeries;
+use peermon_api::chart::ChartSeries;
 use peermon_model::{Timestamp, Unit, units};
 use std::ops::Range;
 
@@ -25,7 +25,7 @@ pub enum Ink {
 #[derive(Debug)]
 pub struct Plot<'a> {
     /// The lines. A single series is drawn with its band.
-    pub series: &'a [&'a HistorySeries],
+    pub series: &'a [&'a ChartSeries],
     /// The time axis.
     pub range: Range<Timestamp>,
     /// Times to mark on the axis.
@@ -188,7 +188,7 @@ impl Canvas {
         }
     }
 
-    fn trace(&mut self, index: usize, series: &HistorySeries) {
+    fn trace(&mut self, index: usize, series: &ChartSeries) {
         // Points that are much further apart than usual have a gap between them.
         let mut intervals: Vec<_> = series
             .points
@@ -258,7 +258,7 @@ mod tests {
     #[test]
     fn chart_shows_the_line_its_band_a_gap_and_an_event() {
         let times = [0, 1, 2, 3, 4, 5, 14, 15];
-        let mut series = HistorySeries {
+        let mut series = ChartSeries {
             node: "n1".into(),
             metric: "node_load1".into(),
             labels: [].into(),

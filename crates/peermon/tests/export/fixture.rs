@@ -1,7 +1,8 @@
 //! Daemons and servers on the loopback interface of a private network namespace.
 
 use anyhow::{Result, ensure};
-use peermon_api::history::{HistoryQuery, HistorySource};
+use peermon_api::history::HistorySource;
+use peermon_api::query::{ChartValues, Evaluate};
 use peermon_api::{ConnectionExt, GetStatus};
 use peermon_model::Timestamp;
 use peermon_runtime::now;
@@ -42,12 +43,12 @@ pub(crate) fn daemon(directory: &TestDir, index: u16, config: &str) -> Result<Da
 
 /// Returns the daemon's samples of [`METRIC`].
 pub(crate) fn history(daemon: &Daemon, source: HistorySource) -> Result<Points> {
-    let response = daemon.client().call(&HistoryQuery {
-        selector: vec![METRIC.into()],
+    let response = daemon.client().call(&Evaluate {
+        query: METRIC.into(),
         nodes: Some(daemon.name().into()),
-        raw: true,
+        chart: Some(ChartValues::Raw),
         source,
-        ..HistoryQuery::default()
+        ..Evaluate::default()
     })?;
     Ok(response
         .series

@@ -7,7 +7,8 @@ use anyhow::{Context, Result, ensure};
 use peermon_api::ConnectionExt;
 use peermon_api::archive::ReadArchive;
 use peermon_api::channels::{Push, PushSample, Watch};
-use peermon_api::history::HistoryQuery;
+use peermon_api::chart::Chart;
+use peermon_api::query::{ChartValues, Evaluate};
 use peermon_backends::{Access, Endpoint};
 use peermon_history::api::SqlQuery;
 use peermon_model::escaping::{is_legacy_label_name, is_legacy_metric_name};
@@ -238,12 +239,12 @@ fn from_watch(node: &Daemon) -> Result<Found> {
 }
 
 fn from_history(node: &Daemon) -> Result<Found> {
-    let response = node.client().call(&HistoryQuery {
-        selector: vec![SELECTOR.into()],
-        raw: true,
-        ..HistoryQuery::default()
+    let response = node.client().call(&Evaluate {
+        query: SELECTOR.into(),
+        chart: Some(ChartValues::Raw),
+        ..Evaluate::default()
     })?;
-    let series = response.series.into_iter();
+    let series = Chart::new(response, SELECTOR).series.into_iter();
     Ok(series
         .filter_map(|s| Some(entry(s.node, s.metric, s.labels, s.points.last()?.1)))
         .collect())

@@ -1,15 +1,13 @@
 // Queries over stored samples and events, for the time range in the URL.
 
+import { useMemo } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
 import type { Get } from "../../api/types";
 import { table } from "../../cluster/store";
 import { route } from "../../dom";
 
-/** The schema does not say that the time of a point is always a number. */
-export type Series = Omit<Get["history"]["series"][number], "points"> & {
-  points: [number, number | string][];
-};
-export type History = Omit<Get["history"], "series"> & { series: Series[] };
+export type History = ReturnType<typeof toHistory>;
+export type Series = History["series"][number];
 export type StoredEvent = Get["history/events"]["events"][number];
 
 /** Seconds before now, or two times in Unix seconds. */
@@ -41,11 +39,23 @@ export function setParameters(changes: object): void {
 export const setRange = (range: Range | null) =>
   setParameters({ last: null, from: null, to: null, ...range });
 
-export function useHistory(selector: string[], nodes: string | null, range: Range) {
+export function useHistory(query: string, nodes: string | null, range: Range) {
   const large = !nodes && table.nodes.size > LARGE_CLUSTER;
-  const params = { selector, nodes, ...range, points: large ? 120 : 600, bands: !large };
-  const { data, error } = useQuery("history", params, large ? undefined : refreshMs(range));
-  return { data: data as History | undefined, error };
+  const detail = large ? { chart: "means", points: 120 } : { chart: "bands", points: 600 };
+  const params = { query, nodes, ...range, ...detail };
+  const { data, error } = useQuery("query", params, large ? undefined : refreshMs(range));
+  return { data: useMemo(() => data && toHistory(data, query), [data]), error };
+}
+
+/** Separates the node and name of each series from its labels, and sorts by node. */
+function toHistory(result: Get["query"], query: string) {
+  const series = result.series.map((one) => {
+    const { instance: node = "*", __name__: metric = query, ...labels } = one.labels;
+    // The schema does not say that the time of a point is always a number.
+    return { ...one, node, metric, labels, points: one.points as [number, number | string][] };
+  });
+  series.sort((a, b) => a.node.localeCompare(b.node));
+  return { ...result, from: result.from!, to: result.time, step: result.step!, series };
 }
 
 /** Returns the latest events of a range. Only those about membership are cheap in a large cluster. */

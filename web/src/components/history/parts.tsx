@@ -6,7 +6,7 @@ import { useQuery } from "../../api/endpoints";
 import { table } from "../../cluster/store";
 import { route } from "../../dom";
 import * as u from "../../units";
-import { Prose, Status, Unanswered } from "..";
+import { Prose, Status } from "..";
 import {
   currentRange,
   type History,
@@ -83,30 +83,17 @@ function CustomRange({ range }: { range: { from: number; to: number } }) {
   );
 }
 
-/** If more nodes do not answer, their errors are not shown. */
-const EXPLAINED_MAX = 3;
-
 /** Explains a failed, pending, empty or incomplete result. */
 export function Notices({ data, error }: { data: History | undefined; error: string | undefined }) {
   if (error?.includes("\n")) return <Message class="severe" text={`Error: ${error}`} />;
   if (error || !data) return <Status loading error={error} />;
-  const explained = data.unanswered.length <= EXPLAINED_MAX ? data.unanswered : [];
   return (
     <>
-      {explained.map(({ node, error, covered_by, unknown }) => (
-        <p key={node} class="warn history-notice">
-          {node} did not answer (<Prose text={error} />
-          ).
-          {covered_by.length > 0 && ` Showing the copy on ${covered_by.join(", ")}.`}
-          {unknown && " No running node has all of its history for this period."}
-        </p>
-      ))}
-      {explained.length === 0 && <Unanswered nodes={data.unanswered} />}
       {!data.series.length && <p class="dim history-notice">No samples match in this period.</p>}
-      {data.warnings?.map((text) => (
+      {data.warnings.map((text) => (
         <Message key={text} class="warn" text={text} />
       ))}
-      {data.infos?.map((text) => (
+      {data.infos.map((text) => (
         <Message key={text} class={data.series.length ? "dim" : "warn"} text={text} />
       ))}
     </>

@@ -37,7 +37,7 @@ export function Explorer() {
   const nodes = query.get("nodes") || null;
   const range = currentRange() ?? { last: 600 };
 
-  const { data, error } = useHistory([metric], nodes, range);
+  const { data, error } = useHistory(metric, nodes, range);
   const { events } = useEvents(nodes, range);
   const series = data?.series ?? [];
   const style = query.get("as") || (series.length > COLOURED_LINES_MAX ? "heatmap" : "timeseries");

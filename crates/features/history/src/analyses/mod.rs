@@ -1,7 +1,6 @@
 //! The endpoints that interpret history. They get their data only from [`crate::reading`].
 
 mod compare;
-mod range;
 mod report;
 mod sql;
 mod why;
@@ -10,7 +9,6 @@ use crate::reading::Queries;
 
 pub(crate) fn register(queries: Queries) {
     let router = queries.cx.router.clone();
-    router.call(&queries, range::serve);
     router.call(&queries, report::serve);
     router.call(&queries, why::serve);
     router.call(&queries, compare::serve);

@@ -6,7 +6,7 @@ use crate::reading::probes::{PROBE_TIMEOUT, Probes};
 use crate::reading::scope::{Scope, duration};
 use crate::reading::select::Scan;
 use crate::reading::window::{SECONDS_MAX, Window};
-use crate::reading::{Queries, promql};
+use crate::reading::{Queries, incomplete, promql};
 use crate::store::worker::READ_TIMEOUT;
 use crate::timestamp;
 use parking_lot::Mutex;
@@ -134,7 +134,8 @@ impl Engine {
         drop(reader);
         let mut warnings = Vec::new();
         if let Some(Scanned { selectors, times }) = scanned {
-            warnings = promql::warn_of_incomplete(&self.queries, &caller, selectors, times).await?;
+            let records = promql::incomplete_within(&self.queries, &caller, selectors, times);
+            warnings = records.await?.iter().map(incomplete::warning).collect();
         }
         Ok(SqlResponse {
             columns: result.columns,

@@ -89,7 +89,7 @@ fn may_have(holdings: &Holdings, read: &Read) -> bool {
 }
 
 /// Describes a record for the warnings of an answer.
-pub(super) fn warning(record: &IncompleteRecord) -> String {
+pub(crate) fn warning(record: &IncompleteRecord) -> String {
     format!(
         "{} did not answer when {} was recorded, so the result may be incomplete",
         record.nodes.join(", "),

@@ -1,7 +1,7 @@
 //! Evaluates PromQL on the nodes that have the data. `docs/internals/queries.md` describes how.
 
 use super::budget::{QueryBudget, api_error, engine_error};
-use super::choice::Choice;
+use super::choice::{Choice, NodeLabels};
 use super::distribute::{distribute, group_by_zone};
 use super::evaluator::TIMEOUT_MAX;
 use super::incomplete::{self, Check};
@@ -9,11 +9,12 @@ use super::outcome::{Combination, INLINE_BYTES_MAX, Report};
 use super::rest::Rest;
 use super::scope::{Scope, duration, warnings};
 use super::task::{Task, Work};
-use super::{Queries, labels, read, task};
+use super::window::Window;
+use super::{Queries, chart, labels, read, task};
 use peermon_api::prometheus::{self, EvaluateAsPrometheus};
 use peermon_api::query::{
-    Evaluate, Evaluation, Explain, ExplainedPart, Explanation, IncompleteRecord, ResultSeries,
-    ResultType,
+    ChartValues, Evaluate, Evaluation, Explain, ExplainedPart, Explanation, IncompleteRecord,
+    ResultSeries, ResultType,
 };
 use peermon_api::{Caller, Error, codec};
 use peermon_model::{Selector, Timestamp, labels_bytes};
@@ -21,8 +22,10 @@ use peermon_promql::{
     self as promql, Answer, Budget, Combine, Detail, Grid, Millis, Part, Plan, Query, Read, Value,
 };
 use peermon_runtime::{Context, Encoded, Reservation, blocking, now};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// A longer query is parsed on a blocking thread.
@@ -96,7 +99,18 @@ async fn run<T: Send + 'static>(
     let limit = request.timeout.map(|seconds| duration("timeout", seconds));
     let deadline = Instant::now() + limit.transpose()?.unwrap_or(TIMEOUT_MAX).min(TIMEOUT_MAX);
     let work = async {
-        let mut prepared = Prepared::new(request).await?;
+        let mut prepared = if request.chart.is_some() {
+            let text = request.query.clone();
+            let query = blocking(move || Query::parse_argument(&text)).await?;
+            let query = query.map_err(api_error)?;
+            let window = chart::window(queries, caller, request, &query).await?;
+            if query.as_selector().is_some() {
+                return Box::pin(summarise(queries, caller, request, query, window, output)).await;
+            }
+            Prepared::for_chart(&query, &window).await?
+        } else {
+            Prepared::new(request).await?
+        };
         let reads = || prepared.query.reads(prepared.grid).unwrap_or_default();
         let check = Check::new(&queries.cx, reads);
         prepared.incomplete = find_incomplete(queries, caller, check, deadline).await?;
@@ -106,18 +120,68 @@ async fn run<T: Send + 'static>(
     result.map_err(|_| api_error(promql::Error::Timeout))?
 }
 
-/// Returns the warnings that a query would give about the recorded results which `selectors` have
-/// within `times`. It is for reads that bypass the engine, and waits for the caller's turn.
+/// Answers a request for the chart of a plain selector.
+async fn summarise<T: Send + 'static>(
+    queries: &Queries,
+    caller: &Caller,
+    request: &Evaluate,
+    query: Query,
+    window: Window,
+    output: Output<T>,
+) -> Result<T, Error> {
+    let selectors = Vec::from_iter(query.as_selector().cloned());
+    let range = window.range.clone();
+    let step = window.step.as_secs() as i64;
+    // This takes a turn of its own, so it must end before the next begins.
+    let incomplete = incomplete_within(queries, caller, selectors.clone(), range.clone()).await?;
+    let nodes = request.nodes.as_deref();
+    let mut scope = queries.begin(caller, nodes, request.source).await?;
+    let mut found = chart::read(&mut scope, request, selectors, window).await?;
+
+    let has_bands = request.chart == Some(ChartValues::Bands);
+    blocking(move || {
+        let stored = found.series.into_values();
+        let mut series = Vec::from_iter(stored.map(|data| chart::series(&data, step, has_bands)));
+        // A series may have only an end marker in the range.
+        series.retain(|one| !one.points.is_empty());
+        // Points are smaller than buckets, which leaves memory for the encoded response.
+        found.memory.resize(series.iter().map(chart::bytes).sum())?;
+
+        let mut infos = Vec::new();
+        if series.is_empty() {
+            infos.extend(misspelling(&query, &scope.cx, &BTreeSet::new()));
+        }
+        let mut warnings = warnings(&found.unanswered);
+        warnings.extend(incomplete.iter().map(incomplete::warning));
+        let evaluation = Evaluation {
+            result_type: ResultType::Matrix,
+            time: range.end,
+            from: Some(range.start),
+            step: (step > 0).then_some(step as f64),
+            series,
+            text: None,
+            warnings,
+            infos,
+            unanswered: found.unanswered,
+            incomplete,
+        };
+        output(evaluation, scope.reservation())
+    })
+    .await?
+}
+
+/// Lists the incomplete results of rules that `selectors` have within `times`. It is for reads that
+/// bypass the engine, and waits for the caller's turn.
 ///
 /// # Errors
 ///
 /// Fails like [`evaluate`].
-pub(crate) async fn warn_of_incomplete(
+pub(crate) async fn incomplete_within(
     queries: &Queries,
     caller: &Caller,
     selectors: Vec<Selector>,
     times: Range<Timestamp>,
-) -> Result<Vec<String>, Error> {
+) -> Result<Vec<IncompleteRecord>, Error> {
     let end = times.end.min(now()).as_millis();
     let read = |selector| Read {
         index: 0,
@@ -129,8 +193,7 @@ pub(crate) async fn warn_of_incomplete(
     let check = Check::new(&queries.cx, || selectors.into_iter().map(read).collect());
     let deadline = Instant::now() + TIMEOUT_MAX;
     let records = timeout_at(deadline, find_incomplete(queries, caller, check, deadline)).await;
-    let records = records.map_err(|_| api_error(promql::Error::Timeout))??;
-    Ok(records.iter().map(incomplete::warning).collect())
+    records.map_err(|_| api_error(promql::Error::Timeout))?
 }
 
 /// Lists the selected metrics that a rule has recorded from an incomplete answer.
@@ -214,6 +277,11 @@ struct Prepared {
     query: Query,
     grid: Grid,
     plan: Plan,
+    /// The end of the range. That of a chart is just after the end of the grid.
+    end: Timestamp,
+    /// Seconds between the steps of a range.
+    step: Option<f64>,
+    brief: bool,
     incomplete: Vec<IncompleteRecord>,
 }
 
@@ -221,6 +289,7 @@ impl Prepared {
     async fn new(request: &Evaluate) -> Result<Prepared, Error> {
         let grid = grid(request)?;
         let text = request.query.clone();
+        let Evaluate { step, brief, .. } = *request;
         let prepare = move || {
             let query = Query::parse_cached(&text)?;
             let plan = query.plan(grid)?;
@@ -228,6 +297,9 @@ impl Prepared {
                 query,
                 grid,
                 plan,
+                end: Timestamp::from_millis(grid.end()),
+                step,
+                brief,
                 incomplete: Vec::new(),
             })
         };
@@ -236,6 +308,20 @@ impl Prepared {
             _ => blocking(prepare).await?,
         };
         prepared.map_err(api_error)
+    }
+
+    async fn for_chart(query: &Query, window: &Window) -> Result<Prepared, Error> {
+        let Range { start, end } = window.range;
+        let request = Evaluate {
+            query: query.to_string(),
+            from: Some(start),
+            to: Some(start.max(end - Duration::from_millis(1))),
+            step: Some(window.step.as_secs_f64()),
+            brief: true,
+            ..Evaluate::default()
+        };
+        let prepared = Prepared::new(&request).await?;
+        Ok(Prepared { end, ..prepared })
     }
 
     fn present(
@@ -262,18 +348,29 @@ impl Prepared {
                 labels,
                 unit: one.unit,
                 points: points.collect(),
+                kind: None,
+                bands: Vec::new(),
             });
+        }
+        if self.brief {
+            let query = self.query.to_string();
+            let node_labels = NodeLabels::new(&cx.host.table(), |_| true);
+            for one in &mut series {
+                one.omit_node_labels(&query, node_labels.by_instance());
+            }
         }
 
         let mut infos = Vec::from_iter(answer.notes.infos);
         if series.is_empty() {
-            infos.extend(self.misspelling(cx, &report));
+            infos.extend(misspelling(&self.query, cx, &report.metrics));
         }
         let warnings = warnings(&report.unanswered).into_iter();
         let warnings = warnings.chain(self.incomplete.iter().map(incomplete::warning));
         Ok(Evaluation {
             result_type,
-            time: Timestamp::from_millis(self.grid.end()),
+            time: self.end,
+            from: self.step.map(|_| Timestamp::from_millis(self.grid.start())),
+            step: self.step,
             series,
             text,
             warnings: warnings.chain(answer.notes.warnings).collect(),
@@ -282,24 +379,28 @@ impl Prepared {
             incomplete: self.incomplete.clone(),
         })
     }
+}
 
-    /// Suggests a name for a metric that this node does not know and that no node had.
-    fn misspelling(&self, cx: &Context, report: &Report) -> Option<String> {
-        let builtin = cx.bus.builtin();
-        let selectors = self.query.selectors();
-        let mut names = selectors.iter().filter_map(|selector| selector.name());
-        if names.all(|name| report.metrics.contains(name) || builtin.find(name).is_some()) {
-            return None;
-        }
-
-        let live = cx.bus.names(KNOWN_NAMES_MAX);
-        let mut known: Vec<&str> = builtin.iter().map(|metric| &*metric.name).collect();
-        known.extend(live.iter().chain(&report.metrics).map(String::as_str));
-        Some(self.query.misspelling(&known)?.to_string())
+/// Suggests a name for a metric that this node does not know and that no node has `found`.
+fn misspelling(query: &Query, cx: &Context, found: &BTreeSet<String>) -> Option<String> {
+    let builtin = cx.bus.builtin();
+    let selectors = query.selectors();
+    let mut names = selectors.iter().filter_map(|selector| selector.name());
+    if names.all(|name| found.contains(name) || builtin.find(name).is_some()) {
+        return None;
     }
+
+    let live = cx.bus.names(KNOWN_NAMES_MAX);
+    let mut known: Vec<&str> = builtin.iter().map(|metric| &*metric.name).collect();
+    known.extend(live.iter().chain(found).map(String::as_str));
+    Some(query.misspelling(&known)?.to_string())
 }
 
 fn grid(request: &Evaluate) -> Result<Grid, Error> {
+    if request.last.is_some() || request.points.is_some() {
+        let message = "only a `chart` has `last` and `points`; give `from` and `step`";
+        return Err(Error::BadRequest(message.into()));
+    }
     let end = request.to.unwrap_or_else(now).as_millis();
     let grid = match (request.from, request.step) {
         (None, None) => Grid::instant(end),

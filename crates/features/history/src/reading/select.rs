@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 /// The memory of a bucket and of the point that it becomes in a response.
-pub(crate) const POINT_BYTES: usize = 96;
+const POINT_BYTES: usize = 96;
 /// The memory with which a scan remembers a series.
 const POSITION_BYTES: usize = 40;
 

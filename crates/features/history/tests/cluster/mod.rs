@@ -8,7 +8,7 @@ mod replicas;
 mod reports;
 
 use futures_util::TryStreamExt;
-use peermon_api::history::{HistoryQuery, HistoryResponse};
+use peermon_api::query::{ChartValues, Evaluate, Evaluation};
 use peermon_api::select::Select;
 use peermon_api::{Error, JournalEvent, Route, Subscribe};
 use peermon_history::api::SqlQuery;
@@ -75,17 +75,17 @@ async fn emit(cx: &Context, time: Timestamp, kind: &str) {
     tokio::task::yield_now().await;
 }
 
-fn query(selector: &str) -> HistoryQuery {
-    let selector = vec![selector.into()];
-    HistoryQuery {
-        selector,
+fn query(selector: &str) -> Evaluate {
+    Evaluate {
+        query: selector.into(),
+        chart: Some(ChartValues::Means),
         last: Some(86_400.0),
         step: Some(1.0),
         ..Default::default()
     }
 }
 
-fn values(response: &HistoryResponse) -> Vec<f64> {
+fn values(response: &Evaluation) -> Vec<f64> {
     let points = response.series.iter().flat_map(|series| &series.points);
     points.map(|point| point.1).collect()
 }
@@ -99,7 +99,7 @@ fn select(selector: &str, from: Option<Timestamp>) -> Select {
 }
 
 /// Waits until n1 can show `count` samples of n0 while they are partitioned, and leaves them so.
-async fn wait_for_copy(cluster: &Cluster, count: usize) -> HistoryResponse {
+async fn wait_for_copy(cluster: &Cluster, count: usize) -> Evaluation {
     eventually("a complete replica", async || {
         cluster.partition(&[]);
         tokio::time::sleep(Duration::from_secs(2)).await;
@@ -142,7 +142,7 @@ fn one_sample(series: Arc<Series>, time: i64, value: f64) -> Progress {
 /// Waits until the node `index` finds these values of `cpu.busy` for each name, and no others.
 async fn wait_for_values(cluster: &Cluster, index: usize, expected: &[(&str, &[f64])]) {
     let cx = cluster.node(index);
-    let count = peermon_api::query::Evaluate {
+    let count = Evaluate {
         query: "sum(count_over_time(cpu.busy[1h]))".into(),
         ..Default::default()
     };

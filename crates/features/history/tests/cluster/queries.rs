@@ -6,9 +6,10 @@ use super::{
 };
 use futures_util::StreamExt;
 use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive, ReadLog};
-use peermon_api::history::{HistoryQuery, HistorySource};
-use peermon_api::query::Evaluate;
-use peermon_api::select::Selection;
+use peermon_api::chart::Chart;
+use peermon_api::history::HistorySource;
+use peermon_api::query::{ChartValues, Evaluate};
+use peermon_api::select::{Select, Selection};
 use peermon_api::{Call, Error, Route, Stream};
 use peermon_history::FEATURE;
 use peermon_history::api::{SqlQuery, WhyQuery};
@@ -51,20 +52,21 @@ async fn counters_become_rates_and_selectors_match_node_labels() -> TestResult {
     }
 
     let sum = "sum by (rack) (irate(net.a.bytes_total[1m]))";
-    let request = HistoryQuery {
-        selector: vec![
-            sum.into(),
-            "net.a.bytes_total > 200".into(),
-            "net.a.bytes_total > 250".into(),
-            "quantile(2, no_such_metric)".into(),
-        ],
+    let request = |text: &str| Evaluate {
         from: Some(start),
         to: Some(start + Duration::from_secs(3)),
         last: None,
-        ..query("")
+        ..query(text)
     };
-    let response = cx.call(&request).await?;
-    let names = response.series.iter().map(|series| {
+    let sums = cx.call(&request(sum)).await?;
+    assert_eq!(values(&sums), [11.0, 22.0, 100.0, 200.0]);
+    assert_eq!(sums.series[0].unit, Unit::BytesPerSecond);
+    let large = cx.call(&request("net.a.bytes_total > 200")).await?;
+    assert_eq!(values(&large), [300.0]);
+    let plain = cx.call(&request("net.*{rack=r1}")).await?;
+
+    let charts = [sums, large, plain].map(|result| Chart::new(result, sum));
+    let names = charts.iter().flat_map(|chart| &chart.series).map(|series| {
         let labels = json!(series.labels);
         format!("{} {} {labels}", series.node, series.metric)
     });
@@ -72,11 +74,11 @@ async fn counters_become_rates_and_selectors_match_node_labels() -> TestResult {
         format!("* {sum} {{}}"),
         format!(r#"* {sum} {{"rack":"r1"}}"#),
         r#"n1 net.a.bytes_total {"device":"a"}"#.into(),
-        r#"n1 net.a.bytes_total > 250 {"device":"a"}"#.into(),
+        r#"n1 net.a.bytes_total {"device":"a"}"#.into(),
     ];
     assert_eq!(Vec::from_iter(names), expected);
-    assert_eq!(values(&response), [11.0, 22.0, 100.0, 200.0, 300.0, 300.0]);
-    assert_eq!(response.series[0].unit, Unit::BytesPerSecond);
+
+    let response = cx.call(&request("quantile(2, no_such_metric)")).await?;
     assert_eq!(response.warnings.len(), 1, "{:?}", response.warnings);
     Ok(())
 }
@@ -112,7 +114,7 @@ async fn selector_and_rate_agree_across_a_reset() -> TestResult {
         ),
     ] {
         for text in [selector, function] {
-            let request = HistoryQuery {
+            let request = Evaluate {
                 from: Some(start + Duration::from_secs(seconds.start)),
                 to: Some(start + Duration::from_secs(seconds.end)),
                 last: None,
@@ -157,14 +159,14 @@ async fn special_values_and_milliseconds_reach_every_reader() -> TestResult {
     let page = super::log::read_batch(&cx, &log).await?;
     assert_eq!(bits(&page.series[0].points), expected);
 
-    let raw = HistoryQuery {
-        raw: true,
+    let raw = Evaluate {
+        chart: Some(ChartValues::Raw),
         step: None,
         ..query("cpu.busy")
     };
     assert_eq!(bits(&cx.call(&raw).await?.series[0].points), expected[..3]);
-    let steps = HistoryQuery {
-        bands: true,
+    let steps = Evaluate {
+        chart: Some(ChartValues::Bands),
         ..query("cpu.busy")
     };
     let bands = &cx.call(&steps).await?.series[0].bands;
@@ -250,7 +252,7 @@ async fn archive_supplies_what_the_embedded_store_lacks() -> TestResult {
     ] {
         assert_eq!(
             values(
-                &cx.call(&HistoryQuery {
+                &cx.call(&Evaluate {
                     source,
                     ..query("cpu.busy")
                 })
@@ -304,7 +306,7 @@ async fn queries_skip_and_name_a_live_peer_that_does_not_respond() -> TestResult
     assert_eq!(result.rows, [[json!(60)]]);
     assert_eq!(result.unanswered[0].error, "no response within 2.5 s");
 
-    let poll = HistoryQuery {
+    let poll = Evaluate {
         from: Some(now() - Duration::from_secs(30)),
         last: None,
         ..query("cpu.busy")
@@ -353,51 +355,43 @@ async fn invalid_queries_are_explained() {
         (query("a{"), "no closing `}`\n  a{\n  ^^"),
         (query("a[5m]"), "range"),
         (
-            HistoryQuery {
-                raw: true,
+            Evaluate {
+                chart: Some(ChartValues::Raw),
                 step: None,
                 ..query("sum(a)")
             },
             "only a plain selector",
         ),
-        (HistoryQuery::default(), "at least one selector"),
         (
-            HistoryQuery {
-                selector: vec!["a".into(); 65],
+            Evaluate {
+                chart: None,
                 ..query("a")
             },
-            "at most 64 selectors",
+            "only a `chart`",
         ),
         (
-            HistoryQuery {
-                selector: vec![r#"{a=~`\pL+`,b=~`\pL+`,c=~`\pL+`}"#.into(); 60],
-                ..query("a")
-            },
-            "use fewer patterns",
-        ),
-        (
-            HistoryQuery {
+            Evaluate {
                 step: Some(0.5),
                 ..query("a")
             },
             "whole number",
         ),
         (
-            HistoryQuery {
+            Evaluate {
                 last: Some(f64::NAN),
                 ..query("a")
             },
             "`last` must",
         ),
         (
-            HistoryQuery {
+            Evaluate {
                 to: Some(Timestamp(i64::MIN)),
                 ..query("a")
             },
             "range is empty",
         ),
         (
-            HistoryQuery {
+            Evaluate {
                 nodes: Some("typo".into()),
                 ..query("a")
             },
@@ -411,6 +405,23 @@ async fn invalid_queries_are_explained() {
             .expect_err(expected)
             .to_string();
         assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn selectors_of_one_read_are_limited() {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    for (text, count, expected) in [
+        ("a", 0, "at least one selector"),
+        ("a", 65, "at most 64 selectors"),
+        (r"{a=~`\pL+`,b=~`\pL+`,c=~`\pL+`}", 60, "use fewer patterns"),
+    ] {
+        let request = Select {
+            selector: vec![text.parse().expect("a selector"); count],
+            ..Select::default()
+        };
+        let error = cluster.node(0).call(&request).await.expect_err(expected);
+        assert!(error.to_string().contains(expected), "{error}");
     }
 }
 

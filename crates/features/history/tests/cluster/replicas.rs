@@ -4,7 +4,8 @@ use super::{
     TestResult, ago, emit, publish, query, values, wait_for_copy, wait_for_replica, wait_for_values,
 };
 use futures_util::TryStreamExt;
-use peermon_api::history::{HistoryQuery, StoredEventsQuery};
+use peermon_api::history::StoredEventsQuery;
+use peermon_api::query::Evaluate;
 use peermon_history::FEATURE;
 use peermon_history::api::StoredCopiesQuery;
 use peermon_history::sizing::SizingQuery;
@@ -141,7 +142,7 @@ async fn replica_names_its_sources_and_ends_with_revocation() -> TestResult {
     cluster.stop(1).await;
     cluster.revoke(0);
     let cx = cluster.restart(1);
-    let samples = HistoryQuery {
+    let samples = Evaluate {
         nodes: Some("n[0-1]".into()),
         ..query("cpu.busy")
     };

@@ -1,9 +1,9 @@
 //! Events, and the reports that are built on history.
 
-use super::{TestResult, ago, emit, publish, query};
+use super::{TestResult, ago, emit, publish};
 use peermon_api::compare::Compare;
 use peermon_api::hardware::KERNEL_WARNING;
-use peermon_api::history::{HistoryQuery, ScanEvents, StoredEventsQuery};
+use peermon_api::history::{ScanEvents, StoredEventsQuery};
 use peermon_api::{Error, JournalEvent};
 use peermon_history::FEATURE;
 use peermon_history::api::{UsageReportQuery, WhyQuery};
@@ -12,24 +12,6 @@ use peermon_runtime::now;
 use peermon_runtime::testing::{Cluster, eventually};
 use serde_json::json;
 use std::time::Duration;
-
-#[tokio::test]
-async fn forecast_says_when_a_disk_is_full() -> TestResult {
-    let cluster = Cluster::new(1, &[FEATURE]);
-    let cx = cluster.node(0);
-    let start = ago(100);
-    publish(&cx, "fs./data.used", start, &[0.5, 0.501, 0.502]).await;
-
-    let response = cx
-        .call(&HistoryQuery {
-            forecast: Some(60.0),
-            ..query("fs.*")
-        })
-        .await?;
-    let forecast = response.series[0].forecast.expect("a forecast");
-    assert_eq!(forecast.limit_time, Some(start + Duration::from_secs(500)));
-    Ok(())
-}
 
 #[tokio::test]
 async fn observations_are_merged_but_repeats_are_kept() -> TestResult {

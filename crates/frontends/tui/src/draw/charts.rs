@@ -5,7 +5,7 @@ use crate::charts::{ChartData, Charts, PERIODS, TABS};
 use crate::plot::{Ink, Plot, format_time};
 use crate::text::sanitise;
 use crate::theme::Role;
-use peermon_api::history::HistorySeries;
+use peermon_api::chart::ChartSeries;
 use peermon_model::units;
 use ratatui::layout::Rect;
 
@@ -145,7 +145,7 @@ fn chart(
     painter: &mut Painter<'_>,
     area: Rect,
     title: &str,
-    series: &HistorySeries,
+    series: &ChartSeries,
     plot: &Plot<'_>,
 ) {
     let mut title = format!(" {title} ");

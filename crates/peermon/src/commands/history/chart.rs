@@ -4,7 +4,8 @@ use crate::Failure;
 use crate::clock::format_time;
 use crate::output::{Cell, Column, Output, Table, brief_series_name, sanitise};
 use owo_colors::{AnsiColors, Style};
-use peermon_api::history::{HistoryResponse, HistorySeries, NO_NODE};
+use peermon_api::chart::{Chart, ChartSeries};
+use peermon_model::names::NO_INSTANCE;
 use peermon_model::{Timestamp, Unit, units};
 use peermon_promql::Query;
 use peermon_tui::plot::{Ink, Plot};
@@ -25,7 +26,7 @@ const GOOD_FIT: f64 = 0.5;
 
 /// Prints the result of `queries`.
 pub(crate) fn print(
-    response: &HistoryResponse,
+    response: &Chart,
     queries: &[Query],
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
@@ -69,7 +70,7 @@ pub(crate) fn print(
 }
 
 /// Returns the name and labels of a series in the result of `queries`.
-pub(crate) fn name(series: &HistorySeries, queries: &[Query]) -> String {
+pub(crate) fn name(series: &ChartSeries, queries: &[Query]) -> String {
     let is_nameless = queries
         .iter()
         .any(|query| query.as_selector().is_none() && query.to_string() == series.metric);
@@ -112,8 +113,8 @@ pub(crate) fn late_start<'a>(
 }
 
 fn print_plot(
-    response: &HistoryResponse,
-    series: &[&HistorySeries],
+    response: &Chart,
+    series: &[&ChartSeries],
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let forecast = series.iter().find_map(|series| series.forecast);
@@ -138,7 +139,7 @@ fn print_plot(
 }
 
 fn print_statistics(
-    group: &[&HistorySeries],
+    group: &[&ChartSeries],
     queries: &[Query],
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
@@ -168,7 +169,7 @@ fn print_statistics(
     output.prose_table(table)
 }
 
-fn describe_forecast(series: &HistorySeries, queries: &[Query], now: Timestamp) -> Option<String> {
+fn describe_forecast(series: &ChartSeries, queries: &[Query], now: Timestamp) -> Option<String> {
     let forecast = series.forecast?;
     let until = |time: Timestamp| units::seconds(time.since(now).as_secs_f64());
     let name = name(series, queries);
@@ -199,13 +200,13 @@ fn describe_forecast(series: &HistorySeries, queries: &[Query], now: Timestamp) 
         ""
     };
     Some(match series.node.as_str() {
-        NO_NODE => format!("{text}{caveat}"),
+        NO_INSTANCE => format!("{text}{caveat}"),
         node => format!("{node}: {text}{caveat}"),
     })
 }
 
 /// Returns the mean of the finite values.
-fn mean(series: &HistorySeries) -> Option<f64> {
+fn mean(series: &ChartSeries) -> Option<f64> {
     let values = series.points.iter().map(|point| point.1);
     let finite = values.filter(|value| value.is_finite());
     let count = finite.clone().count();

@@ -3,12 +3,14 @@
 //! Past and live values both come from the stores, so there is no switch between sources at which
 //! a sample could be lost or repeated.
 
+use super::{Args, print_points, series};
 use crate::Failure;
 use crate::output::Output;
 use crate::stored::{print_notes, warn_unanswered};
 use crate::subscription::RECONNECT_TIMEOUT;
-use peermon_api::history::{HistoryQuery, HistoryResponse, HistorySeries};
-use peermon_api::{ConnectionExt, Error};
+use peermon_api::Error;
+use peermon_api::chart::Chart;
+use peermon_api::query::Evaluate;
 use peermon_client::Client;
 use peermon_model::{Labels, Timestamp};
 use peermon_promql::STEPS_MAX;
@@ -21,17 +23,16 @@ const OVERLAP: Duration = Duration::from_mins(1);
 /// The wait after the end of a step that combines several samples.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 
-/// `has_expression` says that some argument is more than a plain selector.
 pub(super) fn run(
+    args: &Args,
     client: &Client,
-    mut query: HistoryQuery,
-    mut response: HistoryResponse,
-    has_expression: bool,
+    mut query: Evaluate,
+    mut response: Chart,
     output: &mut Output<'_>,
-    print: impl Fn(&[HistorySeries], &mut Output<'_>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let start = response.from;
     let step = Duration::from_secs_f64(response.step);
+    let has_expression = args.has_expression();
     let combines = response.step > 1.0 || has_expression;
     let delay = if combines {
         step + SETTLE_TIME
@@ -55,7 +56,7 @@ pub(super) fn run(
             // After a longer outage, the range would have too many steps for PromQL.
             let oldest = has_expression.then(|| response.to - step * (STEPS_MAX as u32 / 2));
             query.from = Some(oldest.map_or(from, |oldest| oldest.max(from)));
-            response = call_until_available(client, &query, output)?;
+            response = call_until_available(args, client, &query, output)?;
             continue;
         }
         response
@@ -73,19 +74,14 @@ pub(super) fn run(
         );
 
         response.series.retain_mut(|series| {
-            let key = (
-                series.node.clone(),
-                series.metric.clone(),
-                series.labels.clone(),
-            );
-            let last = printed.entry(key).or_default();
+            let last = printed.entry(series.identity()).or_default();
             series
                 .points
                 .retain(|(time, _)| *time > *last && *time + delay <= response.to);
             *last = series.points.last().map_or(*last, |point| point.0);
             !series.points.is_empty()
         });
-        print(&response.series, output)?;
+        print_points(args, &response.series, output)?;
         output.out.flush()?;
 
         // No later query reaches back this far, so series that ended before it can be forgotten.
@@ -94,21 +90,22 @@ pub(super) fn run(
 
         std::thread::sleep(POLL_INTERVAL);
         query.from = Some(start.max(response.to - step - OVERLAP));
-        response = call_until_available(client, &query, output)?;
+        response = call_until_available(args, client, &query, output)?;
     }
 }
 
 /// Repeats the query while the daemon restarts or is busy. Its start stays the same, so the
 /// response includes the samples of that time.
 fn call_until_available(
+    args: &Args,
     client: &Client,
-    query: &HistoryQuery,
+    query: &Evaluate,
     output: &mut Output<'_>,
-) -> Result<HistoryResponse, Failure> {
+) -> Result<Chart, Failure> {
     let deadline = Instant::now() + RECONNECT_TIMEOUT;
     let mut is_reported = false;
     loop {
-        match client.call(query) {
+        match series::fetch(args, client, query.clone()) {
             // A daemon that has just started may not know the selected nodes yet.
             Err(error @ (Error::Unavailable(_) | Error::TooMany(_) | Error::NotFound(_)))
                 if Instant::now() < deadline =>

@@ -2,6 +2,7 @@
 
 pub(super) mod chart;
 mod follow;
+mod series;
 
 use crate::Failure;
 use crate::cli::{PeriodArgs, StartArgs};
@@ -10,7 +11,8 @@ use crate::duration::parse_seconds;
 use crate::output::{Output, sanitise};
 use crate::stored::{ScopeArgs, print_csv, print_notes, require_answers, warn_unanswered};
 use peermon_api::ConnectionExt;
-use peermon_api::history::{HistoryQuery, HistoryResponse, HistorySeries};
+use peermon_api::chart::{Chart, ChartSeries};
+use peermon_api::query::{ChartValues, Evaluate};
 use peermon_client::Client;
 use peermon_history::api::StoredMetricsQuery;
 use peermon_model::{Float, Timestamp, names};
@@ -63,6 +65,8 @@ pub(crate) struct Args {
 
 /// More would not be read.
 const SUGGESTIONS_MAX: usize = 5;
+/// A century, which keeps the time of a forecast valid.
+const FORECAST_SECONDS_MAX: f64 = 36_525.0 * 86_400.0;
 const CSV_HEADER: &str = "time,node,metric,labels,value";
 
 pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -80,9 +84,11 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
     let is_chart = !(args.csv || args.json || args.follow);
     if is_chart {
         query.points = Some(chart::POINTS);
-        query.bands = true;
+        if !args.raw {
+            query.chart = Some(ChartValues::Bands);
+        }
     }
-    let mut response = client.call(&query)?;
+    let mut response = series::fetch(args, client, query.clone())?;
     if response.series.is_empty() {
         if !args.follow {
             require_answers(&response.unanswered, output)?;
@@ -101,24 +107,20 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
     }
 
     if args.follow {
-        let print =
-            |series: &[HistorySeries], output: &mut Output<'_>| print_points(args, series, output);
-        return follow::run(
-            client,
-            query,
-            response,
-            args.has_expression(),
-            output,
-            print,
-        );
-    } else if is_chart {
-        if let Some(from) = args.later_start(&response) {
-            response = client.call(&HistoryQuery {
-                from: Some(from),
-                last: None,
-                ..query
-            })?;
+        return follow::run(args, client, query, response, output);
+    }
+    if is_chart && let Some(from) = args.later_start(&response) {
+        query.from = Some(from);
+        query.last = None;
+        response = series::fetch(args, client, query)?;
+    }
+    if let Some(time) = args.forecast_time(response.to) {
+        for one in &mut response.series {
+            one.forecast = series::forecast(one, response.step, time);
         }
+    }
+
+    if is_chart {
         chart::print(&response, &args.queries, output)?;
     } else if args.json {
         output.json_line(&response.series)?;
@@ -149,26 +151,29 @@ fn suggest_names(args: &Args, client: &Client, output: &mut Output<'_>) -> Resul
 }
 
 impl Args {
-    fn query(&self) -> HistoryQuery {
-        let StartArgs { last, since: from } = self.period.start;
-        let to = self.period.until;
-        let end = to.unwrap_or_else(peermon_runtime::now);
-        let length = from
-            .map(|from| end.since(from).as_secs_f64())
-            .or(last)
-            .unwrap_or(3600.0);
-        HistoryQuery {
-            selector: self.queries.iter().map(ToString::to_string).collect(),
+    /// Returns the request that all queries share, without their text.
+    fn query(&self) -> Evaluate {
+        Evaluate {
             nodes: self.scope.nodes.set.clone(),
             source: self.scope.source,
-            from,
-            to,
-            last,
+            from: self.period.start.since,
+            to: self.period.until,
+            last: self.period.start.last,
             step: self.step.or((self.follow && !self.raw).then_some(1.0)),
-            raw: self.raw,
-            forecast: self.forecast.map(|horizon| horizon.unwrap_or(length)),
-            ..HistoryQuery::default()
+            chart: Some(match self.raw {
+                true => ChartValues::Raw,
+                false => ChartValues::Means,
+            }),
+            ..Evaluate::default()
         }
+    }
+
+    /// Returns the time to predict, if any, for a period that lasts until `end`.
+    fn forecast_time(&self, end: Timestamp) -> Option<Timestamp> {
+        let StartArgs { last, since } = self.period.start;
+        let length = since.map(|from| end.since(from).as_secs_f64()).or(last);
+        let seconds = self.forecast?.or(length).unwrap_or(3600.0);
+        Some(end + Duration::from_secs_f64(seconds.clamp(0.0, FORECAST_SECONDS_MAX)))
     }
 
     fn has_expression(&self) -> bool {
@@ -176,7 +181,7 @@ impl Args {
     }
 
     /// Returns a better start for a chart that would be mostly empty, unless the user chose one.
-    fn later_start(&self, response: &HistoryResponse) -> Option<Timestamp> {
+    fn later_start(&self, response: &Chart) -> Option<Timestamp> {
         if self.period.start.since.is_some() {
             return None;
         }
@@ -195,7 +200,7 @@ impl Args {
 /// Prints one line per point in order of time, or one JSON line per series.
 fn print_points(
     args: &Args,
-    series: &[HistorySeries],
+    series: &[ChartSeries],
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     if args.json {

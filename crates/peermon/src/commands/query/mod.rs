@@ -10,17 +10,14 @@ use crate::Failure;
 use crate::cli::PeriodArgs;
 use crate::clock::parse_time;
 use crate::duration::parse_seconds;
-use crate::group::LABEL_PREFIX;
 use crate::output::Output;
 use crate::stored::{ScopeArgs, print_notes, require_answers};
-use peermon_api::history::{HistoryResponse, HistorySeries, automatic_step};
+use peermon_api::chart::{Chart, automatic_step};
 use peermon_api::query::{Evaluate, Evaluation, Explain, ResultType};
-use peermon_api::{ConnectionExt, FactValue, NodeView, NodesQuery, prometheus};
+use peermon_api::{ConnectionExt, prometheus};
 use peermon_client::Client;
-use peermon_model::names::INSTANCE;
-use peermon_model::{LabelSet, Timestamp};
+use peermon_model::Timestamp;
 use peermon_promql::Query;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Evaluate a PromQL query over the whole cluster
@@ -101,8 +98,7 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
         )?))?;
         return print_notes(&evaluation.warnings, &evaluation.infos, output);
     }
-    let node_labels = node_labels(client, &evaluation)?;
-    print(&args.query, &request, evaluation, &node_labels, output)
+    print(&args.query, evaluation, output)
 }
 
 /// Parses a query. PromQL would read a misspelled option as a metric that is negated twice.
@@ -121,6 +117,7 @@ impl Args {
             to: self.at,
             nodes: self.scope.nodes.set.clone(),
             source: self.scope.source,
+            brief: !self.json,
             ..Evaluate::default()
         };
         let PeriodArgs { start, until } = self.period;
@@ -168,67 +165,18 @@ fn is_empty(evaluation: &Evaluation) -> bool {
     evaluation.series.is_empty() && evaluation.text.is_none()
 }
 
-/// Fetches the zone and labels of each node, if the result has series of nodes.
-fn node_labels(
-    client: &Client,
-    evaluation: &Evaluation,
-) -> Result<BTreeMap<String, LabelSet>, Failure> {
-    let mut series = evaluation.series.iter();
-    if !series.any(|series| series.labels.contains_key(INSTANCE)) {
-        return Ok(BTreeMap::new());
-    }
-
-    let mut nodes = client.call(&NodesQuery {
-        all: true,
-        ..NodesQuery::default()
-    })?;
-    // The labels of a running node replace those of its former installations.
-    nodes.sort_by_key(|node| node.state == peermon_api::State::Alive);
-    let entries = nodes
-        .iter()
-        .map(|node| (node.name.clone(), labels_of(node)));
-    Ok(entries.collect())
-}
-
-fn labels_of(node: &NodeView) -> LabelSet {
-    let labels = node.facts.iter().filter_map(|(name, value)| match value {
-        FactValue::Text(text) => Some((name.strip_prefix(LABEL_PREFIX)?, text.as_str())),
-        FactValue::Number(_) => None,
-    });
-    labels.chain([("zone", node.zone.as_str())]).collect()
-}
-
 /// Prints the result for people, and then its warnings.
-fn print(
-    query: &Query,
-    request: &Evaluate,
-    evaluation: Evaluation,
-    node_labels: &BTreeMap<String, LabelSet>,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
-    let results = evaluation.series.into_iter();
-    let series: Vec<_> = results
-        .map(|result| HistorySeries::from_result(result, &request.query, node_labels))
-        .collect();
+fn print(query: &Query, evaluation: Evaluation, output: &mut Output<'_>) -> Result<(), Failure> {
+    let result_type = evaluation.result_type;
+    let text = evaluation.text.clone();
+    let result = Chart::new(evaluation, &query.to_string());
 
-    match evaluation.result_type {
-        ResultType::String => output.line(&evaluation.text.unwrap_or_default())?,
-        _ if series.is_empty() => output.hint("The result is empty.")?,
-        ResultType::Scalar => output.line(&table::last_value(&series[0]))?,
-        ResultType::Vector => table::print(query, &series, output)?,
-        ResultType::Matrix => {
-            // An instant query such as `load.1[5m]` has samples, but neither a start nor a step.
-            let starts = series.iter().filter_map(|series| series.points.first());
-            let first = starts.map(|(time, _)| *time).min();
-            let response = HistoryResponse {
-                from: request.from.or(first).unwrap_or(evaluation.time),
-                to: evaluation.time,
-                step: request.step.unwrap_or_default(),
-                series,
-                ..HistoryResponse::default()
-            };
-            chart::print(&response, std::slice::from_ref(query), output)?;
-        }
+    match result_type {
+        ResultType::String => output.line(&text.unwrap_or_default())?,
+        _ if result.series.is_empty() => output.hint("The result is empty.")?,
+        ResultType::Scalar => output.line(&table::last_value(&result.series[0]))?,
+        ResultType::Vector => table::print(query, &result.series, output)?,
+        ResultType::Matrix => chart::print(&result, std::slice::from_ref(query), output)?,
     }
-    print_notes(&evaluation.warnings, &evaluation.infos, output)
+    print_notes(&result.warnings, &result.infos, output)
 }

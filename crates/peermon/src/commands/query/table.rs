@@ -3,16 +3,17 @@
 use crate::Failure;
 use crate::commands::history::chart;
 use crate::output::{Cell, Column, Output, Table, brief_series_name};
-use peermon_api::history::{HistorySeries, NO_NODE};
+use peermon_api::chart::ChartSeries;
+use peermon_model::names::NO_INSTANCE;
 use peermon_promql::Query;
 
 /// Prints one row per series in the order of the result, without columns that add nothing.
 pub(super) fn print(
     query: &Query,
-    series: &[HistorySeries],
+    series: &[ChartSeries],
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let shows_node = series.iter().any(|one| one.node != NO_NODE);
+    let shows_node = series.iter().any(|one| one.node != NO_INSTANCE);
     let shows_name = !is_name_obvious(query, series);
     let shows_series = shows_name || series.iter().any(|one| !one.labels.is_empty());
 
@@ -38,13 +39,13 @@ pub(super) fn print(
 }
 
 /// Formats the last value of a series in its unit.
-pub(super) fn last_value(series: &HistorySeries) -> String {
+pub(super) fn last_value(series: &ChartSeries) -> String {
     let value = series.points.last().map_or(f64::NAN, |(_, value)| *value);
     chart::format_value(series.unit, value)
 }
 
 /// Returns whether no series has a name, or all have the one that the query selects.
-fn is_name_obvious(query: &Query, series: &[HistorySeries]) -> bool {
+fn is_name_obvious(query: &Query, series: &[ChartSeries]) -> bool {
     let all_have = |name: &str| series.iter().all(|one| one.metric == name);
     let selectors = query.selectors();
     let is_selected = selectors.iter().all(|one| one.name().is_some_and(all_have));

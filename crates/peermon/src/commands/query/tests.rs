@@ -23,6 +23,8 @@ fn vector(unit: Unit, series: &[(&str, f64)]) -> Evaluation {
         labels: notation::labels(labels).expect("valid labels").into(),
         unit,
         points: vec![(NOW, *value)],
+        kind: None,
+        bands: Vec::new(),
     });
     Evaluation {
         incomplete: Vec::new(),
@@ -33,16 +35,21 @@ fn vector(unit: Unit, series: &[(&str, f64)]) -> Evaluation {
         warnings: Vec::new(),
         infos: Vec::new(),
         unanswered: Vec::new(),
+        from: None,
+        step: None,
     }
 }
 
 /// Returns standard output and standard error. The node `n1` is in the zone `a`.
-fn render(query: &str, evaluation: Evaluation) -> (String, String) {
+fn render(query: &str, mut evaluation: Evaluation) -> (String, String) {
     let args = parse(&[query]).expect("a valid query");
     let node_labels = [("n1".into(), [("zone", "a")].into())].into();
-    let request = args.request(NOW);
+    assert!(args.request(NOW).brief);
+    for series in &mut evaluation.series {
+        series.omit_node_labels(query, &node_labels);
+    }
     let (out, hints, result) = capture(terminal(80), |output| {
-        print(&args.query, &request, evaluation, &node_labels, output)
+        print(&args.query, evaluation, output)
     });
     result.expect("printing succeeds");
     (out, hints)
