@@ -2,6 +2,12 @@
 //!
 //! The sender offers each page once, and sends those that the receiver wants. A receiver that may
 //! have lost pages changes its *generation*, and is then offered all of them again.
+//!
+//! # Invariants
+//!
+//! - Only a receipt advances the link, so the contents of a failed request are offered or sent
+//!   again.
+//! - A request has a bounded number of offers and bytes, and leaves at most one page incomplete.
 
 use crate::{Level, ListInfo, Log, PageId, PageInfo};
 use serde::{Deserialize, Serialize};

@@ -2,6 +2,12 @@
 //!
 //! Before each attempt, a sender claims its alerts from the others, which then leave them alone. If
 //! it does not report back, the message may or may not have arrived, and the log is in doubt.
+//!
+//! # Invariants
+//!
+//! - A peer's lease ends without doubt only after the results of its attempt are in the log.
+//! - A lease that expires, or whose holder fails or restarts, leaves its alerts in doubt.
+//! - One peer holds at most [`CLAIMED_MAX`] alerts.
 
 use super::view::View;
 use crate::attempt::AttemptId;

@@ -1,4 +1,14 @@
 //! Keeps this node's episodes in step with the alerts of its rules. Only a reading opens one.
+//!
+//! A node in a minority cannot tell a fault of others from its own isolation. An episode that this
+//! could explain therefore names some lost members, its *witnesses*, whose return can refute it.
+//!
+//! # Invariants
+//!
+//! - Losing sight of an alert's data is no recovery. If another node can observe the alert, its
+//!   episode stays open.
+//! - All nodes see the same table, so only senders and keepers open the episodes that follow from
+//!   it.
 
 use super::closing::end_of;
 use super::posted::Posted;

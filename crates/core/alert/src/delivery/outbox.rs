@@ -1,4 +1,14 @@
 //! The messages that are due for one receiver: when each may be tried, and with which others.
+//!
+//! The log says what is owed. The outbox only orders and delays it, and so need not be saved.
+//!
+//! # Invariants
+//!
+//! - An alert has at most one next message.
+//! - Origins, producers and groups take turns, so neither a flood nor a failing message blocks the
+//!   others.
+//! - Other senders can keep this node from an alert only for a limited time.
+//! - Refusals drop only an episode that has ended, and only if the receiver accepts other messages.
 
 use super::groups::Change;
 use super::leases::ALERTS_PER_MESSAGE_MAX;

@@ -1,4 +1,12 @@
 //! What one receiver is owed about one alert.
+//!
+//! A plan is derived from the log and changes nothing, so any sender can continue another's work.
+//!
+//! # Invariants
+//!
+//! - The ends of episodes go first, so that the last message tells the present state.
+//! - The records that several nodes have of one event give one message.
+//! - A repetition keeps the start of the first message, by which receivers tell episodes apart.
 
 use super::groups::Groups;
 use super::notice::Notice;

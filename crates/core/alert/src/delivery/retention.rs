@@ -1,4 +1,11 @@
 //! When an episode that has ended leaves the log.
+//!
+//! The log is the only record of what is owed, but a receiver that stays down must not fill it.
+//!
+//! # Invariants
+//!
+//! - An episode leaves once every receiver that takes its alert has settled it.
+//! - One that is still owed is dropped only for its age or for room, and with that reason.
 
 use super::view::View;
 use crate::episode::{Episode, EpisodeId};

@@ -1,4 +1,13 @@
 //! Which nodes send to each receiver, and which keep the episodes of all nodes.
+//!
+//! Each node derives the roles from its own table. There is no election, so each side of a
+//! partition has senders if it has nodes that may send.
+//!
+//! # Invariants
+//!
+//! - Nodes with the same table and settings choose the same senders, in the same order.
+//! - A former sender is still believed for [`HANDOVER`], so that its last deliveries are not
+//!   repeated.
 
 use crate::moment::Moment;
 use peermon_model::{Instant, NodeEntry, NodeId};

@@ -3,6 +3,12 @@
 //! A node that keeps episodes starts an exchange when an origin's gossiped digest changes, and when it
 //! has changes that a peer lacks. Request and response have the same form: each says what its author
 //! wants and how far it has got, and carries the next page of what the other wants.
+//!
+//! # Invariants
+//!
+//! - A cluster that has never had an alert opens no connections to exchange logs.
+//! - Only a sender passes on the episodes of another node that is up.
+//! - Records that did not fit are requested again, and their peer counts as incomplete until then.
 
 use super::roles::{Roles, Terms};
 use super::view::View;

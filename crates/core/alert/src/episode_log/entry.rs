@@ -1,4 +1,13 @@
 //! What one receiver was last told about one alert.
+//!
+//! Senders write without a quorum, so copies can conflict. A version vector orders them, because
+//! clocks can be wrong.
+//!
+//! # Invariants
+//!
+//! - Unless an entry is confirmed, the receiver is told the alert's present state again.
+//! - A node that is not a sender can cause a message, but cannot prevent one.
+//! - An entry keeps its own copy of the announced episode, so the alert can always be resolved.
 
 use crate::SEND_TIMEOUT;
 use crate::clock::distance;

@@ -1,4 +1,13 @@
 //! Has nodes carry out their assignments, directly or through a node of their zone.
+//!
+//! A node says at intervals that it is still working, so that a hung node is noticed long before
+//! the query's deadline.
+//!
+//! # Invariants
+//!
+//! - A peer's result is used whole or not at all. Only samples are passed on as they arrive.
+//! - An answer may be only about the nodes and instances that were assigned.
+//! - A node that fails or is late is reported, and does not fail the query.
 
 use super::absence::Absences;
 use super::budget::{QueryBudget, api_error, before};
@@ -244,6 +253,8 @@ impl Task {
                 return Ok(());
             };
 
+            let error = outcome.as_ref().err().map(tracing::field::display);
+            tracing::debug!(assignments = ?group, error, "a request of a query ended");
             match outcome {
                 Ok(outcome) => total.add(outcome).await?,
                 Err(error @ Error::Conflict(_)) => return Err(error),

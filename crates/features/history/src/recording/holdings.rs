@@ -1,4 +1,14 @@
 //! Tracks the other instances of which this node has series, and advertises them as [`Holdings`].
+//!
+//! Targets move, so a query must find data by what stores hold, not by who polls now. Gossip
+//! carries a small summary, and nodes fetch the exact catalogue when they need it.
+//!
+//! # Invariants
+//!
+//! - A node whose names exceed their memory counts as holding every instance. That costs requests,
+//!   but hides no data.
+//! - There is no catalogue while it would be incomplete, and its stream ends when it changes.
+//! - Versions do not repeat after a restart.
 
 use crate::store::worker::{Arrivals, Worker};
 use futures_util::{StreamExt, stream};
