@@ -309,7 +309,7 @@ impl Table {
 
         let change = update
             .apply(previous, sample.kind, sample.value)
-            .map_err(skipped)?;
+            .map_err(|error| Refusal::invalid(&key.metric, error))?;
         if let Some(warning) = change.warning {
             warnings.add(&format!("{:.60}: {warning}", key.metric));
         }

@@ -70,11 +70,26 @@ pub(super) enum Previous<'a> {
 pub(super) struct Change {
     pub(super) state: State,
     pub(super) baseline: Option<Baseline>,
-    pub(super) warning: Option<&'static str>,
+    pub(super) warning: Option<ValueError>,
 }
 
-const SEVERAL_SENDERS: &str = "several senders seem to report the same total; give each its own \
-                               service.instance.id";
+/// Why a sample does not fit its series.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(super) enum ValueError {
+    #[error("it is sent as both a gauge and a counter; use two names")]
+    MixedKinds,
+    #[error("an increment must be a finite number")]
+    IncrementNotFinite,
+    #[error("a counter cannot decrease; send a relative change of a gauge instead")]
+    NegativeIncrement,
+    #[error("several senders seem to report the same total; give each its own service.instance.id")]
+    SeveralSenders,
+    #[error(
+        "a counter decreased without a new start time; use an up-down counter, or \
+         give each sender its own service.instance.id"
+    )]
+    Decreased,
+}
 
 impl Update {
     /// Applies a sample, or returns why it is refused.
@@ -83,10 +98,10 @@ impl Update {
         previous: Previous<'_>,
         kind: Kind,
         value: f64,
-    ) -> Result<Change, &'static str> {
+    ) -> Result<Change, ValueError> {
         let previous = match previous {
             Previous::Live(state) if state.kind != kind => {
-                return Err("it is sent as both a gauge and a counter; use two names");
+                return Err(ValueError::MixedKinds);
             }
             Previous::Ended(state) if state.kind != kind => Previous::Nothing,
             previous => previous,
@@ -119,13 +134,13 @@ impl Change {
         mut self,
         previous: Previous<'_>,
         duration: Option<Duration>,
-    ) -> Result<Change, &'static str> {
+    ) -> Result<Change, ValueError> {
         let is_counter = self.state.kind == Kind::Counter;
         if !self.state.value.is_finite() {
-            return Err("an increment must be a finite number");
+            return Err(ValueError::IncrementNotFinite);
         }
         if is_counter && self.state.value < 0.0 {
-            return Err("a counter cannot decrease; send a relative change of a gauge instead");
+            return Err(ValueError::NegativeIncrement);
         }
 
         let base = match previous {
@@ -149,7 +164,7 @@ impl Change {
         previous: Previous<'_>,
         period: Period,
         is_sender_known: bool,
-    ) -> Result<Change, &'static str> {
+    ) -> Result<Change, ValueError> {
         self.state.period = Some(period);
         // A start that equals the end means that the true start is unknown.
         let age = period.duration().filter(|age| !age.is_zero());
@@ -170,20 +185,17 @@ impl Change {
                 self.baseline = zero;
             }
             Some((old_start, start)) if is_live && start < old_start => {
-                return Err(SEVERAL_SENDERS);
+                return Err(ValueError::SeveralSenders);
             }
             Some((old_start, start)) if is_live && start == old_start && has_decreased => {
-                return Err(
-                    "a counter decreased without a new start time; use an up-down counter, or \
-                     give each sender its own service.instance.id",
-                );
+                return Err(ValueError::Decreased);
             }
             _ if has_decreased => {
                 let is_soon = |last| period.end.since(last) < RESETS_APART_MIN;
                 self.warning = old
                     .last_reset
                     .is_some_and(is_soon)
-                    .then_some(SEVERAL_SENDERS);
+                    .then_some(ValueError::SeveralSenders);
                 self.state.last_reset = Some(period.end);
             }
             _ => {

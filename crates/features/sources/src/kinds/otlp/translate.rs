@@ -61,7 +61,20 @@ struct Origin<'a> {
 struct Point {
     attributes: Vec<Vec<u8>>,
     flags: u32,
-    parts: Result<Vec<Part>, &'static str>,
+    parts: Result<Vec<Part>, PointError>,
+}
+
+/// Why a data point cannot become samples.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+enum PointError {
+    #[error("its name, service or scope is too long")]
+    NameTooLong,
+    #[error("it has too many buckets")]
+    TooManyBuckets,
+    #[error("its bucket counts do not match its bounds")]
+    BucketMismatch,
+    #[error("it has too many quantiles")]
+    TooManyQuantiles,
 }
 
 /// One of the samples of a data point.
@@ -143,7 +156,7 @@ impl Reader<'_> {
             for encoded in &data.data_points {
                 let mut point = decode(self.encoding, data, encoded)?;
                 if common_bytes > COMMON_BYTES_MAX {
-                    point.parts = Err("its name, service or scope is too long");
+                    point.parts = Err(PointError::NameTooLong);
                 }
                 let period = self.period(&self.encoding.decode(encoded)?);
                 let update = if point.flags & NO_RECORDED_VALUE != 0 {
@@ -176,8 +189,9 @@ impl Reader<'_> {
         point: Point,
         update: Update,
     ) -> Result<(), Refusal> {
-        let skipped = |problem: &str| Refusal::invalid(&metric.name, problem);
-        let parts = point.parts.map_err(skipped)?;
+        let parts = point
+            .parts
+            .map_err(|error| Refusal::invalid(&metric.name, error))?;
         let mut labels = labels(self.encoding, &point.attributes)
             .map_err(|error| Refusal::invalid(&metric.name, error))?;
         for (name, value) in &origin.labels {
@@ -186,7 +200,7 @@ impl Reader<'_> {
 
         LabelSet::check(&labels).map_err(|error| Refusal::invalid(&metric.name, error))?;
 
-        let mut result = Err(skipped("a point has no value"));
+        let mut result = Err(Refusal::invalid(&metric.name, "a point has no value"));
         let mut refusal = None;
         for part in parts {
             let (update, value) = match (update, part.value) {
@@ -293,14 +307,14 @@ fn histogram(encoding: Encoding, _: &Data, encoded: &[u8]) -> Result<Point, Deco
     })
 }
 
-fn buckets(point: &HistogramPoint) -> Result<Vec<Part>, &'static str> {
+fn buckets(point: &HistogramPoint) -> Result<Vec<Part>, PointError> {
     let bounds = &point.explicit_bounds;
     let counts = &point.bucket_counts;
     if bounds.len() > BUCKETS_MAX {
-        return Err("it has too many buckets");
+        return Err(PointError::TooManyBuckets);
     }
     if !counts.is_empty() && counts.len() != bounds.len() + 1 {
-        return Err("its bucket counts do not match its bounds");
+        return Err(PointError::BucketMismatch);
     }
 
     let mut parts = totals(point.count, point.sum);
@@ -347,7 +361,7 @@ fn summary(encoding: Encoding, _: &Data, encoded: &[u8]) -> Result<Point, Decode
         flags: point.flags,
         parts: is_complete
             .then_some(parts)
-            .ok_or("it has too many quantiles"),
+            .ok_or(PointError::TooManyQuantiles),
     })
 }
 
