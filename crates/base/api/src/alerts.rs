@@ -24,6 +24,9 @@ impl Call for ListAlerts {
 pub struct AlertList {
     /// The alerts.
     pub alerts: Vec<Alert>,
+    /// The ID of the silence that suppresses an alert, by the alert's ID.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub silenced_by: BTreeMap<String, String>,
     /// Nodes that have alerts but did not answer in time.
     pub unreachable: Vec<String>,
     /// Nodes that are down or cut off. If they are running, they can have alerts that are not listed.

@@ -225,6 +225,11 @@ pub struct Silence {
 }
 
 impl Silence {
+    /// Says why an alert that it covers is not sent.
+    pub(crate) fn reason(&self) -> String {
+        format!("silenced by {}", self.id)
+    }
+
     /// Returns whether the silence is in force at `time`.
     pub fn is_active(&self, time: Timestamp) -> bool {
         self.window(time)

@@ -53,7 +53,7 @@ pub use alerter::Alerter;
 pub use attempt::{AttemptId, SEND_TIMEOUT, SendOutcome};
 pub use circumstances::Placement;
 pub use config::{AlertAction, AlertRule, Policy, Seconds, Silence, default_rules};
-pub use delivery::{PostError, PostedAlert, ReceiverStatus, SILENCED_BY};
+pub use delivery::{PostError, PostedAlert, ReceiverStatus};
 pub use describe::CLOSED_BECAUSE;
 pub use episode::{StartId, UNREACHABLE};
 pub use expansion::{Expanded, Expansion};

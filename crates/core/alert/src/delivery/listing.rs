@@ -2,6 +2,7 @@
 
 use super::Delivery;
 use super::view::View;
+use crate::config::Silence;
 use crate::describe::HELD_BECAUSE;
 use crate::episode::{Episode, Kind};
 use crate::members::is_lost;
@@ -26,10 +27,14 @@ pub(super) fn list(
     is_local: bool,
 ) -> AlertList {
     let mut alerts = BTreeMap::<String, Alert>::new();
+    let mut silenced_by = BTreeMap::new();
     let inhibitions = view.inhibitions(&delivery.log, &mut delivery.credited.clone());
-    let mut add = |alert: &Alert, origin: NodeId, muting: Option<String>| {
+    let mut add = |alert: &Alert, origin: NodeId, silence: Option<&Silence>| {
+        let silence = silence.filter(|_| alert.suppressed.is_none());
         let source = inhibitions.source_of(view.policy, alert, origin);
-        let muting = muting.or_else(|| Some(format!("inhibited by {}", source?)));
+        let muting = silence
+            .map(Silence::reason)
+            .or_else(|| Some(format!("inhibited by {}", source?)));
         let mut alert = Alert {
             suppressed: alert.suppressed.clone().or(muting),
             ..alert.clone()
@@ -44,6 +49,10 @@ pub(super) fn list(
             alert.since = old.since;
         }
         if old.is_none_or(|old| urgency(old) <= urgency(&alert)) {
+            match silence {
+                Some(silence) => silenced_by.insert(alert.id.clone(), silence.id.clone()),
+                None => silenced_by.remove(&alert.id),
+            };
             alerts.insert(alert.id.clone(), alert);
         }
     };
@@ -68,11 +77,8 @@ pub(super) fn list(
             alert
                 .annotations
                 .extend(reason.map(|reason| (HELD_BECAUSE.into(), reason.clone())));
-            add(
-                &alert,
-                episode.id.origin,
-                absence(view, episode).or_else(|| view.silence_of(episode)),
-            );
+            alert.suppressed = alert.suppressed.or_else(|| absence(view, episode));
+            add(&alert, episode.id.origin, view.silence_of(episode));
         }
     }
     for active in rules.iter() {
@@ -119,6 +125,7 @@ pub(super) fn list(
     let unknown = others.filter(|node| has_unknown_alerts(delivery, view, node));
     AlertList {
         alerts,
+        silenced_by,
         unreachable: unknown.map(|node| node.record.name.to_string()).collect(),
         lost: lost.map(|node| node.record.name.to_string()).collect(),
         is_starting: !is_local && view.uptime < STARTING,

@@ -54,7 +54,6 @@ pub(crate) use leases::SavedLease;
 pub use notifier::ReceiverStatus;
 pub use posted::{PostError, PostedAlert};
 pub(crate) use roles::Roles;
-pub use view::SILENCED_BY;
 pub(crate) use view::View;
 
 use crate::active::{ActiveRule, MissedEpisode, Round};

@@ -3,7 +3,7 @@
 use super::credibility::Credibility;
 use super::roles::HANDOVER;
 use crate::clock::SilenceTime;
-use crate::config::{Policy, TargetHost};
+use crate::config::{Policy, Silence, TargetHost};
 use crate::describe::Cause;
 use crate::episode::{Episode, EpisodeId, Kind, Sighting};
 use crate::episode_log::Log;
@@ -17,8 +17,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Starts the reason why an alert is not sent, if the ID of a silence follows.
-pub const SILENCED_BY: &str = "silenced by ";
 /// The lost members that an episode names. One that returns is enough.
 const WITNESSES_MAX: usize = 5;
 
@@ -167,10 +165,10 @@ impl<'a> View<'a> {
             .alert
             .suppressed
             .clone()
-            .or_else(|| self.silence_of(episode))
+            .or_else(|| self.silence_of(episode).map(Silence::reason))
     }
 
-    pub(crate) fn silence_of(&self, episode: &Episode) -> Option<String> {
+    pub(crate) fn silence_of(&self, episode: &Episode) -> Option<&'a Silence> {
         let origin = Some(episode.id.origin).filter(|_| episode.kind != Kind::Member);
         self.silence(
             &episode.alert,
@@ -179,13 +177,13 @@ impl<'a> View<'a> {
         )
     }
 
-    /// Describes the silence that covers an alert. `origin` raised it, unless it is from the table.
+    /// Returns the silence that covers an alert. `origin` raised it, unless it is from the table.
     pub(crate) fn silence(
         &self,
         alert: &Alert,
         origin: Option<NodeId>,
         subject: Option<NodeId>,
-    ) -> Option<String> {
+    ) -> Option<&'a Silence> {
         if self.policy.silences.is_empty() {
             return None;
         }
@@ -194,8 +192,7 @@ impl<'a> View<'a> {
         let (table, time) = (self.moment.table, self.silence_time);
         let mut silences = self.policy.silences.values();
         let host = self.target_host(alert);
-        let silence = silences.find(|s| s.covers(alert, origin, subject, host, table, time))?;
-        Some(format!("{SILENCED_BY}{}", silence.id))
+        silences.find(|s| s.covers(alert, origin, subject, host, table, time))
     }
 
     /// Returns the member that the target of an alert names, unless the alert can also be about another machine.

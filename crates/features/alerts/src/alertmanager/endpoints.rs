@@ -233,7 +233,7 @@ async fn get_alerts(
     let (router, alerts) = select(service, caller, &request).await?;
     Ok(alerts
         .iter()
-        .map(|(alert, _)| describe_alert(&router, alert))
+        .map(|selected| describe_alert(&router, selected))
         .collect())
 }
 
@@ -244,13 +244,13 @@ async fn get_groups(
 ) -> Result<Value, Error> {
     let (router, alerts) = select(service, caller, &request.0).await?;
     let mut groups = BTreeMap::<_, Vec<Value>>::new();
-    for (alert, routes) in &alerts {
-        for index in routes {
-            let labels = router.routes()[*index].group(&alert.labels);
+    for selected in &alerts {
+        for index in &selected.routes {
+            let labels = router.routes()[*index].group(&selected.alert.labels);
             groups
                 .entry((labels, index))
                 .or_default()
-                .push(describe_alert(&router, alert));
+                .push(describe_alert(&router, selected));
         }
     }
     let groups = groups.into_iter().map(|((labels, index), alerts)| {
@@ -260,12 +260,20 @@ async fn get_groups(
     Ok(groups.collect())
 }
 
-/// Returns the alerts that a request asks for, each with its routes to the receivers that it names.
+struct Selected {
+    alert: Alert,
+    /// The ID of the silence that suppresses it.
+    silence: Option<String>,
+    /// Its routes to the receivers that the request names.
+    routes: Vec<usize>,
+}
+
+/// Returns the alerts that a request asks for.
 async fn select(
     service: Arc<Service>,
     caller: Caller,
     request: &AlertmanagerAlerts,
-) -> Result<(Router, Vec<(Alert, Vec<usize>)>), Error> {
+) -> Result<(Router, Vec<Selected>), Error> {
     let filter = parse_filter(&request.filter)?;
     let receiver = request.receiver.as_deref().filter(|text| !text.is_empty());
     let receiver = receiver
@@ -283,7 +291,8 @@ async fn select(
 
     let mut selected = Vec::new();
     for alert in list.alerts {
-        let is_wanted = match muting(&alert) {
+        let silence = list.silenced_by.get(&alert.id).cloned();
+        let is_wanted = match (&silence, &alert.suppressed) {
             (Some(_), _) => request.silenced,
             (_, Some(_)) => request.inhibited,
             _ => request.active,
@@ -301,27 +310,25 @@ async fn select(
             && is_routed
             && filter.matches(&alert.labels)
         {
-            selected.push((alert, routes));
+            selected.push(Selected {
+                alert,
+                silence,
+                routes,
+            });
         }
     }
     Ok((router, selected))
 }
 
-/// Returns the ID of the silence of an alert, or else any other reason why it is not sent.
-fn muting(alert: &Alert) -> (Option<&str>, Option<&str>) {
-    let reason = alert.suppressed.as_deref();
-    let silence = reason.and_then(|text| text.strip_prefix(peermon_alert::SILENCED_BY));
-    (silence, reason.filter(|_| silence.is_none()))
-}
-
-fn describe_alert(router: &Router, alert: &Alert) -> Value {
+fn describe_alert(router: &Router, Selected { alert, silence, .. }: &Selected) -> Value {
     let routes = router.matches(&alert.labels, alert.severity);
     let names = BTreeSet::from_iter(routes.iter().map(|index| &router.routes()[*index].receiver));
     let mut annotations = alert.annotations.clone();
     if annotations.is_empty() && alert.message != alert.name {
         annotations.insert("summary".into(), alert.message.clone());
     }
-    let (silence, inhibition) = muting(alert);
+    // Alertmanager knows no other reason than a silence or an inhibition.
+    let inhibition = alert.suppressed.as_ref().filter(|_| silence.is_none());
     json!({
         "labels": alert.labels,
         "annotations": annotations,
