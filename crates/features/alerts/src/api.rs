@@ -38,6 +38,9 @@ pub struct ApplyAlerts {
     pub drain_limit: Option<usize>,
     /// Also remove all other rules, and restore the default rules that are not listed.
     pub prune: bool,
+    /// Do not warn about rules that match no series, because their scrape jobs are new.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub expects_new_series: bool,
     /// Only check the request.
     pub dry_run: bool,
     /// The rules from which the client made changed ones. The request fails if they differ now.

@@ -87,8 +87,10 @@ async fn apply(
         .edit(&caller, &request, &(listed, zones, local_zone, here))
         .await?;
 
-    let all = settings::rules_after(&cx, &request);
-    warnings.extend(unmatched.notes(without_warning, &all).await);
+    if !request.expects_new_series {
+        let all = settings::rules_after(&cx, &request);
+        warnings.extend(unmatched.notes(without_warning, &all).await);
+    }
     Ok(AlertChange {
         warnings,
         differences,

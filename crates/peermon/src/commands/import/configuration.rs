@@ -576,6 +576,9 @@ impl Site {
                 .extend(remote_write::differences(exports));
         }
 
+        // The series of a new job do not exist yet. `alert rule list` shows a rule that stays without.
+        let is_new = |difference: &AlertDifference| difference.kind == "scrape job";
+        self.alerts.expects_new_series = report.differences.iter().any(is_new);
         self.alerts.dry_run = dry_run;
         let change = client.call(&self.alerts).map_err(|error| match error {
             _ if !dry_run && self.sources.is_some() => Failure::new(format!(
@@ -585,13 +588,7 @@ impl Site {
             error => fatal(&error),
         })?;
         report.differences.extend(change.differences);
-        // The series of a new job do not exist yet. `alert rule list` shows a rule that stays without.
-        let is_new = |difference: &AlertDifference| difference.kind == "scrape job";
-        let is_early = report.differences.iter().any(is_new);
-        let warnings = change.warnings.into_iter();
-        report
-            .notes
-            .extend(warnings.filter(|text| !(is_early && text.contains("matches no series"))));
+        report.notes.extend(change.warnings);
         Ok(report)
     }
 
