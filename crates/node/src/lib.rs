@@ -525,8 +525,8 @@ impl Node {
     }
 
     /// Returns the state of each gossip link.
-    pub fn links(&self, now: Instant) -> Vec<LinkInfo> {
-        self.engine.links(now)
+    pub fn links(&self) -> Vec<LinkInfo> {
+        self.engine.links()
     }
 
     /// Returns the current publishing interval, its bandwidth cost and the resulting data age.

@@ -1,6 +1,5 @@
 //! A limit on concurrent work that no single caller can exhaust.
 
-use futures_util::stream::{BoxStream, Stream, StreamExt};
 use parking_lot::Mutex;
 use peermon_model::{NodeId, Principal};
 use std::collections::HashMap;
@@ -29,16 +28,6 @@ enum Share {
 #[derive(Debug)]
 pub struct Slot {
     _permits: [Option<OwnedSemaphorePermit>; 3],
-}
-
-impl Slot {
-    /// Keeps the slot until `stream` is dropped.
-    pub fn hold_for<S: Stream + Send + 'static>(self, stream: S) -> BoxStream<'static, S::Item> {
-        let holding = stream.inspect(move |_| {
-            let _slot = &self;
-        });
-        holding.boxed()
-    }
 }
 
 impl Slots {

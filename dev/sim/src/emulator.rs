@@ -204,7 +204,7 @@ impl ClusterEmulator {
             self.wave_start += Duration::from_micros(behind) + HOP_DELAY / 2;
         }
 
-        let links = |i: &usize| self.peers[*i].engine.links(now);
+        let links = |i: &usize| self.peers[*i].engine.links();
         let is_neighbour = |i: &usize| {
             links(i)
                 .iter()

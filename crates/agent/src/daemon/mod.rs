@@ -131,11 +131,6 @@ impl Daemon {
         self.join();
     }
 
-    /// Returns whether the event loop has exited.
-    pub fn is_stopped(&self) -> bool {
-        self.shared.stopped.load(Ordering::Acquire)
-    }
-
     /// Returns whether the daemon stopped because the gossip or runtime thread panicked. Call it
     /// after [`Daemon::join`]. Other panics do not stop the daemon.
     pub fn has_failed(&self) -> bool {

@@ -85,7 +85,7 @@ impl Diagnostics {
         let mut seeds = std::mem::replace(&mut self.seeds_waiting, node.seeds_waiting());
         seeds.retain(|seed| self.seeds_waiting.contains(seed));
         if !seeds.is_empty()
-            && node.links(now).is_empty()
+            && node.links().is_empty()
             && let Some(suppressed) = self.seed_log.check(now, seeds.clone())
         {
             tracing::debug!(
@@ -99,7 +99,7 @@ impl Diagnostics {
     /// Updates the problems that `peermon status` shows.
     pub(super) fn report(&mut self, now: Instant, node: &Node, shared: &Shared) {
         let table = shared.snapshot.load();
-        let links = node.links(now);
+        let links = node.links();
         let lost = links
             .iter()
             .filter_map(|link| Some((link.address, link.blocked_size?)));

@@ -189,7 +189,7 @@ fn current_peers(now: Instant, node: &Node) -> Vec<SocketAddr> {
         .nodes
         .iter()
         .filter(|n| n.state == MemberState::Alive && n.record.id != node.id());
-    let mut peers: Vec<SocketAddr> = node.links(now).iter().map(|l| l.address).collect();
+    let mut peers: Vec<SocketAddr> = node.links().iter().map(|l| l.address).collect();
     for address in alive.filter_map(|n| n.record.addresses.first()) {
         if !peers.contains(address) {
             peers.push(*address);

@@ -43,7 +43,7 @@ impl Shutdown {
 
         tracing::info!("leaving the cluster");
         node.handle_command(now, Command::Leave);
-        if !node.links(now).is_empty() {
+        if !node.links().is_empty() {
             shutdown.linger_until += LEAVE_LINGER;
         }
         shutdown.exit_at = shutdown.linger_until;

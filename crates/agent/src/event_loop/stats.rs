@@ -76,7 +76,7 @@ impl Stats {
         self.cpu_baseline = (now, used_now);
 
         let clock = node.clock();
-        let links = node.links(now).into_iter().map(|l| LinkStatus {
+        let links = node.links().into_iter().map(|l| LinkStatus {
             name: l.name.map_or(l.short_id, |n| n.to_string()),
             address: l.address,
             rtt: l.rtt,

@@ -94,21 +94,6 @@ pub enum PeerFault {
     Data,
 }
 
-impl PeerFault {
-    /// Returns the name used in JSON.
-    pub const fn name(self) -> &'static str {
-        match self {
-            PeerFault::Missed => "missed",
-            PeerFault::Recovering => "recovering",
-            PeerFault::Loss => "loss",
-            PeerFault::Socket => "socket",
-            PeerFault::Resolve => "resolve",
-            PeerFault::Connect => "connect",
-            PeerFault::Data => "data",
-        }
-    }
-}
-
 impl fmt::Display for PeerFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

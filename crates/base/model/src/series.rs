@@ -383,26 +383,6 @@ pub enum Aggregation {
     Last,
 }
 
-impl Aggregation {
-    /// All aggregation functions.
-    pub const ALL: [Aggregation; 4] = [
-        Aggregation::Mean,
-        Aggregation::Min,
-        Aggregation::Max,
-        Aggregation::Last,
-    ];
-
-    /// Returns the name used in queries.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Aggregation::Mean => "mean",
-            Aggregation::Min => "min",
-            Aggregation::Max => "max",
-            Aggregation::Last => "last",
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

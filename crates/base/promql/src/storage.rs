@@ -74,16 +74,6 @@ pub struct Rollup {
     pub bucket: Bucket,
 }
 
-impl Rollup {
-    /// Returns the entry of a single sample between rollups.
-    pub fn single(value: f64) -> Rollup {
-        Rollup {
-            width: 0,
-            bucket: Bucket::sample(0, value),
-        }
-    }
-}
-
 /// The samples of one series.
 #[derive(Clone, PartialEq, Debug)]
 pub struct StoredSeries {

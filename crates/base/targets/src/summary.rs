@@ -21,11 +21,6 @@ impl Summary {
         Some(Summary(bytes[..].try_into().unwrap_or_default()))
     }
 
-    /// Returns whether the node polls any target.
-    pub fn polls_any(node: &NodeEntry) -> bool {
-        Summary::of(node).is_some_and(|summary| summary != Summary::default())
-    }
-
     /// Returns whether the node may poll one of the targets. False positives are possible.
     pub fn may_poll<'a>(node: &NodeEntry, names: impl IntoIterator<Item = &'a String>) -> bool {
         let summary = Summary::of(node).filter(|summary| *summary != Summary::default());

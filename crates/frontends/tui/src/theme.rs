@@ -17,18 +17,6 @@ pub enum Theme {
 }
 
 impl Theme {
-    /// All themes, in the order that `t` cycles through them.
-    pub const ALL: [Theme; 3] = [Theme::Dark, Theme::Light, Theme::Plain];
-
-    /// Returns the name used on the command line.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Theme::Dark => "dark",
-            Theme::Light => "light",
-            Theme::Plain => "plain",
-        }
-    }
-
     pub(crate) fn next(self) -> Theme {
         match self {
             Theme::Dark => Theme::Light,

@@ -133,7 +133,7 @@ fn relays_exchange_all_rows_between_zones() {
                 .node
                 .as_ref()
                 .expect("the node is running")
-                .links(w.local_time(i));
+                .links();
             links
                 .iter()
                 .any(|l| !hosts.clone().any(|h| w.hosts[h].address == l.address))

@@ -70,11 +70,6 @@ pub struct SeriesData {
 }
 
 impl SeriesData {
-    /// Estimates the memory of the series and its buckets, in bytes.
-    pub fn memory_bytes(&self) -> usize {
-        self.series.memory_bytes() + size_of_val(self.buckets.as_slice())
-    }
-
     /// Returns the times and values of a query without a step, including end markers. A rollup
     /// gives the mean of a gauge or the last value of a counter.
     pub fn samples(&self) -> impl Iterator<Item = (Timestamp, f64)> {

@@ -9,7 +9,7 @@ pub use inhibition::InhibitRule;
 pub(crate) use inhibition::Inhibitions;
 pub(crate) use router::{Destination, receiver_of};
 pub use router::{ResolvedRoute, Router};
-pub use time_interval::{IntervalError, TimeInterval};
+pub use time_interval::{IntervalError, TimeInterval, WEEKDAYS};
 
 use crate::Seconds;
 use crate::template::{TemplateError, Templates};

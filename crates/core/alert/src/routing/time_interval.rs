@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use utoipa::ToSchema;
 
-const WEEKDAYS: [&str; 7] = [
+/// Alertmanager's names of the days, by their numbers.
+pub const WEEKDAYS: [&str; 7] = [
     "sunday",
     "monday",
     "tuesday",

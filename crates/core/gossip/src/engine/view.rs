@@ -41,8 +41,6 @@ pub struct LinkInfo {
     pub rtt: Option<Duration>,
     /// The purpose of the link.
     pub role: LinkRole,
-    /// Time since the last packet from the peer.
-    pub silent: Duration,
     /// The payload size from which packets are lost, if the path's MTU is too small for gossip.
     pub blocked_size: Option<usize>,
 }
@@ -175,7 +173,7 @@ impl Engine {
     }
 
     /// Returns the status of all open links.
-    pub fn links(&self, now: Instant) -> Vec<LinkInfo> {
+    pub fn links(&self) -> Vec<LinkInfo> {
         let role = |l: &Link| match (l.is_listener(), l.is_on_either_ring()) {
             (true, _) => LinkRole::Listener,
             (_, true) => LinkRole::Ring,
@@ -188,7 +186,6 @@ impl Engine {
             address: l.addr(),
             rtt: l.recovery().srtt(),
             role: role(l),
-            silent: now - l.liveness().last_heard(),
             blocked_size: l.recovery().blocked_size(),
         };
         self.cx.links.iter().map(info).collect()

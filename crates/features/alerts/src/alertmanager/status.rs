@@ -1,7 +1,7 @@
 //! The routing in the form of an `alertmanager.yml`, from which `amtool` draws and tests routes.
 
 use peermon_alert::Routing;
-use peermon_alert::routing::{Route, RoutingConfig, TimeInterval};
+use peermon_alert::routing::{Route, RoutingConfig, TimeInterval, WEEKDAYS};
 use peermon_api::AlertSeverity;
 use peermon_model::{MatchOperator, Matchers};
 use serde_json::{Value, json};
@@ -9,15 +9,6 @@ use std::collections::BTreeMap;
 
 /// The receiver of the root that holds the tree and the receivers' own routes together.
 const NOBODY: &str = "(nobody)";
-const WEEKDAYS: [&str; 7] = [
-    "sunday",
-    "monday",
-    "tuesday",
-    "wednesday",
-    "thursday",
-    "friday",
-    "saturday",
-];
 
 /// Returns JSON, which is also YAML. Receivers have only their names.
 pub(super) fn configuration(

@@ -173,13 +173,18 @@ pub(super) fn draw(app: &App, table: &Table, painter: &mut Painter<'_>, titles: 
         } else {
             "No nodes match the filter. Press Esc to clear it or / to edit it."
         };
-        let style = painter.style(Role::Dim);
-        for (y, line) in (body.y..body.bottom()).zip(super::header::wrap(
-            message,
-            body.width.saturating_sub(2) as usize,
-        )) {
-            painter.text(1, y, body.width.saturating_sub(1), &line, style);
-        }
+        draw_message(message, painter, body);
+    }
+}
+
+/// Draws a text in place of the rows of a list.
+pub(super) fn draw_message(text: &str, painter: &mut Painter<'_>, body: Rect) {
+    let style = painter.style(Role::Dim);
+    for (y, line) in (body.y..body.bottom()).zip(super::header::wrap(
+        text,
+        body.width.saturating_sub(2) as usize,
+    )) {
+        painter.text(1, y, body.width.saturating_sub(1), &line, style);
     }
 }
 

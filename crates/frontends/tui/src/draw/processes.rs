@@ -101,10 +101,10 @@ fn caption_height(app: &App) -> u16 {
 pub(super) fn draw(app: &App, painter: &mut Painter<'_>, titles: Rect, body: Rect) {
     let dim = painter.style(Role::Dim);
     let usage = match app.node.stats.as_ref().map(|t| &t.usage) {
-        None => return draw_message(LOADING, painter, body),
-        Some(Err(error)) => return draw_message(error, painter, body),
+        None => return super::list::draw_message(LOADING, painter, body),
+        Some(Err(error)) => return super::list::draw_message(error, painter, body),
         Some(Ok(usage)) if usage.processes.is_empty() => {
-            return draw_message(EMPTY_HINT, painter, body);
+            return super::list::draw_message(EMPTY_HINT, painter, body);
         }
         Some(Ok(usage)) => usage,
     };
@@ -151,16 +151,6 @@ pub(super) fn draw(app: &App, painter: &mut Painter<'_>, titles: Rect, body: Rec
                 style,
             );
         }
-    }
-}
-
-fn draw_message(text: &str, painter: &mut Painter<'_>, body: Rect) {
-    let style = painter.style(Role::Dim);
-    for (y, line) in (body.y..body.bottom()).zip(super::header::wrap(
-        text,
-        body.width.saturating_sub(2) as usize,
-    )) {
-        painter.text(1, y, body.width.saturating_sub(1), &line, style);
     }
 }
 
