@@ -50,6 +50,7 @@ mod collisions;
 pub mod config;
 mod daemon;
 mod daemon_status;
+mod doctor;
 mod ebpf;
 mod event_loop;
 mod fact_definitions;

@@ -2,35 +2,8 @@
 
 use crate::HostFacts;
 use crate::units::{bit_rate, delay};
+use peermon_api::doctor::Check;
 use peermon_model::units::bytes;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-
-/// The result of one check.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
-#[schema(as = DoctorCheck)]
-pub struct Check {
-    /// What was checked.
-    pub name: String,
-    /// Whether it passed.
-    pub ok: bool,
-    /// What was found.
-    pub detail: String,
-    /// A command or instruction, if it did not pass.
-    pub fix: Option<String>,
-}
-
-impl Check {
-    /// Creates a result. `fix` is kept only if the check failed.
-    pub fn new(name: &str, ok: bool, detail: impl Into<String>, fix: impl Into<String>) -> Check {
-        Check {
-            name: name.into(),
-            ok,
-            detail: detail.into(),
-            fix: (!ok).then(|| fix.into()),
-        }
-    }
-}
 
 /// Checks whether a host can fill its link on paths of up to `rtt` seconds.
 pub fn check(facts: &HostFacts, rtt: f64) -> Vec<Check> {

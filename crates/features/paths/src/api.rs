@@ -1,7 +1,6 @@
 //! The requests and responses of path tests.
 
 use peermon_api::{Call, Role, Route, Subscribe};
-use peermon_diagnosis::tuning::Check;
 use peermon_diagnosis::{Report, Verdict};
 use peermon_model::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -248,28 +247,4 @@ pub struct PathTicket {
     pub url: String,
     /// The end of its validity, in Unix seconds.
     pub expires: Timestamp,
-}
-
-/// Checks a node's installation and network settings.
-#[derive(Clone, Default, Debug, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RunDoctor {
-    /// The node. Defaults to this one.
-    pub node: Option<String>,
-    /// The longest round trip to size TCP buffers for. Defaults to a LAN.
-    pub rtt_seconds: Option<f64>,
-}
-
-impl Call for RunDoctor {
-    type Response = DoctorReport;
-    const ROUTE: Route = Route::query("doctor").role(Role::User).timeout(TIMEOUT);
-}
-
-/// The checks of one node.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
-pub struct DoctorReport {
-    /// The node's name.
-    pub node: String,
-    /// The results.
-    pub checks: Vec<Check>,
 }

@@ -10,12 +10,12 @@ mod black_hole;
 mod budget;
 mod config;
 mod coordinator;
-mod doctor;
 mod estimate;
 pub mod fuzzing;
 mod local;
 mod measure;
 mod mesh;
+mod network_checks;
 mod permit;
 mod plan;
 mod protocol;
@@ -43,7 +43,7 @@ fn start(cx: &Context) {
     let store = store::start(cx);
     session::start(&local);
     mesh::start(&local);
-    doctor::start(&local);
+    network_checks::start(&local);
     black_hole::start(&local);
     public::start(&local, &store);
 

@@ -3,8 +3,8 @@
 use crate::Failure;
 use crate::output::{Cell, Column, Output, Table, sanitise};
 use owo_colors::Style;
+use peermon_api::doctor::RunDoctor;
 use peermon_api::{Connection, ConnectionExt};
-use peermon_paths::api::RunDoctor;
 
 /// Checks `node`, or this node. `rtt_seconds` is the longest round trip to size TCP buffers for.
 pub(super) fn run(

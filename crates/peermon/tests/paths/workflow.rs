@@ -2,6 +2,7 @@
 
 use super::fixture::{A, B, Lab, assert_fails, link};
 use anyhow::{Context, Result, ensure};
+use peermon_api::doctor::DoctorReport;
 use peermon_api::{ConnectionExt, Event, Next, State, Subscription, WatchEvents};
 use peermon_diagnosis::{Report, Verdict, export};
 use peermon_paths::api::*;
