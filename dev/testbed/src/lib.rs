@@ -6,6 +6,7 @@
 //! - [`Cluster`] runs a daemon on every host.
 //! - [`LoopbackCluster`] runs daemons on loopback, which needs no privileges.
 //! - [`ReferenceServer`] runs Prometheus or Alertmanager, and [`Process`] any other program.
+//! - [`fake::FakeService`] stands in for a daemon in tests of frontends and commands.
 //! - [`eventually`] polls for a state, so that tests need no fixed sleeps. [`wait_for`] polls often
 //!   enough to measure a delay.
 //!
@@ -31,6 +32,7 @@ mod cluster;
 mod containers;
 mod daemon;
 mod disk;
+pub mod fake;
 mod http;
 mod impair;
 mod loopback;

@@ -1,18 +1,14 @@
 //! Tests the client against the real HTTP server and against misbehaving servers.
 #![allow(clippy::unwrap_used)]
 
-#[path = "../../../frontends/http/tests/http/fake.rs"]
-#[allow(dead_code)]
-mod fake;
-
 #[path = "../../../frontends/http/tests/http/backend.rs"]
 mod backend;
 
 use backend::{Count, Echo, backend};
-use fake::FakeService;
 use peermon_api::*;
 use peermon_client::{Client, Target, Timeouts, limits};
 use peermon_http::{Config, Server};
+use peermon_testbed::fake::FakeService;
 use proptest::prelude::*;
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -49,7 +45,7 @@ struct TestEnv {
 }
 
 fn setup(token: Option<&str>) -> TestEnv {
-    let fake = FakeService::new();
+    let fake = FakeService::echoing();
     let tcp = vec![([127, 0, 0, 1], 0).into()];
     let server = Server::start(
         Config {

@@ -1,20 +1,10 @@
 use super::*;
 use crate::limits::{REQUEST_BYTES_MAX, SRV_TARGETS_MAX};
 use hickory_proto::op::{OpCode, Query};
-use peermon_api::{
-    BestNode, BestQuery, BestResponse, FactValue, NodeView, NodesQuery, RankBy, State,
-};
+use peermon_api::{BestNode, BestResponse, FactValue, NodeView, RankBy, State};
+use peermon_testbed::fake::FakeService;
 use proptest::prelude::*;
-use std::sync::Mutex;
-
-/// A fixed cluster whose ranking rotates on each call.
-#[derive(Debug, Default)]
-struct FakeService {
-    nodes: Vec<NodeView>,
-    best: Vec<&'static str>,
-    rankings: Mutex<u32>,
-    broken: bool,
-}
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 fn view(name: &str, id: u8, state: State, addresses: &[&str]) -> NodeView {
     NodeView {
@@ -40,64 +30,50 @@ fn view(name: &str, id: u8, state: State, addresses: &[&str]) -> NodeView {
     }
 }
 
-impl FakeService {
-    fn cluster() -> FakeService {
-        let nodes = vec![
-            view(
-                "alpha",
-                1,
-                State::Alive,
-                &["10.0.0.1:19810", "[fd00::1]:19810", "[fe80::1]:19810"],
-            ),
-            view("Beta", 2, State::Suspect, &["10.0.0.2:7000"]),
-            view("gone", 3, State::Down, &["10.0.0.3:19810"]),
-            view("web.rack1", 4, State::Alive, &["[fd00::4]:19810"]),
-            view("twin", 5, State::Alive, &["10.0.0.5:19810"]),
-            view("twin", 6, State::Alive, &["10.0.0.6:19810"]),
-            view("best", 7, State::Alive, &["10.0.0.7:19810"]),
-            view("odd..name", 8, State::Alive, &["10.0.0.8:19810"]),
-        ];
-        FakeService {
-            nodes,
-            best: vec!["alpha", "Beta", "web.rack1"],
-            ..FakeService::default()
-        }
-    }
-
-    fn large(n: usize) -> FakeService {
-        let name = |i: usize| format!("a-node-with-a-rather-long-name-{i}");
-        let nodes = (0..n).map(|i| {
-            view(
-                &name(i),
-                i as u8 + 1,
-                State::Alive,
-                &["10.0.0.1:1", "[fd00::1]:1"],
-            )
-        });
-        let nodes: Vec<_> = nodes.collect();
-        let best = (0..n).map(|i| &*name(i).leak()).collect();
-        FakeService {
-            nodes,
-            best,
-            ..FakeService::default()
-        }
-    }
+fn cluster() -> FakeService {
+    cluster_with_best(vec!["alpha", "Beta", "web.rack1"])
 }
 
-impl ClusterTable for FakeService {
-    fn nodes(&self, _: &NodesQuery) -> Result<Vec<NodeView>, Error> {
-        if self.broken {
-            Err(Error::Unavailable("stopping".into()))
-        } else {
-            Ok(self.nodes.clone())
-        }
-    }
+fn cluster_with_best(best: Vec<&'static str>) -> FakeService {
+    let nodes = vec![
+        view(
+            "alpha",
+            1,
+            State::Alive,
+            &["10.0.0.1:19810", "[fd00::1]:19810", "[fe80::1]:19810"],
+        ),
+        view("Beta", 2, State::Suspect, &["10.0.0.2:7000"]),
+        view("gone", 3, State::Down, &["10.0.0.3:19810"]),
+        view("web.rack1", 4, State::Alive, &["[fd00::4]:19810"]),
+        view("twin", 5, State::Alive, &["10.0.0.5:19810"]),
+        view("twin", 6, State::Alive, &["10.0.0.6:19810"]),
+        view("best", 7, State::Alive, &["10.0.0.7:19810"]),
+        view("odd..name", 8, State::Alive, &["10.0.0.8:19810"]),
+    ];
+    rotating(nodes, best)
+}
 
-    fn best(&self, query: &BestQuery) -> Result<BestResponse, Error> {
-        let mut rankings = self.rankings.lock().expect("not poisoned");
-        *rankings += 1;
+fn large(n: usize) -> FakeService {
+    let name = |i: usize| format!("a-node-with-a-rather-long-name-{i}");
+    let nodes = (0..n).map(|i| {
+        view(
+            &name(i),
+            i as u8 + 1,
+            State::Alive,
+            &["10.0.0.1:1", "[fd00::1]:1"],
+        )
+    });
+    let nodes: Vec<_> = nodes.collect();
+    let best = (0..n).map(|i| &*name(i).leak()).collect();
+    rotating(nodes, best)
+}
+
+/// Returns a cluster whose ranking rotates on each call.
+fn rotating(nodes: Vec<NodeView>, names: Vec<&'static str>) -> FakeService {
+    let calls = AtomicUsize::new(1);
+    FakeService::with_ranking(nodes, move |nodes, query| {
         let best_node = |name: &&str| {
-            let n = self.nodes.iter().find(|n| n.name == **name).expect("known");
+            let n = nodes.iter().find(|n| n.name == **name).expect("known");
             BestNode {
                 name: n.name.clone(),
                 id: n.id.clone(),
@@ -109,20 +85,20 @@ impl ClusterTable for FakeService {
                 age_seconds: 0.5,
             }
         };
-        let mut best: Vec<_> = self.best.iter().map(best_node).collect();
+        let mut best: Vec<_> = names.iter().map(best_node).collect();
         if !best.is_empty() {
-            let offset = *rankings as usize % best.len();
+            let offset = calls.fetch_add(1, Ordering::Relaxed) % best.len();
             best.rotate_left(offset);
         }
         if query.by == RankBy::Mem {
             best.reverse();
         }
         best.truncate(query.n);
-        Ok(BestResponse {
+        BestResponse {
             best,
             ..BestResponse::default()
-        })
-    }
+        }
+    })
 }
 
 fn runtime() -> tokio::runtime::Handle {
@@ -232,7 +208,7 @@ fn services_have_srv_and_address_records() {
         "web" => vec![target(2, 80), target(3, 80), target(1, 81), target(1, 82)],
         _ => Vec::new(),
     };
-    let mut responder = new_responder(FakeService::cluster()).with_services(Some(Arc::new(lookup)));
+    let mut responder = new_responder(cluster()).with_services(Some(Arc::new(lookup)));
 
     let srv = "5 0 1 80 Beta.Cluster.Example.org., 5 1 1 81 alpha.Cluster.Example.org., \
                5 2 1 82 alpha.Cluster.Example.org.";
@@ -256,7 +232,7 @@ fn services_have_srv_and_address_records() {
 fn each_name_and_type_resolves_as_documented() {
     use RecordType as T;
     use ResponseCode::{NXDomain, NoError, Refused};
-    let mut responder = new_responder(FakeService::cluster());
+    let mut responder = new_responder(cluster());
     let responder = &mut responder;
     check(
         responder,
@@ -444,7 +420,7 @@ fn each_name_and_type_resolves_as_documented() {
 
 #[test]
 fn best_follows_the_ranking_and_skips_down_nodes() {
-    let mut responder = new_responder(FakeService::cluster());
+    let mut responder = new_responder(cluster());
     let mut best = |name: &str, now: Instant| {
         let message = exchange(
             &mut responder,
@@ -483,10 +459,7 @@ fn best_follows_the_ranking_and_skips_down_nodes() {
         "10.0.0.2 10.0.0.1"
     );
 
-    let mut none = new_responder(FakeService {
-        best: vec![],
-        ..FakeService::cluster()
-    });
+    let mut none = new_responder(cluster_with_best(vec![]));
     check(
         &mut none,
         "best.cluster.example.org.",
@@ -496,10 +469,7 @@ fn best_follows_the_ranking_and_skips_down_nodes() {
     );
 
     // A node can go down after it was ranked.
-    let mut gone = new_responder(FakeService {
-        best: vec!["gone", "alpha"],
-        ..FakeService::cluster()
-    });
+    let mut gone = new_responder(cluster_with_best(vec!["gone", "alpha"]));
     check(
         &mut gone,
         "best.cluster.example.org.",
@@ -511,10 +481,7 @@ fn best_follows_the_ranking_and_skips_down_nodes() {
 
 #[test]
 fn srv_targets_resolve_to_exactly_one_node() {
-    let mut responder = new_responder(FakeService {
-        best: vec!["twin", "best", "Beta", "odd..name"],
-        ..FakeService::cluster()
-    });
+    let mut responder = new_responder(cluster_with_best(vec!["twin", "best", "Beta", "odd..name"]));
     let message = exchange(
         &mut responder,
         &question("_peermon._tcp.cluster.example.org.", RecordType::SRV),
@@ -560,7 +527,7 @@ fn srv_targets_resolve_to_exactly_one_node() {
 
 #[test]
 fn large_responses_are_truncated_only_on_udp() {
-    let mut responder = new_responder(FakeService::large(16));
+    let mut responder = new_responder(large(16));
     responder.zone.answers = 16;
     let mut sized = |payload: Option<u16>, transport: Transport, kind, name: &str| {
         let mut message = question(name, kind);
@@ -621,7 +588,7 @@ fn large_responses_are_truncated_only_on_udp() {
 
 #[test]
 fn invalid_requests_get_minimal_error_responses() {
-    let mut responder = new_responder(FakeService::cluster());
+    let mut responder = new_responder(cluster());
     let base = question("best.cluster.example.org.", RecordType::A);
     let mut code = |change: &dyn Fn(&mut Message)| {
         let mut message = base.clone();
@@ -729,10 +696,9 @@ fn invalid_requests_get_minimal_error_responses() {
         ResponseCode::FormErr
     );
 
-    let mut broken = new_responder(FakeService {
-        broken: true,
-        ..FakeService::cluster()
-    });
+    let mut fake = cluster();
+    fake.failure = Some(Error::Unavailable("stopping".into()));
+    let mut broken = new_responder(fake);
     assert_eq!(
         exchange(&mut broken, &base, Transport::Udp, at(0)).response_code,
         ResponseCode::ServFail
@@ -774,7 +740,7 @@ fn mutated_request() -> impl Strategy<Value = Vec<u8>> {
 
 fn check_response(bytes: &[u8]) -> Result<(), TestCaseError> {
     for transport in [Transport::Udp, Transport::Tcp] {
-        let mut responder = new_responder(FakeService::cluster());
+        let mut responder = new_responder(cluster());
         if let Some(response) = responder.respond(bytes, transport, at(0), 7) {
             prop_assert!(
                 transport == Transport::Tcp || response.len() <= usize::from(UDP_BYTES_MAX)
@@ -813,8 +779,8 @@ fn rate_limited_client_can_retry_over_tcp() {
         allow: peermon_model::AllowList(vec![]),
         rate_max: 1,
     };
-    let server = crate::Server::start(&config, Arc::new(FakeService::cluster()), None, &runtime())
-        .expect("a port");
+    let server =
+        crate::Server::start(&config, Arc::new(cluster()), None, &runtime()).expect("a port");
     let address = server.addresses()[0];
     let request = question("alpha.cluster.example.org.", RecordType::A)
         .to_vec()
@@ -864,7 +830,7 @@ fn ipv4_and_ipv6_wildcards_can_share_a_port() {
         rate_max: 0,
     };
     assert_eq!(
-        crate::Server::start(&config, Arc::new(FakeService::cluster()), None, &runtime())
+        crate::Server::start(&config, Arc::new(cluster()), None, &runtime())
             .expect("both addresses should bind")
             .addresses()
             .len(),

@@ -1,8 +1,8 @@
 //! Tests with malformed, slow and excessive requests.
 
-use crate::fake::FakeService;
 use crate::harness::{Endpoint, Response, TestEnv, setup, setup_with, wait_until};
 use peermon_http::limits::{self, Timeouts};
+use peermon_testbed::fake::FakeService;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
@@ -101,7 +101,7 @@ fn oversized_requests_are_rejected() {
 
 #[test]
 fn slow_requests_time_out() {
-    let env = setup_with(FakeService::new(), None, short_timeouts());
+    let env = setup_with(FakeService::echoing(), None, short_timeouts());
     for endpoint in env.endpoints() {
         Response::parse(&endpoint.send_raw(b"GET /api/v1/no")).expect_error(408, "timeout");
         assert!(
@@ -137,7 +137,7 @@ fn truncated_body_is_rejected() {
 #[test]
 fn hung_call_does_not_block_other_requests() {
     let env = setup_with(
-        FakeService::new(),
+        FakeService::echoing(),
         None,
         Timeouts {
             call: Duration::from_millis(100),

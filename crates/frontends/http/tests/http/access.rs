@@ -1,7 +1,7 @@
 //! Tests of token authentication and `Host` validation.
-use crate::fake::FakeService;
 use crate::harness::{Response, setup, setup_with};
 use peermon_http::limits::Timeouts;
+use peermon_testbed::fake::FakeService;
 
 const PRIVILEGED_REQUESTS: &[(&str, &str)] = &[("/api/v1/echo", "{}")];
 
@@ -33,7 +33,7 @@ fn tcp_is_read_only_without_a_token() {
 #[test]
 fn token_is_required_on_tcp_except_for_healthz() {
     let env = setup_with(
-        FakeService::new(),
+        FakeService::echoing(),
         Some(crate::backend::TOKEN),
         Timeouts::default(),
     );
@@ -102,7 +102,7 @@ fn token_is_required_on_tcp_except_for_healthz() {
 #[test]
 fn peer_probe_is_not_counted_as_a_failed_login() {
     let env = setup_with(
-        FakeService::new(),
+        FakeService::echoing(),
         Some(crate::backend::TOKEN),
         Timeouts::default(),
     );

@@ -1,10 +1,10 @@
 //! A runtime, the table's endpoints and one of each other kind, for a server under test.
 
-use crate::fake::FakeService;
 use futures_util::{StreamExt, stream};
 use peermon_api::*;
 use peermon_http::Backend;
 use peermon_runtime::{Router, serve_table};
+use peermon_testbed::fake::FakeService;
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, LazyLock};
 use tokio::runtime::{Builder, Handle};

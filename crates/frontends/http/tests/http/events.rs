@@ -1,8 +1,8 @@
 //! Tests of the server-sent event streams.
-use crate::fake::FakeService;
 use crate::harness::{Stream, TestEnv, setup, setup_with, wait_until};
 use peermon_api::{Event, EventStream, LiveUpdate, State};
 use peermon_http::limits::{self, Timeouts};
+use peermon_testbed::fake::FakeService;
 use std::io::{BufRead, BufReader, Read};
 use std::time::Duration;
 
@@ -93,7 +93,7 @@ fn daemon_can_close_the_stream() {
 #[test]
 fn idle_stream_sends_keep_alives() {
     let env = setup_with(
-        FakeService::new(),
+        FakeService::echoing(),
         None,
         Timeouts {
             keep_alive: Duration::from_millis(20),
@@ -153,7 +153,7 @@ fn slow_subscriber_loses_events_without_delaying_others() {
 #[test]
 fn stalled_subscriber_is_disconnected() {
     let env = setup_with(
-        FakeService::new(),
+        FakeService::echoing(),
         None,
         Timeouts {
             write: Duration::from_millis(50),

@@ -1,9 +1,9 @@
 //! A test server and a minimal HTTP client that can send arbitrary bytes.
 
 use crate::backend::backend;
-use crate::fake::FakeService;
 use peermon_http::limits::Timeouts;
 use peermon_http::{Config, Server};
+use peermon_testbed::fake::FakeService;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
@@ -158,7 +158,7 @@ pub(crate) struct TestEnv {
 }
 
 pub(crate) fn setup() -> TestEnv {
-    setup_with(FakeService::new(), None, Timeouts::default())
+    setup_with(FakeService::echoing(), None, Timeouts::default())
 }
 
 pub(crate) fn setup_with(

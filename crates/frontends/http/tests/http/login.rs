@@ -1,13 +1,13 @@
 //! Tests of browser features: login, sessions, security headers and compression.
-use crate::fake::FakeService;
 use crate::harness::{Response, TestEnv, setup, setup_with};
 use peermon_http::{has_web_ui, limits};
+use peermon_testbed::fake::FakeService;
 
 const BROWSER: (&str, &str) = ("Accept", "text/html,application/xhtml+xml,*/*;q=0.8");
 
 fn start_with_token() -> TestEnv {
     setup_with(
-        FakeService::new(),
+        FakeService::echoing(),
         Some(crate::backend::TOKEN),
         limits::Timeouts::default(),
     )
@@ -152,7 +152,7 @@ fn anonymous_viewers_only_read_and_only_from_their_networks() {
             anonymous_viewers: vec![network.parse().unwrap()],
             ..peermon_http::Config::default()
         };
-        let backend = crate::backend::backend(FakeService::new());
+        let backend = crate::backend::backend(FakeService::echoing());
         let server = peermon_http::Server::start(config, backend).unwrap();
         let address = server.urls()[0].replace("http://", "");
         let mut stream = std::net::TcpStream::connect(address).unwrap();
@@ -345,7 +345,7 @@ fn index_serves_the_web_ui_only_to_browsers() {
 #[test]
 fn large_tcp_responses_are_compressed() {
     let many = (0..200)
-        .map(|i| crate::fake::node(&format!("node{i}"), 'a', peermon_api::State::Alive))
+        .map(|i| peermon_testbed::fake::node(&format!("node{i}"), 'a', peermon_api::State::Alive))
         .collect();
     let env = setup_with(
         FakeService::with_nodes(many),

@@ -2,7 +2,6 @@
 #![allow(clippy::unwrap_used)]
 
 mod backend;
-mod fake;
 mod harness;
 
 mod abuse;

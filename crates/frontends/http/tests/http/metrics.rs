@@ -1,8 +1,8 @@
 //! Tests of the Prometheus endpoints.
-use crate::fake::{FakeService, node};
 use crate::harness::{Endpoint, TestEnv, setup, setup_with, wait_until};
 use peermon_api::{NodeView, State};
 use peermon_http::limits::Timeouts;
+use peermon_testbed::fake::{FakeService, node};
 use peermon_testbed::{Listen, ReferenceServer, require_program};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;

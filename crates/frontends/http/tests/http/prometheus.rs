@@ -1,7 +1,6 @@
 //! The translation between the Prometheus API and the daemon's endpoints.
 
 use crate::backend::{TOKEN, backend};
-use crate::fake::FakeService;
 use crate::harness::{Endpoint, Response, wait_until};
 use parking_lot::Mutex;
 use peermon_api::prometheus::{self, EvaluateAsPrometheus, PrometheusResult};
@@ -11,6 +10,7 @@ use peermon_http::limits::QUERIES_MAX;
 use peermon_http::{Backend, Config, Server};
 use peermon_model::{Kind, Labels, Timestamp, Unit};
 use peermon_runtime::Router;
+use peermon_testbed::fake::FakeService;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -49,7 +49,7 @@ impl Api {
         };
         let backend = Backend {
             endpoints: Arc::new(router),
-            ..backend(FakeService::new())
+            ..backend(FakeService::echoing())
         };
         let server = Server::start(config, backend).unwrap();
         let address = server.urls()[0].trim_start_matches("http://").parse();
@@ -99,6 +99,8 @@ async fn evaluate(calls: Arc<Calls>, _: Caller, request: Evaluate) -> Result<Eva
         labels: labels("instance", node),
         unit: Unit::None,
         points: vec![(time, f64::INFINITY)],
+        kind: None,
+        bands: Vec::new(),
     };
     Ok(Evaluation {
         incomplete: Vec::new(),
@@ -109,6 +111,8 @@ async fn evaluate(calls: Arc<Calls>, _: Caller, request: Evaluate) -> Result<Eva
         warnings: vec!["c did not answer".into()],
         infos: vec!["a remark".into()],
         unanswered: Vec::new(),
+        from: None,
+        step: None,
     })
 }
 

@@ -1,8 +1,8 @@
 //! Tests of server startup and shutdown.
 use crate::backend::backend;
-use crate::fake::FakeService;
 use crate::harness::{Endpoint, TIMEOUT, TempDir, setup, wait_until};
 use peermon_http::{Config, Server, StartError};
+use peermon_testbed::fake::FakeService;
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -17,7 +17,7 @@ fn start(tcp: &[&str], unix: Option<&Path>, token: Option<&str>) -> Result<Serve
             token: token.map(Into::into),
             ..Config::default()
         },
-        backend(FakeService::new()),
+        backend(FakeService::echoing()),
     )
 }
 
