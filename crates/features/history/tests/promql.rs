@@ -487,22 +487,29 @@ async fn new_series_are_found_before_gossip_announces_them() {
 }
 
 #[tokio::test]
-async fn first_query_over_all_instances_finds_a_target_before_gossip_announces_it() {
-    let mut fixture = Fixture::new(2);
-    let start = ago(100, 10);
-    let request = range("g", start, start + 60, 10);
+async fn first_query_finds_a_series_before_gossip_announces_it() {
+    let check = async |instance, text| {
+        let mut fixture = Fixture::new(2);
+        let start = ago(100, 10);
+        let request = range(text, start, start + 60, 10);
 
-    fixture.publish(1, "a", "g{job='web'}", [(start, 1.0)]);
-    eventually("the catalogue", async || {
-        fixture.compare(1, &request).await.ok()?;
-        (fixture.cost(1, &instant("other{instance='a'}", None)).await == [0; 3]).then_some(())
-    })
-    .await;
-    fixture
-        .cluster
-        .edit_record(1, |record| record.extensions.clear());
+        fixture.publish(0, instance, "g{job='old'}", [(start, 1.0)]);
+        fixture.publish(1, instance, "g{job='web'}", [(start, 1.0)]);
+        eventually("the catalogues", async || {
+            fixture.compare(1, &request).await.ok()?;
+            // Only the members evaluate, and no survey comes first.
+            (fixture.cost(1, &instant("other", None)).await == [2, 0, 0]).then_some(())
+        })
+        .await;
+        fixture
+            .cluster
+            .edit_record(1, |record| record.extensions.clear());
 
-    assert_eq!(fixture.check(0, &request).await.warnings, [""; 0]);
+        assert_eq!(fixture.check(0, &request).await.warnings, [""; 0]);
+    };
+    check("a", "g").await;
+    check("a", "g{instance='a'}").await;
+    check("n0", "g{instance='n0'}").await;
 }
 
 #[tokio::test]

@@ -3,13 +3,13 @@
 //! A node's [`Catalogue`] comes on a stream that ends when it changes, like a callback in AFS (Howard et al., 1988).
 
 use super::choice::Choice;
-use super::copies::PROBE_TIMEOUT;
+
 use super::distribute::DIRECT_NODES_MAX;
 use super::need::Need;
 use super::runs;
 use super::scope::Scope;
 use super::task::SILENCE_MAX;
-use crate::recording::holdings::{Catalogue, Seen, WatchCatalogue};
+use crate::recording::holdings::{Catalogue, WatchCatalogue};
 use crate::replication::ring;
 use futures_util::{FutureExt, StreamExt, future};
 use parking_lot::Mutex;
@@ -42,14 +42,11 @@ pub(super) struct Places {
     pub(super) nodes: BTreeSet<NodeId>,
     /// The named instances that catalogues list, but only with other jobs or metrics.
     pub(super) without_series: BTreeSet<String>,
-    /// Whether some series must be on a node that has not been consulted, if they exist.
-    is_in_doubt: bool,
 }
 
 /// An instance in one job of a catalogue.
 struct Listed<'a> {
     instance: &'a String,
-    seen: &'a Seen,
     job: &'a str,
     node: NodeId,
     is_copy: bool,
@@ -76,39 +73,17 @@ impl Places {
             );
         }
 
-        let mut nodes = holders.clone();
+        // Any node may have begun to record a series that gossip has not announced yet.
+        let mut nodes = BTreeSet::from_iter(ring::live_nodes(&scope.table));
+        if nodes.len() > DIRECT_NODES_MAX || (choice.is_about_hosts && !choice.has_others()) {
+            let kept = catalogues.0.lock();
+            nodes.retain(|node| kept.contains_key(node));
+        }
+        nodes.extend(holders);
         nodes.insert(scope.table.me);
-        if choice.is_open && choice.live.len() <= DIRECT_NODES_MAX {
-            // These are asked in any case, and may have a target that gossip has not announced yet.
-            nodes.extend(choice.live.values());
-        }
-        nodes.extend(
-            catalogues
-                .0
-                .lock()
-                .keys()
-                .filter(|id| scope.table.node(id).is_some_and(is_live)),
-        );
-        let within = |limit| deadline.min(Instant::now() + limit);
-        let mut consulted = catalogues
-            .consult(scope, nodes, within(SILENCE_MAX), failed)
-            .await;
-        consulted.retain(|node, catalogue| catalogue.is_some() || holders.contains(node));
-        let places = Places::new(scope, choice, needs, &consulted);
-        if !places.is_in_doubt {
-            return places;
-        }
 
-        let mut others = BTreeSet::from_iter(ring::live_nodes(&scope.table));
-        if others.len() > DIRECT_NODES_MAX {
-            return places;
-        }
-        others.retain(|node| !consulted.contains_key(node) && !failed.contains_key(node));
-        consulted.extend(
-            catalogues
-                .consult(scope, others, within(PROBE_TIMEOUT), failed)
-                .await,
-        );
+        let deadline = deadline.min(Instant::now() + SILENCE_MAX);
+        let consulted = catalogues.consult(scope, nodes, deadline, failed).await;
         Places::new(scope, choice, needs, &consulted)
     }
 
@@ -137,12 +112,10 @@ impl Places {
         all.retain(|one| jobs.contains(one.job) || unlisted.may_contain(one.instance));
         all.sort_by_key(|one| one.instance);
 
-        let mut named_count = 0;
         for group in all.chunk_by(|a, b| a.instance == b.instance) {
             let Listed { instance, node, .. } = group[0];
-            named_count += usize::from(places.without_series.remove(instance));
+            places.without_series.remove(instance);
             places.nodes.extend(group.iter().map(|one| one.node));
-            places.is_in_doubt |= lacks_next_poller(group);
 
             let is_sole = group.iter().all(|one| one.node == node && !one.is_copy);
             if is_sole && choice.is_other(instance) && !unlisted.may_contain(instance) {
@@ -154,7 +127,7 @@ impl Places {
                 names.get_or_insert_default().push(instance.clone());
             }
         }
-        places.is_in_doubt |= named_count < choice.named.len();
+
         places
     }
 }
@@ -196,9 +169,8 @@ fn list<'a>(
             {
                 matching.insert(job);
             }
-            all.extend(found.into_iter().map(|(instance, seen)| Listed {
+            all.extend(found.into_iter().map(|(instance, _)| Listed {
                 instance,
-                seen,
                 job,
                 node,
                 is_copy,
@@ -206,13 +178,6 @@ fn list<'a>(
         }
     }
     (all, matching)
-}
-
-/// Returns whether a target of one instance has just been handed over, and its new poller is not among `entries`.
-fn lacks_next_poller(entries: &[Listed<'_>]) -> bool {
-    let current = || entries.iter().filter(|one| one.seen.is_current);
-    let is_polled = |job| current().any(|one| one.job == job && !one.seen.has_moved);
-    current().any(|one| one.seen.has_moved && !is_polled(one.job))
 }
 
 /// The catalogues that this node has fetched. Clones share them.

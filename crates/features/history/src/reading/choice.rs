@@ -22,6 +22,8 @@ pub(super) struct Choice {
     pub(super) named: BTreeSet<String>,
     /// Whether other instances can match, such as polled targets and former members.
     pub(super) is_open: bool,
+    /// Whether only built-in metrics are selected, and no source of the cluster could also supply them.
+    pub(super) is_about_hosts: bool,
     /// The names of all members in the scope, chosen or not.
     members: BTreeSet<String>,
     /// The time of the oldest sample that matters.
@@ -58,7 +60,10 @@ impl Choice {
             .into_iter()
             .filter(|name| !members.contains(*name) && is_chosen(name));
         let named = named.map(|name| if name.is_empty() { NO_INSTANCE } else { name });
+        let mut metrics = selectors.iter().map(|one| builtin.find(one.name()?));
         Choice {
+            is_about_hosts: scope.cx.movable_sources.borrow().is_empty()
+                && metrics.all(|metric| metric.is_some()),
             named: named.map(String::from).collect(),
             live,
             down,

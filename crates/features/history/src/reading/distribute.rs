@@ -294,22 +294,13 @@ impl Distribution<'_> {
 
     /// Returns the instances that a member was recording when it stopped, unless the query cannot select their series.
     fn last_targets(&self, name: &str) -> Summary {
-        let cx = &self.scope.cx;
-        let mut metrics = self
-            .needs
-            .iter()
-            .flat_map(|need| &need.selectors)
-            .map(|selector| selector.name());
-        let is_about_hosts = cx.movable_sources.borrow().is_empty()
-            && metrics
-                .all(|metric| metric.is_some_and(|metric| cx.bus.builtin().find(metric).is_some()));
         let mut targets = Summary::default();
         for node in self
             .scope
             .table
             .nodes
             .iter()
-            .filter(|node| !is_about_hosts && node.record.name.as_str() == name)
+            .filter(|node| !self.choice.is_about_hosts && node.record.name.as_str() == name)
         {
             targets.merge(&Holdings::since(node, peermon_runtime::now()));
         }

@@ -166,9 +166,7 @@ pub(crate) struct Job {
 pub(crate) struct Seen {
     /// No sample is later.
     last: Timestamp,
-    pub(crate) is_current: bool,
-    /// Whether the node has handed the target over to another.
-    pub(crate) has_moved: bool,
+    is_current: bool,
 }
 
 impl Held {
@@ -554,15 +552,6 @@ impl Index {
     /// Returns whether a point shows such a move.
     fn follow_moves(&mut self, point: &Point) -> bool {
         let series = &point.series;
-        if series.key.metric == SOURCE_UP
-            && let Some(job) = self.jobs.get_mut(series.key.label(JOB))
-            && let Some(seen) = job.instances.get_mut(&series.key.target)
-            && seen.has_moved != point.is_moved()
-        {
-            seen.has_moved = point.is_moved();
-            self.catalogue = None;
-        }
-
         let can_move =
             series.key.metric == SOURCE_UP || (is_result(series) && series.key.metric != "ALERTS");
         let is_move = can_move && (point.is_end() || series.id.0 > self.newest);
@@ -720,7 +709,6 @@ impl Seen {
         Seen {
             last,
             is_current: false,
-            has_moved: false,
         }
     }
 
