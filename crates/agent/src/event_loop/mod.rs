@@ -114,7 +114,7 @@ impl EventLoop {
 
         let now = clock::now();
         self.store.write(StateDir::restore);
-        self.seeds.store_peers(now, &self.node, &mut self.store);
+        self.seeds.store_peers(&self.node, &mut self.store);
         self.publisher.publish(now, &self.node);
         let roster = self.publisher.roster().encode(now);
         self.store_roster(roster);
@@ -431,7 +431,7 @@ impl EventLoop {
         self.enforce_policy(now);
         if self.node.engine().is_clock_exhausted(now) {
             tracing::error!("a member advanced the cluster clock to its limit; rejoining");
-            self.seeds.store_peers(now, &self.node, &mut self.store);
+            self.seeds.store_peers(&self.node, &mut self.store);
             self.restart_node(now);
         }
 

@@ -7,9 +7,9 @@ use crate::message::Message;
 use crate::net::resolve::{self, ResolvedSeed, Resolver};
 use crate::shared::Shared;
 use crate::state::PEERS_MAX;
-use peermon_model::{Instant, MemberState};
+use peermon_model::{Instant, Snapshot};
 use peermon_node::{Command, Node};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -152,13 +152,13 @@ impl Seeds {
     pub(super) fn tick(&mut self, now: Instant, node: &Node, store: &mut Store) {
         if self.next_store <= now {
             self.next_store = now + STORE_INTERVAL;
-            self.store_peers(now, node, store);
+            self.store_peers(node, store);
         }
     }
 
     /// Stores peer addresses for the next start, if they have changed.
-    pub(super) fn store_peers(&mut self, now: Instant, node: &Node, store: &mut Store) {
-        let peers = current_peers(now, node);
+    pub(super) fn store_peers(&mut self, node: &Node, store: &mut Store) {
+        let peers = current_peers(node, &self.shared.snapshot.load());
         if peers.is_empty() {
             return;
         }
@@ -183,23 +183,33 @@ fn contains(seeds: &[Seed], name: &str) -> bool {
 }
 
 /// Returns the addresses to store. Neighbours come first because they responded most recently.
-fn current_peers(now: Instant, node: &Node) -> Vec<SocketAddr> {
-    let snapshot = node.snapshot(now);
-    let alive = snapshot
+///
+/// Up to half are of members that are not running, most recently seen first. Gossip forgets those in a restart, so
+/// two sides of a partition, or workstations that were on at different times, would otherwise stay apart.
+fn current_peers(node: &Node, table: &Snapshot) -> Vec<SocketAddr> {
+    let others = table
         .nodes
         .iter()
-        .filter(|n| n.state == MemberState::Alive && n.record.id != node.id());
-    let mut peers: Vec<SocketAddr> = node.links().iter().map(|l| l.address).collect();
-    for address in alive.filter_map(|n| n.record.addresses.first()) {
-        if !peers.contains(address) {
-            peers.push(*address);
-        }
-        if peers.len() >= PEERS_MAX {
-            break;
-        }
+        .filter(|entry| entry.record.id != node.id() && !entry.hidden);
+    let (live, mut gone): (Vec<_>, Vec<_>) = others.partition(|entry| entry.state.is_live());
+    if live.is_empty() {
+        // The stored list may have an address that this node has yet to join.
+        return Vec::new();
     }
-    peers.truncate(PEERS_MAX);
-    peers
+    gone.sort_by_key(|entry| entry.in_state);
+    gone.truncate(PEERS_MAX / 2);
+
+    let neighbours = node.links().into_iter().map(|link| link.address);
+    let members = gone
+        .into_iter()
+        .chain(live)
+        .filter_map(|entry| entry.record.addresses.first().copied());
+    let mut seen = BTreeSet::new();
+    neighbours
+        .chain(members)
+        .filter(|address| seen.insert(*address))
+        .take(PEERS_MAX)
+        .collect()
 }
 
 fn same_addresses(a: &[SocketAddr], b: &[SocketAddr]) -> bool {

@@ -82,3 +82,8 @@ fn run(arguments: &[&str]) -> Result<String> {
 fn keep_firing_for_counts_from_a_recovery_that_a_partition_hid() -> Result<()> {
     run(&["scenarios/recovery-during-partition.toml"]).map(drop)
 }
+
+#[test]
+fn sides_of_a_partition_rejoin_after_a_power_failure() -> Result<()> {
+    run(&["scenarios/power-failure-in-partition.toml"]).map(drop)
+}
