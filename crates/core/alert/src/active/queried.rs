@@ -141,21 +141,6 @@ impl ActiveRule {
                 for by_query in [false, true] {
                     self.replay(round, request, &result, by_query, effects);
                 }
-                if self.duty == Duty::Owner {
-                    let waiting = self
-                        .targets
-                        .select(|progress| progress.is_in_query() && progress.is_waiting());
-                    let previous = std::mem::take(&mut result.previous);
-                    let recordings = self.written.inherit(
-                        request,
-                        Coverage::Only(waiting),
-                        previous,
-                        round.moment.wall,
-                    );
-                    effects
-                        .outputs
-                        .extend(recordings.into_iter().map(Output::Publish));
-                }
                 self.schedule.has_new_data = true;
             }
             self.catch_up(
@@ -164,6 +149,21 @@ impl ActiveRule {
                 &result,
                 effects,
             );
+            if request.is_takeover && self.duty == Duty::Owner {
+                let waiting = self
+                    .targets
+                    .select(|progress| progress.is_in_query() && progress.is_waiting());
+                let recordings = self.written.inherit(
+                    request,
+                    &Coverage::Only(waiting),
+                    result.previous,
+                    &self.tracker,
+                    round.moment.wall,
+                );
+                effects
+                    .outputs
+                    .extend(recordings.into_iter().map(Output::Publish));
+            }
         }
 
         let completeness = if is_partial {
