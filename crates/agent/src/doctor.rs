@@ -129,7 +129,7 @@ fn check_cluster(table: &Snapshot) -> Check {
     Check::new(
         "other nodes",
         live > 0 || down == 0,
-        format!("{live} alive, {down} down"),
+        format!("{live} up, {down} down"),
         "check that they run, and allow the gossip port over UDP in both directions",
     )
 }

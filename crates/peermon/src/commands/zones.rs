@@ -7,7 +7,7 @@ use peermon_api::{Connection, ConnectionExt, ListZones, ZoneView};
 ///
 /// The local zone comes first. Totals cover all nodes that are up; CPUS counts logical CPUs. LISTED
 /// is the number of those nodes known to this daemon: large clusters share only each zone's best
-/// nodes. A stale zone is unreachable and shows the last values received.
+/// nodes. A stale zone is unreachable and shows the last values received. DOWN includes stopped nodes.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:

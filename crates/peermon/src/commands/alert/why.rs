@@ -1,6 +1,6 @@
 use super::shared::text_cell;
 use crate::Failure;
-use crate::cli::{NodesArg, PeriodArgs};
+use crate::cli::{PeriodArgs, SubjectArg};
 use crate::clock::format_time;
 use crate::output::{Cell, Column, Output, Table, sanitise};
 use peermon_alerts::api::{AlertStep, ExplainAlert};
@@ -16,14 +16,14 @@ const DEFAULT_SECONDS: f64 = 86_400.0;
 #[command(after_help = "\
 Examples:
   peermon alert why node-down
-  peermon alert why filesystem-full --nodes node7 --since 7d")]
+  peermon alert why filesystem-full node7 --since 7d")]
 pub(super) struct Args {
     /// The name of the rule, or of its alerts
     name: String,
     #[command(flatten)]
     period: PeriodArgs,
     #[command(flatten)]
-    nodes: NodesArg,
+    nodes: SubjectArg,
     /// Print a JSON object: summary, steps (time, kind, by, text, repeats) and warnings
     #[arg(long)]
     json: bool,
@@ -36,7 +36,7 @@ pub(super) fn run(
 ) -> Result<(), Failure> {
     let story = client.call(&ExplainAlert {
         name: args.name,
-        nodes: args.nodes.set,
+        nodes: args.nodes.get().map(String::from),
         from: args.period.start.since,
         to: args.period.until,
         last: args.period.start.last_or(DEFAULT_SECONDS),
