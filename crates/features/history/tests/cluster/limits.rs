@@ -2,7 +2,7 @@
 
 use super::{
     Assignments, Progress, ReadTiers, TestResult, ago, one_sample, publish, query, register,
-    statement, values, wait_for_copy,
+    serve_empty_catalogue, statement, values, wait_for_copy,
 };
 use peermon_api::{Caller, Error, Role, Stream};
 use peermon_history::FEATURE;
@@ -69,6 +69,7 @@ async fn sql_reads_as_much_as_it_needs_and_stops_when_it_is_cancelled() -> TestR
     let cx = cluster.node(0);
     let series = register(&cluster.node(1), "app_x");
     cluster.node(1).router.peer_subscribe(&series, endless);
+    serve_empty_catalogue(&cluster.node(1));
     let references = Arc::strong_count(&series);
     let is_reading = || Arc::strong_count(&series) > references;
     let stopped = async || {

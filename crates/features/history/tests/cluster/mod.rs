@@ -10,10 +10,10 @@ mod reports;
 use futures_util::TryStreamExt;
 use peermon_api::query::{ChartValues, Evaluate, Evaluation};
 use peermon_api::select::Select;
-use peermon_api::{Error, JournalEvent, Route, Subscribe};
+use peermon_api::{Error, JournalEvent, Route, Stream, Subscribe};
 use peermon_history::api::SqlQuery;
 use peermon_model::Principal;
-use peermon_model::{Kind, Point, Series, SeriesKey, Timestamp, Unit, names};
+use peermon_model::{Kind, NodeId, Point, Series, SeriesKey, Timestamp, Unit, names};
 use peermon_runtime::testing::{Cluster, eventually};
 use peermon_runtime::{Context, SeriesSpec, now};
 use peermon_storage::{SeriesFilter, TierQuery, TieredSeries};
@@ -124,6 +124,28 @@ struct Assignments {}
 impl Subscribe for Assignments {
     type Item = Progress;
     const ROUTE: Route = Route::peer_binary("history/evaluate");
+}
+
+/// Makes a node without the feature say that it holds no other instances, so that its first work is the evaluation.
+fn serve_empty_catalogue(cx: &Context) {
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct WatchCatalogue {}
+
+    impl Subscribe for WatchCatalogue {
+        type Item = serde_json::Value;
+        const ROUTE: Route = Route::peer_binary("history/catalogue");
+    }
+
+    async fn serve(
+        (): (),
+        _: NodeId,
+        _: WatchCatalogue,
+    ) -> Result<Stream<serde_json::Value>, Error> {
+        let empty = json!({"own": {}, "copies": []});
+        Ok(Box::pin(futures_util::stream::iter([Ok(empty)])))
+    }
+
+    cx.router.peer_subscribe(&(), serve);
 }
 
 /// A message of the answer. Its variants have the names of the real ones.

@@ -1,8 +1,8 @@
 //! Selecting samples from live nodes and from the external store.
 
 use super::{
-    Assignments, Progress, TestResult, ago, one_sample, publish, query, register, select, values,
-    wait_for_copy,
+    Assignments, Progress, TestResult, ago, one_sample, publish, query, register, select,
+    serve_empty_catalogue, values, wait_for_copy,
 };
 use futures_util::StreamExt;
 use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive, ReadLog};
@@ -336,6 +336,7 @@ async fn peer_that_stalls_in_its_answer_is_named_and_does_not_fail_the_query() -
     let cluster = Cluster::new(2, &[Feature { start, ..FEATURE }]);
     let series = register(&cluster.node(1), "app_x");
     cluster.node(1).router.peer_subscribe(&series, stall);
+    serve_empty_catalogue(&cluster.node(1));
     publish(&cluster.node(0), "app_x", ago(5), &[1.0]).await;
 
     let response = cluster.node(0).call(&query("app_x")).await?;
