@@ -28,6 +28,9 @@ export interface Responses {
       alerts: Alert[];
       is_starting?: boolean;
       lost?: string[];
+      silenced_by?: {
+        [k: string]: string;
+      };
       unreachable: string[];
     };
     "alerts/preview": {
@@ -1784,7 +1787,7 @@ export interface IncompleteRecord {
 }
 export interface ResultSeries {
   bands?: (number | ("NaN" | "+Inf" | "-Inf" | "stale"))[][];
-  kind?: "gauge" | "counter" | null;
+  kind?: ("gauge" | "counter") | null;
   labels: {
     [k: string]: string;
   };
