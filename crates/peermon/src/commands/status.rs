@@ -189,7 +189,7 @@ fn describe_alerts(node: &str, service: &dyn Connection) -> String {
     } else if list.unreachable.iter().any(|name| name == node) {
         "unknown: they could not be fetched".into()
     } else {
-        "none firing".into()
+        "none firing on this node".into()
     }
 }
 
