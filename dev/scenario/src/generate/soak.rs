@@ -80,8 +80,10 @@ impl Soak {
         }
         rules::add_all(&mut scenario, &SHORT, random);
 
-        // Real daemons have further rules and sources, which must not affect messages or answers.
-        scenario.route.group_by = vec!["alertname".into()];
+        // In a group of several alerts, Alertmanager can send a message that has no news.
+        scenario.route.group_by = vec!["...".into()];
+
+        // Real daemons have further sources, which must not affect the answers.
         let mut grammar = grammar(&scenario, &SHORT);
         for matcher in grammar
             .metrics
