@@ -163,7 +163,14 @@ impl Fixture {
         ]
         .map(|name| (name, total(name)));
         let found = self.compare(index, request).await.expect("the same result");
-        assert_eq!(found.warnings, [""; 0]);
+        let table = self.cluster.node(index).host.table();
+        let is_any_gone = table.nodes.iter().any(|node| node.state.is_gone());
+        assert_eq!(
+            found.warnings.len(),
+            usize::from(is_any_gone),
+            "{:?}",
+            found.warnings
+        );
         before.map(|(name, count)| total(name) - count)
     }
 
@@ -454,6 +461,48 @@ async fn cost_for_one_host_does_not_grow_with_other_hosts_or_nodes() {
             .await;
     };
     future::join(check(2, 1), check(6, 200)).await;
+}
+
+#[tokio::test]
+async fn only_nodes_with_a_copy_are_asked_for_the_target_of_a_dead_poller() {
+    let mut fixture = Fixture::new(8);
+    let start = ago(100, 10);
+    fixture.publish(7, "a", "g{job='web'}", [(start, 1.0)]);
+    let has_copy = |cluster: &Cluster, index| {
+        cluster
+            .node(index)
+            .copies()
+            .iter()
+            .any(|copy| copy.name == "n7" && copy.since.is_some())
+    };
+    let holders = eventually("both copies", async || {
+        let holders = Vec::from_iter((0..7).filter(|index| has_copy(&fixture.cluster, *index)));
+        (holders.len() == 2).then_some(holders)
+    })
+    .await;
+    let poller = (0..7)
+        .find(|index| !holders.contains(index))
+        .expect("a node");
+    fixture.publish(poller, "a", "g{job='web',new='1'}", [(start + 30, 2.0)]);
+    let query = |text| range(text, start, start + 60, 15);
+    eventually("the copied sample", async || {
+        fixture.cluster.partition(&[]);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        fixture.cluster.partition(&[7]);
+        fixture.compare(0, &query("g")).await.ok()
+    })
+    .await;
+
+    // Each store is surveyed, and the new poller evaluates what they have found.
+    for (text, evaluations) in [("g{instance='a'}", 1), ("g{instance='a',new='2'}", 0)] {
+        eventually(text, async || {
+            let stores =
+                (0..7).filter(|index| *index == poller || has_copy(&fixture.cluster, *index));
+            let expected = stores.count() as u64 + evaluations;
+            (fixture.cost(0, &query(text)).await[0] == expected).then_some(())
+        })
+        .await;
+    }
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 //! The end of a copy is not the end of its node. A time is known only if a copy covers it, or if a running node has
 //! seen that the member was gone. Any other time is unknown: the member was neither down nor idle.
 
+use super::catalogues::Places;
 use super::copies::PROBE_TIMEOUT;
 use super::evaluator::Evaluator;
 use super::scope::Scope;
@@ -142,51 +143,42 @@ impl Absences {
         entries: &[UnansweredNode],
         start: Millis,
         mut others: BTreeSet<NodeId>,
+        places: &Places,
     ) -> Absences {
         let table = &scope.table;
-        let nodes = gone(
-            table,
-            &entries.iter().map(|entry| entry.node.clone()).collect(),
-        );
-        let mut all = BTreeMap::new();
-        for (name, node) in &nodes {
-            all.insert(
-                name.clone(),
-                (
-                    (now() - gone_for(&scope.evaluator, table, node)).as_millis(),
-                    Coverage::default(),
-                    Coverage::default(),
-                ),
-            );
-        }
+        let names = entries.iter().map(|entry| entry.node.clone()).collect();
+        let nodes = gone(table, &names).into_iter();
+        let mut all =
+            BTreeMap::from_iter(nodes.map(|(name, node)| (name, Findings::new(scope, node))));
 
-        let recent = all.iter().filter(|(_, (since, ..))| *since > start);
-        let names = Vec::from_iter(recent.map(|(name, _)| name.clone()));
+        let recent = all.iter().filter(|(_, found)| found.since > start);
+        let (names, authors): (Vec<_>, Vec<_>) = recent
+            .map(|(name, found)| (name.clone(), found.node.record.id))
+            .unzip();
         if !names.is_empty() {
-            others.extend(ring::holders(table, &names));
+            let lacks_copies = |node: &NodeId| {
+                places
+                    .catalogue(*node)
+                    .is_some_and(|catalogue| !catalogue.authors().any(|id| authors.contains(id)))
+            };
+            let (witnesses, holders): (BTreeSet<_>, _) = ring::holders(table, &names)
+                .into_iter()
+                .partition(lacks_copies);
+            others.extend(holders);
             others.insert(table.me);
             let request = ListAbsences {
                 names: names.into_iter().collect(),
             };
-            let mut answers = scope.fan_out(others.into_iter().collect(), &request);
-            while let Some((_, answer)) = answers.next().await {
-                for (name, evidence) in answer.into_iter().flatten() {
-                    if let Some((since, copy, watched)) = all.get_mut(&name) {
-                        *since = (now() - evidence.gone_for).as_millis().max(0).min(*since);
-                        copy.merge(evidence.copy);
-                        watched.merge(evidence.watched);
-                    }
-                }
+            collect_evidence(scope, &request, &others, &mut all).await;
+
+            // A node without a copy can still have seen that the member was gone.
+            if all.values().any(|found| found.is_unknown_after(start)) {
+                collect_evidence(scope, &request, &(&witnesses - &others), &mut all).await;
             }
         }
 
-        let all = all.into_iter().zip(nodes.values());
-        Absences(
-            all.map(|((name, (since, copy, watched)), node)| {
-                (name, Absence::new(node, since, &copy, watched))
-            })
-            .collect(),
-        )
+        let all = all.into_iter().map(|(name, found)| (name, found.absence()));
+        Absences(all.collect())
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&Absence> {
@@ -224,12 +216,72 @@ pub(super) async fn explain_all(
     times: Range<Timestamp>,
 ) {
     let times = times.start.as_millis()..times.end.as_millis();
-    let absences = Absences::find(scope, entries, times.start, BTreeSet::new()).await;
+    let absences = Absences::find(
+        scope,
+        entries,
+        times.start,
+        BTreeSet::new(),
+        &Places::default(),
+    )
+    .await;
     entries.retain_mut(|entry| absences.explain(entry, &times));
 }
 
-impl Absence {
-    fn new(node: &NodeEntry, since: Millis, copy: &Coverage, mut known: Coverage) -> Absence {
+/// The combined evidence about one member.
+struct Findings<'a> {
+    node: &'a NodeEntry,
+    /// Some node has seen since this time that it is gone.
+    since: Millis,
+    copy: Coverage,
+    watched: Coverage,
+}
+
+async fn collect_evidence(
+    scope: &Scope,
+    request: &ListAbsences,
+    nodes: &BTreeSet<NodeId>,
+    all: &mut BTreeMap<String, Findings<'_>>,
+) {
+    let mut answers = scope.fan_out(nodes.iter().copied().collect(), request);
+    while let Some((_, answer)) = answers.next().await {
+        for (name, evidence) in answer.into_iter().flatten() {
+            if let Some(found) = all.get_mut(&name) {
+                found.since = (now() - evidence.gone_for)
+                    .as_millis()
+                    .max(0)
+                    .min(found.since);
+                found.copy.merge(evidence.copy);
+                found.watched.merge(evidence.watched);
+            }
+        }
+    }
+}
+
+impl<'a> Findings<'a> {
+    fn new(scope: &Scope, node: &'a NodeEntry) -> Self {
+        Findings {
+            node,
+            since: (now() - gone_for(&scope.evaluator, &scope.table, node)).as_millis(),
+            copy: Coverage::default(),
+            watched: Coverage::default(),
+        }
+    }
+
+    fn is_unknown_after(&self, time: Millis) -> bool {
+        self.absence()
+            .unknown
+            .iter()
+            .any(|period| period.end > time)
+    }
+
+    fn absence(&self) -> Absence {
+        let Findings {
+            node,
+            since,
+            ref copy,
+            ..
+        } = *self;
+        let mut known = self.watched.clone();
         // A whole copy ends within an interval of the announced stop. Gossip takes longer to find any other.
         let delay = if node.record.left {
             UP_INTERVAL

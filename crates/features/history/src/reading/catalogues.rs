@@ -40,8 +40,9 @@ pub(super) struct Places {
     pub(super) surveys: BTreeMap<NodeId, Option<Vec<String>>>,
     /// The nodes whose catalogues have anything for the query.
     pub(super) nodes: BTreeSet<NodeId>,
-    /// The named instances that catalogues list, but only with other jobs or metrics.
-    pub(super) without_series: BTreeSet<String>,
+    /// The named instances that catalogues list.
+    pub(super) listed: BTreeSet<String>,
+    consulted: Consulted,
 }
 
 /// An instance in one job of a catalogue.
@@ -69,7 +70,7 @@ impl Places {
                 scope,
                 choice,
                 needs,
-                &holders.into_iter().map(|node| (node, None)).collect(),
+                holders.into_iter().map(|node| (node, None)).collect(),
             );
         }
 
@@ -84,10 +85,15 @@ impl Places {
 
         let deadline = deadline.min(Instant::now() + SILENCE_MAX);
         let consulted = catalogues.consult(scope, nodes, deadline, failed).await;
-        Places::new(scope, choice, needs, &consulted)
+        Places::new(scope, choice, needs, consulted)
     }
 
-    fn new(scope: &Scope, choice: &Choice, needs: &[Need], consulted: &Consulted) -> Places {
+    /// Returns the catalogue of a node, if it has one and was consulted.
+    pub(super) fn catalogue(&self, node: NodeId) -> Option<&Catalogue> {
+        self.consulted.get(&node)?.as_deref()
+    }
+
+    fn new(scope: &Scope, choice: &Choice, needs: &[Need], consulted: Consulted) -> Places {
         let mut places = Places::default();
         let without_catalogue = consulted
             .iter()
@@ -102,19 +108,18 @@ impl Places {
             }
         }
 
-        let (mut all, jobs) = list(consulted, choice, needs);
+        let (mut all, jobs) = list(&consulted, choice, needs);
         let named = all
             .iter()
             .map(|one| one.instance)
             .filter(|name| choice.named.contains(*name));
-        places.without_series.extend(named.cloned());
+        places.listed.extend(named.cloned());
         // A poller without the metric matters too, because its run ends the series of another.
         all.retain(|one| jobs.contains(one.job) || unlisted.may_contain(one.instance));
         all.sort_by_key(|one| one.instance);
 
         for group in all.chunk_by(|a, b| a.instance == b.instance) {
             let Listed { instance, node, .. } = group[0];
-            places.without_series.remove(instance);
             places.nodes.extend(group.iter().map(|one| one.node));
 
             let is_sole = group.iter().all(|one| one.node == node && !one.is_copy);
@@ -128,7 +133,10 @@ impl Places {
             }
         }
 
-        places
+        Places {
+            consulted,
+            ..places
+        }
     }
 }
 

@@ -167,18 +167,24 @@ impl Distribution<'_> {
         let new = missing
             .iter()
             .filter(|node| !known.contains(&node.record.id));
-        let names = Vec::from_iter(new.map(|node| node.record.name.to_string()));
+        let (authors, names): (Vec<_>, Vec<_>) = new
+            .map(|node| (node.record.id, node.record.name.to_string()))
+            .unzip();
         if names.is_empty() || !self.choice.has_others() {
             return Ok(ids);
         }
 
         let earlier = self.holders.clone();
-        let holders = ring::holders(table, &names);
-        self.survey(
-            holders.into_iter().map(|node| (node, None)).collect(),
-            Origin::Any,
-        )
-        .await?;
+        let mut holders = ring::holders(table, &names);
+        // What a catalogue lists has been surveyed already.
+        holders.retain(|node| {
+            self.places
+                .catalogue(*node)
+                .is_none_or(|catalogue| authors.iter().any(|id| catalogue.has_unlisted_copy(*id)))
+        });
+        let only = (!self.choice.is_open).then(|| Vec::from_iter(self.choice.named.clone()));
+        let surveys = holders.into_iter().map(|node| (node, only.clone()));
+        self.survey(surveys.collect(), Origin::Any).await?;
 
         // The holders also list their replicas of members and of running pollers.
         let since = need::since(&self.needs);
@@ -271,7 +277,8 @@ impl Distribution<'_> {
             .flat_map(|entry| self.holders_of(&entry.node))
             .map(|holder| holder.node)
             .collect();
-        self.task.absences = Arc::new(Absences::find(&scope, &missing, start, others).await);
+        self.task.absences =
+            Arc::new(Absences::find(&scope, &missing, start, others, &self.places).await);
     }
 
     /// Returns the times at which the log of a member that is not running matters. Its own series end with it, but the
@@ -377,7 +384,24 @@ impl Distribution<'_> {
 
     /// Returns whether an instance is known, and no node has a series of it for the query.
     fn lacks_series(&self, name: &str) -> bool {
-        self.places.without_series.contains(name) && !self.with_series.contains(name)
+        self.places.listed.contains(name)
+            && !self.with_series.contains(name)
+            && !self
+                .failed
+                .keys()
+                .any(|node| self.places.nodes.contains(node))
+    }
+
+    /// Returns false if a node's catalogue has nothing for the query, and the authors of all its copies answer themselves.
+    fn may_have_remaining(&self, node: NodeId) -> bool {
+        let is_missing = |author: &NodeId| {
+            self.places.catalogue(*author).is_none() || self.failed.contains_key(author)
+        };
+        self.places.nodes.contains(&node)
+            || self
+                .places
+                .catalogue(node)
+                .is_none_or(|catalogue| catalogue.authors().any(is_missing))
     }
 
     fn fallback(&self, instances: &[String]) -> Assignment {
@@ -393,6 +417,7 @@ impl Distribution<'_> {
             });
             recorded.retain(|name| !self.lacks_series(name));
             nodes.extend(ring::holders(table, &recorded));
+            nodes.retain(|node| *node == table.me || self.may_have_remaining(*node));
             let known = instances.iter().flat_map(|name| self.holders_of(name));
             nodes.extend(known.map(|holder| holder.node));
             nodes.retain(|node| !self.failed.contains_key(node));

@@ -267,7 +267,7 @@ impl<'a> NodeStorage<'a> {
         });
         let mut parts = vec![(Origin::Own, only.clone())];
         match exposed {
-            _ if origin == Origin::Any => parts.push((Origin::Any, None)),
+            _ if origin == Origin::Any => parts.push((Origin::Any, only.clone())),
             targets if targets.is_empty() => {}
             targets => parts.push((Origin::Any, Some(targets))),
         }

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use peermon_api::{Call, Error, Route, Stream, Subscribe};
 use peermon_model::names::{JOB, NAME_LABEL, RECORD_LABEL, RULES_INSTANCE, SOURCE_UP};
 use peermon_model::{Extension, NodeId, Point, Principal, Selector, SeriesKey, Timestamp};
+use peermon_page_log::PageId;
 use peermon_runtime::{BatchReceiver, Context, blocking, is_live, now};
 use peermon_storage::{Listing, SeriesFilter, Store};
 use peermon_targets::{HeldJob, Holdings, ListHeld, Summary};
@@ -75,11 +76,23 @@ impl Subscribe for WatchCatalogue {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Catalogue {
     own: BTreeMap<String, Job>,
-    /// One entry for each copy that it serves in place of the author.
-    copies: Vec<BTreeMap<String, Job>>,
+    /// The copies that it serves in place of their authors.
+    copies: BTreeMap<NodeId, BTreeMap<String, Job>>,
+    /// The authors of the logs that have pages which `copies` does not describe.
+    unlisted: BTreeSet<NodeId>,
 }
 
 impl Catalogue {
+    /// Lists the authors of which the node has any page. One can appear twice.
+    pub(crate) fn authors(&self) -> impl Iterator<Item = &NodeId> {
+        self.copies.keys().chain(&self.unlisted)
+    }
+
+    /// Returns whether it has a page of this author that [`Catalogue::jobs`] leaves out.
+    pub(crate) fn has_unlisted_copy(&self, author: NodeId) -> bool {
+        self.unlisted.contains(&author)
+    }
+
     /// Lists the jobs with their names, and whether they are from a copy.
     pub(crate) fn jobs(&self) -> impl Iterator<Item = (&str, &Job, bool)> {
         let own = self
@@ -88,7 +101,7 @@ impl Catalogue {
             .map(|(name, job)| (name.as_str(), job, false));
         own.chain(
             self.copies
-                .iter()
+                .values()
                 .flatten()
                 .map(|(name, job)| (name.as_str(), job, true)),
         )
@@ -97,7 +110,7 @@ impl Catalogue {
     /// Estimates its memory, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         let jobs = self.jobs().map(|(name, job, _)| job.memory_bytes(name));
-        jobs.sum::<usize>() + size_of_val(self.copies.as_slice())
+        jobs.sum::<usize>() + (self.copies.len() + self.unlisted.len()) * NAME_BYTES
     }
 }
 
@@ -135,6 +148,10 @@ struct Index {
     jobs: BTreeMap<String, Job>,
     /// What the copies have that queries must read here, because their authors cannot serve it.
     copies: BTreeMap<NodeId, Index>,
+    /// In the index of a copy, the page that had arrived last when it was listed.
+    listed_page: Option<PageId>,
+    /// See [`Catalogue::unlisted`].
+    unlisted: BTreeSet<NodeId>,
     /// The metrics that rules have recorded from incomplete answers.
     incomplete: Summary,
     bytes: usize,
@@ -205,6 +222,9 @@ impl Held {
         cx.supervise("history holdings", &state, |(held, worker)| {
             held.follow_copies(worker)
         });
+        cx.supervise("history holdings", &state, |(held, worker)| {
+            held.follow_arrivals(worker)
+        });
         held
     }
 
@@ -224,9 +244,10 @@ impl Held {
                 own: index.jobs.clone(),
                 copies: index
                     .copies
-                    .values()
-                    .map(|copy| copy.jobs.clone())
+                    .iter()
+                    .map(|(author, copy)| (*author, copy.jobs.clone()))
                     .collect(),
+                unlisted: index.unlisted.clone(),
             })
         };
         index
@@ -457,16 +478,26 @@ impl Held {
             for (author, page) in &wanted {
                 // After a failure, the next review of the copies tries again.
                 if !listed.contains_key(author)
-                    && let Ok(copy) = self.read_log(&worker, Some(*author)).await
+                    && let Ok(mut copy) = self.read_log(&worker, Some(*author)).await
                 {
                     listed.insert(*author, *page);
+                    copy.listed_page = Some(*page);
                     self.0.index.lock().copies.insert(*author, copy);
                 }
             }
             let mut index = self.0.index.lock();
             index.copies.retain(|author, _| wanted.contains_key(author));
+            index.note_arrivals(&worker.arrivals().borrow());
             index.catalogue = None;
             self.advertise(&mut index);
+        }
+    }
+
+    async fn follow_arrivals(self, worker: Worker) {
+        let mut arrivals = worker.arrivals();
+        arrivals.mark_changed();
+        while arrivals.changed().await.is_ok() {
+            self.0.index.lock().note_arrivals(&arrivals.borrow());
         }
     }
 
@@ -549,6 +580,19 @@ impl Index {
         is_resumed || (self.bytes, self.incomplete) != before
     }
 
+    /// Finds the logs that have pages which are not listed.
+    fn note_arrivals(&mut self, arrivals: &Arrivals) {
+        let listed = |author| self.copies.get(author).and_then(|copy| copy.listed_page);
+        let newer = arrivals
+            .iter()
+            .filter(|(author, page)| listed(*author) != Some(**page));
+        let authors = newer.map(|(author, _)| author);
+        if authors.clone().ne(&self.unlisted) {
+            self.unlisted = authors.copied().collect();
+            self.catalogue = None;
+        }
+    }
+
     /// Returns whether a point shows such a move.
     fn follow_moves(&mut self, point: &Point) -> bool {
         let series = &point.series;
@@ -597,6 +641,7 @@ impl Index {
             stored.incomplete.merge(&self.incomplete);
         }
         stored.copies = std::mem::take(&mut self.copies);
+        stored.unlisted = std::mem::take(&mut self.unlisted);
         stored.recount();
         *self = stored;
     }

@@ -141,7 +141,7 @@ fn serve_empty_catalogue(cx: &Context) {
         _: NodeId,
         _: WatchCatalogue,
     ) -> Result<Stream<serde_json::Value>, Error> {
-        let empty = json!({"own": {}, "copies": []});
+        let empty = json!({"own": {}, "copies": {}, "unlisted": []});
         Ok(Box::pin(futures_util::stream::iter([Ok(empty)])))
     }
 
