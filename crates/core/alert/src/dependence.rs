@@ -26,6 +26,10 @@ impl Dependence {
         }
     }
 
+    pub(crate) fn reads_records(self) -> bool {
+        self.depth > 0
+    }
+
     /// Returns how long after its scheduled time a rule with this `interval` is evaluated. That has the effect of the
     /// order of rules in a Prometheus group, wherever they run. It is less than the interval.
     pub(crate) fn delay(self, interval: Duration) -> Duration {

@@ -39,6 +39,8 @@ pub struct EvaluateRule {
     pub(crate) irrelevant: BTreeSet<String>,
     /// How old the samples can be on which its result depends, also through recording rules.
     pub reach: Duration,
+    /// Whether it selects what another rule records.
+    pub reads_records: bool,
     pub(crate) has_unpolled: bool,
     /// The episodes without an evaluator that it is to decide. If there are none, it is for this node's targets.
     pub(crate) episodes: Vec<EpisodeId>,
@@ -99,6 +101,7 @@ impl EvaluateRule {
             windows: Vec::new(),
             irrelevant: BTreeSet::new(),
             reach: Duration::ZERO,
+            reads_records: false,
             has_unpolled: false,
             episodes: Vec::new(),
         }

@@ -234,7 +234,11 @@ impl<'a> Queries<'a> {
         inputs.partly_copied =
             copied_nodes(self.cx, &(unanswered - &inputs.copied), earliest).await?;
 
-        if inputs.copied != *unanswered && self.request.instances.is_some() {
+        // A poll shows which series a target has, but not which results rules will record from them.
+        if inputs.copied != *unanswered
+            && self.request.instances.is_some()
+            && !self.request.reads_records
+        {
             let up = self.limit(&Selector::named(UP)).to_promql();
             let polls = self
                 .evaluate(format!("max by (instance) (timestamp({up}))"), None)

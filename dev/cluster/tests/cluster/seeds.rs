@@ -87,3 +87,8 @@ fn keep_firing_for_counts_from_a_recovery_that_a_partition_hid() -> Result<()> {
 fn sides_of_a_partition_rejoin_after_a_power_failure() -> Result<()> {
     run(&["scenarios/power-failure-in-partition.toml"]).map(drop)
 }
+
+#[test]
+fn poll_does_not_show_that_a_recorded_series_has_ended() -> Result<()> {
+    run(&["scenarios/reboot-into-partition.toml"]).map(drop)
+}

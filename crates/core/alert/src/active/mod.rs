@@ -490,6 +490,7 @@ impl ActiveRule {
             request.is_active =
                 self.tracker.is_active() || request.past.is_some() || self.query_error.is_some();
             request.reach = round.dependence(&rule).reach;
+            request.reads_records = round.dependence(&rule).reads_records();
             if request.is_takeover {
                 request.reach = request
                     .reach

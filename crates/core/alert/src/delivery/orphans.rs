@@ -177,6 +177,7 @@ fn request(round: &Round<'_>, rule: &Arc<CompiledRule>, time: Timestamp) -> Eval
     let keep = Some(rule.rule().keep_firing_for.get()).filter(|keep| !keep.is_zero());
     EvaluateRule {
         reach: round.dependence(rule).reach + keep.unwrap_or_default(),
+        reads_records: round.dependence(rule).reads_records(),
         past: keep.and_then(|keep| Steps::between(rule, time - keep - 2 * rule.interval(), time)),
         has_unpolled: !round.placement.unpolled.is_empty(),
         ..EvaluateRule::present(rule, BTreeSet::new(), time)
