@@ -125,7 +125,7 @@ simulate: ## Run whole clusters under faults in virtual time; SEEDS=1..1000 (def
 	@"$(TARGET)/simulate/peermon-simulate" run $(if $(SEEDS),--seeds $(SEEDS),$(if $(OPTIONS),,--seeds 20$(COMMA)24)) $(OPTIONS)
 
 # The parts that `#[ignore = "release/PART: reason"]` can name. The test runner reads this line.
-TEST_PARTS := simulation ageing daemons network hardware packages recipes upgrade reference old-data lab
+TEST_PARTS := simulation ageing daemons network hardware packages recipes upgrade reference old-data lab month
 PARTS := $(TEST_PARTS) soak builds fuzz scenarios current-system current-reference current-old-data
 RELEASE_BUILD := $(if $(PEERMON),,build)
 RELEASE_BINARY := $(abspath $(or $(PEERMON),$(TARGET)/release/peermon))

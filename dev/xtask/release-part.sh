@@ -57,7 +57,12 @@ soak)
     ;;
 lab)
     # 50 daemons need the optimised build. LAB_DAY and LAB_NIGHT give the lengths in seconds.
-    cargo test --locked --profile simulate --workspace --test simulated -- --ignored lab::fifty
+    cargo test --locked --profile simulate --workspace --test simulated -- --ignored lab::fifty large::
+    ;;
+month)
+    # The simulator keeps the log in memory, and the descriptors of daemons that have crashed.
+    ulimit -n "$(ulimit -Hn)"
+    SIMULATE_LOG=${SIMULATE_LOG:-error} cargo test --locked --profile simulate --workspace --test simulated -- --ignored month::
     ;;
 builds)
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items --locked --quiet

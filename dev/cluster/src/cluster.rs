@@ -3,7 +3,7 @@
 use crate::disk::Disk;
 use crate::process::{End, Process};
 use crate::world::{MachineState, World, address};
-use crate::{Conditions, Site, Trace, elapsed, interpose, trace};
+use crate::{Conditions, Site, Trace, Usage, elapsed, interpose, trace};
 use anyhow::{Context as _, Result};
 use parking_lot::Mutex;
 use peermon_admin::api::{Invite, Join};
@@ -206,6 +206,15 @@ impl Cluster {
         format!("/proc/self/cwd/{}", node_name(node)).into()
     }
 
+    /// Lists the files in the state directory of a node.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node has never started.
+    pub fn files(&self, node: usize) -> Result<Vec<PathBuf>> {
+        Ok(crate::disk::files(&self.state_dir(node))?)
+    }
+
     /// Returns a client of the daemon that is running on `node`, if there is one.
     pub fn client(&self, node: usize) -> Option<Client> {
         let context = self.with_node(node, |node| Some(node.daemon.as_ref()?.context()))?;
@@ -284,6 +293,11 @@ pub struct Client {
 }
 
 impl Client {
+    /// Returns what this run of the daemon uses.
+    pub fn usage(&self) -> &Usage {
+        self.process.usage
+    }
+
     /// Calls an API endpoint as an administrator. Returns `None` if the daemon ends first.
     pub async fn call<R: Call + Sync>(
         &self,

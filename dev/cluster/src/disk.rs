@@ -79,7 +79,7 @@ fn entries(directory: &Path) -> io::Result<Vec<fs::DirEntry>> {
     Ok(entries)
 }
 
-fn files(directory: &Path) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut all = Vec::new();
     for entry in entries(directory)? {
         match entry.file_type()?.is_dir() {

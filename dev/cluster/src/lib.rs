@@ -14,9 +14,11 @@ mod process;
 mod runner;
 mod site;
 mod trace;
+mod usage;
 mod world;
 
 pub use cluster::{Client, Cluster, simulate};
 pub use runner::{Outcome, run};
 pub use trace::{Event, Trace};
+pub use usage::{TaggingAllocator, Usage};
 pub use world::{Conditions, EPOCH, Site, elapsed};

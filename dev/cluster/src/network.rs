@@ -74,6 +74,7 @@ async fn carry(
             () = &mut exited => {}
         }
         trace::note((from.node, to.node, segment.len()));
+        from.usage.add_sent(segment.len());
         cross(world, from.node, to.node).await;
         if to.has_ended() || (from.has_ended() && !from.has_closed_sockets()) {
             // Only a running machine can say that it no longer knows the connection.

@@ -1,6 +1,7 @@
 //! One run of a daemon, and the machine as it sees it.
 
 use crate::disk::Disk;
+use crate::usage::{self, Usage};
 use crate::world::{Conditions, World, node_at};
 use crate::{EPOCH, coroutine, elapsed, interpose, network, trace};
 use parking_lot::Mutex;
@@ -27,6 +28,8 @@ pub(crate) struct Process {
     pub(crate) world: Arc<World>,
     pub(crate) datagrams: Inbox<(Vec<u8>, SocketAddr)>,
     pub(crate) connections: Inbox<(Box<dyn Stream>, SocketAddr)>,
+    /// It is never freed, because blocks of memory refer to it.
+    pub(crate) usage: &'static Usage,
     this: Weak<Process>,
     started: Duration,
     agreed_boot_time: AtomicU64,
@@ -57,6 +60,7 @@ impl Process {
             world: Arc::clone(world),
             datagrams: Inbox::default(),
             connections: Inbox::default(),
+            usage: Box::leak(Box::default()),
             this: this.clone(),
             started: elapsed(),
             agreed_boot_time: AtomicU64::new(0),
@@ -89,6 +93,7 @@ impl Process {
 
     /// Runs `work` as a part of this process.
     pub(crate) fn enter<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> T {
+        usage::set_owner(self.usage);
         peermon_platform::enter(&(Arc::clone(self) as Arc<dyn Machine>), work)
     }
 
@@ -162,6 +167,7 @@ impl Machine for Process {
             return Poll::Pending;
         }
         trace::set_node(self.node);
+        usage::set_owner(self.usage);
         interpose::set_time(elapsed());
         Poll::Ready(())
     }
@@ -190,6 +196,7 @@ impl Machine for Process {
     }
 
     fn send_datagram(&self, to: SocketAddr, payload: &[u8]) {
+        self.usage.add_sent(payload.len());
         tokio::spawn(network::carry_datagram(
             Arc::clone(&self.world),
             self.node,
@@ -210,7 +217,11 @@ impl Machine for Process {
 
     fn connect(&self, to: SocketAddr) -> BoxFuture<io::Result<Box<dyn Stream>>> {
         let this = self.this.upgrade().expect("the caller has a reference");
-        Box::pin(network::connect(this, node_at(to)))
+        // The buffers are the kernel's, and the frozen tasks of a crashed peer keep them.
+        let mut connecting = Box::pin(network::connect(this, node_at(to)));
+        Box::pin(std::future::poll_fn(move |cx| {
+            usage::uncharged(|| connecting.as_mut().poll(cx))
+        }))
     }
 
     fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<(Box<dyn Stream>, SocketAddr)> {
@@ -224,7 +235,7 @@ impl Machine for Process {
 
     fn http(&self, request: HttpRequest) -> BoxFuture<io::Result<(u16, Vec<u8>)>> {
         trace::note((self.node, &request.url, &request.body));
-        let response = self.world.site.http(self.node, request);
+        let response = usage::uncharged(|| self.world.site.http(self.node, request));
         let latency = self.world.milliseconds(2..=40);
         Box::pin(async move {
             sleep(latency).await;

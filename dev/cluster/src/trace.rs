@@ -84,7 +84,8 @@ struct LogWriter;
 
 impl io::Write for LogWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        TRACE.with_borrow_mut(|trace| trace.log.push(event(&String::from_utf8_lossy(line))));
+        let add = |trace: &mut Trace| trace.log.push(event(&String::from_utf8_lossy(line)));
+        crate::usage::uncharged(|| TRACE.with_borrow_mut(add));
         Ok(line.len())
     }
 

@@ -3,5 +3,7 @@
 mod alerts;
 mod harness;
 mod lab;
+mod large;
+mod month;
 mod remote_write;
 mod seeds;

@@ -1,7 +1,7 @@
 //! Gives each simulation its own process.
 
 use std::cell::Cell;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 /// Tells a child process which of its test's simulations to run.
 const CASE_VARIABLE: &str = "SIMULATE_TEST_CASE";
@@ -26,13 +26,13 @@ pub(super) fn in_own_process(work: impl FnOnce()) {
     let output = Command::new("/proc/self/exe")
         .args(["--exact", test, "--include-ignored"])
         .env(CASE_VARIABLE, &case)
+        .stderr(Stdio::inherit())
         .output()
         .expect("the test can execute itself");
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(
         output.status.success() && stdout.contains("running 1 test"),
-        "case {case} ended with {}:\n{stdout}{}",
-        output.status,
-        String::from_utf8_lossy(&output.stderr)
+        "case {case} ended with {}:\n{stdout}",
+        output.status
     );
 }

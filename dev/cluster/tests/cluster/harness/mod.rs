@@ -29,6 +29,7 @@ use peermon_scenario::node_name;
 use serde_json::{Value, json};
 use site::{Host, Message, Notice, Receiver, ScriptedSite, WEBHOOK};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
@@ -63,6 +64,11 @@ pub(crate) fn run(size: usize, script: impl AsyncFnOnce(Sim) + Send) {
         size,
         Box::new(move |sim| async move { script(sim).await }.boxed_local()),
     );
+}
+
+/// Prints a measurement at once, even if the test passes.
+pub(crate) fn report(line: &str) {
+    writeln!(std::io::stderr(), "{line}").ok();
 }
 
 /// Lets virtual time pass.
@@ -119,6 +125,10 @@ impl Sim {
         self.cluster.state_dir(self.node(host)).join("alerts.jsonl")
     }
 
+    pub(crate) fn files(&self, host: usize) -> Vec<PathBuf> {
+        self.cluster.files(self.node(host)).expect("it has started")
+    }
+
     pub(crate) fn set_all_faulty(&self, is_faulty: bool) {
         self.hosts()
             .for_each(|host| self.host(host).is_faulty = is_faulty);
@@ -142,6 +152,7 @@ impl Sim {
     pub(crate) async fn restart(&self, host: usize) {
         let name = self.name(host);
         let mut options = vec![("name", name.as_str())];
+        options.extend(self.host(host).options);
         options.extend(
             self.host(host)
                 .is_ephemeral
@@ -221,7 +232,9 @@ impl Sim {
     pub(crate) async fn add_job(&self, name: &str, home: usize, mut fields: Value) {
         fields["kind"] = "prometheus".into();
         fields["job"] = name.into();
-        fields["interval"] = "5s".into();
+        if fields["interval"].is_null() {
+            fields["interval"] = "5s".into();
+        }
         fields["home"] = self.name(home).into();
         let source = serde_json::from_value(fields).expect("a valid job");
         self.administer(peermon_sources::api::AddSource {
@@ -448,6 +461,7 @@ impl Sim {
                 path_to_receiver: Path::Open,
                 reaches_targets: true,
                 is_ephemeral: false,
+                options: &[],
             });
             self.restart(host).await;
             let id = self.context(host).await.host.id();

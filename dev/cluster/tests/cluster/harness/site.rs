@@ -43,6 +43,8 @@ pub(crate) struct Host {
     pub(crate) reaches_targets: bool,
     /// Whether its daemon starts with the label `ephemeral=true`.
     pub(crate) is_ephemeral: bool,
+    /// Further options with which it starts.
+    pub(crate) options: &'static [(&'static str, &'static str)],
 }
 
 /// What happens to a connection.
