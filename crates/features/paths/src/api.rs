@@ -248,3 +248,38 @@ pub struct PathTicket {
     /// The end of its validity, in Unix seconds.
     pub expires: Timestamp,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_api::{Connection, ConnectionExt, Error, Next, Receive};
+
+    /// A daemon that answers every subscription with these items.
+    struct Replay(&'static [&'static str]);
+
+    impl Connection for Replay {
+        fn send(&self, route: &Route, _: Vec<u8>) -> Result<Vec<u8>, Error> {
+            Err(Error::NotFound(route.path.into()))
+        }
+
+        fn open(&self, _: &Route, _: Vec<u8>) -> Result<Receive, Error> {
+            let mut items = self.0.iter().map(|item| item.as_bytes().to_vec());
+            Ok(Box::new(move |_| {
+                Ok(items.next().map_or(Next::Closed, Next::Item))
+            }))
+        }
+    }
+
+    #[test]
+    fn event_of_a_later_version_is_skipped() -> Result<(), Error> {
+        let daemon = Replay(&[
+            r#"{"queued": {"position": 1}}"#,
+            r#"{"progress": {"done": 1, "total": 2, "step": "TCP"}}"#,
+        ]);
+
+        let stream = daemon.subscribe(&RunPathTest::default())?;
+        let events = stream.collect::<Result<Vec<_>, _>>()?;
+        assert!(matches!(events[..], [PathEvent::Progress { done: 1, .. }]));
+        Ok(())
+    }
+}

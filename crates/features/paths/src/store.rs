@@ -215,10 +215,56 @@ fn summarise(report: &Report) -> PathTestSummary {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+    use peermon_api::history::StoredEvents;
+    use peermon_diagnosis::Severity;
+    use peermon_runtime::testing::Cluster;
+    use serde_json::json;
+
+    /// Returns a test with the ID `7`, whose verdict and severity this version does not know.
+    async fn later_history((): (), _: Caller, _: StoredEventsQuery) -> Result<StoredEvents, Error> {
+        let report = Report::new("7".into(), now(), Measurements::default(), None);
+        let mut data = json!({"summary": summarise(&report), "report": report});
+        data["summary"]["verdict"] = "unstable".into();
+        data["report"]["verdict"] = "unstable".into();
+        data["report"]["findings"] = json!([{
+            "rule": "loss", "severity": "fatal", "domain": "network",
+            "summary": "", "evidence": [], "advice": "",
+        }]);
+        let event = JournalEvent {
+            time: report.time,
+            kind: KIND.into(),
+            node: "n0".into(),
+            message: String::new(),
+            data,
+        };
+        Ok(StoredEvents {
+            events: vec![event],
+            ..StoredEvents::default()
+        })
+    }
+
+    #[tokio::test]
+    async fn report_of_a_later_version_is_listed_and_shown() -> Result<(), Error> {
+        let cluster = Cluster::new(1, &[]);
+        let cx = cluster.node(0);
+        cx.router.call(&(), later_history);
+        start(&cx);
+
+        let listed = cx.call(&ListPathTests::default()).await?.tests;
+        assert_eq!(listed.len(), 1);
+        assert_eq!(listed[0].verdict, Verdict::Inconclusive);
+
+        let report = cx.call(&ShowPathTest { id: "7".into() }).await?;
+        assert_eq!(report.verdict, Verdict::Inconclusive);
+        assert_eq!(report.findings[0].severity, Severity::Warning);
+        Ok(())
+    }
+
     #[test]
     fn failed_transfers_are_not_the_usual_rate() {
         let rates = [Some(0.0), Some(0.0), None, Some(9e6)];
-        assert_eq!(super::usual_rate(rates.into_iter()), Some(9e6));
-        assert_eq!(super::usual_rate([Some(0.0)].into_iter()), None);
+        assert_eq!(usual_rate(rates.into_iter()), Some(9e6));
+        assert_eq!(usual_rate([Some(0.0)].into_iter()), None);
     }
 }

@@ -210,3 +210,20 @@ impl ServiceHealth {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_api::codec::decode_item;
+
+    #[test]
+    fn change_of_a_later_version_does_not_end_the_stream() {
+        let item = br#"{"event": "moved", "name": "api", "port": 80, "labels": {}, "owner": "ada",
+            "health": "healthy", "node": "a", "node_id": "1", "address": "10.0.0.1",
+            "drained": false}"#;
+
+        let change = decode_item::<WatchServices>(item).expect("a valid event");
+        assert_eq!(change.event, ServiceChange::Changed);
+        assert_eq!(change.instance.service.name, "api");
+    }
+}

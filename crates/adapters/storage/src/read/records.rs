@@ -252,3 +252,26 @@ impl Record {
         Some(event)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_api::ProcessView;
+    use peermon_model::WorkloadKind;
+
+    #[test]
+    fn process_in_a_workload_of_a_later_version_is_kept() {
+        let mut stored = json!(ProcessesResponse::default());
+        stored["processes"] = json!([ProcessView::default()]);
+        stored["processes"][0]["workload"] = json!({"kind": "sandbox", "id": "7"});
+        let list = ProcessList {
+            time: 0,
+            json: stored.to_string().into_bytes(),
+        };
+
+        let processes = list.decode().expect("a valid list").processes;
+        let workload = processes[0].workload.as_ref().expect("a workload");
+        assert_eq!(workload.kind, WorkloadKind::Service);
+        assert_eq!(workload.id, "7");
+    }
+}
