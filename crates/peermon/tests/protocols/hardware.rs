@@ -149,10 +149,7 @@ fn severe_fault_drains_the_node_in_slurm() -> Result<()> {
 
         eventually("the drain", || {
             let reasons = stdout(&mut slurm(&sinfo, "--noheader --format %T:%E"))?;
-            ensure!(
-                reasons.contains("peermon: memory controller mc0"),
-                "{reasons}"
-            );
+            ensure!(reasons.contains("peermon: mc0 ecc"), "{reasons}");
             Ok(())
         })
     })
