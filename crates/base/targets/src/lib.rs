@@ -49,6 +49,7 @@ impl Call for ListTargets {
 
 /// Describes the scrape jobs that this node knows, without anything that can be secret.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct GetScrapeSummary {}
 
 impl Call for GetScrapeSummary {

@@ -24,7 +24,7 @@ const ADDED_MAX: f64 = 1e12;
 
 /// Estimates how long a node can keep samples, and the disk space and memory that it needs.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub struct SizingQuery {
     /// The node's name or ID. Defaults to the local node.
     pub node: Option<String>,
