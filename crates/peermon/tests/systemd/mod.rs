@@ -49,6 +49,8 @@ cd "$dir/root"
 rm -rf etc/systemd/system/* usr/sbin/policy-rc.d usr/bin/peermon {etc,var/lib}/peermon
 # Leave out what the host starts in each login shell.
 rm -f root/.{bashrc,bash_profile,profile} etc/profile.d/*
+# The host's name server cannot be reached from here, which would fail the resolver probe.
+rm -f etc/resolv.conf
 printf '[Unit]\nWants=sysinit.target\n' > etc/systemd/system/only.target
 if [ -n "$program" ]; then
     cp "$packaging"/peermon{,-sleep}.service etc/systemd/system

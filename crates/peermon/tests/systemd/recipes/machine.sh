@@ -6,8 +6,6 @@ set -euo pipefail
 chmod 755 /sys/fs/cgroup
 systemctl start dbus
 printf '127.0.0.1 localhost\n%s\n' "$(cat /tmp/hosts)" >/etc/hosts
-# The name server of the host cannot be reached from here.
-rm -f /etc/resolv.conf
 
 chmod 600 /tmp/key
 ssh-keygen -y -f /tmp/key >/tmp/authorized
