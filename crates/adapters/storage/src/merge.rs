@@ -3,9 +3,9 @@
 use crate::error::Result;
 use crate::head::Head;
 use crate::page::{Author, NewFile, Page, PageWriter, Rows, Selection};
-use crate::read::{Group, Snapshot, Walk, records_of};
+use crate::read::{Group, Snapshot, Walk, as_recorded, records_of};
 use parking_lot::Mutex;
-use peermon_page_log::{Choice, Content, Number, Numbers, PageInfo};
+use peermon_page_log::{Choice, Content, Numbers, PageInfo};
 use peermon_platform::clock::instant;
 use peermon_timeseries::{Bucket, Mode, Resampler};
 use std::collections::VecDeque;
@@ -111,23 +111,23 @@ impl Merge {
             (self.width > 0).then(|| Resampler::new(mode, self.width, i64::MIN..i64::MAX));
         let rows = &mut self.rows;
         rows.clear();
-        for hit in &group.hits {
-            hit.rows(&(0..Number::MAX), |number, bucket| match &mut rollups {
+        // A large head becomes several pages.
+        for (number, bucket) in as_recorded(&group.hits, |number, _| self.numbers.contains(number))?
+        {
+            match &mut rollups {
                 Some(rollups) => {
                     rollups.push(bucket);
                     rows.numbers
                         .truncate(rollups.bucket_count().saturating_sub(1));
                     rows.numbers.push(number);
                 }
-                // A large head becomes several pages.
-                None if !self.numbers.contains(number) => {}
                 // A new head does not know the last sample of the one before it.
                 None if rows
                     .buckets
                     .last()
                     .is_some_and(|last| is_repeat(last, &bucket)) => {}
                 None => rows.push(number, bucket),
-            })?;
+            }
         }
         if let Some(rollups) = rollups {
             rows.buckets = rollups.finish();

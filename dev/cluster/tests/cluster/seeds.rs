@@ -92,3 +92,8 @@ fn sides_of_a_partition_rejoin_after_a_power_failure() -> Result<()> {
 fn poll_does_not_show_that_a_recorded_series_has_ended() -> Result<()> {
     run(&["scenarios/reboot-into-partition.toml"]).map(drop)
 }
+
+#[test]
+fn returned_samples_of_a_counter_are_not_taken_for_a_clock_step() -> Result<()> {
+    run(&["scenarios/reset-between-restarts.toml"]).map(drop)
+}

@@ -63,7 +63,7 @@ pub(crate) struct Walk {
 pub(crate) struct Group {
     pub(crate) key: Vec<u8>,
     newest: Description,
-    /// In the order of recording.
+    /// In the order of their pages. See [`as_recorded`].
     pub(crate) hits: Vec<Hit>,
 }
 
@@ -537,6 +537,28 @@ impl Hit {
             })
         })
     }
+}
+
+/// Returns the samples or rollups of `hits` that `is_wanted` accepts, in the order of recording.
+///
+/// That can differ from the order of the pages: one that a holder returns fills a gap among the others, and may be
+/// merged with any of them.
+pub(crate) fn as_recorded<'a>(
+    hits: impl IntoIterator<Item = &'a Hit>,
+    is_wanted: impl Fn(Number, &Bucket) -> bool,
+) -> Result<Vec<(Number, Bucket)>> {
+    let mut rows = Vec::new();
+    for hit in hits {
+        hit.rows(&(0..Number::MAX), |number, bucket| {
+            if is_wanted(number, &bucket) {
+                rows.push((number, bucket));
+            }
+        })?;
+    }
+    if !rows.is_sorted_by_key(|(number, _)| *number) {
+        rows.sort_by_key(|(number, _)| *number);
+    }
+    Ok(rows)
 }
 
 impl OpenSection {

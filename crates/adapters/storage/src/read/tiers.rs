@@ -1,10 +1,9 @@
 //! Reads series as the tiers store them, with the width of each rollup and with end markers.
 
-use super::scan::Hit;
+use super::scan::{Hit, as_recorded};
 use super::{Scan, SeriesFilter, Snapshot};
 use crate::error::{Error, Result};
-use peermon_model::Principal;
-use peermon_model::{Series, SeriesKey};
+use peermon_model::{Kind, Principal, Series, SeriesKey};
 use peermon_page_log::{ImportId, Tier};
 use peermon_platform::clock::instant;
 use peermon_timeseries::{Bucket, EARLIER_SAMPLES_MAX, LOOKBACK, Mode, Resampler, sort_samples};
@@ -125,15 +124,23 @@ impl TieredSeries {
         }
     }
 
-    /// Restores the order of time, which late samples and clock steps disturb.
-    fn sorted(mut self) -> TieredSeries {
+    /// Restores the order of time, which late samples, late pages and clock steps disturb.
+    fn sorted(mut self, hits: &[Hit], times: &RangeInclusive<i64>) -> Result<TieredSeries> {
+        // Only the order of recording tells a late page from a clock step.
+        if self.series.kind == Kind::Counter && !self.samples.is_sorted_by_key(|(time, _)| *time) {
+            let raw = hits.iter().filter(|hit| hit.width() == 0);
+            let rows = as_recorded(raw, |_, sample| times.contains(&sample.time))?;
+            self.samples =
+                Vec::from_iter(rows.iter().map(|(_, sample)| (sample.time, sample.last)));
+        }
         sort_samples(&mut self.samples, self.series.kind);
+
         let leading = self.buckets().take(self.rollups.len() + 1);
         if leading.is_sorted_by(|a, b| a.1.time < b.1.time) {
-            return self;
+            return Ok(self);
         }
         let buckets = self.buckets().collect();
-        TieredSeries::from_buckets(self.series, buckets)
+        Ok(TieredSeries::from_buckets(self.series, buckets))
     }
 }
 
@@ -323,7 +330,7 @@ fn read_range(
         while data.len() <= SERIES_POINTS_MAX {
             match rest.next() {
                 Some(hit) => data.read(hit, times, tier.width())?,
-                None => return Ok(data.sorted()),
+                None => return data.sorted(hits, times),
             }
             // The second page is usually whole, and the others are of its size.
             if hits.len() - rest.len() == 2 {

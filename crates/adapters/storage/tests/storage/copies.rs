@@ -337,6 +337,51 @@ fn restored_backup_that_merges_the_same_pages_again_counts_them_once() -> Result
 }
 
 #[test]
+fn returned_page_takes_its_place_among_the_samples_of_a_counter() -> Result<(), Error> {
+    let counter = series("requests_total", Kind::Counter);
+    let record = |node: &mut Node, second: i64, value| {
+        node.now = START + second;
+        node.store.append(&[Point {
+            series: Arc::clone(&counter),
+            time: Timestamp::from_seconds(node.now as f64),
+            value,
+        }]);
+        node.store.save(node.now)
+    };
+    let mut node = Node::new(1, Limits::default());
+    let mut holder = Node::new(2, Limits::default());
+    record(&mut node, 10, 100.0)?;
+    let backup = node.backup();
+    record(&mut node, 20, 1.0)?;
+    node.send(1, &mut holder)?;
+
+    // The samples around the lost one are in one page when it returns.
+    let mut node = node.restored(backup);
+    record(&mut node, 30, 2.0)?;
+    node.store.save(START + HOUR)?;
+    holder.send(1, &mut node)?;
+    assert_eq!(node.totals(1)?["n1 requests_total"], (3, 103.0));
+
+    node.store.save(START + 7 * HOUR)?;
+    let query = TierQuery {
+        filter: SeriesFilter {
+            selectors: vec![peermon_model::Selector::all()],
+            ..SeriesFilter::default()
+        },
+        times: 0..=i64::MAX,
+        resolution: 60_000,
+        lookback: 0,
+    };
+    let mut cursor = node.store.start_read(TierCursor::new(query, |_| true));
+    let read = cursor.read(peermon_platform::clock::instant() + Duration::from_mins(1))?;
+    let ends = read[0]
+        .buckets()
+        .map(|(_, rollup)| (rollup.first, rollup.last));
+    assert_eq!(Vec::from_iter(ends), [(100.0, 100.0), (1.0, 2.0)]);
+    Ok(())
+}
+
+#[test]
 fn flipped_byte_is_reported_gives_no_wrong_value_and_is_repaired() -> Result<(), Error> {
     let (node, holder) = node_and_holder()?;
     let expected = node.totals(1)?;
