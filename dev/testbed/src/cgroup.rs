@@ -1,16 +1,20 @@
 use crate::wait::unique_name;
-use anyhow::Result;
+use anyhow::{Context, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// `MemoryMax=` in the packaged unit.
 const MEMORY_MAX: usize = 256 << 20;
+/// `CPUWeight=` in it. The default of 100 is 1,024 shares in version 1.
+const CPU_WEIGHT: usize = 200;
 
 /// A cgroup with the memory limit of the packaged unit and no swap, which is removed on drop.
 #[derive(Debug)]
 pub struct MemoryCgroup {
     path: PathBuf,
     peak_file: &'static str,
+    /// Its counterpart in the CPU hierarchy of version 1.
+    cpu_path: Option<PathBuf>,
 }
 
 impl MemoryCgroup {
@@ -44,7 +48,11 @@ impl MemoryCgroup {
 
     fn at(path: PathBuf, peak_file: &'static str) -> Result<MemoryCgroup> {
         fs::create_dir(&path)?;
-        let cgroup = MemoryCgroup { path, peak_file };
+        let cgroup = MemoryCgroup {
+            path,
+            peak_file,
+            cpu_path: None,
+        };
         cgroup.peak()?;
         Ok(cgroup)
     }
@@ -52,6 +60,28 @@ impl MemoryCgroup {
     /// Returns the file to which a process ID is written to move the process into the cgroup.
     pub fn processes_file(&self) -> PathBuf {
         self.path.join("cgroup.procs")
+    }
+
+    /// Adds the CPU weight of the packaged unit. Returns another file to which a process ID must then be written.
+    ///
+    /// # Errors
+    ///
+    /// Fails without the CPU controller.
+    pub fn add_cpu_weight(&mut self) -> Result<PathBuf> {
+        let version_2 = self.path.join("cpu.weight");
+        if version_2.exists() {
+            fs::write(version_2, CPU_WEIGHT.to_string())?;
+            return Ok(self.processes_file());
+        }
+        let path = self
+            .cpu_path
+            .insert(Path::new("/sys/fs/cgroup/cpu").join(unique_name()));
+        fs::create_dir(&path).context("cannot create a CPU cgroup")?;
+        fs::write(
+            path.join("cpu.shares"),
+            (CPU_WEIGHT * 1024 / 100).to_string(),
+        )?;
+        Ok(path.join("cgroup.procs"))
     }
 
     /// Returns the highest usage so far, in bytes.
@@ -68,6 +98,8 @@ impl MemoryCgroup {
 
 impl Drop for MemoryCgroup {
     fn drop(&mut self) {
-        fs::remove_dir(&self.path).ok();
+        for path in self.cpu_path.iter().chain([&self.path]) {
+            fs::remove_dir(path).ok();
+        }
     }
 }

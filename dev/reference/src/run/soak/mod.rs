@@ -17,7 +17,7 @@ use peermon_scenario::{Scenario, Soak, node_name};
 use peermon_testbed::{Containers, DaemonSpec, Host, MemoryCgroup, report};
 use resources::Resources;
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use workload::Workload;
 
@@ -34,6 +34,8 @@ pub(super) struct Setup<'a> {
     soak: Soak,
     directory: &'a Path,
     cgroups: Vec<MemoryCgroup>,
+    /// Without a CPU cgroup, the workers of a daemon would yield to all other daemons and clients.
+    cpu_files: Vec<PathBuf>,
 }
 
 /// The clients and containers of a soak test. They stop when dropped.
@@ -48,14 +50,17 @@ pub(super) struct Activity<'a> {
 impl<'a> Setup<'a> {
     pub(super) fn new(soak: Soak, directory: &'a Path) -> Result<Setup<'a>> {
         let cgroups = (0..soak.nodes).map(|_| MemoryCgroup::create());
+        let mut cgroups: Vec<_> = cgroups.collect::<Result<_>>()?;
+        let cpu_files = cgroups.iter_mut().map(MemoryCgroup::add_cpu_weight);
         Ok(Setup {
             soak,
             directory,
-            cgroups: cgroups.collect::<Result<_>>()?,
+            cpu_files: cpu_files.collect::<Result<_>>()?,
+            cgroups,
         })
     }
 
-    /// Gives the daemon of `node` all features, and the memory limit of the packaged unit.
+    /// Gives the daemon of `node` all features, and the memory limit and CPU weight of the packaged unit.
     pub(super) fn extend(&self, node: usize, mut spec: DaemonSpec) -> DaemonSpec {
         // `ip netns exec` hides the cgroups, in which the daemon finds its limit and the containers.
         spec.wrapper = vec![
@@ -63,11 +68,12 @@ impl<'a> Setup<'a> {
             format!("--mount=/proc/{}/ns/mnt", std::process::id()),
             "sh".into(),
             "-c".into(),
-            r#"echo $$ >"$0" && exec "$@""#.into(),
+            r#"echo $$ >"$0" && echo $$ >"$1" && shift && exec "$@""#.into(),
             self.cgroups[node - 1]
                 .processes_file()
                 .display()
                 .to_string(),
+            self.cpu_files[node - 1].display().to_string(),
         ];
         let directory = self.directory.join(node_name(node));
         spec.with_config(
