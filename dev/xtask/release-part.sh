@@ -25,7 +25,13 @@ run_tests() {
 }
 
 case $part in
-daemons | network)
+daemons)
+    dev/xtask/deps.sh long
+    run_make web-if-possible
+    build_binary
+    run_tests ATTACK_PEERMON="$binary"
+    ;;
+network)
     dev/xtask/deps.sh long
     run_make web-if-possible
     run_tests
