@@ -112,7 +112,8 @@ impl Merge {
         let rows = &mut self.rows;
         rows.clear();
         // A large head becomes several pages.
-        for (number, bucket) in as_recorded(&group.hits, |number, _| self.numbers.contains(number))?
+        for (number, _, bucket) in
+            as_recorded(&group.hits, |number, _| self.numbers.contains(number))?
         {
             match &mut rollups {
                 Some(rollups) => {

@@ -12,7 +12,7 @@ mod throttle;
 mod trend;
 
 pub use buffer::Buffer;
-pub use order::{next_time, sort_samples};
+pub use order::{next_time, sort_rollups, sort_samples};
 pub use peermon_model::Bucket;
 pub use resample::{Mode, Resampler};
 pub use throttle::Throttle;

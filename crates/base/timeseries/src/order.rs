@@ -1,8 +1,8 @@
 //! The order of a series' samples, which repeats, late samples and clock steps disturb.
 
 use crate::LOOKBACK;
-use peermon_model::Kind;
 use peermon_model::float::is_stale;
+use peermon_model::{Bucket, Kind};
 
 /// A sample up to this much older than the previous one is placed after it. That exceeds the length
 /// of a burst, all of which can have the same time.
@@ -36,17 +36,50 @@ pub fn sort_samples(samples: &mut Vec<(i64, f64)>, kind: Kind) {
         return;
     }
     if kind == Kind::Counter {
-        let mut newest = (i64::MIN, f64::NAN);
-        samples.retain(|&(time, value)| {
-            if (0..LOOKBACK).contains(&newest.0.saturating_sub(time)) {
-                return value <= newest.1 || value.is_nan() || newest.1.is_nan();
-            }
-            newest = (time, value);
-            true
-        });
+        remove_clock_steps(samples, |&(time, value)| Bucket::sample(time, value));
     }
     samples.sort_by_key(|sample| sample.0);
     samples.dedup_by_key(|sample| sample.0);
+}
+
+/// Like [`sort_samples`], for widths and rollups. Those that overlap become one, because in either order a
+/// counter would seem to fall between them.
+pub fn sort_rollups(rollups: &mut Vec<(i64, Bucket)>, kind: Kind) {
+    if rollups.is_sorted_by(|a, b| a.1.time < b.1.first_time) {
+        return;
+    }
+    if kind == Kind::Counter {
+        remove_clock_steps(rollups, |(_, bucket)| *bucket);
+    }
+    rollups.sort_by_key(|(_, bucket)| bucket.first_time);
+    rollups.dedup_by(|(width, later), (kept_width, kept)| {
+        let overlaps = later.first_time <= kept.time;
+        let is_repeat = later.count == 1 && [kept.first_time, kept.time].contains(&later.time);
+        if overlaps && !is_repeat && later != kept {
+            // Only the ends can show a real reset.
+            if later.first_time < kept.time
+                && kept.time <= later.time
+                && later.last + later.reset_sum < kept.last
+            {
+                kept.reset_sum += kept.last;
+            }
+            kept.merge(later);
+            *kept_width = (*kept_width).max(*width);
+        }
+        overlaps
+    });
+}
+
+fn remove_clock_steps<T>(counter: &mut Vec<T>, bucket_of: impl Fn(&T) -> Bucket) {
+    let mut newest = Bucket::sample(i64::MIN, f64::NAN);
+    counter.retain(|item| {
+        let next = bucket_of(item);
+        if next.time <= newest.time && newest.time.saturating_sub(next.first_time) < LOOKBACK {
+            return next.last <= newest.last || next.last.is_nan() || newest.last.is_nan();
+        }
+        newest = next;
+        true
+    });
 }
 
 #[cfg(test)]
@@ -58,5 +91,22 @@ mod tests {
         let mut samples = vec![(10, 1.0), (30, 3.0), (20, 2.0), (25, 4.0), (35, 5.0)];
         sort_samples(&mut samples, Kind::Counter);
         assert_eq!(samples, [(10, 1.0), (20, 2.0), (30, 3.0), (35, 5.0)]);
+    }
+
+    #[test]
+    fn overlapping_rollups_keep_a_real_reset_and_count_a_repeat_once() {
+        let rollup = |time, value| {
+            let mut bucket = Bucket::sample(time, value);
+            bucket.merge(&Bucket::sample(time + 20, value + 2.0));
+            (60, bucket)
+        };
+        let repeat = (0, Bucket::sample(40, 3.0));
+        let mut rollups = vec![rollup(10, 100.0), rollup(20, 1.0), repeat];
+        sort_rollups(&mut rollups, Kind::Counter);
+        let [(60, merged)] = rollups[..] else {
+            panic!("{rollups:?}");
+        };
+        assert_eq!(merged.count, 4);
+        assert_eq!(merged.last - merged.first + merged.reset_sum, 5.0);
     }
 }

@@ -539,24 +539,24 @@ impl Hit {
     }
 }
 
-/// Returns the samples or rollups of `hits` that `is_wanted` accepts, in the order of recording.
+/// Returns the samples or rollups of `hits` that `is_wanted` accepts, with their widths, in the order of recording.
 ///
 /// That can differ from the order of the pages: one that a holder returns fills a gap among the others, and may be
 /// merged with any of them.
-pub(crate) fn as_recorded<'a>(
-    hits: impl IntoIterator<Item = &'a Hit>,
+pub(crate) fn as_recorded(
+    hits: &[Hit],
     is_wanted: impl Fn(Number, &Bucket) -> bool,
-) -> Result<Vec<(Number, Bucket)>> {
+) -> Result<Vec<(Number, i64, Bucket)>> {
     let mut rows = Vec::new();
     for hit in hits {
         hit.rows(&(0..Number::MAX), |number, bucket| {
             if is_wanted(number, &bucket) {
-                rows.push((number, bucket));
+                rows.push((number, hit.width(), bucket));
             }
         })?;
     }
-    if !rows.is_sorted_by_key(|(number, _)| *number) {
-        rows.sort_by_key(|(number, _)| *number);
+    if !rows.is_sorted_by_key(|(number, ..)| *number) {
+        rows.sort_by_key(|(number, ..)| *number);
     }
     Ok(rows)
 }

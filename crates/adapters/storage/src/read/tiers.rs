@@ -6,7 +6,9 @@ use crate::error::{Error, Result};
 use peermon_model::{Kind, Principal, Series, SeriesKey};
 use peermon_page_log::{ImportId, Tier};
 use peermon_platform::clock::instant;
-use peermon_timeseries::{Bucket, EARLIER_SAMPLES_MAX, LOOKBACK, Mode, Resampler, sort_samples};
+use peermon_timeseries::{
+    Bucket, EARLIER_SAMPLES_MAX, LOOKBACK, Mode, Resampler, sort_rollups, sort_samples,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -118,29 +120,26 @@ impl TieredSeries {
     /// Appends a bucket if it is at least partly within `times`, and the series is not too long.
     #[inline]
     fn push_within(&mut self, times: &RangeInclusive<i64>, width: i64, bucket: Bucket) {
-        let overlaps = bucket.time >= *times.start() && bucket.first_time <= *times.end();
-        if overlaps && self.len() <= SERIES_POINTS_MAX {
+        if overlaps(&bucket, times) && self.len() <= SERIES_POINTS_MAX {
             self.push(width, bucket);
         }
     }
 
-    /// Restores the order of time, which late samples, late pages and clock steps disturb.
-    fn sorted(mut self, hits: &[Hit], times: &RangeInclusive<i64>) -> Result<TieredSeries> {
-        // Only the order of recording tells a late page from a clock step.
-        if self.series.kind == Kind::Counter && !self.samples.is_sorted_by_key(|(time, _)| *time) {
-            let raw = hits.iter().filter(|hit| hit.width() == 0);
-            let rows = as_recorded(raw, |_, sample| times.contains(&sample.time))?;
-            self.samples =
-                Vec::from_iter(rows.iter().map(|(_, sample)| (sample.time, sample.last)));
-        }
-        sort_samples(&mut self.samples, self.series.kind);
-
+    fn is_sorted(&self) -> bool {
         let leading = self.buckets().take(self.rollups.len() + 1);
-        if leading.is_sorted_by(|a, b| a.1.time < b.1.time) {
-            return Ok(self);
+        leading.is_sorted_by(|a, b| a.1.time < b.1.first_time)
+            && self.samples.is_sorted_by(|a, b| a.0 < b.0)
+    }
+
+    /// Restores the order of time, which late samples, late pages and clock steps disturb.
+    fn sorted(mut self) -> TieredSeries {
+        if self.rollups.is_empty() {
+            sort_samples(&mut self.samples, self.series.kind);
+            return self;
         }
-        let buckets = self.buckets().collect();
-        Ok(TieredSeries::from_buckets(self.series, buckets))
+        let mut buckets = self.buckets().collect();
+        sort_rollups(&mut buckets, self.series.kind);
+        TieredSeries::from_buckets(self.series, buckets)
     }
 }
 
@@ -330,7 +329,11 @@ fn read_range(
         while data.len() <= SERIES_POINTS_MAX {
             match rest.next() {
                 Some(hit) => data.read(hit, times, tier.width())?,
-                None => return data.sorted(hits, times),
+                None if data.is_sorted() => return Ok(data),
+                None if series.kind == Kind::Counter && tier == Tier::Raw => {
+                    return Ok(read_as_recorded(series, hits, times)?.sorted());
+                }
+                None => return Ok(data.sorted()),
             }
             // The second page is usually whole, and the others are of its size.
             if hits.len() - rest.len() == 2 {
@@ -340,6 +343,23 @@ fn read_range(
         }
     }
     Err(Error::TooManyPoints(SERIES_POINTS_MAX))
+}
+
+/// Reads a series in the order of recording, which alone tells a late page from a clock step.
+fn read_as_recorded(
+    series: &Arc<Series>,
+    hits: &[Hit],
+    times: &RangeInclusive<i64>,
+) -> Result<TieredSeries> {
+    let mut data = TieredSeries::new(Arc::clone(series));
+    for (_, width, bucket) in as_recorded(hits, |_, bucket| overlaps(bucket, times))? {
+        data.push(width, bucket);
+    }
+    Ok(data)
+}
+
+fn overlaps(bucket: &Bucket, times: &RangeInclusive<i64>) -> bool {
+    bucket.time >= *times.start() && bucket.first_time <= *times.end()
 }
 
 impl TieredSeries {

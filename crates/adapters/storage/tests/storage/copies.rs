@@ -336,48 +336,110 @@ fn restored_backup_that_merges_the_same_pages_again_counts_them_once() -> Result
     Ok(())
 }
 
-#[test]
-fn returned_page_takes_its_place_among_the_samples_of_a_counter() -> Result<(), Error> {
+/// Records samples of a counter at seconds after the start, and saves.
+fn count(node: &mut Node, samples: impl IntoIterator<Item = (i64, i64)>) -> Result<(), Error> {
     let counter = series("requests_total", Kind::Counter);
-    let record = |node: &mut Node, second: i64, value| {
+    for (second, value) in samples {
         node.now = START + second;
         node.store.append(&[Point {
             series: Arc::clone(&counter),
             time: Timestamp::from_seconds(node.now as f64),
-            value,
+            value: value as f64,
         }]);
-        node.store.save(node.now)
-    };
-    let mut node = Node::new(1, Limits::default());
-    let mut holder = Node::new(2, Limits::default());
-    record(&mut node, 10, 100.0)?;
-    let backup = node.backup();
-    record(&mut node, 20, 1.0)?;
-    node.send(1, &mut holder)?;
+    }
+    node.store.save(node.now)
+}
 
-    // The samples around the lost one are in one page when it returns.
-    let mut node = node.restored(backup);
-    record(&mut node, 30, 2.0)?;
-    node.store.save(START + HOUR)?;
-    holder.send(1, &mut node)?;
-    assert_eq!(node.totals(1)?["n1 requests_total"], (3, 103.0));
+/// Checks that the counter's increase is the same in each tier, and as the tiers are made.
+fn assert_increase(node: &mut Node, expected: f64) -> Result<(), Error> {
+    let tiers = [(0, 0), (0, 60), (7 * HOUR, 60), (9 * DAY, HOUR)];
+    let start = node.now;
+    for (age, seconds) in tiers {
+        node.store.save(start + age)?;
+        let query = TierQuery {
+            filter: SeriesFilter {
+                selectors: vec![peermon_model::Selector::all()],
+                ..SeriesFilter::default()
+            },
+            times: 0..=i64::MAX,
+            resolution: seconds * 1000,
+            lookback: 0,
+        };
+        let mut cursor = node.store.start_read(TierCursor::new(query, |_| true));
+        let read = cursor.read(peermon_platform::clock::instant() + Duration::from_mins(1))?;
+        assert!(
+            age == 0 || read[0].rollups[0].0 == seconds * 1000,
+            "{read:?}"
+        );
 
-    node.store.save(START + 7 * HOUR)?;
-    let query = TierQuery {
-        filter: SeriesFilter {
-            selectors: vec![peermon_model::Selector::all()],
-            ..SeriesFilter::default()
-        },
-        times: 0..=i64::MAX,
-        resolution: 60_000,
-        lookback: 0,
-    };
-    let mut cursor = node.store.start_read(TierCursor::new(query, |_| true));
-    let read = cursor.read(peermon_platform::clock::instant() + Duration::from_mins(1))?;
-    let ends = read[0]
-        .buckets()
-        .map(|(_, rollup)| (rollup.first, rollup.last));
-    assert_eq!(Vec::from_iter(ends), [(100.0, 100.0), (1.0, 2.0)]);
+        let values = Vec::from_iter(read[0].buckets().flat_map(|(_, one)| [one.first, one.last]));
+        let step = |pair: &[f64]| {
+            if pair[1] < pair[0] {
+                pair[1]
+            } else {
+                pair[1] - pair[0]
+            }
+        };
+        let increase: f64 = values.windows(2).map(step).sum();
+        assert_eq!(increase, expected, "after {age} s: {values:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn returned_page_takes_its_place_among_the_samples_of_a_counter() -> Result<(), Error> {
+    // By then, the samples around the lost one are in one page, or in one rollup.
+    for returned in [HOUR, 7 * HOUR] {
+        for (values, increase) in [
+            ([100, 1, 2], 2.0),
+            ([100, 101, 2], 3.0),
+            ([100, 101, 102], 2.0),
+        ] {
+            let mut node = Node::new(1, Limits::default());
+            let mut holder = Node::new(2, Limits::default());
+            count(&mut node, [(10, values[0])])?;
+            let backup = node.backup();
+            count(&mut node, [(20, values[1])])?;
+            node.send(1, &mut holder)?;
+
+            let mut node = node.restored(backup);
+            count(&mut node, [(30, values[2])])?;
+            node.now = START + returned;
+            node.store.save(node.now)?;
+            holder.send(1, &mut node)?;
+            let sum = values.iter().sum::<i64>() as f64;
+            assert_eq!(node.totals(1)?["n1 requests_total"], (3, sum));
+            assert_increase(&mut node, increase)?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn late_sample_is_no_reset_in_any_tier() -> Result<(), Error> {
+    for seconds in [[10, 40, 30, 50], [10, 50, 30, 40], [10, 70, 30, 80]] {
+        let mut node = Node::new(1, Limits::default());
+        count(&mut node, seconds.map(|second| (second, 1000 + second)))?;
+        assert_increase(&mut node, (seconds[1].max(seconds[3]) - 10) as f64)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn clock_that_steps_back_is_no_reset_in_any_tier() -> Result<(), Error> {
+    for step in [15, 65, 235] {
+        let mut node = Node::new(1, Limits::default());
+        let clock = |second| {
+            if second < HOUR + 30 {
+                second
+            } else {
+                second - step
+            }
+        };
+        let seconds = (HOUR - 300..=HOUR + 600).step_by(10);
+        count(&mut node, seconds.map(|second| (clock(second), second)))?;
+        assert_increase(&mut node, 900.0)?;
+    }
     Ok(())
 }
 

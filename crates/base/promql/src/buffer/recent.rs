@@ -4,7 +4,7 @@ use crate::column::is_present;
 use crate::{Detail, LOOKBACK, LOOKBACK_MAX, Millis, Sample, StoredSeries};
 use peermon_model::{Bucket, Kind, LabelSet};
 use peermon_timeseries::{
-    Buffer as Encoded, EARLIER_SAMPLES_MAX, Mode, Resampler, next_time, sort_samples,
+    Buffer as Encoded, EARLIER_SAMPLES_MAX, Mode, Resampler, next_time, sort_rollups, sort_samples,
 };
 use std::ops::RangeInclusive;
 
@@ -224,6 +224,7 @@ impl Recent {
                 }
             }
         }
+        sort_rollups(&mut rollups, kind);
         sort_samples(&mut samples, kind);
 
         let mut unused = samples.partition_point(|(time, _)| *time < start);
