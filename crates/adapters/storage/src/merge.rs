@@ -2,6 +2,7 @@
 
 use crate::error::Result;
 use crate::head::Head;
+use crate::page::key::metric_of;
 use crate::page::{Author, NewFile, Page, PageWriter, Rows, Selection};
 use crate::read::{Group, Snapshot, Walk, as_recorded, records_of};
 use parking_lot::Mutex;
@@ -106,7 +107,7 @@ impl Merge {
     /// Only one series is decoded at a time.
     fn add_series(&mut self, group: &Group) -> Result<()> {
         let series_type = group.series_type();
-        let mode = Mode::Rollup(series_type.kind);
+        let mode = Mode::rollup(metric_of(&group.key), series_type.kind);
         let mut rollups =
             (self.width > 0).then(|| Resampler::new(mode, self.width, i64::MIN..i64::MAX));
         let rows = &mut self.rows;

@@ -1,6 +1,7 @@
 //! Summarises samples in steps that start at multiples of their width.
 
 use crate::LOOKBACK;
+use peermon_model::names::{SOURCE_UP, UP};
 use peermon_model::{Bucket, Kind};
 use std::ops::Range;
 
@@ -18,9 +19,21 @@ pub enum Mode {
     /// and step of the clock, and where values begin or cease to be finite. End markers are kept.
     /// A declared counter also starts another at each reset.
     Rollup(Kind),
+    /// The same, and another at each change from or to zero. Readers choose among pollers by whether they reached the target.
+    Polls,
     /// One summary per step of a counter's rate per second. A decrease is a reset to zero. No rate
     /// spans an end marker, and samples that are not finite count as themselves.
     Rate,
+}
+
+impl Mode {
+    /// Returns the mode for the rollups of a stored metric.
+    pub fn rollup(metric: &[u8], kind: Kind) -> Mode {
+        match [UP, SOURCE_UP].map(str::as_bytes).contains(&metric) {
+            true => Mode::Polls,
+            false => Mode::Rollup(kind),
+        }
+    }
 }
 
 /// Summarises buckets as they arrive.
@@ -57,11 +70,11 @@ impl Resampler {
             Mode::Raw => self.add_separately(bucket),
             Mode::Gauge if bucket.is_end() => {}
             Mode::Gauge => self.add(bucket),
-            Mode::Rollup(kind) => {
+            Mode::Rollup(_) | Mode::Polls => {
                 if self
                     .output
                     .last()
-                    .is_some_and(|last| !continues(last, &bucket, kind))
+                    .is_some_and(|last| !continues(last, &bucket, self.mode))
                 {
                     self.window = 0..0;
                 }
@@ -111,7 +124,7 @@ impl Resampler {
     /// Returns the result, oldest first. [`Mode::Rollup`] keeps the order of measurement instead,
     /// because sorting samples from before and after a clock step would create false resets.
     pub fn finish(mut self) -> Vec<Bucket> {
-        let is_rollup = matches!(self.mode, Mode::Rollup(_));
+        let is_rollup = matches!(self.mode, Mode::Rollup(_) | Mode::Polls);
         if is_rollup || self.output.is_sorted_by(|a, b| a.time < b.time) {
             return self.output;
         }
@@ -131,12 +144,16 @@ impl Resampler {
 
 /// Returns whether `next` may join the rollup before it.
 #[inline]
-fn continues(rollup: &Bucket, next: &Bucket, kind: Kind) -> bool {
+fn continues(rollup: &Bucket, next: &Bucket, mode: Mode) -> bool {
     let pause = next.first_time.saturating_sub(rollup.time);
-    let is_reset = kind == Kind::Counter && next.first < rollup.last;
+    let is_change = match mode {
+        Mode::Rollup(Kind::Counter) => next.first < rollup.last,
+        Mode::Polls => (next.first > 0.0) != (rollup.last > 0.0),
+        _ => false,
+    };
     pause > 0
         && !is_gap(pause, rollup, next)
-        && !is_reset
+        && !is_change
         && !rollup.is_end()
         && !next.is_end()
         && rollup.is_finite() == next.is_finite()

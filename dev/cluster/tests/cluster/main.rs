@@ -1,6 +1,7 @@
 //! Whole daemons in virtual time. The tests are one binary, so that they are linked once.
 
 mod alerts;
+mod charts;
 mod harness;
 mod lab;
 mod large;

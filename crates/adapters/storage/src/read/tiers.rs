@@ -96,7 +96,7 @@ impl TieredSeries {
     }
 
     /// Lists the rollups and samples with their widths.
-    pub fn buckets(&self) -> impl DoubleEndedIterator<Item = (i64, Bucket)> {
+    pub fn buckets(&self) -> impl DoubleEndedIterator<Item = (i64, Bucket)> + Clone {
         let samples = self.samples.iter().copied().map(single);
         self.rollups.iter().copied().chain(samples)
     }
@@ -367,7 +367,8 @@ impl TieredSeries {
     fn read(&mut self, hit: &Hit, times: &RangeInclusive<i64>, width: i64) -> Result<()> {
         let stored = hit.width();
         if stored < width {
-            let mut rollups = Resampler::new(Mode::Rollup(self.series.kind), width, 0..i64::MAX);
+            let mode = Mode::rollup(self.series.key.metric.as_bytes(), self.series.kind);
+            let mut rollups = Resampler::new(mode, width, 0..i64::MAX);
             hit.buckets(times, |bucket| rollups.push(bucket))?;
             rollups
                 .finish()

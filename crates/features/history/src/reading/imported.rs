@@ -5,6 +5,7 @@
 //! long after the times of a read. The choice for a time therefore does not depend on where a read
 //! begins or ends.
 
+use super::overlaps::unite;
 use super::runs::{Recorder, Recordings};
 use peermon_promql::{LOOKBACK, Millis};
 use peermon_storage::TieredSeries;
@@ -51,7 +52,12 @@ fn prefer(preferred: TieredSeries, other: &TieredSeries) -> TieredSeries {
     };
     let series = Arc::clone(&preferred.series);
     let buckets = preferred.buckets().chain(other.buckets().filter(is_free));
-    TieredSeries::from_buckets(series, buckets.collect())
+    let is_free_at = |time| is_free(&(0, Bucket::sample(time, 0.0)));
+    let at_edges = other
+        .rollups
+        .iter()
+        .filter(|(_, one)| is_free_at(one.first_time) || is_free_at(one.time));
+    unite(series, buckets.collect(), at_edges.copied(), None)
 }
 
 /// Removes what is outside `times`.
@@ -133,5 +139,12 @@ mod tests {
         ] {
             assert_eq!(format(&prefer(parse(imported), &parse(own))), expected);
         }
+    }
+
+    #[test]
+    fn own_rollup_continues_an_import_that_ends_within_it() {
+        let rollups = |text| super::super::series::summarise(parse(text), 60_000);
+        let found = prefer(rollups("0=1 10=1 20=1"), &rollups("13=1 23=1 33=1 43=1"));
+        assert_eq!(found, rollups("0=1 10=1 20=1 33=1 43=1"));
     }
 }

@@ -19,6 +19,7 @@ mod local;
 mod lost;
 mod need;
 mod outcome;
+mod overlaps;
 pub(crate) mod peer;
 pub(crate) mod probes;
 pub(crate) mod processes;

@@ -5,6 +5,7 @@
 //! twice and make a counter step back. The method resembles Thanos's deduplication, but it decides
 //! for a whole target, from its `up`, so that all series of a target change together.
 
+use super::overlaps::unite;
 use crate::recording::holdings::is_result;
 use peermon_model::float::STALE;
 use peermon_model::{Kind, NodeId, Series};
@@ -279,7 +280,10 @@ impl Runs {
             result.extend(&taken[repeated..]);
         }
 
-        TieredSeries::from_buckets(first.series.clone(), result)
+        // The external store has the samples of all pollers mixed.
+        let own = all.iter().filter(|(recorder, _)| recorder.node().is_some());
+        let others = own.flat_map(|(_, buckets)| buckets).copied();
+        unite(first.series.clone(), result, others, Some(self.interval))
     }
 
     /// Returns whether the recorder has later polls, which were not chosen.
@@ -534,6 +538,7 @@ fn count_repeated(previous: &[(Millis, Bucket)], next: &[(Millis, Bucket)], kind
 
 #[cfg(test)]
 pub(super) mod tests {
+    use super::super::series::{HOUR, MINUTE, summarise};
     use super::*;
     use peermon_model::{SeriesId, SeriesKey, Unit};
 
@@ -578,6 +583,107 @@ pub(super) mod tests {
         let runs = Runs::of_target(recordings(up), Millis::MAX);
         let found = combine(recordings(series), &Vec::from_iter(&runs));
         assert_eq!(format(&found), expected);
+    }
+
+    /// A node that polls every 15 s in these ranges of polls, and whether it reaches the target.
+    type Poller = &'static [(std::ops::Range<Millis>, bool)];
+
+    /// Returns `up` and a counter as a read sees them, if each poller's recording has the given width.
+    fn read_polled(pollers: [(Poller, Millis); 2], reset: Millis) -> [TieredSeries; 2] {
+        let mut all = [Recordings::new(), Recordings::new()];
+        for (number, (poller, width)) in (0..).zip(pollers) {
+            let (mut up, mut counter) = (parse(""), parse(""));
+            let series = Arc::make_mut(&mut up.series);
+            (series.key.metric, series.kind) = ("up".into(), Kind::Gauge);
+            for (polls, is_up) in poller {
+                for poll in polls.clone() {
+                    let time = 15_000 * poll + 300 * Millis::from(number);
+                    let value = if poll < reset {
+                        10_000 + poll
+                    } else {
+                        poll - reset
+                    };
+                    up.samples.push((time, f64::from(*is_up)));
+                    if *is_up || poll == polls.start {
+                        counter
+                            .samples
+                            .push((time, if *is_up { value as f64 } else { STALE }));
+                    }
+                }
+            }
+            for (recordings, data) in all.iter_mut().zip([up, counter]) {
+                recordings.insert(Recorder::Node(NodeId([number; 32])), summarise(data, width));
+            }
+        }
+        let runs = Runs::of_target(all[0].clone(), Millis::MAX);
+        all.map(|recordings| combine(recordings, &Vec::from_iter(&runs)))
+    }
+
+    /// Returns the polls, the successful ones, the samples of the counter, and its increase.
+    fn totals(read: [TieredSeries; 2]) -> (u64, f64, u64, f64) {
+        let [up, counter] = read.map(|data| {
+            let values = data
+                .buckets()
+                .map(|(_, one)| one)
+                .filter(|one| !one.is_end());
+            let values = Vec::from_iter(values);
+            assert!(values.is_sorted_by(|a, b| a.time < b.first_time), "overlap");
+            let mut total = values[0];
+            values[1..].iter().for_each(|one| total.merge(one));
+            total
+        });
+        (
+            up.count,
+            up.sum,
+            counter.count,
+            counter.last - counter.first + counter.reset_sum,
+        )
+    }
+
+    #[test]
+    fn rollups_of_several_pollers_agree_with_their_samples() {
+        let cases: [(&str, Poller, Poller); 8] = [
+            (
+                "restart",
+                &[(0..801, true), (802..1500, true)],
+                &[(801..802, true)],
+            ),
+            (
+                "reboot",
+                &[(0..801, true), (803..1500, true)],
+                &[(801..803, true)],
+            ),
+            (
+                "outage",
+                &[(0..801, true), (901..1500, true)],
+                &[(801..901, true)],
+            ),
+            ("handover", &[(0..802, true)], &[(801..1500, true)]),
+            ("overlap", &[(0..902, true)], &[(801..1500, true)]),
+            ("partition", &[(0..1500, true)], &[(801..902, true)]),
+            ("long partition", &[(0..1500, true)], &[(301..1302, true)]),
+            (
+                "unplugged",
+                &[(0..801, true), (801..901, false), (901..1500, true)],
+                &[(801..903, true)],
+            ),
+        ];
+        let widths = [0, MINUTE, HOUR];
+        let widths = widths.map(|a| widths.map(|b| (a, b))).concat();
+        for (name, one, other) in cases {
+            for reset in [790, 802, 850, Millis::MAX] {
+                for (a, b) in [(one, other), (other, one)] {
+                    let expected = totals(read_polled([(a, 0), (b, 0)], reset));
+                    for widths in &widths {
+                        let found = totals(read_polled([(a, widths.0), (b, widths.1)], reset));
+                        assert_eq!(
+                            found, expected,
+                            "{name}, {a:?}, {widths:?}, reset at {reset}"
+                        );
+                    }
+                }
+            }
+        }
     }
 
     #[test]

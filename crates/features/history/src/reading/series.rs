@@ -1,5 +1,6 @@
 //! Turns the stored copies of a series into the one series that the engine reads.
 
+use super::overlaps::unite;
 use peermon_model::LabelSet;
 use peermon_promql::{Millis, StoredSeries};
 use peermon_storage::{SeriesData, TieredSeries};
@@ -25,11 +26,11 @@ pub(super) fn merge(data: TieredSeries, copy: &TieredSeries) -> TieredSeries {
             .is_none_or(|(_, known)| known.first_time > bucket.time)
     };
     let missing: Vec<_> = copy.buckets().filter(is_missing).collect();
-    if missing.is_empty() {
+    if missing.is_empty() && copy.rollups == data.rollups {
         return data;
     }
     buckets.extend(missing);
-    TieredSeries::from_buckets(data.series, buckets)
+    unite(data.series, buckets, copy.buckets(), None)
 }
 
 /// Returns the width of the rollups in which data is sent to another node, or zero for samples.
@@ -43,7 +44,7 @@ pub(super) fn summarise(data: TieredSeries, width: Millis) -> TieredSeries {
     if width == 0 {
         return data;
     }
-    let mode = Mode::Rollup(data.series.kind);
+    let mode = Mode::rollup(data.series.key.metric.as_bytes(), data.series.kind);
     let buckets = Vec::from_iter(data.buckets().map(|(own, bucket)| (own.max(width), bucket)));
     let mut summary = TieredSeries::new(data.series);
     for tier in buckets.chunk_by(|a, b| a.0 == b.0) {
@@ -146,5 +147,13 @@ mod tests {
         let series = stored(summarise(data, MINUTE));
         let values = Vec::from_iter(series.samples.iter().map(|s| s.value));
         assert_eq!(format!("{values:?}"), "[3.0, 2.0, NaN, 7.0]");
+    }
+
+    #[test]
+    fn copy_that_ends_within_a_rollup_does_not_hide_a_longer_one() {
+        let copy = |text| summarise(super::super::runs::tests::parse(text), MINUTE);
+        let whole = copy("0=1 10=2 20=3 30=9");
+        assert_eq!(merge(copy("0=1 10=2"), &whole), whole);
+        assert_eq!(merge(whole.clone(), &copy("0=1 10=2")), whole);
     }
 }

@@ -39,7 +39,10 @@ impl Store {
             .strip_suffix(COUNTER_PATH)?;
         let count = self.scrapes.entry(instance.into()).or_default();
         *count += 1;
-        Some((200, format!("scrapes {count}\n").into()))
+        Some((
+            200,
+            format!("# TYPE scrapes counter\nscrapes {count}\n").into(),
+        ))
     }
 
     fn write(&mut self, body: &[u8]) -> u16 {
