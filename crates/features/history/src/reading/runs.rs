@@ -212,7 +212,7 @@ impl Runs {
         let times = |data: &TieredSeries| data.buckets().map(|(_, b)| b.time).collect();
         let polls = recordings.iter().map(|(id, data)| (*id, times(data)));
         Runs {
-            runs: chosen.into_runs(),
+            runs: chosen.into_runs(recordings),
             polls: polls.collect(),
             interval,
         }
@@ -294,7 +294,7 @@ impl Runs {
 }
 
 /// Returns the time within which two polls count as one.
-fn same_poll(interval: Millis) -> Millis {
+pub(super) fn same_poll(interval: Millis) -> Millis {
     CLOCK_SPREAD.min(interval / 2)
 }
 
@@ -411,16 +411,23 @@ impl Chosen {
         })
     }
 
-    fn into_runs(self) -> Vec<Run> {
+    fn into_runs(self, recordings: &Recordings) -> Vec<Run> {
         let mut runs: Vec<Run> = Vec::new();
         for (time, recorder) in self.polls {
             match runs.last_mut() {
                 Some(run) if run.recorder == recorder => run.last = time,
-                _ => runs.push(Run {
-                    recorder,
-                    first: time,
-                    last: time,
-                }),
+                previous => {
+                    // A rollup is chosen by its last poll.
+                    let rollups = &recordings[&recorder].rollups;
+                    let index = rollups.binary_search_by_key(&time, |(_, one)| one.time);
+                    let start = index.map_or(time, |index| rollups[index].1.first_time);
+                    let first = previous.map_or(start, |run| start.max(run.last + 1));
+                    runs.push(Run {
+                        recorder,
+                        first,
+                        last: time,
+                    });
+                }
             }
         }
         runs
@@ -487,6 +494,7 @@ fn usual_interval(recordings: &Recordings) -> Millis {
             .filter(|pair| (pair[1] - pair[0]).abs() <= pair[0] / 20);
         regular.extend(repeated.map(|pair| pair[0]));
         all.extend(intervals);
+        all.extend(data.rollups.iter().filter_map(|(_, one)| one.interval()));
     }
 
     regular.sort_unstable();
@@ -589,7 +597,11 @@ pub(super) mod tests {
     type Poller = &'static [(std::ops::Range<Millis>, bool)];
 
     /// Returns `up` and a counter as a read sees them, if each poller's recording has the given width.
-    fn read_polled(pollers: [(Poller, Millis); 2], reset: Millis) -> [TieredSeries; 2] {
+    /// All polls are `shift` intervals later, and the counter is zero at the poll `reset`.
+    fn read_polled(
+        pollers: [(Poller, Millis); 2],
+        (shift, reset): (Millis, Millis),
+    ) -> [TieredSeries; 2] {
         let mut all = [Recordings::new(), Recordings::new()];
         for (number, (poller, width)) in (0..).zip(pollers) {
             let (mut up, mut counter) = (parse(""), parse(""));
@@ -597,7 +609,7 @@ pub(super) mod tests {
             (series.key.metric, series.kind) = ("up".into(), Kind::Gauge);
             for (polls, is_up) in poller {
                 for poll in polls.clone() {
-                    let time = 15_000 * poll + 300 * Millis::from(number);
+                    let time = 15_000 * (poll + shift) + 300 * Millis::from(number);
                     let value = if poll < reset {
                         10_000 + poll
                     } else {
@@ -645,45 +657,58 @@ pub(super) mod tests {
         let cases: [(&str, Poller, Poller); 8] = [
             (
                 "restart",
-                &[(0..801, true), (802..1500, true)],
+                &[(700..801, true), (802..1000, true)],
                 &[(801..802, true)],
             ),
             (
                 "reboot",
-                &[(0..801, true), (803..1500, true)],
+                &[(700..801, true), (803..1000, true)],
                 &[(801..803, true)],
             ),
             (
                 "outage",
-                &[(0..801, true), (901..1500, true)],
+                &[(700..801, true), (901..1000, true)],
                 &[(801..901, true)],
             ),
-            ("handover", &[(0..802, true)], &[(801..1500, true)]),
-            ("overlap", &[(0..902, true)], &[(801..1500, true)]),
-            ("partition", &[(0..1500, true)], &[(801..902, true)]),
-            ("long partition", &[(0..1500, true)], &[(301..1302, true)]),
+            ("handover", &[(700..802, true)], &[(801..1000, true)]),
+            ("overlap", &[(700..902, true)], &[(801..1000, true)]),
+            ("partition", &[(700..1000, true)], &[(801..902, true)]),
+            ("long partition", &[(700..1000, true)], &[(711..982, true)]),
             (
                 "unplugged",
-                &[(0..801, true), (801..901, false), (901..1500, true)],
+                &[(700..801, true), (801..901, false), (901..1000, true)],
                 &[(801..903, true)],
             ),
         ];
         let widths = [0, MINUTE, HOUR];
         let widths = widths.map(|a| widths.map(|b| (a, b))).concat();
+        let timings =
+            [0, 1, 158, 159].map(|shift| [790, 802, 850, Millis::MAX].map(|reset| (shift, reset)));
         for (name, one, other) in cases {
-            for reset in [790, 802, 850, Millis::MAX] {
+            for timing in timings.concat() {
                 for (a, b) in [(one, other), (other, one)] {
-                    let expected = totals(read_polled([(a, 0), (b, 0)], reset));
+                    let expected = totals(read_polled([(a, 0), (b, 0)], timing));
                     for widths in &widths {
-                        let found = totals(read_polled([(a, widths.0), (b, widths.1)], reset));
-                        assert_eq!(
-                            found, expected,
-                            "{name}, {a:?}, {widths:?}, reset at {reset}"
-                        );
+                        let found = totals(read_polled([(a, widths.0), (b, widths.1)], timing));
+                        assert_eq!(found, expected, "{name}, {a:?}, {widths:?}, {timing:?}");
                     }
                 }
             }
         }
+    }
+
+    #[test]
+    fn frequent_samples_do_not_join_the_rollup_before_them() {
+        let mut series = recordings(&[
+            "0=1 15=1 30=1 45=1",
+            "47=1 48=1 49=1 50=1 51=1 66=1 81=1 96=1",
+        ]);
+        let old = series.values_mut().next().expect("a recording");
+        *old = summarise(old.clone(), MINUTE);
+        assert_eq!(
+            format(&combine(series, &[])),
+            "45=1 50=1 51=1 66=1 81=1 96=1"
+        );
     }
 
     #[test]
