@@ -9,7 +9,7 @@ use peermon_api::statement::TOKEN_PREFIX;
 use peermon_api::{Call, Caller, Error, JournalEvent, Route};
 use peermon_model::Principal;
 use peermon_model::{Backoff, NodeId};
-use peermon_runtime::{live_peers, on_runtime};
+use peermon_runtime::on_runtime;
 use peermon_settings::InvitationState;
 use peermon_settings::{
     Admission, Body, Replica, SignedEntry, Spent, Statement, Token, admission_request,
@@ -96,11 +96,14 @@ async fn join(admin: Admin, caller: Caller, request: Join) -> Result<Joined, Err
     let cluster = admin.store.state().replica.cluster();
     let new_cluster = token.as_ref().is_some_and(|token| token.cluster != cluster);
     let table = admin.cx.host.table();
-    let peers = live_peers(&table).count();
+    // If the others are off or reinstalled, this node may have the last copy of the settings.
+    let members = table.nodes.iter().filter(|node| !node.hidden);
+    let peers = members.filter(|node| node.record.id != table.me).count();
     if new_cluster && peers > 0 && !request.force {
         return Err(Error::Conflict(format!(
             "the token is for a different cluster, and this node's cluster has {peers} other \
-             node(s); use --force to switch clusters"
+             node(s); to keep its rules, receivers and sources, run `peermon invite` here and join \
+             the other node instead, or use --force to switch clusters and lose them"
         )));
     }
 
