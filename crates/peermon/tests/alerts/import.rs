@@ -80,6 +80,7 @@ fn cluster_follows_the_files_and_keeps_what_was_added_by_hand() -> Result<()> {
     prometheus(job)?;
     alertmanager("")?;
     contains(&import("")?, "Changed receiver ops.webhook (record_only)")?;
+    lab.expect_error("import alertmanager.yml --record-only", "already sending")?;
     contains(&import("")?, "0 changes")?;
 
     lab.write("rules/lab.yml", &RULES.replace("Down", "Gone"))?;

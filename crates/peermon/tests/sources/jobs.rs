@@ -189,6 +189,7 @@ fn imported_remote_write_sends_what_any_node_has_scraped() -> Result<()> {
     });
     ensure!(!apply(&lab, config.clone(), "--record-only")?.contains("Added export"));
     contains(&apply(&lab, config.clone(), "")?, "Added export")?;
+    ensure!(apply(&lab, config.clone(), "--record-only").is_err());
     contains(&apply(&lab, config, "")?, "0 changes")?;
     expect_in_prometheus(prometheus, "jobs{site='a'}", "=> 7")?;
     expect_in_prometheus(

@@ -112,6 +112,16 @@ pub(super) fn run(
     }
     let home = local_node(client)?;
     let mut site = Site::read(client, &args.files, options, &home)?;
+    if let Some(path) = options
+        .textfile_directory
+        .as_ref()
+        .filter(|path| !path.is_dir())
+    {
+        site.notes.push(format!(
+            "{} is not a directory on this machine; check --textfile-directory",
+            path.display()
+        ));
+    }
     let sources = site
         .sources
         .as_mut()
@@ -201,6 +211,13 @@ pub(super) fn run(
     )))
 }
 
+/// Refuses the command of a trial, when it is repeated after the switch.
+fn would_stop(sender: &str) -> Failure {
+    fatal(&format!(
+        "{sender} is already sending; remove --record-only, or add --replace to stop it"
+    ))
+}
+
 impl Site {
     fn read(
         client: &dyn Connection,
@@ -246,6 +263,10 @@ impl Site {
         let holds_exports = options.record_only && !site.exports.destinations.is_empty();
         if holds_exports {
             site.exports.destinations.clear();
+            site.exports.dry_run = true;
+            if !options.replace && !client.call(&site.exports)?.removed.is_empty() {
+                return Err(would_stop("remote_write"));
+            }
             site.notes
                 .push("remote_write starts when you import without --record-only".into());
         }
@@ -536,6 +557,9 @@ impl Site {
             {
                 Some(_) if !view.receiver.imported => {
                     taken.push(format!("the receiver {} exists", view.name));
+                }
+                Some(new) if new.record_only && !view.receiver.record_only => {
+                    return Err(would_stop(&format!("the receiver {}", view.name)));
                 }
                 Some(new)
                     if new.nodes.is_none()
