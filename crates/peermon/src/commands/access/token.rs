@@ -64,6 +64,7 @@ pub(crate) fn run(
                 role,
                 ttl_seconds: ttl,
             })?;
+            crate::secret::protect_stdout();
             if args.json {
                 created.token = Some(token);
                 return output.json(&created);
