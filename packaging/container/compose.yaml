@@ -9,7 +9,7 @@ services:
     image: localhost/peermon:@VERSION@
     container_name: peermon
     command: [daemon, --host-root, /host]
-    restart: unless-stopped
+    restart: always
     # Peers reach the node at the host's addresses.
     network_mode: host
     # These two let the daemon match the host's processes to their workloads.
