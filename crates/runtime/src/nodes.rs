@@ -90,6 +90,16 @@ impl NodeSelector {
         Ok(nodes)
     }
 
+    /// Returns a warning if it lists names that no node has. They may be misspelt, or join later.
+    pub fn describe_unknown(&self, table: &Snapshot) -> Option<String> {
+        let mut names = self.names(table);
+        for node in &table.nodes {
+            names.remove(node.record.name.as_str());
+        }
+        let folded = nodeset::fold(names.iter().map(String::as_str)).text;
+        (!names.is_empty()).then(|| format!("no node is named {folded:.200}; check --nodes"))
+    }
+
     /// Returns the names that it lists, or `None` if it has a group, whose members can change.
     ///
     /// A word without `@` is a name, unless it is a built-in group.

@@ -74,6 +74,11 @@ impl Syntax for Labels {
                 ),
                 error => format!("has a mistake: {error}"),
             })?;
+            if key == "ephemeral" && !["true", "false", ""].contains(&value.as_str()) {
+                return Err(format!(
+                    "entry {key:?} must be true or false, not {value:?}"
+                ));
+            }
             if value.len() > limits::FACT_TEXT_BYTES_MAX {
                 let max = limits::FACT_TEXT_BYTES_MAX;
                 return Err(format!("entry {key:?} is longer than {max} bytes"));

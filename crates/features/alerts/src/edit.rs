@@ -77,6 +77,10 @@ async fn apply(
         validate::receiver(&cx, name, receiver, &templates)
             .map_err(|error| Error::BadRequest(format!("receiver {name}: {error}")))?;
         names.extend(senders(receiver).into_iter().chain(receiver.home.clone()));
+        if let Some(Ok(nodes)) = receiver.nodes.as_deref().map(str::parse::<NodeSelector>) {
+            let unknown = nodes.describe_unknown(&cx.host.table());
+            warnings.extend(unknown.map(|text| format!("receiver {name}: {text}")));
+        }
         warnings.extend(describe_home(name, receiver, &cx.host.table()));
     }
     // These come first, because clients shorten a long list.

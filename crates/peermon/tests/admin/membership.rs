@@ -304,6 +304,31 @@ fn switching_clusters_needs_force_and_survives_losing_the_state_directory() -> R
 }
 
 #[test]
+fn last_running_member_does_not_switch_clusters_without_force() -> Result<()> {
+    let dir = TestDir::new()?;
+    let mut old = start(&dir, "old")?;
+    let member = start_invited(&dir, "member", &old.run("invite")?)?;
+    member.sees("member old")?;
+    old.stop()?;
+    member.shows("nodes --state stopped", "old")?;
+
+    let new = start(&dir, "new")?;
+    member.fails(&format!("join {}", new.run("invite")?), "--force")?;
+    Ok(())
+}
+
+#[test]
+fn misspelt_standby_and_ephemeral_label_are_reported() -> Result<()> {
+    let dir = TestDir::new()?;
+    let node = start(&dir, "nas")?;
+    node.fails("config set labels.ephemeral yes", "true or false")?;
+    node.fails("invite --label ephemeral=1", "true or false")?;
+    let add = "alert receiver add chat --webhook http://127.0.0.1:1/ --nodes nas,sever --json";
+    assert!(node.run(add)?.contains("no node is named sever"));
+    Ok(())
+}
+
+#[test]
 fn key_file_works_after_rotation_until_it_is_replaced() -> Result<()> {
     let dir = TestDir::new()?;
     let mut first = start(&dir, "first")?;

@@ -63,7 +63,10 @@ impl Job {
                 self.name()
             )
         };
-        missing.into_iter().map(describe).collect()
+        let nodes = self.spec.nodes.as_ref();
+        let unknown = nodes.and_then(|nodes| nodes.describe_unknown(&cx.host.table()));
+        let unknown = unknown.map(|text| format!("source {}: {text}", self.name()));
+        missing.into_iter().map(describe).chain(unknown).collect()
     }
 
     fn local_names(&self) -> BTreeSet<LocalName> {
