@@ -49,7 +49,7 @@ impl Job {
         Ok(())
     }
 
-    /// Describes the secrets and commands that none of the nodes which may run the job has.
+    /// Describes the secrets and commands that none of the nodes which may run the job has, and unknown nodes.
     pub(crate) async fn warnings(&self, cx: &Context) -> Vec<String> {
         let missing = missing_local_names(cx, self.spec.nodes.as_ref(), self.local_names()).await;
         let describe = |LocalName {

@@ -7,10 +7,15 @@ use peermon_testbed::report;
 use std::collections::BTreeMap;
 use std::fs;
 
+/// The seconds over which overload is looked for. A mean over minutes hides it, and a takeover has about this long.
+const BURST: f64 = 20.0;
+
 pub(super) struct Load {
     soak: Soak,
     /// By the name of the daemon, or `idle`.
     counters: BTreeMap<String, Counter>,
+    /// The second of the scenario and the idle ticks of each sample.
+    idle: Vec<(f64, u64)>,
 }
 
 /// CPU time in the kernel's ticks of 10 ms.
@@ -25,11 +30,19 @@ impl Load {
         Load {
             soak,
             counters: BTreeMap::new(),
+            idle: Vec::new(),
         }
     }
 
-    pub(super) fn sample(&mut self, period: usize, daemons: &Daemons<'_>) -> Result<()> {
-        let mut readings = vec![("idle".to_string(), sum_of_fields("/proc/stat", 4)?)];
+    pub(super) fn sample(
+        &mut self,
+        second: f64,
+        period: usize,
+        daemons: &Daemons<'_>,
+    ) -> Result<()> {
+        let idle = sum_of_fields("/proc/stat", 4)?;
+        self.idle.push((second, idle));
+        let mut readings = vec![("idle".to_string(), idle)];
         for node in 1..=self.soak.nodes {
             // The scenario can kill the process at any time.
             let ticks = daemons
@@ -54,6 +67,20 @@ impl Load {
                 .map(|ticks| format!("{:6.1}", ticks as f64 / seconds));
             report(&format!("  {name:8}{}", shares.concat()));
         }
+        if let Some((start, idle)) = self.busiest() {
+            report(&format!(
+                "  idle in the busiest {BURST} s, from {start:.0} s: {idle:.1}"
+            ));
+        }
+    }
+
+    /// Returns the start of the [`BURST`] with the least idle time, and that in percent of one CPU.
+    fn busiest(&self) -> Option<(f64, f64)> {
+        let bursts = self.idle.iter().filter_map(|&(start, before)| {
+            let (end, after) = self.idle.iter().find(|(end, _)| end - start >= BURST)?;
+            Some((start, after.saturating_sub(before) as f64 / (end - start)))
+        });
+        bursts.min_by(|a, b| a.1.total_cmp(&b.1))
     }
 }
 

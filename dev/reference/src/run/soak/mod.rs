@@ -131,7 +131,7 @@ impl Activity<'_> {
             self.containers.start()?;
             self.containers.keep_newest(CONTAINERS);
             resources.sample(period, self.daemons, self.workload.mount_pid())?;
-            load.sample(period, self.daemons)?;
+            load.sample(clock.second().into(), period, self.daemons)?;
             std::thread::sleep(TICK);
         }
 
