@@ -107,7 +107,7 @@ pub struct Join {
     /// Additional members to contact, as `ADDRESS:PORT`.
     #[serde(default)]
     pub addresses: Vec<String>,
-    /// Switch clusters even if this node already has peers.
+    /// Switch clusters even if this node has peers or settings, which it then loses.
     #[serde(default)]
     pub force: bool,
 }

@@ -5,7 +5,7 @@
 
 use crate::api::{Join, Joined};
 use crate::{Admin, sync};
-use peermon_api::statement::TOKEN_PREFIX;
+use peermon_api::statement::{RECEIVER_PREFIX, SOURCE_PREFIX, TOKEN_PREFIX};
 use peermon_api::{Call, Caller, Error, JournalEvent, Route};
 use peermon_model::Principal;
 use peermon_model::{Backoff, NodeId};
@@ -95,16 +95,13 @@ async fn join(admin: Admin, caller: Caller, request: Join) -> Result<Joined, Err
 
     let cluster = admin.store.state().replica.cluster();
     let new_cluster = token.as_ref().is_some_and(|token| token.cluster != cluster);
-    let table = admin.cx.host.table();
-    // If the others are off or reinstalled, this node may have the last copy of the settings.
-    let members = table.nodes.iter().filter(|node| !node.hidden);
-    let peers = members.filter(|node| node.record.id != table.me).count();
-    if new_cluster && peers > 0 && !request.force {
-        return Err(Error::Conflict(format!(
-            "the token is for a different cluster, and this node's cluster has {peers} other \
-             node(s); to keep its rules, receivers and sources, run `peermon invite` here and join \
-             the other node instead, or use --force to switch clusters and lose them"
-        )));
+    if new_cluster && !request.force && is_in_use(&admin) {
+        return Err(Error::Conflict(
+            "the token is for a different cluster, and this node's cluster has other nodes or \
+             settings; run `peermon invite` here and join the other node instead, or add --force to \
+             switch clusters and lose this one's rules, receivers, sources and dashboards"
+                .into(),
+        ));
     }
 
     let contacting = addresses.iter().map(ToString::to_string).collect();
@@ -119,6 +116,16 @@ async fn join(admin: Admin, caller: Caller, request: Join) -> Result<Joined, Err
         contacting,
         new_cluster,
     })
+}
+
+/// Returns whether the cluster is more than a new installation. Members that are off count, because
+/// this node may have the last copy of their settings.
+fn is_in_use(admin: &Admin) -> bool {
+    let (table, state) = (admin.cx.host.table(), admin.store.state());
+    let mut members = table.nodes.iter().filter(|node| !node.hidden);
+    let mut settings = ["alert/rule/", RECEIVER_PREFIX, SOURCE_PREFIX, "dashboard/"].into_iter();
+    members.any(|node| node.record.id != table.me)
+        || settings.any(|prefix| state.replica.values(prefix).next().is_some())
 }
 
 async fn use_saved_token(admin: Admin, token: Token) {

@@ -32,7 +32,7 @@ pub(crate) struct Args {
     /// Additional member address to contact (repeatable)
     #[arg(long, value_name = "ADDR:PORT")]
     address: Vec<String>,
-    /// Switch clusters even if this node already has peers
+    /// Switch clusters even if this node has peers or settings, which it then loses
     #[arg(long)]
     force: bool,
     /// State directory to save the invitation in if no daemon is running

@@ -304,7 +304,7 @@ fn switching_clusters_needs_force_and_survives_losing_the_state_directory() -> R
 }
 
 #[test]
-fn last_running_member_does_not_switch_clusters_without_force() -> Result<()> {
+fn last_copy_of_the_settings_is_not_lost_by_joining() -> Result<()> {
     let dir = TestDir::new()?;
     let mut old = start(&dir, "old")?;
     let member = start_invited(&dir, "member", &old.run("invite")?)?;
@@ -313,7 +313,12 @@ fn last_running_member_does_not_switch_clusters_without_force() -> Result<()> {
     member.shows("nodes --state stopped", "old")?;
 
     let new = start(&dir, "new")?;
-    member.fails(&format!("join {}", new.run("invite")?), "--force")?;
+    let join = format!("join {}", new.run("invite")?);
+    member.fails(&join, "--force")?;
+
+    let single = start(&dir, "single")?;
+    single.run("alert rule add busy --when load.1>1000")?;
+    single.fails(&join, "--force")?;
     Ok(())
 }
 
