@@ -90,6 +90,8 @@ fn check_crashes(lifetimes: impl IntoIterator<Item = f64>) -> Result<()> {
         let before = record(&daemon, lifetime)?;
         let killed = now();
         daemon.kill()?;
+        // The fifth death in a row would start safe mode, which has no history.
+        fs::remove_file(daemon.state_dir().join("running"))?;
         daemon.restart()?;
 
         let after = record(&daemon, 0.0)?;
