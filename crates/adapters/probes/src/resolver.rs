@@ -2,6 +2,9 @@
 //!
 //! Nodes need not have DNS names, so NXDOMAIN is normally a success. A response counts as a
 //! mismatch only if the name previously resolved to an address that the peer still has.
+//!
+//! One name says nothing about the resolver, because its record may have expired or changed. After a
+//! mismatch or an error, the probe therefore tries the names of other peers before it fails.
 
 use crate::expected;
 use crate::probe::{Kind, Probe, ProbeContext, TargetSpec, scaled_interval};
@@ -29,10 +32,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_millis(1_500);
 const SERVER_LATE_AFTER: Duration = Duration::from_millis(1_000);
 /// The system resolver uses at most this many name servers (`MAXNS`).
 const SERVERS_MAX: usize = 3;
-/// Time for which a mismatch is tolerated. DNS may learn that a peer has left or moved before this
-/// node does.
-const GRACE_PERIOD: Duration = Duration::from_millis(1_500);
-/// Time after which a persistent mismatch is accepted as a deliberate change to the record.
+/// Time after which a mismatch of all names is accepted as a deliberate change to the zone.
 const MISMATCH_EXPIRY: Duration = Duration::from_mins(10);
 /// Maximum number of names whose correct addresses are stored.
 const VERIFIED_NAMES_MAX: usize = 64;
@@ -148,6 +148,7 @@ impl ResolvConf {
 }
 
 /// The result of resolving one name.
+#[derive(Clone)]
 enum LookupResult {
     /// The resolved addresses. Empty if the name does not exist.
     Addresses(Vec<IpAddr>),
@@ -166,19 +167,17 @@ trait Resolver: Send {
     fn mismatch_message(&self) -> String;
 }
 
+/// The name of a peer and its addresses.
+type Peer = (String, Vec<IpAddr>);
+
 /// Resolves peer names in rotation and compares the results with the peers' addresses.
 struct DnsProbe<L> {
     resolver: L,
     next_peer: usize,
     /// Names that have resolved correctly, with the matching addresses.
     verified: BTreeMap<String, Vec<IpAddr>>,
-    /// Verified names that no longer match, with the time of the first reported mismatch.
-    mismatched: BTreeMap<String, Instant>,
-    /// Time of the last correct resolution of any name.
-    last_verified: Option<Instant>,
-    /// A mismatched name to retry during the grace period, and the start of that period.
-    pending_recheck: Option<(String, Instant)>,
-    grace_period: Duration,
+    /// Since when all verified names have mismatched.
+    wrong_since: Option<Instant>,
     /// Whether the results for peers count towards the health of the node.
     is_reported: bool,
 }
@@ -189,10 +188,7 @@ impl<L: Resolver> DnsProbe<L> {
             resolver,
             next_peer: 0,
             verified: BTreeMap::new(),
-            mismatched: BTreeMap::new(),
-            last_verified: None,
-            pending_recheck: None,
-            grace_period: GRACE_PERIOD,
+            wrong_since: None,
             is_reported: false,
         }
     }
@@ -227,71 +223,80 @@ impl<L: Resolver> Probe for DnsProbe<L> {
 
 impl<L: Resolver> DnsProbe<L> {
     fn check_next_peer(&mut self, context: &ProbeContext) -> Option<ProbeOutcome> {
-        let pending_recheck = self
-            .pending_recheck
-            .take()
-            .and_then(|(name, since)| Some((context.peers.iter().find(|p| p.0 == name)?, since)));
-        let (name, addresses) = match pending_recheck {
-            Some((peer, _)) => peer,
-            None => {
-                self.next_peer += 1;
-                context
-                    .peers
-                    .get((self.next_peer - 1) % context.peers.len())?
-            }
-        };
+        let peer = context.peers.get(self.next_peer % context.peers.len())?;
+        self.next_peer += 1;
+        let (name, addresses) = peer;
+        let others = self.other_verified_peers(context, name);
 
-        let ipv4 = addresses.iter().any(IpAddr::is_ipv4) || addresses.is_empty();
-        match self.resolver.resolve(name, ipv4) {
+        let started = Instant::now();
+        match self.resolve(peer) {
             LookupResult::Skipped => None,
+            // Some servers refuse a name that they no longer have. A slow failure is the server's own.
+            LookupResult::Failure(error)
+                if started.elapsed() < SERVER_LATE_AFTER && self.resolves_any(&others) =>
+            {
+                tracing::debug!(peer = %name, %error, "only one peer's name fails to resolve");
+                ProbeOutcome::good()
+            }
             LookupResult::Failure(message) => {
                 ProbeOutcome::failed(self.resolver.severity(), message)
             }
-            LookupResult::Addresses(found) if found.iter().any(|a| addresses.contains(a)) => {
+            LookupResult::Addresses(mut found) if overlap(&found, addresses) => {
                 if self.verified.len() < VERIFIED_NAMES_MAX || self.verified.contains_key(name) {
-                    let known = found
-                        .into_iter()
-                        .filter(|a| addresses.contains(a))
-                        .collect();
-                    self.verified.insert(name.clone(), known);
+                    found.retain(|address| addresses.contains(address));
+                    self.verified.insert(name.clone(), found);
                 }
-                self.mismatched.remove(name);
-                self.last_verified = Some(Instant::now());
+                self.wrong_since = None;
                 ProbeOutcome::good()
             }
-            // This is a mismatch only if the peer still has a verified address. Otherwise the peer
-            // has moved and DNS may be lagging.
-            LookupResult::Addresses(_)
-                if self
-                    .verified
-                    .get(name)
-                    .is_some_and(|known| known.iter().any(|a| addresses.contains(a))) =>
-            {
-                let since = pending_recheck.map_or_else(Instant::now, |(_, since)| since);
-                if since.elapsed() < self.grace_period {
-                    self.pending_recheck = Some((name.clone(), since));
-                    return None;
-                }
-
-                // If other names have resolved correctly since, the record changed and the resolver
-                // is healthy.
-                let first_mismatch = *self
-                    .mismatched
-                    .entry(name.clone())
-                    .or_insert_with(Instant::now);
-                if self.last_verified.is_some_and(|at| at > first_mismatch)
-                    || first_mismatch.elapsed() > MISMATCH_EXPIRY
-                {
-                    self.mismatched.remove(name);
-                    self.verified.remove(name);
-                    return ProbeOutcome::good();
-                }
-                // One mismatch is enough, because incorrect responses do not occur at random.
-                ProbeOutcome::failed(self.resolver.severity(), self.resolver.mismatch_message())
+            LookupResult::Addresses(_) if self.is_verified(peer) => {
+                self.judge_mismatch(name, &others)
             }
             LookupResult::Addresses(_) => ProbeOutcome::good(),
         }
     }
+
+    /// Blames the resolver for a mismatch of `name` only if there are `others`, and it gets them all wrong too.
+    fn judge_mismatch(&mut self, name: &str, others: &[&Peer]) -> Option<ProbeOutcome> {
+        if !others.is_empty() && !self.resolves_any(others) {
+            let since = self.wrong_since.get_or_insert_with(Instant::now);
+            if since.elapsed() < MISMATCH_EXPIRY {
+                let message = self.resolver.mismatch_message();
+                return ProbeOutcome::failed(self.resolver.severity(), message);
+            }
+        }
+        tracing::debug!(peer = name, "a peer's DNS record has changed");
+        self.verified.remove(name);
+        ProbeOutcome::good()
+    }
+
+    fn other_verified_peers<'a>(&self, context: &'a ProbeContext, name: &str) -> Vec<&'a Peer> {
+        let others = context.peers.iter().filter(|peer| peer.0 != name);
+        others.filter(|peer| self.is_verified(peer)).collect()
+    }
+
+    /// Returns whether a peer's name has resolved to an address that it still has. DNS may lag behind a peer that has moved.
+    fn is_verified(&self, (name, addresses): &Peer) -> bool {
+        let known = self.verified.get(name);
+        known.is_some_and(|known| overlap(known, addresses))
+    }
+
+    /// Returns whether the name of any of `peers` resolves to one of its addresses.
+    fn resolves_any(&self, peers: &[&Peer]) -> bool {
+        peers.iter().any(|peer| match self.resolve(peer) {
+            LookupResult::Addresses(found) => overlap(&found, &peer.1),
+            LookupResult::Failure(_) | LookupResult::Skipped => false,
+        })
+    }
+
+    fn resolve(&self, (name, addresses): &Peer) -> LookupResult {
+        let ipv4 = addresses.iter().any(IpAddr::is_ipv4) || addresses.is_empty();
+        self.resolver.resolve(name, ipv4)
+    }
+}
+
+fn overlap(left: &[IpAddr], right: &[IpAddr]) -> bool {
+    left.iter().any(|address| right.contains(address))
 }
 
 /// The system resolver (`getaddrinfo`).
@@ -507,12 +512,12 @@ mod tests {
         );
     }
 
-    /// A resolver that returns a fixed sequence of results.
-    struct ScriptedResolver(std::sync::Mutex<Vec<LookupResult>>);
+    /// A resolver that has a result for each name.
+    struct Zone(BTreeMap<String, LookupResult>);
 
-    impl Resolver for ScriptedResolver {
-        fn resolve(&self, _: &str, _: bool) -> LookupResult {
-            self.0.lock().expect("lock is not poisoned").remove(0)
+    impl Resolver for Zone {
+        fn resolve(&self, name: &str, _: bool) -> LookupResult {
+            self.0[name].clone()
         }
         fn severity(&self) -> Severity {
             Severity::Avoid
@@ -522,148 +527,103 @@ mod tests {
         }
     }
 
-    #[test]
-    fn mismatch_requires_earlier_correct_response() {
-        let ip = |s: &str| s.parse::<IpAddr>().expect("an address");
-        let context = ProbeContext {
-            peers: vec![("a".into(), vec![ip("10.0.0.1")])],
-            ..ProbeContext::default()
-        };
-        let resolves_to = |s: &str| LookupResult::Addresses(vec![ip(s)]);
-        let none = || LookupResult::Addresses(vec![]);
-        let responses = vec![
-            none(),
-            resolves_to("127.0.1.1"),
-            resolves_to("10.0.0.1"),
-            resolves_to("10.9.9.9"),
-            none(),
-            LookupResult::Failure("no".into()),
-            resolves_to("10.0.0.1"),
-        ];
-        let n = responses.len();
-        let mut probe = DnsProbe {
-            grace_period: Duration::ZERO,
-            ..DnsProbe::new(ScriptedResolver(std::sync::Mutex::new(responses)))
-        };
-
-        assert!(
-            probe.run(&ProbeContext::default()).is_none(),
-            "no peers to resolve"
-        );
-        let actual: Vec<_> = (0..n)
-            .map(|_| probe.run(&context).expect("a peer"))
-            .map(|t| (t.outcome, t.message))
-            .collect();
-        let good = || (Outcome::Good, String::new());
-        let failed = |w: &str| (Outcome::Failed, w.to_string());
-        assert_eq!(
-            actual,
-            [
-                good(),
-                good(),
-                good(),
-                failed("wrong"),
-                failed("wrong"),
-                failed("no"),
-                good()
-            ]
-        );
-
-        let alone = probe
-            .run(&ProbeContext::default())
-            .expect("probe has succeeded before");
-        assert_eq!(
-            alone.outcome,
-            Outcome::Good,
-            "a previously working resolver is healthy when there are no peers"
-        );
+    /// The peers `n0`, `n1` and so on, and a probe that has resolved them all.
+    struct Site {
+        context: ProbeContext,
+        probe: DnsProbe<Zone>,
     }
 
-    /// Renaming one node in DNS must not make every other node unhealthy.
+    impl Site {
+        fn new(peers: u8) -> Site {
+            let peers = Vec::from_iter((0..peers).map(|n| (format!("n{n}"), addresses(n))));
+            let records = peers.iter().cloned();
+            let zone = records.map(|(name, found)| (name, LookupResult::Addresses(found)));
+            let probe = DnsProbe::new(Zone(zone.collect()));
+            let context = ProbeContext {
+                peers,
+                ..ProbeContext::default()
+            };
+            let mut site = Site { context, probe };
+            site.check("");
+            site
+        }
+
+        fn set_record(&mut self, name: &str, result: LookupResult) {
+            self.probe.resolver.0.insert(name.into(), result);
+        }
+
+        /// Probes each peer twice. Every run must have this `message`, which is empty for a success.
+        fn check(&mut self, message: &str) {
+            for _ in 0..2 * self.context.peers.len() {
+                let result = self.probe.run(&self.context).expect("a result");
+                assert_eq!(result.message, message);
+                assert_eq!(result.outcome == Outcome::Good, message.is_empty());
+            }
+        }
+    }
+
+    fn addresses(host: u8) -> Vec<IpAddr> {
+        vec![Ipv4Addr::new(10, 0, 0, host).into()]
+    }
+
     #[test]
     fn changed_record_is_not_a_resolver_fault() {
-        let ip = |s: &str| s.parse::<IpAddr>().expect("an address");
-        let context = ProbeContext {
-            peers: ["a", "b"]
-                .map(|n| (n.to_string(), vec![ip("10.0.0.1")]))
-                .into(),
-            ..ProbeContext::default()
-        };
-        let correct = || LookupResult::Addresses(vec![ip("10.0.0.1")]);
-        let none = || LookupResult::Addresses(vec![]);
-        let responses = vec![
-            correct(),
-            correct(),
-            none(),
-            correct(),
-            none(),
-            correct(),
-            none(),
-        ];
-        let n = responses.len();
-        let mut probe = DnsProbe {
-            grace_period: Duration::ZERO,
-            ..DnsProbe::new(ScriptedResolver(std::sync::Mutex::new(responses)))
-        };
-        let failed =
-            (0..n).map(|_| probe.run(&context).expect("a peer").outcome == Outcome::Failed);
-        assert_eq!(
-            failed.collect::<Vec<_>>(),
-            [false, false, true, false, false, false, false]
-        );
+        let expired = LookupResult::Addresses(Vec::new());
+        let changed = LookupResult::Addresses(addresses(99));
+        let refused = LookupResult::Failure("refused".into());
+        for (peers, result) in [
+            (1, &expired),
+            (1, &changed),
+            (2, &expired),
+            (2, &changed),
+            (2, &refused),
+        ] {
+            let mut site = Site::new(peers);
+            site.set_record("n0", result.clone());
+            site.check("");
+        }
     }
 
-    /// A cluster-aware name server can drop a dead node before its peers detect the failure.
     #[test]
-    fn departed_peer_is_not_a_mismatch() {
-        let ip = |s: &str| s.parse::<IpAddr>().expect("an address");
-        let peer = |n: &str| (n.to_string(), vec![ip("10.0.0.1")]);
-        let correct = || LookupResult::Addresses(vec![ip("10.0.0.1")]);
-        let responses = vec![
-            correct(),
-            correct(),
-            LookupResult::Addresses(vec![]),
-            LookupResult::Addresses(vec![]),
-            correct(),
-        ];
-        let mut probe = DnsProbe::new(ScriptedResolver(std::sync::Mutex::new(responses)));
-        let both = ProbeContext {
-            peers: vec![peer("a"), peer("b")],
-            ..ProbeContext::default()
-        };
-        let mut outcome = |context: &ProbeContext| probe.run(context).map(|t| t.outcome);
+    fn resolver_fails_while_it_gets_all_names_wrong() {
+        for (result, message) in [
+            (LookupResult::Addresses(Vec::new()), "wrong"),
+            (LookupResult::Addresses(addresses(99)), "wrong"),
+            (LookupResult::Failure("refused".into()), "refused"),
+        ] {
+            let mut site = Site::new(2);
+            site.set_record("n0", result.clone());
+            site.set_record("n1", result);
+            site.check(message);
 
-        assert_eq!([outcome(&both), outcome(&both)], [Some(Outcome::Good); 2]);
-        assert_eq!(
-            [outcome(&both), outcome(&both)],
-            [None; 2],
-            "peer a is rechecked during the grace period"
-        );
-        assert_eq!(
-            outcome(&ProbeContext {
-                peers: vec![peer("b")],
-                ..ProbeContext::default()
-            }),
-            Some(Outcome::Good)
-        );
+            site.set_record("n1", LookupResult::Addresses(addresses(1)));
+            site.check("");
+        }
+    }
+
+    #[test]
+    fn mismatch_requires_earlier_correct_response() {
+        let mut site = Site::new(2);
+        site.probe.verified.clear();
+        site.set_record("n0", LookupResult::Addresses(Vec::new()));
+        site.set_record("n1", LookupResult::Addresses(addresses(99)));
+        site.check("");
     }
 
     #[test]
     fn moved_peer_is_not_a_mismatch() {
-        let ip = |s: &str| s.parse::<IpAddr>().expect("an address");
-        let peer_at = |s: &str| ProbeContext {
-            peers: vec![("a".into(), vec![ip(s)])],
-            ..ProbeContext::default()
-        };
-        let responses =
-            ["10.0.0.1", "10.0.0.1", "10.9.9.9"].map(|a| LookupResult::Addresses(vec![ip(a)]));
-        let mut probe = DnsProbe {
-            grace_period: Duration::ZERO,
-            ..DnsProbe::new(ScriptedResolver(std::sync::Mutex::new(responses.into())))
-        };
-        let actual = ["10.0.0.1", "10.0.0.2", "10.0.0.1"]
-            .map(|a| probe.run(&peer_at(a)).expect("a peer").outcome);
-        assert_eq!(actual, [Outcome::Good, Outcome::Good, Outcome::Failed]);
+        let mut site = Site::new(2);
+        site.context.peers[0].1 = addresses(10);
+        site.context.peers[1].1 = addresses(11);
+        site.check("");
+    }
+
+    #[test]
+    fn without_peers_only_a_resolver_that_has_worked_is_reported() {
+        let alone = ProbeContext::default();
+        assert!(Site::new(0).probe.run(&alone).is_none());
+        let result = Site::new(1).probe.run(&alone).expect("a result");
+        assert_eq!(result.outcome, Outcome::Good);
     }
 
     #[test]
