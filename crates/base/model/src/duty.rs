@@ -7,7 +7,7 @@ use crate::{NodeEntry, NodeId, rendezvous};
 use std::time::Duration;
 
 /// A reboot takes less time than this, even that of a large server.
-const REBOOT_MAX: Duration = Duration::from_mins(10);
+pub const REBOOT_MAX: Duration = Duration::from_mins(10);
 /// An ephemeral node that is in use is off for less time than this.
 const OFF_MAX: Duration = Duration::from_hours(7 * 24);
 

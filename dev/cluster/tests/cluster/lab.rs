@@ -3,9 +3,11 @@
 use crate::harness::{ADMIN, Sim, pass, run};
 use peermon_alert::default_rules;
 use peermon_api::query::{Evaluate, Evaluation};
+use peermon_api::{Caller, Role};
 use peermon_cluster::{EPOCH, elapsed};
 use peermon_history::api::{UsageReportQuery, WhyQuery};
-use peermon_model::Timestamp;
+use peermon_model::duty::REBOOT_MAX;
+use peermon_model::{Principal, Timestamp};
 use peermon_sources::api::ApplySources;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,13 +59,14 @@ fn time_after_the_end_of_a_copy_is_unknown() {
 }
 
 #[test]
-fn outage_of_the_only_server_is_unknown_for_a_workstation_that_is_off() {
+fn long_outage_of_the_only_server_is_unknown_for_a_workstation_that_is_off() {
     run(2, async |sim| {
         let lab = Lab::open(sim, 1..2).await;
         lab.sim.stop(0).await;
         pass(130).await;
         let watched = now() - Duration::from_secs(10);
         lab.sim.stop(1).await;
+        pass(REBOOT_MAX.as_secs()).await;
         lab.sim.restart(0).await;
         pass(70).await;
         let unseen = now() - Duration::from_secs(30);
@@ -79,6 +82,51 @@ fn outage_of_the_only_server_is_unknown_for_a_workstation_that_is_off() {
         );
         for time in [watched, now()] {
             lab.check_count(1, &format!("{up} == 0"), time, 1).await;
+        }
+    });
+}
+
+#[test]
+fn workstation_stays_off_through_a_reboot_of_the_only_server() {
+    run(2, async |sim| {
+        let lab = Lab::open(sim, 1..2).await;
+        let start = now();
+        lab.sim.stop(0).await;
+        pass(5).await;
+        lab.sim.stop(1).await;
+        pass(120).await;
+        let unseen = now() - Duration::from_secs(30);
+        lab.sim.restart(1).await;
+        pass(20).await;
+
+        let up = format!("up{{instance={:?}}} == 0", lab.sim.name(0));
+        lab.check_count(1, &up, unseen, 1).await;
+        let query = UsageReportQuery {
+            from: Some(start),
+            ..UsageReportQuery::default()
+        };
+        let report = lab.sim.call(1, query).await;
+        assert!(report.unanswered.is_empty(), "{:?}", report.unanswered);
+    });
+}
+
+#[test]
+fn crashed_machine_has_no_values_for_that_time_after_its_return() {
+    run(2, async |sim| {
+        let lab = Lab::open(sim, 0..2).await;
+        pass(30).await;
+        let running = now() - Duration::from_secs(10);
+        lab.sim.crash(0);
+        pass(30).await;
+        let down = now() - Duration::from_secs(20);
+        lab.sim.restart(0).await;
+        pass(20).await;
+
+        for (time, expected) in [(running, 2), (down, 1), (now(), 2)] {
+            for asker in 0..2 {
+                let answer = lab.query_as_user(asker, "fault", time).await;
+                assert_eq!(answer.series.len(), expected, "{answer:?}");
+            }
         }
     });
 }
@@ -452,6 +500,23 @@ impl Lab {
             (expected, Vec::new()),
             "{query}"
         );
+    }
+
+    /// Asks as a client. The daemon's own queries are those of rules, which keep the last values across a restart.
+    async fn query_as_user(&self, asker: usize, query: &str, time: Timestamp) -> Evaluation {
+        let caller = Caller {
+            principal: Principal::User("student".into()),
+            role: Role::Admin,
+        };
+        let request = Evaluate {
+            query: query.into(),
+            to: Some(time),
+            ..Evaluate::default()
+        };
+        let client = self.sim.client(asker);
+        let call = client.run(|cx| async move { cx.call_as(caller, &request).await });
+        let answer = Box::pin(call).await.expect("it is running");
+        answer.expect("the query succeeds")
     }
 
     async fn query(&self, asker: usize, query: &str, time: Timestamp) -> Evaluation {

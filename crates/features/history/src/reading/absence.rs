@@ -2,17 +2,21 @@
 //!
 //! The end of a copy is not the end of its node. A time is known only if a copy covers it, or if a running node has
 //! seen that the member was gone. Any other time is unknown: the member was neither down nor idle.
+//!
+//! That running node is the *witness*. A member that has announced its stop stays gone through a reboot of the witness.
 
 use super::catalogues::Places;
 use super::copies::PROBE_TIMEOUT;
 use super::evaluator::Evaluator;
 use super::scope::Scope;
+use super::series::MINUTE;
 use crate::host_selector;
 use crate::recording::recorder::HEARTBEAT;
 use crate::replication::ring;
 use futures_util::StreamExt;
 use peermon_api::history::UnansweredNode;
 use peermon_api::{Call, Error, Route};
+use peermon_model::duty::REBOOT_MAX;
 use peermon_model::names::UP_INTERVAL;
 use peermon_model::{NodeEntry, NodeId, Snapshot, Timestamp};
 use peermon_page_log::{Coverage, without};
@@ -24,6 +28,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
+
+/// A witness saves for how long a member has been gone after a minute, and then whenever that has doubled. After two
+/// crashes, it can have watched for this many times as long as it has counted.
+const UNDERCOUNT_MAX: Millis = 3;
 
 /// The members of one query that are not running, by name.
 #[derive(Default)]
@@ -68,44 +76,102 @@ pub(super) async fn serve_node(
 ) -> Result<BTreeMap<String, Evidence>, Error> {
     let table = evaluator.cx.host.table();
     let nodes = gone(&table, &request.names).into_iter();
-    let times = Vec::from_iter(
-        nodes.map(|(name, node)| (name, node.in_state, gone_for(&evaluator, &table, node))),
-    );
-    // An ephemeral node also runs on other networks, where it sees nothing.
-    let interrupted = times
-        .iter()
-        .filter(|(_, in_state, gone_for)| in_state > gone_for && !is_ephemeral(&table));
-    let start = interrupted.map(|(_, in_state, _)| now() - *in_state).min();
+    let members = Vec::from_iter(nodes.map(|(name, node)| {
+        let watch = Watch::if_interrupted(&evaluator, &table, node);
+        (name, gone_for(&evaluator, &table, node), watch)
+    }));
 
     let describe = move |store: &mut Store| {
-        let running = start
-            .map(|start| running_periods(store, start))
-            .transpose()?
-            .unwrap_or_default();
+        let starts = members.iter().filter_map(|(name, _, watch)| {
+            let watch = watch.as_ref()?;
+            Some(watch.earliest_start(&store.coverage(name)))
+        });
+        let running = match starts.min() {
+            // A crash loses the last heartbeats, so the run before a reboot can end before the start.
+            Some(start) => running_periods(store, Timestamp::from_millis(start) - REBOOT_MAX)?,
+            None => Coverage::default(),
+        };
+
         let mut all = BTreeMap::new();
-        for (name, in_state, gone_for) in times {
-            let start = (now() - in_state).as_millis();
-            let periods = running
-                .periods
-                .iter()
-                .map(|period| period.start.max(start)..period.end)
-                .collect();
+        for (name, gone_for, watch) in members {
             let copy = store.coverage(&name);
-            all.insert(
-                name,
-                Evidence {
-                    copy,
-                    gone_for,
-                    watched: Coverage {
-                        first: None,
-                        periods,
-                    },
+            let watched = watch.map(|watch| watch.periods(&copy, &running.periods));
+            tracing::debug!(member = name, ?gone_for, ?watched, "describing an absence");
+            let evidence = Evidence {
+                copy,
+                gone_for,
+                watched: Coverage {
+                    first: None,
+                    periods: watched.unwrap_or_default(),
                 },
-            );
+            };
+            all.insert(name, evidence);
         }
         Ok(all)
     };
     evaluator.worker.run(describe).await
+}
+
+/// What a witness remembers of a member that was already gone when the witness last started or woke up.
+struct Watch {
+    now: Millis,
+    /// For how long it has counted the member as gone. That leaves out its own outages.
+    counted: Millis,
+    /// Whether the member announced its stop.
+    has_left: bool,
+}
+
+impl Watch {
+    /// Returns `None` if [`gone_for`] says all that this node knows.
+    fn if_interrupted(evaluator: &Evaluator, table: &Snapshot, node: &NodeEntry) -> Option<Watch> {
+        let counted = node.in_state + (evaluator.cx.host.now() - table.taken);
+        // That time is rounded down to the second.
+        let present_since = *evaluator.present_since.lock() + Duration::from_secs(1);
+        let is_interrupted = counted > now().since(present_since);
+        // An ephemeral node also runs on other networks, where it sees nothing.
+        let is_witness = !is_ephemeral(table) && (node.is_off() || node.record.left);
+        (is_interrupted && is_witness).then(|| Watch {
+            now: now().as_millis(),
+            counted: counted.as_millis() as Millis,
+            has_left: node.record.left,
+        })
+    }
+
+    /// Returns the periods in which the member was gone, given the witness's `copy` of its log and when the witness was `running`.
+    fn periods(&self, copy: &Coverage, running: &[Range<Millis>]) -> Vec<Range<Millis>> {
+        // A copy that ends far earlier than the count explains was cut short, and the member ran on.
+        let earliest = self.earliest_start(copy);
+        let lengths = running
+            .iter()
+            .map(|period| (period.end - period.start.max(earliest)).max(0));
+        let is_whole = lengths.sum::<Millis>() <= UNDERCOUNT_MAX * (self.counted + MINUTE);
+        let start = match is_whole {
+            true => earliest,
+            false => self.now - self.counted,
+        };
+
+        let mut periods = running.to_vec();
+        periods.dedup_by(|next, previous| {
+            let is_reboot = next.start - previous.end <= REBOOT_MAX.as_millis() as Millis;
+            let stays_gone = self.has_left && is_reboot;
+            if stays_gone {
+                previous.end = next.end;
+            }
+            stays_gone
+        });
+        periods
+            .into_iter()
+            .map(|period| period.start.max(start)..period.end)
+            .filter(|period| !period.is_empty())
+            .collect()
+    }
+
+    /// Returns when the member went, if the `copy` is whole. A member that stops cleanly sends its last pages first.
+    fn earliest_start(&self, copy: &Coverage) -> Millis {
+        let counted_since = self.now - self.counted;
+        let last = copy.periods.last().filter(|_| self.has_left);
+        last.map_or(counted_since, |last| last.end.min(counted_since))
+    }
 }
 
 /// Returns the periods since `start` in which this node ran, from its heartbeats. The value of each is its time.
@@ -348,4 +414,56 @@ fn is_ephemeral(table: &Snapshot) -> bool {
     table
         .node(&table.me)
         .is_some_and(|me| me.record.is_ephemeral())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn periods(minutes: &[[Millis; 2]]) -> Vec<Range<Millis>> {
+        let all = minutes.iter();
+        all.map(|[start, end]| start * MINUTE..end * MINUTE)
+            .collect()
+    }
+
+    /// The copy ends at minute 100, and the witness is asked at minute 200.
+    fn check(has_left: bool, counted: Millis, running: &[[Millis; 2]], expected: &[[Millis; 2]]) {
+        let copy = Coverage {
+            first: Some(0),
+            periods: periods(&[[0, 100]]),
+        };
+        let watch = Watch {
+            now: 200 * MINUTE,
+            counted: counted * MINUTE,
+            has_left,
+        };
+        assert_eq!(watch.periods(&copy, &periods(running)), periods(expected));
+    }
+
+    #[test]
+    fn announced_stop_lasts_through_reboots_and_crashes_of_the_witness() {
+        check(true, 90, &[[0, 120], [128, 150], [152, 200]], &[[100, 200]]);
+        // The witness crashed after 98 minutes, of which it had saved 64.
+        check(true, 65, &[[0, 198], [199, 200]], &[[100, 200]]);
+    }
+
+    #[test]
+    fn long_absence_of_the_witness_is_not_watched() {
+        check(true, 70, &[[0, 120], [150, 200]], &[[100, 120], [150, 200]]);
+    }
+
+    #[test]
+    fn silent_member_may_have_run_during_a_reboot_of_the_witness() {
+        check(
+            false,
+            98,
+            &[[0, 120], [122, 200]],
+            &[[102, 120], [122, 200]],
+        );
+    }
+
+    #[test]
+    fn copy_that_was_cut_short_does_not_date_the_stop() {
+        check(true, 10, &[[0, 195], [196, 200]], &[[190, 200]]);
+    }
 }

@@ -5,21 +5,23 @@ use super::choice::NodeLabels;
 use super::copies::{Copies, Fetcher, polls_selectors};
 use super::former::{self, Gaps};
 use super::imported;
-use super::lost::Lost;
+use super::lost::{self, Lost};
 use super::need::{self, Latest, Need};
 use super::outcome::{Origin, Outcome, Report, Survey};
 use super::runs::{self, Logged, Recorder, Recordings};
 use super::scope::unanswered;
-use super::series::{merge, to_stored};
+use super::series::{HOUR, MINUTE, merge, to_stored};
 use super::shared::Turn;
 use super::task::{Assignment, Task, Work};
 use super::window::{SampleRead, Window, dividing_time, messages};
+use crate::host_selector;
+use crate::recording::recorder::HEARTBEAT;
 use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT};
 use peermon_api::Error;
 use peermon_api::history::HistorySource;
 use peermon_model::{Point, Selector, SeriesKey, Timestamp};
 use peermon_platform::clock::instant;
-use peermon_promql::{self as promql, Budget, Millis, Partial, Read, Storage, Visitor};
+use peermon_promql::{self as promql, Budget, Detail, Millis, Partial, Read, Storage, Visitor};
 use peermon_runtime::{Reservation, now};
 use peermon_storage::{Damage, Listing, SeriesFilter, Store, TierCursor, TierQuery, TieredSeries};
 use peermon_timeseries::Bucket;
@@ -36,6 +38,8 @@ const POINT_BYTES: usize = 64;
 const FETCH_SHARE: f64 = 0.5;
 /// The longest time between two checks of the budget while a read finds nothing.
 const READ_SLICE: Duration = Duration::from_millis(5);
+/// A longer read finds outages from the minutes of the heartbeats. It misses those within one minute.
+const EXACT_OUTAGES_SPAN_MAX: Millis = 3 * HOUR;
 pub(super) const SAFE_MODE: &str = "it is in safe mode";
 const DAMAGED: &str = "a page of its history was damaged";
 
@@ -126,6 +130,8 @@ struct Found {
     data: TieredSeries,
     /// Whether it is on this node's bus, and so has not ended however rarely it is measured.
     is_live: bool,
+    /// Whether only the member that it is about has recorded it, so that it stops whenever that member does.
+    stops_with_member: bool,
 }
 
 type Visit<'a, T> = dyn FnMut(T) -> Result<(), promql::Error> + 'a;
@@ -405,7 +411,7 @@ impl<'a> NodeStorage<'a> {
             .filter(|_| need.latest != Latest::Only);
         let mut lost_up = Vec::from_iter(lost_up.filter(|series| is_wanted(&series.key)));
         // The read may begin in an outage of this node.
-        let own_up = super::lost::up_series(&own_name);
+        let own_up = lost::up_series(&own_name);
         let mut own_start = None;
         if self.has_store(need) && !need.is_present() && is_wanted(&own_up.key) {
             own_start = Some(
@@ -433,9 +439,16 @@ impl<'a> NodeStorage<'a> {
             }
             lost_up.retain(|series| series.key != *key);
 
-            let is_live = point.is_some();
-            let data = self.combine(need, own, recordings, &runs.of(key), own_start);
-            data.map_or(Ok(()), |data| visit(Found { data, is_live }))
+            let stops_with_member = (own.is_none() || key.target == own_name)
+                && recordings.keys().all(|one| self.lost.is_subject(one, key));
+            let Some(data) = self.combine(need, own, recordings, &runs.of(key), own_start) else {
+                return Ok(());
+            };
+            visit(Found {
+                data,
+                is_live: point.is_some(),
+                stops_with_member,
+            })
         };
         if self.has_store(need) {
             let selectors = need.selectors.clone();
@@ -470,9 +483,59 @@ impl<'a> NodeStorage<'a> {
             if data.is_empty() {
                 return Ok(());
             }
-            let is_live = false;
-            visit(Found { data, is_live })
+            visit(Found {
+                data,
+                is_live: false,
+                stops_with_member: true,
+            })
         })
+    }
+
+    /// Returns the time before which a member's missing heartbeats are an outage. That is when this node last started,
+    /// or when another was lost. The copies of any other member may only be behind.
+    fn outages_until(&self, name: &str) -> Option<Millis> {
+        let evaluator = &self.task.evaluator;
+        match name == evaluator.cx.host.name() {
+            true => Some(evaluator.present_since.lock().as_millis()),
+            false => self.lost.since(name),
+        }
+    }
+
+    /// Returns whether an outage of its member can have ended a series within a read.
+    fn may_have_outage(&self, found: &Found, need: &Need) -> bool {
+        let series = &found.data.series;
+        // `ALERTS` is the checkpoint of rules, and has its own ends.
+        let can_end =
+            found.stops_with_member && !series.has_own_time && series.key.metric != "ALERTS";
+        can_end && self.outages_until(&series.key.target) > Some(*need.times.start())
+    }
+
+    /// Finds the outages that members have had within a read, from their heartbeats.
+    fn find_outages(&self, need: &Need) -> Result<Gaps, promql::Error> {
+        let is_long = need.times.end() - need.times.start() > EXACT_OUTAGES_SPAN_MAX;
+        let resolution = if is_long { MINUTE } else { 0 };
+        let heartbeats = Need {
+            selectors: vec![host_selector(&HEARTBEAT.name)],
+            resolution,
+            archive_resolution: resolution,
+            latest: Latest::Never,
+            ..need.clone()
+        };
+
+        let mut all = Gaps::new();
+        self.visit(&heartbeats, &mut |found| {
+            let key = &found.data.series.key;
+            // An administrator can push a series with this name and other labels.
+            let until = self.outages_until(&key.target);
+            if let Some(until) = until.filter(|_| key.labels.is_empty()) {
+                let mut outages = lost::outages(&found.data, until);
+                outages.retain(|outage| outage.start < *need.times.end());
+                all.insert(key.target.clone(), outages);
+            }
+            Ok(())
+        })?;
+        tracing::debug!(outages = ?all, "read the outages of members");
+        Ok(all)
     }
 
     /// Returns the one series that readers see, unless the read has nothing of it.
@@ -610,8 +673,25 @@ impl Storage for NodeStorage<'_> {
     fn select(&self, read: &Read, visit: &mut Visitor<'_>) -> Result<(), promql::Error> {
         let need = Need::of_selector(read);
         let mut is_found = false;
-        self.visit(&need, &mut |Found { data, is_live }| {
+        // Rules keep the last values across a restart, so that a reboot neither resolves an alert nor resets its `for`.
+        let shows_outages = read.detail == Detail::Latest && self.task.caller.client().is_some();
+        let mut outages: Option<Gaps> = None;
+        self.visit(&need, &mut |found| {
             is_found = true;
+            let may_have_outage = shows_outages && self.may_have_outage(&found, &need);
+            let Found {
+                mut data, is_live, ..
+            } = found;
+            if may_have_outage {
+                if outages.is_none() {
+                    outages = Some(self.find_outages(&need)?);
+                }
+                let name = &data.series.key.target;
+                if let Some(periods) = outages.as_ref().and_then(|all| all.get(name)) {
+                    data = lost::end_at_outages(data, periods);
+                }
+            }
+
             let labels = self.wanted.labels.of_series(&data.series.key);
             let mut series = to_stored(data, labels);
             if let Some(last) = series

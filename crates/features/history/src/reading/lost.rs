@@ -1,5 +1,7 @@
 //! Shows a member that is not running as Prometheus shows a target that it cannot scrape: its series end,
 //! and `up` is 0. The member could not record either itself. For a time that is unknown, it has no series at all.
+//!
+//! After the member has returned, the gaps in its heartbeats show where its series ended.
 
 use super::absence::{self, Absences};
 use super::runs::{Recorder, Recordings};
@@ -24,6 +26,8 @@ const INTERVAL: Millis = UP_INTERVAL.as_millis() as Millis;
 const ZEROS_MAX: Millis = 100_000;
 /// A longer gap in `up` is an outage. A busy node can be late by a few seconds.
 const OUTAGE_MIN: Millis = 3 * INTERVAL;
+/// A member can have samples from this long after its last heartbeat, and from this long before its first.
+const HEARTBEAT_LAG: Millis = 4_000;
 
 /// The members that are not running, and since when.
 pub(super) struct Lost {
@@ -78,6 +82,19 @@ impl Lost {
     pub(super) fn is_orphan<'a>(&self, recorders: impl Iterator<Item = &'a Recorder>) -> bool {
         let mut nodes = recorders.filter_map(|recorder| self.table.node(recorder.node()?));
         !self.since.is_empty() && nodes.all(|node| !node.state.is_live())
+    }
+
+    /// Returns whether a `recorder` is the member that a series is about. If it is not in the table, the job decides.
+    pub(super) fn is_subject(&self, recorder: &Recorder, key: &SeriesKey) -> bool {
+        match recorder.node().and_then(|id| self.table.node(id)) {
+            Some(node) => node.record.name.as_str() == key.target,
+            None => key.label(JOB) == NODE_JOB,
+        }
+    }
+
+    /// Returns since when a member is lost, if it is.
+    pub(super) fn since(&self, name: &str) -> Option<Millis> {
+        self.since.get(name).copied()
     }
 
     /// Returns when the node with the latest of some `recordings` was lost, if it was.
@@ -201,13 +218,36 @@ pub(super) fn up_series(name: &str) -> Arc<Series> {
     })
 }
 
+/// Returns the periods without `heartbeats` in which a member was certainly not running, up to the time `until`.
+pub(super) fn outages(heartbeats: &TieredSeries, until: Millis) -> Vec<Range<Millis>> {
+    let beats = heartbeats.buckets().filter(|(_, bucket)| !bucket.is_end());
+    let next_times = beats.clone().skip(1).map(|(_, next)| next.first_time);
+    beats
+        .zip(next_times.chain([until]))
+        .map(|((_, last), next)| last.time + HEARTBEAT_LAG..next - HEARTBEAT_LAG)
+        .filter(|outage| !outage.is_empty())
+        .collect()
+}
+
+/// Ends a member's series at each of its `outages`. Its `up` becomes 0 instead.
+pub(super) fn end_at_outages(data: TieredSeries, outages: &[Range<Millis>]) -> TieredSeries {
+    let key = &data.series.key;
+    let is_up = key.metric == UP && key.labels.is_empty();
+    interrupt(data, outages, if is_up { 0.0 } else { STALE })
+}
+
 /// Ends a series where an `unknown` period begins, unless some store has its samples from then after all.
 fn end_before(data: TieredSeries, unknown: &[Range<Millis>]) -> TieredSeries {
-    if unknown.is_empty() {
+    interrupt(data, unknown, STALE)
+}
+
+/// Inserts `value` at the start of each of the `periods` in which a series exists but has no sample.
+fn interrupt(data: TieredSeries, periods: &[Range<Millis>], value: f64) -> TieredSeries {
+    if periods.is_empty() {
         return data;
     }
     let mut buckets = Vec::from_iter(data.buckets());
-    for period in unknown {
+    for period in periods {
         let index = buckets.partition_point(|(_, bucket)| bucket.time <= period.start);
         let has_value = buckets[..index]
             .last()
@@ -217,7 +257,7 @@ fn end_before(data: TieredSeries, unknown: &[Range<Millis>]) -> TieredSeries {
                 .get(index)
                 .is_none_or(|(_, next)| next.first_time >= period.end)
         {
-            buckets.insert(index, (0, Bucket::sample(period.start + 1, STALE)));
+            buckets.insert(index, (0, Bucket::sample(period.start + 1, value)));
         }
     }
     TieredSeries::from_buckets(data.series, buckets)
@@ -333,6 +373,26 @@ mod tests {
         assert_eq!(added(SeriesKey::new("n1", "ALERTS"), false), "[]");
         assert_eq!(added(SeriesKey::new("n2", UP), true), "[]");
         assert_eq!(added(up.with_label(JOB, "slurm"), true), "[]");
+    }
+
+    #[test]
+    fn series_end_where_the_heartbeats_pause() {
+        // A quick restart, an outage of 10 s, and one that lasts beyond the read.
+        let heartbeats = ones("n0", (0..20).chain(23..40).chain(50..70));
+        let outages = outages(&heartbeats, 600_000);
+        assert_eq!(outages, [43_000..46_000, 73_000..596_000]);
+
+        let added = |metric: &str, seconds: &[Millis]| {
+            let mut data = ones("n0", seconds.iter().copied());
+            Arc::make_mut(&mut data.series).key = SeriesKey::new("n0", metric);
+            let mut samples = end_at_outages(data, &outages).samples;
+            samples.retain(|(_, value)| *value != 1.0);
+            format!("{samples:?}")
+        };
+        assert_eq!(added("x", &[41, 49]), "[(43001, NaN), (73001, NaN)]");
+        assert_eq!(added(UP, &[41, 49]), "[(43001, 0.0), (73001, 0.0)]");
+        assert_eq!(added("pushed_once", &[5]), "[(43001, NaN)]");
+        assert_eq!(added("measured_meanwhile", &[30, 45, 80]), "[]");
     }
 
     #[test]
