@@ -1,6 +1,6 @@
 //! Starts the DNS frontend.
 
-use crate::listeners::{RunningDns, StartDns, StartError};
+use crate::listeners::{RunningDns, StartDns};
 use peermon_agent::Daemon;
 use peermon_agent::config::Dns;
 use peermon_services::Catalogue;
@@ -30,16 +30,9 @@ pub(crate) fn starter(daemon: &Daemon, options: Dns) -> StartDns {
 
     Box::new(move || {
         let services = Some(Arc::clone(&services));
-        let thread = peermon_agent::Executor::start("dns").map_err(|error| StartError {
-            is_port_in_use: false,
-            cause: Box::new(error),
-        })?;
-        let started =
-            peermon_dns::Server::start(&config, service.clone(), services, thread.handle());
-        let server = started.map_err(|error| StartError {
-            is_port_in_use: error.is_port_in_use(),
-            cause: Box::new(error),
-        })?;
+        let thread = peermon_agent::Executor::start("dns")?;
+        let server =
+            peermon_dns::Server::start(&config, service.clone(), services, thread.handle())?;
         counters.set(server.counters()).ok();
         let addresses = server.addresses().iter();
         Ok(RunningDns {

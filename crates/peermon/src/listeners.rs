@@ -1,4 +1,7 @@
-//! Keeps the daemon running while a frontend's port is in use, which any local user can arrange.
+//! Keeps the daemon running while a frontend cannot open its port.
+//!
+//! Any local user can take a port, and an address may appear only after the daemon has started.
+//! Neither is a reason to stop monitoring.
 
 use peermon_agent::Daemon;
 use peermon_http::ListenerState;
@@ -19,32 +22,18 @@ pub(crate) struct RunningDns {
 }
 
 /// Why the DNS server did not start.
-pub(crate) struct StartError {
-    pub(crate) is_port_in_use: bool,
-    pub(crate) cause: Box<dyn std::error::Error + Send + Sync>,
-}
+pub(crate) type StartError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Starts the DNS server, if there is one, and reports that the daemon is ready. Ports that are in
-/// use appear as problems in `peermon status` until they have been bound.
-///
-/// # Errors
-///
-/// Fails if the DNS server cannot start for another reason.
-pub(crate) fn start(
-    daemon: &Daemon,
-    http: &peermon_http::Server,
-    start_dns: Option<StartDns>,
-) -> Result<(), StartError> {
+/// Starts the DNS server, if there is one, and reports that the daemon is ready. Ports that cannot
+/// be opened appear as problems in `peermon status`, and are tried again.
+pub(crate) fn start(daemon: &Daemon, http: &peermon_http::Server, start_dns: Option<StartDns>) {
     let mut listeners = Listeners {
         cx: daemon.context(),
         http: http.listeners(),
         start_dns,
         dns: None,
     };
-    match listeners.start_dns() {
-        Err(error) if !error.is_port_in_use => return Err(error),
-        _ => {}
-    }
+    listeners.start_dns();
 
     daemon.register_counters(http.status_counters());
     let (urls, mut is_waiting) = listeners.report();
@@ -56,7 +45,7 @@ pub(crate) fn start(
     daemon.context().spawn(async move {
         while is_waiting {
             tokio::time::sleep(RETRY_INTERVAL).await;
-            listeners.start_dns().ok();
+            listeners.start_dns();
             let urls;
             (urls, is_waiting) = listeners.report();
             set_api(urls);
@@ -64,7 +53,6 @@ pub(crate) fn start(
         // The DNS server runs for as long as this task.
         std::future::pending::<()>().await;
     });
-    Ok(())
 }
 
 struct Listeners {
@@ -77,20 +65,21 @@ struct Listeners {
 
 impl Listeners {
     /// Starts the DNS server if it should run but does not, and reports a failure.
-    fn start_dns(&mut self) -> Result<(), StartError> {
+    fn start_dns(&mut self) {
         let Some(start) = &self.start_dns else {
-            return Ok(());
+            return;
         };
-        let result = start();
-        let problem = result.as_ref().err().map(|error| error.cause.to_string());
-        self.cx.set_problem("dns.listen", problem);
-
-        self.dns = Some(result?);
-        self.start_dns = None;
-        Ok(())
+        match start() {
+            Ok(dns) => {
+                self.cx.set_problem("dns.listen", None);
+                self.dns = Some(dns);
+                self.start_dns = None;
+            }
+            Err(error) => self.cx.set_problem("dns.listen", Some(error.to_string())),
+        }
     }
 
-    /// Reports the HTTP ports in use. Returns what is served, and whether any port is missing.
+    /// Reports the closed HTTP ports. Returns what is served, and whether any port is missing.
     fn report(&self) -> (Vec<String>, bool) {
         let mut urls = Vec::new();
         let mut problems = Vec::new();

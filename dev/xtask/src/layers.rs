@@ -18,6 +18,8 @@ enum Layer {
     /// Clocks, randomness and threads.
     Platform,
     LocalFile,
+    /// The sockets of accepted connections.
+    Socket,
     Outbound,
     /// The readers of `/proc` and `/sys`.
     Host,
@@ -43,6 +45,7 @@ const DIRECTORIES: &[(&str, Layer)] = &[
     ("crates/node", Layer::Node),
     ("crates/adapters/platform", Layer::Platform),
     ("crates/adapters/localfile", Layer::LocalFile),
+    ("crates/adapters/socket", Layer::Socket),
     ("crates/adapters/outbound", Layer::Outbound),
     ("crates/adapters/host", Layer::Host),
     ("crates/adapters/faults", Layer::Faults),
@@ -168,9 +171,11 @@ impl Layer {
             Ok(())
         } else if target >= self {
             Err("dependencies must point to a lower layer")
-        } else if self == Layer::Frontend && target > Layer::Endpoints && target != Layer::LocalFile
+        } else if self == Layer::Frontend
+            && target > Layer::Endpoints
+            && !matches!(target, Layer::LocalFile | Layer::Socket)
         {
-            Err("frontends may only use crates/base and adapters/localfile")
+            Err("frontends may only use crates/base, adapters/localfile and adapters/socket")
         } else {
             Ok(())
         }

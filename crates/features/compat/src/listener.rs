@@ -3,6 +3,7 @@
 use crate::config::{Config, KEY};
 use peermon_model::{Instant, Snapshot, TokenBucket};
 use peermon_runtime::Context;
+use peermon_socket::TcpClient;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -89,17 +90,18 @@ async fn accept(
     }
 }
 
-async fn respond(cx: Context, port: Port, config: Arc<Config>, mut stream: TcpStream) {
+async fn respond(cx: Context, port: Port, config: Arc<Config>, stream: TcpStream) {
+    let mut client = TcpClient::new(stream);
     let table = cx.host.table();
     let now = cx.host.now();
     let encoded = tokio::task::spawn_blocking(move || (port.encode)(&table, now, &config));
     let Ok(bytes) = encoded.await else { return };
 
     let send = async {
-        stream.write_all(&bytes).await?;
-        stream.shutdown().await?;
+        client.stream().write_all(&bytes).await?;
+        client.finish().await;
         // Closing with an unread request would reset the connection and discard the response.
-        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+        tokio::io::copy(client.stream(), &mut tokio::io::sink()).await
     };
     if timeout(SEND_TIMEOUT, send).await.is_err() {
         cx.count("compat.dropped.timeout", 1);

@@ -33,13 +33,6 @@ pub enum StartError {
     Register(io::Error),
 }
 
-impl StartError {
-    /// Returns whether another process has the port, in which case a later attempt can succeed.
-    pub fn is_port_in_use(&self) -> bool {
-        matches!(self, StartError::Bind { source, .. } if source.kind() == io::ErrorKind::AddrInUse)
-    }
-}
-
 fn hint(e: &io::Error) -> &'static str {
     match e.kind() {
         io::ErrorKind::PermissionDenied => {

@@ -12,6 +12,7 @@ use crate::services::ServiceLookup;
 use crate::zone::{self, Zone};
 use peermon_api::ClusterTable;
 use peermon_model::{AllowList, Instant};
+use peermon_socket::TcpClient;
 use socket2::{Domain, Socket, Type};
 use std::collections::HashMap;
 use std::io;
@@ -327,9 +328,15 @@ impl Drop for ConnectionPermit {
     }
 }
 
+/// Serves a connection, and keeps its permit until the client has received the responses.
+async fn serve_connection(stream: TcpStream, client: IpAddr, permit: ConnectionPermit) {
+    let mut socket = TcpClient::new(stream);
+    serve_requests(socket.stream(), client, &permit.shared).await;
+    timeout(TCP_WRITE_TIMEOUT, socket.finish()).await.ok();
+}
+
 /// Serves length-prefixed requests (RFC 7766) until the client disconnects or is idle.
-async fn serve_connection(mut stream: TcpStream, client: IpAddr, permit: ConnectionPermit) {
-    let shared = permit.shared.clone();
+async fn serve_requests(stream: &mut TcpStream, client: IpAddr, shared: &Shared) {
     let mut buffer = vec![0; REQUEST_BYTES_MAX];
     loop {
         let request = async {

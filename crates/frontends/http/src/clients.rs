@@ -62,8 +62,9 @@ impl Quotas {
 
 /// A bounded set of open connections.
 ///
-/// A new connection is never refused, because its client is not known until it has sent a request.
-/// Instead, the client that holds the most connections loses one.
+/// When the set is full, the client that holds the most connections loses one. That frees no place
+/// if the client has left data unread on a Unix socket. The set then grows into a reserve of half
+/// its capacity, and refuses the users who already hold their share of that.
 pub(crate) struct Connections {
     capacity: usize,
     slots: Mutex<Vec<Weak<Slot>>>,
@@ -80,6 +81,16 @@ struct Usage {
     client: Principal,
     busy: bool,
     since: Instant,
+    phase: Phase,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Phase {
+    Open,
+    /// The connection is about to close, so it no longer counts.
+    Evicted,
+    /// The server has ended the connection, but the kernel still holds data for the client.
+    Unread,
 }
 
 impl Connections {
@@ -90,16 +101,21 @@ impl Connections {
         }
     }
 
-    /// Adds a connection, evicting another one if the set is full.
-    pub(crate) fn admit(&self, client: Principal) -> Arc<Slot> {
+    /// Adds a connection, evicting another one if the set is full. Returns `None` if it is refused.
+    pub(crate) fn admit(&self, client: Principal) -> Option<Arc<Slot>> {
         let mut slots = self.slots.lock();
         slots.retain(|slot| slot.strong_count() > 0);
         if slots.len() >= self.capacity {
-            let open: Vec<_> = slots.iter().filter_map(Weak::upgrade).collect();
+            let mut open: Vec<_> = slots.iter().filter_map(Weak::upgrade).collect();
+            open.retain(|slot| slot.usage.lock().phase != Phase::Evicted);
             let usages: Vec<_> = open.iter().map(|slot| slot.usage.lock().clone()).collect();
-            if let Some(index) = choose_eviction(&usages) {
+            if usages.len() > self.capacity && !self.reserve_admits(&client, &usages) {
+                return None;
+            }
+            if usages.len() >= self.capacity
+                && let Some(index) = choose_eviction(&usages)
+            {
                 open[index].evict();
-                slots.retain(|slot| slot.as_ptr() != Arc::as_ptr(&open[index]));
             }
         }
 
@@ -108,22 +124,41 @@ impl Connections {
                 client,
                 busy: false,
                 since: Instant::now(),
+                phase: Phase::Open,
             }),
             evicted: Notify::new(),
         });
         slots.push(Arc::downgrade(&slot));
-        slot
+        Some(slot)
+    }
+
+    /// Returns whether `client` holds less than its share of what is left of the reserve.
+    fn reserve_admits(&self, client: &Principal, usages: &[Usage]) -> bool {
+        let reserve = self.capacity / 2;
+        let is_root = *client == Principal::User("0".into());
+        // One person can have many user IDs, and must not be able to lock out root with them.
+        let free = if is_root {
+            reserve
+        } else {
+            (self.capacity + reserve).saturating_sub(usages.len())
+        };
+        let held = usages.iter().filter(|usage| usage.client == *client);
+        held.count() * limits::RESERVE_SHARES < free
     }
 }
 
 impl Slot {
     /// Records who uses the connection, and whether a request or stream is in progress.
     pub(crate) fn update(&self, client: Principal, busy: bool) {
-        *self.usage.lock() = Usage {
-            client,
-            busy,
-            since: Instant::now(),
-        };
+        let mut usage = self.usage.lock();
+        usage.client = client;
+        usage.busy = busy;
+        usage.since = Instant::now();
+    }
+
+    /// Records that the connection has ended, and that only its client can free its place.
+    pub(crate) fn mark_unread(&self) {
+        self.usage.lock().phase = Phase::Unread;
     }
 
     /// Returns the client that last used the connection.
@@ -133,7 +168,11 @@ impl Slot {
 
     /// Closes the connection.
     pub(crate) fn evict(&self) {
-        self.evicted.notify_one();
+        let mut usage = self.usage.lock();
+        if usage.phase == Phase::Open {
+            usage.phase = Phase::Evicted;
+            self.evicted.notify_one();
+        }
     }
 
     /// Waits until the connection must be closed.
@@ -163,6 +202,7 @@ fn choose_eviction(usages: &[Usage]) -> Option<usize> {
         .max_by_key(|(_, usage)| {
             (
                 held[&usage.client],
+                usage.phase == Phase::Open,
                 prefer_idle && !usage.busy,
                 Reverse(usage.since),
             )
@@ -186,6 +226,7 @@ mod tests {
             },
             busy: name.is_uppercase(),
             since: start + Duration::from_secs(age),
+            phase: Phase::Open,
         };
         choose_eviction(&connections.chars().zip(0..).map(usage).collect::<Vec<_>>())
     }
@@ -200,6 +241,42 @@ mod tests {
     fn new_connection_survives_among_busy_ones() {
         assert_eq!(evicted("BBBb"), Some(0));
         assert_eq!(evicted("BBB1"), Some(0));
+    }
+
+    const CAPACITY: usize = 80;
+
+    /// Opens connections whose responses stay unread, until one is refused.
+    fn leave_unread(connections: &Connections, uid: u32) -> Vec<Arc<Slot>> {
+        let admit = || connections.admit(Principal::User(uid.to_string().into()));
+        let slots = std::iter::from_fn(admit).take(10 * CAPACITY);
+        slots.inspect(|slot| slot.mark_unread()).collect()
+    }
+
+    #[test]
+    fn unread_connections_keep_their_places() {
+        let connections = Connections::new(CAPACITY);
+        let first = leave_unread(&connections, 1000);
+        assert_eq!(first.len(), CAPACITY + 1);
+        assert_eq!(leave_unread(&connections, 1001).len(), 5);
+
+        drop(first);
+        assert_eq!(leave_unread(&connections, 1000).len(), CAPACITY + 1);
+    }
+
+    #[test]
+    fn many_users_neither_exceed_the_reserve_nor_lock_out_root() {
+        let connections = Connections::new(CAPACITY);
+        let held = Vec::from_iter((1000..1100).flat_map(|uid| leave_unread(&connections, uid)));
+        assert_eq!(held.len(), CAPACITY + CAPACITY / 2);
+        assert_eq!(leave_unread(&connections, 0).len(), 5);
+    }
+
+    #[test]
+    fn connections_that_can_be_evicted_cause_no_refusal() {
+        let connections = Connections::new(CAPACITY);
+        let admit = |_| connections.admit(Principal::User("1000".into()));
+        let slots = Vec::from_iter((0..2 * CAPACITY).map(admit));
+        assert!(slots.iter().all(Option::is_some));
     }
 
     #[test]

@@ -21,6 +21,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use peermon_model::Principal;
+use peermon_socket::{TcpClient, UnixClient};
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io::{self, Write};
@@ -40,6 +41,21 @@ pub(crate) enum Listener {
     /// A TCP listener and its local address.
     Tcp(TcpListener, SocketAddr),
     Unix(UnixListener),
+}
+
+/// The socket of an accepted connection.
+enum Socket {
+    Tcp(TcpClient),
+    Unix(UnixClient),
+}
+
+impl Socket {
+    fn stream(&mut self) -> Box<dyn Stream + '_> {
+        match self {
+            Socket::Tcp(client) => Box::new(client.stream()),
+            Socket::Unix(client) => Box::new(client.stream()),
+        }
+    }
 }
 
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -69,8 +85,8 @@ impl Acceptor {
                 accepted = self.accept(&listener) => accepted,
             };
             match accepted {
-                Ok((stream, transport)) => {
-                    spawn_on(&self.thread, self.clone().supervise(stream, transport));
+                Ok((socket, transport)) => {
+                    spawn_on(&self.thread, self.clone().supervise(socket, transport));
                     // During a flood, let connections send their request before they are evicted.
                     tokio::task::yield_now().await;
                 }
@@ -83,7 +99,7 @@ impl Acceptor {
         }
     }
 
-    async fn accept(&self, listener: &Listener) -> io::Result<(Box<dyn Stream>, Transport)> {
+    async fn accept(&self, listener: &Listener) -> io::Result<(Socket, Transport)> {
         match listener {
             Listener::Tcp(listener, local) => {
                 let (stream, peer) = listener.accept().await?;
@@ -91,30 +107,41 @@ impl Acceptor {
                 stream.set_nodelay(true)?;
                 let local = *local;
                 let tls = self.tls.is_some();
-                Ok((Box::new(stream), Transport::Tcp { local, peer, tls }))
+                let socket = Socket::Tcp(TcpClient::new(stream));
+                Ok((socket, Transport::Tcp { local, peer, tls }))
             }
             Listener::Unix(listener) => {
                 let (stream, _) = listener.accept().await?;
                 let credentials = stream.peer_cred()?;
                 let uid = credentials.uid();
                 let gid = credentials.gid();
-                Ok((Box::new(stream), Transport::Unix { uid, gid }))
+                let socket = Socket::Unix(UnixClient::new(stream));
+                Ok((socket, Transport::Unix { uid, gid }))
             }
         }
     }
 
     /// Serves a connection until it closes, is evicted or outlasts the server.
-    async fn supervise(self: Arc<Self>, stream: Box<dyn Stream>, transport: Transport) {
-        let slot = self
-            .connections
-            .admit(transport.client(&Principal::ANONYMOUS));
+    ///
+    /// The connection keeps its slot for as long as the kernel holds data for the client.
+    async fn supervise(self: Arc<Self>, mut socket: Socket, transport: Transport) {
+        let client = transport.client(&Principal::ANONYMOUS);
+        let Some(slot) = self.connections.admit(client) else {
+            // An error response would be one more that the client could leave unread.
+            tracing::debug!(?transport, "refused a connection: too many are unread");
+            self.app.counters.increment("connections");
+            return;
+        };
         let served = async {
-            match self.handshake(stream).await {
+            match self.handshake(socket.stream()).await {
                 Ok(stream) => serve(stream, transport, &self, &slot).await,
                 Err(error) => {
                     self.app.counters.increment("tls");
                     tracing::debug!(%error, "the TLS handshake failed");
                 }
+            }
+            if let Socket::Tcp(client) = &socket {
+                timeout(self.app.timeouts.write, client.finish()).await.ok();
             }
         };
         let overdue = async {
@@ -127,9 +154,21 @@ impl Acceptor {
             () = overdue => {}
             () = slot.evicted() => self.app.counters.increment("connections"),
         }
+
+        // Dropping a TCP socket frees its queue. That of a Unix socket can only be waited for.
+        if let Socket::Unix(client) = &socket {
+            slot.mark_unread();
+            tokio::select! {
+                () = client.finish() => {}
+                () = self.app.stopped() => {}
+            }
+        }
     }
 
-    async fn handshake(&self, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
+    async fn handshake<'a>(
+        &self,
+        stream: Box<dyn Stream + 'a>,
+    ) -> io::Result<Box<dyn Stream + 'a>> {
         let Some(config) = &self.tls else {
             return Ok(stream);
         };
@@ -150,7 +189,7 @@ pub(crate) fn spawn_on(thread: &Handle, task: impl Future<Output = ()> + Send + 
 
 /// Serves the requests of one connection.
 async fn serve(
-    stream: Box<dyn Stream>,
+    stream: Box<dyn Stream + '_>,
     transport: Transport,
     acceptor: &Arc<Acceptor>,
     slot: &Arc<Slot>,

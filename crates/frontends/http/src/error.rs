@@ -108,8 +108,8 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    /// Increments a counter. `key` is `requests`, an error code, `connections` (evicted), `tls`,
-    /// `accept` (failed) or `unread` (write timeout).
+    /// Increments a counter. `key` is `requests`, an error code, `connections` (evicted or
+    /// refused), `tls`, `accept` (failed) or `unread` (write timeout).
     pub(crate) fn increment(&self, key: &'static str) {
         *self.counts.lock().entry(key).or_default() += 1;
     }

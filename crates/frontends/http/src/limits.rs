@@ -4,6 +4,9 @@ use std::time::Duration;
 
 /// Maximum connections on the Unix socket. Beyond it, the user who has the most loses one.
 pub const UNIX_CONNECTIONS_MAX: usize = 800;
+/// While unread responses keep the Unix socket above its maximum, a user may hold one in this many
+/// of the places that are left in reserve. Dozens of users then still get some.
+pub const RESERVE_SHARES: usize = 8;
 /// Maximum TCP connections. Counted separately, so that remote clients cannot affect local ones.
 pub const TCP_CONNECTIONS_MAX: usize = 240;
 /// Maximum streams per user on the Unix socket. Two users can reach it at the same time.

@@ -13,14 +13,13 @@ use peermon_api::{Authenticate, Dispatch, Local};
 
 use rustix::process::{Resource, getrlimit};
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-/// Time between attempts to bind a port that is in use.
+/// Time between attempts to bind a port that could not be bound.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The daemon behind a server.
@@ -42,7 +41,7 @@ pub struct Backend {
 pub enum ListenerState {
     /// The server listens at this URL or socket path.
     Serving(String),
-    /// Another process has the port, as this message explains. The server keeps trying.
+    /// The port cannot be opened, as this message explains. The server keeps trying.
     Waiting(String),
 }
 
@@ -58,12 +57,12 @@ pub struct Server {
 impl Server {
     /// Binds all addresses and starts serving.
     ///
-    /// Any local user can take a TCP port, so one that is in use is not an error. The server binds
-    /// it when it becomes free; see [`Server::listeners`].
+    /// A TCP address that cannot be bound is not an error, because any local user can take a port
+    /// and an address can appear later. The server keeps trying; see [`Server::listeners`].
     ///
     /// # Errors
     ///
-    /// Fails if a socket cannot be bound for another reason, or the token or certificate is invalid. Sockets that were
+    /// Fails if the Unix socket cannot be bound, or the token or certificate is invalid. Sockets that were
     /// already bound are released.
     pub fn start(config: Config, backend: Backend) -> Result<Server, StartError> {
         Server::start_on(&backend.runtime.clone(), config, backend)
@@ -85,13 +84,14 @@ impl Server {
 
         let access = Access::new(&config, backend.tokens);
 
-        // Leave at least a quarter of the file descriptors to the rest of the daemon.
+        // Leave at least a quarter of the file descriptors to the rest of the daemon. With its
+        // reserve, the Unix socket can take half of them.
         let files = getrlimit(Resource::Nofile)
             .current
             .map_or(usize::MAX, |n| n as usize);
         let tcp = Arc::new(Connections::new(limits::TCP_CONNECTIONS_MAX.min(files / 4)));
         let unix = Arc::new(Connections::new(
-            limits::UNIX_CONNECTIONS_MAX.min(files / 2),
+            limits::UNIX_CONNECTIONS_MAX.min(files / 3),
         ));
 
         let mut addresses: Vec<_> = config.tcp.into_iter().map(|a| (a, None)).collect();
@@ -103,7 +103,7 @@ impl Server {
         let mut ports = Vec::new();
         let mut states = Vec::new();
         for (address, tls) in addresses {
-            let (listener, state) = try_bind(address, tls.is_some())?;
+            let (listener, state) = try_bind(address, tls.is_some());
             ports.push((address, listener, tls));
             states.push(state);
         }
@@ -211,23 +211,15 @@ impl std::fmt::Debug for Server {
     }
 }
 
-/// Binds a TCP address. There is no listener if the port is in use.
-fn try_bind(
-    address: SocketAddr,
-    tls: bool,
-) -> Result<(Option<Listener>, ListenerState), StartError> {
+/// Binds a TCP address. If that fails, there is no listener, and the state says why.
+fn try_bind(address: SocketAddr, tls: bool) -> (Option<Listener>, ListenerState) {
     match listen::bind_tcp(address) {
         Ok((listener, address)) => {
             let scheme = if tls { "https" } else { "http" };
             let state = ListenerState::Serving(format!("{scheme}://{address}"));
-            Ok((Some(Listener::Tcp(listener, address)), state))
+            (Some(Listener::Tcp(listener, address)), state)
         }
-        Err(error) => match &error {
-            StartError::Tcp { source, .. } if source.kind() == ErrorKind::AddrInUse => {
-                Ok((None, ListenerState::Waiting(error.to_string())))
-            }
-            _ => Err(error),
-        },
+        Err(error) => (None, ListenerState::Waiting(error.to_string())),
     }
 }
 
@@ -243,7 +235,7 @@ async fn serve_when_free(
             () = acceptor.app.stopped() => return,
             () = tokio::time::sleep(BIND_RETRY_INTERVAL) => {}
         }
-        if let Ok((Some(listener), state)) = try_bind(address, acceptor.tls.is_some()) {
+        if let (Some(listener), state) = try_bind(address, acceptor.tls.is_some()) {
             states.send_modify(|states| states[index] = state);
             return acceptor.run(listener).await;
         }

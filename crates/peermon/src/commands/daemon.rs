@@ -213,11 +213,7 @@ fn serve(config: Config) -> Result<Stopped, Failure> {
     let dns = dns.map(|options| crate::dns_server::starter(&daemon, options));
     #[cfg(not(feature = "dns"))]
     let dns = None;
-    if let Err(e) = listeners::start(&daemon, &server, dns) {
-        server.stop();
-        daemon.stop();
-        return Err(failure_with_causes(&*e.cause));
-    }
+    listeners::start(&daemon, &server, dns);
 
     // A signal takes precedence over a restart that is already in progress.
     let signalled = Arc::new(AtomicBool::new(false));

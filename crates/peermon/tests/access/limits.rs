@@ -27,7 +27,8 @@ fn exhaust_streams<S: Read + Write>(connect: impl Fn() -> S) -> Vec<S> {
 fn flood<S: Write>(limit: usize, partial: &str, connect: impl Fn() -> S) -> Vec<S> {
     let open = |_| {
         let mut stream = connect();
-        stream.write_all(partial.as_bytes()).unwrap();
+        // The daemon refuses the connection if the responses to earlier ones are unread.
+        stream.write_all(partial.as_bytes()).ok();
         stream
     };
     (0..limit + 50).map(open).collect()
@@ -93,6 +94,39 @@ fn partial_requests_do_not_lock_out_others() {
 
 #[test]
 #[ignore = "system: needs network namespaces"]
+fn unread_responses_lock_out_only_their_user() {
+    let mut files = getrlimit(Resource::Nofile);
+    files.current = files.maximum;
+    setrlimit(Resource::Nofile, files).unwrap();
+
+    with_cluster(1, "", |cluster| {
+        let daemon = &cluster.daemons[0];
+        let leave_unread = || {
+            let mut stream = unix(daemon);
+            stream.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").ok()?;
+            stream.read_exact(&mut [0]).ok()?;
+            Some(stream)
+        };
+        let attempts = 2 * limits::UNIX_CONNECTIONS_MAX;
+        let held = as_user(NOBODY, || {
+            Vec::from_iter((0..attempts).map_while(|_| leave_unread()))
+        });
+        assert!(held.len() < attempts, "no connection was refused");
+
+        for user in [0, STRANGER] {
+            let code = as_user(user, || status(unix(daemon), "GET /metrics", ""));
+            assert_eq!(code, 200);
+        }
+        drop(held);
+        until("the user is admitted again", || {
+            Ok(as_user(NOBODY, || leave_unread().is_some()))
+        })?;
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "system: needs network namespaces"]
 fn wrong_tokens_do_not_lock_out_the_right_one() {
     with_cluster(1, "", |cluster| {
         let token = create_token(&cluster.daemons[0], Role::Viewer);
@@ -130,6 +164,22 @@ fn daemon_runs_without_ports_that_a_user_has_taken() {
             Ok(mentions(HTTP) && mentions("dns://") && !problems.into_iter().any(mentions))
         })?;
         assert_eq!(status(tcp(), "GET /metrics", ""), 200);
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "system: needs network namespaces"]
+fn daemon_runs_without_addresses_that_the_host_lacks() {
+    // This address is reserved for documentation.
+    let config = "api.https = '192.0.2.1:19443'\ndns.listen = ['192.0.2.1:53']\ndns.zone = 'a.org'";
+    with_cluster(1, config, |cluster| {
+        for problem in ["cannot listen for HTTP", "cannot listen for DNS"] {
+            until(problem, || {
+                let status = peermon(&cluster.daemons[0], "status --json");
+                Ok(status.is_ok_and(|status| status.contains(problem)))
+            })?;
+        }
         Ok(())
     });
 }

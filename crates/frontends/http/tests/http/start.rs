@@ -1,7 +1,7 @@
 //! Tests of server startup and shutdown.
 use crate::backend::backend;
 use crate::harness::{Endpoint, TIMEOUT, TempDir, setup, wait_until};
-use peermon_http::{Config, Server, StartError};
+use peermon_http::{Config, ListenerState, Server, StartError};
 use peermon_testbed::fake::FakeService;
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
@@ -42,20 +42,18 @@ fn short_or_malformed_token_is_refused() {
 }
 
 #[test]
-fn bind_error_names_the_address() {
+fn address_that_cannot_be_bound_is_reported_and_the_others_are_served() {
     // This address is reserved for documentation, so no host has it.
     let address = "192.0.2.1:19811".to_string();
     let dir = TempDir::new();
     let socket = dir.0.join("s");
-    let e = start(&["127.0.0.1:0", &address], Some(&socket), None)
-        .err()
-        .unwrap()
-        .to_string();
-    assert!(e.contains(&address) && e.contains("--http"), "{e}");
+    let server = start(&["127.0.0.1:0", &address], Some(&socket), None).unwrap();
+    let state = server.listeners().borrow()[1].clone();
     assert!(
-        !socket.exists(),
-        "a failed start should leave no socket file"
+        matches!(&state, ListenerState::Waiting(e) if e.contains(&address) && e.contains("--http")),
+        "{state:?}"
     );
+    assert_eq!(Endpoint::Unix(socket).get("/healthz").status, 200);
 }
 
 #[test]
