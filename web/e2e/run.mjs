@@ -456,12 +456,13 @@ async function openView(hash, loaded) {
 }
 
 /** Opens a tab whose cluster is one idle node with the given vitals, saturated if `busy`. */
-async function openWithNode(vitals, busy, facts = {}) {
+async function openWithNode(vitals, busy, facts = {}, drained = undefined) {
   const [node] = await (await fetch(`${local.http}/api/v1/nodes`)).json();
   const values = { health: 1, "net.rx.rate": 0, "net.tx.rate": 0, ...vitals };
+  const view = { ...node, facts: { ...node.facts, ...facts }, notices: [], drained };
   const update = {
     metrics: Object.keys(values),
-    nodes: [{ index: 0, node: { ...node, facts: { ...node.facts, ...facts }, notices: [] } }],
+    nodes: [{ index: 0, node: view }],
     rows: [[0, Object.values(values)]],
     ages: [0],
   };
@@ -540,6 +541,15 @@ await step("a full file system appears in the problems, the table and the charts
     .click();
   await tab.getByRole("figure", { name: "Fullest file system" }).scrollIntoViewIfNeeded();
   await tab.getByRole("img", { name: /Fullest file system: used 99/ }).waitFor();
+  await tab.close();
+});
+
+await step("a drained node is marked as such, but is not a problem", async () => {
+  const tab = await openWithNode({}, false, {}, "not for jobs");
+  await tab.locator(".rows td", { hasText: /^drained$/ }).waitFor();
+  assert.equal(await tab.locator(".problems li", { hasText: /drained/ }).count(), 0);
+  await tab.locator(".rows").getByRole("link").first().click();
+  await tab.getByText("Drained: not for jobs").waitFor();
   await tab.close();
 });
 

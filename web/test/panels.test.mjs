@@ -2,16 +2,8 @@
 
 import assert from "node:assert/strict";
 import test from "node:test";
-import { fileURLToPath } from "node:url";
-import { build } from "vite";
+import { load } from "./load.mjs";
 
-/** Node.js 18 cannot import TypeScript directly. */
-async function load(path) {
-  const entry = fileURLToPath(new URL(path, import.meta.url));
-  const options = { write: false, minify: false, lib: { entry, formats: ["es"] } };
-  const [{ output }] = await build({ configFile: false, logLevel: "error", build: options });
-  return import(`data:text/javascript,${encodeURIComponent(output[0].code)}`);
-}
 const { expandQuery, expandText, timesOf, withMinInterval } = await load(
   "../src/components/panels/variables.ts",
 );

@@ -64,14 +64,6 @@ function findProblems(node: Node, alerts: Alert[]): Problem[] {
   const isDown = node.view.state === "down" || node.view.state === "stale";
   const reported = alerts.filter(({ name }) => !(isDown && name === "node-down"));
   const problems = [...stateProblems(node), ...reported.map(alertProblem)];
-  const { drained } = node.view;
-  if (drained)
-    problems.push({
-      kind: "drained",
-      tag: "drain",
-      message: `drained: ${drained}`,
-      level: "warning",
-    });
   if (node.up) {
     problems.push(...probeProblems(node, alerts));
     problems.push(...vitalProblems(node, problems));

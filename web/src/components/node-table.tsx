@@ -354,7 +354,7 @@ function Cell({
       </th>
     );
   if (column.name === "state" && node.view.state === "alive" && node.view.drained)
-    return <td class="warn">drained</td>;
+    return <td title={node.view.drained}>drained</td>;
   if (column.name === "state") {
     const { state } = node.view;
     return <td class={state === "alive" ? "" : `state-${state}`}>{state}</td>;

@@ -1,7 +1,7 @@
 use crate::Failure;
 use crate::cli::SubjectArg;
-use crate::output::{Cell, Column, Output, Table, seconds};
-use peermon_admin::api::{Drain, ListDrains, Undrain};
+use crate::output::{Cell, Column, Output, Table, sanitise, seconds};
+use peermon_admin::api::{Drain, DrainView, ListDrains, Undrain};
 use peermon_api::{Connection, ConnectionExt, Error};
 use peermon_model::Timestamp;
 use peermon_model::units::parse_duration;
@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Take nodes out of placement, or return them to it
 ///
 /// A drained node is never recommended. Running jobs are not affected, and its alerts continue
-/// unless you add --silence.
+/// unless you add --silence. A drain with --for never shortens an earlier one.
 /// Root on any member can drain that node. Draining others needs --admin-key, or an administrator
 /// node.
 ///
@@ -99,21 +99,55 @@ fn add(
         seconds: duration,
         silence_seconds: silence,
     })?;
+    let mut current = daemon.call(&ListDrains {})?;
+    current.retain(|drain| names.contains(&drain.node));
+
+    let mut lines = Vec::new();
+    let mut changed = names.clone();
     for old in existing.iter().filter(|old| names.contains(&old.node)) {
-        output.note_replaced(&format!("the drain of {} ({})", old.node, old.reason))?;
+        let is_same = |new: &DrainView| new.node == old.node && new.until == old.until;
+        if duration.is_some() && current.iter().any(is_same) {
+            changed.retain(|name| *name != old.node);
+            lines.push(describe_kept(old));
+        } else {
+            output.note_replaced(&format!("the drain of {} ({})", old.node, old.reason))?;
+        }
     }
-    let end = duration.map_or("until `peermon drain remove`".into(), |duration| {
-        format!("for {}", seconds(duration))
-    });
-    let alerts = match silence {
-        Some(duration) => format!("Alerts are silenced for {}.", seconds(duration)),
-        None => "Alerts continue; to stop them, add --silence DURATION.".into(),
-    };
     if json {
+        output.hint(&lines.join("\n"))?;
         return output.json(&names);
     }
-    output.paragraph(&format!("Drained {} {end}.", names.join(", ")))?;
-    output.paragraph(&alerts)
+
+    if !changed.is_empty() {
+        let end = describe_end(duration.map(seconds));
+        lines.push(format!("Drained {} {end}.", changed.join(", ")));
+    }
+    current.retain(|drain| drain.silenced_until.is_some());
+    let silenced = Vec::from_iter(current.into_iter().map(|drain| drain.node));
+    lines.push(match silence {
+        Some(duration) => format!("Alerts are silenced for {}.", seconds(duration)),
+        None if silenced.is_empty() => {
+            "Alerts continue; to stop them, add --silence DURATION.".into()
+        }
+        None => format!("The earlier silence of {} continues.", silenced.join(", ")),
+    });
+    lines.iter().try_for_each(|line| output.paragraph(line))
+}
+
+/// Says that a timed drain has left the longer `drain` in place.
+fn describe_kept(drain: &DrainView) -> String {
+    let end = describe_end(drain.until.map(time_left));
+    sanitise(&format!(
+        "{} stays drained {end}, because its earlier drain ({}) lasts longer.",
+        drain.node, drain.reason
+    ))
+}
+
+fn describe_end(length: Option<String>) -> String {
+    match length {
+        Some(length) => format!("for {length}"),
+        None => "until `peermon drain remove`".into(),
+    }
 }
 
 /// Ends drains. Returns the names of the nodes, and a text that says what has changed.

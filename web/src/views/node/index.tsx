@@ -120,6 +120,7 @@ function NodeDetails({ node }: { node: Node }) {
           <Age node={node} /> ago, zone <b>{view.zone}</b>
           {view.this && ", local node"}
         </p>
+        {view.drained && <p class="note">Drained: {view.drained}</p>}
         {node.textFact("source") && <p class="note">Data source: {node.textFact("source")}.</p>}
         {reports && (node.up || tab !== TABS[0]) && <ReportWarning reports={reports} />}
         {node.up && <Omitted id={view.id} />}

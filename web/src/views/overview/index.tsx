@@ -46,12 +46,13 @@ export function Overview() {
   );
 }
 
-/** Returns whether a node has each word in its name, zone, labels or problems. */
+/** Returns whether a node has each word in its name, zone, labels, drain or problems. */
 function matches(node: Node, words: string[]): boolean {
-  const { name, zone, facts } = node.view;
+  const { name, zone, facts, drained } = node.view;
+  const drain = drained ? ["drained", drained] : [];
   const labels = Object.keys(facts).filter((fact) => LABEL.test(fact));
   const problems = problemsOf(node).flatMap(({ kind, message }) => [kind, message]);
-  const parts = [name, zone, ...labels.map((label) => facts[label]), ...problems];
+  const parts = [name, zone, ...labels.map((label) => facts[label]), ...drain, ...problems];
   const text = parts.join(" ").toLowerCase();
   return words.every((word) => text.includes(word));
 }

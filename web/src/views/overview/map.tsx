@@ -196,7 +196,8 @@ function draw(
       ctx.font = `${w >= 136 ? 13 : 11}px ${font}`;
       const top = y + (w >= 136 ? 26 : 23);
       const lines = Math.floor((y + h - gap - (isFlagged ? 6 : 2) - top) / LINE_HEIGHT);
-      const value = node.up ? column.text(node) : node.view.state;
+      const drained = node.view.drained ? ", drained" : "";
+      const value = (node.up ? column.text(node) : node.view.state) + drained;
       const reason = problem && (lines > 1 ? problem.message : problem.tag);
       drawWrapped(ctx, reason || value, x + 10, top, w - gap - 20, Math.max(1, lines));
     } else if (problem && w >= TAGGED_CELL_WIDTH_MIN) {
@@ -296,7 +297,8 @@ function describeNode(node: Node, column: Column): string {
   const ageText = age === null ? "no data yet" : `${u.age(age)} old`;
   const problems = problemsOf(node).map(({ level, message }) => `, ${level}: ${message}`);
   const star = isBest(node) ? ", one of the best nodes" : "";
-  return `${node.view.name}, ${node.view.state}, ${column.title} ${column.text(node)}, ${ageText}${star}${problems.join("")}`;
+  const drained = node.view.drained ? ", drained" : "";
+  return `${node.view.name}, ${node.view.state}${drained}, ${column.title} ${column.text(node)}, ${ageText}${star}${problems.join("")}`;
 }
 
 export function NodeMap({ groups, column }: { groups: [string, Node[]][]; column: Column }) {
@@ -439,6 +441,7 @@ function Tooltip({ cell, layout }: { cell: Cell; layout: Layout }) {
         {STATE_SYMBOLS[node.view.state]} {node.view.state},{" "}
         {age === null ? "no data yet" : `${u.age(age)} old`}, zone {node.view.zone}
       </p>
+      {node.view.drained && <p>drained: {node.view.drained}</p>}
       {problemsOf(node)
         .slice(0, TOOLTIP_PROBLEMS_MAX)
         .map(({ level, message }) => (

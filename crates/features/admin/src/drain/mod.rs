@@ -3,6 +3,9 @@
 //! An administrator's drain follows its node as [`NodeRefs`] describes. A member's own drain applies
 //! only to its ID, so it cannot affect another node.
 //!
+//! A timed drain never shortens an earlier one. A reboot script can therefore drain a node for 30
+//! minutes without returning a permanently drained node to placement.
+//!
 //! A drain does not affect alerts, but a request can add a silence; see [`silence`].
 
 mod silence;
@@ -13,7 +16,7 @@ use peermon_api::statement::{SettingKey, UNDRAIN};
 use peermon_api::{Caller, Error};
 use peermon_model::{Extension, NodeId, NodeRefs, Timestamp, units};
 use peermon_runtime::{CLOCK_LEAD_MAX, NodeSelector, Selection, SettingsMap, on_runtime};
-use peermon_settings::{Authority, Draft, Edit, NodeSetting};
+use peermon_settings::{Authority, Draft, Edit, NodeSetting, Statement};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -150,8 +153,8 @@ fn all(admin: &Admin) -> Vec<DrainView> {
     let mut drains = BTreeMap::new();
     for (name, drain) in &active.by_name {
         let node = active.refs.current_name(name, &table).to_string();
-        drains.insert(
-            node.clone(),
+        merge(
+            &mut drains,
             DrainView {
                 node,
                 silenced_until: silences.by_name.get(name).copied(),
@@ -162,12 +165,12 @@ fn all(admin: &Admin) -> Vec<DrainView> {
     for node in &table.nodes {
         if let Some(drain) = active.own.remove(&node.record.id) {
             let silenced_until = silences.own.get(&node.record.id).copied();
-            let node = node.record.name.to_string();
-            drains.entry(node.clone()).or_insert(DrainView {
-                node,
+            let view = DrainView {
+                node: node.record.name.to_string(),
                 silenced_until,
                 ..drain
-            });
+            };
+            merge(&mut drains, view);
         } else if let Some(reason) = node.record.extensions.get(&Extension::DRAINED) {
             drains
                 .entry(node.record.name.to_string())
@@ -181,6 +184,24 @@ fn all(admin: &Admin) -> Vec<DrainView> {
         }
     }
     drains.into_values().collect()
+}
+
+/// Adds `drain` to the list. A node can have its own drain and an administrator's, and is listed with
+/// the one that lasts longer.
+fn merge(drains: &mut BTreeMap<String, DrainView>, drain: DrainView) {
+    let listed = drains
+        .entry(drain.node.clone())
+        .or_insert_with(|| drain.clone());
+    let silenced_until = listed.silenced_until.max(drain.silenced_until);
+    if ends_later(drain.until, listed.until) {
+        *listed = drain;
+    }
+    listed.silenced_until = silenced_until;
+}
+
+/// Returns whether `end` is after `other`. `None` is the end of a permanent drain.
+fn ends_later(end: Option<Timestamp>, other: Option<Timestamp>) -> bool {
+    other.is_some_and(|other| end.is_none_or(|end| end > other))
 }
 
 async fn list(admin: Admin, _: Caller, _: ListDrains) -> Result<Vec<DrainView>, Error> {
@@ -236,26 +257,61 @@ impl Edit for Drain {
         if !is_only_this_node(&selection.names, draft) {
             draft.require(Authority::Delegate, "drain other nodes")?;
         }
-        silence::end(&selection, draft)?;
+        let mut changed = selection.clone();
+        changed
+            .names
+            .retain(|name| !has_longer_drain(name, until, draft));
+        changed.refs.retain(|name| changed.names.contains(name));
+
+        // A drain that stays in place keeps its silence, unless the request has a new one.
         if let Some(duration) = silenced_for {
+            silence::end(&selection, draft)?;
             silence::add(&selection, duration, reason, draft)?;
+        } else if !changed.names.is_empty() {
+            silence::end(&changed, draft)?;
         }
 
-        let Selection { names, refs } = selection;
-        if !draft.is_administrator() && is_only_this_node(&names, draft) {
-            let key = NodeSetting::Drain.key(draft.terms().node);
-            return draft.set_until(key, &stored(NodeRefs::default()), until);
-        }
-        for name in names {
-            let ids = refs.id(&name).map(|id| (name.clone(), id));
-            draft.set_until(
-                format!("{DRAIN}{name}"),
-                &stored(ids.into_iter().collect()),
-                until,
-            )?;
+        for name in changed.names {
+            let key = drain_key(&name, draft);
+            // The key of a member's own drain already has its ID.
+            let id = changed.refs.id(&name).filter(|_| draft.is_administrator());
+            let ids = id.map(|id| (name, id)).into_iter().collect();
+            draft.set_until(key, &stored(ids), until)?;
         }
         Ok(())
     }
+}
+
+/// Returns the setting in which `draft` stores a drain of the node `name`. A member can drain only
+/// itself.
+fn drain_key(name: &str, draft: &Draft<'_>) -> String {
+    if draft.is_administrator() {
+        format!("{DRAIN}{name}")
+    } else {
+        NodeSetting::Drain.key(draft.terms().node)
+    }
+}
+
+/// Returns whether writing a drain of `name` that ends at `until` would shorten one that is in force.
+fn has_longer_drain(name: &str, until: Option<Timestamp>, draft: &Draft<'_>) -> bool {
+    let key = drain_key(name, draft);
+    let stored = draft.value(&key).map(serde_json::from_value::<Stored>);
+    let Some(Ok(old)) = stored else {
+        return false;
+    };
+    if !ends_later(old.until, until) {
+        return false;
+    }
+
+    // A timed drain from a clock that was far ahead is not in force; see `unexpired`.
+    let latest = draft.time() + CLOCK_LEAD_MAX;
+    let mut from_the_future = draft.replica().bodies().filter(|body| body.time > latest);
+    let is_ignored = old.until.is_some()
+        && from_the_future.any(
+            |body| matches!(&body.statement, Statement::Set { key: written, .. } if *written == key),
+        );
+    tracing::debug!(node = name, is_ignored, "an earlier drain lasts longer");
+    !is_ignored
 }
 
 fn is_only_this_node(names: &BTreeSet<String>, draft: &Draft<'_>) -> bool {

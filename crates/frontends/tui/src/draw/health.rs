@@ -43,9 +43,10 @@ pub(super) fn section<'a>(app: &'a App, n: &'a Node) -> Section<'a> {
     }
 
     if let Some(reason) = &n.view.drained {
+        // Someone chose to drain the node, so this is not a warning.
         section
             .items
-            .push(Item::Entry("drained".into(), reason.clone(), warn));
+            .push(Item::Entry("drained".into(), reason.clone(), Style::new()));
     }
 
     let peer = app.node.stats.as_ref().and_then(|s| s.peer.as_ref());
