@@ -4,7 +4,7 @@
 // of the command.
 
 use crate::Failure;
-use crate::clock::parse_time;
+use crate::clock::{End, parse_end, parse_time};
 use crate::duration::parse_seconds;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::error::ErrorKind;
@@ -12,6 +12,7 @@ use peermon_model::Timestamp;
 use peermon_model::input::{self, InputError, LabelNames};
 use peermon_model::units::parse_duration;
 use serde::de::DeserializeOwned;
+use std::ffi::{OsStr, OsString};
 use std::fmt::Display;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -91,8 +92,15 @@ pub(crate) struct PeriodArgs {
     #[command(flatten)]
     pub(crate) start: StartArgs,
     /// End of the period [default: now]
-    #[arg(long, visible_alias = "to", value_name = "TIME", value_parser = parse_time)]
-    pub(crate) until: Option<Timestamp>,
+    #[arg(long, visible_alias = "to", value_name = "TIME", value_parser = parse_end)]
+    until: Option<End>,
+}
+
+impl PeriodArgs {
+    /// Returns the end of the period, or `None` if it lasts until now.
+    pub(crate) fn end(self) -> Option<Timestamp> {
+        self.until?.resolve(self.start.since)
+    }
 }
 
 impl StartArgs {
@@ -165,6 +173,60 @@ pub(crate) fn parse_label(text: &str) -> Result<(String, String), InputError> {
     Ok((name, value))
 }
 
+/// Moves the flags that precede a subcommand behind it, so that `nodes --json zones` becomes
+/// `nodes zones --json`.
+///
+/// clap would give such a flag to `nodes`, which does not run. After the move, the subcommand either
+/// uses the flag or refuses it.
+pub(crate) fn move_flags_behind_subcommands(
+    root: &clap::Command,
+    line: &[OsString],
+) -> Vec<OsString> {
+    let mut words = line.iter().peekable();
+    let mut result = Vec::from_iter(words.next());
+    let mut flags = Vec::new();
+    let mut command = root;
+    let mut known = Vec::from_iter(root.get_arguments());
+
+    while let Some(word) = words.peek().copied().filter(|_| command.has_subcommands()) {
+        if let Some(subcommand) = command.find_subcommand(word) {
+            // The flags of `peermon` itself apply to every command where they are.
+            if std::ptr::eq(command, root) {
+                result.append(&mut flags);
+            }
+            result.extend(words.next());
+            known.extend(subcommand.get_arguments());
+            command = subcommand;
+        } else if let Some(count) = count_flag_words(word, &known) {
+            flags.extend(words.by_ref().take(count));
+        } else {
+            break;
+        }
+    }
+    let moved = result.into_iter().chain(flags).chain(words);
+    moved.cloned().collect()
+}
+
+/// Returns 2 if `word` is a flag whose value is the next word, 1 for any other flag, and `None` if it
+/// is not a flag.
+fn count_flag_words(word: &OsStr, known: &[&clap::Arg]) -> Option<usize> {
+    let word = word.to_string_lossy();
+    let mut with_value = known.iter().filter(|arg| arg.get_action().takes_values());
+    let needs_value = match (word.strip_prefix("--"), word.strip_prefix('-')) {
+        (Some(""), _) | (_, None | Some("")) => return None,
+        (Some(name), _) => with_value.any(|arg| {
+            let aliases = arg.get_all_aliases().unwrap_or_default();
+            arg.get_long() == Some(name) || aliases.contains(&name)
+        }),
+        // In `-aw`, the value of `-w` is the next word. In `-wn1`, it is `n1`.
+        (None, Some(letters)) => {
+            let shorts = Vec::from_iter(with_value.filter_map(|arg| arg.get_short()));
+            letters.find(shorts.as_slice()) == Some(letters.len() - 1)
+        }
+    };
+    Some(1 + usize::from(needs_value))
+}
+
 /// Refuses a key that is given twice to an argument whose values are named like `KEY=VALUE`, in the
 /// command or its subcommands. It also refuses several pairs in one `--label`.
 pub(crate) fn check_repeated_keys(
@@ -205,4 +267,49 @@ where
 {
     PossibleValuesParser::new(names.iter().copied())
         .try_map(|name| serde_json::from_value::<T>(name.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::Cli;
+    use clap::{CommandFactory, Parser};
+
+    fn moved(line: &str) -> Vec<OsString> {
+        let words = Vec::from_iter(format!("peermon {line}").split(' ').map(OsString::from));
+        move_flags_behind_subcommands(&Cli::command(), &words)
+    }
+
+    #[test]
+    fn flags_before_a_subcommand_are_given_to_it() {
+        for (line, expected) in [
+            ("nodes --json zones", "nodes zones --json"),
+            ("nodes -aw n1 list", "nodes list -aw n1"),
+            ("nodes -wn1 list", "nodes list -wn1"),
+            ("nodes --state=down list", "nodes list --state=down"),
+            ("alert --json rule list", "alert rule list --json"),
+            (
+                "--api s drain --admin-key f remove n1",
+                "--api s drain remove --admin-key f n1",
+            ),
+            ("drain --reason list n1", "drain --reason list n1"),
+            ("drain -- list", "drain -- list"),
+        ] {
+            let words = moved(line);
+            assert_eq!(words[1..], Vec::from_iter(expected.split(' ')), "{line}");
+            assert!(Cli::try_parse_from(words).is_ok(), "{line}");
+        }
+    }
+
+    #[test]
+    fn flags_that_a_subcommand_lacks_are_refused() {
+        for line in [
+            "nodes --state down zones",
+            "drain --for 1h remove n1",
+            "invite --admin list",
+            "path --quick list",
+        ] {
+            assert!(Cli::try_parse_from(moved(line)).is_err(), "{line}");
+        }
+    }
 }

@@ -31,6 +31,36 @@ pub(crate) fn parse_time(text: &str) -> Result<Timestamp, String> {
     Ok(Timestamp(time.as_microsecond()))
 }
 
+/// The end of a past period, whose meaning can depend on the start.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct End {
+    time: Timestamp,
+    recurring: Option<Recurring>,
+}
+
+/// Like [`parse_time`], for the end of a period.
+pub(crate) fn parse_end(text: &str) -> Result<End, String> {
+    Ok(End {
+        time: parse_time(text)?,
+        recurring: Recurring::parse(text.trim()),
+    })
+}
+
+impl End {
+    /// Returns the end of a period that begins at `start`.
+    ///
+    /// A time of day or day of the week is the first one after `start`, so that 22:00 to 06:00 is
+    /// one night. If that is still to come, the result is `None`, because the period lasts until now.
+    pub(crate) fn resolve(self, start: Option<Timestamp>) -> Option<Timestamp> {
+        let start = start.and_then(|start| jiff::Timestamp::from_microsecond(start.0).ok());
+        let Some((recurring, start)) = self.recurring.zip(start) else {
+            return Some(self.time);
+        };
+        let end = recurring.nearest(Future, start, &LOCAL_ZONE)?;
+        (end <= jiff::Timestamp::now()).then(|| Timestamp(end.as_microsecond()))
+    }
+}
+
 /// Like [`parse_time`], but rejects the future. A minute is allowed for clocks that differ.
 pub(crate) fn parse_past_time(text: &str) -> Result<Timestamp, String> {
     let time = parse_time(text)?;
@@ -71,6 +101,46 @@ enum Direction {
     Future,
 }
 
+/// A time that comes every day or every week, such as `03:00` or `fri 09:00`.
+#[derive(Clone, Copy, Debug)]
+struct Recurring {
+    time: Time,
+    weekday: Option<Weekday>,
+}
+
+impl Recurring {
+    fn parse(text: &str) -> Option<Recurring> {
+        if let Some(time) = time_of_day(text) {
+            let weekday = None;
+            return Some(Recurring { time, weekday });
+        }
+        let (day, time) = split_day(text)?;
+        let weekday = Some(weekday(&day.to_lowercase())?);
+        Some(Recurring { time, weekday })
+    }
+
+    /// Returns the last occurrence up to `from`, or the first one after it.
+    fn nearest(
+        self,
+        direction: Direction,
+        from: jiff::Timestamp,
+        zone: &TimeZone,
+    ) -> Option<jiff::Timestamp> {
+        let first = zone.to_datetime(from).date();
+        let dates = std::iter::successors(Some(first), |date| match direction {
+            Past => date.yesterday().ok(),
+            Future => date.tomorrow().ok(),
+        });
+        dates
+            .filter(|date| self.weekday.is_none_or(|weekday| date.weekday() == weekday))
+            .map_while(|date| zone.to_timestamp(date.to_datetime(self.time)).ok())
+            .find(|time| match direction {
+                Past => *time <= from,
+                Future => *time > from,
+            })
+    }
+}
+
 fn parse(
     text: &str,
     direction: Direction,
@@ -90,37 +160,20 @@ fn parse(
     if let Ok(time) = text.parse() {
         return Some(time);
     }
-
-    let today = zone.to_datetime(now).date();
-    let nearest = |time: Time, weekday: Option<Weekday>| {
-        let dates = std::iter::successors(Some(today), |date| match direction {
-            Past => date.yesterday().ok(),
-            Future => date.tomorrow().ok(),
-        });
-        dates
-            .filter(|date| weekday.is_none_or(|weekday| date.weekday() == weekday))
-            .map_while(|date| zone.to_timestamp(date.to_datetime(time)).ok())
-            .find(|time| match direction {
-                Past => *time <= now,
-                Future => *time > now,
-            })
-    };
-    if let Some(time) = time_of_day(text) {
-        return nearest(time, None);
+    if let Some(recurring) = Recurring::parse(text) {
+        return recurring.nearest(direction, now, zone);
     }
 
+    let today = zone.to_datetime(now).date();
     let (day, time) = split_day(text)?;
     let date = match day.to_lowercase().as_str() {
         "today" => today,
         "yesterday" => today.yesterday().ok()?,
         "tomorrow" => today.tomorrow().ok()?,
-        day => match weekday(day) {
-            Some(weekday) => return nearest(time, Some(weekday)),
-            None => day
-                .parse::<Date>()
-                .ok()
-                .filter(|date| date.to_string() == day)?,
-        },
+        day => day
+            .parse::<Date>()
+            .ok()
+            .filter(|date| date.to_string() == day)?,
     };
     zone.to_timestamp(date.to_datetime(time)).ok()
 }
@@ -230,6 +283,22 @@ mod tests {
         }
         assert!(parse_past_time("now").is_ok());
         assert!(parse_past_time("9000-01-01").is_err());
+    }
+
+    #[test]
+    fn end_of_a_period_follows_its_start() -> Result<(), String> {
+        for (start, end, expected) in [
+            ("2024-01-10 22:00", "06:00", Some("2024-01-11 06:00")),
+            ("2024-01-10 02:00", "04:00", Some("2024-01-10 04:00")),
+            ("2024-01-10 22:00", "fri 09:00", Some("2024-01-12 09:00")),
+            ("2024-01-10 22:00", "2024-02-01", Some("2024-02-01")),
+            ("tomorrow 01:00", "06:00", None),
+        ] {
+            let resolved = parse_end(end)?.resolve(Some(parse_time(start)?));
+            let expected = expected.map(parse_time).transpose()?;
+            assert_eq!(resolved, expected, "{start} to {end}");
+        }
+        Ok(())
     }
 
     #[test]

@@ -17,11 +17,12 @@ pub(super) fn run(
     daemon: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let end = period.until.unwrap_or_else(peermon_runtime::now);
+    let until = period.end();
+    let end = until.unwrap_or_else(peermon_runtime::now);
     let last = period.start.last;
     let mut entries = daemon.call(&ListAudit {})?;
     entries.retain(|entry| {
-        period.until.is_none_or(|until| entry.time < until)
+        until.is_none_or(|until| entry.time < until)
             && period.start.since.is_none_or(|since| entry.time >= since)
             && last.is_none_or(|last| end.since(entry.time).as_secs_f64() <= last)
     });

@@ -52,7 +52,7 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
         job: args.job.clone(),
         query: args.query.clone(),
         from: args.period.start.since,
-        to: args.period.until,
+        to: args.period.end(),
         last: args.period.start.last,
         timeout: None,
     })?;

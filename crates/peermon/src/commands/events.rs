@@ -74,7 +74,7 @@ fn list_stored(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<
         nodes: args.scope.nodes.set.clone(),
         source: args.scope.source,
         from: args.period.start.since,
-        to: args.period.until,
+        to: args.period.end(),
         last: args.period.start.last_or(PERIOD_DEFAULT_SECONDS),
         limit: args.limit,
         brief: !args.json,

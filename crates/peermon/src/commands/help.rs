@@ -100,9 +100,10 @@ pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
 /// Parses a command line, or prints the help or the error that it leads to, and exits.
 pub(crate) fn parse_or_exit(listing: Listing, line: &[OsString]) -> clap::ArgMatches {
     let mut command = grouped_command(listing);
+    let line = crate::cli::move_flags_behind_subcommands(&command, line);
     let matches = command
-        .try_get_matches_from_mut(line)
-        .unwrap_or_else(|error| suggestions::add_to(error, &Cli::command(), line).exit());
+        .try_get_matches_from_mut(&line)
+        .unwrap_or_else(|error| suggestions::add_to(error, &Cli::command(), &line).exit());
     crate::cli::check_repeated_keys(&command, &matches).unwrap_or_else(|error| error.exit());
     matches
 }

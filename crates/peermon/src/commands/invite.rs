@@ -107,6 +107,7 @@ fn create(
         cluster: invitation.cluster,
         seed,
     };
+    crate::secret::protect_stdout();
     if json {
         return output.json(&NewInvitation {
             token: Some(token.to_string()),

@@ -58,7 +58,7 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
         nodes: args.scope.nodes.set.clone(),
         source: args.scope.source,
         from: args.period.start.since,
-        to: args.period.until,
+        to: args.period.end(),
         last: args.period.start.last_or(DEFAULT_SECONDS),
     })?;
     let unused = read_unused(args, client, &mut report, output)?;
@@ -108,7 +108,7 @@ fn read_unused(
     let list = client.call(&ListJobs {
         nodes: args.scope.nodes.set.clone(),
         from: args.period.start.since,
-        to: args.period.until,
+        to: args.period.end(),
         last: args.period.start.last_or(DEFAULT_SECONDS),
         order: JobOrder::Unused,
         limit: Some(JOBS_MAX),

@@ -38,7 +38,7 @@ pub(super) fn run(
         kind: "alert.".into(),
         nodes: args.nodes.set,
         from: args.period.start.since,
-        to: args.period.until,
+        to: args.period.end(),
         last: args.period.start.last_or(DEFAULT_SECONDS),
         contains: args
             .rule

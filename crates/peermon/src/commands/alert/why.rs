@@ -38,7 +38,7 @@ pub(super) fn run(
         name: args.name,
         nodes: args.nodes.get().map(String::from),
         from: args.period.start.since,
-        to: args.period.until,
+        to: args.period.end(),
         last: args.period.start.last_or(DEFAULT_SECONDS),
     })?;
     for warning in &story.warnings {

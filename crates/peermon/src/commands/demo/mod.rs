@@ -109,6 +109,7 @@ pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
     sources::seed(&cluster.members)?;
     add_administrator(&cluster.members[0])?;
     let token = create_admin_token(&cluster.members[0])?;
+    crate::secret::protect_stdout();
     if args.json {
         let nodes: Vec<_> = cluster.members.iter().map(Member::to_json).collect();
         let ready = json!({ "event": "ready", "seconds": seconds, "nodes": nodes, "token": token });

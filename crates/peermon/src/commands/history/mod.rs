@@ -157,7 +157,7 @@ impl Args {
             nodes: self.scope.nodes.set.clone(),
             source: self.scope.source,
             from: self.period.start.since,
-            to: self.period.until,
+            to: self.period.end(),
             last: self.period.start.last,
             step: self.step.or((self.follow && !self.raw).then_some(1.0)),
             chart: Some(match self.raw {

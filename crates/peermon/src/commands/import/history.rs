@@ -124,7 +124,8 @@ impl Import<'_> {
 
     /// Returns what the server has of the period that the options describe.
     fn choose_period(&self, server: &Server<'_>, now: f64) -> Result<ImportPeriod, Failure> {
-        let PeriodArgs { start, until } = self.options.period;
+        let start = self.options.period.start;
+        let until = self.options.period.end();
         let to = until.map_or(now, Timestamp::as_seconds).min(now);
         let from = match (start.since, start.last) {
             (Some(since), _) => since.as_seconds(),

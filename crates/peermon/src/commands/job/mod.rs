@@ -69,7 +69,7 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
     let response = client.call(&GetJob {
         id: id.clone(),
         user: args.user.clone(),
-        before: args.period.until,
+        before: args.period.end(),
     })?;
     if args.json {
         output.json(&response)?;
@@ -91,7 +91,7 @@ fn run_list(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(),
         nodes: args.nodes.set.clone(),
         user: args.user.clone(),
         from: args.period.start.since,
-        to: args.period.until,
+        to: args.period.end(),
         last: args.period.start.last_or(DEFAULT_SECONDS),
         order: if args.unused {
             JobOrder::Unused

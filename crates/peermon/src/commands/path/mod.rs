@@ -21,7 +21,7 @@ use crate::output::Output;
 /// ends. The nodes use TCP and UDP port 19813.
 #[derive(clap::Args, Debug)]
 #[command(
-    subcommand_negates_reqs = true,
+    args_conflicts_with_subcommands = true,
     after_help = "\
 Examples:
   peermon path node1 node2

@@ -23,6 +23,7 @@ pub(super) fn run(
     let ticket = client.call(&CreatePathTicket {
         ttl_seconds: args.ttl,
     })?;
+    crate::secret::protect_stdout();
     if json {
         return output.json(&ticket);
     }

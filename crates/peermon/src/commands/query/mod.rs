@@ -120,7 +120,8 @@ impl Args {
             brief: !self.json,
             ..Evaluate::default()
         };
-        let PeriodArgs { start, until } = self.period;
+        let start = self.period.start;
+        let until = self.period.end();
         if start.last.is_none() && start.since.is_none() && until.is_none() && self.step.is_none() {
             return instant;
         }
