@@ -17,7 +17,7 @@ with a Compose file and a DaemonSet, and needs apt to download its libraries.
   --fast            Compress as little as possible, for tests
 
 The maintainer of the .deb is $DEBFULLNAME <$DEBEMAIL>. The defaults are Git's user.name and
-user.email, and then the current user at this host.
+user.email. Without them, the package has a placeholder.
 END
     exit 2
 }
@@ -81,7 +81,8 @@ maintainer() {
     fi
     [ -n "$name" ] || name=$(git -C "$here" config user.name 2>/dev/null) || true
     [ -n "$email" ] || email=$(git -C "$here" config user.email 2>/dev/null) || true
-    echo "${name:-$(id -un)} <${email:-$(id -un)@$(uname -n)}>"
+    # The top-level domain .invalid is reserved, so the placeholder is nobody's address.
+    echo "${name:-peermon maintainers} <${email:-nobody@peermon.invalid}>"
 }
 
 build_deb() {

@@ -27,6 +27,10 @@ jobs:
         run: test "v$(cargo pkgid --locked -p peermon | sed 's/.*[#@]//')" = "$GITHUB_REF_NAME"
       - run: rustup target add aarch64-unknown-linux-gnu
       - run: make dist ARCHITECTURES="x86_64 aarch64"
+        env:
+          # The maintainer of the .deb. If these repository variables are not set, it has a placeholder.
+          DEBFULLNAME: ${{ vars.DEBFULLNAME }}
+          DEBEMAIL: ${{ vars.DEBEMAIL }}
       - name: Write the bills of materials
         run: |
           cargo install --locked cargo-cyclonedx@0.5.10

@@ -90,6 +90,13 @@ fn check_upgrade(container: &Container, upgrade: &str) -> Result<()> {
         peermon drain node --reason before-the-upgrade
         peermon push upgrade.marker 4242",
     )?;
+    // A reload reports a mistake in the file, and leaves the daemon running.
+    container.shell(
+        "echo mistake >> /etc/peermon/peermon.toml
+        if systemctl reload peermon; then exit 1; fi
+        sed -i '/^mistake$/d' /etc/peermon/peermon.toml
+        systemctl is-active peermon",
+    )?;
     let history = ["peermon", "history", "upgrade.marker", "--raw", "--csv"];
     container.wait_for_output(&history, "4242")?;
     let keys = "sha256sum /var/lib/peermon/{node.key,cluster.keys}";
