@@ -66,8 +66,15 @@ impl<'a> Fields<'a> {
         }
     }
 
+    /// Expands a default template. Those are Alertmanager's, whose titles call a closed alert
+    /// resolved. Only an imported receiver keeps that title.
     pub(crate) fn named(&self, template: &str, markup: Markup) -> String {
-        self.expand(&format!("{{{{ template {template:?} . }}}}"), markup)
+        let text = self.expand(&format!("{{{{ template {template:?} . }}}}"), markup);
+        let says_closed = self.message.routed_as.is_none() && self.message.is_closed();
+        match text.strip_prefix("[RESOLVED]") {
+            Some(rest) if says_closed => format!("[CLOSED]{rest}"),
+            _ => text,
+        }
     }
 
     /// Alertmanager gives up a message whose template fails. Here the alerts still arrive.

@@ -67,6 +67,13 @@ impl Message {
         self.alerts().any(|alert| alert.state.is_firing()) || self.unlisted() > 0
     }
 
+    /// Returns whether all alerts have ended, and one of them without a recovery.
+    pub(crate) fn is_closed(&self) -> bool {
+        let is_closed = |alert: &Alert| alert.annotations.contains_key(CLOSED_BECAUSE);
+        !self.is_firing() && self.alerts().any(is_closed)
+    }
+
+    /// Returns the status for programs, which know only the two values of Alertmanager.
     pub(crate) fn status(&self) -> &'static str {
         if self.is_firing() {
             "firing"
@@ -99,12 +106,12 @@ impl Message {
 
     /// Returns a line such as `[FIRING] node-down: node[01-40]`.
     pub(crate) fn subject(&self) -> String {
-        let subject = format!(
-            "[{}] {}: {}",
-            self.status().to_uppercase(),
-            self.rules(),
-            self.nodes()
-        );
+        let state = if self.is_closed() {
+            "CLOSED".into()
+        } else {
+            self.status().to_uppercase()
+        };
+        let subject = format!("[{state}] {}: {}", self.rules(), self.nodes());
         subject.trim_end_matches(": ").into()
     }
 

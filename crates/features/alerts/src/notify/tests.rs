@@ -253,6 +253,33 @@ async fn redirect_is_followed_if_it_keeps_the_message_and_the_host() {
 }
 
 #[tokio::test]
+async fn title_says_that_an_alert_was_closed_unless_the_receiver_is_imported() -> Result<(), Error>
+{
+    let (server, accepted) = http_server(usize::MAX, String::new());
+    let mut message = message("n1", "");
+    let alert = Arc::make_mut(&mut message.notification.alerts[0].alert);
+    alert.state = peermon_api::AlertState::Resolved;
+    let closed_because = peermon_alert::CLOSED_BECAUSE.to_string();
+    alert.annotations.insert(closed_because, "no data".into());
+
+    for (kind, routed_as, expected) in [
+        (ReceiverKind::Slack, None, "[CLOSED]"),
+        (ReceiverKind::Discord, None, "[CLOSED]"),
+        (ReceiverKind::Msteamsv2, None, "[CLOSED]"),
+        (ReceiverKind::Webhook, None, "[CLOSED]"),
+        (ReceiverKind::Webhook, None, r#""status":"resolved""#),
+        (ReceiverKind::Discord, Some("ops"), "[RESOLVED]"),
+    ] {
+        message.routed_as = routed_as.map(String::from);
+        let receiver = integration(kind, format!("http://{server}/"));
+        receiver.send(&message).await?;
+        let body = accepted.recv().expect("a message");
+        assert!(body.contains(expected), "{body}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn payload_has_typed_values_and_the_labels_of_the_route() -> Result<(), Error> {
     let (server, accepted) = http_server(usize::MAX, String::new());
     let mut webhook = integration(ReceiverKind::Webhook, format!("http://{server}/"));
