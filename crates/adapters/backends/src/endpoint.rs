@@ -56,7 +56,7 @@ impl Endpoint {
 
     /// Describes a failed request. Every viewer can read the result in `peermon status`.
     ///
-    /// The server's reply could repeat a credential, so it is only logged if one was sent.
+    /// The server's reply could repeat a credential, so it is neither shown nor logged if one was sent.
     pub(crate) fn describe(&self, error: &http::Error) -> String {
         let http::Error::Status(_, reply) = error else {
             return error.to_string();
@@ -76,8 +76,8 @@ impl Endpoint {
         }
 
         let server = secret::redact_url(url.as_str());
-        tracing::debug!(server, reply, "{error}");
-        format!("{error}; set log.level to debug to log its reply")
+        tracing::debug!(server, %error, "omitting a reply that could repeat a credential");
+        format!("{error}; see the server's log for the reason")
     }
 
     /// Starts a POST request to `url` with this endpoint's credentials.

@@ -1,4 +1,4 @@
-use crate::api::{AddSource, ListSources};
+use crate::api::{AddSource, CheckHosts, ListSources};
 use peermon_runtime::Context;
 use peermon_runtime::testing::{Cluster, eventually};
 use peermon_targets::ListTargets;
@@ -99,6 +99,34 @@ async fn targets_outlive_the_node_with_the_file_until_it_is_revoked() {
 
     cluster.revoke(0);
     expect_targets(&joined, &[]).await;
+}
+
+#[tokio::test]
+async fn import_warns_about_a_file_that_others_can_write() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("a.json");
+    write_targets(&path, &[1]);
+    let cluster = start(1, directory.path(), json!({})).await;
+    let cx = cluster.node(0);
+    let home = cx.host.name();
+
+    for (mode, hosts, is_warned) in [
+        (0o644, vec![], false),
+        (0o666, vec![], true),
+        (0o666, vec!["127.0.0.1"], false),
+    ] {
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();
+        let source = json!({
+            "kind": "prometheus", "name": "web", "home": home, "token": "secret:web",
+            "file_sd_configs": [{"files": [path]}], "credential_hosts": hosts,
+        });
+        let request = CheckHosts {
+            sources: Some(vec![serde_json::from_value(source).unwrap()]),
+            ..CheckHosts::default()
+        };
+        let warnings = cx.call(&request).await.unwrap().warnings.concat();
+        assert_eq!(warnings.contains("--credential-hosts"), is_warned);
+    }
 }
 
 #[tokio::test]

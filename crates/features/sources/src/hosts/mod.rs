@@ -7,6 +7,7 @@ use crate::api::{CheckHosts, CheckedHosts, JobSize};
 use crate::buffer::Jobs;
 use crate::discovery::{Group, Method};
 use crate::env::Env;
+use crate::error::TargetRefusal;
 use crate::manager::Manager;
 use crate::scrape_job::Job;
 use crate::scrape_job::placement::{Cluster, Hosts, Placement};
@@ -40,6 +41,8 @@ struct Uses {
     shadowing: BTreeSet<String>,
     /// Whether no node on the home's machine may poll.
     excludes_home: bool,
+    /// The discovered hosts that the job may not send its credentials to.
+    untrusted: BTreeSet<String>,
 }
 
 /// What the names mean on each node that has answered.
@@ -110,6 +113,14 @@ async fn check(
                  would go unnoticed; give the targets another label, or add --from-members {name}",
 list(uses.shadowing.iter().map(String::as_str)))));
         if request.sources.is_some() {
+            if !uses.untrusted.is_empty() {
+                checked.warnings.push(format!(
+                    "scrape job {name}: the targets on {} will be down, because its credentials \
+                     go only to targets from a file that no other user can change; let root own \
+                     its file_sd files and their directories, or add --credential-hosts PATTERN",
+                    list(uses.untrusted.iter().map(String::as_str))
+                ));
+            }
             checked
                 .local_hosts
                 .insert(name.clone(), answers.take_local(&mut uses));
@@ -222,6 +233,13 @@ impl Uses {
                 .filter_map(|target| Some(placement.shadowing_member(target)?.into()))
                 .collect(),
             excludes_home: placement.excludes_home(),
+            untrusted: targets
+                .iter()
+                .filter_map(|target| match &target.refusal {
+                    Some(TargetRefusal::UnlistedHost(host)) => Some(host.to_string()),
+                    _ => None,
+                })
+                .collect(),
             ..Uses::default()
         };
         let mut add = |host: &String, nodes: &BTreeSet<NodeId>| {
