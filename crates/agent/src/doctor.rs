@@ -117,6 +117,14 @@ async fn examine(
             "see the daemon's log",
         ));
     }
+    for (component, note) in cx.notes() {
+        checks.push(Check {
+            name: component,
+            ok: false,
+            detail: note,
+            fix: None,
+        });
+    }
     checks.extend(network.host);
     Ok(checks)
 }

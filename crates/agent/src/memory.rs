@@ -1,7 +1,7 @@
 //! Creates the memory ledger from the limit of the daemon's cgroup, and reports its full pools.
 
-use peermon_model::Instant;
 use peermon_model::memory::{Ledger, Pool};
+use peermon_model::{Instant, Principal};
 use peermon_platform::heap::HEAP;
 use peermon_runtime::Context;
 use std::collections::BTreeMap;
@@ -10,16 +10,19 @@ use std::path::Path;
 use std::time::Duration;
 
 /// How long a pool counts as full after a refusal. This is less than the `for` of the default rule
-/// `monitoring-problem`, so that one oversized request raises no alert.
+/// `monitoring-problem`, so that one refusal raises no alert.
 const FULL_FOR: Duration = Duration::from_mins(1);
-/// The holders of these pools report what they leave out, and whose it is.
-const REPORTED_BY_HOLDERS: [Pool; 2] = [Pool::Series, Pool::Alerts];
+/// The holders of these pools report what they leave out, or return an error to whoever asked.
+const REPORTED_BY_HOLDERS: [Pool; 4] =
+    [Pool::Series, Pool::Alerts, Pool::Requests, Pool::Responses];
 
-/// Shows the pools that have refused something recently as problems.
+/// Shows the pools that have recently refused the work of the daemon itself as problems.
 #[derive(Default)]
 pub(crate) struct FullPools {
-    /// The count of the refusals of each pool and of the process, and when that last rose.
-    refusals: BTreeMap<&'static str, (u64, Instant)>,
+    /// The count of the refusals of each pool and of the process.
+    counts: BTreeMap<&'static str, u64>,
+    /// When the problem of each ends.
+    ends: BTreeMap<&'static str, Instant>,
 }
 
 impl FullPools {
@@ -46,23 +49,26 @@ impl FullPools {
         );
 
         for (name, subject, refused, principal) in pools.chain([process]) {
-            let Some(principal) = principal else {
-                continue;
-            };
-            let (count, time) = self.refusals.entry(name).or_insert((0, now));
-            if std::mem::replace(count, refused) != refused {
-                *time = now;
-            }
-            let problem = (now.since(*time) < FULL_FOR).then(|| {
-                format!(
+            let is_new = self.counts.insert(name, refused) != Some(refused);
+            if let Some(principal) = principal.filter(|one| is_new && !is_caller(one)) {
+                let problem = format!(
                     "{subject} had no room for {}; reduce that load, or raise the daemon's memory \
                      limit",
                     principal.describe()
-                )
-            });
-            cx.set_problem(&format!("memory.{name}"), problem);
+                );
+                cx.set_problem(&format!("memory.{name}"), Some(problem));
+                self.ends.insert(name, now + FULL_FOR);
+            }
+        }
+        for (name, _) in self.ends.extract_if(.., |_, end| *end <= now) {
+            cx.set_problem(&format!("memory.{name}"), None);
         }
     }
+}
+
+/// Returns whether `principal` gets a refusal as the error of its request.
+fn is_caller(principal: &Principal) -> bool {
+    principal.is_client() || matches!(principal, Principal::Peer(_))
 }
 
 /// Tells the ledger what the process uses besides its heap. Free memory is first returned to the kernel if that `is_due`, or if
@@ -124,7 +130,7 @@ mod tests {
         let cluster = peermon_runtime::testing::Cluster::new(1, &[]);
         let cx = cluster.node(0);
         let mut pools = FullPools::default();
-        let mut memory = cx.memory.for_request(&peermon_model::Principal::Daemon);
+        let mut memory = cx.memory.reservation(Pool::Recording, Principal::Daemon);
         for (seconds, is_refused, is_full) in [
             (0, false, false),
             (10, true, true),
@@ -137,11 +143,23 @@ mod tests {
             }
             pools.report(&cx, Instant::from_millis(seconds * 1000));
             assert_eq!(
-                cx.problems().contains_key("memory.requests"),
+                cx.problems().contains_key("memory.recording"),
                 is_full,
                 "{seconds}"
             );
         }
+    }
+
+    #[tokio::test]
+    async fn refused_request_is_no_problem() {
+        let cluster = peermon_runtime::testing::Cluster::new(1, &[]);
+        let cx = cluster.node(0);
+        for pool in Pool::ALL {
+            let mut memory = cx.memory.reservation(pool, Principal::User("ann".into()));
+            assert!(memory.grow(2 * cx.memory.total()).is_err());
+        }
+        FullPools::default().report(&cx, Instant::from_millis(0));
+        assert_eq!(cx.problems(), BTreeMap::new());
     }
 
     #[test]

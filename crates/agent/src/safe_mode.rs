@@ -76,16 +76,10 @@ impl Run {
             return;
         }
         cx.is_in_safe_mode = true;
-        cx.omits_templates = self.deaths > DEATHS_MAX;
-        let templates = if cx.omits_templates {
-            "template files, "
-        } else {
-            ""
-        };
         cx.host.advertise(Extension::SAFE_MODE, Some(Vec::new()));
         let problem = format!(
-            "the daemon died {} times in a row, so for {} minutes it runs without {templates}history, \
-             sources and modules, and resolves no alerts; nothing was deleted. Undo the last change or \
+            "the daemon died {} times in a row, so for {} minutes it runs without history, \
+             sources, modules and heartbeats, and resolves no alerts; nothing was deleted. Undo the last change or \
              raise its memory limit, and restart it",
             self.deaths,
             SAFE_MODE_DURATION.as_secs() / 60

@@ -87,7 +87,10 @@ impl Names {
         }
         // Without invitations, every member has the root secret.
         let is_entitled = members.admitted.is_empty() || was_admitted_as(members, other);
-        if !is_entitled || self.second_claimants.contains(&id) {
+        if !is_entitled
+            || !other.record.may_replace(&holder.record)
+            || self.second_claimants.contains(&id)
+        {
             return false;
         }
 

@@ -148,7 +148,7 @@ fn full_disk_is_reported_and_loses_nothing() -> Result<()> {
                 .client()
                 .call(&GetStatus {})?
                 .problems
-                .contains_key("history")
+                .contains_key("state-directory")
         );
         Ok(())
     })?;

@@ -2,6 +2,7 @@
 
 use crate::file_server::{FileKind, FileServer};
 use crate::panic::{self, Restarts};
+use crate::problems::{Kind, Problems};
 use crate::{Bus, Host, Router, Settings};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
@@ -82,15 +83,11 @@ pub struct Context {
     pub first_polls: broadcast::Sender<Arc<FirstPoll>>,
     /// Whether the daemon has died repeatedly. A feature must then neither load nor delete input that could be the cause.
     pub is_in_safe_mode: bool,
-    /// Whether it has died in safe mode too. Only then are template files left out, because addresses can depend on them.
-    pub omits_templates: bool,
     /// Where tasks run, if not on the runtime thread.
     thread: Option<Arc<Executor>>,
     file_server: FileServer,
     events: broadcast::Sender<Arc<JournalEvent>>,
-    problems: watch::Sender<BTreeMap<String, String>>,
-    /// The components whose problems every member sees alike.
-    cluster_problems: Arc<Mutex<BTreeSet<String>>>,
+    problems: Arc<Mutex<Problems>>,
     counters: watch::Sender<BTreeMap<&'static str, u64>>,
     retention: watch::Sender<Vec<RetentionView>>,
     copies: watch::Sender<Vec<CopiesView>>,
@@ -122,12 +119,10 @@ impl Context {
             rounds: crate::Rounds::default(),
             first_polls: broadcast::Sender::new(FIRST_POLLS_MAX),
             is_in_safe_mode: false,
-            omits_templates: false,
             thread: None,
             file_server: FileServer::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
-            problems: watch::Sender::default(),
-            cluster_problems: Arc::default(),
+            problems: Arc::default(),
             counters: watch::Sender::default(),
             retention: watch::Sender::default(),
             copies: watch::Sender::default(),
@@ -243,37 +238,51 @@ impl Context {
         self.events.subscribe()
     }
 
-    /// Sets or clears the problem that `peermon status` shows for a component, and logs when one
-    /// begins or ends.
+    /// Sets or clears the problem that `peermon status` shows for a component. One that lasts raises the
+    /// alert `monitoring-problem`, so a caller's refused request must not be one.
     pub fn set_problem(&self, component: &str, problem: Option<String>) {
-        self.cluster_problems.lock().remove(component);
-        self.problems.send_modify(|problems| {
-            match (problems.remove(component), &problem) {
-                (None, Some(problem)) => tracing::warn!(component, "{problem}"),
-                (Some(_), None) => tracing::info!(component, "recovered"),
-                _ => {}
-            }
-            problems.extend(problem.map(|problem| (component.to_string(), problem)));
-        });
+        self.problems.lock().set(component, Kind::Local, problem);
     }
 
     /// Like [`Context::set_problem`], for a problem that every member sees alike. All show it in
-    /// their status, but only [one](Context::reports_for_cluster) raises an alert.
+    /// their status, but only one raises an alert.
     pub fn set_cluster_problem(&self, component: &str, problem: Option<String>) {
-        let marked = problem.is_some().then(|| component.to_string());
-        self.set_problem(component, problem);
-        self.cluster_problems.lock().extend(marked);
+        self.problems.lock().set(component, Kind::Cluster, problem);
+    }
+
+    /// Like [`Context::set_problem`], for a failure to store something. All of these are shown
+    /// together, as the component `state-directory`.
+    pub fn set_storage_problem(&self, component: &str, problem: Option<String>) {
+        self.problems.lock().set(component, Kind::Storage, problem);
+    }
+
+    /// Returns whether this node reports a failure to store something.
+    pub fn has_storage_problem(&self) -> bool {
+        !self.problems.lock().of(Kind::Storage).is_empty()
+    }
+
+    /// Sets or clears a note, which `peermon status` and its doctor show, but which raises no alert. Use
+    /// it for what another alert explains, such as work that waits for a node that is down.
+    pub fn set_note(&self, component: &str, note: Option<String>) {
+        self.problems.lock().set(component, Kind::Note, note);
+    }
+
+    /// Returns the current notes by component.
+    pub fn notes(&self) -> BTreeMap<String, String> {
+        self.problems.lock().of(Kind::Note)
     }
 
     /// Returns whether this node has the duty to report the problems of the cluster. Where tables
     /// only summarise other zones, each zone has such a node.
-    pub fn reports_for_cluster(&self) -> bool {
+    fn reports_for_cluster(&self) -> bool {
         let table = self.host.table();
         let has_all_zones = table.zones.iter().all(|zone| !zone.partial);
         let zone = table.node(&table.me).map(|me| &me.record.zone);
         let candidates = table.nodes.iter().filter(|node| {
+            // A server keeps the duty while it reboots, or each reboot would repeat its alerts from another node.
             // A node without a name of its own may not be admitted, and so lack the settings.
-            crate::is_live(node)
+            duty::is_expected(node)
+                && !node.is_off()
                 && !node.record.listen_only
                 && node.claimed.is_none()
                 && (has_all_zones || Some(&node.record.zone) == zone)
@@ -286,7 +295,7 @@ impl Context {
 
     /// Returns the components whose problems another member reports.
     pub fn problems_reported_elsewhere(&self) -> BTreeSet<String> {
-        let mut components = self.cluster_problems.lock().clone();
+        let mut components = self.problems.lock().of_cluster();
         if !components.is_empty() && self.reports_for_cluster() {
             components.clear();
         }
@@ -296,7 +305,7 @@ impl Context {
     /// Returns the current problems by component, including recent restarts and the settings that
     /// do not fully apply.
     pub fn problems(&self) -> BTreeMap<String, String> {
-        let mut problems = self.problems.borrow().clone();
+        let mut problems = self.problems.lock().problems();
         problems.extend(self.bus.problem().map(|problem| ("series".into(), problem)));
         problems.extend(self.restarts.lock().problems());
         problems.extend(self.settings.watch().borrow().problems());

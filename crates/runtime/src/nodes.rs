@@ -196,6 +196,34 @@ impl Selection {
     }
 }
 
+/// Returns the members, in any state, that a stored setting allows to do its work.
+///
+/// `nodes` is its `--nodes`, and `home` the only machine on which its address has the intended meaning.
+/// Both follow renames through `refs`. Members that gossip over loopback, as in a demo, are one machine.
+pub fn allowed_nodes<'a>(
+    nodes: Option<&str>,
+    home: Option<&str>,
+    refs: &NodeRefs,
+    table: &'a Snapshot,
+) -> Vec<&'a NodeEntry> {
+    let select = |text: &str| {
+        let selector = text.parse::<NodeSelector>();
+        selector.map_or(Vec::new(), |nodes| nodes.select_through(refs, table))
+    };
+    let mut nodes = nodes.map_or_else(|| table.nodes.iter().collect(), select);
+    nodes.retain(|node| !node.record.listen_only && !node.hidden);
+    if let Some(home) = home.map(select) {
+        let is_one_machine = table
+            .node(&table.me)
+            .is_some_and(|me| me.record.is_on_loopback());
+        nodes.retain(|node| {
+            (is_one_machine && node.record.is_on_loopback())
+                || home.iter().any(|home| home.record.id == node.record.id)
+        });
+    }
+    nodes
+}
+
 /// Returns whether a node is alive or merely suspected.
 pub fn is_live(node: &NodeEntry) -> bool {
     node.state.is_live()

@@ -3,7 +3,7 @@
 //! A node advertises what it cannot read, which for most is nothing.
 
 use peermon_model::{Extension, NodeEntry, NodeId, rendezvous};
-use peermon_settings::secrets::Lock;
+use peermon_settings::secrets::{Audience, Lock};
 use std::collections::BTreeSet;
 
 /// The entries of [`Extension::MISSING_KEYS`], which must leave room in the record.
@@ -27,30 +27,31 @@ impl Readers {
         let missing = node.record.extensions.get(&Extension::MISSING_KEYS);
         missing.is_none_or(|missing| {
             let (entries, _) = missing.as_chunks();
-            !entries.contains(&self.set_entry()) && !entries.contains(&self.key_entry())
+            !entries.contains(&self.audience_entry()) && !entries.contains(&self.key_entry())
         })
     }
 
-    /// Returns this node's [`Extension::MISSING_KEYS`]. `all` starts with the keys that matter most.
+    /// Returns this node's [`Extension::MISSING_KEYS`], given all keys that the settings use.
+    ///
+    /// One entry stands for a whole audience if the node has none of its keys, or lacks too many to list.
     pub fn advertisement(all: &[Readers]) -> Option<Vec<u8>> {
         let (held, missing): (Vec<_>, Vec<_>) = all.iter().partition(|one| one.includes_local);
-        let partly_held = BTreeSet::from_iter(held.iter().map(|one| &one.lock.nodes));
-        let mut entries = Vec::new();
-        for one in missing {
-            let entry = match partly_held.contains(&one.lock.nodes) {
-                true => one.key_entry(),
-                false => one.set_entry(),
-            };
-            if entries.len() < ADVERTISED_MAX && !entries.contains(&entry) {
-                entries.push(entry);
+        let partly_held = BTreeSet::from_iter(held.iter().map(|one| one.lock.audience));
+        let entries = BTreeSet::from_iter(missing.iter().map(|one| {
+            if partly_held.contains(&one.lock.audience) && missing.len() <= ADVERTISED_MAX {
+                one.key_entry()
+            } else {
+                one.audience_entry()
             }
-        }
-        (!entries.is_empty()).then(|| entries.concat())
+        }));
+        (!entries.is_empty()).then(|| entries.into_iter().flatten().collect())
     }
 
-    /// Stands for all keys with the same node set.
-    fn set_entry(&self) -> [u8; 4] {
-        entry(self.lock.nodes.as_deref().unwrap_or_default())
+    fn audience_entry(&self) -> [u8; 4] {
+        entry(match self.lock.audience {
+            Audience::All => "all",
+            Audience::StayOn => "stay-on",
+        })
     }
 
     fn key_entry(&self) -> [u8; 4] {

@@ -33,6 +33,10 @@ pub trait Settings: Send + Sync {
     /// Returns the name of the person with this administrator key, unless it is revoked.
     fn administrator(&self, key: NodeId) -> Option<String>;
 
+    /// Returns the name of the only one of several members that could read a new secret for the members that
+    /// stay on, as the server of a lab of workstations.
+    fn only_reader(&self) -> Option<String>;
+
     /// Returns a proof for peers that this node holds the root secret, if it does.
     fn root_proof(&self) -> Option<Vec<u8>>;
 

@@ -264,6 +264,10 @@ impl Settings for MemorySettings {
         None
     }
 
+    fn only_reader(&self) -> Option<String> {
+        None
+    }
+
     fn root_proof(&self) -> Option<Vec<u8>> {
         None
     }

@@ -462,7 +462,7 @@ export interface Responses {
       value: unknown;
     }[];
     "settings/secrets": {
-      excluded: string[];
+      audience: string;
       readers: string[];
       settings: string[];
     }[];

@@ -234,7 +234,7 @@ impl Service {
                 path.display()
             )
         });
-        self.cx.set_problem("hardware faults", problem);
+        self.cx.set_storage_problem("hardware faults", problem);
         unsaved.is_none()
     }
 }

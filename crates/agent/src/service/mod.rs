@@ -143,6 +143,9 @@ impl Local for LocalService {
         if self.0.stopped.load(Ordering::Acquire) {
             return Err("the daemon is stopping".into());
         }
+        if self.0.context().is_some_and(|cx| cx.is_in_safe_mode) {
+            return Err("the daemon is in safe mode; see `peermon status`".into());
+        }
         match self.0.samples.load().as_ref() {
             None => Err("no samples collected yet".into()),
             Some(_) => Ok(()),

@@ -106,6 +106,7 @@ pub(crate) fn build(shared: &Shared, status: &DaemonStatus, now: Instant) -> Sta
         notes: note(&snapshot, &copies)
             .into_iter()
             .map(String::from)
+            .chain(cx.iter().flat_map(|cx| cx.notes().into_values()))
             .collect(),
         name: status.name.clone(),
         id: status.id.to_string(),

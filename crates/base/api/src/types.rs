@@ -508,7 +508,7 @@ pub struct Status {
     /// The history that the node has, of itself and of others, and where its copies are.
     #[serde(default)]
     pub copies: Vec<CopiesView>,
-    /// What is limited because ephemeral nodes may be off. That is not a problem, and raises no alert.
+    /// What an administrator should know, such as work that waits for a node that is down. A note raises no alert.
     #[serde(default)]
     pub notes: Vec<String>,
     /// The memory ledger.

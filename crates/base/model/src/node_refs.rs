@@ -25,6 +25,14 @@ impl NodeRefs {
         node.map_or(name, |node| node.record.name.as_str())
     }
 
+    /// Returns the same nodes under their present names.
+    pub fn renamed(&self, table: &Snapshot) -> NodeRefs {
+        let nodes = self.0.iter();
+        nodes
+            .map(|(name, id)| (self.current_name(name, table).into(), *id))
+            .collect()
+    }
+
     /// Returns the node that had `name`, if it was known.
     pub fn id(&self, name: &str) -> Option<NodeId> {
         self.0.get(name).copied()

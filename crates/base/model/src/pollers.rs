@@ -1,6 +1,6 @@
 //! The nodes that may poll each target of the jobs in the cluster settings.
 
-use crate::names::{INSTANCE, JOB};
+use crate::names::INSTANCE;
 use crate::{LabelSet, NodeId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,8 +8,7 @@ use std::sync::Arc;
 /// A target of such a job.
 #[derive(Debug)]
 pub struct PolledTarget {
-    /// Its labels. Without an `instance`, it stands for the series that a job takes over with their own
-    /// labels, as from a Pushgateway.
+    /// Its labels, which include `instance`.
     pub labels: LabelSet,
     /// The nodes that may poll it.
     pub pollers: Arc<BTreeSet<NodeId>>,
@@ -22,20 +21,18 @@ pub struct PolledTarget {
 pub struct PolledTargets {
     /// In order of their instances.
     targets: Vec<PolledTarget>,
-    jobs: BTreeSet<String>,
 }
 
 impl PolledTargets {
     /// Indexes the targets.
     pub fn new(mut targets: Vec<PolledTarget>) -> PolledTargets {
         targets.sort_by(|a, b| a.labels.get(INSTANCE).cmp(&b.labels.get(INSTANCE)));
-        let jobs = BTreeSet::from_iter(targets.iter().filter_map(|target| target.labels.get(JOB)));
-        let jobs = jobs.into_iter().map(String::from).collect();
-        PolledTargets { targets, jobs }
+        PolledTargets { targets }
     }
 
-    /// Returns the targets with this instance, or those with none.
-    pub fn of(&self, instance: Option<&str>) -> &[PolledTarget] {
+    /// Returns the targets with this instance.
+    pub fn of(&self, instance: &str) -> &[PolledTarget] {
+        let instance = Some(instance);
         let start = self
             .targets
             .partition_point(|target| target.labels.get(INSTANCE) < instance);
@@ -43,10 +40,5 @@ impl PolledTargets {
             .targets
             .partition_point(|target| target.labels.get(INSTANCE) <= instance);
         &self.targets[start..end]
-    }
-
-    /// Returns whether any target has this `job`.
-    pub fn has_job(&self, job: &str) -> bool {
-        self.jobs.contains(job)
     }
 }

@@ -29,15 +29,9 @@ pub struct RosterEntry {
     /// The new installation that has taken its place and its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced_by: Option<NodeId>,
-    /// The name with which it was first recorded, if that was another.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub first_name: Option<String>,
-    /// The labels with which it was first recorded, if those were others.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub first_labels: Option<BTreeMap<String, String>>,
-    /// Whether it has ever been recorded as ephemeral.
+    /// Whether it was ephemeral when it was first recorded. Dropping the label then gives it no secrets.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub was_ephemeral: bool,
+    pub joined_ephemeral: bool,
 }
 
 /// A node that another one has replaced. Only the holders of its log have its history.
@@ -82,26 +76,8 @@ impl RosterEntry {
             labels: labels.map(|(k, v)| (k.into(), v.into())).collect(),
             left: false,
             replaced_by: None,
-            first_name: None,
-            first_labels: None,
-            was_ephemeral: record.is_ephemeral(),
+            joined_ephemeral: record.is_ephemeral(),
         }
-    }
-
-    /// Keeps what the node's `earlier` entry says about its past, which decides what secrets it gets.
-    pub fn remember(&mut self, earlier: &RosterEntry) {
-        let first = earlier.as_first_recorded();
-        self.first_name = Some(first.name).filter(|name| *name != self.name);
-        self.first_labels = Some(first.labels).filter(|labels| *labels != self.labels);
-        self.was_ephemeral |= earlier.was_ephemeral;
-    }
-
-    /// Returns the entry with the node's first name and labels.
-    pub fn as_first_recorded(&self) -> RosterEntry {
-        let mut entry = self.clone();
-        entry.name = entry.first_name.take().unwrap_or(entry.name);
-        entry.labels = entry.first_labels.take().unwrap_or(entry.labels);
-        entry
     }
 
     /// Returns a record with incarnation 0 that stands for the node `id`, or `None` if the entry is
@@ -134,5 +110,11 @@ impl Record {
     /// Returns whether the node has the label `ephemeral=true`, which allows it to be off.
     pub fn is_ephemeral(&self) -> bool {
         self.facts.label("ephemeral") == Some("true")
+    }
+
+    /// Returns whether this node can be a new installation of the machine `former`. A workstation that
+    /// has the name of a dead server is not, or it would end that server's `node-down`.
+    pub fn may_replace(&self, former: &Record) -> bool {
+        former.is_ephemeral() || !self.is_ephemeral()
     }
 }

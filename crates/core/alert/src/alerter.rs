@@ -5,7 +5,7 @@ use crate::attempt::{AttemptId, SendOutcome};
 use crate::circumstances::Placement;
 use crate::clock::{AgreedClock, ClockStep};
 use crate::config::Policy;
-use crate::delivery::{Credibility, Delivery, PostError, PostedAlert, ReceiverStatus, View};
+use crate::delivery::{Delivery, PostError, PostedAlert, ReceiverStatus, View};
 use crate::drain::Drain;
 use crate::episode::StartId;
 use crate::expansion::{Expanded, Expansion};
@@ -82,7 +82,7 @@ struct Circumstances {
     clock: AgreedClock,
     policy: Policy,
     router: Router,
-    credibility: Credibility,
+    targets: Arc<PolledTargets>,
     revoked: BTreeSet<NodeId>,
     minority_since: Option<Instant>,
 }
@@ -114,7 +114,7 @@ impl Alerter {
                 clock,
                 policy: Policy::default(),
                 router: Router::default(),
-                credibility: Credibility::default(),
+                targets: Arc::default(),
                 revoked: BTreeSet::new(),
                 minority_since: None,
             },
@@ -210,19 +210,11 @@ impl Alerter {
                 .map(|name| (name.clone(), eligible(receiver_of(name))))
                 .collect(),
         );
-        self.circumstances
-            .credibility
-            .follow(&self.rules, self.delivery.roles());
     }
 
-    /// Takes the news that `node` is an administrator node, all of whose alerts can inhibit others.
-    pub fn handle_administrator(&mut self, node: NodeId) {
-        self.circumstances.credibility.administrators.insert(node);
-    }
-
-    /// Takes the nodes that may poll each target, and whose alerts about it can therefore inhibit others.
+    /// Takes the member that each target measures, so that a silence of that member covers the target.
     pub fn handle_polled_targets(&mut self, targets: Arc<PolledTargets>) {
-        self.circumstances.credibility.targets = targets;
+        self.circumstances.targets = targets;
     }
 
     /// Takes the news that the process has not run for several seconds, as after `SIGSTOP`. Its
@@ -493,11 +485,6 @@ impl Alerter {
         self.delivery.receivers(moment.now)
     }
 
-    /// Returns the receivers none of whose senders is up. Only one node reports them.
-    pub fn receivers_without_senders(&self) -> impl Iterator<Item = &String> {
-        self.delivery.without_senders()
-    }
-
     /// Compares the machine's own clock, which `moment` must have, with those of other nodes. Call it before
     /// each step.
     ///
@@ -737,7 +724,7 @@ impl Circumstances {
             uptime: moment.now - self.started,
             policy: &self.policy,
             router: &self.router,
-            credibility: &self.credibility,
+            targets: &self.targets,
             revoked: &self.revoked,
             minority_since: self.minority_since,
 

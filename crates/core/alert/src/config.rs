@@ -25,8 +25,6 @@ pub struct Policy {
     pub rule_times: BTreeMap<String, Timestamp>,
     /// The routing of each receiver, by name.
     pub receivers: BTreeMap<String, Routing>,
-    /// The members that an administrator has named as the senders of each receiver.
-    pub named_senders: Vec<NodeRefs>,
     /// The route tree, the inhibition rules and the time intervals.
     pub routing: RoutingConfig,
     /// The time zone that `.Local` means in the templates of rules.

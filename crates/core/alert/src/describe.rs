@@ -204,17 +204,17 @@ pub(crate) fn alert(circumstances: &Circumstances<'_>, occurrence: Occurrence<'_
         ("", Some(description)) => description,
         (advice, _) => advice,
     };
+    let mut own_labels = expander.values(rule, &rule.rule().labels, MESSAGE_BYTES_MAX);
+    own_labels.retain(|name, value| {
+        name != "severity" || !value.is_empty() || rule.rule().group.is_some()
+    });
     let mut alert = Alert {
         id: id(rule, occurrence.labels),
         name: rule.alert_name().into(),
         node: instance.into(),
-        severity: rule.rule().severity,
+        severity: severity(rule, &own_labels),
         hold: rule.rule().hold.get().as_secs_f64(),
-        labels: alert_labels(
-            rule,
-            &expander.series,
-            expander.values(rule, &rule.rule().labels, MESSAGE_BYTES_MAX),
-        ),
+        labels: alert_labels(rule, &expander.series, own_labels),
         advice: advice.into(),
         annotations,
         // JSON has no infinities, so only the message shows them.
@@ -277,6 +277,15 @@ fn series_labels(circumstances: &Circumstances<'_>, labels: &LabelSet) -> Labels
     }
     all.extend(labels.to_map());
     all
+}
+
+/// Returns the severity of one alert. If the rule's label `severity` is a template, its value decides.
+fn severity(rule: &CompiledRule, own_labels: &Labels) -> peermon_api::AlertSeverity {
+    let template = rule.rule().labels.get("severity");
+    match own_labels.get("severity") {
+        Some(value) if template != Some(value) => crate::prometheus::severity(value),
+        _ => rule.rule().severity,
+    }
 }
 
 /// Adds the rule's labels to those of the series.

@@ -206,6 +206,11 @@ impl Episode {
             && starts_within(other, self)
     }
 
+    /// Returns whether the end of `other` shows that this episode is over. What a minority saw does not.
+    pub(crate) fn is_ended_by(&self, other: &Episode) -> bool {
+        self.is_same_event(other) && other.witnesses.is_empty()
+    }
+
     /// Returns the union of two copies.
     pub(crate) fn merged_with(&self, other: &Episode) -> Episode {
         let newer = if other.version > self.version {

@@ -21,9 +21,6 @@ pub struct SyncLog {
     pub(crate) wants_pending: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pending: Option<Vec<Arc<Alert>>>,
-    /// In a response, the proof that its author holds the root secret. The driver adds and verifies it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub root_proof: Option<Vec<u8>>,
 }
 
 impl Call for SyncLog {

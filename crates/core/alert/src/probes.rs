@@ -133,11 +133,14 @@ fn running<'a>(moment: &Moment<'a>) -> impl Iterator<Item = &'a NodeEntry> + use
     moment.members().filter(|node| is_live(node))
 }
 
+/// A full disk also fails the probe `write`. That is left out, because `filesystem-full` reports the cause.
 fn failed_probes(node: &NodeEntry) -> impl Iterator<Item = &str> {
-    node.record
-        .findings()
-        .filter(|finding| !finding.is_slow)
-        .map(|finding| finding.probe)
+    let failed = || {
+        let findings = node.record.findings().filter(|finding| !finding.is_slow);
+        findings.map(|finding| finding.probe)
+    };
+    let lacks_space = failed().any(|probe| probe == "space");
+    failed().filter(move |probe| !(lacks_space && *probe == "write"))
 }
 
 fn fails(node: &NodeEntry, probe: &str) -> bool {

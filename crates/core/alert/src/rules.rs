@@ -57,7 +57,7 @@ pub(crate) struct Rules {
     /// Whether the rules may lack the latest sample of a series.
     needs_samples: bool,
     /// The owner and the standby of the rules that span nodes.
-    pub(crate) evaluators: Vec<NodeId>,
+    evaluators: Vec<NodeId>,
     /// The sum of the other nodes' [`Summary::imports`].
     imports: u64,
     /// No rule is evaluated before this time.

@@ -1,6 +1,6 @@
 //! One change of the settings, before it is signed.
 
-use crate::secrets::{DataKeys, Divided};
+use crate::secrets::{DataKeys, Divided, FirstReaders};
 use crate::{Body, InvitationState, NodeSetting, Replica, Revocation, Statement, Trust};
 use peermon_api::Error;
 use peermon_api::statement::SettingKey;
@@ -53,9 +53,9 @@ pub struct Terms {
     pub seed: [u8; 32],
 }
 
-/// Returns the first readers of a setting, given its key and its node set, or `None` to leave the
-/// setting as it is.
-type ChooseReaders<'a> = &'a mut dyn FnMut(&str, Option<&str>) -> Option<BTreeSet<NodeId>>;
+/// Returns the first readers of a setting, given its key and its value without the secrets, or `None` to
+/// leave the setting as it is.
+type ChooseReaders<'a> = &'a mut dyn FnMut(&str, &Value) -> Option<FirstReaders>;
 
 /// Statements that take effect together or not at all.
 #[derive(Debug)]
@@ -295,13 +295,15 @@ impl<'a> Draft<'a> {
     pub fn encrypt(
         &mut self,
         choose: ChooseReaders<'_>,
-    ) -> Result<BTreeMap<String, BTreeSet<NodeId>>, Error> {
+    ) -> Result<BTreeMap<String, FirstReaders>, Error> {
         let mut chosen = BTreeMap::new();
         let mut sealed = BTreeMap::new();
         for (key, divided, expires) in std::mem::take(&mut self.unencrypted) {
-            if let Some(readers) = choose(&key, divided.nodes()) {
-                let recipients = readers.iter().copied().chain([self.replica.cluster()]);
-                let value = divided.encrypt(&self.terms.seed, recipients, &mut sealed);
+            if let Some(readers) = choose(&key, &divided.public) {
+                let seed = &self.terms.seed;
+                let nodes = readers.nodes.iter().copied();
+                let recipients = nodes.chain([self.replica.cluster()]);
+                let value = divided.encrypt(seed, readers.audience, recipients, &mut sealed);
                 self.write(key.clone(), Some(value), expires)?;
                 chosen.insert(key, readers);
             }
@@ -371,7 +373,7 @@ impl<'a> Draft<'a> {
     ///
     /// Fails if an administrator has made further changes on this node impossible.
     pub fn finish(mut self) -> Result<Vec<Body>, Error> {
-        self.encrypt(&mut |_, _| Some(BTreeSet::new()))?;
+        self.encrypt(&mut |_, _| Some(FirstReaders::default()))?;
         if self.statements.is_empty() {
             return Ok(Vec::new());
         }

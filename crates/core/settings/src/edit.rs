@@ -1,12 +1,13 @@
 //! Requests that change the cluster settings.
 
+use crate::secrets::FirstReaders;
 use crate::{Draft, SignedEntry};
 use peermon_api::channels::{Channel, CreateChannel, DeleteChannel, SETTINGS_PREFIX, SetChannel};
 use peermon_api::hardware::{AcknowledgeFaults, Acknowledgement};
 use peermon_api::{Call, Error, Message, codec};
 use peermon_model::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A request whose effect on the settings is a function of the request itself.
@@ -70,7 +71,7 @@ pub struct Basis {
     /// The first readers of each setting with secrets that changes. Only the node can tell whether
     /// one does. It has seen those secrets in the request, so it gains nothing by choosing readers.
     #[serde(default)]
-    pub readers: BTreeMap<String, BTreeSet<NodeId>>,
+    pub readers: BTreeMap<String, FirstReaders>,
     /// The node's ID.
     pub node: NodeId,
     /// See [`crate::Terms::run`].

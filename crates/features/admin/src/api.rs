@@ -343,7 +343,8 @@ pub struct GossipKey {
     pub fingerprint: String,
 }
 
-/// Takes nodes out of placement, and returns their names. This replaces their earlier drains.
+/// Takes nodes out of placement, and returns their names. This replaces their earlier drains, except
+/// for those that last longer.
 #[derive(Clone, Default, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Drain {
@@ -503,7 +504,7 @@ impl Call for ListSettings {
     const ROUTE: Route = Route::query("settings").role(Role::Admin);
 }
 
-/// Lists the settings that have secrets, grouped by the nodes that may read them.
+/// Lists the settings that have secrets, grouped by the nodes that can read them.
 #[derive(Clone, Default, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListSecrets {}
@@ -513,15 +514,16 @@ impl Call for ListSecrets {
     const ROUTE: Route = Route::query("settings/secrets").role(Role::Admin);
 }
 
-/// Settings whose secrets have the same readers.
+/// Settings whose secrets have the same audience and readers.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct SecretsView {
     /// Their keys, such as `alert/receiver/ops`.
     pub settings: BTreeSet<String>,
-    /// The nodes that may read the secrets, including the holders of the root secret.
+    /// Who is given the key: `stay-on` for the members that are not ephemeral, or `all`.
+    #[schema(value_type = String)]
+    pub audience: peermon_settings::secrets::Audience,
+    /// The nodes that have the key. One that is not running is listed if it may have it.
     pub readers: BTreeSet<String>,
-    /// The nodes that could otherwise poll or send for these settings.
-    pub excluded: BTreeSet<String>,
 }
 
 /// A cluster setting.

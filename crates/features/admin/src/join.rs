@@ -4,7 +4,8 @@
 //! invitation and countersigns it. No administrator has to be online, and the token is never sent.
 
 use crate::api::{Join, Joined};
-use crate::{Admin, sync};
+use crate::refusals::Refusals;
+use crate::{Admin, refusals, sync};
 use peermon_api::statement::{RECEIVER_PREFIX, SOURCE_PREFIX, TOKEN_PREFIX};
 use peermon_api::{Call, Caller, Error, JournalEvent, Route};
 use peermon_model::Principal;
@@ -24,6 +25,15 @@ const ADDRESSES_MAX: usize = 32;
 /// The delays between attempts to use a saved token.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
+/// Where a token comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    /// `peermon join` has passed it to the running daemon.
+    Command,
+    /// It was in the state directory when the daemon started.
+    Saved,
+}
+
 /// Asks for the key with which a member countersigns admissions.
 #[derive(Serialize, Deserialize)]
 struct GetAdmitter {}
@@ -38,6 +48,9 @@ impl Call for GetAdmitter {
 struct Enrol {
     name: String,
     admission: Admission,
+    /// Whether the token was saved, as in a disk image, so that no person sees a refusal.
+    #[serde(default)]
+    is_unattended: bool,
 }
 
 /// The response to [`Enrol`]. The new node cannot trust its sender yet, so it contains no text.
@@ -60,7 +73,8 @@ impl Call for Enrol {
 pub(crate) fn start(admin: &Admin, token: Option<Token>) {
     admin.cx.router.call(admin, join);
     admin.cx.router.peer_call(admin, admitter);
-    admin.cx.router.peer_call(admin, admit);
+    let refusals = refusals::start(admin);
+    admin.cx.router.peer_call(&(admin.clone(), refusals), admit);
     if let Some(token) = token {
         admin.cx.spawn(use_saved_token(admin.clone(), token));
     }
@@ -108,7 +122,7 @@ async fn join(admin: Admin, caller: Caller, request: Join) -> Result<Joined, Err
     match token {
         Some(token) => {
             let token = Token { addresses, ..token };
-            on_runtime(async move { use_token(&admin, &token).await }).await??;
+            on_runtime(async move { use_token(&admin, &token, Origin::Command).await }).await??;
         }
         None => admin.agent.contact(addresses).await?,
     }
@@ -134,26 +148,29 @@ async fn use_saved_token(admin: Admin, token: Token) {
 
     // A later `peermon join` takes precedence.
     while admin.store.state().replica.cluster() == cluster {
-        let Err(error) = use_token(&admin, &token).await else {
+        let Err(error) = use_token(&admin, &token, Origin::Saved).await else {
             break;
         };
         admin
             .cx
             .set_problem("join", Some(error.to_string().replace("\n ", "")));
-        if matches!(error, Error::Forbidden(_)) {
-            return;
-        }
-        tokio::time::sleep(backoff.next_delay()).await;
+        // A refusal is final, but each attempt tells the cluster that this machine is still left out.
+        let delay = match error {
+            Error::Forbidden(_) => refusals::REMINDER_INTERVAL,
+            _ => backoff.next_delay(),
+        };
+        tokio::time::sleep(delay).await;
     }
 }
 
-async fn use_token(admin: &Admin, token: &Token) -> Result<(), Error> {
+async fn use_token(admin: &Admin, token: &Token, origin: Origin) -> Result<(), Error> {
     let state = admin.store.state();
     let new_cluster = token.cluster != state.replica.cluster();
     if new_cluster || state.lost.is_some() {
-        admin.store.replace(enrol(admin, token).await?).await?;
+        let replica = enrol(admin, token, origin).await?;
+        admin.store.replace(replica).await?;
     } else if state.root().is_none() {
-        let replica = enrol(admin, token).await?;
+        let replica = enrol(admin, token, origin).await?;
         admin.store.merge(
             replica.missing_from(state.replica.summary()),
             Duration::ZERO,
@@ -169,11 +186,11 @@ async fn use_token(admin: &Admin, token: &Token) -> Result<(), Error> {
 }
 
 /// Tries the addresses in order, so that one member sees competing uses of a single-use token.
-async fn enrol(admin: &Admin, token: &Token) -> Result<Replica, Error> {
+async fn enrol(admin: &Admin, token: &Token, origin: Origin) -> Result<Replica, Error> {
     let local = admin.agent.node_key().id();
     let mut lines = vec!["cannot join the cluster:".to_string()];
     for &address in &token.addresses {
-        let reason = match request_admission(admin, token, address).await {
+        let reason = match request_admission(admin, token, origin, address).await {
             Ok(Enrolment::Admitted) => {
                 let entries = sync::fetch_all(admin, token.cluster, address).await;
                 match entries.map(|all| Replica::invited(token.cluster, token.key().id(), all)) {
@@ -220,6 +237,7 @@ async fn enrol(admin: &Admin, token: &Token) -> Result<Replica, Error> {
 async fn request_admission(
     admin: &Admin,
     token: &Token,
+    origin: Origin,
     address: SocketAddr,
 ) -> Result<Enrolment, Error> {
     let (_, admitter) = admin.agent.call(address, &GetAdmitter {}).await?;
@@ -229,10 +247,12 @@ async fn request_admission(
     let claimed = table.node(&table.me).and_then(|me| me.claimed.as_ref());
     let name = claimed.map_or_else(|| admin.agent.name(), ToString::to_string);
     let admission = admission_request(token.cluster, &token.key(), local, &name, admitter);
-    let (_, enrolment) = admin
-        .agent
-        .call(address, &Enrol { name, admission })
-        .await?;
+    let request = Enrol {
+        name,
+        admission,
+        is_unattended: origin == Origin::Saved,
+    };
+    let (_, enrolment) = admin.agent.call(address, &request).await?;
     Ok(enrolment)
 }
 
@@ -242,10 +262,15 @@ async fn admitter(admin: Admin, _: NodeId, _: GetAdmitter) -> Result<NodeId, Err
 }
 
 async fn admit(
-    admin: Admin,
+    (admin, refusals): (Admin, Refusals),
     peer: NodeId,
-    Enrol { name, admission }: Enrol,
+    request: Enrol,
 ) -> Result<Enrolment, Error> {
+    let Enrol {
+        name,
+        admission,
+        is_unattended,
+    } = request;
     let state = admin.store.state();
     let cluster = state.replica.cluster();
     let trust = state.replica.trust();
@@ -269,6 +294,10 @@ async fn admit(
         let orphaned = is_orphaned(&state.replica, invitation).then_some(Spent::Revoked);
         if let Some(spent) = invitation.spent(time).or(orphaned) {
             admin.cx.count("settings.refused.invitation", 1);
+            tracing::info!(name, invitation = spent.name(), "refused a node");
+            if is_unattended {
+                refusals.add(peer, &name, spent);
+            }
             return Ok(Enrolment::Spent(spent));
         }
         let body = Body {

@@ -13,13 +13,16 @@ mod invitations;
 mod join;
 mod members;
 mod people;
+mod refusals;
 mod secrets;
 mod settings;
 mod signing;
 mod state;
 mod store;
 mod sync;
+mod unassigned;
 mod upkeep;
+mod work;
 
 pub use agent::{Agent, ConfigOverrides, Drains, Policy};
 pub use state::{Receipt, State};
@@ -84,6 +87,7 @@ pub fn start(cx: &Context, store: Arc<Store>, token: Option<Token>) {
     settings::start(&admin);
     signing::start(&admin);
     sync::start(&admin);
+    unassigned::start(&admin);
     upkeep::start(&admin);
 
     cx.on_shutdown(async move {

@@ -121,16 +121,18 @@ async fn revoke(admin: Admin, caller: Caller, request: Revoke) -> Result<Revoked
     let before = admin.store.state();
     let mut revoked = admin.cx.edit(&caller, &request, &facts).await?;
 
-    let entitlement = crate::secrets::Entitlement::new(&before, &table);
+    let audiences = crate::secrets::Audiences::new(&before, &table);
     let is_administrator = before.replica.trust().is_administrator(member.id);
     let entered_there = format!("@{}", member.name);
     revoked.warnings.extend(crate::secrets::to_change(
         &admin,
         &member.name,
-        |setting, envelope| {
+        |setting, readers| {
             is_administrator
                 || setting.author.ends_with(&entered_there)
-                || entitlement.may_have_read(member.id, envelope)
+                || table.node(&member.id).is_none_or(|node| {
+                    audiences.has_key(node, readers) || audiences.includes(readers, node)
+                })
         },
     ));
 

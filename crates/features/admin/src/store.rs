@@ -1,21 +1,20 @@
 //! Signs, stores and publishes changes to the node's [`State`].
 
 use crate::agent::Agent;
-use crate::secrets::{Entitlement, SealedKeys};
+use crate::secrets::{Audiences, SealedKeys};
 use crate::signing::ClientSigner;
 use crate::state::State;
 use async_trait::async_trait;
 use peermon_api::{Caller, Error, JournalEvent, Role};
-use peermon_model::NodeId;
-use peermon_model::Principal;
+use peermon_model::{NodeId, Principal, Snapshot};
 use peermon_runtime::{Context, EditFn, Host, Settings, SettingsMap, now, on_runtime};
-use peermon_settings::secrets::DataKeys;
+use peermon_settings::secrets::{DataKeys, FirstReaders};
 use peermon_settings::{
     Authority, Basis, Body, Draft, Person, Replica, SignedEntry, Statement, Summary, Terms,
     is_root_proof,
 };
 use peermon_trust::NodeKey;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Mutex, broadcast, watch};
@@ -123,26 +122,35 @@ impl Store {
         true
     }
 
-    /// Encrypts the secrets of a change, and returns the first readers of each setting.
-    fn encrypt(
-        &self,
-        draft: &mut Draft<'_>,
-        state: &State,
-    ) -> Result<BTreeMap<String, BTreeSet<NodeId>>, Error> {
+    fn table(&self) -> Result<Arc<Snapshot>, Error> {
         let host = self.host.get().and_then(Weak::upgrade);
-        let table = host
-            .ok_or_else(|| Error::Unavailable("the daemon is not running".into()))?
-            .table();
-        let mut chosen = BTreeMap::new();
-        draft.encrypt(&mut |_, nodes| {
-            let choose = || Entitlement::new(state, &table).first_readers(nodes);
-            Some(
-                chosen
-                    .entry(nodes.map(String::from))
-                    .or_insert_with(choose)
-                    .clone(),
-            )
-        })
+        let host = host.ok_or_else(|| Error::Unavailable("the daemon is not running".into()))?;
+        Ok(host.table())
+    }
+
+    /// Lets `edit` fill a draft, and encrypts its secrets. Also returns the first readers of each setting.
+    fn draft<'a>(
+        &self,
+        state: &'a State,
+        terms: &'a Terms,
+        edit: EditFn<'_>,
+    ) -> Result<(Draft<'a>, BTreeMap<String, FirstReaders>), Error> {
+        let table = self.table()?;
+        let audiences = Audiences::new(state, &table);
+
+        // Without its key, a stored value equals no new one. So repeating a command widens its audience.
+        let outdated = audiences.outdated_keys(&self.settings.borrow());
+        let mut keys = self.data_keys();
+        keys.retain(|key| !outdated.contains(key));
+
+        let mut draft = Draft::new(&state.replica, terms).with_keys(keys);
+        edit(&mut draft)?;
+        let readers = draft.encrypt(&mut |key, value| {
+            let readers = audiences.first_readers(key, value);
+            tracing::info!(key, audience = ?readers.audience, "encrypting the secrets of a setting");
+            Some(readers)
+        })?;
+        Ok((draft, readers))
     }
 
     /// Decides who signs a change by `principal`, and what it may do.
@@ -214,7 +222,7 @@ impl Store {
         client: &ClientSigner,
         (terms, state): (&Terms, &State),
         facts: String,
-        readers: BTreeMap<String, BTreeSet<NodeId>>,
+        readers: BTreeMap<String, FirstReaders>,
         bodies: &[Body],
     ) -> Result<Vec<SignedEntry>, Error> {
         let basis = client.seed.map(|_| Basis {
@@ -301,10 +309,10 @@ impl Store {
         let mut changes = self.changes();
         loop {
             if let Err(error) = self.save().await {
-                cx.set_problem("settings", Some(error.to_string()));
+                cx.set_storage_problem("settings", Some(error.to_string()));
                 sleep(SAVE_RETRY_INTERVAL).await;
             } else {
-                cx.set_problem("settings", None);
+                cx.set_storage_problem("settings", None);
                 changes.changed().await.ok();
             }
         }
@@ -357,9 +365,7 @@ impl Settings for Store {
         let mut saved = Arc::clone(&self.saved).lock_owned().await;
         let state = self.complete_state()?;
         let (terms, signer) = self.terms(&caller.principal, &state)?;
-        let mut draft = Draft::new(&state.replica, &terms).with_keys(self.data_keys());
-        edit(&mut draft)?;
-        let readers = self.encrypt(&mut draft, &state)?;
+        let (draft, readers) = self.draft(&state, &terms, edit)?;
         let (action, detail) = draft.description();
         let bodies = draft.finish()?;
         if bodies.is_empty() {
@@ -411,6 +417,13 @@ impl Settings for Store {
             store.events.send(event).ok();
         })
         .await
+    }
+
+    fn only_reader(&self) -> Option<String> {
+        let table = self.table().ok()?;
+        let state = self.state();
+        let node = Audiences::new(&state, &table).only_reader()?;
+        Some(node.record.name.to_string())
     }
 
     fn root_proof(&self) -> Option<Vec<u8>> {

@@ -144,15 +144,7 @@ fn roster_statements(admin: &Admin) -> Vec<Statement> {
     let former = Vec::from_iter(changes.iter().filter_map(|(id, entry)| {
         record_installation(admin, &state, &table, *id, entry.as_ref()?)
     }));
-    let statements = changes.into_iter().map(|(id, mut entry)| {
-        // What a forgotten node once reported is lost, so it must not gain secrets by returning.
-        if let Some(entry) = &mut entry
-            && !state.members.recorded.contains_key(&id)
-            && state.replica.value(&format!("{FORGOTTEN}{id}")).is_some()
-        {
-            entry.first_labels = Some(BTreeMap::new());
-            entry.was_ephemeral = true;
-        }
+    let statements = changes.into_iter().map(|(id, entry)| {
         let is_replaced = entry.as_ref().is_some_and(|e| e.replaced_by.is_some());
         let expires = is_replaced.then_some(now + DEPARTURE_GRACE);
         let value = entry.map(|entry| serde_json::json!(entry));
@@ -250,10 +242,7 @@ fn roster_changes(
             _ => {}
         }
         if let Some(recorded) = recorded {
-            entry.remember(recorded);
-        }
-        if successors.contains(&id) {
-            entry.first_name = None;
+            entry.joined_ephemeral = recorded.joined_ephemeral;
         }
         entry.left = match node.state {
             MemberState::Left => entry.left || node.in_state >= LASTING,
@@ -312,7 +301,8 @@ fn successors(
             && let Some(age) = admission_age(node.record.id)
         {
             let mut holders = table.nodes.iter().filter(|n| n.record.name == *name);
-            if holders.all(|n| !is_live(n) && !n.awaited && n.in_state >= age) {
+            let is_gone = |n: &NodeEntry| !is_live(n) && !n.awaited && n.in_state >= age;
+            if holders.all(|n| is_gone(n) && node.record.may_replace(&n.record)) {
                 by_name.insert(name.as_str(), node.record.id);
             }
         }
@@ -496,6 +486,13 @@ mod tests {
         check(&["1 a down", "3 image up a"], "1 a replaced, 3 a");
         check(&["1 a down", "4 image up a"], "");
         check(&["1 a up", "3 image up a"], "3 image");
+    }
+
+    #[test]
+    fn workstation_does_not_replace_a_server() {
+        let (_, mut table) = crate::secrets::audience::tests::cluster(&["a down", "b ephemeral"]);
+        table.nodes[1].claimed = Some(table.nodes[0].record.name.clone());
+        assert_eq!(successors(&table, |_| Some(Duration::ZERO)), [].into());
     }
 
     #[test]

@@ -169,7 +169,7 @@ fn single(receiver: &str, alert: Arc<Alert>, sequence: u32) -> Notification {
 }
 
 fn message(cx: &Context, notification: Notification, receiver: Option<&AlertReceiver>) -> Message {
-    let templates = (!cx.omits_templates).then(|| settings::routing(cx).compile_templates());
+    let templates = settings::routing(cx).compile_templates();
     let base_url = match receiver.and_then(|receiver| receiver.link.as_ref()) {
         Some(link) => link.trim_end_matches('/').into(),
         None => links::base_url(&cx.host.table()),
@@ -178,9 +178,7 @@ fn message(cx: &Context, notification: Notification, receiver: Option<&AlertRece
         notification,
         routed_as: receiver.and_then(|receiver| receiver.routing.routed_as.clone()),
         // A field that includes a missing template then reports it.
-        templates: templates
-            .and_then(Result::ok)
-            .unwrap_or_else(|| Templates::new([].into())),
+        templates: templates.unwrap_or_else(|_| Templates::new([].into())),
         sender: cx.host.name(),
         base_url,
         time: now(),

@@ -148,8 +148,6 @@ impl Driver {
         let policy = settings::policy(cx);
         self.service.recorder.lock().retain(cx, &policy.rules);
         self.service.lock().handle_policy(policy);
-        self.service
-            .check_administrator(cx.host.id(), cx.settings.root_proof().as_deref());
         self.movable.mark_changed();
     }
 
@@ -251,7 +249,8 @@ impl Driver {
         if table_changed {
             self.log_duties();
         }
-        if !self.is_revoked {
+        // A node in safe mode polls nothing, so it must not tell another system that all is well.
+        if !self.is_revoked && !self.service.cx.is_in_safe_mode {
             self.send_heartbeats();
         }
     }

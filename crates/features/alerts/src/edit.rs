@@ -4,7 +4,7 @@ use crate::api::{
     AlertChange, AlertDifference, AlertEffect, AlertReceiver, AlertSettingKind, ApplyAlerts,
     CreateSilence, RemoveAlertSetting, SilenceView,
 };
-use crate::senders::{LocalNode, describe_home};
+use crate::senders::{LocalNode, describe_home, require_standby};
 use crate::settings::{DRAIN_LIMIT, FILE_HASH, OWN_SILENCES, RECEIVERS, ROUTING, RULES, SILENCES};
 use crate::unmatched::Unmatched;
 use crate::{schedule, settings, validate, warnings};
@@ -76,6 +76,7 @@ async fn apply(
         let receiver = &here.place(receiver);
         validate::receiver(&cx, name, receiver, &templates)
             .map_err(|error| Error::BadRequest(format!("receiver {name}: {error}")))?;
+        require_standby(&cx, name, receiver)?;
         names.extend(senders(receiver).into_iter().chain(receiver.home.clone()));
         if let Some(Ok(nodes)) = receiver.nodes.as_deref().map(str::parse::<NodeSelector>) {
             let unknown = nodes.describe_unknown(&cx.host.table());
@@ -239,7 +240,7 @@ fn check_destinations(
 }
 
 /// Returns the nodes that a receiver lists by name.
-pub(crate) fn senders(receiver: &AlertReceiver) -> BTreeSet<String> {
+fn senders(receiver: &AlertReceiver) -> BTreeSet<String> {
     let selector = receiver
         .nodes
         .as_ref()
@@ -315,9 +316,12 @@ impl Edit for RemoveAlertSetting {
     fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<Vec<String>, Error> {
         let RemoveAlertSetting { kind, name, reset } = self;
         let (key, command) = match kind {
-            AlertSettingKind::Rule => (format!("{RULES}{name}"), "rules"),
-            AlertSettingKind::Receiver => (format!("{RECEIVERS}{name}"), "receiver list"),
-            AlertSettingKind::Silence => (silence_key(draft, name), "silences"),
+            AlertSettingKind::Rule => (format!("{RULES}{name}"), "`peermon alert rule list`"),
+            AlertSettingKind::Receiver => (
+                format!("{RECEIVERS}{name}"),
+                "`peermon alert receiver list`",
+            ),
+            AlertSettingKind::Silence => (silence_key(draft, name), "`peermon alert silence list`"),
         };
         let default = default_rules()
             .remove(name)
@@ -329,7 +333,7 @@ impl Edit for RemoveAlertSetting {
                 "does not exist"
             };
             return Err(Error::NotFound(format!(
-                "{name:?} {problem}; see `peermon alert {command}`"
+                "{name:?} {problem}; see {command}"
             )));
         }
 

@@ -60,5 +60,4 @@ fn start(cx: &Context) {
     routes::register(cx);
     alertmanager::register(&service);
     cx.supervise("alerts", &service, driver::run);
-    cx.supervise("rule checks", &unmatched, unmatched::Unmatched::report);
 }

@@ -150,10 +150,9 @@ impl Metrics {
             let rule = active.rule();
             // The two parts of one rule are neighbours.
             metrics.rules += usize::from(previous.replace(rule.name()) != Some(rule.name()));
-            let alerts = active.alerts().filter(|alert| alert.state.is_firing());
-            if let count @ 1.. = alerts.count() {
-                let labels = [rule.alert_name(), rule.rule().severity.name()];
-                *metrics.firing.entry(labels.map(Into::into)).or_default() += count;
+            for alert in active.alerts().filter(|alert| alert.state.is_firing()) {
+                let labels = [rule.alert_name(), alert.severity.name()];
+                *metrics.firing.entry(labels.map(Into::into)).or_default() += 1;
             }
         }
 

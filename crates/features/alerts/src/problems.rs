@@ -97,13 +97,6 @@ impl Faults {
         }
         problems.insert("alerts.limit".into(), alerter.exceeded_limits(moment));
 
-        let mut of_cluster = BTreeSet::new();
-        for name in alerter.receivers_without_senders() {
-            let text = "no node that may send to it is up; start one, or change its --nodes";
-            let component = format!("{RECEIVER_PROBLEM}{name}");
-            of_cluster.insert(component.clone());
-            problems.insert(component, vec![text.into()]);
-        }
         for name in statuses.keys() {
             self.receivers.entry(name.clone()).or_default();
         }
@@ -121,12 +114,7 @@ impl Faults {
             cx.set_problem(component, None);
         }
         for (component, texts) in problems {
-            let problem = Some(texts.join("; "));
-            if of_cluster.contains(&component) {
-                cx.set_cluster_problem(&component, problem);
-            } else {
-                cx.set_problem(&component, problem);
-            }
+            cx.set_problem(&component, Some(texts.join("; ")));
         }
     }
 }

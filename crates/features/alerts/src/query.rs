@@ -200,9 +200,7 @@ fn node_name(cx: &Context, id: NodeId) -> String {
 }
 
 async fn sync(service: Arc<Service>, from: NodeId, request: SyncLog) -> Result<SyncLog, Error> {
-    let mut reply = service.update(|alerter, moment| alerter.handle_sync(moment, from, &request));
-    reply.root_proof = service.cx.settings.root_proof();
-    Ok(reply)
+    Ok(service.update(|alerter, moment| alerter.handle_sync(moment, from, &request)))
 }
 
 async fn claim(

@@ -1,9 +1,11 @@
 //! The nodes that may send to a receiver.
 
-use crate::api::AlertReceiver;
+use crate::api::{AlertReceiver, ReceiverKind};
 use crate::settings;
+use peermon_api::Error;
 use peermon_model::{NodeEntry, Snapshot};
-use peermon_runtime::{Context, NodeSelector};
+use peermon_runtime::secrets::has_secrets;
+use peermon_runtime::{Context, allowed_nodes};
 use serde::{Deserialize, Serialize};
 
 /// The node that takes a request, and which a loopback address in it means.
@@ -34,7 +36,7 @@ impl LocalNode {
         if is_local && receiver.nodes.is_none() {
             receiver.home.get_or_insert_with(|| self.name.clone());
         }
-        // An ephemeral node gets only the secrets of settings that name it.
+        // Selecting an ephemeral node is what lets it read the secrets.
         if self.is_ephemeral && receiver.home.as_ref() == Some(&self.name) {
             receiver.nodes.get_or_insert_with(|| self.name.clone());
         }
@@ -58,27 +60,38 @@ pub(crate) fn eligible<'a>(
 
 /// Returns the nodes that the receiver's `nodes` and `home` allow.
 pub(crate) fn allowed<'a>(receiver: &AlertReceiver, table: &'a Snapshot) -> Vec<&'a NodeEntry> {
-    let select = |text: &str| {
-        let selector = text.parse::<NodeSelector>();
-        selector.map_or(Vec::new(), |nodes| {
-            nodes.select_through(&receiver.node_ids, table)
-        })
-    };
-    let mut nodes = receiver
-        .nodes
-        .as_deref()
-        .map_or_else(|| table.nodes.iter().collect(), select);
-    nodes.retain(|node| !node.record.listen_only);
-    if let Some(home) = receiver.home.as_deref().map(select) {
-        let is_one_machine = table
-            .node(&table.me)
-            .is_some_and(|me| me.record.is_on_loopback());
-        nodes.retain(|node| {
-            (is_one_machine && node.record.is_on_loopback())
-                || home.iter().any(|home| home.record.id == node.record.id)
-        });
+    let nodes = receiver.nodes.as_deref();
+    allowed_nodes(nodes, receiver.home.as_deref(), &receiver.node_ids, table)
+}
+
+/// Refuses a new receiver whose secrets only one of several members could read, because nobody could
+/// then report that member's failure. A heartbeat reports it by stopping.
+pub(crate) fn require_standby(
+    cx: &Context,
+    name: &str,
+    receiver: &AlertReceiver,
+) -> Result<(), Error> {
+    let key = format!("{}{name}", settings::RECEIVERS);
+    let is_open_to_others = receiver.nodes.is_none()
+        && receiver.kind != ReceiverKind::Heartbeat
+        && allowed(receiver, &cx.host.table()).len() > 1;
+    if !is_open_to_others || !has_secrets(&key, serde_json::json!(receiver)) {
+        return Ok(());
     }
-    nodes
+    // `status` already warns about this one, and an import that runs every day must go on working.
+    let stored = settings::receivers(cx).remove(name);
+    if settings::readers(cx, name).is_some() && stored.is_some_and(|one| one.nodes.is_none()) {
+        return Ok(());
+    }
+
+    match cx.settings.only_reader() {
+        None => Ok(()),
+        Some(node) => Err(Error::BadRequest(format!(
+            "only {node} could send to the receiver {name}, because ephemeral nodes get no secrets by \
+             default, so a failure of {node} would page nobody; add --nodes @all to share its secrets \
+             with all members, or --nodes {node} to accept that"
+        ))),
+    }
 }
 
 /// Says that a receiver depends on its home.

@@ -131,7 +131,7 @@ impl Service {
             .as_ref()
             .err()
             .map(|error| format!("cannot write {}: {error}", store::FILE));
-        self.cx.set_problem("alerts.state", problem);
+        self.cx.set_storage_problem("alerts.state", problem);
         result.is_ok()
     }
 
@@ -181,13 +181,6 @@ impl Service {
         work.await
     }
 
-    /// Tells the alerter if the settings or `root_proof` show that `node` is an administrator node.
-    pub(crate) fn check_administrator(&self, node: NodeId, root_proof: Option<&[u8]>) {
-        if self.cx.settings.is_administrator_node(node, root_proof) {
-            self.lock().handle_administrator(node);
-        }
-    }
-
     pub(crate) fn execute(self: &Arc<Self>, outputs: Vec<Output>) {
         for output in outputs {
             self.cx.spawn(Arc::clone(self).perform(output));
@@ -213,10 +206,6 @@ impl Service {
                 let reply = reply
                     .inspect_err(|error| tracing::debug!(?peer, %error, "no alert log"))
                     .ok();
-                self.check_administrator(
-                    peer,
-                    reply.as_ref().and_then(|reply| reply.root_proof.as_deref()),
-                );
                 let next = self.update(|alerter, moment| {
                     alerter.handle_sync_reply(moment, peer, reply.as_ref())
                 });

@@ -195,15 +195,6 @@ pub(crate) fn policy(cx: &Context) -> Policy {
         rules: rules(cx),
         rule_times: rule_times(cx),
         receivers: routings(receivers(cx)),
-        named_senders: receivers(cx)
-            .into_values()
-            .map(|mut receiver| {
-                // A home is not chosen as a trusted node.
-                let named = crate::edit::senders(&receiver);
-                receiver.node_ids.retain(|name| named.contains(name));
-                receiver.node_ids
-            })
-            .collect(),
         routing: routing(cx),
         silences: silences(cx),
         local_zone: cx.settings.watch().borrow().get(LOCAL_ZONE, ""),

@@ -15,25 +15,18 @@ use peermon_runtime::{Context, blocking, is_live, now};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
-/// The component in `peermon status`. The rule `monitoring-problem` leaves it out, because rule files
-/// commonly cover hardware and programs that a site does not have.
-const PROBLEM: &str = "alerts.unmatched";
 /// A series counts for this long after a rule last reads it, so that one of a daily job always does.
 const HISTORY: Duration = Duration::from_hours(25);
 /// How long a rule that has its series is not checked again.
 const MATCHED_AGE_MAX: Duration = Duration::from_mins(10);
-/// The same for other rules, when someone lists them and for `status`.
-const LISTED_AGE_MAX: Duration = Duration::from_secs(10);
-const REPORTED_AGE_MAX: Duration = Duration::from_mins(2);
-/// The time between updates of `status`. Most of them check no rule.
-const REPORT_INTERVAL: Duration = Duration::from_secs(30);
+/// The same for other rules.
+const UNMATCHED_AGE_MAX: Duration = Duration::from_secs(10);
 /// How long applying and listing rules wait for the checks.
 const APPLY_WAIT: Duration = Duration::from_secs(10);
 const LIST_WAIT: Duration = Duration::from_secs(2);
-/// The rules that `status` describes, and the values of a label that a description has.
-const RULES_SHOWN: usize = 3;
+/// The values of a label that a description has.
 const VALUES_SHOWN: usize = 5;
 
 /// Metrics that have series only while something happens. Their absence is normal.
@@ -124,21 +117,8 @@ impl Unmatched {
     /// Returns why each rule that matches nothing does so, by its name. If the checks take long, they
     /// continue in the background, and this returns what is known.
     pub(crate) async fn list(&self) -> BTreeMap<String, String> {
-        timeout(LIST_WAIT, self.refresh(LISTED_AGE_MAX)).await.ok();
+        timeout(LIST_WAIT, self.refresh()).await.ok();
         self.known()
-    }
-
-    /// Keeps the problem in `peermon status` up to date, on one node of the cluster.
-    pub(crate) async fn report(self) {
-        loop {
-            sleep(REPORT_INTERVAL).await;
-            let mut problem = None;
-            if self.cx.reports_for_cluster() {
-                self.refresh(REPORTED_AGE_MAX).await;
-                problem = summarise(&self.known());
-            }
-            self.cx.set_problem(PROBLEM, problem);
-        }
     }
 
     fn known(&self) -> BTreeMap<String, String> {
@@ -154,17 +134,17 @@ impl Unmatched {
     }
 
     /// Checks the rules that are due, in a task that outlives the caller.
-    async fn refresh(&self, age_max: Duration) {
+    async fn refresh(&self) {
         let guard = Arc::clone(&self.checking).lock_owned().await;
         let unmatched = self.clone();
         let task = self.cx.spawn(async move {
-            unmatched.check_due_rules(age_max).await;
+            unmatched.check_due_rules().await;
             drop(guard);
         });
         task.await.ok();
     }
 
-    async fn check_due_rules(&self, age_max: Duration) {
+    async fn check_due_rules(&self) {
         let rules = settings::rules(&self.cx);
         let mut search = Search::new(&self.cx, &rules);
         let rules = checked_rules(rules);
@@ -172,8 +152,12 @@ impl Unmatched {
         self.checks.lock().retain(|when, _| queries.contains(when));
 
         for (name, rule) in &rules {
-            let is_fresh = |check: &Check| check.is_fresh(age_max);
-            if !self.checks.lock().get(&rule.when).is_some_and(is_fresh) {
+            if !self
+                .checks
+                .lock()
+                .get(&rule.when)
+                .is_some_and(Check::is_fresh)
+            {
                 let verdict = search.rule(name, rule).await;
                 self.store(&rule.when, verdict);
             }
@@ -194,9 +178,14 @@ impl Unmatched {
 }
 
 impl Check {
-    fn is_fresh(&self, age_max: Duration) -> bool {
+    fn is_fresh(&self) -> bool {
         let is_matched = self.is_certain && self.verdict == Verdict::Matched;
-        self.time.elapsed() < if is_matched { MATCHED_AGE_MAX } else { age_max }
+        self.time.elapsed()
+            < if is_matched {
+                MATCHED_AGE_MAX
+            } else {
+                UNMATCHED_AGE_MAX
+            }
     }
 }
 
@@ -209,15 +198,6 @@ fn checked_rules(mut rules: Rules) -> Rules {
 
 fn describe(rule: &str, reason: &str) -> String {
     format!("rule {rule} matches no series in the cluster: {reason}")
-}
-
-fn summarise(reasons: &BTreeMap<String, String>) -> Option<String> {
-    let shown = reasons.iter().take(RULES_SHOWN);
-    let mut parts = Vec::from_iter(shown.map(|(rule, reason)| describe(rule, reason)));
-    if let more @ 1.. = reasons.len().saturating_sub(RULES_SHOWN) {
-        parts.push(format!("`peermon alert rule list` shows {more} more"));
-    }
-    (!parts.is_empty()).then(|| parts.join("; "))
 }
 
 /// One pass over rules, which looks up each selector once.
@@ -651,25 +631,21 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_node_reports_a_rule_from_a_complete_answer_until_its_series_appears() {
-        let cluster = Cluster::new(2, &[crate::FEATURE]);
-        let nodes = [cluster.node(0), cluster.node(1)];
-        let histories = nodes.each_ref().map(serve_history);
-        let reports_after = async |change: fn(&mut History)| {
-            histories.iter().for_each(|one| change(&mut one.lock()));
-            sleep(REPORTED_AGE_MAX + 2 * REPORT_INTERVAL).await;
-            Vec::from_iter(nodes.iter().filter_map(|cx| cx.problems().remove(PROBLEM)))
+    async fn rule_is_marked_from_a_complete_answer_until_its_series_appears() {
+        let cluster = Cluster::new(1, &[crate::FEATURE]);
+        let cx = cluster.node(0);
+        let history = serve_history(&cx);
+        let marked_after = async |change: fn(&mut History)| {
+            change(&mut history.lock());
+            tokio::time::sleep(MATCHED_AGE_MAX).await;
+            assert_eq!(cx.problems(), BTreeMap::new());
+            !listed(&cx).await.is_empty()
         };
-        let report = [describe("a", "no node has the metric late")];
 
-        apply(&nodes[0], "late > 1").await;
-        assert!(reports_after(|one| one.is_partial = true).await.is_empty());
-        assert_eq!(reports_after(|one| one.is_partial = false).await, report);
-        assert_eq!(reports_after(|one| one.is_partial = true).await, report);
-        assert!(
-            reports_after(|one| one.series.push("late"))
-                .await
-                .is_empty()
-        );
+        apply(&cx, "late > 1").await;
+        assert!(!marked_after(|one| one.is_partial = true).await);
+        assert!(marked_after(|one| one.is_partial = false).await);
+        assert!(marked_after(|one| one.is_partial = true).await);
+        assert!(!marked_after(|one| one.series.push("late")).await);
     }
 }

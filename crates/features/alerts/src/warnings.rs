@@ -5,10 +5,17 @@ use crate::settings::{self, SECRET};
 use futures_util::future::join_all;
 use peermon_alert::routing::ALL_LABELS;
 use peermon_alert::{AlertRule, MEMBER_METRICS, Routing, UNREACHABLE};
+use peermon_api::AlertSeverity;
 use peermon_model::Matcher;
 use peermon_model::names::{INSTANCE, JOB};
 use peermon_runtime::{Context, LocalName, LocalTable, missing_local_names};
 use std::collections::{BTreeMap, BTreeSet};
+
+const LEVELS: [AlertSeverity; 3] = [
+    AlertSeverity::Info,
+    AlertSeverity::Warning,
+    AlertSeverity::Critical,
+];
 
 /// The most keystrokes by which a suggestion differs from an unknown name.
 const SUGGESTION_DISTANCE_MAX: usize = 2;
@@ -109,12 +116,15 @@ fn why_nothing_matches(
     routing: &Routing,
 ) -> Option<String> {
     let mut candidates = Vec::from_iter(rules.keys());
-    candidates.retain(|name| rules[*name].severity >= routing.severity);
+    candidates.retain(|name| can_reach_severity(&rules[*name], routing));
 
     for matcher in routing.matchers.iter() {
         let label = matcher.label();
         let inherited = Inherited::find(cx, label);
         let can_match = |name: &String| match own_label(name, &rules[name], label) {
+            Some(_) if label == "severity" && has_computed_severity(&rules[name]) => {
+                rules[name].group.is_some() || LEVELS.iter().any(|one| matcher.matches(one.name()))
+            }
             Some(value) => value.contains("{{") || matcher.matches(value),
             None => inherited.can_match(matcher) || creates_label(&rules[name].when, label),
         };
@@ -126,6 +136,24 @@ fn why_nothing_matches(
     candidates.is_empty().then(|| {
         "no rule has both its severity and all its labels; see `peermon alert rule list`".into()
     })
+}
+
+/// Returns whether an alert of `rule` can be as severe as `routing` demands, with a label that it accepts.
+fn can_reach_severity(rule: &AlertRule, routing: &Routing) -> bool {
+    if !has_computed_severity(rule) {
+        return rule.severity >= routing.severity;
+    }
+    let is_accepted = |level: &AlertSeverity| {
+        let mut matchers = routing.matchers.iter();
+        matchers.all(|one| one.label() != "severity" || one.matches(level.name()))
+    };
+    let mut levels = LEVELS.iter().filter(|level| **level >= routing.severity);
+    rule.group.is_some() || levels.any(is_accepted)
+}
+
+fn has_computed_severity(rule: &AlertRule) -> bool {
+    let label = rule.labels.get("severity");
+    label.is_some_and(|label| label.contains("{{"))
 }
 
 fn describe_unknown(

@@ -285,11 +285,10 @@ impl Exporter {
     }
 
     async fn save(&mut self, node: NodeId, cursor: Cursor) {
-        if let Err(error) = self.cursors.set(node, cursor).await {
-            self.problem = Some(format!(
-                "cannot save the position in the state directory: {error}"
-            ));
-        }
+        let failure = self.cursors.set(node, cursor).await.err();
+        let problem =
+            failure.map(|error| format!("cannot save the position of an export: {error}"));
+        self.cx.set_storage_problem("export position", problem);
     }
 
     fn component(&self) -> String {

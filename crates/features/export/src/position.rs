@@ -235,7 +235,7 @@ impl Replica {
 
     fn set_problem(&self, problem: Option<String>) {
         self.cx
-            .set_problem(&format!("export.{}.position", self.name), problem);
+            .set_storage_problem(&format!("export.{}.position", self.name), problem);
     }
 }
 

@@ -50,8 +50,6 @@ struct Sender<'a> {
     producer: Principal,
     /// Its quota, or `None` if it is that of a user, whose series get the label `pushed_by`.
     series_max: Option<usize>,
-    /// Whether it may write under the job and instance of a target that this node may not poll.
-    is_unconfined: bool,
 }
 
 pub(crate) fn register(cx: &Context) {
@@ -111,14 +109,10 @@ impl<'a> Sender<'a> {
             Some(_) => Principal::Source(format!("remote write of {}", caller.principal).into()),
             None => caller.principal.clone(),
         };
-        let is_unconfined = series_max.is_none()
-            || cx.settings.root_proof().is_some()
-            || cx.settings.is_administrator_node(cx.host.id(), None);
         Sender {
             cx,
             producer,
             series_max,
-            is_unconfined,
         }
     }
 
@@ -152,14 +146,6 @@ impl<'a> Sender<'a> {
             return Err(Error::BadRequest(format!(
                 "{key} of {} is that node's own series; add a label, as with external_labels",
                 key.target
-            )));
-        }
-
-        if !self.is_unconfined && self.is_polled_only_by_others(&key) {
-            return Err(Error::Forbidden(format!(
-                "{} is a target of the job {}, which this node may not poll; use another job, or write to an administrator node",
-                key.target,
-                key.label(names::JOB)
             )));
         }
 
@@ -201,15 +187,6 @@ impl<'a> Sender<'a> {
         let is_member = |node: &peermon_model::NodeEntry| node.record.name.as_str() == key.target;
         metric.is_some_and(|metric| key.labels.keys().all(|name| metric.labels.contains(&name)))
             && self.cx.host.table().nodes.iter().any(is_member)
-    }
-
-    /// Queries would take the sender for a poller, so it could resolve the target's alerts.
-    fn is_polled_only_by_others(&self, key: &SeriesKey) -> bool {
-        let targets = self.cx.polled_targets.borrow();
-        targets.of(Some(&key.target)).iter().any(|target| {
-            target.labels.get(names::JOB) == Some(key.label(names::JOB))
-                && !target.pollers.contains(&self.cx.host.id())
-        })
     }
 
     fn register(&self, key: SeriesKey) -> Result<std::sync::Arc<peermon_model::Series>, Error> {

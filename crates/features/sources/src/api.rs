@@ -25,10 +25,11 @@ pub struct SourceDefinition {
     /// The node that has the files of `file_sd_configs`, and that a loopback address means.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<String>,
-    /// The ID of that node, by which the job follows a rename. The daemon sets it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
-    pub home_id: Option<peermon_model::NodeId>,
+    /// The members that had the names in `nodes` and `home`, which the source follows through a rename. The
+    /// daemon sets it.
+    #[serde(default, skip_serializing_if = "peermon_model::NodeRefs::is_empty")]
+    #[schema(required = false)]
+    pub node_ids: peermon_model::NodeRefs,
     /// Host names that have their meaning only on the home, such as the services of its Compose stack.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub local_hosts: Vec<String>,

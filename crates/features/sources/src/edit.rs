@@ -3,7 +3,7 @@
 use crate::api::{
     AddSource, AppliedSources, ApplySources, RemoveSource, SourceDefinition, SourceView,
 };
-use crate::manager::Manager;
+use crate::manager::{Manager, literal_names};
 use crate::scrape_job::Job;
 use crate::spec::{Origin, SETTINGS_PREFIX};
 use futures_util::future::join_all;
@@ -38,7 +38,7 @@ async fn add(
         .edit(
             &caller,
             &request,
-            &homes(&manager, std::slice::from_ref(&request.source)),
+            &listed(&manager, std::slice::from_ref(&request.source)),
         )
         .await?;
 
@@ -62,7 +62,7 @@ async fn apply(
     }
     let applied = manager
         .cx
-        .edit(&caller, &request, &homes(&manager, &request.sources))
+        .edit(&caller, &request, &listed(&manager, &request.sources))
         .await?;
 
     let warnings = join_all(jobs.iter().map(|job| job.warnings(&manager.cx))).await;
@@ -103,19 +103,29 @@ fn check_here(manager: &Manager, job: &Job) -> Result<(), Error> {
     }
 }
 
-fn homes(manager: &Manager, sources: &[SourceDefinition]) -> NodeRefs {
-    let names = sources.iter().filter_map(|source| source.home.clone());
+/// Looks up the members that the sources list by name.
+fn listed(manager: &Manager, sources: &[SourceDefinition]) -> NodeRefs {
+    let names = sources.iter().flat_map(followed_names);
     Selection::of(names.collect(), &manager.cx.host.table()).refs
 }
 
-fn with_home_id(
+fn followed_names(source: &SourceDefinition) -> BTreeSet<String> {
+    /// Each ID is stored with each source, and an import can give the same nodes to hundreds of them.
+    const FOLLOWED_MAX: usize = 16;
+
+    let nodes = source.nodes.as_deref().and_then(literal_names);
+    let nodes = nodes.filter(|names| names.len() <= FOLLOWED_MAX);
+    let nodes = nodes.into_iter().flatten();
+    nodes.chain(source.home.clone()).collect()
+}
+
+fn with_node_ids(
     source: &SourceDefinition,
-    homes: &NodeRefs,
+    listed: &NodeRefs,
     draft: &Draft<'_>,
 ) -> SourceDefinition {
-    let id = |name: &String| draft.refs(&[name.clone()].into(), homes).id(name);
     SourceDefinition {
-        home_id: source.home.as_ref().and_then(id),
+        node_ids: draft.refs(&followed_names(source), listed),
         ..source.clone()
     }
 }
@@ -142,7 +152,7 @@ impl Edit for AddSource {
     type Facts = NodeRefs;
     type Outcome = ();
 
-    fn edit(&self, homes: &NodeRefs, draft: &mut Draft<'_>) -> Result<(), Error> {
+    fn edit(&self, listed: &NodeRefs, draft: &mut Draft<'_>) -> Result<(), Error> {
         let job = validate(&self.source)?;
         let key = format!("{SETTINGS_PREFIX}{}", job.name());
         let exists = draft.replica().value(&key).is_some();
@@ -150,7 +160,7 @@ impl Edit for AddSource {
             return Err(name_is_taken(job.name(), ", or add --replace"));
         }
         check_room(draft, usize::from(!exists))?;
-        draft.set(key, &with_home_id(&self.source, homes, draft))
+        draft.set(key, &with_node_ids(&self.source, listed, draft))
     }
 }
 
@@ -158,7 +168,7 @@ impl Edit for ApplySources {
     type Facts = NodeRefs;
     type Outcome = AppliedSources;
 
-    fn edit(&self, homes: &NodeRefs, draft: &mut Draft<'_>) -> Result<AppliedSources, Error> {
+    fn edit(&self, listed: &NodeRefs, draft: &mut Draft<'_>) -> Result<AppliedSources, Error> {
         let existing = draft.list(SETTINGS_PREFIX);
         let mut applied = AppliedSources::default();
         let mut names = BTreeSet::new();
@@ -166,7 +176,7 @@ impl Edit for ApplySources {
         let sources = Vec::from_iter(
             self.sources
                 .iter()
-                .map(|source| with_home_id(source, homes, draft)),
+                .map(|source| with_node_ids(source, listed, draft)),
         );
         for source in &sources {
             let name = validate(source)?.name().to_string();

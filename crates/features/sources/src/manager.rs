@@ -10,7 +10,7 @@ use crate::scrape_job::{Job, Resolved};
 use crate::spec::SETTINGS_PREFIX;
 use parking_lot::Mutex;
 use peermon_model::{LabelSet, NodeId, Snapshot};
-use peermon_runtime::Context;
+use peermon_runtime::{Context, NodeSelector};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -60,14 +60,8 @@ impl Manager {
         let settings = settings.borrow();
         let checked = &mut *self.checked.lock();
         let mut previous = std::mem::take(checked);
-        for (name, mut definition) in settings.list(SETTINGS_PREFIX) {
-            if let Some(home) = self.renamed_home(&definition) {
-                // A job that reads files at each scrape is limited to its home.
-                if definition.nodes == definition.home {
-                    definition.nodes = Some(home.clone());
-                }
-                definition.home = Some(home);
-            }
+        for (name, definition) in settings.list(SETTINGS_PREFIX) {
+            let definition = self.after_renames(&definition).unwrap_or(definition);
             let key = format!("{SETTINGS_PREFIX}{name}");
             let readers = settings.readers(&key);
             let job = match previous.remove(&name) {
@@ -95,17 +89,27 @@ impl Manager {
             .collect()
     }
 
-    /// Returns the present name of a source's home, if the definition has another.
-    pub(crate) fn renamed_home(&self, definition: &SourceDefinition) -> Option<String> {
-        let name = self
-            .cx
-            .host
-            .table()
-            .node(&definition.home_id?)?
-            .record
-            .name
-            .to_string();
-        (definition.home.as_ref() != Some(&name)).then_some(name)
+    /// Returns a definition with the present names of its nodes and its home, if one has been renamed.
+    pub(crate) fn after_renames(&self, definition: &SourceDefinition) -> Option<SourceDefinition> {
+        let table = self.cx.host.table();
+        let node_ids = definition.node_ids.renamed(&table);
+        if node_ids == definition.node_ids {
+            return None;
+        }
+
+        let rename = |text: &String| match literal_names(text) {
+            Some(names) => {
+                let current = |name: &String| definition.node_ids.current_name(name, &table).into();
+                Vec::<String>::from_iter(names.iter().map(current)).join(",")
+            }
+            None => text.clone(),
+        };
+        Some(SourceDefinition {
+            nodes: definition.nodes.as_ref().map(rename),
+            home: definition.home.as_ref().map(rename),
+            node_ids,
+            ..definition.clone()
+        })
     }
 
     /// Returns the sources in the local configuration.
@@ -130,4 +134,9 @@ impl Manager {
             .iter()
             .any(|target| placement.access(target, node).is_some())
     }
+}
+
+/// Returns the names in a node set, unless it has a group.
+pub(crate) fn literal_names(nodes: &str) -> Option<BTreeSet<String>> {
+    nodes.parse::<NodeSelector>().ok()?.literal_names()
 }

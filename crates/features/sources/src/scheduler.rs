@@ -169,7 +169,7 @@ impl Scheduler {
         let mut has_new_jobs = true;
         loop {
             let is_renamed =
-                |known: &Known| self.manager.renamed_home(&known.job.definition).is_some();
+                |known: &Known| self.manager.after_renames(&known.job.definition).is_some();
             if has_new_jobs || self.jobs.values().any(is_renamed) {
                 self.load().await;
             }

@@ -44,6 +44,9 @@ pub(super) fn run(
     if report.checks.iter().all(|check| check.ok) {
         return output.line(&format!("\nNo problem found on {}.", report.node));
     }
+    if report.checks.iter().all(|check| check.fix.is_none()) {
+        return Ok(());
+    }
     output.line(&format!(
         "\nFixes for {} (run commands as root):",
         report.node

@@ -4,7 +4,7 @@ use crate::Failure;
 use crate::output::{Cell, Column, Output, Table, sanitise};
 use peermon_admin::api::{ImportSettings, ListSecrets, ListSettings, SecretsView};
 use peermon_api::{Connection, ConnectionExt};
-use peermon_settings::secrets::Envelope;
+use peermon_settings::secrets::{Audience, Envelope};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -76,6 +76,7 @@ pub(super) fn list(
 pub(super) fn export(daemon: &dyn Connection, output: &mut Output<'_>) -> Result<(), Failure> {
     let settings = daemon.call(&ListSettings { export: true })?.into_iter();
     let settings = serde_json::Map::from_iter(settings.map(|setting| (setting.key, setting.value)));
+    crate::secret::protect_stdout();
     output.json(&settings)?;
 
     match settings.values().filter_map(Envelope::of).count() {
@@ -105,22 +106,37 @@ pub(super) fn list_secrets(
 }
 
 /// Says who can read the secrets of some settings.
-pub(super) fn describe_readers(view: &SecretsView) -> String {
-    let fold = |names: &BTreeSet<String>| {
-        peermon_expr::nodeset::fold(names.iter().map(String::as_str)).text
+fn describe_readers(view: &SecretsView) -> String {
+    let readers = match peermon_expr::nodeset::fold(view.readers.iter().map(String::as_str)).text {
+        names if names.is_empty() => "No node".into(),
+        names => names,
     };
-    let readers = match view.readers.is_empty() {
-        true => "no node".into(),
-        false => fold(&view.readers),
-    };
-    let settings = Vec::from_iter(view.settings.iter().map(String::as_str)).join(", ");
-    let mut text = format!("{readers} can read the secrets of {settings}.");
-    if !view.excluded.is_empty() {
-        text += &format!(
-            " Left out, and so unable to poll or send for them: {}. To change that, name the nodes \
-             in --nodes, or give --nodes @all.",
-            fold(&view.excluded)
-        );
+    let audience = describe_audience(view.audience, &view.settings);
+    sanitise(&format!("{audience} {readers} can read them."))
+}
+
+/// Says whom the secrets are for, of the settings whose keys `is_wanted` accepts.
+pub(super) fn describe_audiences(
+    daemon: &dyn Connection,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<Vec<String>, Failure> {
+    let mut settings = BTreeMap::<_, BTreeSet<String>>::new();
+    for view in daemon.call(&ListSecrets {})? {
+        for key in view.settings.into_iter().filter(|key| is_wanted(key)) {
+            settings.entry(view.audience).or_default().insert(key);
+        }
     }
-    sanitise(&text)
+    let texts = settings.iter();
+    Ok(texts
+        .map(|(audience, keys)| sanitise(&describe_audience(*audience, keys)))
+        .collect())
+}
+
+fn describe_audience(audience: Audience, settings: &BTreeSet<String>) -> String {
+    let settings = Vec::from_iter(settings.iter().map(String::as_str)).join(", ");
+    let members = match audience {
+        Audience::StayOn => "the members that stay on",
+        Audience::All => "all members, including ephemeral ones",
+    };
+    format!("The secrets of {settings} are for {members}.")
 }

@@ -135,6 +135,10 @@ fn print_overview(
     }
     print_problems(&status, output)?;
     print_summary(&status, output)?;
+    let mut addresses = status.api.iter();
+    if let Some(address) = addresses.find(|address| address.starts_with("http")) {
+        output.entry("web", address)?;
+    }
     if !status.retention.is_empty() {
         print_sizing(node, args.all, service, output)?;
     }
@@ -144,7 +148,10 @@ fn print_overview(
         print_reached_limits(&status, output)?;
     }
     print_collectors(&status, args.all, output)?;
-    print_counters(&status, args.all, output)
+    if args.all {
+        print_counters(&status, output)?;
+    }
+    Ok(())
 }
 
 fn print_heading(name: &str, text: &str, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -552,26 +559,9 @@ fn print_collectors(status: &Status, all: bool, output: &mut Output<'_>) -> Resu
     table.print(output.out, output.screen)
 }
 
-fn print_counters(status: &Status, all: bool, output: &mut Output<'_>) -> Result<(), Failure> {
-    // By default, show only error counters. A 404 is the client's error, not the daemon's.
-    let not_found = "http.refused.not_found";
-    let is_error_counter = |name: &str| {
-        name != not_found
-            && ["drop", "lost", "fail", "reject", "refused", "error"]
-                .iter()
-                .any(|w| name.contains(w))
-    };
-    let shown: Vec<_> = status
-        .counters
-        .iter()
-        .filter(|(name, n)| all || (**n > 0 && is_error_counter(name)))
-        .collect();
-    if shown.is_empty() {
-        return Ok(());
-    }
-
+fn print_counters(status: &Status, output: &mut Output<'_>) -> Result<(), Failure> {
     let mut table = Table::new(&[Column::text("  COUNTER", 255), Column::number("TOTAL", 255)]);
-    for (name, n) in shown {
+    for (name, n) in &status.counters {
         table.row(vec![
             Cell::new(format!("  {name}")),
             Cell::new(n.to_string()),

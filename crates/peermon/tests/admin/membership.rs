@@ -269,6 +269,32 @@ fn clone_of_a_member_replaces_the_former_installation_of_its_machine() -> Result
 }
 
 #[test]
+fn machine_with_a_closed_saved_invitation_is_a_problem_until_it_joins() -> Result<()> {
+    let dir = TestDir::new()?;
+    let admin = start(&dir, "admin")?;
+    let token = admin.run("invite --reusable")?;
+    admin.run("access key rotate")?;
+
+    // A person who runs the command sees the error.
+    let mut desk = start(&dir, "desk")?;
+    assert!(desk.run(&format!("join {token}")).is_err());
+    assert!(!admin.run("status --json")?.contains("refused-nodes"));
+
+    desk.stop()?;
+    let mut save = desk.command(&format!("join {token}"));
+    save.env_remove("PEERMON_API");
+    peermon_testbed::combined_output(save.arg("--state-dir").arg(desk.state_dir()))?;
+    desk.restart()?;
+    admin.shows("status --json", "desk cannot join")?;
+
+    desk.run(&format!("join {}", admin.run("invite")?))?;
+    peermon_testbed::eventually("the end of the problem", || {
+        anyhow::ensure!(!admin.run("status --json")?.contains("refused-nodes"));
+        Ok(())
+    })
+}
+
+#[test]
 fn listener_is_listed_and_can_be_revoked() -> Result<()> {
     let dir = TestDir::new()?;
     let admin = start(&dir, "admin")?;

@@ -215,6 +215,23 @@ fn every_administrative_command_works_with_a_key() -> Result<()> {
 }
 
 #[test]
+fn file_that_receives_a_secret_is_private() -> Result<()> {
+    let dir = TestDir::new()?;
+    let first = start(&dir, "first")?;
+    let path = dir.path().join("output");
+    for line in ["invite", "invite --json", "config export"] {
+        let file = fs::File::create(&path)?;
+        file.set_permissions(fs::Permissions::from_mode(0o644))?;
+        let mut command = Command::new(BINARY);
+        command.arg("--api").arg(first.socket());
+        let output = command.args(line.split(' ')).stdout(file).output()?;
+        ensure!(output.status.success(), "{output:?}");
+        assert_eq!(path.metadata()?.permissions().mode() & 0o777, 0o600);
+    }
+    Ok(())
+}
+
+#[test]
 fn root_on_a_member_drains_and_silences_only_that_node() -> Result<()> {
     let dir = TestDir::new()?;
     let first = start(&dir, "first")?;
@@ -255,6 +272,42 @@ fn root_on_a_member_drains_and_silences_only_that_node() -> Result<()> {
     first.shows("events --audit", "@member drain its own node")?;
     first.run("nodes remove member --revoke")?;
     first.omits("config list --raw", "again")
+}
+
+#[test]
+fn timed_drain_leaves_a_longer_one_in_place() -> Result<()> {
+    let dir = TestDir::new()?;
+    let first = start(&dir, "first")?;
+    let member = start_invited(&dir, "member", &first.run("invite")?)?;
+    member.sees("first member")?;
+    first.sees("first member")?;
+
+    // The nodes on which the earlier and the later drain are given, and the end of the earlier one.
+    for (earlier, later, end) in [
+        (&first, &first, ""),
+        (&first, &first, " --for 2h"),
+        (&first, &member, ""),
+        (&member, &member, ""),
+        (&member, &first, " --for 2h"),
+    ] {
+        earlier.run(&format!("drain member --reason kept{end}"))?;
+        later.shows("drain", "kept")?;
+        let printed = later.run("drain member --reason reboot --for 1h --silence 1h")?;
+        assert!(printed.contains("member stays drained"), "{printed}");
+        let drains = later.json("drain list")?;
+        assert_eq!(drains[0]["reason"], "kept");
+        assert!(drains[0]["silenced_until"].is_number());
+
+        for node in [&first, &member] {
+            node.shows("alert silence list", "drained: reboot")?;
+        }
+        first.run("drain remove member")?;
+        member.omits("drain", "member")?;
+    }
+
+    first.run("drain member --reason brief --for 1h")?;
+    first.run("drain member --reason extended --for 2h")?;
+    first.shows("drain", "extended")
 }
 
 #[test]

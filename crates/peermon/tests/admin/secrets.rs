@@ -18,7 +18,7 @@ const MARK: &str = "PLANTED";
 fn marked_settings(document: &Value) -> Result<Value> {
     let url = format!("http://{MARK}-user@127.0.0.1:9/{MARK}-path?a={MARK}-query");
     let mut settings = json!({
-        "source/url": {"kind": "http", "name": "url", "target": url},
+        "source/url": {"kind": "http", "name": "url", "target": url.replace(&format!("{MARK}-path"), "health")},
         "source/params": {"kind": "prometheus", "name": "params", "params": {"a": [MARK]}, "static_configs": [{"targets": ["127.0.0.1:9"]}]},
     });
     let sources = peermon_sources::fuzzing::with_each_credential(&format!("stored:{MARK}"));
@@ -167,7 +167,7 @@ fn keys_and_duties_pass_to_new_servers_but_not_to_workstations() -> Result<()> {
     desk.run(&format!("join {}", root.run("invite")?))?;
     eventually("the roster", || {
         let stored = std::fs::read(old.state_dir().join("settings"))?;
-        contains(&String::from_utf8_lossy(&stored), "was_ephemeral")
+        contains(&String::from_utf8_lossy(&stored), "joined_ephemeral")
     })?;
 
     // No administrator node runs from here on, and the workstation drops its label.
@@ -179,14 +179,15 @@ fn keys_and_duties_pass_to_new_servers_but_not_to_workstations() -> Result<()> {
         "alert receiver add hook --webhook {}?{MARK}",
         hook.url("")
     ));
-    contains(&combined_output(&mut old.command(&add))?, "desk")?;
+    let added = combined_output(&mut old.command(&add))?;
+    contains(&added, "for the members that stay on")?;
     old.run(&add)?;
     old.run(&signed(&format!(
         "source add http {}?{MARK} --name web --interval 1s",
         hook.url("")
     )))?;
     old.run(&signed(
-        "alert receiver add own --nodes old --webhook http://127.0.0.1:9/NARROW",
+        "alert receiver add own --nodes old --webhook http://127.0.0.1:9/own",
     ))?;
 
     let mut new = start_invited(&dir, "new", &old.run(&signed("invite"))?)?;
@@ -199,11 +200,11 @@ fn keys_and_duties_pass_to_new_servers_but_not_to_workstations() -> Result<()> {
     new.restart()?;
     new.shows("config export", MARK)?;
     eventually("the keys again", || Ok(std::fs::metadata(&keys)?))?;
-    ensure!(!new.run("config export")?.contains("NARROW"));
     desk.shows("source list", "web")?;
     old.stop()?;
     new.stop()?;
-    desk.shows("status --json", "no running node can read the secrets")?;
+    desk.shows("status --json", "no node runs the source web until")?;
+    ensure!(!desk.run("status --json")?.contains("unassigned"));
 
     new.restart()?;
     desk.shows("alert receiver test hook", "new")?;
@@ -215,5 +216,50 @@ fn keys_and_duties_pass_to_new_servers_but_not_to_workstations() -> Result<()> {
         "alert/receiver/hook, alert/receiver/own, source/web",
     )?;
     ensure!(!revoke("desk")?.contains("secrets"));
+    Ok(())
+}
+
+#[test]
+fn receiver_that_only_the_server_could_use_is_refused_or_warned_about() -> Result<()> {
+    let dir = TestDir::new()?;
+    let server = start(&dir, "server")?;
+    let add = |name: &str| format!("alert receiver add {name} --ntfy http://ntfy.invalid/{MARK}");
+    server.run(&add("early"))?;
+    let desk = start_invited(&dir, "desk", &server.run("invite --label ephemeral=true")?)?;
+    server.shows("status --json", "a failure of server would page nobody")?;
+    let doctor = combined_output(&mut server.command("status --doctor"))?;
+    contains(&doctor, "@all")?;
+
+    let refusal = server.output(&add("late"))?;
+    ensure!(!refusal.status.success());
+    contains(&String::from_utf8(refusal.stderr)?, "--nodes @all")?;
+    server.run(&format!("{} --nodes server", add("late")))?;
+    check_text("the workstation's export", &desk.run("config export")?)?;
+
+    server.run(&format!("{} --nodes @all --replace", add("early")))?;
+    desk.shows("config export", MARK)?;
+    eventually("the end of the warning", || {
+        ensure!(!server.run("status --json")?.contains("page nobody"));
+        Ok(())
+    })
+}
+
+#[test]
+fn selected_node_without_the_key_is_a_problem_until_the_command_is_repeated() -> Result<()> {
+    let dir = TestDir::new()?;
+    let server = start(&dir, "server")?;
+    let add = format!(
+        "alert receiver add chat --ntfy http://ntfy.invalid/{MARK} --nodes server,@role=chat"
+    );
+    server.run(&add)?;
+    let invitation = server.run("invite --label ephemeral=true --label role=chat")?;
+    let desk = start_invited(&dir, "desk", &invitation)?;
+    server.shows(
+        "status --json",
+        "desk cannot read the secrets of the receiver chat",
+    )?;
+
+    server.run(&format!("{add} --replace"))?;
+    desk.shows("config export", MARK)?;
     Ok(())
 }

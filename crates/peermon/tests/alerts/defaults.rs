@@ -193,7 +193,7 @@ fn problems_of_the_daemon_are_sent_until_they_end() -> Result<()> {
         })
     };
 
-    await_message("firing", "history")?;
+    await_message("firing", "state-directory")?;
     await_message("firing", "alerts.receiver.beat")?;
     lab.shell(0, "alert receiver remove beat")?;
     await_message("resolved", "alerts.receiver.beat")

@@ -47,6 +47,16 @@ fn bad_rule_is_rejected_with_its_position_and_the_old_one_stays() -> Result<()> 
 }
 
 #[test]
+fn removing_something_unknown_names_the_command_that_lists_it() -> Result<()> {
+    let lab = Lab::start(1)?;
+    for kind in ["rule", "receiver", "silence"] {
+        let hint = format!("peermon alert {kind} list");
+        lab.expect_error(&format!("alert {kind} remove nothing"), &hint)?;
+    }
+    Ok(())
+}
+
+#[test]
 fn exported_rules_use_known_metrics_and_restore_the_defaults() -> Result<()> {
     let lab = Lab::start(1)?;
     let before = lab.list(0, "alert rule list")?;

@@ -49,6 +49,12 @@ fn repeated_deaths_lead_to_a_start_that_alerts_can_be_repaired_and_deletes_nothi
 
     lab.expect_messages("safe", &[("FIRING", "n0")])?;
     lab.expect(0, "query node_load1", "n0")?;
+    let heartbeat = peermon_testbed::Webhook::start()?;
+    let url = heartbeat.url("");
+    lab.shell(0, &format!("alert receiver add beat --heartbeat {url}"))?;
+    let address = lab.daemons[0].spec().http.context("no HTTP address")?;
+    let readiness = peermon_testbed::http_body(address, "/readyz");
+    ensure!(!readiness.is_ok_and(|body| body == "ok\n"), "it is ready");
     lab.expect(0, "query 'max_over_time(kept[1h])' 2>&1 | cat", "safe mode")?;
     ensure!(
         !lab.shell(0, "metrics --json")?.contains("\"fatal\""),
@@ -62,6 +68,7 @@ fn repeated_deaths_lead_to_a_start_that_alerts_can_be_repaired_and_deletes_nothi
         "{:?}",
         lab.messages("found")
     );
+    ensure!(heartbeat.requests().is_empty(), "the heartbeat goes on");
 
     lab.daemons[0].stop()?;
     lab.daemons[0].restart()?;

@@ -333,7 +333,10 @@ impl Account {
 
     fn refuse(&mut self, producer: &Principal, problem: &str, now: Instant) -> Error {
         let message = format!("{} {problem}; use fewer label values", producer.describe());
-        self.refusal = Some((now, message.clone()));
+        // A client gets the error. Only a refusal of configured work is a problem of the daemon.
+        if !producer.is_client() {
+            self.refusal = Some((now, message.clone()));
+        }
         Error::TooMany(message)
     }
 

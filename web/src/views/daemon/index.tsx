@@ -38,6 +38,14 @@ export function Daemon() {
           ))}
         </section>
       )}
+      {!!status.notes?.length && (
+        <section class="panel daemon-problems" aria-label="Notes">
+          <h2>Notes</h2>
+          {status.notes.map((note) => (
+            <p key={note}>{note}</p>
+          ))}
+        </section>
+      )}
       <div class="cards" role="group" aria-label="Resource usage">
         <div class="card">
           <h2>CPU</h2>

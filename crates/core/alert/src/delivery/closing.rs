@@ -320,7 +320,7 @@ impl Evidence<'_, '_> {
         }
         let same = self
             .others(episode)
-            .filter(|other| self.view.may_end(other, episode));
+            .filter(|other| episode.is_ended_by(other));
         let ends = same.filter_map(|other| other.end.as_ref());
         ends.filter(|end| end.time > episode.fired)
             .find_map(|end| match end.reason {

@@ -11,7 +11,7 @@ use crate::rule::Scope;
 use crate::rules::Rules;
 use crate::summary::Summary;
 use peermon_api::{Alert, AlertList, AlertState};
-use peermon_model::{MemberState, NodeEntry, NodeId};
+use peermon_model::{MemberState, NodeEntry};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,10 +28,10 @@ pub(super) fn list(
 ) -> AlertList {
     let mut alerts = BTreeMap::<String, Alert>::new();
     let mut silenced_by = BTreeMap::new();
-    let inhibitions = view.inhibitions(&delivery.log, &mut delivery.credited.clone());
-    let mut add = |alert: &Alert, origin: NodeId, silence: Option<&Silence>| {
+    let inhibitions = view.inhibitions(&delivery.log);
+    let mut add = |alert: &Alert, silence: Option<&Silence>| {
         let silence = silence.filter(|_| alert.suppressed.is_none());
-        let source = inhibitions.source_of(view.policy, alert, origin);
+        let source = inhibitions.source_of(view.policy, alert);
         let muting = silence
             .map(Silence::reason)
             .or_else(|| Some(format!("inhibited by {}", source?)));
@@ -78,7 +78,7 @@ pub(super) fn list(
                 .annotations
                 .extend(reason.map(|reason| (HELD_BECAUSE.into(), reason.clone())));
             alert.suppressed = alert.suppressed.or_else(|| absence(view, episode));
-            add(&alert, episode.id.origin, view.silence_of(episode));
+            add(&alert, view.silence_of(episode));
         }
     }
     for active in rules.iter() {
@@ -91,13 +91,13 @@ pub(super) fn list(
             .filter(|alert| alert.state == AlertState::Pending);
         for alert in firing.map(|firing| firing.alert).chain(pending) {
             let alert = &view.outgoing(alert);
-            add(alert, view.me(), view.silence(alert, origin, None));
+            add(alert, view.silence(alert, origin, None));
         }
     }
     if !is_local {
         for alert in delivery.opener.unreachable() {
             let alert = &view.outgoing(alert);
-            add(alert, view.me(), view.silence(alert, None, None));
+            add(alert, view.silence(alert, None, None));
         }
         for (origin, alert) in delivery
             .links
@@ -105,7 +105,7 @@ pub(super) fn list(
             .filter(|(origin, _)| view.is_up(*origin))
         {
             let alert = &view.outgoing(alert);
-            add(alert, origin, view.silence(alert, Some(origin), None));
+            add(alert, view.silence(alert, Some(origin), None));
         }
     }
 

@@ -21,7 +21,6 @@
 //! | `posted` | Which alerts of other programs fire |
 //! | `sync` | What is copied between nodes |
 //! | `closing`, `orphans` | When an episode ends whose origin cannot say so |
-//! | `credibility` | Whether an episode may affect those of other nodes |
 //! | `plan` | What a receiver is owed about one alert |
 //! | `groups`, `outbox`, `pace` | When that is sent, and with which other alerts |
 //! | `compose` | What the message says |
@@ -32,7 +31,6 @@
 
 mod closing;
 mod compose;
-mod credibility;
 mod groups;
 mod leases;
 mod listing;
@@ -49,7 +47,6 @@ mod roles;
 mod sync;
 mod view;
 
-pub(crate) use credibility::Credibility;
 pub(crate) use leases::SavedLease;
 pub use notifier::ReceiverStatus;
 pub use posted::{PostError, PostedAlert};
@@ -98,7 +95,6 @@ pub(crate) struct Delivery {
     posted: Posted,
     closer: Closer,
     inhibitions: Inhibitions,
-    credited: view::Credited,
     roles: Roles,
     links: Links,
     leases: Leases,
@@ -129,7 +125,6 @@ impl Delivery {
             posted: Posted::default(),
             closer: Closer::default(),
             inhibitions: Inhibitions::default(),
-            credited: view::Credited::new(),
             roles: Roles::new(me),
             links: Links::new(run),
             notifiers: BTreeMap::new(),
@@ -307,7 +302,7 @@ impl Delivery {
         let mut changed = self.log.take_changed();
         let mut plans_all = is_round;
         if is_round || !changed.is_empty() {
-            let inhibitions = view.inhibitions(&self.log, &mut self.credited);
+            let inhibitions = view.inhibitions(&self.log);
             plans_all |= inhibitions != self.inhibitions;
             self.inhibitions = inhibitions;
         }
@@ -517,15 +512,6 @@ impl Delivery {
             status.add(notifier.status(now));
         }
         statuses
-    }
-
-    /// Returns the receivers that have no sender, if this node is the one to report that.
-    pub(crate) fn without_senders(&self) -> impl Iterator<Item = &String> {
-        let names = self
-            .notifiers
-            .keys()
-            .filter(|_| self.roles.is_first_keeper());
-        names.filter(|name| receiver_of(name) == *name && self.roles.senders(name).is_empty())
     }
 
     /// Describes the alerts that have no room in the log.

@@ -144,7 +144,7 @@ impl<'a> Planner<'a, '_> {
 
     fn is_inhibited(&self, episode: &Episode) -> bool {
         self.inhibitions
-            .source_of(self.view.policy, &episode.alert, episode.id.origin)
+            .source_of(self.view.policy, &episode.alert)
             .is_some()
     }
 
@@ -186,9 +186,7 @@ impl<'a> Planner<'a, '_> {
         Records {
             entry,
             announced,
-            open: open
-                .filter(|episode| !self.is_refuted(episode) && !self.is_disguise(episode))
-                .collect(),
+            open: open.filter(|episode| !self.is_refuted(episode)).collect(),
             ended,
         }
     }
@@ -335,9 +333,7 @@ impl<'a> Planner<'a, '_> {
         let current = records.announced.filter(|announced| {
             let episode = self.log.episode(&announced.id);
             // The majority's record replaces one with a false start.
-            let is_replaced = |episode: &Episode| {
-                candidate.is_some() && (self.is_refuted(episode) || self.is_disguise(announced))
-            };
+            let is_replaced = |episode: &Episode| candidate.is_some() && self.is_refuted(episode);
             episode.is_some_and(|episode| {
                 episode.alert.id == announced.alert.id
                     && !episode.settled.contains(self.receiver)
@@ -399,9 +395,7 @@ impl<'a> Planner<'a, '_> {
                         && self.was_just_resolved(records)
                 }
                 false => {
-                    is_resolved
-                        || episode.kind == Kind::Member
-                        || records.has_recovered(self.view, episode)
+                    is_resolved || episode.kind == Kind::Member || records.has_recovered(episode)
                 }
             }
         };
@@ -460,25 +454,6 @@ impl<'a> Planner<'a, '_> {
         end.is_some_and(|end| end.owed.contains(self.receiver)) && self.route(episode).is_some()
     }
 
-    /// Returns whether an episode has the ID of another node's credible alert, but says something else.
-    fn is_disguise(&self, episode: &Episode) -> bool {
-        let view = self.view;
-        self.log
-            .episodes_of(&episode.alert.id)
-            .any(|Held { value: other, .. }| {
-                // The log keeps apart the alerts of different nodes, except for this node's later ones.
-                let contradicts_own =
-                    other.id.origin == view.me() && other.alert.node != episode.alert.node;
-                other.id.origin != episode.id.origin
-                    && other.is_open()
-                    && other.alert.labels != episode.alert.labels
-                    && (contradicts_own
-                        || (self.is_observed(other)
-                            && view.is_credible(other)
-                            && !view.is_credible(episode)))
-            })
-    }
-
     fn is_refuted(&self, episode: &Episode) -> bool {
         episode.is_refuted(self.view.moment.table)
     }
@@ -492,12 +467,12 @@ impl Records<'_> {
     }
 
     /// Returns whether another evaluator has seen the end of an episode, which is then about to be closed.
-    fn has_recovered(&self, view: &View<'_>, episode: &Episode) -> bool {
+    fn has_recovered(&self, episode: &Episode) -> bool {
         let others = self
             .ended
             .iter()
             .map(|held| &held.value)
-            .filter(|other| view.may_end(other, episode));
+            .filter(|other| episode.is_ended_by(other));
         others
             .filter_map(|other| other.end.as_ref())
             .any(|end| end.reason.is_none() && end.time > episode.fired)

@@ -122,24 +122,9 @@ impl Roles {
         senders.chain(&self.keepers).copied().collect()
     }
 
-    /// Returns the senders of all receivers, or the keepers if there are none.
-    pub(super) fn senders_or_keepers(&self) -> BTreeSet<NodeId> {
-        let senders = BTreeSet::from_iter(self.senders.values().flatten().copied());
-        if senders.is_empty() {
-            self.holders()
-        } else {
-            senders
-        }
-    }
-
     pub(crate) fn is_holder(&self) -> bool {
         let mut senders = self.senders.values().flatten();
         self.keepers.contains(&self.me) || senders.any(|id| *id == self.me)
-    }
-
-    /// Returns whether this node speaks for the cluster about what all nodes can see.
-    pub(super) fn is_first_keeper(&self) -> bool {
-        self.keepers.first() == Some(&self.me)
     }
 
     pub(super) fn keeps_episodes(&self) -> bool {

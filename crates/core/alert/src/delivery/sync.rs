@@ -619,7 +619,6 @@ impl Link {
             attempts: own.attempts.clone(),
             wants_pending: false,
             pending: None,
-            root_proof: None,
         }
     }
 

@@ -1,17 +1,15 @@
 //! What a node knows at one step, for the decisions about episodes.
 
-use super::credibility::Credibility;
-use super::roles::HANDOVER;
 use crate::clock::SilenceTime;
 use crate::config::{Policy, Silence, TargetHost};
 use crate::describe::Cause;
-use crate::episode::{Episode, EpisodeId, Kind, Sighting};
+use crate::episode::{Episode, Kind, Sighting};
 use crate::episode_log::Log;
 use crate::members::is_lost;
 use crate::moment::{Moment, is_live};
 use crate::routing::{Destination, Inhibitions, ResolvedRoute, Router};
 use peermon_api::Alert;
-use peermon_model::{Instant, NodeEntry, NodeId, PolledTarget};
+use peermon_model::{Instant, NodeEntry, NodeId, PolledTarget, PolledTargets};
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +25,7 @@ pub(crate) struct View<'a> {
     pub(crate) uptime: Duration,
     pub(crate) policy: &'a Policy,
     pub(crate) router: &'a Router,
-    pub(crate) credibility: &'a Credibility,
+    pub(crate) targets: &'a PolledTargets,
     pub(crate) revoked: &'a BTreeSet<NodeId>,
     /// Since when this node has seen no more members up than it has lost.
     pub(crate) minority_since: Option<Instant>,
@@ -39,10 +37,6 @@ pub(crate) struct View<'a> {
 /// The routes of the alerts that have been matched, by their addresses. Holding an alert keeps its
 /// address from being used again.
 pub(crate) type Routed = BTreeMap<*const Alert, (Arc<Alert>, Vec<usize>)>;
-
-/// When each inhibiting alert was last credible, and what it was then. It stays so
-/// for [`HANDOVER`], in which another node takes over its target or rule.
-pub(super) type Credited = BTreeMap<EpisodeId, (Instant, Arc<Alert>)>;
 
 impl<'a> View<'a> {
     pub(crate) fn now(&self) -> Instant {
@@ -115,8 +109,8 @@ impl<'a> View<'a> {
     }
 
     /// Returns which alerts inhibit others. One that only a lost node can end does not, or it could
-    /// hide the loss itself. One that is not credible inhibits only those of its origin.
-    pub(super) fn inhibitions(&self, log: &Log, credited: &mut Credited) -> Inhibitions {
+    /// hide the loss itself.
+    pub(super) fn inhibitions(&self, log: &Log) -> Inhibitions {
         let rules = &self.policy.routing.inhibit_rules;
         let sources = log
             .episodes()
@@ -132,31 +126,7 @@ impl<'a> View<'a> {
                         .iter()
                         .any(|rule| rule.source_matchers.matches(&episode.alert.labels))
             });
-
-        let now = self.now();
-        let mut previous = std::mem::take(credited);
-        let sources = sources.map(|episode| {
-            let recent = previous.remove(&episode.id).filter(|(time, alert)| {
-                now - *time < HANDOVER && alert.labels == episode.alert.labels
-            });
-            let credit = self
-                .is_credible(episode)
-                .then(|| (now, Arc::clone(&episode.alert)))
-                .or(recent);
-            let confined_to = credit.is_none().then_some(episode.id.origin);
-            credited.extend(credit.map(|credit| (episode.id, credit)));
-            (&*episode.alert, confined_to)
-        });
-        Inhibitions::new(self.policy, sources)
-    }
-
-    /// Returns whether the end of `other` shows that `episode` is over.
-    pub(super) fn may_end(&self, other: &Episode, episode: &Episode) -> bool {
-        // A Prometheus posts to several nodes, and tells only those that are left of the end.
-        let are_posted = other.kind == Kind::Posted && episode.kind == Kind::Posted;
-        episode.is_same_event(other)
-            && other.witnesses.is_empty()
-            && (are_posted || self.is_credible(other) || !self.is_credible(episode))
+        Inhibitions::new(self.policy, sources.map(|episode| &*episode.alert))
     }
 
     /// Returns why an episode causes no message.
@@ -197,7 +167,7 @@ impl<'a> View<'a> {
 
     /// Returns the member that the target of an alert names, unless the alert can also be about another machine.
     fn target_host(&self, alert: &Alert) -> Option<TargetHost<'a>> {
-        let targets = self.credibility.targets.of(Some(&alert.node));
+        let targets = self.targets.of(&alert.node);
         if targets.is_empty() {
             // No job in the settings lists a target of a node's own configuration, or of another Prometheus.
             let (name, port) = alert.node.rsplit_once(':')?;

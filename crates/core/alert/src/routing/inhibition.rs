@@ -2,7 +2,7 @@
 
 use crate::config::{DEFAULT_RULES, Policy};
 use peermon_api::Alert;
-use peermon_model::{Matchers, NodeId};
+use peermon_model::Matchers;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -22,17 +22,17 @@ pub struct InhibitRule {
 }
 
 /// The names of the alerts that inhibit, by their rule's position, the values of its equal labels, and
-/// the alerts that they are confined to.
+/// their reach.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Inhibitions(BTreeMap<(usize, Vec<String>, Reach), Sources>);
 
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Reach {
-    /// The only node whose alerts are inhibited.
-    origin: Option<NodeId>,
+/// Which alerts an alert can inhibit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Reach {
+    All,
     /// A site wrote `severity=critical` without peermon's default rules in mind. Unless they are named,
     /// they therefore inhibit only [native](Policy::is_native) alerts.
-    is_only_native: bool,
+    Native,
 }
 
 #[derive(Debug, PartialEq)]
@@ -43,19 +43,17 @@ struct Sources {
 }
 
 impl Inhibitions {
-    pub(crate) fn new<'a>(
-        policy: &Policy,
-        firing: impl Iterator<Item = (&'a Alert, Option<NodeId>)>,
-    ) -> Self {
+    pub(crate) fn new<'a>(policy: &Policy, firing: impl Iterator<Item = &'a Alert>) -> Self {
         let mut found = BTreeMap::new();
-        for (alert, origin) in firing {
+        for alert in firing {
             let is_default = DEFAULT_RULES.contains_key(&alert.name) && policy.is_native(alert);
             let all = policy.routing.inhibit_rules.iter().enumerate();
             for (index, rule) in all.filter(|(_, rule)| rule.source_matchers.matches(&alert.labels))
             {
-                let reach = Reach {
-                    origin,
-                    is_only_native: is_default && !rule.names_source(),
+                let reach = if is_default && !rule.names_source() {
+                    Reach::Native
+                } else {
+                    Reach::All
                 };
                 let sources = found
                     .entry((index, rule.values(alert), reach))
@@ -73,7 +71,7 @@ impl Inhibitions {
 
     /// Returns the name of an alert that inhibits this one. Alerts that match both sides of a rule do
     /// not inhibit each other, or themselves.
-    pub(crate) fn source_of(&self, policy: &Policy, alert: &Alert, origin: NodeId) -> Option<&str> {
+    pub(crate) fn source_of(&self, policy: &Policy, alert: &Alert) -> Option<&str> {
         let all = policy
             .routing
             .inhibit_rules
@@ -82,12 +80,8 @@ impl Inhibitions {
             .take_while(|_| !self.0.is_empty());
         let mut applying = all.filter(|(_, rule)| rule.target_matchers.matches(&alert.labels));
         applying.find_map(|(index, rule)| {
-            let reaches = [None, Some(origin)].into_iter().flat_map(|origin| {
-                [false, policy.is_native(alert)].map(|is_only_native| Reach {
-                    origin,
-                    is_only_native,
-                })
-            });
+            let native = policy.is_native(alert).then_some(Reach::Native);
+            let reaches = std::iter::once(Reach::All).chain(native);
             let mut found =
                 reaches.filter_map(|reach| self.0.get(&(index, rule.values(alert), reach)));
             found.find_map(

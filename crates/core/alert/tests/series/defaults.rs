@@ -6,12 +6,7 @@ use super::*;
 fn lasting_problem_is_one_alert_unless_it_has_its_own_rule() {
     let mut node = Node::new(default_rules());
     let publish = |node: &mut Node, value| {
-        for component in [
-            "alerts.receiver.ops",
-            "alerts.unmatched",
-            "sources",
-            "restarted alerts",
-        ] {
+        for component in ["alerts.receiver.ops", "sources", "restarted alerts"] {
             let series = format!("peermon_problem{{component=\"{component}\"}}");
             node.push(HOST, &series, value);
         }
@@ -32,6 +27,30 @@ fn lasting_problem_is_one_alert_unless_it_has_its_own_rule() {
     let mut outputs = node.run(5);
     outputs.extend(node.run(60));
     assert_eq!(resolved(outputs)[0].message, message);
+}
+
+#[test]
+fn problem_is_critical_only_if_rules_are_not_evaluated_or_messages_not_sent() {
+    for (component, expected) in [
+        ("alerts.rule.disk", "critical"),
+        ("alerts.record.load", "critical"),
+        ("alerts.receiver.ops", "critical"),
+        ("unassigned.receivers", "critical"),
+        ("safe-mode", "critical"),
+        ("unassigned.sources", "warning"),
+        ("state-directory", "warning"),
+        ("export.alerts.names", "warning"),
+    ] {
+        let mut node = Node::new(default_rules());
+        let series = format!("peermon_problem{{component=\"{component}\"}}");
+        for _ in 0..2 {
+            node.push(HOST, &series, 1.0);
+            node.run(50);
+        }
+        let alert = &node.firing()[0];
+        assert_eq!(alert.severity.name(), expected, "{component}");
+        assert_eq!(alert.labels["severity"], expected, "{component}");
+    }
 }
 
 #[test]

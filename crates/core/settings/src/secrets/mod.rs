@@ -29,11 +29,33 @@ pub struct Envelope {
     ciphertext: String,
 }
 
+/// The members that may read a stored secret.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Audience {
+    /// All members, including ephemeral ones.
+    All,
+    /// The members that are not ephemeral. It also stands for an audience of a later version.
+    #[default]
+    #[serde(other)]
+    StayOn,
+}
+
+/// Who may read a new secret, and who gets its key with the setting.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+pub struct FirstReaders {
+    /// The members that may get the key from one that has it.
+    pub audience: Audience,
+    /// The members to which the key is encrypted, besides the root key.
+    pub nodes: BTreeSet<NodeId>,
+}
+
 /// A data key, and the nodes that may have it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Lock {
-    /// A node set or group. The default is the nodes that are not ephemeral, if there are any.
-    pub nodes: Option<String>,
+    /// The members that may have it.
+    #[serde(default)]
+    pub audience: Audience,
     /// The key's fingerprint, in hexadecimal.
     pub key: String,
 }
@@ -68,6 +90,11 @@ impl Envelope {
         value.as_object_mut()?.remove(Self::FIELD);
         Some(envelope)
     }
+}
+
+/// Returns whether the setting `key` would have encrypted parts if it had this value.
+pub fn has_secrets(key: &str, value: Value) -> bool {
+    !Divided::new(key, value).secrets.is_empty()
 }
 
 /// Puts secrets in the places of their placeholders.
@@ -139,28 +166,19 @@ impl Divided {
         Divided { public, secrets }
     }
 
-    /// See [`Lock::nodes`].
-    pub(crate) fn nodes(&self) -> Option<&str> {
-        let each = (self.public["each"] == true).then_some("@all");
-        self.public["nodes"].as_str().or(each)
-    }
-
-    /// Returns the value to store. The settings of one change with the same readers share a key,
+    /// Returns the value to store. The settings of one change with the same audience share a key,
     /// and `sealed` spares encrypting it again for each.
     pub(crate) fn encrypt(
         mut self,
         seed: &[u8; 32],
+        audience: Audience,
         recipients: impl Iterator<Item = NodeId>,
         sealed: &mut BTreeMap<(Lock, NodeId), Option<SealedKey>>,
     ) -> Value {
-        let seed = derive_secret(
-            seed,
-            json!(["secrets", self.nodes()]).to_string().as_bytes(),
-            0,
-        );
+        let seed = derive_secret(seed, json!(["secrets", audience]).to_string().as_bytes(), 0);
         let key = DataKey::new(derive_secret(&seed, b"key", 0));
         let lock = Lock {
-            nodes: self.nodes().map(Into::into),
+            audience,
             key: fingerprint(&key),
         };
         let recipients = recipients.filter_map(|id| {

@@ -84,21 +84,11 @@ fn in_source(source: &Value, path: &[&str], text: &str) -> Option<String> {
         ["target"] if matches!(kind, "exec" | "nagios") => {
             text.split_whitespace().next().map(Into::into)
         }
-        ["target"] | ["targets", _] if kind == "prometheus" => public_url(text, false),
-        // A path is public if it becomes a label: `__meta_url`, or the `instance` of a listed check.
-        ["http_sd_configs", _, "url"] => public_url(text, true),
-        ["target"] | [.., "targets", _] if kind == "http" => {
-            let mut fields = source.as_object()?.keys();
-            let has_list = fields.any(|name| {
-                name.ends_with("targets")
-                    || name.ends_with("sd_configs")
-                    || name == "static_configs"
-            });
-            let has_node_set = text
-                .split([':', '/'])
-                .any(|part| part.contains('[') && part.contains(']'));
-            public_url(text, has_list || has_node_set)
+        // Unlike that of a chat's webhook, the path of a check or an exporter is no credential.
+        ["target"] | [.., "targets", _] if matches!(kind, "http" | "prometheus") => {
+            public_url(text, true)
         }
+        ["http_sd_configs", _, "url"] => public_url(text, true),
         _ => None,
     }
 }
@@ -120,7 +110,7 @@ fn public_url(text: &str, keeps_path: bool) -> Option<String> {
         Some((_, host)) => format!("{scheme}://{PLACEHOLDER}@{host}"),
         None => format!("{scheme}://{authority}"),
     };
-    url += if keeps_path || ["", "/", "/metrics"].contains(&path) {
+    url += if keeps_path || ["", "/"].contains(&path) {
         path
     } else {
         "/..."
@@ -195,9 +185,9 @@ mod tests {
     fn sources_lose_their_credentials_and_the_keys_in_their_urls() {
         for source in [
             json!({"new_field": {"a": "stored:XX"}, "params": {"sig": ["XX"]}, "send": "XX"}),
-            json!({"kind": "http", "target": "http://XX@[::1]/XX?a=XX"}),
-            json!({"kind": "http", "target": "http://web[1-3]/health"}),
-            json!({"kind": "prometheus", "targets": ["http://n[1-3]:1/XX?module=a&b=XX"]}),
+            json!({"kind": "http", "target": "http://XX@[::1]/health?a=XX"}),
+            json!({"kind": "http", "target": "http://127.0.0.1:9/health"}),
+            json!({"kind": "prometheus", "targets": ["http://n[1-3]:1/probe?module=a&b=XX"]}),
             json!({"kind": "prometheus", "target": "http://a/metrics?module=a", "token": "secret:a"}),
             json!({"http_sd_configs": [{"url": "http://a/b?XX", "proxy_url": "http://XX@p"}]}),
             json!({"oauth2": {"token_url": "http://a/XX", "endpoint_params": {"a": "XX"}}}),

@@ -1,16 +1,15 @@
 //! Passes data keys to the members that may have them, and reports who can read what.
 
-mod entitlement;
+pub(crate) mod audience;
 
-pub(crate) use entitlement::Entitlement;
+pub(crate) use audience::Audiences;
 
 use crate::api::{ListSecrets, SecretsView};
 use crate::{Admin, random, sync};
-use entitlement::selected;
 use peermon_api::{Call, Caller, Error, Route};
-use peermon_model::{Extension, NodeEntry, NodeId, Snapshot};
-use peermon_runtime::{Readers, Setting, blocking, is_live, live_peers, write_durably};
-use peermon_settings::secrets::{Envelope, SealedKey};
+use peermon_model::{Extension, NodeId, Snapshot};
+use peermon_runtime::{Readers, Setting, blocking, live_peers, write_durably};
+use peermon_settings::secrets::SealedKey;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -58,14 +57,16 @@ pub(crate) fn start(admin: &Admin) {
 pub(crate) fn to_change(
     admin: &Admin,
     name: &str,
-    was_readable: impl Fn(&Setting, &Envelope) -> bool,
+    was_readable: impl Fn(&Setting, &Readers) -> bool,
 ) -> Option<String> {
     let settings = admin.cx.settings.watch();
     let settings = settings.borrow();
-    let exposed = settings
-        .envelopes()
-        .filter(|(key, envelope)| was_readable(&settings.0[*key], envelope));
-    let keys = Vec::from_iter(exposed.map(|(key, _)| key)).join(", ");
+    let mut keys = Vec::from_iter(settings.envelopes().map(|(key, _)| key));
+    keys.retain(|key| {
+        let readers = settings.readers(key).expect("it has an envelope");
+        was_readable(&settings.0[*key], &readers)
+    });
+    let keys = keys.join(", ");
     (!keys.is_empty()).then(|| {
         format!("{name} could read the secrets of these settings. Change them at their services, and then here: {keys}.")
     })
@@ -121,10 +122,13 @@ fn retain_entitled(keys: &mut Vec<Readers>, admin: &Admin, table: &Snapshot, nod
     if keys.is_empty() {
         return;
     }
-    let entitlement = Entitlement::new(&admin.store.state(), table);
-    let mut sets = BTreeSet::from_iter(keys.iter().map(|one| one.lock.nodes.clone()));
-    sets.retain(|nodes| entitlement.readers(nodes.as_deref()).contains(&node));
-    keys.retain(|one| sets.contains(&one.lock.nodes));
+    let state = admin.store.state();
+    let audiences = Audiences::new(&state, table);
+    // A node without an admission has the root secret and needs no key, or a member has invented it.
+    let member = table
+        .node(&node)
+        .filter(|_| state.members.admitted.contains_key(&node));
+    keys.retain(|readers| member.is_some_and(|member| audiences.includes(readers, member)));
 }
 
 /// Returns the keys that this node lacks and may have, and that a running peer has.
@@ -199,47 +203,17 @@ async fn give(admin: Admin, peer: NodeId, request: GetKeys) -> Result<SealedKeys
 }
 
 fn advertise(admin: &Admin) {
-    let table = admin.cx.host.table();
-    let mut all = Vec::from_iter(all_readers(admin).into_keys());
-    let missing = all.iter().filter(|one| !one.includes_local);
-    let mut own_sets = BTreeSet::from_iter(missing.map(|one| one.lock.nodes.clone()));
-    own_sets.retain(|nodes| {
-        selected(nodes.as_deref(), &table)
-            .iter()
-            .any(|node| node.record.id == table.me)
-    });
-    all.sort_by_key(|one| !own_sets.contains(&one.lock.nodes));
+    let all = Vec::from_iter(all_readers(admin).into_keys());
     admin
         .cx
         .host
         .advertise(Extension::MISSING_KEYS, Readers::advertisement(&all));
 }
 
-/// Sets the problems with secrets, and returns whether this node is waiting for a key.
+/// Returns whether this node is waiting for a key that a running peer has, and shows that as a problem.
 fn report(admin: &Admin) -> bool {
     let table = admin.cx.host.table();
     let all = all_readers(admin);
-    let mut running = BTreeMap::new();
-    let mut unreadable = Vec::new();
-    for (readers, keys) in all.iter().filter(|_| !table.is_away()) {
-        let nodes = running.entry(&readers.lock.nodes).or_insert_with(|| {
-            let nodes = selected(readers.lock.nodes.as_deref(), &table).into_iter();
-            Vec::from_iter(nodes.filter(|node| is_live(node) || node.awaited))
-        });
-        // Sources and receivers report it themselves if none of their nodes is running.
-        if !nodes.is_empty() && !nodes.iter().any(|node| readers.includes(node, table.me)) {
-            unreadable.extend_from_slice(keys);
-        }
-    }
-    let problem = (!unreadable.is_empty()).then(|| {
-        format!(
-            "no running node can read the secrets of {:.300}, so they poll and send nothing; start a node \
-             that can, restore the root secret, or import them again; see `peermon config list --secrets`",
-            unreadable.join(", ")
-        )
-    });
-    admin.cx.set_cluster_problem("secrets", problem);
-
     let waiting = wanted(admin, &table)
         .into_iter()
         .find_map(|one| all.get(&one)?.first());
@@ -253,7 +227,7 @@ fn report(admin: &Admin) -> bool {
 async fn save(admin: &Admin, saved: &mut SealedKeys) -> bool {
     let keys = admin.store.received_keys();
     if keys == *saved {
-        admin.cx.set_problem(FILE, None);
+        admin.cx.set_storage_problem(FILE, None);
         return true;
     }
     let path = admin.cx.host.state_dir().join(FILE);
@@ -264,44 +238,28 @@ async fn save(admin: &Admin, saved: &mut SealedKeys) -> bool {
         .as_ref()
         .err()
         .map(|error| format!("cannot store the keys for secrets: {error}"));
-    admin.cx.set_problem(FILE, problem);
+    admin.cx.set_storage_problem(FILE, problem);
     result.map(|()| *saved = keys).is_ok()
 }
 
 async fn list(admin: Admin, _: Caller, _: ListSecrets) -> Result<Vec<SecretsView>, Error> {
     let state = admin.store.complete_state()?;
     let table = admin.cx.host.table();
-    let entitlement = Entitlement::new(&state, &table);
-    let settings = admin.cx.settings.watch().borrow().clone();
+    let audiences = Audiences::new(&state, &table);
 
-    let mut entitled = BTreeMap::new();
-    let mut groups = BTreeMap::<_, Vec<String>>::new();
+    let mut groups = BTreeMap::<_, BTreeSet<String>>::new();
     for (readers, keys) in all_readers(&admin) {
-        let nodes = readers.lock.nodes.as_deref();
-        let entitled = entitled
-            .entry(readers.lock.nodes.clone())
-            .or_insert_with(|| entitlement.readers(nodes));
-        let first = settings
-            .envelope(&keys[0])
-            .map(|envelope| &envelope.recipients);
-        let may_read = |node: &&NodeEntry| {
-            let id = node.record.id;
-            entitled.contains(&id)
-                || first.is_some_and(|first| first.contains_key(&id))
-                || !state.replica.trust().is_admitted(id)
-        };
-        let name = |node: &NodeEntry| node.record.name.to_string();
-        let included = BTreeSet::from_iter(table.nodes.iter().filter(may_read).map(name));
-        let excluded =
-            &BTreeSet::from_iter(selected(nodes, &table).into_iter().map(name)) - &included;
-        groups.entry((included, excluded)).or_default().extend(keys);
+        let holders = audiences.holders(&readers).into_iter();
+        let names = BTreeSet::from_iter(holders.map(|node| node.record.name.to_string()));
+        let group = (readers.lock.audience, names);
+        groups.entry(group).or_default().extend(keys);
     }
     let views = groups
         .into_iter()
-        .map(|((readers, excluded), keys)| SecretsView {
-            settings: keys.into_iter().collect(),
+        .map(|((audience, readers), settings)| SecretsView {
+            settings,
+            audience,
             readers,
-            excluded,
         });
     Ok(views.collect())
 }

@@ -187,7 +187,7 @@ async fn save_periodically(cx: Context, worker: Worker) {
             .is_err()
         {
             let problem = "saving has taken more than a minute; check the disk";
-            cx.set_problem("history", Some(problem.into()));
+            cx.set_storage_problem("history", Some(problem.into()));
         }
     }
 }

@@ -439,7 +439,8 @@ fn problem(table: &Snapshot, entries: &[Entry], state: &State) -> Option<String>
         let (target, error) = entry.transfers(state).find_map(|(target, sent)| {
             let (_, error) = sent
                 .failure
-                .filter(|(since, _)| since.elapsed() >= FAILURE_NOTICE)?;
+                .filter(|(since, _)| since.elapsed() >= FAILURE_NOTICE)
+                .filter(|_| !sent.is_reported_by_receiver)?;
             Some((name(table, target), error))
         })?;
         let log = &entry.log.name;

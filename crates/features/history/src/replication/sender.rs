@@ -104,6 +104,7 @@ impl Sender {
             is_behind: !is_caught_up && self.link.has_wanted(),
             keeps,
             failure: None,
+            is_reported_by_receiver: false,
             delivered: match self.link.has_wanted() {
                 true => self.status.delivered,
                 false => self.link.offered(),
@@ -127,6 +128,7 @@ impl Sender {
             .map_or_else(Instant::now, |(since, _)| *since);
         self.publish(Outgoing {
             failure: Some((since, error.to_string())),
+            is_reported_by_receiver: matches!(error, Error::Conflict(_)),
             ..Outgoing::default()
         });
     }

@@ -53,6 +53,8 @@ pub(super) struct Outgoing {
     pub(super) keeps: bool,
     /// Since when requests have failed, and the last error.
     pub(super) failure: Option<(Instant, String)>,
+    /// Whether the receiver reports that failure itself, as a problem of its disk.
+    pub(super) is_reported_by_receiver: bool,
     /// The last page that the receiver has or does not want. Changing it notifies nobody.
     pub(super) delivered: PageId,
 }
@@ -117,7 +119,11 @@ impl Replication {
             }
             store.receive(shipment, delivery)
         });
-        let receipt = receipt.await?;
+        let receipt = match receipt.await {
+            // This node reports its own disk. The senders must not each raise another alert for it.
+            Err(error) if self.cx.has_storage_problem() => Err(Error::Conflict(error.to_string())),
+            receipt => receipt,
+        }?;
         if is_returned {
             tracing::debug!(?sender, "a holder has returned pages of this node");
         }

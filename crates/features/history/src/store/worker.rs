@@ -598,7 +598,7 @@ impl StoreThread {
             _ => "",
         };
         let problem = format!("cannot use {}: {error}{advice}", self.directory.display());
-        self.cx.set_problem("history", Some(problem));
+        self.cx.set_storage_problem("history", Some(problem));
     }
 
     fn check_clock(&mut self, time: i64) {
@@ -637,6 +637,6 @@ impl StoreThread {
         self.cx.count("history.dropped.store_full", dropped);
         let problem = "samples are being dropped; free disk space or raise history.size_max";
         self.cx
-            .set_problem("history.limit", (dropped > 0).then(|| problem.into()));
+            .set_storage_problem("history.limit", (dropped > 0).then(|| problem.into()));
     }
 }

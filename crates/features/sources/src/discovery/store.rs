@@ -411,7 +411,7 @@ impl Store {
             if problem.is_some() {
                 lists.mark_changed();
             }
-            self.cx.set_problem(COMPONENT, problem);
+            self.cx.set_storage_problem(COMPONENT, problem);
             sleep(RETRY).await;
         }
     }

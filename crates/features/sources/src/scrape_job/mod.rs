@@ -117,7 +117,7 @@ impl Job {
         common.targets.clear();
         // Applying the same job from elsewhere must not restart its targets.
         common.home = None;
-        common.home_id = None;
+        common.node_ids = Default::default();
         common.local_hosts.clear();
         common.imported = false;
         let fields = Lists::FIELDS.iter().filter(|_| example.is_some());

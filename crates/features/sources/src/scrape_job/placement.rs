@@ -381,11 +381,6 @@ impl<'a> Placement<'a> {
                 Some((Pollers::Own(member), _)) => Arc::new([member.id].into()),
                 _ => Arc::clone(&selected),
             };
-            all.extend(spec.may_scrape_others().then(|| PolledTarget {
-                labels: LabelSet::new(),
-                pollers: Arc::clone(&nodes),
-                member: None,
-            }));
             all.extend(target.instance().map(|_| PolledTarget {
                 labels: target.labels.clone(),
                 pollers: nodes,

@@ -121,7 +121,7 @@ struct AddArgs {
     /// Replace the receiver that has this name
     #[arg(long)]
     replace: bool,
-    /// Node name, node set or group that may send [default: all]
+    /// Node name, node set or group that may send [default: all, but ephemeral nodes get no secrets]
     #[arg(long, short = 'w', value_name = "SET")]
     nodes: Option<String>,
     /// Address of the web UI in links [default: that of a node where it is open]
@@ -250,15 +250,10 @@ fn add(args: AddArgs, client: &dyn Connection, output: &mut Output<'_>) -> Resul
     }
 
     request.dry_run = false;
-    let mut change = client.call(&request)?;
+    let change = client.call(&request)?;
     let key = format!("{}{name}", peermon_api::statement::RECEIVER_PREFIX);
-    for mut view in client.call(&peermon_admin::api::ListSecrets {})? {
-        view.settings.retain(|other| *other == key);
-        if !view.settings.is_empty() && !view.excluded.is_empty() {
-            change
-                .warnings
-                .push(crate::commands::settings::describe_readers(&view));
-        }
+    for audience in crate::commands::settings::describe_audiences(client, |other| other == key)? {
+        output.hint(&audience)?;
     }
     print_change(
         &change,

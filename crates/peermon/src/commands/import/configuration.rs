@@ -5,7 +5,7 @@ use super::{Args, alertmanager, home, overlap, remote_write, version};
 use crate::Failure;
 use crate::commands::alert::files::{Diagnostic, Format, Source, locate};
 use crate::commands::alert::shared::{count, describe_difference, print_notes};
-use crate::commands::settings::describe_readers;
+use crate::commands::settings::describe_audiences;
 use crate::commands::source::local_node;
 use crate::output::{Output, sanitise};
 use peermon_alert::prometheus::{FileRule, assign_keys};
@@ -180,8 +180,7 @@ pub(super) fn run(
     let mut report = site.apply(client, dry_run)?;
     report.differences.extend(copied);
     if !dry_run && (site.sources.is_some() || !site.alerts.receivers.is_empty()) {
-        let secrets = client.call(&peermon_admin::api::ListSecrets {})?;
-        report.notes.extend(secrets.iter().map(describe_readers));
+        report.notes.extend(describe_audiences(client, |_| true)?);
     }
     if site.sources.is_some() {
         report.overlaps = overlap::find(&stored, &site.alerts.rules);

@@ -50,7 +50,8 @@ Examples:
     Add {
         #[command(flatten)]
         definition: Definition,
-        /// Node name, node set or group that may run the source [default: all]
+        /// Node name, node set or group that may run the source [default: all, but ephemeral nodes get no
+        /// secrets]
         #[arg(long, short = 'w', value_name = "SET")]
         nodes: Option<String>,
         /// Run on each of those nodes instead of one
@@ -139,6 +140,10 @@ pub(crate) fn run(
             }
             if let Some(warning) = &view.error {
                 output.hint(&sanitise(&format!("warning: {warning}")))?;
+            }
+            let key = format!("{}{}", peermon_api::statement::SOURCE_PREFIX, view.name);
+            for audience in super::settings::describe_audiences(&client, |other| other == key)? {
+                output.hint(&audience)?;
             }
             if args.json {
                 return output.json(&view);

@@ -24,15 +24,45 @@ fn only_its_home_sends_to_a_receiver_on_loopback() {
         sim.crash(PLAIN);
         sim.host(STANDBY).is_faulty = true;
         pass(30).await;
-        assert!(
-            sim.problems(OWNER)
-                .await
-                .contains_key("alerts.receiver.hook")
-        );
+        let cx = sim.context(OWNER).await;
+        assert!(cx.notes()["waiting work"].contains(RECEIVER));
+        assert_eq!(cx.problems(), Default::default());
         sim.rename(PLAIN, "renamed").await;
         let key = sim.key("fault", STANDBY);
         wait_until("the message", async || sim.told_firing().contains(&key)).await;
         assert!(sim.messages().iter().all(|message| message.sender == PLAIN));
+    });
+}
+
+#[test]
+fn source_follows_the_rename_of_its_node_and_is_reported_once_that_is_removed() {
+    run(4, async |sim| {
+        let source = json!({
+            "name": "switch", "kind": "prometheus", "target": "http://switch:9100/", "nodes": sim.name(PLAIN),
+        });
+        let source = serde_json::from_value(source).expect("a source");
+        let replace = false;
+        sim.administer(peermon_sources::api::AddSource { source, replace })
+            .await;
+        pass(5).await;
+
+        sim.rename(PLAIN, "renamed").await;
+        wait_until("a poll under the new name", async || {
+            let sources = sim.call(OWNER, ListSources {}).await.sources;
+            json!(sources)[0]["node"] == "renamed"
+        })
+        .await;
+
+        sim.crash(PLAIN);
+        pass(120).await;
+        assert_eq!(sim.problems(OWNER).await, Default::default());
+
+        sim.forget(PLAIN).await;
+        wait_until("the problem", async || {
+            let problem = sim.problems(OWNER).await.remove("unassigned.sources");
+            problem.is_some_and(|text| text.contains("no node runs the source switch"))
+        })
+        .await;
     });
 }
 

@@ -2,9 +2,8 @@
 
 use crate::harness::{ADMIN, OWNER, PLAIN, RECEIVER, STANDBY, Sim, TAP, pass, run, wait_until};
 use peermon_alert::{ClaimAlerts, SyncLog};
-use peermon_api::{Call, RawRequest, Route};
+use peermon_api::Call;
 use peermon_cluster::{EPOCH, elapsed};
-use peermon_sources::api::AddSource;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -123,46 +122,22 @@ fn alerts_of_a_revoked_node_are_resolved() {
 }
 
 #[test]
-fn forged_alerts_do_not_inhibit_those_of_another_node() {
+fn false_alert_inhibits_until_its_author_is_revoked() {
     run(5, async |sim| {
-        let rule = json!({"when": "fault > 5", "severity": "critical"});
         let inhibition = json!({
-            "source_matchers": ["severity=critical"], "target_matchers": ["alertname=fault"], "equal": ["node"],
+            "source_matchers": ["alertname=cause"], "target_matchers": ["alertname=fault"],
         });
-        sim.apply(json!({"rules": {"severe": rule}, "routing": {"inhibit_rules": [inhibition]}}))
+        sim.apply(json!({"routing": {"inhibit_rules": [inhibition]}}))
             .await;
         let episode = open_episode(&sim, VICTIM).await;
 
-        let mut forged = Vec::new();
-        for kind in ["own", "target", "member", "cluster", "posted"] {
-            for (name, instance) in [("node-down", VICTIM), ("severe", VICTIM), ("severe", PLAIN)] {
-                let mut alert = other_alert(&episode, &forged.len().to_string());
-                alert["name"] = name.into();
-                alert["node"] = sim.name(instance).into();
-                alert["labels"] = json!({
-                    "alertname": name, "severity": "critical", "instance": alert["node"], "node": sim.name(VICTIM),
-                });
-                forged.push(forged_episode(&sim, forged.len(), kind, &alert));
-            }
-        }
-        push_episodes(&sim, &forged).await;
-        assert!(is_delivered_after(&sim, VICTIM, 25).await);
-        assert!(
-            sim.told_firing().len() > 1,
-            "the forged alerts were ignored"
-        );
-    });
-}
+        let cause = forged_episode(&sim, 0, "posted", &other_alert(&episode, "cause"));
+        push_episodes(&sim, &[cause]).await;
+        assert!(!is_delivered_after(&sim, VICTIM, 25).await);
 
-#[test]
-fn earlier_alert_with_the_same_id_does_not_replace_the_real_one() {
-    run(5, async |sim| {
-        let mut alert = open_episode(&sim, VICTIM).await["alert"].take();
-        alert["labels"]["alertname"] = "harmless".into();
-        alert["since"] = EPOCH.as_secs().into();
-        let forged = forged_episode(&sim, 0, "own", &alert);
-        push_episodes(&sim, &[forged]).await;
-        assert!(is_delivered_after(&sim, VICTIM, 20).await);
+        sim.crash(PLAIN);
+        sim.revoke(PLAIN).await;
+        assert!(is_delivered_after(&sim, VICTIM, 40).await);
     });
 }
 
@@ -188,69 +163,6 @@ fn revocation_ends_a_flood_of_alerts_with_few_messages() {
             100
         );
     });
-}
-
-#[test]
-fn plain_member_refuses_remote_write_for_a_target_that_it_may_not_poll() {
-    run(5, async |sim| {
-        let source = json!({
-            "name": "switch", "kind": "prometheus", "target": "http://switch:9100/", "nodes": sim.name(VICTIM),
-        });
-        let source = serde_json::from_value(source).expect("a source");
-        sim.administer(AddSource {
-            source,
-            replace: false,
-        })
-        .await;
-        pass(10).await;
-
-        for (host, job, is_refused) in [
-            (PLAIN, "switch", true),
-            (PLAIN, "other", false),
-            (VICTIM, "switch", false),
-            (ADMIN, "switch", false),
-        ] {
-            let write = Write::of(&[
-                ("__name__", "failed"),
-                ("instance", "switch:9100"),
-                ("job", job),
-            ]);
-            let result = sim
-                .client(host)
-                .run(move |cx| async move { cx.call(&write).await })
-                .await
-                .expect("it is running");
-            assert_eq!(result.is_err(), is_refused, "{job} on {host}: {result:?}");
-        }
-    });
-}
-
-#[derive(serde::Serialize, serde::Deserialize)]
-struct Write(RawRequest);
-
-impl Call for Write {
-    type Response = Vec<u8>;
-    const ROUTE: Route = Route::raw("write", "application/x-protobuf", None);
-}
-
-impl Write {
-    /// Encodes one series of under 128 bytes, as a single literal of Snappy.
-    fn of(labels: &[(&str, &str)]) -> Write {
-        let field =
-            |number: u8, value: &[u8]| [&[number << 3 | 2, value.len() as u8], value].concat();
-        let label = |(name, value): &(&str, &str)| {
-            field(
-                1,
-                &[field(1, name.as_bytes()), field(2, value.as_bytes())].concat(),
-            )
-        };
-        let series = field(1, &Vec::from_iter(labels.iter().flat_map(label)));
-        let length = series.len() as u8;
-        Write(RawRequest {
-            body: [vec![length, 60 << 2, length - 1], series].concat(),
-            ..RawRequest::default()
-        })
-    }
 }
 
 /// Sends episodes in the name of [`PLAIN`].

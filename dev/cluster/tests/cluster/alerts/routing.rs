@@ -93,13 +93,13 @@ fn alert_about_a_target_inhibits_other_nodes_while_its_poller_changes() {
 }
 
 #[test]
-fn alert_that_takes_a_members_name_from_its_target_inhibits_other_nodes() {
+fn alert_that_names_another_member_inhibits_whoever_polls_its_target() {
     run(4, async |sim| {
         let url = "http://switch:9100/metrics";
         sim.receiver().missing_url = Some(url.into());
         let source = json!({
             "name": "switch", "kind": "prometheus", "target": url, "nodes": sim.name(PLAIN),
-            "labels": {"host": sim.name(ADMIN)},
+            "labels": {"host": sim.name(ADMIN), "node": sim.name(ADMIN)},
         });
         let source = serde_json::from_value(source).expect("a source");
         sim.administer(AddSource {
