@@ -202,7 +202,7 @@ async fn enrol(admin: &Admin, token: &Token, origin: Origin) -> Result<Replica, 
             Ok(Enrolment::Spent(spent)) => {
                 return Err(Error::Forbidden(format!(
                     "the invitation is already {}, according to {address}; get a new one from \
-                     `peermon invite` (with --reusable for several nodes)",
+                     `peermon invite`, with the same labels (and --reusable for several nodes)",
                     spent.name()
                 )));
             }
@@ -296,7 +296,7 @@ async fn admit(
             admin.cx.count("settings.refused.invitation", 1);
             tracing::info!(name, invitation = spent.name(), "refused a node");
             if is_unattended {
-                refusals.add(peer, &name, spent);
+                refusals.add(peer, &name, invitation, spent);
             }
             return Ok(Enrolment::Spent(spent));
         }

@@ -324,7 +324,7 @@ pub(crate) fn closed_invitations(before: &Trust, after: &Trust) -> Vec<String> {
     let mut warnings = Vec::new();
     if open(after) < open(before) {
         warnings
-            .push("Open invitations were revoked; create new ones with `peermon invite`.".into());
+            .push("Open invitations were revoked; create new ones, with the same labels, with `peermon invite`.".into());
     }
     if open(after) > 0 {
         warnings

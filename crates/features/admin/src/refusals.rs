@@ -6,7 +6,7 @@ use crate::Admin;
 use crate::unassigned::list;
 use peermon_model::{NodeId, NodeName};
 use peermon_runtime::is_live;
-use peermon_settings::Spent;
+use peermon_settings::{InvitationState, Spent};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -27,6 +27,8 @@ pub(crate) struct Refusals(watch::Sender<BTreeMap<NodeId, Refusal>>);
 struct Refusal {
     name: NodeName,
     spent: Spent,
+    /// The options of `peermon invite` for an invitation like the closed one.
+    options: String,
     time: Instant,
 }
 
@@ -39,14 +41,19 @@ pub(crate) fn start(admin: &Admin) -> Refusals {
 
 impl Refusals {
     /// Notes that a machine has presented a genuine invitation that admits no more nodes.
-    pub(crate) fn add(&self, node: NodeId, name: &str, spent: Spent) {
+    pub(crate) fn add(&self, node: NodeId, name: &str, invitation: &InvitationState, spent: Spent) {
         let Ok(name) = name.parse() else {
             return;
         };
-        let time = Instant::now();
+        let refusal = Refusal {
+            name,
+            spent,
+            options: options(invitation),
+            time: Instant::now(),
+        };
         self.0.send_modify(|all| {
             if all.len() < MACHINES_MAX || all.contains_key(&node) {
-                all.insert(node, Refusal { name, spent, time });
+                all.insert(node, refusal);
             }
         });
     }
@@ -85,8 +92,21 @@ fn describe(refusals: &BTreeMap<NodeId, Refusal>) -> Option<String> {
     names.dedup();
     Some(format!(
         "{} cannot join, because the saved invitation is {}; create one with `peermon invite \
-         --reusable`, give it to `peermon join` there, and put it in the disk image",
+         {}`, give it to `peermon join` there, and put it in the disk image",
         list(&names),
-        latest.spent.name()
+        latest.spent.name(),
+        latest.options
     ))
+}
+
+/// Without the label `ephemeral=true`, a workstation would join as a server and get the secrets.
+fn options(invitation: &InvitationState) -> String {
+    const DAY_SECONDS: u64 = 24 * 60 * 60;
+    let lifetime = invitation.terms.expires.since(invitation.created);
+    let days = lifetime.as_secs().div_ceil(DAY_SECONDS).max(1);
+    let mut options = format!("--reusable --ttl {days}d");
+    for (name, value) in &invitation.terms.labels {
+        options += &format!(" --label {name}={value}");
+    }
+    options
 }

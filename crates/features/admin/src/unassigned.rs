@@ -8,7 +8,7 @@ use crate::secrets::Audiences;
 use crate::work::{Kind, Work};
 use peermon_model::{NodeEntry, Snapshot};
 use peermon_runtime::{Readers, SettingsMap, is_live};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -16,17 +16,10 @@ use tokio::time::sleep;
 const PAUSE: Duration = Duration::from_secs(1);
 /// Groups such as `idle` change without a change of membership.
 const SELECTION_INTERVAL: Duration = Duration::from_secs(30);
-/// The settings or nodes that a message names, and the messages of one component.
+/// The settings or nodes that a message names.
 const NAMED_MAX: usize = 5;
-
-/// The components of the problems. The rule `monitoring-problem` is critical for that of receivers.
-const SOURCES: &str = "unassigned.sources";
-const RECEIVERS: &str = "unassigned.receivers";
-const EXPORTS: &str = "unassigned.exports";
-const SECRETS: &str = "secrets";
-/// The components of the notes.
-const WAITING: &str = "waiting work";
-const ONLY_SENDER: &str = "only sender";
+/// The problems and notes that are shown. The others appear once these are resolved.
+const REPORTED_MAX: usize = 20;
 
 /// Why work is not done, or is about not to be. The texts are lists of nodes.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -57,10 +50,11 @@ pub(crate) fn start(admin: &Admin) {
 async fn follow(admin: Admin) {
     let mut settings = admin.cx.settings.watch();
     let mut tables = admin.cx.host.table_changes();
+    let mut reported = BTreeSet::new();
     loop {
         tables.mark_unchanged();
         let groups = restricted_work(&settings.borrow_and_update());
-        report(&admin, &groups);
+        report(&admin, &groups, &mut reported);
         sleep(PAUSE).await;
 
         let has_selector = groups.iter().any(|group| group.work.nodes.is_some());
@@ -95,7 +89,8 @@ fn restricted_work(settings: &SettingsMap) -> Vec<Group> {
     groups
 }
 
-fn report(admin: &Admin, groups: &[Group]) {
+/// Sets one problem or note for each cause, and clears the others among the `reported` components.
+fn report(admin: &Admin, groups: &[Group], reported: &mut BTreeSet<String>) {
     let table = admin.cx.host.table();
     let mut found = BTreeMap::<_, Vec<&str>>::new();
     if !groups.is_empty() && !table.is_away() {
@@ -109,23 +104,18 @@ fn report(admin: &Admin, groups: &[Group]) {
         }
     }
 
-    let mut texts = BTreeMap::<_, Vec<String>>::new();
-    for ((kind, obstacle), names) in found {
-        let text = obstacle.describe(kind, &names);
-        texts
-            .entry(obstacle.component(kind))
-            .or_default()
-            .push(text);
+    let previous = std::mem::take(reported);
+    for ((kind, obstacle), names) in found.into_iter().take(REPORTED_MAX) {
+        let component = obstacle.component(kind, &names);
+        let text = Some(obstacle.describe(kind, &names));
+        match obstacle {
+            Obstacle::Down(_) | Obstacle::OnlySender(_) => admin.cx.set_note(&component, text),
+            _ => admin.cx.set_cluster_problem(&component, text),
+        }
+        reported.insert(component);
     }
-    let text = |component: &str| {
-        let texts = texts.get(component)?;
-        Some(texts[..texts.len().min(NAMED_MAX)].join("; "))
-    };
-    for component in [SOURCES, RECEIVERS, EXPORTS, SECRETS] {
-        admin.cx.set_cluster_problem(component, text(component));
-    }
-    for component in [WAITING, ONLY_SENDER] {
-        admin.cx.set_note(component, text(component));
+    for component in previous.difference(reported) {
+        admin.cx.set_problem(component, None);
     }
 }
 
@@ -187,14 +177,21 @@ fn waiting_for(nodes: &[&NodeEntry]) -> Option<Obstacle> {
 }
 
 impl Obstacle {
-    fn component(&self, kind: Kind) -> &'static str {
-        match (self, kind) {
-            (Obstacle::Down(_), _) => WAITING,
-            (Obstacle::OnlySender(_), _) => ONLY_SENDER,
-            (Obstacle::OutsideAudience { are_all: false, .. }, _) => SECRETS,
-            (_, Kind::Source) => SOURCES,
-            (_, Kind::Receiver) => RECEIVERS,
-            (_, Kind::Export) => EXPORTS,
+    /// Returns a name that lasts as long as the cause. `monitoring-problem` is critical for `unassigned.receivers`.
+    fn component(&self, kind: Kind, names: &[&str]) -> String {
+        let kind = match kind {
+            Kind::Source => "sources",
+            Kind::Receiver => "receivers",
+            Kind::Export => "exports",
+        };
+        let first = names.first().unwrap_or(&"");
+        match self {
+            Obstacle::NoMember(nodes) => format!("unassigned.{kind}.{nodes:.100}"),
+            Obstacle::NoKey => format!("unassigned.{kind}"),
+            Obstacle::OutsideAudience { are_all: true, .. } => format!("unassigned.{kind}.{first}"),
+            Obstacle::OutsideAudience { .. } => format!("secrets.{kind}.{first}"),
+            Obstacle::Down(_) => format!("waiting.{kind}.{first}"),
+            Obstacle::OnlySender(_) => "only sender".into(),
         }
     }
 
@@ -212,17 +209,18 @@ impl Obstacle {
             ),
             Obstacle::NoKey => format!(
                 "no node {verb} {subject}, because no running member can read the secrets; repeat the \
-                 command or import that added them, or restore the root secret"
+                 import or the command (with --replace), or restore the root secret"
             ),
             Obstacle::OutsideAudience { nodes, .. } => format!(
                 "{nodes} cannot read the secrets of {subject}, which are for the members that stay on; \
-                 repeat the command or import that added them to share them with all members, or change --nodes"
+                 repeat the import or the command (with --replace) to share them with all members, or change \
+                 --nodes"
             ),
             Obstacle::Down(nodes) => format!("no node {verb} {subject} until {nodes} returns"),
             Obstacle::OnlySender(node) => format!(
-                "only {node} can send to {subject}, so a failure of {node} would page nobody; repeat the \
-                 command or import with --nodes @all to share the secrets with all members, or with \
-                 --nodes {node} to accept that"
+                "only {node} can send to {subject}, so a failure of {node} would page nobody; add it \
+                 again with --replace, or import it again, with --nodes @all to share the secrets with all \
+                 members, or with --nodes {node} to accept that"
             ),
         }
     }

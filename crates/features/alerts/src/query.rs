@@ -114,12 +114,12 @@ async fn receivers(
 
     let views = receivers.into_iter().map(|(name, receiver)| {
         let notifiers = service.lock().notifiers(&name);
-        let error = notifiers
-            .first()
-            .and_then(|owner| match errors.get(owner)? {
-                Ok(errors) => errors.get(&name).cloned(),
-                Err(error) => Some(error.to_string()),
-            });
+        let error = match notifiers.first().map(|owner| errors.get(owner)) {
+            None => Some("no node sends to it; see `peermon status`".into()),
+            Some(Some(Ok(errors))) => errors.get(&name).cloned(),
+            Some(Some(Err(error))) => Some(error.to_string()),
+            Some(None) => None,
+        };
         let mut names = notifiers.into_iter().map(|id| node_name(cx, id));
         AlertReceiverView {
             name,

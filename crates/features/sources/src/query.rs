@@ -152,6 +152,9 @@ fn without_poller(job: &Job, cluster: &Cluster) -> Option<String> {
                 .into(),
         );
     }
+    if cluster.selected(nodes).next().is_none() {
+        return Some(format!("no member matches {nodes}; change `nodes`"));
+    }
     if cluster.has_alive(nodes, None) {
         return Some(UNREADABLE.into());
     }

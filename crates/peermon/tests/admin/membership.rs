@@ -272,7 +272,7 @@ fn clone_of_a_member_replaces_the_former_installation_of_its_machine() -> Result
 fn machine_with_a_closed_saved_invitation_is_a_problem_until_it_joins() -> Result<()> {
     let dir = TestDir::new()?;
     let admin = start(&dir, "admin")?;
-    let token = admin.run("invite --reusable")?;
+    let token = admin.run("invite --reusable --ttl 180d --label ephemeral=true")?;
     admin.run("access key rotate")?;
 
     // A person who runs the command sees the error.
@@ -286,6 +286,7 @@ fn machine_with_a_closed_saved_invitation_is_a_problem_until_it_joins() -> Resul
     peermon_testbed::combined_output(save.arg("--state-dir").arg(desk.state_dir()))?;
     desk.restart()?;
     admin.shows("status --json", "desk cannot join")?;
+    admin.shows("status --json", "--ttl 180d --label ephemeral=true")?;
 
     desk.run(&format!("join {}", admin.run("invite")?))?;
     peermon_testbed::eventually("the end of the problem", || {

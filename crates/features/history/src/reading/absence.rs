@@ -3,7 +3,7 @@
 //! The end of a copy is not the end of its node. A time is known only if a copy covers it, or if a running node has
 //! seen that the member was gone. Any other time is unknown: the member was neither down nor idle.
 //!
-//! That running node is the *witness*. A member that has announced its stop stays gone through a reboot of the witness.
+//! That running node is the *witness*. A member that is stopped or off stays gone through a reboot of the witness.
 
 use super::catalogues::Places;
 use super::copies::PROBE_TIMEOUT;
@@ -117,8 +117,6 @@ struct Watch {
     now: Millis,
     /// For how long it has counted the member as gone. That leaves out its own outages.
     counted: Millis,
-    /// Whether the member announced its stop.
-    has_left: bool,
 }
 
 impl Watch {
@@ -133,7 +131,6 @@ impl Watch {
         (is_interrupted && is_witness).then(|| Watch {
             now: now().as_millis(),
             counted: counted.as_millis() as Millis,
-            has_left: node.record.left,
         })
     }
 
@@ -153,11 +150,10 @@ impl Watch {
         let mut periods = running.to_vec();
         periods.dedup_by(|next, previous| {
             let is_reboot = next.start - previous.end <= REBOOT_MAX.as_millis() as Millis;
-            let stays_gone = self.has_left && is_reboot;
-            if stays_gone {
+            if is_reboot {
                 previous.end = next.end;
             }
-            stays_gone
+            is_reboot
         });
         periods
             .into_iter()
@@ -166,10 +162,10 @@ impl Watch {
             .collect()
     }
 
-    /// Returns when the member went, if the `copy` is whole. A member that stops cleanly sends its last pages first.
+    /// Returns when the member went, if the `copy` is whole. Such a copy lacks at most the last few seconds.
     fn earliest_start(&self, copy: &Coverage) -> Millis {
         let counted_since = self.now - self.counted;
-        let last = copy.periods.last().filter(|_| self.has_left);
+        let last = copy.periods.last();
         last.map_or(counted_since, |last| last.end.min(counted_since))
     }
 }
@@ -427,7 +423,7 @@ mod tests {
     }
 
     /// The copy ends at minute 100, and the witness is asked at minute 200.
-    fn check(has_left: bool, counted: Millis, running: &[[Millis; 2]], expected: &[[Millis; 2]]) {
+    fn check(counted: Millis, running: &[[Millis; 2]], expected: &[[Millis; 2]]) {
         let copy = Coverage {
             first: Some(0),
             periods: periods(&[[0, 100]]),
@@ -435,35 +431,24 @@ mod tests {
         let watch = Watch {
             now: 200 * MINUTE,
             counted: counted * MINUTE,
-            has_left,
         };
         assert_eq!(watch.periods(&copy, &periods(running)), periods(expected));
     }
 
     #[test]
-    fn announced_stop_lasts_through_reboots_and_crashes_of_the_witness() {
-        check(true, 90, &[[0, 120], [128, 150], [152, 200]], &[[100, 200]]);
+    fn absence_lasts_through_reboots_and_crashes_of_the_witness() {
+        check(90, &[[0, 120], [128, 150], [152, 200]], &[[100, 200]]);
         // The witness crashed after 98 minutes, of which it had saved 64.
-        check(true, 65, &[[0, 198], [199, 200]], &[[100, 200]]);
+        check(65, &[[0, 198], [199, 200]], &[[100, 200]]);
     }
 
     #[test]
     fn long_absence_of_the_witness_is_not_watched() {
-        check(true, 70, &[[0, 120], [150, 200]], &[[100, 120], [150, 200]]);
-    }
-
-    #[test]
-    fn silent_member_may_have_run_during_a_reboot_of_the_witness() {
-        check(
-            false,
-            98,
-            &[[0, 120], [122, 200]],
-            &[[102, 120], [122, 200]],
-        );
+        check(70, &[[0, 120], [150, 200]], &[[100, 120], [150, 200]]);
     }
 
     #[test]
     fn copy_that_was_cut_short_does_not_date_the_stop() {
-        check(true, 10, &[[0, 195], [196, 200]], &[[190, 200]]);
+        check(10, &[[0, 195], [196, 200]], &[[190, 200]]);
     }
 }

@@ -47,7 +47,7 @@ pub(crate) struct Cluster {
 }
 
 #[derive(Clone, PartialEq, Debug)]
-struct Member {
+pub(crate) struct Member {
     id: NodeId,
     name: String,
     /// A suspected node counts as dead, so that its targets move at once. If it is in fact running,
@@ -185,7 +185,7 @@ impl Cluster {
         member.is_alive && others.is_none_or(|others| !others.contains(&member.id))
     }
 
-    fn selected(&self, nodes: &NodeSelector) -> impl Iterator<Item = &Member> + use<'_> {
+    pub(crate) fn selected(&self, nodes: &NodeSelector) -> impl Iterator<Item = &Member> + use<'_> {
         let positions = self.selections.get(nodes).into_iter().flatten();
         positions.map(|position| &self.members[*position])
     }

@@ -25,7 +25,7 @@ fn only_its_home_sends_to_a_receiver_on_loopback() {
         sim.host(STANDBY).is_faulty = true;
         pass(30).await;
         let cx = sim.context(OWNER).await;
-        assert!(cx.notes()["waiting work"].contains(RECEIVER));
+        assert!(cx.notes()["waiting.receivers.hook"].contains(RECEIVER));
         assert_eq!(cx.problems(), Default::default());
         sim.rename(PLAIN, "renamed").await;
         let key = sim.key("fault", STANDBY);
@@ -46,6 +46,7 @@ fn source_follows_the_rename_of_its_node_and_is_reported_once_that_is_removed() 
             .await;
         pass(5).await;
 
+        let former_name = sim.name(PLAIN);
         sim.rename(PLAIN, "renamed").await;
         wait_until("a poll under the new name", async || {
             let sources = sim.call(OWNER, ListSources {}).await.sources;
@@ -59,7 +60,8 @@ fn source_follows_the_rename_of_its_node_and_is_reported_once_that_is_removed() 
 
         sim.forget(PLAIN).await;
         wait_until("the problem", async || {
-            let problem = sim.problems(OWNER).await.remove("unassigned.sources");
+            let component = format!("unassigned.sources.{former_name}");
+            let problem = sim.problems(OWNER).await.remove(&component);
             problem.is_some_and(|text| text.contains("no node runs the source switch"))
         })
         .await;
