@@ -82,8 +82,8 @@ fuzz)
     ;;
 scenarios)
     run_make simulate
-    # These seeds have each shown a fault that is now fixed.
-    "$target/simulate/peermon-simulate" run --condensed --seeds 182,624,842,843,1015,1042,1098,1122,1208,1209,1218,1413,1449,1456
+    # These generated scenarios have each shown a fault that is now fixed.
+    "$target/simulate/peermon-simulate" run dev/cluster/scenarios/fixed/*.toml
     ;;
 current-system)
     run_make deps test-build

@@ -95,7 +95,9 @@ impl ScenarioSite {
 
 impl Site for ScenarioSite {
     fn http(&self, node: usize, request: HttpRequest) -> Response {
-        if let Some(path) = request.url.strip_prefix(&format!("http://{TARGETS}")) {
+        if let Some(path) = request.url.strip_prefix(&format!("http://{TARGETS}"))
+            && self.scenario.reaches_targets(node, self.second())
+        {
             return self.scrape(node, path);
         }
         match request.url.strip_prefix(&format!("http://{RECEIVERS}/")) {

@@ -24,10 +24,13 @@ pub struct Fault {
 pub enum FaultKind {
     /// `node` has `fault`.
     Node { node: usize, fault: NodeFault },
-    /// `nodes` lose the other nodes, and with `cuts_receivers` the receivers. All reach the targets.
+    /// `nodes` lose the other nodes, with `cuts_receivers` the receivers, and with `cuts_targets` the targets.
+    /// An unplugged node loses all three.
     Partition {
         nodes: Vec<usize>,
         cuts_receivers: bool,
+        #[serde(default)]
+        cuts_targets: bool,
     },
     /// What `nodes` send to the other nodes is lost, but they still receive.
     OneWayPartition { nodes: Vec<usize> },

@@ -56,7 +56,21 @@ impl Scenario {
 
     /// Returns whether the network connects `node` with the receivers.
     pub fn reaches_receivers(&self, node: usize, time: u32) -> bool {
-        !self.faults_at(time).any(|kind| matches!(kind, FaultKind::Partition { nodes, cuts_receivers: true } if nodes.contains(&node)))
+        !self.faults_at(time).any(|kind| matches!(kind, FaultKind::Partition { nodes, cuts_receivers: true, .. } if nodes.contains(&node)))
+    }
+
+    /// Returns whether the network connects `node` with the targets.
+    pub fn reaches_targets(&self, node: usize, time: u32) -> bool {
+        !self.faults_at(time).any(|kind| {
+            let cuts_targets = matches!(
+                kind,
+                FaultKind::Partition {
+                    cuts_targets: true,
+                    ..
+                }
+            );
+            cuts_targets && kind.nodes().contains(&node)
+        })
     }
 
     /// Returns the seconds that `receiver` takes to accept a message, or `None` while it is down.
@@ -139,9 +153,9 @@ impl Scenario {
     pub(crate) fn can_record(&self, nodes: &[usize], job: &Job, target: usize, time: u32) -> bool {
         match job.name.as_str() {
             NODE_JOB => nodes.contains(&target),
-            _ => nodes
-                .iter()
-                .any(|node| allows(self.pollers(job, time), *node)),
+            _ => nodes.iter().any(|node| {
+                allows(self.pollers(job, time), *node) && self.reaches_targets(*node, time)
+            }),
         }
     }
 

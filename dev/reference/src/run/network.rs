@@ -65,6 +65,9 @@ impl<'a> Network<'a> {
         if !scenario.reaches_receivers(node, time) {
             rules += &format!("ip saddr {} drop; ", self.receiver_host().address());
         }
+        if !scenario.reaches_targets(node, time) {
+            rules += &format!("ip saddr {} drop; ", self.target_host().address());
+        }
         let loss = scenario.loss_percent(time);
         if loss > 0 {
             // The oracle requires that the scrapes of a healthy target succeed.

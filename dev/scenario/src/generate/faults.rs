@@ -36,7 +36,7 @@ fn try_to_add(scenario: &mut Scenario, scale: &Scale, faults: Vec<Fault>) -> boo
 
     // Nothing can be judged while no node may poll a job or send to a receiver, so that stays brief.
     let outages = scenario
-        .when(|time| !has_nodes_for_all_duties(scenario, time))
+        .when(|time| !scenario.has_nodes_for_all_duties(time))
         .spans();
     let outage: usize = outages.iter().map(ExactSizeIterator::len).sum();
     let fits =
@@ -45,22 +45,6 @@ fn try_to_add(scenario: &mut Scenario, scale: &Scale, faults: Vec<Fault>) -> boo
         scenario.faults.truncate(count);
     }
     fits
-}
-
-fn has_nodes_for_all_duties(scenario: &Scenario, time: u32) -> bool {
-    let running = Vec::from_iter(
-        scenario
-            .all_nodes()
-            .filter(|node| scenario.is_running(*node, time)),
-    );
-    scenario
-        .scraped_jobs()
-        .all(|job| scenario.can_record(&running, job, 1, time))
-        && scenario.receivers.iter().all(|receiver| {
-            running
-                .iter()
-                .any(|node| scenario.can_send(*node, receiver, time))
-        })
 }
 
 /// One draw, with the choices that most kinds of fault need.
@@ -153,6 +137,7 @@ impl<'a> Draw<'a> {
                     .map(|node| of_node(node, Crash, at, seconds))
                     .collect();
             }
+            27..=29 if nodes > 1 => return vec![self.unplugged()],
             _ => (Reboot, any),
         };
         vec![of_node(node, fault, at, seconds)]
@@ -179,19 +164,30 @@ impl<'a> Draw<'a> {
         }
     }
 
+    fn unplugged(&self) -> Fault {
+        Fault {
+            at: self.at,
+            seconds: self.any,
+            kind: FaultKind::Partition {
+                nodes: vec![self.node],
+                cuts_receivers: true,
+                cuts_targets: true,
+            },
+        }
+    }
+
     fn partition(&mut self) -> Fault {
         let size = *self.random.pick(&[1, self.scenario.nodes / 2]);
         let nodes = some_of(self.scenario.nodes, size, self.random);
         let (kind, seconds) = if self.random.chance(0.25) {
             (FaultKind::OneWayPartition { nodes }, self.usual)
         } else {
-            (
-                FaultKind::Partition {
-                    nodes,
-                    cuts_receivers: self.random.chance(0.6),
-                },
-                self.any,
-            )
+            let kind = FaultKind::Partition {
+                nodes,
+                cuts_receivers: self.random.chance(0.6),
+                cuts_targets: false,
+            };
+            (kind, self.any)
         };
         Fault {
             at: self.at,

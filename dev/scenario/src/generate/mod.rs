@@ -73,7 +73,16 @@ const SHORT: Scale = Scale {
 impl Scenario {
     /// Returns the scenario of `seed`.
     pub fn generate(seed: u32, length: Length) -> Scenario {
-        let random = &mut Random::new(seed.into());
+        Scenario::draw(seed, 0, length)
+    }
+
+    /// Returns the scenario of `seed`, followed by endless others to use if that one does not suit.
+    pub fn candidates(seed: u32, length: Length) -> impl Iterator<Item = Scenario> {
+        (0..).map(move |attempt| Scenario::draw(seed, attempt, length))
+    }
+
+    fn draw(seed: u32, attempt: u64, length: Length) -> Scenario {
+        let random = &mut Random::new(attempt << 32 | u64::from(seed));
         let scale = match length {
             Length::Full => &FULL,
             Length::Short => &SHORT,

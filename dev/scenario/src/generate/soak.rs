@@ -138,6 +138,7 @@ fn outages(scenario: &Scenario, cycle: u32, start: u32, random: &mut Random) -> 
             vec![FaultKind::Partition {
                 nodes: some_of(scenario.nodes, size as usize, random),
                 cuts_receivers: true,
+                cuts_targets: false,
             }]
         }
         1 | 4 => vec![FaultKind::PacketLoss {

@@ -23,6 +23,9 @@ pub(crate) struct Selection {
     /// Shorten the quiet times between the faults of generated scenarios, to find bugs sooner
     #[arg(long, conflicts_with = "short")]
     condensed: bool,
+    /// Give each seed a schedule with one failure at a time, by drawing again if it has more
+    #[arg(long)]
+    within_budget: bool,
     /// Save runs here and reuse them, to work on the oracle; empty it after changing the daemon
     #[arg(long, value_name = "DIRECTORY")]
     cache: Option<PathBuf>,
@@ -36,35 +39,40 @@ pub(crate) struct Case {
     pub(crate) scenario: Scenario,
 }
 
-impl Case {
-    fn generated(seed: u32, is_short: bool) -> Case {
-        let (length, prefix, flag) = match is_short {
-            true => (Length::Short, "short ", " --short"),
-            false => (Length::Full, "", ""),
-        };
-        Case {
-            name: format!("{prefix}seed {seed}"),
-            arguments: format!("--seeds {seed}{flag}"),
-            scenario: Scenario::generate(seed, length),
-        }
-    }
-
-    fn condensed(self) -> Case {
-        Case {
-            name: format!("condensed {}", self.name),
-            arguments: format!("{} --condensed", self.arguments),
-            scenario: self.scenario.condensed(),
-        }
-    }
-}
-
 impl Selection {
+    fn generate(&self, seed: u32) -> Case {
+        let mut name = format!("seed {seed}");
+        let mut arguments = format!("--seeds {seed}");
+        for (is_set, flag) in [
+            (self.short, "short"),
+            (self.condensed, "condensed"),
+            (self.within_budget, "within-budget"),
+        ] {
+            if is_set {
+                name = format!("{flag} {name}");
+                arguments += &format!(" --{flag}");
+            }
+        }
+
+        let length = if self.short {
+            Length::Short
+        } else {
+            Length::Full
+        };
+        let scenario = Scenario::candidates(seed, length)
+            .map(|one| if self.condensed { one.condensed() } else { one })
+            .find(|one| !self.within_budget || one.is_within_budget())
+            .expect("the candidates do not end");
+        Case {
+            name,
+            arguments,
+            scenario,
+        }
+    }
+
     pub(crate) fn cases(&self) -> Result<Vec<Case>> {
         let seeds = self.seeds.iter().cloned().flatten();
-        let mut cases = Vec::from_iter(seeds.map(|seed| Case::generated(seed, self.short)));
-        if self.condensed {
-            cases = cases.into_iter().map(Case::condensed).collect();
-        }
+        let mut cases = Vec::from_iter(seeds.map(|seed| self.generate(seed)));
         for path in &self.files {
             let arguments = path.display().to_string();
             let text = std::fs::read_to_string(path)
