@@ -47,6 +47,20 @@ pub struct FirstPoll {
     pub time: peermon_model::Timestamp,
 }
 
+/// The state of a question from the sources to the alerts: can this node reach a receiver on another machine?
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub enum ReceiverReach {
+    /// Nobody asks.
+    #[default]
+    Unwanted,
+    /// The sources ask, and no receiver has answered yet.
+    Wanted,
+    /// One has answered.
+    Answered,
+    /// This node has no such receiver.
+    NoneRemote,
+}
+
 /// A feature's handle to the daemon. Clones refer to the same daemon.
 #[derive(Clone)]
 pub struct Context {
@@ -65,8 +79,11 @@ pub struct Context {
     /// The instance and job of each target that has moved to this node, and waits or has waited for its time to be
     /// scraped. The sources set them.
     pub taken_targets: watch::Sender<std::collections::BTreeSet<(String, String)>>,
-    /// The instance and job of each target that no running node may poll. The sources set them.
+    /// The instance and job of each target that no running node may poll, or that this node fails to reach while it
+    /// may be cut off. The sources set them.
     pub unpolled_targets: watch::Sender<std::collections::BTreeSet<(String, String)>>,
+    /// Lets a node that has lost its peers find out whether its own network works.
+    pub receiver_reach: watch::Sender<ReceiverReach>,
     /// The nodes that may poll each target. The sources set them.
     pub polled_targets: watch::Sender<Arc<peermon_model::PolledTargets>>,
     /// The names of the sources whose targets can move between nodes. The sources set them.
@@ -112,6 +129,7 @@ impl Context {
             host_targets: watch::Sender::default(),
             unpolled_targets: watch::Sender::default(),
             taken_targets: watch::Sender::default(),
+            receiver_reach: watch::Sender::default(),
             idle_intervals: watch::Sender::default(),
             polled_targets: watch::Sender::default(),
             movable_sources: watch::Sender::default(),

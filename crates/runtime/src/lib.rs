@@ -37,7 +37,7 @@ mod tolerant;
 pub use bus::{
     Batch, BatchReceiver, Bus, Demand, DemandGuard, FastRound, FastSampling, SeriesSpec, Share,
 };
-pub use context::{CLOCK_LEAD_MAX, Context, FirstPoll, now, system_time};
+pub use context::{CLOCK_LEAD_MAX, Context, FirstPoll, ReceiverReach, now, system_time};
 pub use download::{Download, DownloadError};
 pub use feature::Feature;
 pub use file_server::FileKind;

@@ -1,24 +1,75 @@
 //! Checks that the possible senders can reach their receivers.
 
-use crate::api::{CheckAlertReceivers, CheckOutcome, ReceiverCheck};
+use crate::api::{CheckAlertReceivers, CheckOutcome, ReceiverCheck, ReceiverKind};
 use crate::{delivery, senders, settings};
 use futures_util::{StreamExt, stream};
+use peermon_alert::SendOutcome;
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_model::NodeId;
-use peermon_runtime::{Context, is_live};
+use peermon_runtime::{Context, ReceiverReach, is_live};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// The attempts in the whole cluster at one time. Mail servers refuse many more connections.
 const ATTEMPTS_MAX: usize = 16;
 /// What has not been tried after this time is reported as unchecked, before the request times out.
 const TIME_MAX: Duration = Duration::from_secs(100);
+/// The time before each round of probes.
+const PROBE_PAUSE: Duration = Duration::from_secs(2);
 
 pub(crate) fn register(cx: &Context) {
     cx.router.call(cx, check);
     cx.router.peer_call(cx, reach);
+    cx.supervise("receiver probes", cx, answer_sources);
+}
+
+/// Probes the receivers for as long as the sources want to know whether this node is cut off.
+async fn answer_sources(cx: Context) {
+    let is_wanted = |reach: &ReceiverReach| *reach == ReceiverReach::Wanted;
+    let mut question = cx.receiver_reach.subscribe();
+    while question.wait_for(is_wanted).await.is_ok() {
+        // A starting node asks too, until it has heard from the others.
+        sleep(PROBE_PAUSE).await;
+        if !is_wanted(&question.borrow_and_update()) {
+            continue;
+        }
+        let answer = probe_remote_receivers(&cx).await;
+        tracing::debug!(?answer, "looked for a receiver on another machine");
+        // If the question has been asked anew, the answer is about an earlier time.
+        if !question.has_changed().unwrap_or(true) {
+            cx.receiver_reach.send_replace(answer);
+        }
+    }
+}
+
+async fn probe_remote_receivers(cx: &Context) -> ReceiverReach {
+    let mut receivers = settings::receivers(cx);
+    receivers.retain(|name, receiver| {
+        let hosts = receiver.hosts();
+        // A probe of the others succeeds without a connection.
+        !matches!(
+            receiver.kind,
+            ReceiverKind::Command | ReceiverKind::Heartbeat
+        ) && !receiver.record_only
+            && settings::usable_receiver(cx, name).is_ok()
+            && receiver.home.is_none()
+            && !hosts.is_empty()
+            && !hosts.iter().any(|host| peermon_outbound::is_loopback(host))
+    });
+    if receivers.is_empty() {
+        return ReceiverReach::NoneRemote;
+    }
+    for name in receivers.into_keys() {
+        if matches!(
+            Box::pin(delivery::probe(cx, &name)).await,
+            SendOutcome::Accepted
+        ) {
+            return ReceiverReach::Answered;
+        }
+    }
+    ReceiverReach::Wanted
 }
 
 async fn check(

@@ -47,6 +47,15 @@ struct Inner {
 }
 
 impl Env {
+    /// Drops the poll in progress, and ends the series on this node only, as if the target had moved away.
+    pub(crate) fn withhold(&self, cx: &Context, jobs: Jobs) {
+        let spec = Arc::clone(&self.0.spec);
+        let empty = Buffer::new(spec, &cx.host.name(), jobs, Some(&cx.bus));
+        let mut old = std::mem::replace(&mut *self.buffer(), empty);
+        old.hand_over();
+        old.withdraw(&cx.bus);
+    }
+
     /// Creates the environment of a source on the node named `node`.
     pub(crate) fn new(spec: Arc<Spec>, node: &str, cx: Option<Context>, jobs: Jobs) -> Env {
         let bucket = |rate, burst| Mutex::new(TokenBucket::new(rate, burst, Instant::ZERO));

@@ -113,11 +113,28 @@ pub(crate) enum RunError {
     /// An error without its causes, which could reveal a credential.
     #[error("{0}")]
     Redacted(String),
+    /// The same, for an error that a broken network of this node could have caused.
+    #[error("{0}")]
+    NoAnswer(String),
     #[error(transparent)]
     Other(Cause),
 }
 
 impl RunError {
+    /// Returns whether it may mean that the target was not reached. The errors of libraries count as such.
+    pub(crate) fn may_be_no_answer(&self) -> bool {
+        use http::Error::{Connection, Unreachable};
+        match self {
+            Self::Http(error) | Self::Proxy(error) => {
+                matches!(error, Unreachable(_) | Connection(_))
+            }
+            Self::Program(_, error) | Self::Hint(error, _) => error.may_be_no_answer(),
+            Self::Timeout(_) | Self::NoAnswer(_) | Self::Ssh { .. } => true,
+            Self::Context(..) | Self::Other(_) | Self::HttpConfig(_) => true,
+            _ => false,
+        }
+    }
+
     pub(crate) fn context(what: impl Into<String>, cause: impl Into<Cause>) -> Self {
         Self::Context(what.into(), cause.into())
     }

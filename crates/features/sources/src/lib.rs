@@ -14,6 +14,7 @@ mod balance;
 mod buffer;
 mod command;
 mod config;
+mod contact;
 mod discovery;
 mod edit;
 mod endings;

@@ -2,6 +2,7 @@
 
 use crate::api::{SourceState, SourceView};
 use crate::buffer::Jobs;
+use crate::contact::{Contact, Location};
 use crate::endings::Endings;
 use crate::env::Env;
 use crate::error::{DefinitionError, RunError};
@@ -58,6 +59,9 @@ const POLL_LOAD: usize = 50;
 const RUNNER_BYTES: usize = 8 << 10;
 const LABEL_BYTES: usize = 160;
 
+const WITHHELD: &str =
+    "no answer, which is not recorded while this node reaches nothing else; check its network";
+
 /// The state that the sources of one node share.
 pub(crate) struct Pool {
     polls: Semaphore,
@@ -66,6 +70,7 @@ pub(crate) struct Pool {
     pub(crate) changed: Notify,
     pub(crate) jobs: Jobs,
     pub(crate) endings: Endings,
+    pub(crate) contact: Contact,
 }
 
 impl Default for Pool {
@@ -76,6 +81,7 @@ impl Default for Pool {
             changed: Notify::new(),
             jobs: Jobs::default(),
             endings: Endings::default(),
+            contact: Contact::default(),
         }
     }
 }
@@ -102,6 +108,7 @@ impl Pool {
 pub(crate) struct Runner {
     pub(crate) env: Env,
     pub(crate) target: Target,
+    pub(crate) location: Location,
     /// Whether it continues the scrapes of another node, or of an earlier run of this one.
     pub(crate) is_taken_over: bool,
     /// Whether the target is on a member that is off.
@@ -115,6 +122,7 @@ pub(crate) struct Runner {
 /// What a runner is made from.
 pub(crate) struct Assignment {
     pub(crate) target: Target,
+    pub(crate) location: Location,
     pub(crate) spec: Spec,
     /// See [`Runner::memory_bytes`].
     pub(crate) memory: Arc<Reservation>,
@@ -146,6 +154,7 @@ impl Runner {
         cx: &Context,
         Assignment {
             target,
+            location,
             spec,
             memory,
         }: Assignment,
@@ -180,6 +189,7 @@ impl Runner {
         Arc::new(Runner {
             env,
             target,
+            location,
             is_taken_over,
             is_off: AtomicBool::default(),
             memory,
@@ -248,17 +258,44 @@ impl Runner {
         }
         let mut spacing_min = interval.min(FIRST_POLL_WAIT_MAX) / CLOSE_POLL_DIVISOR;
         let mut has_failed = false;
+        // A target that is known to be silent needs no further confirmation.
+        let mut was_silent = false;
         let mut is_first = self.env.buffer().last_polls().next().is_none();
         loop {
             let start = Instant::now();
             // A check that times out reports its target as down, but does not fail.
             let previous = self.status.lock().view.duration.unwrap_or_default();
             let is_slow = has_failed || previous >= self.env.spec().timeout.as_secs_f64();
+            let was_doubtful =
+                self.location != Location::Local && self.pool.contact.is_doubtful(&self.cx);
             let result = self.pool.run(is_slow, self.poll_once(source)).await;
             has_failed = result.is_err();
-            self.publish(result.err().map(|error| error.to_string()).as_deref());
-            if std::mem::take(&mut is_first) {
-                self.announce_first_poll();
+
+            let is_silent = match &result {
+                Ok(()) => self.env.buffer().is_down(),
+                Err(error) => error.may_be_no_answer(),
+            };
+            let is_reading = if self.location == Location::Local || !is_silent {
+                true
+            } else if was_doubtful {
+                false
+            } else {
+                was_silent || self.pool.contact.confirm(&self.cx, start).await
+            };
+            if result.is_ok() && !is_silent {
+                self.pool.contact.handle_answer(&self.cx, self.location);
+            }
+            was_silent = is_silent && is_reading;
+
+            if is_reading {
+                self.set_withheld(false);
+                self.publish(result.err().map(|error| error.to_string()).as_deref());
+                if std::mem::take(&mut is_first) {
+                    self.announce_first_poll();
+                }
+            } else {
+                self.withhold();
+                is_first = true;
             }
 
             // An early timer or a small step of the clock must not cause a second poll for one tick.
@@ -266,6 +303,35 @@ impl Runner {
             let is_same_tick = start.elapsed() + wait < spacing_min;
             sleep(if is_same_tick { wait + interval } else { wait }).await;
             spacing_min = interval / CLOSE_POLL_DIVISOR;
+        }
+    }
+
+    /// Records nothing of a poll that failed while this node may be cut off.
+    fn withhold(&self) {
+        // The rules must know that the target is unpolled before its series leave the bus.
+        self.set_withheld(true);
+        self.env.withhold(&self.cx, Arc::clone(&self.pool.jobs));
+
+        let mut status = self.status.lock();
+        if status.view.state != SourceState::Pending {
+            self.pool.changed.notify_one();
+        }
+        status.view.state = SourceState::Pending;
+        status.view.error = Some(WITHHELD.into());
+        status.view.series = 0;
+        status.targets = Summary::default();
+    }
+
+    /// Sets whether the rules treat the target as unpolled.
+    fn set_withheld(&self, is_withheld: bool) {
+        if self.location == Location::Local {
+            return;
+        }
+        let target = self.target.instance_and_job();
+        let contact = &self.pool.contact;
+        if contact.set_withheld(&self.cx, target, is_withheld) && is_withheld {
+            let spec = self.env.spec();
+            tracing::info!(source = spec.name, target = spec.instance, "{WITHHELD}");
         }
     }
 

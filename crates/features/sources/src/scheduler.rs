@@ -14,6 +14,7 @@
 //! poller continues are left to [`endings`](crate::endings) and [`removed`](crate::removed).
 
 use crate::api::SourceState;
+use crate::contact::Location;
 use crate::discovery::{List, Mechanism, PINS_KEY};
 use crate::endings::RETENTION;
 use crate::env::Env;
@@ -26,7 +27,6 @@ use crate::scrape_job::placement::{Access, Cluster, Hosts, Placement};
 use crate::scrape_job::{Job, Resolved, Target};
 use crate::spec::Spec;
 use peermon_model::memory;
-use peermon_model::names::{INSTANCE, JOB};
 use peermon_model::{Extension, HostTargets, LabelSet, PolledTargets};
 use peermon_platform::Executor;
 use peermon_runtime::{NodeSelector, Reservation};
@@ -174,6 +174,11 @@ impl Scheduler {
                 self.load().await;
             }
             self.assign().await;
+            // This starts the search for a receiver as soon as the members are lost.
+            let mut runners = self.polls.values().map(|task| &task.subject);
+            if runners.any(|runner| runner.location != Location::Local) {
+                pool.contact.is_doubtful(&cx);
+            }
             self.leaving.retain(|(until, _)| Instant::now() < *until);
             self.report();
             sleep(PAUSE).await;
@@ -304,7 +309,7 @@ impl Scheduler {
             plan.unpolled.extend(
                 polls
                     .values()
-                    .map(|Assignment { target, .. }| instance_and_job(target)),
+                    .map(|Assignment { target, .. }| target.instance_and_job()),
             );
         }
         let mut members = cluster.without_targets();
@@ -315,8 +320,8 @@ impl Scheduler {
             std::mem::replace(old, std::mem::take(&mut plan.similar_names)) != *old
         });
         cx.polled_targets.send_replace(Arc::clone(&plan.polled));
-        cx.unpolled_targets
-            .send_replace(std::mem::take(&mut plan.unpolled));
+        let unplaced = std::mem::take(&mut plan.unpolled);
+        self.pool.contact.set_unplaced(&cx, unplaced);
         cx.host_targets
             .send_if_modified(|old| std::mem::replace(old, host_targets) != *old);
 
@@ -390,15 +395,13 @@ impl Scheduler {
                 .store(plan.off.contains(id), Ordering::Relaxed);
         }
 
-        let taken = self
-            .polls
-            .values()
-            .filter(|task| task.subject.is_taken_over);
-        cx.taken_targets.send_replace(
-            taken
-                .map(|task| instance_and_job(&task.subject.target))
-                .collect(),
-        );
+        let runners = self.polls.values().map(|task| &task.subject);
+        let taken = runners.clone().filter(|runner| runner.is_taken_over);
+        let taken = taken.map(|runner| runner.target.instance_and_job());
+        let has_outside_targets = runners.clone().any(|one| one.location == Location::Outside);
+        self.pool
+            .contact
+            .set_taken(&cx, taken.collect(), has_outside_targets);
     }
 
     /// Ends the series of removed targets now, if one that is about to start can have the same ones.
@@ -560,6 +563,8 @@ impl Scheduler {
                 "stopping"
             );
             (&mut task.handle).await.ok();
+            let target = task.subject.target.instance_and_job();
+            self.pool.contact.forget(&self.manager.cx, &target);
             self.manager.running.lock().remove(&id);
             stopped.insert(id, task.subject);
         }
@@ -666,6 +671,7 @@ impl Plan {
                     };
                     let assignment = Assignment {
                         target: target.clone(),
+                        location: placement.location(target, &access),
                         spec: spec_for(job, target, access),
                         memory,
                     };
@@ -678,7 +684,7 @@ impl Plan {
                     plan.elsewhere.insert(id);
                 }
                 if placement.lacks_poller(target) {
-                    plan.unpolled.insert(instance_and_job(target));
+                    plan.unpolled.insert(target.instance_and_job());
                 }
             }
         }
@@ -699,12 +705,6 @@ impl<T> Task<T> {
             _worker: worker,
         }
     }
-}
-
-fn instance_and_job(target: &Target) -> (String, String) {
-    [INSTANCE, JOB]
-        .map(|name| target.labels.get(name).unwrap_or_default().to_string())
-        .into()
 }
 
 fn spec_for(job: &Job, target: &Target, access: Access) -> Spec {

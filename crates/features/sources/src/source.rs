@@ -73,5 +73,12 @@ pub(crate) async fn poll(source: &mut dyn Source, env: &Env) -> Result<(), RunEr
     let limit = timeout + Duration::from_millis(200);
     let result = tokio::time::timeout(limit, source.run(env)).await;
     let result = result.map_err(|_| RunError::Timeout(timeout))?;
-    result.map_err(|error| RunError::Redacted(one_line(&env.redact(&error.to_string()))))
+    result.map_err(|error| {
+        let text = one_line(&env.redact(&error.to_string()));
+        if error.may_be_no_answer() {
+            RunError::NoAnswer(text)
+        } else {
+            RunError::Redacted(text)
+        }
+    })
 }

@@ -33,6 +33,15 @@ fn past_restart_or_partition_does_not_delay_a_page_about_a_dead_target() -> Resu
 }
 
 #[test]
+fn unplugged_node_neither_ends_nor_raises_alerts() -> Result<()> {
+    run(&[
+        "scenarios/unplugged-one-of-two.toml",
+        "scenarios/unplugged-from-boot.toml",
+    ])
+    .map(drop)
+}
+
+#[test]
 fn scenario_replays_exactly() -> Result<()> {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/replay.toml");
     let output = run(&[file, file])?;

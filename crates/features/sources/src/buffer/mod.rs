@@ -341,6 +341,12 @@ impl Buffer {
         }
     }
 
+    /// Returns whether the poll in progress has found its own target down, as a failed check does.
+    pub(crate) fn is_down(&self) -> bool {
+        let own = self.targets.get(&self.target_name(None));
+        own.is_some_and(|target| target.down.is_some())
+    }
+
     pub(crate) fn warn(&mut self, message: &str) {
         self.warnings.add(message);
     }

@@ -19,6 +19,7 @@
 //! Where their sizes make that unfair, [`balance`](crate::balance) pins some to other nodes.
 
 use super::{Job, Target};
+use crate::contact::Location;
 use crate::discovery::Pins;
 use crate::hosts::own_names::OwnNames;
 use crate::spec::{SETTINGS_PREFIX, Spec};
@@ -450,6 +451,20 @@ impl<'a> Placement<'a> {
             .home
             .iter()
             .any(|home| self.candidates.iter().any(|one| home.shares_host(one)))
+    }
+
+    /// Returns where a target is that this node polls with `access`.
+    pub(crate) fn location(&self, target: &Target, access: &Access) -> Location {
+        let is_shared = self.job.spec.has_one_owner() && *access == Access::Direct;
+        let host = target.host.as_deref();
+        if !is_shared || host.is_none_or(|host| is_loopback(host) || self.is_local(host)) {
+            return Location::Local;
+        }
+        match self.member(target) {
+            Some(member) if member.id == self.hosts.cluster.me => Location::OwnMachine,
+            Some(_) => Location::Member,
+            None => Location::Outside,
+        }
     }
 
     pub(crate) fn is_on_member(&self, target: &Target) -> bool {

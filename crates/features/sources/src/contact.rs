@@ -1,0 +1,262 @@
+//! Decides whether a poll that got no answer says something about its target, or only about this node.
+//!
+//! An unplugged node takes over all targets, and reaches none. If it recorded that, it would end the alerts that the
+//! other nodes still see, and raise false ones. So a poll without an answer is a *reading* only if something else has
+//! answered: the other nodes, another machine's target, or a receiver. Otherwise the poll is *withheld*, and its target
+//! counts as unpolled, which holds the target's alerts.
+
+use parking_lot::Mutex;
+use peermon_model::{MemberState, NodeEntry, Snapshot};
+use peermon_runtime::{Context, ReceiverReach};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The gossip periods in which a node notices that it has lost the others.
+const DETECTION_PERIODS: u32 = 4;
+/// How long a failed poll waits for other evidence, besides the time for that detection.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The instance and job of each of some targets.
+pub(crate) type TargetSet = BTreeSet<(String, String)>;
+
+/// Where the address of a target is, seen from the node that polls it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Location {
+    /// The poll needs no network, or is about this node's own view, as with `--each`. Every result is a reading.
+    Local,
+    /// On this machine, whose name may have to be looked up.
+    OwnMachine,
+    /// On the machine of another member.
+    Member,
+    /// On a machine without a daemon.
+    Outside,
+}
+
+/// What this node knows about its own connection to the network.
+#[derive(Default)]
+pub(crate) struct Contact(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    standing: Standing,
+    /// When a target on another machine last answered.
+    answered: Option<Instant>,
+    /// Whether this node polls a target that is [`Location::Outside`].
+    has_outside_targets: bool,
+    /// The targets that no running node may poll.
+    unplaced: TargetSet,
+    /// The targets that have moved to this node.
+    taken: TargetSet,
+    /// The targets whose last polls were withheld.
+    withheld: TargetSet,
+    /// Those that were so when the other members came back. They count as taken, because the node that stood in for
+    /// this one gives them up at once, and their rules must not wait for the next poll.
+    regained: TargetSet,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+enum Standing {
+    /// It sees most members.
+    #[default]
+    Connected,
+    /// It has lost at least half of the members, and nothing has answered since.
+    Doubtful,
+    /// It has lost them, but its network works.
+    Confirmed,
+}
+
+impl Contact {
+    /// Returns whether this node may be cut off. A poll that begins then and gets no answer is withheld.
+    pub(crate) fn is_doubtful(&self, cx: &Context) -> bool {
+        self.update(cx) == Standing::Doubtful
+    }
+
+    /// Takes the news that a target has answered.
+    pub(crate) fn handle_answer(&self, cx: &Context, location: Location) {
+        if matches!(location, Location::Member | Location::Outside) {
+            let mut state = self.0.lock();
+            state.answered = Some(Instant::now());
+            if state.standing == Standing::Doubtful {
+                state.change(cx, Standing::Confirmed, "a target has answered");
+            }
+        }
+    }
+
+    /// Waits until it is known whether a poll that began at `start`, and has just ended without an answer, is a
+    /// reading. That takes a few seconds, because gossip notices a pulled cable later than a poll can.
+    pub(crate) async fn confirm(&self, cx: &Context, start: Instant) -> bool {
+        let failed = Instant::now();
+        loop {
+            let standing = self.update(cx);
+            if standing == Standing::Confirmed || self.0.lock().answered > Some(failed) {
+                return true;
+            }
+
+            let table = cx.host.table();
+            let period = table.node(&table.me).map(|me| me.period);
+            let detection = period.unwrap_or_default() * DETECTION_PERIODS;
+            if standing == Standing::Connected {
+                let mut peers = others(&table)
+                    .filter(|node| node.state.is_live())
+                    .peekable();
+                if peers.peek().is_none() {
+                    return true;
+                }
+                // A few peers can be behind the same unplugged switch.
+                let is_heard = |node: &NodeEntry| {
+                    let age = table.age(node, cx.host.now());
+                    age.is_some_and(|age| age < failed.elapsed())
+                };
+                let heard = Vec::from_iter(peers.map(is_heard));
+                let count = heard.iter().filter(|is_heard| **is_heard).count();
+                if 2 * count >= heard.len() || (count > 0 && start.elapsed() >= detection) {
+                    return true;
+                }
+            }
+            if failed.elapsed() >= detection + WAIT_MAX {
+                return false;
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Takes a new placement, and tells the rules.
+    pub(crate) fn set_unplaced(&self, cx: &Context, unplaced: TargetSet) {
+        let mut state = self.0.lock();
+        state.unplaced = unplaced;
+        state.publish(cx);
+    }
+
+    /// Takes the targets that have moved to this node, and tells the rules.
+    pub(crate) fn set_taken(&self, cx: &Context, taken: TargetSet, has_outside_targets: bool) {
+        let mut state = self.0.lock();
+        state.taken = taken;
+        state.has_outside_targets = has_outside_targets;
+        state.publish(cx);
+    }
+
+    /// Sets whether the last poll of a target was withheld, and tells the rules. Returns whether that is a change.
+    pub(crate) fn set_withheld(
+        &self,
+        cx: &Context,
+        target: (String, String),
+        is_withheld: bool,
+    ) -> bool {
+        let mut state = self.0.lock();
+        let has_changed = if is_withheld {
+            state.regained.remove(&target);
+            state.withheld.insert(target)
+        } else {
+            state.withheld.remove(&target)
+        };
+        if has_changed {
+            state.publish(cx);
+        }
+        has_changed
+    }
+
+    /// Takes the news that this node no longer polls a target.
+    pub(crate) fn forget(&self, cx: &Context, target: &(String, String)) {
+        let mut state = self.0.lock();
+        if state.withheld.remove(target) | state.regained.remove(target) {
+            state.publish(cx);
+        }
+    }
+
+    /// Follows the table and the receivers.
+    fn update(&self, cx: &Context) -> Standing {
+        let has_lost_half = has_lost_half(&cx.host.table());
+        let receivers = *cx.receiver_reach.borrow();
+        let mut state = self.0.lock();
+        match (state.standing, has_lost_half, receivers) {
+            (Standing::Connected, true, _) => {
+                state.change(cx, Standing::Doubtful, "half of the members are lost");
+            }
+            (Standing::Doubtful | Standing::Confirmed, false, _) => {
+                state.change(cx, Standing::Connected, "most members are back");
+                let mut withheld = std::mem::take(&mut state.withheld);
+                state.regained.append(&mut withheld);
+                state.publish(cx);
+            }
+            (Standing::Doubtful, true, ReceiverReach::Answered) => {
+                state.change(cx, Standing::Confirmed, "a receiver has answered");
+            }
+            // Of two machines that monitor only each other, one must report the other's exporter.
+            (Standing::Doubtful, true, ReceiverReach::NoneRemote) if !state.has_outside_targets => {
+                state.change(cx, Standing::Confirmed, "there is nothing else to ask");
+            }
+            _ => {}
+        }
+        state.standing
+    }
+}
+
+impl State {
+    fn change(&mut self, cx: &Context, standing: Standing, reason: &str) {
+        tracing::debug!(
+            ?standing,
+            reason,
+            "this node's contact with the network changed"
+        );
+        self.standing = standing;
+        cx.receiver_reach.send_replace(match standing {
+            Standing::Doubtful => ReceiverReach::Wanted,
+            Standing::Connected | Standing::Confirmed => ReceiverReach::Unwanted,
+        });
+    }
+
+    fn publish(&self, cx: &Context) {
+        let unpolled = &self.unplaced | &self.withheld;
+        cx.unpolled_targets.send_replace(unpolled);
+        let taken = &(&self.taken | &self.regained) - &self.withheld;
+        cx.taken_targets.send_replace(taken);
+    }
+}
+
+/// Returns whether this node misses at least as many members as it sees, counting itself. Workstations that have
+/// vanished count only if no other member is left, because they are usually asleep.
+fn has_lost_half(table: &Snapshot) -> bool {
+    use MemberState::{Alive, Down, Stale, Suspect};
+    let alive = others(table).filter(|node| node.state == Alive).count();
+    let missing = others(table).filter(|node| matches!(node.state, Suspect | Down | Stale));
+    let has_vanished = |node: &NodeEntry| node.is_off() && !node.record.left;
+    missing.count() > alive || (alive == 0 && others(table).any(has_vanished))
+}
+
+fn others(table: &Snapshot) -> impl Iterator<Item = &NodeEntry> {
+    let nodes = table.nodes.iter();
+    nodes.filter(|node| node.record.id != table.me && !node.record.listen_only && !node.hidden)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use MemberState::{Alive, Down, Left, Off, Suspect};
+    use peermon_model::{NodeId, Record};
+    use std::sync::Arc;
+
+    #[test]
+    fn node_doubts_its_network_once_it_has_lost_half_of_the_members() {
+        for (peers, expected) in [
+            (&[][..], false),
+            (&[Suspect], true),
+            (&[Left], false),
+            (&[Alive, Down], false),
+            (&[Alive, Down, Down], true),
+            (&[Off, Off], true),
+            (&[Alive, Off, Off], false),
+        ] {
+            let mut table = Snapshot::empty(NodeId([255; 32]));
+            for (number, state) in (0..).zip(peers) {
+                let record = Record::new(NodeId([number; 32]), "a".parse().expect("a name"));
+                table.nodes.push(NodeEntry {
+                    state: *state,
+                    ..NodeEntry::new(Arc::new(record), Default::default())
+                });
+            }
+            assert_eq!(has_lost_half(&table), expected, "{peers:?}");
+        }
+    }
+}
