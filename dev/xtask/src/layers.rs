@@ -91,6 +91,7 @@ const SANS_IO_LIBRARIES: &[&str] = &[
     "subtle",
     "thiserror",
     "toml",
+    "tracing",
     "utoipa",
     "zmij",
 ];

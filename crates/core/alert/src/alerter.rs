@@ -278,11 +278,16 @@ impl Alerter {
         }
     }
 
-    /// Takes the end of [`Output::FillWindows`].
-    pub fn handle_windows_filled(&mut self, request: &FillWindows) {
-        if let Some(rule) = self.rules.find(&request.rule) {
-            rule.handle_windows_filled();
-        }
+    /// Takes the end of an attempt at [`Output::FillWindows`]. Returns whether the rule still lacks the past of
+    /// its windows, so that the caller should try again later.
+    pub fn handle_windows_filled(
+        &mut self,
+        moment: &Moment<'_>,
+        request: &FillWindows,
+        is_complete: bool,
+    ) -> bool {
+        let rule = self.rules.find(&request.rule);
+        rule.is_some_and(|rule| rule.handle_windows_filled(moment.now, is_complete))
     }
 
     /// Takes the result of [`Output::Expand`], which is empty after a failure.

@@ -56,6 +56,8 @@ pub struct Inputs {
     pub partly_copied: BTreeSet<String>,
     /// If some node has no copy, the time of the latest poll of each of the request's instances.
     pub polls: BTreeMap<String, Timestamp>,
+    /// Whether they could not be read. Any node that has not answered may then have selected series.
+    pub is_unknown: bool,
 }
 
 /// The series of one instance, job and group of results.
@@ -83,6 +85,11 @@ impl Gap {
 
     pub(crate) fn is_about(&self, instance: &str) -> bool {
         self.labels.get(INSTANCE).is_none_or(|own| own == instance)
+    }
+
+    /// Returns a gap for anything that the node `name` has recorded.
+    pub(crate) fn of_node(name: &str) -> Gap {
+        Gap::new(name, NO_INSTANCE, "", GapCause::Unanswered)
     }
 
     fn new(name: &str, instance: &str, job: &str, cause: GapCause) -> Gap {
@@ -142,7 +149,10 @@ pub(crate) fn find(
         };
         gaps.extend(search.unpolled());
         for node in &nodes {
-            if is_live(node) {
+            if inputs.is_unknown {
+                let name = node.record.name.as_str();
+                gaps.extend(absence(node).map(|_| Gap::of_node(name)));
+            } else if is_live(node) {
                 gaps.extend(search.of_running(node));
             } else if let Some(time) = absence(node) {
                 gaps.extend(search.of_stopped(node, circumstances.moment.wall - time, inputs));
@@ -226,7 +236,7 @@ impl Search<'_> {
             None => !held.is_empty(),
         };
         if has_targets && !is_member_only {
-            return Some(Gap::new(name, NO_INSTANCE, "", GapCause::Unanswered));
+            return Some(Gap::of_node(name));
         }
         let has_own = self.may_select(name, NODE_JOB)
             || self.inputs.iter().any(|input| input.instance == name);

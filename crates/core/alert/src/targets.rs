@@ -290,6 +290,13 @@ impl Targets {
                 && !self.awaited.contains_key(target)
                 && (has_left || (progress.is_shared && is_local && !is_own))
             {
+                tracing::debug!(
+                    rule = circumstances.rule.name(),
+                    ?target,
+                    has_left,
+                    ?overlap,
+                    "releasing a target to another evaluator"
+                );
                 review.released.insert(target.clone());
                 let is_polled = !has_left && progress.can_move && !progress.jobs.is_empty();
                 self.left_to_others
@@ -378,6 +385,15 @@ impl Targets {
             .iter()
             .map(|(target, _)| target.instance.clone())
             .collect();
+        if is_takeover {
+            tracing::debug!(
+                rule = rule.name(),
+                ?instances,
+                ?start,
+                reads_others,
+                "taking over targets, by reading their past"
+            );
+        }
         let waiting = due.iter().filter(|(_, progress)| progress.is_waiting());
         let taken = waiting.filter_map(|(_, progress)| progress.taken()).min();
         Some(EvaluateRule {
@@ -420,6 +436,12 @@ impl Targets {
                 && completeness != Completeness::Complete
                 && now.since(since) < useful_for
             {
+                tracing::debug!(
+                    rule = rule.name(),
+                    ?target,
+                    ?completeness,
+                    "a takeover lacks data, and will be repeated"
+                );
                 // Each wait doubles the time since the takeover.
                 let retry_at = Some(now + now.since(since).max(QUERY_INTERVAL));
                 progress.takeover = Some(Takeover { since, retry_at });
@@ -429,7 +451,7 @@ impl Targets {
 }
 
 /// How much a query has read.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Completeness {
     Complete,
     Partial,

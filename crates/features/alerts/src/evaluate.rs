@@ -30,13 +30,13 @@ const QUERY_TIMEOUT: f64 = 20.0;
 /// The series of one result: ten for each node of the largest cluster.
 const SERIES_MAX: usize = 20_000;
 
-/// Passes the stored samples of a rule's windows to `accept`. A window that cannot be read stays
-/// empty, and fills from the bus.
+/// Passes the stored samples of a rule's windows to `accept`, and returns whether all could be read.
 pub(crate) async fn fill_windows(
     cx: &Context,
     request: &FillWindows,
     accept: impl Fn(&Window, &[WindowSeries]) + Sync,
-) {
+) -> bool {
+    let mut is_complete = true;
     for window in &request.windows {
         let mut failure = None;
         let attempts = async {
@@ -53,10 +53,12 @@ pub(crate) async fn fill_windows(
         let result = timeout(WINDOW_TIMEOUT, attempts).await;
         let timed_out = Error::Unavailable("the store did not answer".into());
         if let Some(error) = result.unwrap_or(failure.or(Some(timed_out))) {
-            tracing::warn!(rule = request.rule.name(), %error, "a window starts empty");
+            tracing::warn!(rule = request.rule.name(), %error, "cannot read the past of a window");
             cx.count("alerts.windows.failed", 1);
+            is_complete = false;
         }
     }
+    is_complete
 }
 
 async fn fill_window(
@@ -113,10 +115,13 @@ pub(crate) async fn observe(
 
     if let Some(steps) = request.input_steps(&table, &result) {
         let inputs = queries.inputs(steps, &result).await;
-        let inputs = inputs.inspect_err(
-            |error| tracing::debug!(rule = rule.name(), %error, "cannot tell what a result lacks"),
-        );
-        result.inputs = Some(inputs.unwrap_or_default());
+        result.inputs = Some(inputs.unwrap_or_else(|error| {
+            tracing::warn!(rule = rule.name(), %error, "cannot tell what a result lacks");
+            Inputs {
+                is_unknown: true,
+                ..Inputs::default()
+            }
+        }));
     }
     tracing::debug!(rule = rule.name(), instances = ?request.instances, request.is_takeover, results = result.present.when.holds.len(), ?result.unanswered, result.lacks_past, "evaluated a rule by queries");
     Ok(result)

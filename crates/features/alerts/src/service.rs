@@ -26,6 +26,8 @@ const READ_TURN: Duration = Duration::from_secs(1);
 /// The least time between writes, for alerts that change continuously, and that after a failure.
 const WRITE_PAUSE: Duration = Duration::from_millis(100);
 const WRITE_RETRY: Duration = Duration::from_secs(10);
+/// The time between attempts to read windows that the store has failed to return.
+const REFILL_PAUSE: Duration = Duration::from_mins(1);
 
 #[derive(Debug)]
 pub(crate) struct Service {
@@ -181,6 +183,24 @@ impl Service {
         work.await
     }
 
+    /// Reads the windows of a rule. After a failure the rule goes on without them, and this tries again until it
+    /// succeeds or the rule no longer lacks them.
+    async fn fill_windows(&self, request: &peermon_alert::FillWindows) {
+        loop {
+            let filling = evaluate::fill_windows(&self.cx, request, |window, series| {
+                self.with(|alerter, _| alerter.handle_window(&request.rule, window, series));
+            });
+            let result = self.read(panic::catch_async(Box::pin(filling))).await;
+            let is_complete = result.unwrap_or(false);
+            if !self.update(|alerter, moment| {
+                alerter.handle_windows_filled(moment, request, is_complete)
+            }) {
+                return;
+            }
+            tokio::time::sleep(REFILL_PAUSE).await;
+        }
+    }
+
     pub(crate) fn execute(self: &Arc<Self>, outputs: Vec<Output>) {
         for output in outputs {
             self.cx.spawn(Arc::clone(self).perform(output));
@@ -227,19 +247,8 @@ impl Service {
                 tracing::debug!(receiver, ?outcome, "probed a receiver from a minority");
                 self.update(|alerter, moment| alerter.handle_probe(moment, &receiver, outcome));
             }
-            Output::FillWindows(request) => {
-                let filling = evaluate::fill_windows(cx, &request, |window, series| {
-                    self.with(|alerter, _| alerter.handle_window(&request.rule, window, series));
-                });
-                if let Err(error) = self.read(panic::catch_async(Box::pin(filling))).await {
-                    tracing::warn!(%error, "cannot fill the windows of a rule");
-                }
-                self.update(|alerter, _| alerter.handle_windows_filled(&request));
-            }
+            Output::FillWindows(request) => self.fill_windows(&request).await,
             Output::Evaluate(request) => {
-                if request.is_takeover {
-                    tracing::debug!(rule = request.rule.name(), instances = ?request.instances, "replaying a rule");
-                }
                 let reading = evaluate::observe(cx, &request, |window, series| {
                     self.with(|alerter, _| alerter.handle_window(&request.rule, window, series));
                 });

@@ -155,6 +155,8 @@ pub struct ActiveRule {
     was_incomplete: bool,
     /// [`LiveSeries::dropped`] when it last grew, and the time.
     overflow: Option<(u64, Instant)>,
+    /// If the store has failed to return the windows: when they no longer reach into the time that they lack.
+    unread_until: Option<Instant>,
     /// See [`EvaluateRule::irrelevant`].
     irrelevant: BTreeSet<String>,
     /// The last time for which a recording rule had no old values among its inputs.
@@ -212,6 +214,7 @@ impl ActiveRule {
             written: WrittenAlerts::default(),
             was_incomplete: false,
             overflow: None,
+            unread_until: None,
             irrelevant: BTreeSet::new(),
             last_current: None,
             schedule: Schedule::default(),
@@ -316,7 +319,10 @@ impl ActiveRule {
         for (labels, _) in self.tracker.labels().filter(|(_, can_move)| *can_move) {
             self.targets.take(self.rule.target_of(labels), true);
         }
-        if old.when == new.when && old.clear == new.clear && previous.schedule.phase == Phase::Ready
+        if old.when == new.when
+            && old.clear == new.clear
+            && previous.schedule.phase == Phase::Ready
+            && previous.unread_until.is_none()
         {
             self.live = previous.live;
             self.was_incomplete = previous.was_incomplete;
@@ -439,10 +445,21 @@ impl ActiveRule {
         self.schedule.expanded = Some(expanded);
     }
 
-    pub(crate) fn handle_windows_filled(&mut self) {
+    /// Returns whether the windows still lack samples that could not be read.
+    pub(crate) fn handle_windows_filled(&mut self, now: Instant, is_complete: bool) -> bool {
         if self.schedule.phase == Phase::Reading {
             self.schedule.phase = Phase::Ready;
+            self.unread_until = Some(now + self.rule.window());
         }
+        if is_complete {
+            self.unread_until = None;
+            self.schedule.has_new_data = true;
+        }
+        self.lacks_past(now)
+    }
+
+    fn lacks_past(&self, now: Instant) -> bool {
+        self.unread_until.is_some_and(|until| now < until)
     }
 
     pub(crate) fn refill_windows(&mut self) {

@@ -130,15 +130,24 @@ impl ActiveRule {
         let is_incomplete = self.has_overflowed(round.moment.now);
         self.error = is_incomplete.then(|| INCOMPLETE.into());
 
+        let lacks_past = self.lacks_past(round.moment.now);
         let expanded = self.schedule.expanded.take();
         match result {
             Err(error) => self.error = Some(error.to_string()),
             Ok(_) if is_incomplete && rule.is_recording() => {}
-            Ok(observation) if rule.is_recording() => effects
-                .outputs
-                .push(Output::Publish(self.recording(circumstances, observation))),
+            Ok(observation) if rule.is_recording() => {
+                let mut recording = self.recording(circumstances, observation);
+                if lacks_past {
+                    recording.missing = Some([round.moment.name.into()].into());
+                }
+                effects.outputs.push(Output::Publish(recording));
+            }
             // The series that fit must still alert, so that a flood cannot hide a fault.
             Ok(mut observation) => {
+                if lacks_past {
+                    let gap = crate::gaps::Gap::of_node(round.moment.name);
+                    observation.gaps.push(gap);
+                }
                 let holds = &mut observation.when.holds;
                 if let Some(expanded) = expanded {
                     observation.postponed = holds

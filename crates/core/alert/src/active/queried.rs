@@ -215,7 +215,7 @@ impl ActiveRule {
             )
         });
 
-        if result.inputs.is_some() {
+        if result.inputs.as_ref().is_some_and(|one| !one.is_unknown) {
             self.irrelevant.clone_from(&result.unanswered);
         }
         self.irrelevant.retain(|name| {

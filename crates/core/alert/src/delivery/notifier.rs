@@ -558,6 +558,11 @@ impl Notifier {
     }
 
     fn dropped(&self, reason: DropReason) -> Note {
+        tracing::debug!(
+            receiver = self.receiver,
+            ?reason,
+            "dropping an episode without a message"
+        );
         Note::Dropped {
             receiver: receiver_of(&self.receiver).into(),
             reason,

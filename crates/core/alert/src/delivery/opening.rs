@@ -137,6 +137,7 @@ impl Opener {
                     .map(EndReason::from)
             });
             let is_statement = cause.is_some_and(|cause| cause != Cause::MissingData);
+            tracing::debug!(episode = ?open.id, labels = ?alert.labels, ?cause, "the alert of an episode has ended");
             let audible = open.audible(view.now());
             self.update(view, log, open.id, |episode| {
                 if !is_statement && has_lost_sight(view, episode) {
@@ -306,6 +307,7 @@ impl Opener {
                 && followed.is_none_or(|open| open.id != episode.id)
         });
         for id in Vec::from_iter(abandoned.map(|episode| episode.id)) {
+            tracing::debug!(episode = ?id, "no rule of this node has an open episode, which becomes an orphan");
             self.update(view, log, id, |episode| {
                 episode.is_observed = false;
                 if episode.kind == Kind::Target {
@@ -444,6 +446,7 @@ impl Opener {
                 episode.witnesses.clone_from(witnesses);
             }
         }
+        tracing::debug!(episode = ?episode.id, labels = ?episode.alert.labels, kind = ?episode.kind, witnesses = episode.witnesses.len(), "opening an episode");
         let mut open = Open::new(view, &episode);
         open.source = Some(Arc::clone(candidate.firing.alert));
         if !log.open(view.now(), episode) {
@@ -466,6 +469,7 @@ impl Opener {
         };
         let mut episode = old.clone();
         change(&mut episode);
+        debug_assert_eq!(id.origin, view.me(), "only its origin revises an episode");
         if episode != *old {
             episode.version += 1;
             log.update_episode(view.now(), &id, |stored| *stored = episode);

@@ -131,6 +131,7 @@ impl Orphans {
                     && rule.scope() == Scope::Local
                     && result.present.gaps.is_empty()
                 {
+                    tracing::debug!(episode = ?episode.id, ?labels, "an orphan still fires without an evaluator, so this node takes its target");
                     unclaimed.insert(rule.target_of(&labels));
                 }
                 orphan.was_found = true;
@@ -157,6 +158,9 @@ impl Orphans {
                 .iter()
                 .any(|gap| gap.cause == GapCause::Unpolled || now - held_since < HOLD_MAX)
             {
+                if held_since == now {
+                    tracing::debug!(episode = ?episode.id, ?labels, ?gaps, "holding an orphan, because its data is missing");
+                }
                 orphan.held = Some((
                     held_since,
                     gaps::describe(gaps.iter().map(|gap| gap.name.as_str())),
@@ -166,6 +170,7 @@ impl Orphans {
                     .first()
                     .map(|_| Cause::MissingNode)
                     .or(lacks_data.then_some(Cause::MissingData));
+                tracing::debug!(episode = ?episode.id, ?labels, ?cause, ?gaps, "ending an orphan, because a query no longer returns it");
                 orphan.end = Some((request.time, cause));
             }
         }

@@ -106,6 +106,7 @@ fn drop_episode(
         .iter()
         .flat_map(|end| end.owed.difference(&episode.settled))
     {
+        tracing::debug!(episode = ?id, receiver, ?reason, "dropping an episode that is still owed");
         let note = Note::Dropped {
             receiver: receiver_of(receiver).into(),
             reason,

@@ -281,6 +281,15 @@ impl Log {
         };
         let mut episode = old.clone();
         change(&mut episode);
+        debug_assert_eq!(episode.id, old.id, "an episode keeps its ID");
+        debug_assert!(
+            old.is_open() || !episode.is_open(),
+            "an episode that has ended stays ended"
+        );
+        debug_assert!(
+            episode.settled.is_superset(&old.settled),
+            "a settled episode is not owed again"
+        );
         let has_changed = episode != *old;
         if has_changed {
             self.put_episode(now, episode, None);

@@ -86,6 +86,12 @@ impl Tracked {
             let is_unproven = (may_lack_any || gaps.iter().any(|gap| gap.cause != GapCause::Down))
                 && rule.when().query.can_follow_from_missing_data();
             if is_unproven && !self.lifecycle.is_firing() && !element.was_firing {
+                tracing::debug!(
+                    rule = rule.name(),
+                    ?labels,
+                    ?gaps,
+                    "missing data could explain a result, so it starts no alert"
+                );
                 return None;
             }
             if self.lifecycle.state().is_none() && !element.was_firing {
@@ -131,11 +137,22 @@ impl Tracked {
                     .is_none_or(|since| results.time.since(since) < HOLD_MAX)
         });
         if may_wait {
+            if self.held_since.is_none() {
+                tracing::debug!(
+                    rule = rule.name(),
+                    ?labels,
+                    ?gaps,
+                    "holding an alert, because its data is missing"
+                );
+            }
             self.hold(
                 results.time,
                 gaps::describe(gaps.iter().map(|gap| gap.name.as_str())),
             );
             return None;
+        }
+        if self.held_since.is_some() {
+            tracing::debug!(rule = rule.name(), ?labels, ?reading, remaining = ?gaps, "no longer holding an alert");
         }
         if gaps.is_empty() {
             self.end_hold();

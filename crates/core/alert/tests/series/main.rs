@@ -34,6 +34,7 @@ struct Node {
     seconds: u64,
     ids: BTreeMap<SeriesKey, SeriesId>,
     stored: Vec<WindowSeries>,
+    is_store_broken: bool,
 }
 
 impl Node {
@@ -58,6 +59,7 @@ impl Node {
             seconds: 0,
             ids: BTreeMap::new(),
             stored: Vec::new(),
+            is_store_broken: false,
         }
     }
 
@@ -125,7 +127,9 @@ impl Node {
                     self.alerter
                         .handle_window(&request.rule, window, &self.stored);
                 }
-                self.alerter.handle_windows_filled(request);
+                let moment = moment(&self.table, self.seconds);
+                self.alerter
+                    .handle_windows_filled(&moment, request, !self.is_store_broken);
             }
         }
         outputs

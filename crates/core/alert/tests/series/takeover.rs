@@ -39,6 +39,66 @@ fn alert_stays_open_while_its_target_has_no_poller() {
 }
 
 #[test]
+fn window_that_cannot_be_read_is_not_taken_for_an_empty_one() {
+    let rules = "a = { when = 'max_over_time(x[1h]) > 5' }";
+    let run_with = |node: &mut Node, value: f64| {
+        for _ in 0..60 {
+            node.push(HOST, "x", value);
+            for output in node.run(2) {
+                if let Output::Evaluate(request) = output {
+                    let unanswered = node.is_store_broken.then(|| "n1".into());
+                    let result = RuleResult {
+                        unanswered: unanswered.into_iter().collect(),
+                        inputs: Some(Inputs::default()),
+                        ..RuleResult::default()
+                    };
+                    node.answer(&request, result);
+                }
+            }
+        }
+    };
+    for is_store_broken in [false, true] {
+        let mut node = Node::with_rules(rules);
+        run_with(&mut node, 9.0);
+        assert_eq!(node.firing().len(), 1);
+
+        // A working store has nothing either, so only a broken one leaves room for doubt.
+        node.restart(rules, 10);
+        node.is_store_broken = is_store_broken;
+        run_with(&mut node, 1.0);
+        assert_eq!(node.firing().len(), usize::from(is_store_broken));
+    }
+}
+
+#[test]
+fn failed_search_for_gaps_is_not_taken_for_a_complete_result() {
+    for is_unknown in [false, true] {
+        let mut node = Node::with_rules("a = { when = 'sum(x{job=\"app\"}) > 0' }");
+        let request = node.next_query();
+        node.answer(&request, one_result());
+        node.step();
+
+        node.add_member("n2");
+        node.table.nodes[1].state = peermon_model::MemberState::Down;
+        node.table.nodes[1].in_state = Duration::from_mins(2);
+        for _ in 0..3 {
+            let request = node.next_query();
+            let result = RuleResult {
+                unanswered: ["n2".into()].into(),
+                inputs: Some(Inputs {
+                    is_unknown,
+                    ..Inputs::default()
+                }),
+                ..RuleResult::default()
+            };
+            node.answer(&request, result);
+        }
+        node.step();
+        assert_eq!(node.firing().len(), usize::from(is_unknown));
+    }
+}
+
+#[test]
 fn restored_absent_alert_is_resolved_as_soon_as_there_is_data() {
     let rules = "a = { when = 'absent(x)' }";
     let mut node = Node::with_rules(rules);

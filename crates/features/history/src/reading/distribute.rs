@@ -512,6 +512,9 @@ impl Distribution<'_> {
     }
 
     async fn evaluate(&mut self, assignments: BTreeMap<NodeId, Assignment>) -> Result<(), Error> {
+        for (node, assignment) in &assignments {
+            tracing::debug!(%node, instances = ?assignment.instances, assignment.is_recorder, holders = ?assignment.holders, "chose the evaluator for a part of a query");
+        }
         let me = self.scope.table.me;
         let is_local = !assignments.is_empty() && assignments.keys().all(|node| *node == me);
         let share = if is_local { 1.0 } else { EVALUATION_SHARE };

@@ -211,8 +211,14 @@ impl Runs {
         }
         let times = |data: &TieredSeries| data.buckets().map(|(_, b)| b.time).collect();
         let polls = recordings.iter().map(|(id, data)| (*id, times(data)));
+        let runs = chosen.into_runs(recordings);
+        tracing::trace!(
+            ?runs,
+            interval,
+            "chose among the pollers of a target, preferring successful polls"
+        );
         Runs {
-            runs: chosen.into_runs(recordings),
+            runs,
             polls: polls.collect(),
             interval,
         }

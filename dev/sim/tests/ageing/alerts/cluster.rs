@@ -247,7 +247,9 @@ impl Cluster {
                 });
             }
             Output::FillWindows(request) => {
-                self.hosts[index].alerter.handle_windows_filled(&request);
+                self.with(index, |alerter, moment| {
+                    alerter.handle_windows_filled(moment, &request, true);
+                });
             }
             Output::Record(_) | Output::Note(..) => {}
             Output::Publish(_) => {}
