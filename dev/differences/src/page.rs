@@ -8,7 +8,7 @@ const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/differences.
 const INTRODUCTION: &str = "\
 # Differences from Prometheus and Alertmanager
 
-A peermon cluster is meant to behave like one Prometheus and one Alertmanager that never fail. This page
+With one failure at a time, a peermon cluster is meant to behave like one Prometheus and one Alertmanager. This page
 lists where it differs on purpose. Any other difference is a bug, and `dev/differences/known.toml` lists
 the known ones. `make reference` generates this page from that file.
 
