@@ -224,6 +224,8 @@ impl Catalogues {
                 && kept.is_valid(version)
             {
                 consulted.insert(node, kept.catalogue.clone());
+            } else if failed.contains_key(&node) {
+                consulted.insert(node, None);
             } else {
                 requests.push(async move {
                     (

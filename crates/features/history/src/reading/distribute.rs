@@ -52,7 +52,7 @@ pub(super) async fn distribute(
         places: Places::default(),
         holders: BTreeMap::new(),
         with_series: BTreeSet::new(),
-        failed: BTreeMap::new(),
+        failed: scope.evaluator.silent.list(&scope.cx, &scope.table),
         done: HashSet::new(),
         task: task.clone(),
         scope,
@@ -621,6 +621,10 @@ impl Distribution<'_> {
 
     /// Completes the list of the nodes that did not answer.
     fn finish(mut self) -> Combination {
+        for node in self.failed.keys() {
+            self.scope.evaluator.silent.watch(&self.scope.cx, *node);
+        }
+
         let mut missing = self.missing();
         missing.retain_mut(|entry| self.explain(entry));
 

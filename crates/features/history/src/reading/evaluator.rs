@@ -2,6 +2,7 @@
 
 use super::catalogues::Catalogues;
 use super::shared::SharedResults;
+use super::silent::SilentPeers;
 use crate::recording::holdings::Held;
 use crate::recording::recorder::PresentSince;
 use crate::recording::renames::first_heartbeat;
@@ -37,6 +38,7 @@ pub(super) struct Evaluator {
     pub(super) held: Held,
     pub(super) catalogues: Catalogues,
     pub(super) results: SharedResults,
+    pub(super) silent: SilentPeers,
     pub(super) present_since: PresentSince,
     pub(super) evaluations: Slots,
     pub(super) scans: Slots,
@@ -61,6 +63,7 @@ impl Evaluator {
             held: held.clone(),
             catalogues: Catalogues::default(),
             results: SharedResults::default(),
+            silent: SilentPeers::default(),
             present_since,
             scans: Slots::new(SCANS_MAX, SCANS_PER_CALLER_MAX),
             relays: Slots::new(RELAYS_MAX, RELAYS_PER_PEER_MAX),

@@ -31,6 +31,7 @@ pub(crate) mod scope;
 pub(crate) mod select;
 mod series;
 mod shared;
+mod silent;
 mod task;
 pub(crate) mod window;
 
