@@ -57,8 +57,8 @@ pub enum ReceiverReach {
     Wanted,
     /// One has answered.
     Answered,
-    /// This node has no such receiver.
-    NoneRemote,
+    /// The receivers cannot tell: none is on another machine, or the answer may be from a proxy on this one.
+    Inconclusive,
 }
 
 /// A feature's handle to the daemon. Clones refer to the same daemon.

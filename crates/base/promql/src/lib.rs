@@ -52,7 +52,7 @@ pub use grid::{Grid, Millis, STEPS_MAX};
 pub use memory::MemoryStorage;
 pub use plan::{Combine, Combiner, Part, Partial, Plan};
 pub use print::format_duration;
-pub use query::Query;
+pub use query::{Missing, Query};
 pub use storage::{
     Detail, LOOKBACK, LOOKBACK_MAX, Read, Rollup, Sample, Storage, StoredSeries, Visitor,
     matches_series, series_labels,

@@ -29,6 +29,29 @@ pub struct Query {
     pub(crate) expr: Arc<Expr>,
 }
 
+/// What the input of a query lacks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Missing {
+    /// Whole series.
+    Series,
+    /// Those, or a part of their windows.
+    Samples,
+    /// Series from which a recording rule has computed the selected ones, whose values can then be too small.
+    RecordedTerms,
+}
+
+/// The functions whose result can be smaller if a window lacks samples.
+const SHRINKING_FUNCTIONS: [&str; 8] = [
+    "changes",
+    "count_over_time",
+    "delta",
+    "increase",
+    "max_over_time",
+    "rate",
+    "resets",
+    "sum_over_time",
+];
+
 impl Query {
     /// Parses a query. Valid PromQL keeps its meaning. Other text may use:
     ///
@@ -186,17 +209,32 @@ impl Query {
         matches!(&*self.expr, Expr::Call(function, _) if is_absent(function.name))
     }
 
-    /// Returns whether missing series can be the reason for a result: the query uses `absent` or
-    /// `unless`, or tests whether an aggregate is small.
-    pub fn can_follow_from_missing_data(&self) -> bool {
-        let aggregates = |expr: &Expr| expr.any(&|part| matches!(part, Expr::Aggregate(_)));
+    /// Returns whether `missing` data can be the reason for a result: the query uses `absent` or `unless`, or
+    /// tests whether something is small that shrinks without that data, as `sum(up) < 3` does.
+    pub fn can_follow_from(&self, missing: Missing) -> bool {
+        let calls = |expr: &Expr, names: &[&str]| {
+            missing == Missing::Samples
+                && matches!(expr, Expr::Call(function, _) if names.contains(&function.name))
+        };
+        let shrinks = |expr: &Expr| {
+            expr.any(&|part| match part {
+                Expr::Aggregate(_) => true,
+                Expr::Instant(_) | Expr::Range(..) => missing == Missing::RecordedTerms,
+                _ => calls(part, &SHRINKING_FUNCTIONS),
+            })
+        };
+        let grows = |expr: &Expr| expr.any(&|part| calls(part, &["min_over_time"]));
         self.expr.any(&|expr| match expr {
             Expr::Call(function, _) => matches!(function.name, "absent" | "absent_over_time"),
             Expr::Binary(binary) => match binary.operator {
                 Operator::Unless => true,
-                Operator::Less | Operator::LessOrEqual => aggregates(&binary.left),
-                Operator::Greater | Operator::GreaterOrEqual => aggregates(&binary.right),
-                Operator::Equal | Operator::NotEqual => aggregates(expr),
+                Operator::Less | Operator::LessOrEqual => {
+                    shrinks(&binary.left) || grows(&binary.right)
+                }
+                Operator::Greater | Operator::GreaterOrEqual => {
+                    shrinks(&binary.right) || grows(&binary.left)
+                }
+                Operator::Equal | Operator::NotEqual => shrinks(expr) || grows(expr),
                 _ => false,
             },
             _ => false,

@@ -411,7 +411,10 @@ impl Alerter {
         self.act(moment, &mut outputs);
 
         let view = self.circumstances.view(moment);
-        let is_ready = view.uptime >= WARM_UP && !self.circumstances.clock.is_catching_up();
+        // Like a starting node, one that wakes up must first learn what the others have sent.
+        let is_ready = view.uptime >= WARM_UP
+            && !self.rules.is_paused(moment.now)
+            && !self.circumstances.clock.is_catching_up();
         self.delivery
             .step(&view, &self.rules, is_ready, &mut outputs);
         self.advertise(moment, &mut outputs);

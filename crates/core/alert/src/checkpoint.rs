@@ -12,6 +12,7 @@ use crate::query::RuleResult;
 use peermon_api::query::ResultSeries;
 use peermon_model::names::NAME_LABEL;
 use peermon_model::{LabelSet, Labels, Timestamp};
+use peermon_promql::Missing;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -48,7 +49,7 @@ impl<'a> Checkpoint<'a> {
             .rule
             .when()
             .query
-            .can_follow_from_missing_data()
+            .can_follow_from(Missing::Series)
         {
             true => circumstances.moment.wall,
             false => changed,
@@ -81,6 +82,15 @@ impl<'a> Checkpoint<'a> {
         }
         let step = self.step;
         observation.when.holds.retain(|element| {
+            // Such a result is there at every step, so it does not show that an alert began a step before its record.
+            let is_explained =
+                |gap: &Gap| gap.affects(&element.labels) && gap.can_explain(circumstances.rule);
+            if self.gaps.iter().any(is_explained) {
+                return self
+                    .find(circumstances, element)
+                    .iter()
+                    .any(|series| has(series, time));
+            }
             let is_trusted = time >= self.trusted_from && !self.lacks_past(&element.labels);
             is_trusted || is_recorded(self.find(circumstances, element), time, step)
         });

@@ -16,6 +16,7 @@ static NO_PLACEMENT: Placement = Placement {
     movable_sources: BTreeSet::new(),
     unpolled: BTreeSet::new(),
     taken: BTreeSet::new(),
+    is_cut_off: false,
 };
 
 /// The circumstances of an evaluation.
@@ -50,6 +51,8 @@ pub struct Placement {
     pub unpolled: BTreeSet<(String, String)>,
     /// The same for the targets that have moved to this node. Their first samples can be an interval away.
     pub taken: BTreeSet<(String, String)>,
+    /// Whether this node may have lost its network. Other nodes may then be polling the unpolled targets.
+    pub is_cut_off: bool,
 }
 
 /// The positions of the members in one table, in order of name. It is sorted when it is first needed.

@@ -6,9 +6,11 @@ use crate::circumstances::Circumstances;
 use crate::clock::TOLERANCE;
 use crate::moment::is_live;
 use crate::query::EvaluateRule;
+use crate::rule::CompiledRule;
 use peermon_api::query::ResultSeries;
 use peermon_model::names::{INSTANCE, JOB, NO_INSTANCE, NODE_JOB};
 use peermon_model::{LabelSet, NodeEntry, Selector, Timestamp};
+use peermon_promql::Missing;
 use peermon_targets::Holdings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,8 +32,10 @@ pub struct Gap {
     pub(crate) has_last_values: bool,
     /// Whether the series continue, and lack only their past.
     pub(crate) is_in_window: bool,
-    /// Whether a selector gives the results that it affects nothing but values that others may know to be outdated.
+    /// Whether the results that it affects prove nothing, because other nodes may know them to be outdated.
     pub(crate) is_only_input: bool,
+    /// Whether a recording rule lacked it, whose results this rule reads.
+    is_in_record: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,6 +87,26 @@ impl Gap {
             .all(|(name, own)| labels.get(name).is_none_or(|value| value == own))
     }
 
+    /// Returns whether `rule` can have a result only because of this gap.
+    pub(crate) fn can_explain(&self, rule: &CompiledRule) -> bool {
+        let query = &rule.when().query;
+        match self.cause {
+            _ if self.is_in_record => query.can_follow_from(Missing::RecordedTerms),
+            // Series that have ended are missing in Prometheus too, and `sum(up) < 3` is meant to report that.
+            GapCause::Down if !self.is_in_window || rule.window().is_zero() => false,
+            _ => query.can_follow_from(Missing::Samples),
+        }
+    }
+
+    /// Returns what a gap of a recording rule is to the rules that read its results, unless Prometheus would have it too.
+    pub(crate) fn for_readers(&self) -> Option<Gap> {
+        (self.cause != GapCause::Down).then(|| Gap {
+            is_in_record: true,
+            is_only_input: false,
+            ..self.clone()
+        })
+    }
+
     pub(crate) fn is_about(&self, instance: &str) -> bool {
         self.labels.get(INSTANCE).is_none_or(|own| own == instance)
     }
@@ -104,6 +128,7 @@ impl Gap {
             has_last_values: false,
             is_in_window: false,
             is_only_input: false,
+            is_in_record: false,
         }
     }
 }
@@ -148,6 +173,7 @@ pub(crate) fn find(
             inputs: series.filter_map(Input::new).collect(),
         };
         gaps.extend(search.unpolled());
+        gaps.extend(search.unrecorded());
         for node in &nodes {
             if inputs.is_unknown {
                 let name = node.record.name.as_str();
@@ -211,10 +237,23 @@ impl Search<'_> {
             .iter()
             .filter(|(instance, job)| self.may_select(instance, job));
         selected.map(move |(instance, job)| Gap {
-            is_only_input: is_only_input
-                && present().any(|input| input.instance == instance && input.job == job),
+            is_only_input: self.circumstances.placement.is_cut_off
+                || (is_only_input
+                    && present().any(|input| input.instance == instance && input.job == job)),
             ..Gap::new(instance, instance, job, GapCause::Unpolled)
         })
+    }
+
+    /// A recorded aggregate has no instance, so any unpolled target can be the reason why it has no value.
+    fn unrecorded(&self) -> Option<Gap> {
+        let (instance, _) = self.circumstances.placement.unpolled.first()?;
+        let is_wanted =
+            self.request.reads_records && self.request.instances.as_ref()?.contains(NO_INSTANCE);
+        let has_value = self
+            .inputs
+            .iter()
+            .any(|input| input.instance == NO_INSTANCE && self.is_current(input));
+        (is_wanted && !has_value).then(|| Gap::new(instance, NO_INSTANCE, "", GapCause::Unpolled))
     }
 
     /// Returns whether the last sample is as recent as it would be without a failure. Prometheus advises windows of
@@ -226,21 +265,42 @@ impl Search<'_> {
     }
 
     /// A running node keeps its targets, and nobody else has their latest samples.
-    fn of_running(&self, node: &NodeEntry) -> Option<Gap> {
+    fn of_running(&self, node: &NodeEntry) -> Vec<Gap> {
         let name = node.record.name.as_str();
+        let gap = |instance: &str| Gap::new(name, instance, "", GapCause::Unanswered);
+        let has_own = self.may_select(name, NODE_JOB)
+            || self.inputs.iter().any(|input| input.instance == name);
+        let mut gaps = Vec::from_iter(has_own.then(|| gap(name)));
+
         let held = Holdings::since(node, self.request.time);
         let is_member_only = self.selector.required_value(JOB) == Some(NODE_JOB)
             || (!self.inputs.is_empty() && self.inputs.iter().all(|input| input.job == NODE_JOB));
-        let has_targets = match &self.request.instances {
-            Some(names) => names.iter().any(|name| held.may_contain(name)),
-            None => !held.is_empty(),
-        };
-        if has_targets && !is_member_only {
-            return Some(Gap::of_node(name));
+        if is_member_only || held.is_empty() {
+            return gaps;
         }
-        let has_own = self.may_select(name, NODE_JOB)
-            || self.inputs.iter().any(|input| input.instance == name);
-        has_own.then(|| Gap::new(name, name, "", GapCause::Unanswered))
+        let Some(instances) = &self.request.instances else {
+            return vec![Gap::of_node(name)];
+        };
+        let hidden = instances
+            .iter()
+            .filter(|instance| held.may_contain(instance) && !self.is_recorded_elsewhere(instance));
+        gaps.extend(hidden.map(|instance| gap(instance)));
+        gaps
+    }
+
+    /// Returns whether the nodes that have answered record the selected series of `instance`. The holdings of another
+    /// can still list it, for other metrics or by chance.
+    fn is_recorded_elsewhere(&self, instance: &str) -> bool {
+        // An orphan can be about another job of that instance, whose series are all on the silent node.
+        if !self.request.episodes.is_empty() && self.circumstances.rule.is_per_job() {
+            return false;
+        }
+        let mut inputs = self
+            .inputs
+            .iter()
+            .filter(|input| input.instance == instance)
+            .peekable();
+        inputs.peek().is_some() && inputs.all(|input| self.is_current(input))
     }
 
     /// Finds the series that a node had until it `stopped`, and that no other has continued or ended.
@@ -268,14 +328,14 @@ impl Search<'_> {
         {
             gaps.extend(
                 self.of_running(node)
+                    .into_iter()
                     .filter(|gap| gap.labels.get(INSTANCE).is_none()),
             );
         }
         if !has_copy && self.request.time.since(stopped) < LOOKBACK {
             let named = self.request.instances.iter().flatten();
             let unscraped = named.filter(|instance| {
-                *instance != NO_INSTANCE
-                    && held.may_contain(instance)
+                held.may_contain(instance)
                     && inputs.polls.get(*instance) < Some(&stopped)
                     && !self
                         .inputs

@@ -110,14 +110,17 @@ impl EvaluateRule {
     /// Returns the times at which [`Inputs`] must be read to tell whether `result` is complete, if
     /// that is in doubt and can matter.
     pub fn input_steps(&self, table: &Snapshot, result: &RuleResult) -> Option<Steps> {
-        if !self.is_active && result.present.when.holds.is_empty() && !self.rule.is_recording() {
-            return None;
-        }
         let names = &result.unanswered - &self.irrelevant;
         let nodes = table
             .nodes
             .iter()
             .filter(|node| names.contains(node.record.name.as_str()));
+        // A node that runs keeps its targets, so even a rule without results must say that it cannot see them.
+        let is_quiet =
+            !self.is_active && result.present.when.holds.is_empty() && !self.rule.is_recording();
+        if is_quiet && !nodes.clone().any(crate::moment::is_live) {
+            return None;
+        }
         let longest = nodes
             .filter_map(gaps::absence)
             .chain(self.has_unpolled.then_some(gaps::HOLD_MAX))

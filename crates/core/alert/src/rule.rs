@@ -29,7 +29,7 @@ pub(crate) const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const RESERVED_PREFIX: &str = "peermon_";
 
 /// The metrics that say whether a target answers.
-pub(crate) const REACHABILITY: [&str; 4] = [UP, "source.up", "source_up", "probe_success"];
+const REACHABILITY: [&str; 4] = [UP, "source.up", "source_up", "probe_success"];
 
 /// Where a rule is evaluated.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

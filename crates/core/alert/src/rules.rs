@@ -8,7 +8,7 @@ use crate::dependence::{self, Dependence};
 use crate::describe::{Cause, Transition};
 use crate::moment::{Moment, is_live};
 use crate::query::{EvaluateRule, RuleResult};
-use crate::rule::{CompiledRule, REACHABILITY, Scope};
+use crate::rule::{CompiledRule, Scope};
 use crate::sharing::Sharing;
 use crate::summary::Summary;
 use crate::template;
@@ -77,7 +77,6 @@ pub(crate) struct Rules {
 struct Route {
     series: Arc<Series>,
     latest: Timestamp,
-    value: f64,
     /// The indices of the rules that select the series, or `None` after the rules changed.
     readers: Option<Box<[usize]>>,
 }
@@ -234,23 +233,6 @@ impl Rules {
         since.map_or(node.in_state, |since| node.in_state.max(now - *since))
     }
 
-    /// Returns when each instance was last polled and whether it was down, as far as rules read that. Of several
-    /// targets with one instance, the earliest time and any failure count.
-    pub(crate) fn last_polls(&self) -> BTreeMap<&str, (Timestamp, bool)> {
-        let mut polls = BTreeMap::new();
-        for route in self.routes.values() {
-            let key = &route.series.key;
-            if REACHABILITY.contains(&key.metric.as_str()) {
-                let (time, is_down) = polls
-                    .entry(key.target.as_str())
-                    .or_insert((route.latest, false));
-                *time = route.latest.min(*time);
-                *is_down |= route.value == 0.0;
-            }
-        }
-        polls
-    }
-
     pub(crate) fn handle_clock_step(&mut self, step: ClockStep) {
         for (_, tracker) in self.rules.iter_mut().map(ActiveRule::parts) {
             tracker.handle_clock_step(step);
@@ -292,7 +274,6 @@ impl Rules {
         let route = self.routes.entry(point.series.id).or_insert_with(|| Route {
             series: Arc::clone(&point.series),
             latest: point.time,
-            value: point.value,
             readers: None,
         });
         // A consumer that starts from the latest samples can then receive older, queued ones.
@@ -300,7 +281,6 @@ impl Rules {
             return false;
         }
         route.latest = point.time;
-        route.value = point.value;
 
         if let Some(readers) = &route.readers {
             for index in readers {
@@ -421,7 +401,17 @@ impl Rules {
             duty,
             trusts_past: uptime < STARTING && !self.was_isolated && isolated_from.is_empty(),
             isolated_from,
+            incomplete_records: self
+                .rules
+                .iter()
+                .filter_map(ActiveRule::incomplete_record)
+                .collect(),
         }
+    }
+
+    /// Returns whether the node has only just resumed.
+    pub(crate) fn is_paused(&self, now: Instant) -> bool {
+        now < self.paused_until
     }
 
     /// Evaluates the rules that are due.
@@ -432,7 +422,7 @@ impl Rules {
         let round = self.round(moment, uptime);
         self.was_isolated |= !round.isolated_from.is_empty();
         self.push_isolation(moment, !round.isolated_from.is_empty());
-        if moment.now >= self.paused_until && !self.is_away {
+        if !self.is_paused(moment.now) && !self.is_away {
             for rule in &mut self.rules {
                 rule.step(&round, &mut self.sharing, &mut self.effects);
             }

@@ -166,6 +166,7 @@ impl Driver {
                 taken: self.taken.borrow_and_update().clone(),
                 movable_sources: self.movable.borrow_and_update().clone(),
                 unpolled: self.unpolled.borrow_and_update().clone(),
+                is_cut_off: crate::reach::is_asked(*self.service.cx.receiver_reach.borrow()),
             };
             tracing::debug!(
                 taken = placement.taken.len(),

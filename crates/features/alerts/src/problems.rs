@@ -88,7 +88,12 @@ impl Faults {
     pub(crate) fn report(&mut self, cx: &Context, alerter: &Alerter, moment: &Moment<'_>) {
         let statuses = alerter.receivers(moment);
         let mut problems = BTreeMap::<String, Vec<String>>::new();
-        for (index, (rule, error)) in alerter.rule_errors().into_iter().enumerate() {
+        let mut errors = alerter.rule_errors();
+        problems.insert(
+            "alerts.rules.incomplete".into(),
+            Vec::from_iter(take_incomplete(alerter, &mut errors)),
+        );
+        for (index, (rule, error)) in errors.into_iter().enumerate() {
             let component = match index {
                 ..RULES_MAX => format!("alerts.rule.{rule}"),
                 _ => "alerts.rules".into(),
@@ -117,6 +122,29 @@ impl Faults {
             cx.set_problem(&component, Some(texts.join("; ")));
         }
     }
+}
+
+/// Removes from `errors` the rules that lack only the series of nodes that do not answer, and returns one text for
+/// all of them, because they have one cause.
+fn take_incomplete(alerter: &Alerter, errors: &mut BTreeMap<String, String>) -> Option<String> {
+    let mut rules = Vec::new();
+    let mut nodes = BTreeSet::new();
+    for active in alerter.rules() {
+        if let Some(silent) = active.silent_nodes() {
+            errors.remove(active.rule().name());
+            rules.push(active.rule().name());
+            nodes.extend(silent.iter().map(String::as_str));
+        }
+    }
+    let subject = match rules[..] {
+        [] => return None,
+        [only] => format!("the rule {only} lacks"),
+        [first, ..] => format!("{} rules, such as {first}, lack", rules.len()),
+    };
+    let nodes = peermon_expr::nodeset::fold(nodes).text;
+    Some(format!(
+        "{subject} the series of {nodes}, which did not answer or has no history; `peermon status --doctor` tests the connections"
+    ))
 }
 
 impl ReceiverFaults {

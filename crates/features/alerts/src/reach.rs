@@ -25,14 +25,18 @@ pub(crate) fn register(cx: &Context) {
     cx.supervise("receiver probes", cx, answer_sources);
 }
 
+/// Returns whether the sources doubt this node's network.
+pub(crate) fn is_asked(reach: ReceiverReach) -> bool {
+    matches!(reach, ReceiverReach::Wanted | ReceiverReach::Inconclusive)
+}
+
 /// Probes the receivers for as long as the sources want to know whether this node is cut off.
 async fn answer_sources(cx: Context) {
-    let is_wanted = |reach: &ReceiverReach| *reach == ReceiverReach::Wanted;
     let mut question = cx.receiver_reach.subscribe();
-    while question.wait_for(is_wanted).await.is_ok() {
+    while question.wait_for(|reach| is_asked(*reach)).await.is_ok() {
         // A starting node asks too, until it has heard from the others.
         sleep(PROBE_PAUSE).await;
-        if !is_wanted(&question.borrow_and_update()) {
+        if !is_asked(*question.borrow_and_update()) {
             continue;
         }
         let answer = probe_remote_receivers(&cx).await;
@@ -59,17 +63,17 @@ async fn probe_remote_receivers(cx: &Context) -> ReceiverReach {
             && !hosts.iter().any(|host| peermon_outbound::is_loopback(host))
     });
     if receivers.is_empty() {
-        return ReceiverReach::NoneRemote;
+        return ReceiverReach::Inconclusive;
     }
+    let mut reach = ReceiverReach::Wanted;
     for name in receivers.into_keys() {
-        if matches!(
-            Box::pin(delivery::probe(cx, &name)).await,
-            SendOutcome::Accepted
-        ) {
-            return ReceiverReach::Answered;
+        match Box::pin(delivery::probe(cx, &name)).await {
+            SendOutcome::Accepted => return ReceiverReach::Answered,
+            SendOutcome::Unreachable => {}
+            _ => reach = ReceiverReach::Inconclusive,
         }
     }
-    ReceiverReach::Wanted
+    reach
 }
 
 async fn check(

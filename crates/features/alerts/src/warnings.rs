@@ -28,7 +28,11 @@ pub(crate) async fn of_request(cx: &Context, request: &ApplyAlerts) -> Vec<Strin
     }
 
     let mut rules = settings::rules_after(cx, request);
-    rules.insert(UNREACHABLE.into(), AlertRule::default());
+    let unreachable = AlertRule {
+        severity: peermon_api::AlertSeverity::Critical,
+        ..AlertRule::default()
+    };
+    rules.insert(UNREACHABLE.into(), unreachable);
     rules.retain(|_, rule| rule.enabled && rule.record.is_none());
 
     let routing = request

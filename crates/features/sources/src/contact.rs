@@ -1,9 +1,10 @@
 //! Decides whether a poll that got no answer says something about its target, or only about this node.
 //!
 //! An unplugged node takes over all targets, and reaches none. If it recorded that, it would end the alerts that the
-//! other nodes still see, and raise false ones. So a poll without an answer is a *reading* only if something else has
-//! answered: the other nodes, another machine's target, or a receiver. Otherwise the poll is *withheld*, and its target
-//! counts as unpolled, which holds the target's alerts.
+//! other nodes still see, and raise false ones. So would the nodes of a rack that has lost its uplink. A poll
+//! without an answer is therefore a *reading* only if this node reaches most members or a receiver, or if the target has
+//! answered since the members were lost. Otherwise the poll is *withheld*, and its target counts as unpolled, which
+//! holds the target's alerts.
 
 use parking_lot::Mutex;
 use peermon_model::{MemberState, NodeEntry, Snapshot};
@@ -16,6 +17,8 @@ use tokio::time::{Instant, sleep};
 const DETECTION_PERIODS: u32 = 4;
 /// How long a failed poll waits for other evidence, besides the time for that detection.
 const WAIT_MAX: Duration = Duration::from_secs(10);
+/// Members that are lost within this time of each other were probably lost for the same reason.
+const SAME_CAUSE: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The instance and job of each of some targets.
@@ -41,6 +44,8 @@ pub(crate) struct Contact(Mutex<State>);
 #[derive(Default)]
 struct State {
     standing: Standing,
+    /// The number of other members that were alive at the last update.
+    alive: usize,
     /// When a target on another machine last answered.
     answered: Option<Instant>,
     /// Whether this node polls a target that is [`Location::Outside`].
@@ -61,43 +66,45 @@ enum Standing {
     /// It sees most members.
     #[default]
     Connected,
-    /// It has lost at least half of the members, and nothing has answered since.
-    Doubtful,
+    /// It has lost at least half of the members, and no receiver has answered since.
+    Doubtful { since: Instant },
     /// It has lost them, but its network works.
     Confirmed,
 }
 
 impl Contact {
-    /// Returns whether this node may be cut off. A poll that begins then and gets no answer is withheld.
-    pub(crate) fn is_doubtful(&self, cx: &Context) -> bool {
-        self.update(cx) == Standing::Doubtful
+    /// Returns whether this node may be cut off from a target that last `answered` at the given time. A poll that
+    /// begins then and gets no answer is withheld.
+    pub(crate) fn is_doubtful(&self, cx: &Context, answered: Option<Instant>) -> bool {
+        matches!(self.update(cx), Standing::Doubtful { since } if answered < Some(since))
     }
 
     /// Takes the news that a target has answered.
-    pub(crate) fn handle_answer(&self, cx: &Context, location: Location) {
+    pub(crate) fn handle_answer(&self, location: Location) {
         if matches!(location, Location::Member | Location::Outside) {
-            let mut state = self.0.lock();
-            state.answered = Some(Instant::now());
-            if state.standing == Standing::Doubtful {
-                state.change(cx, Standing::Confirmed, "a target has answered");
-            }
+            self.0.lock().answered = Some(Instant::now());
         }
     }
 
     /// Waits until it is known whether a poll that began at `start`, and has just ended without an answer, is a
     /// reading. That takes a few seconds, because gossip notices a pulled cable later than a poll can.
-    pub(crate) async fn confirm(&self, cx: &Context, start: Instant) -> bool {
+    pub(crate) async fn confirm(
+        &self,
+        cx: &Context,
+        start: Instant,
+        answered: Option<Instant>,
+    ) -> bool {
         let failed = Instant::now();
         loop {
             let standing = self.update(cx);
-            if standing == Standing::Confirmed || self.0.lock().answered > Some(failed) {
+            if matches!(standing, Standing::Doubtful { since } if answered >= Some(since)) {
                 return true;
             }
 
             let table = cx.host.table();
             let period = table.node(&table.me).map(|me| me.period);
             let detection = period.unwrap_or_default() * DETECTION_PERIODS;
-            if standing == Standing::Connected {
+            if !matches!(standing, Standing::Doubtful { .. }) {
                 let mut peers = others(&table)
                     .filter(|node| node.state.is_live())
                     .peekable();
@@ -167,25 +174,41 @@ impl Contact {
 
     /// Follows the table and the receivers.
     fn update(&self, cx: &Context) -> Standing {
-        let has_lost_half = has_lost_half(&cx.host.table());
+        let table = cx.host.table();
         let receivers = *cx.receiver_reach.borrow();
         let mut state = self.0.lock();
-        match (state.standing, has_lost_half, receivers) {
+        let alive = others(&table)
+            .filter(|node| node.state == MemberState::Alive)
+            .count();
+        let has_lost_more = alive < std::mem::replace(&mut state.alive, alive);
+        match (state.standing, has_lost_half(&table), receivers) {
             (Standing::Connected, true, _) => {
-                state.change(cx, Standing::Doubtful, "half of the members are lost");
+                let since = Instant::now();
+                state.change(
+                    cx,
+                    Standing::Doubtful { since },
+                    "half of the members are lost",
+                );
             }
-            (Standing::Doubtful | Standing::Confirmed, false, _) => {
-                state.change(cx, Standing::Connected, "most members are back");
+            (Standing::Confirmed, true, _) if has_lost_more => {
+                let since = Instant::now();
+                state.change(cx, Standing::Doubtful { since }, "another member is lost");
+            }
+            (Standing::Doubtful { .. } | Standing::Confirmed, false, _) => {
                 let mut withheld = std::mem::take(&mut state.withheld);
                 state.regained.append(&mut withheld);
-                state.publish(cx);
+                state.change(cx, Standing::Connected, "most members are back");
             }
-            (Standing::Doubtful, true, ReceiverReach::Answered) => {
+            (Standing::Doubtful { .. }, true, ReceiverReach::Answered) => {
                 state.change(cx, Standing::Confirmed, "a receiver has answered");
             }
-            // Of two machines that monitor only each other, one must report the other's exporter.
-            (Standing::Doubtful, true, ReceiverReach::NoneRemote) if !state.has_outside_targets => {
-                state.change(cx, Standing::Confirmed, "there is nothing else to ask");
+            (Standing::Doubtful { since }, true, ReceiverReach::Inconclusive) => {
+                if state.answered >= Some(since) {
+                    state.change(cx, Standing::Confirmed, "a target has answered");
+                } else if !state.has_outside_targets && lost_last(&table).count() < 2 {
+                    // Of two machines that monitor only each other, one must report the other's exporter.
+                    state.change(cx, Standing::Confirmed, "there is nothing else to ask");
+                }
             }
             _ => {}
         }
@@ -202,9 +225,10 @@ impl State {
         );
         self.standing = standing;
         cx.receiver_reach.send_replace(match standing {
-            Standing::Doubtful => ReceiverReach::Wanted,
+            Standing::Doubtful { .. } => ReceiverReach::Wanted,
             Standing::Connected | Standing::Confirmed => ReceiverReach::Unwanted,
         });
+        self.publish(cx);
     }
 
     fn publish(&self, cx: &Context) {
@@ -216,13 +240,21 @@ impl State {
 }
 
 /// Returns whether this node misses at least as many members as it sees, counting itself. Workstations that have
-/// vanished count only if no other member is left, because they are usually asleep.
+/// vanished count only if they were among the last to go, because the others are probably asleep.
 fn has_lost_half(table: &Snapshot) -> bool {
     use MemberState::{Alive, Down, Stale, Suspect};
     let alive = others(table).filter(|node| node.state == Alive).count();
     let missing = others(table).filter(|node| matches!(node.state, Suspect | Down | Stale));
-    let has_vanished = |node: &NodeEntry| node.is_off() && !node.record.left;
-    missing.count() > alive || (alive == 0 && others(table).any(has_vanished))
+    let vanished = lost_last(table).filter(|node| node.is_off());
+    missing.count() + vanished.count() > alive
+}
+
+/// Returns the last member that this node has lost without notice, and those that went together with it.
+fn lost_last(table: &Snapshot) -> impl Iterator<Item = &NodeEntry> {
+    let lost =
+        || others(table).filter(|node| node.state != MemberState::Alive && !node.record.left);
+    let latest = lost().map(|node| node.in_state).min().unwrap_or_default();
+    lost().filter(move |node| node.in_state <= latest + SAME_CAUSE)
 }
 
 fn others(table: &Snapshot) -> impl Iterator<Item = &NodeEntry> {
@@ -246,7 +278,8 @@ mod tests {
             (&[Alive, Down], false),
             (&[Alive, Down, Down], true),
             (&[Off, Off], true),
-            (&[Alive, Off, Off], false),
+            (&[Alive, Off, Off], true),
+            (&[Alive, Alive, Off, Off], false),
         ] {
             let mut table = Snapshot::empty(NodeId([255; 32]));
             for (number, state) in (0..).zip(peers) {

@@ -59,8 +59,7 @@ const POLL_LOAD: usize = 50;
 const RUNNER_BYTES: usize = 8 << 10;
 const LABEL_BYTES: usize = 160;
 
-const WITHHELD: &str =
-    "no answer, which is not recorded while this node reaches nothing else; check its network";
+const WITHHELD: &str = "no answer, which is not recorded while this node is cut off from the others; check its network";
 
 /// The state that the sources of one node share.
 pub(crate) struct Pool {
@@ -260,14 +259,15 @@ impl Runner {
         let mut has_failed = false;
         // A target that is known to be silent needs no further confirmation.
         let mut was_silent = false;
+        let mut answered = None;
         let mut is_first = self.env.buffer().last_polls().next().is_none();
         loop {
             let start = Instant::now();
             // A check that times out reports its target as down, but does not fail.
             let previous = self.status.lock().view.duration.unwrap_or_default();
             let is_slow = has_failed || previous >= self.env.spec().timeout.as_secs_f64();
-            let was_doubtful =
-                self.location != Location::Local && self.pool.contact.is_doubtful(&self.cx);
+            let was_doubtful = self.location != Location::Local
+                && self.pool.contact.is_doubtful(&self.cx, answered);
             let result = self.pool.run(is_slow, self.poll_once(source)).await;
             has_failed = result.is_err();
 
@@ -280,10 +280,11 @@ impl Runner {
             } else if was_doubtful {
                 false
             } else {
-                was_silent || self.pool.contact.confirm(&self.cx, start).await
+                was_silent || self.pool.contact.confirm(&self.cx, start, answered).await
             };
             if result.is_ok() && !is_silent {
-                self.pool.contact.handle_answer(&self.cx, self.location);
+                answered = Some(start);
+                self.pool.contact.handle_answer(self.location);
             }
             was_silent = is_silent && is_reading;
 

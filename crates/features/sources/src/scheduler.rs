@@ -177,7 +177,7 @@ impl Scheduler {
             // This starts the search for a receiver as soon as the members are lost.
             let mut runners = self.polls.values().map(|task| &task.subject);
             if runners.any(|runner| runner.location != Location::Local) {
-                pool.contact.is_doubtful(&cx);
+                pool.contact.is_doubtful(&cx, None);
             }
             self.leaving.retain(|(until, _)| Instant::now() < *until);
             self.report();

@@ -5,6 +5,7 @@
 mod buffer;
 mod distributed;
 mod limits;
+mod missing;
 mod recorded;
 mod rollups;
 #[expect(clippy::disallowed_methods, reason = "the cases are files")]

@@ -8,6 +8,7 @@ use crate::circumstances::{Circumstances, MemberIndex, Placement};
 use crate::dependence::Dependence;
 use crate::describe::{self, Cause, Transition};
 use crate::expansion::Expanded;
+use crate::gaps::Gap;
 use crate::live::{LiveSeries, Window};
 use crate::moment::{Moment, is_live};
 use crate::observation::Observation;
@@ -20,6 +21,7 @@ use crate::template;
 use crate::tracker::Tracker;
 use peermon_api::Alert;
 use peermon_api::query::WindowSeries;
+use peermon_expr::nodeset::fold;
 use peermon_model::memory::{Ledger, Pool};
 use peermon_model::names::{IMPORT_SOURCE, JOB, SOURCE_UP};
 use peermon_model::{
@@ -56,6 +58,8 @@ pub(crate) struct Round<'a> {
     pub(crate) duty: Duty,
     /// Whether the table's times show what happened to members before this node started.
     pub(crate) trusts_past: bool,
+    /// The metrics that this node's rules have last recorded from incomplete data, with what they lacked.
+    pub(crate) incomplete_records: Vec<(String, Arc<[Gap]>)>,
 }
 
 impl Round<'_> {
@@ -67,6 +71,22 @@ impl Round<'_> {
             uptime: (self.trusts_past && rule.follows_member_state()).then_some(self.uptime),
             ..Circumstances::new(self.moment, rule, &self.members, &self.site.context)
         }
+    }
+
+    /// Returns what the recorded series lack that `rule` reads from this node's other rules.
+    fn gaps_in_records(&self, rule: &CompiledRule) -> Vec<Gap> {
+        let is_input = |metric: &String| {
+            rule.rule().record.as_ref() != Some(metric)
+                && rule
+                    .selectors()
+                    .any(|selector| selector.name() == Some(metric))
+        };
+        let inputs = self
+            .incomplete_records
+            .iter()
+            .filter(|(metric, _)| is_input(metric));
+        let gaps = BTreeSet::from_iter(inputs.flat_map(|(_, gaps)| gaps.iter()));
+        gaps.into_iter().cloned().collect()
     }
 
     pub(crate) fn dependence(&self, rule: &CompiledRule) -> Dependence {
@@ -161,12 +181,24 @@ pub struct ActiveRule {
     irrelevant: BTreeSet<String>,
     /// The last time for which a recording rule had no old values among its inputs.
     last_current: Option<Timestamp>,
+    /// What the last result of a recording rule lacked, as its readers see it.
+    recorded_gaps: Arc<[Gap]>,
     schedule: Schedule,
     /// What was wrong with the last evaluation over the node's own data, and with the last query.
     error: Option<String>,
-    query_error: Option<String>,
+    query_error: Option<QueryError>,
     /// The alerts that the last evaluation left out, because the rule has too many.
     excess: u64,
+}
+
+/// What was wrong with the last query of a rule.
+#[derive(Debug, thiserror::Error)]
+enum QueryError {
+    #[error("{0}")]
+    Failed(String),
+    /// The names of the running nodes whose series are missing.
+    #[error("the result lacks {}, which did not answer or has no history", fold(.0.iter().map(String::as_str)).text)]
+    Incomplete(BTreeSet<String>),
 }
 
 #[derive(Debug, Default)]
@@ -217,6 +249,7 @@ impl ActiveRule {
             unread_until: None,
             irrelevant: BTreeSet::new(),
             last_current: None,
+            recorded_gaps: Arc::default(),
             schedule: Schedule::default(),
             error: None,
             query_error: None,
@@ -244,8 +277,17 @@ impl ActiveRule {
     }
 
     /// Returns why this node's last evaluation failed or was incomplete.
-    pub fn error(&self) -> Option<&str> {
-        self.error.as_deref().or(self.query_error.as_deref())
+    pub fn error(&self) -> Option<String> {
+        let of_query = || self.query_error.as_ref().map(ToString::to_string);
+        self.error.clone().or_else(of_query)
+    }
+
+    /// Returns the names of the running nodes whose series the last result lacked, if nothing else was wrong.
+    pub fn silent_nodes(&self) -> Option<&BTreeSet<String>> {
+        match (&self.error, &self.query_error) {
+            (None, Some(QueryError::Incomplete(nodes))) => Some(nodes),
+            _ => None,
+        }
     }
 
     /// Returns how many alerts the last evaluation left out, because the rule has too many.
@@ -265,6 +307,17 @@ impl ActiveRule {
             Scope::Members => format!("{}/members", self.rule.name()),
             Scope::Cluster => format!("{}/cluster", self.rule.name()),
         }
+    }
+
+    /// Returns the metric of a recording rule and what it lacks, if its last result on this node was incomplete.
+    pub(crate) fn incomplete_record(&self) -> Option<(String, Arc<[Gap]>)> {
+        if self.recorded_gaps.is_empty() || self.duty != Duty::Owner {
+            return None;
+        }
+        Some((
+            self.rule.rule().record.clone()?,
+            Arc::clone(&self.recorded_gaps),
+        ))
     }
 
     pub(crate) fn tracker(&self) -> &Tracker {
@@ -609,6 +662,11 @@ impl ActiveRule {
         circumstances: &Circumstances<'_>,
         observation: Observation,
     ) -> Recording {
+        self.recorded_gaps = observation
+            .gaps
+            .iter()
+            .filter_map(Gap::for_readers)
+            .collect();
         let mut elements = observation.when.holds;
         elements.retain(|element| circumstances.coverage.includes(&self.rule, &element.labels));
         Recording {

@@ -4,6 +4,7 @@ use super::budget::RuleBudget;
 use super::{ActiveRule, EVALUATION_SAMPLES_MAX, Effects, Round, target_of};
 use crate::circumstances::Circumstances;
 use crate::expansion::Expansion;
+use crate::gaps::Gap;
 use crate::live::LiveSeries;
 use crate::members::MemberSeries;
 use crate::moment::Moment;
@@ -117,7 +118,7 @@ impl ActiveRule {
     ) -> Duration {
         let rule = circumstances.rule;
         let budget = RuleBudget::new(&self.ledger);
-        let result = match &mut self.live {
+        let mut result = match &mut self.live {
             Some(live) => live.observe(
                 rule,
                 time,
@@ -131,6 +132,12 @@ impl ActiveRule {
         self.error = is_incomplete.then(|| INCOMPLETE.into());
 
         let lacks_past = self.lacks_past(round.moment.now);
+        if let Ok(observation) = &mut result {
+            observation.gaps = round.gaps_in_records(rule);
+            observation
+                .gaps
+                .extend(lacks_past.then(|| Gap::of_node(round.moment.name)));
+        }
         let expanded = self.schedule.expanded.take();
         match result {
             Err(error) => self.error = Some(error.to_string()),
@@ -144,10 +151,6 @@ impl ActiveRule {
             }
             // The series that fit must still alert, so that a flood cannot hide a fault.
             Ok(mut observation) => {
-                if lacks_past {
-                    let gap = crate::gaps::Gap::of_node(round.moment.name);
-                    observation.gaps.push(gap);
-                }
                 let holds = &mut observation.when.holds;
                 if let Some(expanded) = expanded {
                     observation.postponed = holds

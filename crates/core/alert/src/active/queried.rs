@@ -1,7 +1,7 @@
 //! Applies the results of a rule's queries, and replays its past.
 
 use super::budget::RuleBudget;
-use super::{ActiveRule, Duty, Effects, MissedEpisode, Round};
+use super::{ActiveRule, Duty, Effects, MissedEpisode, QueryError, Round};
 use crate::checkpoint::Checkpoint;
 use crate::circumstances::Circumstances;
 use crate::describe::Transition;
@@ -41,7 +41,7 @@ impl ActiveRule {
             coverage,
             ..round.circumstances(&request.rule)
         });
-        self.query_error = Some(error.to_string());
+        self.query_error = Some(QueryError::Failed(error.to_string()));
         self.written.previous.get_or_insert_default();
         self.schedule.has_new_data = true;
     }
@@ -107,9 +107,10 @@ impl ActiveRule {
         };
         let was_hindered = self.query_error.is_some() && result.unanswered.is_empty();
         result.complete(&circumstances, request);
+        result.present.gaps.extend(round.gaps_in_records(rule));
         let ends_hold = self.tracker.has_held_alerts() && result.present.gaps.is_empty();
         self.note_gaps(&circumstances, &result);
-        self.query_error = excess.or(self.query_error.take());
+        self.query_error = excess.map(QueryError::Failed).or(self.query_error.take());
         // A takeover is about only some of the targets.
         self.irrelevant.retain(|_| !request.is_takeover);
         result
@@ -207,13 +208,9 @@ impl ActiveRule {
     fn note_gaps(&mut self, circumstances: &Circumstances<'_>, result: &RuleResult) {
         let names = BTreeSet::from_iter(result.present.gaps.iter().map(|gap| gap.name.as_str()));
         let is_running = |name: &str| circumstances.member(name).is_some_and(is_live);
-        let silent = Vec::from_iter(names.iter().copied().filter(|name| is_running(name)));
-        self.query_error = (!silent.is_empty()).then(|| {
-            format!(
-                "the result lacks {}, which did not answer or has no history",
-                peermon_expr::nodeset::fold(silent).text
-            )
-        });
+        let silent = names.iter().copied().filter(|name| is_running(name));
+        let silent = BTreeSet::from_iter(silent.map(String::from));
+        self.query_error = (!silent.is_empty()).then_some(QueryError::Incomplete(silent));
 
         if result.inputs.as_ref().is_some_and(|one| !one.is_unknown) {
             self.irrelevant.clone_from(&result.unanswered);
@@ -314,11 +311,10 @@ impl ActiveRule {
             .previous
             .get_or_insert_default()
             .extend(previous);
-        if has_old_values
-            && self
-                .last_current
-                .is_some_and(|time| present.time.since(time) < LOOKBACK)
-        {
+        let is_recent = self
+            .last_current
+            .is_some_and(|time| present.time.since(time) < LOOKBACK);
+        if has_old_values && (is_recent || circumstances.placement.is_cut_off) {
             // The rules that read it must not go on with its last result either.
             let lacks_all = self.rule.scope() == Scope::Cluster
                 && present.gaps.iter().any(|gap| gap.is_only_input);

@@ -182,7 +182,7 @@ impl Delivery {
     ) -> BTreeSet<Target> {
         self.closer
             .orphans
-            .handle_result(round, &self.log, request, result)
+            .handle_result(round, &self.log, &self.links, request, result)
     }
 
     pub(crate) fn handle_receiver_change(&mut self, receiver: &str) {
@@ -317,7 +317,7 @@ impl Delivery {
             let position = self.roles.position(name).filter(|_| is_ready);
             notifier.plan(view, position, &changed, plans_all, &mut shared);
             let senders = if position.is_some() {
-                self.roles.senders(name)
+                self.roles.acting_senders(name)
             } else {
                 &[]
             };
@@ -566,6 +566,9 @@ impl Delivery {
         let now = view.now();
         self.roles.expire(now);
         self.links.expire(view, &self.roles);
+        self.links.offer_unfetched(view, &self.roles);
+        self.roles
+            .follow_links(|node| self.links.unreachable_for(view, node).is_some());
         self.links.follow_reinstalled(view, &self.roles, &self.log);
         self.opener.review(view, &mut self.log, outputs);
         // Equal halves would refute each other, so the one with the receivers counts as the majority.

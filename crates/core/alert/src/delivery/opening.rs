@@ -15,7 +15,6 @@ use super::posted::Posted;
 use super::sync::Links;
 use super::view::View;
 use crate::active::MissedEpisode;
-use crate::alerter::WARM_UP;
 use crate::clock::{TOLERANCE, distance};
 use crate::describe::{CLOSED_BECAUSE, Cause, HELD_BECAUSE, Transition};
 use crate::episode::{EndReason, Episode, EpisodeId, Kind, Sighting, UNREACHABLE};
@@ -26,19 +25,17 @@ use crate::protocol::{Note, Output};
 use crate::rule::{CompiledRule, Scope};
 use crate::rules::Rules;
 use crate::tracker::Firing;
-use peermon_api::{Alert, AlertState};
+use peermon_api::{Alert, AlertSeverity, AlertState};
 use peermon_model::{Instant, NodeId, Timestamp};
-use std::cell::LazyCell;
+use peermon_promql::Missing;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Time for this node's table and readings to follow the end of a partition.
 const SETTLE: Duration = Duration::from_secs(20);
-/// The longest wait for the next poll of a target, and for the rule's window to pass.
-const TARGET_SETTLE: Duration = Duration::from_mins(5);
-/// [`Opener::last_minority`] can be earlier than the end of the minority by this much.
-const MINORITY_LAG: Duration = Duration::from_secs(2);
+/// The same for a target, which must be polled again. That takes a minute with Prometheus's default interval.
+const TARGET_SETTLE: Duration = Duration::from_secs(70);
 
 /// The longest time until the senders get the new value of a firing alert, as in Prometheus.
 const RESEND_DELAY: Duration = Duration::from_mins(1);
@@ -49,8 +46,6 @@ pub(super) struct Opener {
     open: BTreeMap<String, Open>,
     /// The alerts whose episodes another node has ended, and when.
     ended_elsewhere: BTreeMap<String, Instant>,
-    /// When this node was last in a minority, and its witnesses then.
-    last_minority: Option<(Instant, Vec<Sighting>)>,
     /// The alerts about the nodes that cannot be asked for theirs.
     unreachable: BTreeMap<NodeId, Arc<Alert>>,
     /// The alerts that had no room at the last step.
@@ -77,8 +72,6 @@ struct Open {
     audible_before: Duration,
     /// Since when its witnesses have been out of date.
     doubted_since: Option<Instant>,
-    /// Since when its readings have also been from after the partition.
-    settling_since: Option<Instant>,
     /// The last pass in which its alert fired.
     pass: u64,
 }
@@ -88,8 +81,6 @@ struct Candidate<'a> {
     firing: Firing<'a>,
     rule: Option<&'a CompiledRule>,
     is_posted: bool,
-    /// Whether a failed poll, or else all that its rule reads, began after this node was last in a minority.
-    has_new_polls: bool,
 }
 
 impl Opener {
@@ -172,7 +163,6 @@ impl Opener {
             firing,
             rule: Some(&missed.rule),
             is_posted: false,
-            has_new_polls: false,
         };
         let Some(open) = self.begin(view, &candidate, true, log) else {
             return;
@@ -225,25 +215,16 @@ impl Opener {
             self.resent = view.now();
         }
         self.refused = Excess::default();
-        let rejoined = self.rejoined(view);
-        let last_polls = LazyCell::new(|| rules.last_polls());
         for active in rules.iter() {
             let rule = active.rule();
             for firing in active.tracker().firing(view.moment.wall) {
                 let may_open = is_holder || rule.scope() != Scope::Members;
-                let has_new_polls = rejoined.is_some_and(|rejoined| {
-                    let last = last_polls.get(firing.alert.node.as_str());
-                    last.is_some_and(|&(last, is_down)| {
-                        last > rejoined && (is_down || last - rule.window() > rejoined)
-                    })
-                });
                 self.follow(
                     view,
                     &Candidate {
                         firing,
                         rule: Some(rule),
                         is_posted: false,
-                        has_new_polls,
                     },
                     may_open,
                     log,
@@ -262,7 +243,6 @@ impl Opener {
                 firing,
                 rule: None,
                 is_posted: false,
-                has_new_polls: false,
             };
             self.follow(view, &candidate, is_holder, log);
         }
@@ -278,7 +258,6 @@ impl Opener {
                 firing,
                 rule: None,
                 is_posted: true,
-                has_new_polls: false,
             };
             self.follow(view, &candidate, true, log);
         }
@@ -289,10 +268,6 @@ impl Opener {
         let now = view.now();
         self.ended_elsewhere
             .retain(|_, time| now - *time < 2 * SETTLE);
-        // A starting node has not heard from the others yet, which is no partition.
-        if view.minority_since.is_some() && view.uptime >= WARM_UP {
-            self.last_minority = Some((now, view.witnesses(None)));
-        }
         self.open.retain(|_, open| open.pass == self.pass);
         for open in self.open.values_mut() {
             if let Some(episode) = log.episode(&open.id) {
@@ -339,13 +314,6 @@ impl Opener {
                 episode.end = Some(end_of(view, episode, reason, None));
             });
         }
-    }
-
-    /// Returns when this node's minority ended, if that can still matter.
-    fn rejoined(&self, view: &View<'_>) -> Option<Timestamp> {
-        let elapsed = view.now() - self.last_minority.as_ref()?.0;
-        let is_recent = view.minority_since.is_none() && elapsed < 2 * TARGET_SETTLE;
-        is_recent.then(|| view.moment.wall - elapsed + MINORITY_LAG)
     }
 
     fn follow(
@@ -436,15 +404,6 @@ impl Opener {
         candidate.describe(view, &mut episode);
         if candidate.reads_silence(view, &episode) {
             episode.witnesses = view.witnesses(member);
-            // A poller can go on reporting a target as down that it could not reach in a partition.
-            if let Some((time, witnesses)) = &self.last_minority
-                && matches!(episode.kind, Kind::Target | Kind::Own)
-                && episode.witnesses.is_empty()
-                && !candidate.has_new_polls
-                && view.now() - *time < (holds_for + SAME_CAUSE).min(TARGET_SETTLE)
-            {
-                episode.witnesses.clone_from(witnesses);
-            }
         }
         tracing::debug!(episode = ?episode.id, labels = ?episode.alert.labels, kind = ?episode.kind, witnesses = episode.witnesses.len(), "opening an episode");
         let mut open = Open::new(view, &episode);
@@ -490,7 +449,6 @@ impl Open {
             audible_since: view.muting(episode).is_none().then(|| view.now()),
             audible_before: Duration::ZERO,
             doubted_since: None,
-            settling_since: None,
             pass: 0,
         }
     }
@@ -579,19 +537,14 @@ impl Open {
         } else {
             let is_outdated = candidate.firing.holds_for.is_some()
                 && (view.minority_since.is_none() || episode.is_refuted(view.moment.table));
-            let is_waiting =
-                matches!(episode.kind, Kind::Target | Kind::Own) && !candidate.has_new_polls;
+            let wait = match episode.kind {
+                Kind::Target | Kind::Own => TARGET_SETTLE,
+                _ => SETTLE,
+            };
             self.doubted_since = is_outdated.then(|| self.doubted_since.unwrap_or(now));
-            self.settling_since =
-                (is_outdated && !is_waiting).then(|| self.settling_since.unwrap_or(now));
-            let has_lasted = |since: Option<Instant>, wait| since.is_some_and(|t| now - t >= wait);
-            let is_due = has_lasted(self.settling_since, SETTLE)
-                || has_lasted(self.doubted_since, TARGET_SETTLE);
-            if is_due {
-                self.doubted_since = None;
-                self.settling_since = None;
-            }
-            is_due
+            self.doubted_since
+                .take_if(|since| now - *since >= wait)
+                .is_some()
         };
         is_due.then(|| view.witnesses(candidate.firing.member))
     }
@@ -630,7 +583,7 @@ impl Candidate<'_> {
         match episode.kind {
             Kind::Member => true,
             Kind::Cluster => self.rule.is_some_and(|rule| {
-                rule.reads_reachability() || rule.when().query.can_follow_from_missing_data()
+                rule.reads_reachability() || rule.when().query.can_follow_from(Missing::Series)
             }),
             Kind::Target | Kind::Own => {
                 episode.alert.node != view.moment.name
@@ -661,13 +614,14 @@ fn unreachable_alert(view: &View<'_>, node: &str, duration: Duration) -> Alert {
         ("alertname", UNREACHABLE),
         ("instance", node),
         ("node", node),
-        ("severity", "warning"),
+        ("severity", "critical"),
     ];
     Alert {
         id: format!("{:016x}", crate::stable_hash([UNREACHABLE, node])),
         name: UNREACHABLE.into(),
         node: node.into(),
         state: AlertState::Firing,
+        severity: AlertSeverity::Critical,
         labels: labels
             .map(|(name, value)| (name.to_string(), value.to_string()))
             .into(),

@@ -3,6 +3,7 @@
 //! The state of an alert follows from its rule and the samples, so a sender need not find out which node
 //! has taken over. It runs the query itself, until that ends the episode or another node reports the alert.
 
+use super::sync::Links;
 use crate::Scope;
 use crate::active::Round;
 use crate::circumstances::Circumstances;
@@ -10,6 +11,7 @@ use crate::describe::Cause;
 use crate::episode::{Episode, EpisodeId};
 use crate::episode_log::Log;
 use crate::gaps::{self, GapCause, HOLD_MAX, LOOKBACK};
+use crate::moment::is_live;
 use crate::protocol::Output;
 use crate::query::{EvaluateRule, RuleResult, Steps};
 use crate::rule::CompiledRule;
@@ -94,6 +96,7 @@ impl Orphans {
         &mut self,
         round: &Round<'_>,
         log: &Log,
+        links: &Links,
         request: &EvaluateRule,
         result: Option<RuleResult>,
     ) -> BTreeSet<Target> {
@@ -154,10 +157,16 @@ impl Orphans {
                 (true, _) => rule.window().min(LOOKBACK),
                 _ => Default::default(),
             };
-            if gaps
-                .iter()
-                .any(|gap| gap.cause == GapCause::Unpolled || now - held_since < HOLD_MAX)
-            {
+            // A node that runs behind a blocked port still evaluates its targets, and may have the alert as firing.
+            let is_blocked = |name: &str| {
+                let node = circumstances.member(name);
+                node.is_some_and(|node| is_live(node) && links.is_failing(node.record.id))
+            };
+            if gaps.iter().any(|gap| {
+                is_blocked(&gap.name)
+                    || gap.cause == GapCause::Unpolled
+                    || now - held_since < HOLD_MAX
+            }) {
                 if held_since == now {
                     tracing::debug!(episode = ?episode.id, ?labels, ?gaps, "holding an orphan, because its data is missing");
                 }

@@ -446,7 +446,10 @@ impl<'a> Planner<'a, '_> {
     }
 
     pub(super) fn is_observed(&self, episode: &Episode) -> bool {
-        episode.is_observed && self.view.is_up(episode.id.origin)
+        let origin = episode.id.origin;
+        episode.is_observed
+            && self.view.is_up(origin)
+            && self.links.unreachable_for(self.view, origin).is_none()
     }
 
     fn is_owed(&self, episode: &Episode) -> bool {

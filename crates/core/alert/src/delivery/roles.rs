@@ -1,7 +1,8 @@
 //! Which nodes send to each receiver, and which keep the episodes of all nodes.
 //!
 //! Each node derives the roles from its own table. There is no election, so each side of a
-//! partition has senders if it has nodes that may send.
+//! partition has senders if it has nodes that may send. A node that sees the senders but can call none of
+//! them, as behind a blocked port, *stands in* for them and sends its own alerts.
 //!
 //! # Invariants
 //!
@@ -26,6 +27,9 @@ pub(crate) struct Roles {
     me: NodeId,
     /// The owner of each receiver, then its standbys.
     senders: BTreeMap<String, Vec<NodeId>>,
+    /// The receivers to which this node may send, and those for whose senders it stands in.
+    usable: BTreeSet<String>,
+    stands_in: BTreeSet<String>,
     /// The nodes that keep episodes even if they send to no receiver. They record the failures of
     /// members while all senders are off, and can list the alerts of a node that has stopped.
     keepers: Vec<NodeId>,
@@ -60,6 +64,8 @@ impl Roles {
         Roles {
             me,
             senders: BTreeMap::new(),
+            usable: BTreeSet::new(),
+            stands_in: BTreeSet::new(),
             keepers: Vec::new(),
             former: BTreeMap::new(),
             reading_until: None,
@@ -73,6 +79,11 @@ impl Roles {
         moment: &Moment<'_>,
         eligible: BTreeMap<String, Vec<&NodeEntry>>,
     ) {
+        let usable = eligible
+            .iter()
+            .filter(|(_, nodes)| nodes.iter().any(|node| node.record.id == self.me));
+        self.usable = usable.map(|(name, _)| name.clone()).collect();
+
         let keepers = moment.assign(SENDERS, moment.members());
         let senders = eligible.into_iter();
         let senders: BTreeMap<_, _> = senders
@@ -89,6 +100,30 @@ impl Roles {
             self.former
                 .extend(former.map(|key| (key, moment.now + HANDOVER)));
         }
+    }
+
+    /// Lets this node stand in for the senders of each receiver, if all of them are unreachable.
+    pub(super) fn follow_links(&mut self, is_unreachable: impl Fn(NodeId) -> bool) {
+        let lacks_senders = |receiver: &&String| {
+            let senders = self.senders(receiver);
+            !senders.is_empty() && senders.iter().copied().all(&is_unreachable)
+        };
+        let receivers = BTreeSet::from_iter(self.usable.iter().filter(lacks_senders).cloned());
+        if receivers != self.stands_in {
+            tracing::info!(
+                ?receivers,
+                "the receivers whose senders do not answer have changed; this node sends to them itself"
+            );
+            self.stands_in = receivers;
+        }
+    }
+
+    /// Returns the nodes with which this one agrees who sends a message, including itself.
+    pub(super) fn acting_senders(&self, receiver: &str) -> &[NodeId] {
+        if self.stands_in.contains(receiver) {
+            return std::slice::from_ref(&self.me);
+        }
+        self.senders(receiver)
     }
 
     /// Makes this node follow all episodes for a while.
@@ -111,9 +146,11 @@ impl Roles {
         self.senders.get(receiver).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns 0 if this node owns the receiver, and 1 or 2 if it is a standby.
+    /// Returns 0 if this node owns the receiver or stands in, and 1 or 2 if it is a standby.
     pub(super) fn position(&self, receiver: &str) -> Option<usize> {
-        self.senders(receiver).iter().position(|id| *id == self.me)
+        self.acting_senders(receiver)
+            .iter()
+            .position(|id| *id == self.me)
     }
 
     /// Returns the senders and the keepers.
@@ -146,6 +183,9 @@ impl Roles {
         let former = self.former.keys().filter(|(id, _)| *id == node);
         let mut receivers = self.receivers_of(node);
         receivers.extend(former.map(|(_, receiver)| receiver.clone()));
+        if node == self.me {
+            receivers.extend(self.stands_in.iter().cloned());
+        }
         receivers
     }
 

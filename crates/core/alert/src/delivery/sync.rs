@@ -84,6 +84,9 @@ struct Link {
     synced: Option<Advertised>,
     synced_at: Option<Instant>,
     behind_since: Option<Instant>,
+    /// The digest of this node's episodes at the last exchange, and since when that has been out of date.
+    fetched: Option<u32>,
+    unfetched_since: Option<Instant>,
     /// Whether an exchange is needed although no digest has changed.
     is_prompted: bool,
     wants_pending: bool,
@@ -207,6 +210,8 @@ impl Links {
     ) -> bool {
         let now = view.now();
         let link = self.link(now, peer, roles);
+        link.fetched = own_digest(view);
+        link.unfetched_since = None;
         let token = message.want.cursor.token;
         if link
             .peer_want
@@ -297,6 +302,20 @@ impl Links {
     pub(super) fn prompt(&mut self, peer: NodeId) {
         if let Some(link) = self.links.get_mut(&peer) {
             link.is_prompted = true;
+        }
+    }
+
+    /// Calls the senders and keepers that have not fetched this node's changes. That delivers them if only incoming
+    /// connections are blocked, and otherwise shows that those nodes are unreachable.
+    pub(super) fn offer_unfetched(&mut self, view: &View<'_>, roles: &Roles) {
+        let now = view.now();
+        let digest = own_digest(view);
+        for holder in roles.holders().into_iter().filter(|id| *id != view.me()) {
+            if self.links.get(&holder).and_then(|link| link.fetched) != digest {
+                let link = self.link(now, holder, roles);
+                let since = *link.unfetched_since.get_or_insert(now);
+                link.is_prompted |= now - since >= CATCH_UP_MAX;
+            }
         }
     }
 
@@ -634,6 +653,12 @@ impl Link {
         self.skipped = next.map_or(own.log.serial(), |serial| serial - 1);
         next.is_some()
     }
+}
+
+/// Returns the digest that this node gossips, if it has episodes.
+fn own_digest(view: &View<'_>) -> Option<u32> {
+    let digest = Summary::of(view.node(view.me())?)?.digest;
+    (digest != 0).then_some(digest)
 }
 
 fn pending_within_limit<'a>(alerts: impl Iterator<Item = &'a Arc<Alert>>) -> Vec<Arc<Alert>> {

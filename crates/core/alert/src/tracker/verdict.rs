@@ -12,6 +12,7 @@ use crate::state::Reading;
 use peermon_api::{Alert, AlertState};
 use peermon_model::names::INSTANCE;
 use peermon_model::{LabelSet, Timestamp};
+use peermon_promql::Missing;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,8 +84,8 @@ impl Tracked {
         self.is_unpolled =
             result.is_none() && gaps.iter().any(|gap| gap.cause == GapCause::Unpolled);
         if let Some(element) = result {
-            let is_unproven = (may_lack_any || gaps.iter().any(|gap| gap.cause != GapCause::Down))
-                && rule.when().query.can_follow_from_missing_data();
+            let is_unproven = gaps.iter().any(|gap| gap.can_explain(rule))
+                || (may_lack_any && rule.when().query.can_follow_from(Missing::Series));
             if is_unproven && !self.lifecycle.is_firing() && !element.was_firing {
                 tracing::debug!(
                     rule = rule.name(),

@@ -151,6 +151,19 @@ fn result_that_lacks_a_running_node_opens_no_alert_that_the_lack_could_cause() {
 }
 
 #[test]
+fn rule_without_results_still_looks_for_what_a_running_node_hides() {
+    let mut node = Node::with_rules("a = { when = 'sum(x) > 3' }");
+    node.add_member("n2");
+    let mut request = node.next_query();
+    request.is_active = false;
+
+    let mut result = RuleResult::default();
+    assert!(request.input_steps(&node.table, &result).is_none());
+    result.unanswered.insert("n2".into());
+    assert!(request.input_steps(&node.table, &result).is_some());
+}
+
+#[test]
 fn late_result_is_recorded_at_the_time_of_its_query() {
     let mut node = Node::with_rules("a = { when = 'sum(x)', record = 'total' }");
     let request = node.next_query();

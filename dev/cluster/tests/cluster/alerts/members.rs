@@ -72,15 +72,17 @@ fn isolated_node_reports_only_itself() {
 }
 
 #[test]
-fn node_that_cannot_be_queried_is_still_reported() {
+fn node_that_cannot_be_called_is_reported_and_sends_its_own_alerts() {
     run(4, async |sim| {
         sim.set_conditions(PLAIN, |conditions| conditions.calls_hang = true);
         sim.host(PLAIN).is_faulty = true;
-        pass(60).await;
-        assert_eq!(
-            sim.told_firing(),
-            [sim.key("alerts-unreachable", PLAIN)].into()
-        );
+        pass(90).await;
+        let expected = ["alerts-unreachable", "fault"].map(|rule| sim.key(rule, PLAIN));
+        assert_eq!(sim.told_firing(), expected.into());
+
+        sim.host(PLAIN).is_faulty = false;
+        pass(30).await;
+        assert!(!sim.told_firing().contains(&sim.key("fault", PLAIN)));
     });
 }
 

@@ -1,0 +1,23 @@
+//! Which results can be caused by missing data.
+
+use peermon_promql::{Missing, Query};
+
+#[test]
+fn only_some_comparisons_can_follow_from_missing_data() {
+    for (text, expected) in [
+        ("x > 5", [false, false, false]),
+        ("x < 5", [false, false, true]),
+        ("sum(x) < 5", [true, true, true]),
+        ("rate(x[5m]) > 5", [false, false, false]),
+        ("increase(x[1h]) == 0", [false, true, true]),
+        ("min_over_time(x[1w]) > 5", [false, true, false]),
+    ] {
+        let query = Query::parse(text).expect("it is valid");
+        let kinds = [Missing::Series, Missing::Samples, Missing::RecordedTerms];
+        assert_eq!(
+            kinds.map(|kind| query.can_follow_from(kind)),
+            expected,
+            "{text}"
+        );
+    }
+}
