@@ -54,6 +54,7 @@ impl ScenarioSite {
 
     fn scrape(&self, node: usize, path: &str) -> Response {
         let time = elapsed();
+        self.record.lock().add_poll(path, node, self.second());
         let previous = self.scraped.lock().insert((node, path.into()), time);
         if previous.is_none_or(|previous| {
             (time - previous).as_secs_f64().round() as u32 != self.scenario.interval
@@ -72,8 +73,9 @@ impl ScenarioSite {
 
     fn notify(&self, sender: usize, receiver: &str, body: &[u8]) -> Response {
         let time = self.second();
-        let Some(delay) = self.scenario.receiver_delay(receiver, time) else {
-            return respond(503, Vec::new(), 0);
+        let delay = match self.scenario.receiver_delay(receiver, time) {
+            Ok(delay) => delay,
+            Err(status) => return respond(status, Vec::new(), 0),
         };
         let mut record = self.record.lock();
         match NotifiedAlert::parse_all(body) {
@@ -96,7 +98,8 @@ impl ScenarioSite {
 impl Site for ScenarioSite {
     fn http(&self, node: usize, request: HttpRequest) -> Response {
         if let Some(path) = request.url.strip_prefix(&format!("http://{TARGETS}"))
-            && self.scenario.reaches_targets(node, self.second())
+            && let Some(Ok(target)) = path.rsplit('/').next().map(str::parse)
+            && self.scenario.reaches_target(node, target, self.second())
         {
             return self.scrape(node, path);
         }

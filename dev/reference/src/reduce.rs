@@ -70,6 +70,10 @@ fn needs_simulator(fault: &Fault, duration: u32) -> bool {
     use NodeFault::{DiskFull, DiskHang, SlowCalls};
     match fault.kind {
         FaultKind::Node { fault, .. } => matches!(fault, DiskFull | DiskHang | SlowCalls),
+        // All targets have one address.
+        FaultKind::Partition {
+            ref keeps_targets, ..
+        } => !keeps_targets.is_empty(),
         FaultKind::ClockError { ahead, .. } => {
             fault.at > 0 || fault.end() < duration || ahead.unsigned_abs() > CLOCK_ERROR_MAX
         }

@@ -80,7 +80,11 @@ impl Case {
             Length::Short => format!("real seed {seed}"),
             Length::Full => format!("real long seed {seed}"),
         };
-        Case::new(name, Scenario::generate(seed, length))
+        let scenario = Scenario {
+            is_strict: true,
+            ..Scenario::generate(seed, length)
+        };
+        Case::new(name, scenario)
     }
 
     /// Returns the case `soak seed N`, which also has a workload and checks of resources.

@@ -1,5 +1,6 @@
 //! Decides whether a schedule has one failure at a time. Only then must a cluster behave like one Prometheus.
 
+use crate::periods::Periods;
 use crate::{Fault, FaultKind, NodeFault, Scenario};
 use std::ops::Range;
 
@@ -16,27 +17,43 @@ impl Scenario {
     /// 1. No disturbances overlap. Edits, and faults of targets and receivers, are not disturbances.
     /// 2. While any node runs, each job has a running poller and each receiver a running sender.
     /// 3. If all nodes stop, the last ones keep their disks and return no later than the others.
+    /// 4. No partition cuts nodes off from the targets but leaves them the receivers.
     pub fn is_within_budget(&self) -> bool {
-        let lacks_nodes =
-            self.when(|time| self.has_running_node(time) && !self.has_nodes_for_all_duties(time));
+        let lacks_nodes = self.when(|time| {
+            self.has_running_node(time) && !(self.has_pollers(time) && self.has_senders(time))
+        });
         let outages = self.when(|time| !self.has_running_node(time)).spans();
         !self.has_overlapping_disturbances()
+            && !self.faults.iter().any(|fault| fault.kind.fakes_outage())
             && lacks_nodes.spans().is_empty()
             && outages
                 .iter()
                 .all(|outage| self.resumes_with_last_nodes(outage))
     }
 
-    /// Returns whether some running node can poll each job, and some can send to each receiver.
-    pub(crate) fn has_nodes_for_all_duties(&self, time: u32) -> bool {
+    /// Returns whether some running node can poll each job.
+    pub(crate) fn has_pollers(&self, time: u32) -> bool {
         let running = Vec::from_iter(self.all_nodes().filter(|node| self.is_running(*node, time)));
-        let has_sender = |receiver| {
-            let mut nodes = running.iter();
-            nodes.any(|node| self.can_send(*node, receiver, time))
-        };
         self.scraped_jobs()
             .all(|job| self.can_record(&running, job, 1, time))
-            && self.receivers.iter().all(has_sender)
+    }
+
+    /// Returns whether some running node can send to each receiver.
+    pub(crate) fn has_senders(&self, time: u32) -> bool {
+        let mut receivers = self.receivers.iter();
+        receivers.all(|receiver| {
+            self.all_nodes()
+                .any(|node| self.can_send(node, receiver, time))
+        })
+    }
+
+    /// Returns the seconds in which some fault disturbs the cluster.
+    pub(crate) fn disturbed(&self) -> Periods {
+        let mut periods = Periods::none(self.duration);
+        for span in self.faults.iter().flat_map(disturbances) {
+            periods.insert(span);
+        }
+        periods
     }
 
     fn has_running_node(&self, time: u32) -> bool {
@@ -57,9 +74,13 @@ impl Scenario {
         })
     }
 
-    /// Repeated restarts of one node count once. So does a power failure of two nodes, or of all.
+    /// Repeated restarts of one node count once. So does the boot of an unplugged node, and a power failure of
+    /// two nodes or of all.
     fn are_one_disturbance(&self, a: &Fault, b: &Fault) -> bool {
         if a.kind.stops_daemon() && b.kind.stops_daemon() && a.kind.nodes() == b.kind.nodes() {
+            return true;
+        }
+        if boots_unplugged(a, b) || boots_unplugged(b, a) {
             return true;
         }
         let loses_power_with_a = |fault: &Fault| {
@@ -80,13 +101,25 @@ impl Scenario {
             .iter()
             .filter(|fault| fault.kind.stops_daemon() && fault.at == outage.start);
         last_stops.all(|stop| {
-            let loses_disk = matches!(
-                stop.kind.node_fault(),
-                Some(NodeFault::Reinstall | NodeFault::Remove)
-            );
-            !loses_disk && (stop.end() <= outage.end || outage.end > self.duration)
+            !stop.kind.erases_disk() && (stop.end() <= outage.end || outage.end > self.duration)
         })
     }
+}
+
+/// Returns whether a node loses its whole network during a `stop`, and so starts without one.
+fn boots_unplugged(stop: &Fault, partition: &Fault) -> bool {
+    let is_unplugged = matches!(
+        partition.kind,
+        FaultKind::Partition {
+            cuts_receivers: true,
+            cuts_targets: true,
+            ..
+        }
+    );
+    is_unplugged
+        && stop.kind.stops_daemon()
+        && stop.kind.nodes() == partition.kind.nodes()
+        && stop.span().contains(&partition.at)
 }
 
 /// Returns the periods in which a fault disturbs the cluster. A node that stays away does so only at first.
@@ -161,6 +194,6 @@ mod tests {
     fn about_half_of_the_seeds_are_within_the_budget() {
         let scenarios = (1..=100).map(|seed| Scenario::generate(seed, Length::Full));
         let count = scenarios.filter(Scenario::is_within_budget).count();
-        assert!((45..=70).contains(&count), "{count}");
+        assert!((35..=65).contains(&count), "{count}");
     }
 }

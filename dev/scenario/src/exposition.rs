@@ -59,6 +59,10 @@ pub enum Function {
     Appears,
     /// Is 1, but does not exist in an incident.
     Vanishes,
+    /// Is 1, but 0 in an incident.
+    Healthy,
+    /// A counter that starts at 0, and grows by 10 per second except in an incident.
+    Progress,
 }
 
 /// One line of a response.
@@ -170,6 +174,9 @@ impl TargetState {
                 f64::from(incident.at)..f64::from(incident.at) + f64::from(incident.seconds)
             });
         let current = incidents.clone().find(|span| span.contains(&self.time));
+        let in_incidents = incidents
+            .map(|span| span.end.min(self.time) - span.start.max(self.started))
+            .fold(0.0, |sum, seconds| sum + seconds.max(0.0));
 
         let value = match series.function {
             Function::Counter => {
@@ -197,11 +204,12 @@ impl TargetState {
             Function::Level => {
                 Some(current.map_or(0.0, |span| 100.0 + ((self.time - span.start) / 4.0).floor()))
             }
-            Function::Errors => {
-                let counted =
-                    incidents.map(|span| span.end.min(self.time) - span.start.max(self.started));
-                Some(counted.fold(0.0, |sum, seconds| sum + 10.0 * seconds.max(0.0)))
+            Function::Errors => Some(10.0 * in_incidents),
+            // Rounding keeps it from decreasing in its last digit, which would be a reset.
+            Function::Progress => {
+                Some((10.0 * (self.time - self.started.max(0.0) - in_incidents)).round())
             }
+            Function::Healthy => Some(current.is_none().into()),
             Function::Appears => current.is_some().then_some(1.0),
             Function::Vanishes => current.is_none().then_some(1.0),
         };

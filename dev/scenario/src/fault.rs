@@ -25,12 +25,15 @@ pub enum FaultKind {
     /// `node` has `fault`.
     Node { node: usize, fault: NodeFault },
     /// `nodes` lose the other nodes, with `cuts_receivers` the receivers, and with `cuts_targets` the targets.
-    /// An unplugged node loses all three.
+    /// An unplugged node loses all three. A rack without its uplink still reaches the targets with the
+    /// numbers in `keeps_targets`.
     Partition {
         nodes: Vec<usize>,
         cuts_receivers: bool,
         #[serde(default)]
         cuts_targets: bool,
+        #[serde(default)]
+        keeps_targets: Vec<usize>,
     },
     /// What `nodes` send to the other nodes is lost, but they still receive.
     OneWayPartition { nodes: Vec<usize> },
@@ -52,10 +55,18 @@ pub enum FaultKind {
     RuleEdited { rule: String },
     /// The alerts of `rule` are silenced.
     Silence { rule: String },
-    /// `receiver` answers with status 503.
-    ReceiverDown { receiver: String },
+    /// `receiver` answers with `status`, which is 503 by default.
+    ReceiverDown {
+        receiver: String,
+        #[serde(default = "service_unavailable")]
+        status: u16,
+    },
     /// `receiver` takes `delay` seconds to answer.
     ReceiverSlow { receiver: String, delay: u32 },
+}
+
+fn service_unavailable() -> u16 {
+    503
 }
 
 /// A fault of one node.
@@ -175,7 +186,9 @@ impl FaultKind {
     /// Returns the receiver that the fault concerns.
     pub fn receiver(&self) -> Option<&str> {
         match self {
-            Self::ReceiverDown { receiver } | Self::ReceiverSlow { receiver, .. } => Some(receiver),
+            Self::ReceiverDown { receiver, .. } | Self::ReceiverSlow { receiver, .. } => {
+                Some(receiver)
+            }
             _ => None,
         }
     }
@@ -208,6 +221,32 @@ impl FaultKind {
         use NodeFault::{HangingCalls, SlowCalls, Starve};
         matches!(self, Self::OneWayPartition { .. } | Self::PacketLoss { .. })
             || matches!(self.node_fault(), Some(Starve | SlowCalls | HangingCalls))
+    }
+
+    /// Returns whether it hinders the calls of `node`. Packet loss affects all nodes.
+    pub(crate) fn hinders(&self, node: usize) -> bool {
+        self.hinders_calls() && (self.nodes().is_empty() || self.nodes().contains(&node))
+    }
+
+    /// Returns whether nodes lose their peers and targets, but keep the receivers, as a head node does without its
+    /// internal cable. They cannot tell that from a failure of all those machines, so they report the targets as down.
+    pub(crate) fn fakes_outage(&self) -> bool {
+        matches!(
+            self,
+            Self::Partition {
+                cuts_targets: true,
+                cuts_receivers: false,
+                ..
+            }
+        )
+    }
+
+    /// Returns whether a node loses its disk for good.
+    pub(crate) fn erases_disk(&self) -> bool {
+        matches!(
+            self.node_fault(),
+            Some(NodeFault::Reinstall | NodeFault::Remove)
+        )
     }
 }
 

@@ -22,8 +22,34 @@ pub struct Record {
     pub listings: Vec<Listing>,
     /// What the receivers have accepted, oldest first.
     pub notifications: Vec<Notification>,
+    /// The scrapes that reached each target, oldest first. The key is `/JOB/NUMBER`.
+    pub polls: BTreeMap<String, Vec<Poll>>,
     /// The time and the text of each panic, and of each step that failed.
     pub errors: Vec<(u32, String)>,
+}
+
+/// A scrape, as its target saw it.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Poll {
+    /// The second in which it arrived.
+    pub time: u32,
+    /// The node that sent it.
+    pub node: usize,
+}
+
+impl Record {
+    /// Notes that `node` has scraped `path` in the second `time`.
+    pub fn add_poll(&mut self, path: &str, node: usize, time: u32) {
+        self.polls
+            .entry(path.into())
+            .or_default()
+            .push(Poll { time, node });
+    }
+
+    pub(crate) fn polls_of(&self, job: &crate::Job, target: usize) -> &[Poll] {
+        let polls = self.polls.get(&format!("/{}/{target}", job.name));
+        polls.map_or(&[], Vec::as_slice)
+    }
 }
 
 /// The response to a query.

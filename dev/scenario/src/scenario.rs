@@ -27,6 +27,9 @@ pub struct Scenario {
     pub interval: u32,
     /// The length of the run.
     pub duration: u32,
+    /// Whether the cluster must be exact even if the faults are beyond the failure budget.
+    #[serde(default)]
+    pub is_strict: bool,
     /// PromQL about the scraped series, which the nodes are asked during the run and at its end.
     #[serde(default)]
     pub queries: Vec<String>,

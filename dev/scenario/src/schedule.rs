@@ -59,29 +59,33 @@ impl Scenario {
         !self.faults_at(time).any(|kind| matches!(kind, FaultKind::Partition { nodes, cuts_receivers: true, .. } if nodes.contains(&node)))
     }
 
-    /// Returns whether the network connects `node` with the targets.
-    pub fn reaches_targets(&self, node: usize, time: u32) -> bool {
-        !self.faults_at(time).any(|kind| {
-            let cuts_targets = matches!(
-                kind,
-                FaultKind::Partition {
-                    cuts_targets: true,
-                    ..
-                }
-            );
-            cuts_targets && kind.nodes().contains(&node)
+    /// Returns whether the network connects `node` with the targets that have the number `target`.
+    pub fn reaches_target(&self, node: usize, target: usize, time: u32) -> bool {
+        self.faults_at(time).all(|kind| match kind {
+            FaultKind::Partition {
+                nodes,
+                cuts_targets: true,
+                keeps_targets,
+                ..
+            } => !nodes.contains(&node) || keeps_targets.contains(&target),
+            _ => true,
         })
     }
 
-    /// Returns the seconds that `receiver` takes to accept a message, or `None` while it is down.
-    pub fn receiver_delay(&self, receiver: &str, time: u32) -> Option<u32> {
+    /// Returns the seconds that `receiver` takes to accept a message.
+    ///
+    /// # Errors
+    ///
+    /// Returns the HTTP status with which it answers while it is down.
+    pub fn receiver_delay(&self, receiver: &str, time: u32) -> Result<u32, u16> {
         let faults = self
             .faults_at(time)
             .filter(|kind| kind.receiver() == Some(receiver));
         faults
             .map(|kind| match kind {
-                FaultKind::ReceiverSlow { delay, .. } => Some(*delay),
-                _ => None,
+                FaultKind::ReceiverSlow { delay, .. } => Ok(*delay),
+                FaultKind::ReceiverDown { status, .. } => Err(*status),
+                _ => Ok(0),
             })
             .sum()
     }
@@ -149,12 +153,27 @@ impl Scenario {
         side
     }
 
+    /// Returns those on the side of `node` that it can also call, including itself.
+    pub(crate) fn callable_by(&self, node: usize, time: u32) -> Vec<usize> {
+        let hangs = |node| self.has_fault(node, NodeFault::HangingCalls, time);
+        let mut side = self.side_of(node, time);
+        side.retain(|&other| other == node || !(hangs(node) || hangs(other)));
+        side
+    }
+
+    /// Returns whether `node` has the same disk throughout `span`.
+    pub(crate) fn keeps_disk(&self, node: usize, span: Range<u32>) -> bool {
+        !self
+            .faults_in(span)
+            .any(|kind| kind.erases_disk() && kind.nodes() == [node])
+    }
+
     /// Returns whether one of `nodes` may record a target.
     pub(crate) fn can_record(&self, nodes: &[usize], job: &Job, target: usize, time: u32) -> bool {
         match job.name.as_str() {
             NODE_JOB => nodes.contains(&target),
             _ => nodes.iter().any(|node| {
-                allows(self.pollers(job, time), *node) && self.reaches_targets(*node, time)
+                allows(self.pollers(job, time), *node) && self.reaches_target(*node, target, time)
             }),
         }
     }

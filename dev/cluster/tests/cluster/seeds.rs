@@ -42,6 +42,23 @@ fn unplugged_node_neither_ends_nor_raises_alerts() -> Result<()> {
 }
 
 #[test]
+fn rack_without_its_uplink_neither_ends_nor_raises_alerts() -> Result<()> {
+    run(&["scenarios/rack-loses-uplink.toml"]).map(drop)
+}
+
+#[test]
+#[ignore = "system: slow simulation"]
+fn blocked_port_neither_hides_nor_invents_alerts() -> Result<()> {
+    run(&["scenarios/blocked-port.toml"]).map(drop)
+}
+
+#[test]
+#[ignore = "system: slow simulation"]
+fn cluster_converges_after_losing_all_senders() -> Result<()> {
+    run(&["scenarios/senders-lost.toml"]).map(drop)
+}
+
+#[test]
 fn scenario_replays_exactly() -> Result<()> {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/replay.toml");
     let output = run(&[file, file])?;

@@ -65,7 +65,7 @@ impl<'a> Network<'a> {
         if !scenario.reaches_receivers(node, time) {
             rules += &format!("ip saddr {} drop; ", self.receiver_host().address());
         }
-        if !scenario.reaches_targets(node, time) {
+        if !scenario.reaches_target(node, 1, time) {
             rules += &format!("ip saddr {} drop; ", self.target_host().address());
         }
         let loss = scenario.loss_percent(time);

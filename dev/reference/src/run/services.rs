@@ -103,8 +103,17 @@ impl Services {
 }
 
 impl State {
+    /// Prometheus and Alertmanager have no node's address. They count as the only node of their scenario.
+    fn client(&self, request: &Request) -> usize {
+        let index = self.nodes.iter().position(|node| *node == request.client);
+        index.unwrap_or(0) + 1
+    }
+
     fn scrape(&self, request: &Request) -> Response {
         *self.scrapes.lock().entry(request.path.clone()).or_default() += 1;
+        self.record
+            .lock()
+            .add_poll(&request.path, self.client(request), self.clock.second());
         respond(self.scenario.exposition(&request.path, self.clock.now()))
     }
 
@@ -112,19 +121,23 @@ impl State {
         let receiver = request.path.trim_start_matches('/');
         let mut record = self.record.lock();
         let time = self.clock.second();
-        let Some(delay) = self.scenario.receiver_delay(receiver, time) else {
-            return respond(None);
+        let delay = match self.scenario.receiver_delay(receiver, time) {
+            Ok(delay) => delay,
+            Err(status) => {
+                return Response {
+                    status,
+                    body: String::new(),
+                };
+            }
         };
 
-        // Alertmanager has no node's address. It counts as the only node of its scenario.
-        let index = self.nodes.iter().position(|node| *node == request.client);
         match NotifiedAlert::parse_all(&request.body) {
             // The daemon probes a receiver's front page.
             _ if receiver.is_empty() => {}
             Ok(alerts) => record.notifications.push(Notification {
                 time,
                 receiver: receiver.into(),
-                sender: index.unwrap_or(0) + 1,
+                sender: self.client(request),
                 alerts,
             }),
             Err(error) => record

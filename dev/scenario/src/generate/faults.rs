@@ -34,10 +34,8 @@ fn try_to_add(scenario: &mut Scenario, scale: &Scale, faults: Vec<Fault>) -> boo
     let count = scenario.faults.len();
     scenario.faults.extend(faults);
 
-    // Nothing can be judged while no node may poll a job or send to a receiver, so that stays brief.
-    let outages = scenario
-        .when(|time| !scenario.has_nodes_for_all_duties(time))
-        .spans();
+    // Little can be judged while no node may poll a job, so that stays brief.
+    let outages = scenario.when(|time| !scenario.has_pollers(time)).spans();
     let outage: usize = outages.iter().map(ExactSizeIterator::len).sum();
     let fits =
         is_in_time && outage <= scale.faults[1] as usize && scenario.check_schedule().is_ok();
@@ -99,7 +97,7 @@ impl<'a> Draw<'a> {
         } = *self;
         let nodes = self.scenario.nodes;
         let for_good = self.scenario.duration;
-        let (fault, seconds) = match self.random.integer(0..=31) {
+        let (fault, seconds) = match self.random.integer(0..=36) {
             0..=2 => (Crash, any),
             3..=5 => (Crash, for_good),
             6 => (Kill, any),
@@ -138,6 +136,30 @@ impl<'a> Draw<'a> {
                     .collect();
             }
             27..=29 if nodes > 1 => return vec![self.unplugged()],
+            // A node boots without a network.
+            30 if nodes > 1 => {
+                let stop = of_node(node, *self.random.pick(&[Reboot, Crash]), at, brief + 10);
+                let mut unplugged = self.unplugged();
+                unplugged.at += 10;
+                unplugged.seconds += brief;
+                return vec![stop, unplugged];
+            }
+            // Faults that nobody repairs.
+            31 | 32 if nodes > 1 => (
+                *self.random.pick(&[HangingCalls, HangingCalls, DiskFull]),
+                for_good,
+            ),
+            33 if nodes > 1 => {
+                let mut fault = if self.random.chance(0.5) {
+                    self.unplugged()
+                } else {
+                    self.partition()
+                };
+                fault.seconds = for_good;
+                return vec![fault];
+            }
+            // A head node loses only its internal network.
+            34 if nodes > 1 => return vec![self.cut_off(false)],
             _ => (Reboot, any),
         };
         vec![of_node(node, fault, at, seconds)]
@@ -165,13 +187,18 @@ impl<'a> Draw<'a> {
     }
 
     fn unplugged(&self) -> Fault {
+        self.cut_off(true)
+    }
+
+    fn cut_off(&self, cuts_receivers: bool) -> Fault {
         Fault {
             at: self.at,
             seconds: self.any,
             kind: FaultKind::Partition {
                 nodes: vec![self.node],
-                cuts_receivers: true,
+                cuts_receivers,
                 cuts_targets: true,
+                keeps_targets: Vec::new(),
             },
         }
     }
@@ -182,10 +209,13 @@ impl<'a> Draw<'a> {
         let (kind, seconds) = if self.random.chance(0.25) {
             (FaultKind::OneWayPartition { nodes }, self.usual)
         } else {
+            let cuts_receivers = self.random.chance(0.6);
+            let is_rack = cuts_receivers && self.random.chance(0.5);
             let kind = FaultKind::Partition {
                 nodes,
-                cuts_receivers: self.random.chance(0.6),
-                cuts_targets: false,
+                cuts_receivers,
+                cuts_targets: is_rack,
+                keeps_targets: Vec::from_iter(is_rack.then_some(2)),
             };
             (kind, self.any)
         };
@@ -220,7 +250,10 @@ impl<'a> Draw<'a> {
                 receiver,
                 delay: random.integer(2..=8),
             },
-            _ => FaultKind::ReceiverDown { receiver },
+            _ => FaultKind::ReceiverDown {
+                receiver,
+                status: *random.pick(&[429, 500, 503]),
+            },
         };
         let seconds = match kind {
             FaultKind::TargetUpgrade { .. } => 0,

@@ -94,6 +94,7 @@ impl Scenario {
             administrators: *random.pick(&[1, nodes.min(2), nodes]),
             interval: *random.pick(scale.intervals),
             duration: scale.duration,
+            is_strict: false,
             ephemeral: Vec::new(),
             queries: Vec::new(),
             route: route(scale, random),

@@ -1,7 +1,7 @@
 //! Generates rules, each with a metric of its own whose incidents suit its durations.
 
 use super::{Scale, some_of};
-use crate::Function::{self, Appears, Errors, Level, Vanishes};
+use crate::Function::{self, Appears, Errors, Healthy, Level, Progress, Vanishes};
 use crate::random::Random;
 use crate::{
     AlertingRule, HOST_METRIC, Incident, Inhibition, NODE_JOB, RecordingRule, Scenario, Series,
@@ -9,7 +9,8 @@ use crate::{
 
 const RULES: usize = 10;
 
-/// A kind of rule. In its expressions, `$m` is its metric, `$w` a window and `$r` the recorded metric.
+/// A kind of rule. In its expressions, `$m` is its metric, `$w` a window of `$seconds`, `$r` the recorded metric and `$n`
+/// the number of targets.
 #[derive(Clone, Copy)]
 struct Shape {
     name: &'static str,
@@ -47,6 +48,13 @@ const SHAPES: &[Shape] = &[
         record: Some("sum by (job) ($m)"),
         ..shape("RecordedSum", Level, "$r > 0")
     },
+    // Missing data would make these fire.
+    shape("Few", Healthy, "sum($m) < $n"),
+    Shape {
+        record: Some("sum by (job) ($m)"),
+        ..shape("RecordedFew", Healthy, "$r < $n")
+    },
+    shape("Slow", Progress, "rate($m[$w]) < 5 and $m > 10 * $seconds"),
     shape("Host", Level, "$m > 0"),
     shape("Pushed", Level, "$m > 0"),
 ];
@@ -92,14 +100,27 @@ fn add_rule(scenario: &mut Scenario, shape: Shape, scale: &Scale, random: &mut R
         ("Host", _) => (NODE_JOB, HOST_METRIC.into()),
         ("Pushed", _) => (NODE_JOB, format!("pushed{number}")),
         (_, Errors) => ("app", format!("errors{number}_total")),
+        (_, Progress) => ("app", format!("work{number}_total")),
         _ => ("app", format!("signal{number}")),
     };
-    let window = (*random.pick(scale.windows)).max(4 * scenario.interval);
+    let index = scenario
+        .jobs
+        .iter()
+        .position(|other| other.name == job)
+        .expect("every site has these jobs");
+    let targets = scenario.jobs[index].targets;
+    let window = match shape.function {
+        // An incident must halve the rate, so it cannot be much shorter than the window.
+        Progress => 6 * scenario.interval + 12,
+        _ => (*random.pick(scale.windows)).max(4 * scenario.interval),
+    };
     let recorded = format!("recorded:rule{number}");
     let fill = |expr: &str| {
         expr.replace("$m", &metric)
             .replace("$w", &format!("{window}s"))
             .replace("$r", &recorded)
+            .replace("$seconds", &window.to_string())
+            .replace("$n", &targets.to_string())
     };
 
     let rule = AlertingRule {
@@ -117,17 +138,11 @@ fn add_rule(scenario: &mut Scenario, shape: Shape, scale: &Scale, random: &mut R
         }));
 
     let has_window = shape.record.unwrap_or(shape.expr).contains("$w");
-    let tail = if has_window && shape.name != "Irate" {
+    let tail = if has_window && !["Irate", "Slow"].contains(&shape.name) {
         window
     } else {
         0
     };
-    let index = scenario
-        .jobs
-        .iter()
-        .position(|other| other.name == job)
-        .expect("every site has these jobs");
-    let targets = scenario.jobs[index].targets;
     let incidents = incidents(scenario, scale, &rule, tail, targets, random);
     scenario.jobs[index].series.push(Series {
         metric,

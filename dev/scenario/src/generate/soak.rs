@@ -56,6 +56,7 @@ impl Soak {
             administrators: Soak::STABLE,
             interval: INTERVAL,
             duration: self.duration.saturating_add(SHORT.quiet_end),
+            is_strict: true,
             ephemeral: Vec::new(),
             queries: Vec::new(),
             route: route(&SHORT, random),
@@ -139,6 +140,7 @@ fn outages(scenario: &Scenario, cycle: u32, start: u32, random: &mut Random) -> 
                 nodes: some_of(scenario.nodes, size as usize, random),
                 cuts_receivers: true,
                 cuts_targets: false,
+                keeps_targets: Vec::new(),
             }]
         }
         1 | 4 => vec![FaultKind::PacketLoss {
@@ -150,6 +152,7 @@ fn outages(scenario: &Scenario, cycle: u32, start: u32, random: &mut Random) -> 
                 .iter()
                 .map(|receiver| FaultKind::ReceiverDown {
                     receiver: receiver.name.clone(),
+                    status: 503,
                 }),
         ),
     };

@@ -2,10 +2,12 @@
 
 mod circumstances;
 mod deadline;
+mod guarantees;
 mod notifications;
 mod queries;
 mod scrapes;
 mod states;
+mod strictness;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -19,6 +21,7 @@ use peermon_differences::Difference;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
+use strictness::Strictness;
 
 /// The name of these checks in the list of known differences, whichever runner made the record.
 pub const SUITE: &str = "cluster";
@@ -28,6 +31,8 @@ pub const SUITE: &str = "cluster";
 pub struct Findings {
     /// The differences in order of time. Of those with the same check, subject and circumstances, it has one.
     pub list: Vec<Finding>,
+    /// The differences that the promise allows, likewise. They fail no run.
+    pub allowed: Vec<Finding>,
     /// How much was judged.
     pub coverage: Coverage,
 }
@@ -69,15 +74,17 @@ pub struct Share {
 
 /// Judges the answers, the states of alerts and the notifications in `record`.
 pub fn findings(scenario: &Scenario, record: &Record) -> Findings {
-    let oracle = Oracle::new(scenario, record.has_default_rules);
+    let oracle = Oracle::new(scenario, record);
     let mut report = Report {
         scenario,
+        strictness: Strictness::new(scenario),
         findings: Findings::default(),
     };
+    let problems = guarantees::reported_problems(scenario, record);
     let record = normalised(record);
 
     for (time, error) in &record.errors {
-        report.add(
+        report.fail(
             "error",
             About::other("the daemon", &Labels::new()),
             *time,
@@ -87,9 +94,14 @@ pub fn findings(scenario: &Scenario, record: &Record) -> Findings {
     for round in &record.rounds {
         queries::check(&oracle, round, &mut report);
         states::check_round(&oracle, round, &mut report);
+        guarantees::check_history(&record, round, &mut report);
     }
     states::check_listings(&oracle, &record.listings, &mut report);
-    notifications::check(&oracle, &record.notifications, &mut report);
+    notifications::check(&oracle, &record.notifications, &problems, &mut report);
+    guarantees::check_agreement(&record.rounds, &mut report);
+    if record.has_default_rules {
+        guarantees::check_lost_nodes(&record, &mut report);
+    }
 
     report.findings.list.sort_by_key(|finding| finding.time);
     report.findings
@@ -127,7 +139,15 @@ fn normalised(record: &Record) -> Record {
 /// Collects the findings of the checks.
 struct Report<'a> {
     scenario: &'a Scenario,
+    strictness: Strictness,
     findings: Findings,
+}
+
+/// What a difference means for the run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Fails,
+    Allowed,
 }
 
 /// What a finding is about.
@@ -169,9 +189,38 @@ impl<'a> About<'a> {
 }
 
 impl Report<'_> {
+    /// Adds the failure of a strict check. It is allowed while the cluster is beyond the budget.
     fn add(&mut self, check: &str, about: About<'_>, time: u32, detail: String) {
+        self.push(self.verdict(about, time), check, about, time, detail);
+    }
+
+    /// Adds the failure of a guarantee that holds under any faults.
+    fn fail(&mut self, check: &str, about: About<'_>, time: u32, detail: String) {
+        self.push(Verdict::Fails, check, about, time, detail);
+    }
+
+    fn verdict(&self, about: About<'_>, time: u32) -> Verdict {
+        if self.strictness.applies(about, time) {
+            Verdict::Fails
+        } else {
+            Verdict::Allowed
+        }
+    }
+
+    /// Like [`Report::verdict`], for a past point of a rule's results. Those need not be exact in a disturbance.
+    fn verdict_on_result(&self, about: About<'_>, time: u32) -> Verdict {
+        if self.strictness.disturbed.contains(time) && !self.scenario.is_strict {
+            return Verdict::Allowed;
+        }
+        self.verdict(about, time)
+    }
+
+    fn push(&mut self, verdict: Verdict, check: &str, about: About<'_>, time: u32, detail: String) {
         let circumstances = circumstances::of(self.scenario, about, time);
-        let list = &mut self.findings.list;
+        let list = match verdict {
+            Verdict::Fails => &mut self.findings.list,
+            Verdict::Allowed => &mut self.findings.allowed,
+        };
         if !list.iter().any(|other| {
             other.check == check
                 && other.subject == about.subject

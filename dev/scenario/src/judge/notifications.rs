@@ -1,9 +1,11 @@
 //! Checks that each receiver hears of every episode and its end in time, and of nothing else.
 
 use super::deadline::Deadline;
+use super::guarantees::Promise;
 use super::states::is_plausible;
 use super::{About, Report};
-use crate::oracle::{Bounds, Expected, FAILOVER, Oracle};
+use crate::oracle::{Bounds, Expected, FAILOVER, MONITORING_PROBLEM, Oracle};
+use crate::periods::Periods;
 use crate::record::{Labels, Notification, NotifiedAlert};
 use crate::{FaultKind, NodeFault, Receiver, Scenario};
 use std::collections::BTreeMap;
@@ -13,11 +15,17 @@ use std::ops::Range;
 const RESEND_DELAY: u32 = 60;
 
 /// An alert in a notification, and the time at which that arrived.
-type Mention<'a> = (u32, &'a NotifiedAlert);
+pub(super) type Mention<'a> = (u32, &'a NotifiedAlert);
 
-pub(super) fn check(oracle: &Oracle<'_>, notifications: &[Notification], report: &mut Report<'_>) {
+/// `problems` has, for each receiver, when it knows that some alerts cannot be evaluated or sent.
+pub(super) fn check(
+    oracle: &Oracle<'_>,
+    notifications: &[Notification],
+    problems: &[Periods],
+    report: &mut Report<'_>,
+) {
     let scenario = report.scenario;
-    for receiver in &scenario.receivers {
+    for (receiver, problems) in scenario.receivers.iter().zip(problems) {
         let mut mentions = BTreeMap::<&Labels, Vec<Mention<'_>>>::new();
         let mut last_senders = BTreeMap::new();
         for notification in notifications
@@ -37,7 +45,24 @@ pub(super) fn check(oracle: &Oracle<'_>, notifications: &[Notification], report:
         for (labels, expected) in &oracle.alerts {
             if expected.rule.is_critical || !receiver.only_critical {
                 let mentions = mentions.remove(labels).unwrap_or_default();
-                Delivery::new(scenario, oracle, receiver, labels, mentions).check(report);
+                let delivery = Delivery::new(scenario, oracle, receiver, labels, mentions);
+                let promise = Promise {
+                    scenario,
+                    about: delivery.about,
+                    expected,
+                    receiver,
+                    mentions: &delivery.mentions,
+                    last_sender: last_senders.get(labels).copied(),
+                    muted: &delivery.muted.may,
+                    problems,
+                };
+                let judged = delivery.check(report).or(&promise.check(report));
+
+                let coverage = &mut report.findings.coverage.episodes;
+                for episode in expected.episodes.spans() {
+                    coverage.total += 1;
+                    coverage.judged += usize::from(judged.overlaps(episode));
+                }
             }
         }
         for (labels, mentions) in mentions {
@@ -45,7 +70,7 @@ pub(super) fn check(oracle: &Oracle<'_>, notifications: &[Notification], report:
                 "{} is told of an alert that never fires, or is not routed to it",
                 receiver.name
             );
-            report.add(
+            report.fail(
                 "false-message",
                 About::rule(oracle, labels),
                 mentions[0].0,
@@ -77,8 +102,14 @@ fn check_repetition(
         let is_news = last.is_firing != alert.is_firing
             || (!alert.is_firing && last.starts_at != alert.starts_at);
         // Several alerts of this rule have the same identity.
-        let is_ambiguous = About::rule(oracle, &alert.labels).subject == "monitoring-problem";
+        let is_ambiguous = About::rule(oracle, &alert.labels).subject == MONITORING_PROBLEM;
+        let is_hindered = oracle.alerts.get(&alert.labels).is_some_and(|expected| {
+            expected
+                .hindered
+                .overlaps(time.saturating_sub(FAILOVER)..notification.time + 1)
+        });
         !is_reminder
+            && !is_hindered
             && !is_news
             && !is_ambiguous
             && can_know(scenario, senders[&alert.labels], time, notification)
@@ -111,7 +142,8 @@ fn can_know(scenario: &Scenario, sender: usize, time: u32, second: &Notification
         && have_met
         && !faults.any(|kind| {
             kind.is_partition()
-                || kind.hinders_calls()
+                || kind.hinders(sender)
+                || kind.hinders(second.sender)
                 || kind.node_fault() == Some(NodeFault::DiskFull)
         })
 }
@@ -156,10 +188,10 @@ impl<'a> Delivery<'a> {
             }
         }
 
-        let route = &scenario.route;
-        let allowed = scenario.lateness_max() + route.group_wait.max(route.group_interval);
+        let allowed = scenario.message_delay_max();
         let pauses = scenario
             .undeliverable(&expected.inputs, receiver)
+            .or(&expected.hindered)
             .or(&expected.unknown);
         let unheard = pauses
             .and(&scenario.during(|kind| kind.moves_work() || kind.hinders_calls()))
@@ -177,7 +209,8 @@ impl<'a> Delivery<'a> {
         }
     }
 
-    fn check(&self, report: &mut Report<'_>) {
+    /// Returns the periods for which a message was required, or forbidden.
+    fn check(&self, report: &mut Report<'_>) -> Periods {
         let mut judged = self.muted.must.and(&self.expected.firing.must);
         let owed = self.expected.firing.must.without(&self.muted.may).spans();
         for episode in self
@@ -191,21 +224,16 @@ impl<'a> Delivery<'a> {
                 .iter()
                 .filter(|span| episode.contains(&span.start) && self.is_owed(span))
             {
-                judged.insert(span.clone());
+                if report.strictness.applies(self.about, span.start) {
+                    judged.insert(span.clone());
+                }
                 self.check_start(&episode, span, report);
                 self.check_reminders(span, report);
             }
             self.check_end(&episode, report);
         }
         self.check_truth(report);
-
-        let episodes = self.expected.episodes.spans();
-        let coverage = &mut report.findings.coverage.episodes;
-        coverage.total += episodes.len();
-        coverage.judged += episodes
-            .into_iter()
-            .filter(|span| judged.overlaps(span.clone()))
-            .count();
+        judged
     }
 
     /// Alertmanager sends no alert that ends within the group wait, or is muted when its group is sent.
@@ -364,7 +392,13 @@ impl<'a> Delivery<'a> {
                 } else {
                     "resolved"
                 };
-                report.add(
+                let verdict = if check == "annotation" {
+                    report.verdict_on_result(self.about, time)
+                } else {
+                    report.verdict(self.about, time)
+                };
+                report.push(
+                    verdict,
                     check,
                     self.about,
                     time,

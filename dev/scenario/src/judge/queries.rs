@@ -18,7 +18,6 @@ pub(super) fn check(oracle: &Oracle<'_>, round: &Round, report: &mut Report<'_>)
     let is_disturbed = scenario
         .out_of_reach(round.node)
         .overlaps(round.time..round.finished + 1);
-    let may_lack = scenario.may_lack_history(round.node, round.time..round.finished + 1);
     let count = scenario.queries.len();
 
     for (index, (question, answer)) in questions.iter().zip(&round.answers).enumerate() {
@@ -51,7 +50,7 @@ pub(super) fn check(oracle: &Oracle<'_>, round: &Round, report: &mut Report<'_>)
         .into_iter()
         .filter(|reading| reading.error.is_none())
     {
-        let may_be_partial = may_lack && !reading.warnings.is_empty();
+        let may_be_partial = scenario.may_be_partial(round, reading);
         let mut early = Store::default();
         let mut late = Store::default();
         for scrapes in Scrapes::of_all_targets(scenario, reading) {
@@ -72,7 +71,7 @@ pub(super) fn check(oracle: &Oracle<'_>, round: &Round, report: &mut Report<'_>)
                 question,
                 answer,
                 expected,
-                may_be_partial: may_lack && !answer.warnings.is_empty(),
+                may_be_partial: scenario.may_be_partial(round, answer),
             };
             let unjudged = comparison.run(report);
             let is_judged = |point: &Point<'_>| {
@@ -127,12 +126,13 @@ impl Comparison<'_> {
                 let detail = format!(
                     "asked at {asked} s for {expr}, node {node} has {actual:?} instead of {expected:?}, with the warnings {warnings:?}"
                 );
-                report.add(
-                    check,
-                    About::other(expr, labels).asked_at(asked),
-                    second(time),
-                    detail,
-                );
+                // A complete answer must follow from the node's samples, whatever has failed.
+                let about = About::other(expr, labels).asked_at(asked);
+                if self.may_be_partial {
+                    report.add(check, about, second(time), detail);
+                } else {
+                    report.fail(check, about, second(time), detail);
+                }
             }
         }
         unjudged

@@ -16,13 +16,15 @@ use std::collections::BTreeMap;
 const JITTER: i64 = 1000;
 /// The milliseconds of a clock error that may show in timestamps.
 const CLOCK_ERROR_MAX: i64 = 3000;
+/// Prometheus's default, in seconds.
+const SCRAPE_TIMEOUT: u32 = 10;
 
 /// The scrapes of one target.
 pub(super) struct Scrapes<'a> {
-    job: &'a Job,
-    target: usize,
-    labels: Labels,
-    up: Points,
+    pub(super) job: &'a Job,
+    pub(super) target: usize,
+    pub(super) labels: Labels,
+    pub(super) up: Points,
     served_at: Points,
 }
 
@@ -95,7 +97,7 @@ impl<'a> Scrapes<'a> {
             let nearby = second(previous - interval)..second(time + interval);
             if gap < interval - jitter && previous > 0 && time < end && !irregular.overlaps(nearby)
             {
-                report.add(
+                report.fail(
                     "extra-scrape",
                     about,
                     second(time),
@@ -114,20 +116,29 @@ impl<'a> Scrapes<'a> {
                 Some(served) => {
                     up == 1.0
                         && (((served * 1000.0) as i64 - time).abs() <= jitter
-                            || frozen.contains(second(time)))
+                            || frozen.contains(second(time))
+                            || has_waited_for_network(
+                                scenario,
+                                self.target,
+                                second(time),
+                                *served as u32,
+                            ))
                 }
                 None => {
                     up == 0.0
                         && [time - jitter, time + jitter].iter().any(|time| {
                             scenario
-                                .readings(self.job, self.target, second(*time).into())
-                                .is_none()
+                                .faults_at(second(*time))
+                                .any(FaultKind::fakes_outage)
+                                || scenario
+                                    .readings(self.job, self.target, second(*time).into())
+                                    .is_none()
                         })
                 }
             };
             if !is_right || removed.must.contains(second(time)) {
                 let served = self.served_at.get(&time);
-                report.add(
+                report.fail(
                     "wrong-scrape",
                     about,
                     second(time),
@@ -165,6 +176,16 @@ impl<'a> Scrapes<'a> {
         }
         store.add_scrapes(self.job, self.target, None, scrapes);
     }
+}
+
+/// Returns whether a scrape began without a network, and was `served` within its timeout. As in Prometheus, its
+/// samples have the time of its `start`.
+fn has_waited_for_network(scenario: &Scenario, target: usize, start: u32, served: u32) -> bool {
+    (start..=start + SCRAPE_TIMEOUT).contains(&served)
+        && scenario.all_nodes().any(|node| {
+            !scenario.reaches_target(node, target, start)
+                && scenario.reaches_target(node, target, served)
+        })
 }
 
 /// Returns the milliseconds of the longest stretch from `start` to `end` that is outside `excused`.

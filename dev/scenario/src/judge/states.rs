@@ -1,12 +1,12 @@
 //! Checks `ALERTS`, the lists of alerts, and the series that are not scraped.
 
 use super::deadline::Deadline;
-use super::{About, Report, second};
-use crate::oracle::{Bounds, Expected, Oracle, identity, milliseconds};
+use super::{About, Report, Verdict, second};
+use crate::oracle::{Bounds, Expected, FAILOVER, Oracle, identity, milliseconds};
 use crate::periods::Periods;
 use crate::record::{Answer, Labels, Listing, Points, Round};
 use crate::steps::Question;
-use crate::{FaultKind, Scenario};
+use crate::{FaultKind, NodeFault, Scenario, node_name};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -17,7 +17,6 @@ const RATE_ERROR: f64 = 0.25;
 /// Reports each `missing-state`, `false-state`, `missing-sample`, `false-sample` and `sample-value`.
 pub(super) fn check_round(oracle: &Oracle<'_>, round: &Round, report: &mut Report<'_>) {
     let scenario = report.scenario;
-    let may_lack = scenario.may_lack_history(round.node, round.time..round.finished + 1);
     let questions = scenario.questions(round.node, round.time);
     let pairs = questions
         .iter()
@@ -29,7 +28,7 @@ pub(super) fn check_round(oracle: &Oracle<'_>, round: &Round, report: &mut Repor
             round,
             question,
             answer,
-            may_be_partial: may_lack && !answer.warnings.is_empty(),
+            may_be_partial: scenario.may_be_partial(round, answer),
         };
         if question.expr == "ALERTS" {
             history.check(Aspect::Active, report);
@@ -46,11 +45,28 @@ pub(super) fn check_listings(oracle: &Oracle<'_>, listings: &[Listing], report: 
     for node in scenario.all_nodes() {
         let listings = Vec::from_iter(listings.iter().filter(|listing| listing.node == node));
         let out_of_reach = scenario.out_of_reach(node);
+        let hindered = scenario.during(|kind| kind.hinders(node));
+        let in_minority = scenario
+            .when(|time| is_in_minority(scenario, node, time))
+            .widen(0, FAILOVER);
+        let verdict = |report: &Report<'_>, about, time| {
+            if in_minority.contains(time) && !scenario.is_strict {
+                return Verdict::Allowed;
+            }
+            report.verdict(about, time)
+        };
         for (labels, expected) in &oracle.alerts {
             // A node that cannot hear of an alert may go on listing what it heard last.
             let unheard =
                 scenario.when(|time| !scenario.can_evaluate(node, &expected.inputs, time));
-            let deadline = deadline(scenario, &unheard.or(&expected.unknown));
+            let deadline = deadline(
+                scenario,
+                &unheard
+                    .or(&hindered)
+                    .or(&expected.unknown)
+                    .or(&expected.hindered),
+            );
+            let about = About::rule(oracle, labels);
             let mut previous = None;
             for listing in &listings {
                 let is_listed = listing.firing.contains(labels);
@@ -63,10 +79,14 @@ pub(super) fn check_listings(oracle: &Oracle<'_>, listings: &[Listing], report: 
                 } else {
                     ("missing-alert", "does not list")
                 });
-                if let Some((check, verb)) = outcome.filter(|_| outcome != previous) {
-                    report.add(
+                let outcome = outcome.map(|text| (text, verdict(report, about, listing.time)));
+                if let Some(((check, verb), verdict)) = outcome
+                    && outcome != previous
+                {
+                    report.push(
+                        verdict,
                         check,
-                        About::rule(oracle, labels),
+                        about,
                         listing.time,
                         format!("node {node} {verb} it as firing"),
                     );
@@ -80,15 +100,23 @@ pub(super) fn check_listings(oracle: &Oracle<'_>, listings: &[Listing], report: 
                 .iter()
                 .filter(|labels| !oracle.alerts.contains_key(labels))
             {
-                report.add(
+                let about = About::rule(oracle, labels);
+                report.push(
+                    verdict(report, about, listing.time),
                     "false-alert",
-                    About::rule(oracle, labels),
+                    about,
                     listing.time,
                     format!("node {node} lists it, but it never fires"),
                 );
             }
         }
     }
+}
+
+/// Returns whether a partition leaves `node` with at most half of all nodes.
+fn is_in_minority(scenario: &Scenario, node: usize, time: u32) -> bool {
+    scenario.faults_at(time).any(FaultKind::is_partition)
+        && 2 * scenario.side_of(node, time).len() <= scenario.nodes
 }
 
 /// Returns whether the oracle's servers have about this value during `span`, or had it last before.
@@ -107,26 +135,23 @@ pub(super) fn is_plausible(expected: &Expected<'_>, span: &Range<u32>, value: f6
         && (high > 1.5 * low
             || !expected.active.must.covers(span.clone())
             || expected.rule.keep_firing_for > 0);
+    if is_changing && expected.inputs.features.contains("falling") {
+        return (low..=expected.inputs.targets.len() as f64).contains(&value);
+    }
     let error = if expected.inputs.window > 0 {
         RATE_ERROR * high
     } else {
         0.05 * high
     };
-    // The first rate of an incident depends on how much of it the first scrape sees, which can be
-    // less than at any of the oracle's phases.
-    let is_first_rate = expected.rule.expr.contains("rate(")
-        && expected
-            .active
-            .may
-            .spans()
-            .iter()
-            .any(|active| span.contains(&active.start));
-    value <= high + error && (is_changing || is_first_rate || value >= low - error)
+    // The first and last rates of an incident depend on how much of it one scrape sees. If a server has no result,
+    // its rate is below the threshold, and any value down to that lies between those of the servers.
+    let is_at_edge =
+        expected.inputs.features.contains("rate") && !expected.active.must.covers(span.clone());
+    value <= high + error && (is_changing || is_at_edge || value >= low - error)
 }
 
 fn deadline(scenario: &Scenario, pauses: &Periods) -> Deadline {
-    let pauses = pauses.or(&scenario.during(FaultKind::hinders_calls));
-    Deadline::new(scenario.lateness_max(), scenario.interval, &pauses)
+    Deadline::new(scenario.lateness_max(), scenario.interval, pauses)
 }
 
 /// Returns whether no second of `span` allows the state.
@@ -162,7 +187,10 @@ impl History<'_> {
                     .get("alertstate")
                     .is_some_and(|state| state == "firing")
             {
-                actual.entry(identity(labels)).or_default().extend(points);
+                actual
+                    .entry(self.with_former_labels(report.scenario, labels))
+                    .or_default()
+                    .extend(points);
             }
         }
 
@@ -187,9 +215,27 @@ impl History<'_> {
             }
         }
         for (labels, points) in &actual {
-            let first = points.keys().next().copied().unwrap_or_default();
-            self.add(aspect, labels, first, Some(1.0), report);
+            let about = About::rule(self.oracle, labels).asked_at(self.round.time);
+            let mut times = Vec::from_iter(points.keys().copied());
+            times.dedup_by_key(|time| report.verdict_on_result(about, second(*time)));
+            for time in times {
+                self.add(aspect, labels, time, Some(1.0), report);
+            }
         }
+    }
+
+    /// Returns the identity of a series, with the label that its node had before it was removed. Queries attach
+    /// the present labels of a node, which is the known difference `node-labels-are-not-stored`.
+    fn with_former_labels(&self, scenario: &Scenario, labels: &Labels) -> Labels {
+        let mut labels = identity(labels);
+        let is_removed = scenario.ephemeral.iter().any(|node| {
+            labels.get("instance") == Some(&node_name(*node))
+                && scenario.has_fault(*node, NodeFault::Remove, self.round.time)
+        });
+        if is_removed && !labels.contains_key("alertname") {
+            labels.insert("ephemeral".into(), "true".into());
+        }
+        labels
     }
 
     /// Reports the first point of each stretch of wrong ones.
@@ -206,9 +252,10 @@ impl History<'_> {
         } else {
             &expected.firing
         };
-        let deadline = deadline(report.scenario, &expected.unknown);
+        let deadline = deadline(report.scenario, &expected.unknown.or(&expected.hindered));
         let (start, step) = self.question.range.expect("it is a range query");
-        let mut was_wrong = false;
+        let about = About::rule(self.oracle, labels).asked_at(self.round.time);
+        let mut reported = None;
         for time in (start..=self.question.end).step_by(step as usize) {
             let shown = deadline.shown_at(second(time));
             let value = points.get(&time).copied();
@@ -217,6 +264,8 @@ impl History<'_> {
             let wrong_value = value.filter(|value| {
                 aspect == Aspect::Series && !is_plausible(expected, &shown, *value)
             });
+            let verdict = report.verdict_on_result(about, second(time));
+            let was_wrong = reported == Some(verdict);
             if is_misplaced && !was_wrong {
                 self.add(aspect, labels, time, value, report);
             } else if let Some(value) = wrong_value.filter(|_| !was_wrong) {
@@ -228,7 +277,7 @@ impl History<'_> {
                     report,
                 );
             }
-            was_wrong = is_misplaced || wrong_value.is_some();
+            reported = (is_misplaced || wrong_value.is_some()).then_some(verdict);
         }
     }
 
@@ -261,9 +310,11 @@ impl History<'_> {
             "with"
         };
         let detail = format!("asked at {asked} s, node {node} {text}, {warning} a warning");
-        report.add(
+        let about = About::rule(self.oracle, labels).asked_at(asked);
+        report.push(
+            report.verdict_on_result(about, second(time)),
             check,
-            About::rule(self.oracle, labels).asked_at(asked),
+            about,
             second(time),
             detail,
         );

@@ -42,7 +42,7 @@ const RESOLVED: bool = false;
 #[test]
 fn correct_record_is_judged_in_full() {
     let scenario = Scenario::parse(SCENARIO).unwrap();
-    let Findings { list, coverage } = findings(&scenario, &correct_record(&scenario));
+    let Findings { list, coverage, .. } = findings(&scenario, &correct_record(&scenario));
     assert!(list.is_empty(), "{list:#?}");
     for share in [coverage.episodes, coverage.points] {
         assert_eq!([share.judged, share.total], [1, 1]);
@@ -176,14 +176,94 @@ fn history_of_alerts_must_agree() {
     });
 }
 
+/// Two nodes fail within a minute and return, which is beyond the budget. The alert fires until 800 s.
+fn check_guarantees(expected: &[&str], change: impl FnOnce(&mut Record)) {
+    let text = SCENARIO
+        .replace("duration = 121", "duration = 901")
+        .replace("seconds = 40", "seconds = 760");
+    let faults = r#"fault = [
+        { at = 30, seconds = 10, kind = "node", node = 1, fault = "crash" },
+        { at = 35, seconds = 10, kind = "node", node = 3, fault = "crash" },
+    ]"#;
+    let scenario = Scenario::parse(&format!("{faults}\n{text}")).unwrap();
+    let mut record = correct_record(&scenario);
+    record.notifications = messages(&[(42, FIRING), (802, RESOLVED)]);
+    for points in answer(&mut record, ALERTS).series.values_mut() {
+        points.extend((40_500..800_000).step_by(2000).map(|time| (time, 1.0)));
+    }
+    change(&mut record);
+    check_record(&scenario, &record, expected);
+}
+
+#[test]
+fn beyond_the_budget_a_message_may_be_late_but_not_lost_or_invented() {
+    let check = |sent: &[(u32, bool)], expected: &[&str]| {
+        check_guarantees(expected, |record| record.notifications = messages(sent));
+    };
+    check(&[(200, FIRING), (210, FIRING), (802, RESOLVED)], &[]);
+    check(&[(500, FIRING), (802, RESOLVED)], &["silent-problem"]);
+    check(&[(42, FIRING), (100, RESOLVED)], &["silent-problem"]);
+    check(&[(42, FIRING)], &["lost-resolution", "never-resolved"]);
+    check(&[(32, FIRING), (802, RESOLVED)], &["invented-message"]);
+}
+
+#[test]
+fn beyond_the_budget_saved_samples_must_be_readable_on_all_nodes() {
+    let lose = |record: &mut Record| {
+        for index in SCRAPES {
+            for points in answer(record, index).series.values_mut() {
+                points.retain(|time, _| !(10_000..30_000).contains(time));
+            }
+        }
+    };
+    // Node 1 loses power before it has saved the scrape.
+    for (poller, expected) in [(1, &[][..]), (2, &["lost-sample"])] {
+        check_guarantees(expected, |record| {
+            record.add_poll("/app/1", poller, 20);
+            lose(record);
+        });
+    }
+    check_guarantees(&["nodes-disagree"], |record| {
+        record.rounds.push(record.rounds[0].clone());
+        lose(record);
+    });
+}
+
+#[test]
+fn hanging_calls_excuse_only_the_alerts_of_that_node() {
+    let fault = r#"{ at = 30, seconds = 999, kind = "node", node = 3, fault = "hanging-calls" }"#;
+    for (poller, expected) in [(3, &[][..]), (2, &["lost-message"])] {
+        check(fault, expected, |record| {
+            record.add_poll("/app/1", poller, 40);
+            record.notifications.clear();
+        });
+    }
+}
+
+#[test]
+fn answer_without_the_samples_of_a_dead_server_must_warn() {
+    check(NODE_KILLED, &["missing-scrape", "silent-gap"], |record| {
+        record.add_poll("/app/1", 3, 20);
+        for index in SCRAPES {
+            for points in answer(record, index).series.values_mut() {
+                points.retain(|time, _| !(10_000..30_000).contains(time));
+            }
+        }
+    });
+}
+
 /// Checks what is found in a correct record after `change`. `fault` is a TOML table, or empty.
 #[track_caller]
 fn check(fault: &str, expected: &[&str], change: impl FnOnce(&mut Record)) {
     let scenario = Scenario::parse(&format!("fault = [{fault}]\n{SCENARIO}")).unwrap();
     let mut record = correct_record(&scenario);
     change(&mut record);
+    check_record(&scenario, &record, expected);
+}
 
-    let list = findings(&scenario, &record).list;
+#[track_caller]
+fn check_record(scenario: &Scenario, record: &Record, expected: &[&str]) {
+    let list = findings(scenario, record).list;
     let checks = BTreeSet::from_iter(list.iter().map(|finding| finding.check.as_str()));
     assert_eq!(Vec::from_iter(checks), expected, "{list:#?}");
 }

@@ -18,7 +18,7 @@ pub fn timeline(
         events.insert(0, (fault.at, format!("fault begins: {}", fault.kind)));
     }
 
-    let oracle = Oracle::new(scenario, record.has_default_rules);
+    let oracle = Oracle::new(scenario, record);
     let mut text = format!("Timeline of {}\n", format_labels(&finding.labels));
     if let Some(expected) = oracle.alerts.get(&finding.labels) {
         let rule = &expected.rule;

@@ -7,6 +7,8 @@ use crate::record::Labels;
 use crate::{AlertingRule, FaultKind, Scenario, node_name};
 
 pub(super) const TARGET_DOWN: &str = "target-down";
+pub(crate) const MONITORING_PROBLEM: &str = "monitoring-problem";
+pub(crate) const ALERTS_UNREACHABLE: &str = "alerts-unreachable";
 /// It may be pending, but must never fire.
 pub(crate) const PROBE_FAILING: &str = "probe-failing";
 
@@ -27,17 +29,14 @@ pub(super) fn about_nodes(scenario: &Scenario) -> Vec<(Labels, Expected<'_>)> {
             (rule("node-isolated", 15, true), isolated(scenario, node)),
             (rule("clock-skew", 300, false), skewed(scenario, node)),
             (
-                rule("alerts-unreachable", 30, false),
+                rule(ALERTS_UNREACHABLE, 30, true),
                 unreachable(scenario, node),
             ),
             (
                 rule(PROBE_FAILING, scenario.duration, false),
                 cut_off(scenario, node),
             ),
-            (
-                rule("monitoring-problem", 90, true),
-                troubled(scenario, node),
-            ),
+            (rule(MONITORING_PROBLEM, 90, true), troubled(scenario, node)),
         ];
         for (rule, condition) in conditions {
             if scenario.ephemeral.contains(&node) && rule.name.starts_with("node-") {
@@ -88,7 +87,9 @@ fn expect<'a>(scenario: &Scenario, rule: AlertingRule, condition: &Bounds) -> Ex
             must: must.clone(),
             may,
         },
+        certain: must.clone(),
         episodes: must,
+        hindered: scenario.during(FaultKind::hinders_calls),
         unknown: Periods::none(scenario.duration),
         values: Vec::new(),
         rule,
@@ -145,9 +146,21 @@ fn down(scenario: &Scenario, node: usize) -> Bounds {
     Bounds {
         must: missed
             .without(&held_during(&rebooting, &missed))
-            .without(&not_member),
+            .without(&not_member)
+            .without(&seen_to_return(scenario, node)),
         may: silent.without(&known_to_reboot).without(&removed),
     }
+}
+
+/// Returns the rest of each partition in which `node` starts on a side that reaches the receivers. That side
+/// resolves `node-down`, and is right to, although the other side still misses the node.
+fn seen_to_return(scenario: &Scenario, node: usize) -> Periods {
+    let stopped = scenario.when(|time| !scenario.is_running(node, time));
+    let apart = scenario.when(|time| {
+        scenario.faults_at(time).any(FaultKind::is_partition)
+            && scenario.reaches_receivers(node, time)
+    });
+    held_during(&stopped, &apart).without(&stopped)
 }
 
 fn stopped(scenario: &Scenario, node: usize) -> Bounds {
@@ -160,7 +173,7 @@ fn stopped(scenario: &Scenario, node: usize) -> Bounds {
     }
 }
 
-/// Returns when `node` is missed by a side that has at least two nodes and half of all, and that can
+/// Returns when `node` is missed by a side that has at least half of all nodes, and that can
 /// tell every receiver.
 fn missed(scenario: &Scenario, node: usize) -> Periods {
     let is_missed_by = |side: Vec<usize>, time| {
@@ -168,10 +181,12 @@ fn missed(scenario: &Scenario, node: usize) -> Periods {
             side.iter()
                 .any(|sender| scenario.can_send(*sender, receiver, time))
         });
-        !side.contains(&node) && side.len() >= scenario.nodes.div_ceil(2).max(2) && can_send
+        !side.contains(&node) && side.len() >= scenario.nodes.div_ceil(2) && can_send
     };
     scenario.when(|time| {
-        !scenario.faults_at(time).any(FaultKind::hinders_calls)
+        !scenario
+            .faults_at(time)
+            .any(|kind| kind.hinders_calls() && kind.moves_work())
             && scenario
                 .all_nodes()
                 .any(|other| is_missed_by(scenario.side_of(other, time), time))
@@ -221,7 +236,7 @@ fn skewed(scenario: &Scenario, node: usize) -> Bounds {
 }
 
 /// A fault of a disk, of peer connections or of a receiver is a fault of monitoring. So is a target
-/// that nobody may poll. The rule keeps firing for a minute.
+/// that nobody may poll. The rule keeps firing for a minute, and may end two minutes late.
 fn troubled(scenario: &Scenario, node: usize) -> Bounds {
     let is_trouble = |kind: &FaultKind| {
         kind.hinders_calls()
@@ -239,11 +254,7 @@ fn troubled(scenario: &Scenario, node: usize) -> Bounds {
             });
         !side.is_empty() && (!has_duties_done || scenario.faults_at(time).any(is_trouble))
     });
-    optional(
-        scenario,
-        node,
-        &troubled.widen(0, 60 + scenario.lateness_max()),
-    )
+    optional(scenario, node, &troubled.widen(0, 60 + 120))
 }
 
 /// Returns the bounds of an alert that `node` may raise about itself. Nobody else can end it.

@@ -1,24 +1,30 @@
-//! What a fault may cost. Everything here follows from the schedule, and nothing from a run.
+//! What a fault may cost. Everything here follows from the schedule, and from which node polled each target.
 
 use super::Bounds;
 use super::inputs::Inputs;
 use crate::periods::Periods;
-use crate::{FaultKind, Job, NodeFault, Receiver, Scenario};
+use crate::record::{Answer, Record, Round};
+use crate::{FaultKind, Job, NODE_JOB, NodeFault, Receiver, Scenario};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// The seconds in which a cluster notices that a node has come or gone, and moves its work.
 pub(crate) const FAILOVER: u32 = 12;
 /// The last seconds of a node's samples, which may die with it.
-const UNSAVED: u32 = 15;
+pub(crate) const UNSAVED: u32 = 15;
 /// A node and its two holders have its history.
-const COPIES: usize = 3;
+pub(crate) const COPIES: usize = 3;
 
 impl Scenario {
     /// Returns the one bound, in seconds, by which a cluster may be behind one Prometheus: a failover,
     /// the scrape that it costs, and the next evaluation.
     pub fn lateness_max(&self) -> u32 {
         FAILOVER + 2 * self.interval
+    }
+
+    /// Returns the seconds from a change of an alert to the deadline for its message.
+    pub(crate) fn message_delay_max(&self) -> u32 {
+        self.lateness_max() + self.route.group_wait.max(self.route.group_interval)
     }
 
     /// Returns the seconds in which a scrape of a target may be lost.
@@ -95,17 +101,55 @@ impl Scenario {
         periods
     }
 
+    /// Returns when an alert needs a node whose calls are hindered.
+    pub(super) fn hindered(&self, inputs: &Inputs<'_>, record: &Record) -> Periods {
+        let mut hindered = Periods::none(self.duration);
+        for node in self.all_nodes() {
+            let needed = self.needs(node, inputs, record);
+            for span in self.during(|kind| kind.hinders(node)).spans() {
+                if needed.overlaps(span.clone()) {
+                    hindered.insert(span);
+                }
+            }
+        }
+        hindered
+    }
+
+    /// Returns when `node` records an input of an alert. Any node can own a rule that spans instances.
+    fn needs(&self, node: usize, inputs: &Inputs<'_>, record: &Record) -> Periods {
+        let mut needed = Periods::none(self.duration);
+        if !inputs.features.contains("per-instance") {
+            needed.insert(0..u32::MAX);
+        }
+        for &(job, target) in &inputs.targets {
+            if job.name == NODE_JOB && target == node {
+                needed.insert(0..u32::MAX);
+            }
+            for poll in record
+                .polls_of(job, target)
+                .iter()
+                .filter(|poll| poll.node == node)
+            {
+                needed.insert(poll.time..poll.time + self.lateness_max());
+            }
+        }
+        needed
+    }
+
     /// Returns when no node can have all samples that a rule needs. Its state is then unknown.
-    pub(super) fn unknown(&self, inputs: &Inputs<'_>) -> Periods {
+    pub(super) fn unknown(&self, inputs: &Inputs<'_>, hindered: &Periods) -> Periods {
         let mut unknown = self.when(|time| {
-            let is_hindered = self
-                .faults_at(time)
-                .any(|kind| kind.hinders_calls() || kind.node_fault() == Some(NodeFault::DiskHang));
-            (is_hindered && inputs.targets.len() > 1)
-                || !self
-                    .all_nodes()
-                    .any(|node| self.can_evaluate(node, inputs, time))
+            !self
+                .all_nodes()
+                .any(|node| self.can_evaluate(node, inputs, time))
         });
+        if inputs.targets.len() > 1 {
+            let disk_hangs = self.during(|kind| kind.node_fault() == Some(NodeFault::DiskHang));
+            unknown = unknown.or(&disk_hangs);
+        }
+        if inputs.spans_nodes() {
+            unknown = unknown.or(hindered);
+        }
         if inputs.past > 0 && !inputs.features.contains("local") {
             unknown = unknown.or(&self.lost_past(inputs.window));
         }
@@ -115,10 +159,11 @@ impl Scenario {
     /// Returns when nodes that can evaluate a rule may be unable to tell `receiver`.
     pub(crate) fn undeliverable(&self, inputs: &Inputs<'_>, receiver: &Receiver) -> Periods {
         self.when(|time| {
-            self.receiver_delay(&receiver.name, time) != Some(0)
-                || self.faults_at(time).any(FaultKind::hinders_calls)
+            self.receiver_delay(&receiver.name, time) != Ok(0)
                 || !self.all_nodes().any(|node| {
-                    self.can_send(node, receiver, time) && self.can_evaluate(node, inputs, time)
+                    self.can_send(node, receiver, time)
+                        && self.can_evaluate(node, inputs, time)
+                        && !self.faults_at(time).any(|kind| kind.hinders(node))
                 })
         })
     }
@@ -138,9 +183,21 @@ impl Scenario {
         periods.widen(0, FAILOVER)
     }
 
+    /// Returns whether an answer in `round` may lack points. It must warn, unless a workstation is out of reach,
+    /// which counts as off.
+    pub(crate) fn may_be_partial(&self, round: &Round, answer: &Answer) -> bool {
+        let span = round.time..round.finished + 1;
+        let misses_workstation = (span.start.saturating_sub(FAILOVER)..span.end).any(|time| {
+            let side = self.side_of(round.node, time);
+            self.ephemeral.iter().any(|node| !side.contains(node))
+        });
+        self.may_lack_history(round.node, span)
+            && (misses_workstation || !answer.warnings.is_empty())
+    }
+
     /// Returns whether history may be missing from an answer that `node` gives during `span`. One
     /// node that has merely stopped is no excuse, because its holders have copies.
-    pub(crate) fn may_lack_history(&self, node: usize, span: Range<u32>) -> bool {
+    fn may_lack_history(&self, node: usize, span: Range<u32>) -> bool {
         let faults = self.faults_in(span.start.saturating_sub(FAILOVER)..span.end);
         let faults = Vec::from_iter(faults.filter(|kind| is_of_cluster(kind)));
         let is_one_stop =

@@ -18,6 +18,11 @@ pub(crate) struct Inputs<'a> {
 }
 
 impl<'a> Inputs<'a> {
+    /// Returns whether its evaluation can need several nodes.
+    pub(crate) fn spans_nodes(&self) -> bool {
+        self.targets.len() > 1 || self.features.contains("across-instances")
+    }
+
     pub(super) fn of(scenario: &'a Scenario, rule: &AlertingRule, labels: &Labels) -> Inputs<'a> {
         let mut exprs = vec![rule.expr.as_str()];
         for record in scenario.records.iter().rev() {
@@ -29,6 +34,7 @@ impl<'a> Inputs<'a> {
         let instance = labels.get("instance");
         let mut targets = Vec::new();
         let mut has_series_that_end = false;
+        let mut is_falling = false;
         for job in &scenario.jobs {
             let selected = Vec::from_iter(
                 job.series
@@ -38,6 +44,9 @@ impl<'a> Inputs<'a> {
             has_series_that_end |= selected
                 .iter()
                 .any(|series| series.function == Function::Appears);
+            is_falling |= selected
+                .iter()
+                .any(|series| series.function == Function::Healthy);
             let selects_up =
                 mentions(&exprs, "up") && labels.get("job").is_none_or(|name| *name == job.name);
             if selects_up || !selected.is_empty() {
@@ -65,6 +74,11 @@ impl<'a> Inputs<'a> {
             ),
             ("join", instance.is_some() && targets.len() > 1),
             ("series-ended", has_series_that_end),
+            (
+                "rate",
+                mentions(&exprs, "rate") || mentions(&exprs, "irate"),
+            ),
+            ("falling", is_falling),
             ("local", is_local),
             ("scraped", !is_local),
         ];

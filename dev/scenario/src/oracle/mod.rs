@@ -10,16 +10,16 @@ mod inputs;
 mod life;
 pub(crate) mod store;
 
-pub(crate) use defaults::PROBE_FAILING;
-pub(crate) use excuses::FAILOVER;
+pub(crate) use defaults::{ALERTS_UNREACHABLE, MONITORING_PROBLEM, PROBE_FAILING};
+pub(crate) use excuses::{COPIES, FAILOVER, UNSAVED};
 pub(crate) use inputs::Inputs;
 pub use life::{Life, State};
 
 use crate::periods::Periods;
 use crate::random::Random;
-use crate::record::{Labels, Points};
+use crate::record::{Labels, Points, Record};
 use crate::steps::Question;
-use crate::{AlertingRule, FaultKind, Job, Scenario};
+use crate::{AlertingRule, FaultKind, Job, NODE_JOB, Scenario};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Matrix, Scrape, Store};
 
@@ -49,6 +49,10 @@ pub(crate) struct Expected<'a> {
     pub(crate) episodes: Periods,
     /// When no node can know its state.
     pub(crate) unknown: Periods,
+    /// When it needs a node whose calls are hindered.
+    pub(crate) hindered: Periods,
+    /// When it fires on all servers, whether or not a node can know that.
+    pub(crate) certain: Periods,
     /// The value of its condition on each server.
     pub(crate) values: Vec<Points>,
 }
@@ -80,17 +84,29 @@ pub(crate) fn identity(labels: &Labels) -> Labels {
 }
 
 impl<'a> Oracle<'a> {
-    pub(crate) fn new(scenario: &'a Scenario, has_default_rules: bool) -> Oracle<'a> {
-        let mut servers = Vec::from_iter((0..SERVERS).map(|number| Server::run(scenario, number)));
+    pub(crate) fn new(scenario: &'a Scenario, record: &Record) -> Oracle<'a> {
+        let phase = |number| (number < 8).then_some(number / 2 * scenario.interval / 4);
+        let mut servers =
+            Vec::from_iter((0..SERVERS).map(|number| Server::run(scenario, number, phase(number))));
+        // A cluster scrapes a new target at once, as a server with just that phase would.
+        for fault in &scenario.faults {
+            if matches!(fault.kind, FaultKind::TargetRemoved { .. }) {
+                servers.push(Server::run(
+                    scenario,
+                    0,
+                    Some(fault.end() % scenario.interval),
+                ));
+            }
+        }
 
         let mut rules = scenario.alerts.clone();
         let mut alerts = BTreeMap::new();
-        if has_default_rules {
+        if record.has_default_rules {
             rules.push(defaults::target_down());
             alerts.extend(defaults::about_nodes(scenario));
         }
         for rule in &rules {
-            for (mut labels, expected) in expectations(scenario, &servers, rule) {
+            for (mut labels, expected) in expectations(scenario, record, &servers, rule) {
                 labels.insert("alertname".into(), rule.name.clone());
                 alerts.insert(identity(&labels), expected);
             }
@@ -103,7 +119,7 @@ impl<'a> Oracle<'a> {
                 expr: name.into(),
                 ..AlertingRule::default()
             };
-            series.extend(expectations(scenario, &servers, &rule));
+            series.extend(expectations(scenario, record, &servers, &rule));
         }
         Oracle {
             alerts,
@@ -121,14 +137,15 @@ struct Server {
 }
 
 impl Server {
-    fn run(scenario: &Scenario, number: u32) -> Server {
+    /// Those with an odd `number` lose scrapes. Without a `common_phase`, each target has its own.
+    fn run(scenario: &Scenario, number: u32, common_phase: Option<u32>) -> Server {
         let random = &mut Random::new(number.into());
         let interval = scenario.interval;
-        let common_phase = (number < 8).then_some(number / 2 * interval / 4);
+        let first = common_phase.unwrap_or(number / 2 * interval / 4);
         let mut server = Server {
             store: Store::default(),
             // Rules run just after the scrapes, or just before the next ones.
-            phase: (number / 2 * interval / 4 + number % 2 * (interval - 1)) % interval,
+            phase: (first + number % 2 * (interval - 1)) % interval,
         };
         for job in &scenario.jobs {
             for target in 1..=job.targets {
@@ -194,6 +211,7 @@ fn scrapes<'a>(
     is_lossy: bool,
 ) -> BTreeMap<i64, Scrape<'a>> {
     let lost = is_lossy.then(|| scenario.lost_scrapes(job, target));
+    let cut_off = scenario.during(FaultKind::fakes_outage);
     let removed = scenario.removal(job, target);
     let removed = if is_lossy { removed.may } else { removed.must };
 
@@ -203,6 +221,8 @@ fn scrapes<'a>(
         let second = time.max(0) as u32;
         if removed.contains(second) {
             scrapes.insert(time * 1000, Scrape::Removed);
+        } else if is_lossy && job.name != NODE_JOB && cut_off.contains(second) {
+            scrapes.insert(time * 1000, Scrape::Failed);
         } else if time < 0 || !lost.as_ref().is_some_and(|lost| lost.contains(second)) {
             let readings = scenario.readings(job, target, second.into());
             scrapes.insert(
@@ -216,6 +236,7 @@ fn scrapes<'a>(
 
 fn expectations<'a>(
     scenario: &'a Scenario,
+    record: &Record,
     servers: &[Server],
     rule: &AlertingRule,
 ) -> Vec<(Labels, Expected<'a>)> {
@@ -232,13 +253,16 @@ fn expectations<'a>(
     let mut all = Vec::new();
     for labels in all_labels {
         let inputs = Inputs::of(scenario, rule, &labels);
+        let hindered = scenario.hindered(&inputs, record);
         let undecided = Bounds {
             must: Periods::when(scenario.duration, |_| true),
             may: Periods::none(scenario.duration),
         };
         let mut expected = Expected {
             rule: rule.clone(),
-            unknown: scenario.unknown(&inputs),
+            unknown: scenario.unknown(&inputs, &hindered),
+            hindered,
+            certain: undecided.must.clone(),
             inputs,
             firing: undecided.clone(),
             active: undecided,
@@ -293,6 +317,12 @@ impl Expected<'_> {
                     false => exact.next(state, time, holds(time)),
                 });
         }
+
+        let (_, firing) = server.follow(scenario, |state, time| match removed.may.contains(time) {
+            true => State::Inactive,
+            false => strict.next(state, time, holds(time)),
+        });
+        self.certain = self.certain.and(&firing).without(&removed.may);
 
         let unknown = self.unknown.widen(0, interval);
         let not_required = unknown.or(&removed.may);

@@ -26,6 +26,9 @@ pub(crate) struct Selection {
     /// Give each seed a schedule with one failure at a time, by drawing again if it has more
     #[arg(long)]
     within_budget: bool,
+    /// Give each seed a schedule with more failures, for which six weaker guarantees are checked
+    #[arg(long, conflicts_with = "within_budget")]
+    beyond_budget: bool,
     /// Save runs here and reuse them, to work on the oracle; empty it after changing the daemon
     #[arg(long, value_name = "DIRECTORY")]
     cache: Option<PathBuf>,
@@ -47,6 +50,7 @@ impl Selection {
             (self.short, "short"),
             (self.condensed, "condensed"),
             (self.within_budget, "within-budget"),
+            (self.beyond_budget, "beyond-budget"),
         ] {
             if is_set {
                 name = format!("{flag} {name}");
@@ -61,7 +65,13 @@ impl Selection {
         };
         let scenario = Scenario::candidates(seed, length)
             .map(|one| if self.condensed { one.condensed() } else { one })
-            .find(|one| !self.within_budget || one.is_within_budget())
+            .find(|one| {
+                if one.is_within_budget() {
+                    !self.beyond_budget
+                } else {
+                    !self.within_budget
+                }
+            })
             .expect("the candidates do not end");
         Case {
             name,

@@ -22,7 +22,7 @@ pub(crate) struct Args {
     /// Scenarios that run at once [default: one for each CPU]
     #[arg(long)]
     jobs: Option<NonZeroUsize>,
-    /// Also print the differences that are known
+    /// Also print the differences that are known, or that the promise allows
     #[arg(long)]
     all: bool,
     /// Do not shrink and explain the first failure
@@ -33,6 +33,8 @@ pub(crate) struct Args {
 #[derive(Default)]
 struct Summary {
     coverage: Coverage,
+    /// That of the scenarios within the failure budget. In the others, brief episodes may be lost.
+    within_budget: Coverage,
     /// The number of cases that showed each known difference.
     known: BTreeMap<String, usize>,
     /// The indices of the failed cases, with their first new difference.
@@ -62,6 +64,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 
     let Summary {
         coverage,
+        within_budget,
         known,
         failed,
     } = summary.into_inner();
@@ -87,10 +90,14 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             Vec::from_iter(failed.keys().map(|index| cases[*index].name.as_str())).join(", ")
         );
     }
-    let is_covered = coverage.episodes.ratio().min(coverage.points.ratio()) >= COVERAGE_MIN;
+    let Coverage { episodes, points } = within_budget;
+    let count = cases
+        .iter()
+        .filter(|case| case.scenario.is_within_budget())
+        .count();
     ensure!(
-        is_covered || cases.len() < COVERAGE_CASES_MIN,
-        "too much was excused: {coverage}"
+        episodes.ratio().min(points.ratio()) >= COVERAGE_MIN || count < COVERAGE_CASES_MIN,
+        "too much was excused within the failure budget: {within_budget}"
     );
     Ok(())
 }
@@ -110,11 +117,23 @@ fn check(
 
     let mut summary = summary.lock();
     println!(
-        "{}: trace {:016x}; {} nodes in {seconds:.1} s; {}",
-        case.name, outcome.trace.digest, case.scenario.nodes, findings.coverage
+        "{}: trace {:016x}; {} nodes in {seconds:.1} s; {}; {} allowed differences",
+        case.name,
+        outcome.trace.digest,
+        case.scenario.nodes,
+        findings.coverage,
+        findings.allowed.len()
     );
-    for difference in differences.iter().filter(|_| args.all) {
-        println!("  {difference}");
+    if args.all {
+        for difference in &differences {
+            println!("  {difference}");
+        }
+        for finding in &findings.allowed {
+            println!("  allowed: {}", finding.difference());
+        }
+    }
+    if case.scenario.is_within_budget() {
+        summary.within_budget += findings.coverage;
     }
     summary.coverage += findings.coverage;
     match list.judge(SUITE, &case.name, &differences) {
