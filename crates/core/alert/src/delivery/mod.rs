@@ -310,6 +310,7 @@ impl Delivery {
             log: &mut self.log,
             leases: &mut self.leases,
             links: &mut self.links,
+            roles: &self.roles,
             inhibitions: &self.inhibitions,
             outputs,
         };
@@ -467,6 +468,7 @@ impl Delivery {
             log: &mut self.log,
             leases: &mut self.leases,
             links: &mut self.links,
+            roles: &self.roles,
             inhibitions: &self.inhibitions,
             outputs,
         };

@@ -10,6 +10,7 @@ use super::notice::Notice;
 use super::outbox::{BLOCKED_MAX, Batch, Due, Openings, Outbox};
 use super::pace::{Pace, PathCheck};
 use super::plan::{Plan, Planner};
+use super::roles::Roles;
 use super::sync::Links;
 use super::view::View;
 use crate::attempt::{AttemptId, SendOutcome};
@@ -47,6 +48,7 @@ pub(super) struct Shared<'a> {
     pub(super) log: &'a mut Log,
     pub(super) leases: &'a mut Leases,
     pub(super) links: &'a mut Links,
+    pub(super) roles: &'a Roles,
     pub(super) inhibitions: &'a Inhibitions,
     pub(super) outputs: &'a mut Vec<Output>,
 }
@@ -585,6 +587,7 @@ impl Shared<'_> {
             destination: &view.router.destinations()[receiver],
             inhibitions: self.inhibitions,
             muted,
+            is_stand_in: self.roles.is_stand_in(receiver),
             groups: Default::default(),
         }
     }

@@ -56,6 +56,8 @@ pub(super) struct Planner<'a, 'v> {
     pub(super) inhibitions: &'a Inhibitions,
     /// The alerts that have been muted, and have not been due since.
     pub(super) muted: &'a BTreeSet<String>,
+    /// Whether this node stands in for unreachable senders. Its copies of other nodes' episodes are then out of date.
+    pub(super) is_stand_in: bool,
     pub(super) groups: OnceCell<Groups>,
 }
 
@@ -167,11 +169,14 @@ impl<'a> Planner<'a, '_> {
     }
 
     fn records(&self, alert: &str) -> Records<'a> {
+        let counts = |episode: &Episode| !self.is_stand_in || episode.id.origin == self.view.me();
         let entry = self.log.entry(self.receiver, alert);
+        let entry = entry.filter(|held| held.value.firing.as_ref().is_none_or(counts));
         let announced = entry.and_then(|held| held.value.firing.as_ref());
         let (open, mut ended): (Vec<_>, Vec<_>) = self
             .log
             .episodes_of(alert)
+            .filter(|held| counts(&held.value))
             .partition(|held| held.value.is_open());
         ended.retain(|held| !held.value.settled.contains(self.receiver));
         ended.sort_by_key(|Held { value, .. }| {

@@ -118,9 +118,13 @@ impl Roles {
         }
     }
 
+    pub(super) fn is_stand_in(&self, receiver: &str) -> bool {
+        self.stands_in.contains(receiver)
+    }
+
     /// Returns the nodes with which this one agrees who sends a message, including itself.
     pub(super) fn acting_senders(&self, receiver: &str) -> &[NodeId] {
-        if self.stands_in.contains(receiver) {
+        if self.is_stand_in(receiver) {
             return std::slice::from_ref(&self.me);
         }
         self.senders(receiver)

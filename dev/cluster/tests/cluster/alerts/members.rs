@@ -74,7 +74,12 @@ fn isolated_node_reports_only_itself() {
 #[test]
 fn node_that_cannot_be_called_is_reported_and_sends_its_own_alerts() {
     run(4, async |sim| {
+        // The list leaves it with a copy of another node's alert, which it must not send after that has ended.
+        sim.host(STANDBY).is_faulty = true;
+        pass(20).await;
+        sim.list(PLAIN).await;
         sim.set_conditions(PLAIN, |conditions| conditions.calls_hang = true);
+        sim.host(STANDBY).is_faulty = false;
         sim.host(PLAIN).is_faulty = true;
         pass(90).await;
         let expected = ["alerts-unreachable", "fault"].map(|rule| sim.key(rule, PLAIN));
