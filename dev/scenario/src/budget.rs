@@ -17,18 +17,52 @@ impl Scenario {
     /// 1. No disturbances overlap. Edits, and faults of targets and receivers, are not disturbances.
     /// 2. While any node runs, each job has a running poller and each receiver a running sender.
     /// 3. If all nodes stop, the last ones keep their disks and return no later than the others.
-    /// 4. No partition cuts nodes off from the targets but leaves them the receivers.
+    /// 4. No partition cuts nodes off from the targets but leaves them the receivers, or most members.
     pub fn is_within_budget(&self) -> bool {
         let lacks_nodes = self.when(|time| {
             self.has_running_node(time) && !(self.has_pollers(time) && self.has_senders(time))
         });
         let outages = self.when(|time| !self.has_running_node(time)).spans();
         !self.has_overlapping_disturbances()
-            && !self.faults.iter().any(|fault| fault.kind.fakes_outage())
+            && self.when(|time| self.fakes_outage(time)).spans().is_empty()
             && lacks_nodes.spans().is_empty()
             && outages
                 .iter()
                 .all(|outage| self.resumes_with_last_nodes(outage))
+    }
+
+    /// Returns whether nodes lose their targets, but keep the receivers or most members, as a head node does without
+    /// its internal cable. They cannot tell that from a failure of those machines, so they report the targets as down.
+    pub(crate) fn fakes_outage(&self, time: u32) -> bool {
+        self.faults_at(time).any(|kind| {
+            let FaultKind::Partition {
+                nodes,
+                cuts_receivers,
+                cuts_targets: true,
+                ..
+            } = kind
+            else {
+                return false;
+            };
+            let running = nodes.iter().filter(|node| self.is_running(**node, time));
+            let members = self
+                .all_nodes()
+                .filter(|node| self.is_expected(*node, time));
+            !cuts_receivers || 2 * running.count() > members.count()
+        })
+    }
+
+    /// Returns whether the others expect `node` to run: it has joined, and is neither shut down nor removed.
+    fn is_expected(&self, node: usize, time: u32) -> bool {
+        let mut own = self
+            .faults
+            .iter()
+            .filter(|fault| fault.kind.nodes() == [node]);
+        own.all(|fault| match fault.kind.node_fault() {
+            Some(NodeFault::Join | NodeFault::Reboot) => !fault.span().contains(&time),
+            Some(NodeFault::Remove) => time < fault.end(),
+            _ => true,
+        })
     }
 
     /// Returns whether some running node can poll each job.

@@ -228,19 +228,6 @@ impl FaultKind {
         self.hinders_calls() && (self.nodes().is_empty() || self.nodes().contains(&node))
     }
 
-    /// Returns whether nodes lose their peers and targets, but keep the receivers, as a head node does without its
-    /// internal cable. They cannot tell that from a failure of all those machines, so they report the targets as down.
-    pub(crate) fn fakes_outage(&self) -> bool {
-        matches!(
-            self,
-            Self::Partition {
-                cuts_targets: true,
-                cuts_receivers: false,
-                ..
-            }
-        )
-    }
-
     /// Returns whether a node loses its disk for good.
     pub(crate) fn erases_disk(&self) -> bool {
         matches!(

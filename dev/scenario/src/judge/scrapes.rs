@@ -127,9 +127,7 @@ impl<'a> Scrapes<'a> {
                 None => {
                     up == 0.0
                         && [time - jitter, time + jitter].iter().any(|time| {
-                            scenario
-                                .faults_at(second(*time))
-                                .any(FaultKind::fakes_outage)
+                            scenario.fakes_outage(second(*time))
                                 || scenario
                                     .readings(self.job, self.target, second(*time).into())
                                     .is_none()

@@ -211,7 +211,7 @@ fn scrapes<'a>(
     is_lossy: bool,
 ) -> BTreeMap<i64, Scrape<'a>> {
     let lost = is_lossy.then(|| scenario.lost_scrapes(job, target));
-    let cut_off = scenario.during(FaultKind::fakes_outage);
+    let cut_off = scenario.when(|time| scenario.fakes_outage(time));
     let removed = scenario.removal(job, target);
     let removed = if is_lossy { removed.may } else { removed.must };
 
