@@ -105,7 +105,7 @@ fn messages_must_be_complete_true_and_in_time() {
     check(&[(42, FIRING), (110, RESOLVED)], &["late-resolution"]);
     check(&[(42, FIRING), (65, RESOLVED)], &["false-resolution"]);
     let early = [(20, FIRING), (25, RESOLVED), (42, FIRING), (82, RESOLVED)];
-    check(&early, &["false-message"]);
+    check(&early, &["false-message", "invented-message"]);
     let twice = [(42, FIRING), (50, FIRING), (82, RESOLVED)];
     check(&twice, &["duplicate-message"]);
 }
@@ -203,7 +203,7 @@ fn beyond_the_budget_a_message_may_be_late_but_not_lost_or_invented() {
     check(&[(200, FIRING), (210, FIRING), (802, RESOLVED)], &[]);
     check(&[(500, FIRING), (802, RESOLVED)], &["silent-problem"]);
     check(&[(42, FIRING), (100, RESOLVED)], &["silent-problem"]);
-    check(&[(42, FIRING)], &["lost-resolution", "never-resolved"]);
+    check(&[(200, FIRING)], &["lost-resolution", "never-resolved"]);
     check(&[(32, FIRING), (802, RESOLVED)], &["invented-message"]);
 }
 

@@ -12,6 +12,9 @@ pub(crate) const ALERTS_UNREACHABLE: &str = "alerts-unreachable";
 /// It may be pending, but must never fire.
 pub(crate) const PROBE_FAILING: &str = "probe-failing";
 
+/// The seconds for which a starting node waits for the other members.
+const BOOT_WAIT: u32 = 60;
+
 pub(super) fn target_down() -> AlertingRule {
     AlertingRule {
         expr: "up == 0".into(),
@@ -183,14 +186,19 @@ fn missed(scenario: &Scenario, node: usize) -> Periods {
         });
         !side.contains(&node) && side.len() >= scenario.nodes.div_ceil(2) && can_send
     };
-    scenario.when(|time| {
+    // One of two nodes that starts alone waits for the other, which may be booting too.
+    let waiting = scenario
+        .during(|kind| scenario.nodes == 2 && kind.stops_daemon() && kind.nodes() != [node])
+        .widen(0, BOOT_WAIT);
+    let missed = scenario.when(|time| {
         !scenario
             .faults_at(time)
             .any(|kind| kind.hinders_calls() && kind.moves_work())
             && scenario
                 .all_nodes()
                 .any(|other| is_missed_by(scenario.side_of(other, time), time))
-    })
+    });
+    missed.without(&waiting)
 }
 
 fn isolated(scenario: &Scenario, node: usize) -> Bounds {
