@@ -194,8 +194,11 @@ fn failed_subscribers_and_sources_affect_no_other_client() {
                 requests.iter().any(|request| !request.is_finished()),
                 "waited for the requests"
             );
-            push(source, 1..=50_000)?;
-            ensure!(read_until(&mut healthy, ends_with(50_000))?.samples.len() == 50_000);
+            // A client that read nothing until the end of a slow push would be a stalled one too.
+            for last in (5_000..=50_000).step_by(5_000) {
+                push(source, last - 4_999..=last)?;
+                ensure!(read_until(&mut healthy, ends_with(last))?.samples.len() == 5_000);
+            }
 
             until("the work to end", || {
                 Ok(served(source)? == 1 && sampler_threads(source)? == 0)

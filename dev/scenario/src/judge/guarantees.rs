@@ -18,7 +18,7 @@ use crate::oracle::{
 };
 use crate::periods::Periods;
 use crate::record::{Labels, Poll, Record, Round};
-use crate::{NodeFault, Receiver, Scenario, node_name};
+use crate::{FaultKind, NodeFault, Receiver, Scenario, node_name};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -199,10 +199,7 @@ impl Promise<'_> {
         let needs_calls = self.expected.inputs.spans_nodes() || !self.receiver.senders.is_empty();
         needs_calls
             && self.problems.contains(time)
-            && self
-                .scenario
-                .faults_at(time)
-                .any(|kind| kind.hinders_calls())
+            && self.scenario.faults_at(time).any(FaultKind::hinders_calls)
     }
 }
 
