@@ -112,6 +112,7 @@ export interface Responses {
     } & {
       error?: string | null;
       name: string;
+      notes?: string[];
       source: string;
       unmatched?: string | null;
     })[];

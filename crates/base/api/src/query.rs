@@ -5,7 +5,7 @@ use crate::{Call, Route, Subscribe};
 use peermon_model::names::{INSTANCE, JOB, NODE_JOB};
 use peermon_model::{Float, Kind, LabelSet, Labels, Selector, Series, Timestamp, Unit};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use utoipa::ToSchema;
 
@@ -260,14 +260,52 @@ pub struct ReadWindow {
     pub start: i64,
     /// The last time in Unix milliseconds, inclusive.
     pub end: i64,
-    /// Whether to read what a query would, from all nodes, instead of only this node's recordings.
-    #[serde(default)]
-    pub from_all_nodes: bool,
+    /// If set, the series of all other instances come without their samples.
+    pub samples_only_of: Option<String>,
 }
 
 impl Subscribe for ReadWindow {
     type Item = WindowSeries;
     const ROUTE: Route = Route::peer_binary("history/window").costly();
+}
+
+/// Streams the samples that queries would read from the whole cluster, so that many rules can be evaluated over one
+/// read. A node sends this to itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReadInputs {
+    /// A series must match one of these. Either all or none must [ignore daemons](Selector::ignores_daemons).
+    #[serde(deserialize_with = "crate::select::deserialize_selectors")]
+    pub selectors: Vec<Selector>,
+    /// The first time in Unix milliseconds, inclusive. A series that is rarely measured also has a few earlier samples.
+    pub start: i64,
+    /// The last time in Unix milliseconds, inclusive.
+    pub end: i64,
+}
+
+impl Subscribe for ReadInputs {
+    type Item = InputPart;
+    const ROUTE: Route = Route::peer_binary("history/inputs")
+        .costly()
+        .timeout(QUERY_TIMEOUT);
+}
+
+/// One message of the answer to [`ReadInputs`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum InputPart {
+    /// The next samples of one series. If a node fails, its replicas repeat what it has sent.
+    Samples {
+        /// The series and its samples.
+        data: WindowSeries,
+        /// Whether it is on the bus of a node, and so has not ended however old its last sample is.
+        is_live: bool,
+    },
+    /// The answer is complete.
+    End {
+        /// The names of the nodes that were needed and did not answer.
+        unanswered: BTreeSet<String>,
+        /// The names of those that have supplied only their latest samples.
+        without_history: BTreeSet<String>,
+    },
 }
 
 /// One series of a [`ReadWindow`].

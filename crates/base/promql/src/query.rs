@@ -34,8 +34,10 @@ pub struct Query {
 pub enum Missing {
     /// Whole series.
     Series,
-    /// Those, or a part of their windows.
+    /// Those, or their latest samples.
     Samples,
+    /// Those, or any part of their windows.
+    Past,
     /// Series from which a recording rule has computed the selected ones, whose values can then be too small.
     RecordedTerms,
 }
@@ -50,6 +52,18 @@ const SHRINKING_FUNCTIONS: [&str; 8] = [
     "rate",
     "resets",
     "sum_over_time",
+];
+
+/// The functions whose result can change in either direction if a window lacks its past.
+const AVERAGING_FUNCTIONS: [&str; 8] = [
+    "avg_over_time",
+    "delta",
+    "deriv",
+    "first_over_time",
+    "predict_linear",
+    "quantile_over_time",
+    "stddev_over_time",
+    "stdvar_over_time",
 ];
 
 impl Query {
@@ -213,7 +227,7 @@ impl Query {
     /// tests whether something is small that shrinks without that data, as `sum(up) < 3` does.
     pub fn can_follow_from(&self, missing: Missing) -> bool {
         let calls = |expr: &Expr, names: &[&str]| {
-            missing == Missing::Samples
+            matches!(missing, Missing::Samples | Missing::Past)
                 && matches!(expr, Expr::Call(function, _) if names.contains(&function.name))
         };
         let shrinks = |expr: &Expr| {
@@ -224,9 +238,16 @@ impl Query {
             })
         };
         let grows = |expr: &Expr| expr.any(&|part| calls(part, &["min_over_time"]));
+        let depends_on_past = |expr: &Expr| {
+            missing == Missing::Past
+                && (grows(expr) || expr.any(&|part| calls(part, &SHRINKING_FUNCTIONS)))
+        };
         self.expr.any(&|expr| match expr {
+            Expr::Call(..) if missing == Missing::Past && calls(expr, &AVERAGING_FUNCTIONS) => true,
             Expr::Call(function, _) => matches!(function.name, "absent" | "absent_over_time"),
             Expr::Binary(binary) => match binary.operator {
+                // For example, `rate(x[5m]) / rate(x[1d]) > 2` holds if only an hour of the day is known.
+                Operator::Divide | Operator::Subtract => depends_on_past(&binary.right),
                 Operator::Unless => true,
                 Operator::Less | Operator::LessOrEqual => {
                     shrinks(&binary.left) || grows(&binary.right)

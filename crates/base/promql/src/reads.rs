@@ -13,6 +13,16 @@ pub(crate) fn range(selection: &Selection, range: Millis, grid: Grid) -> Read {
     read(selection, grid, range, Detail::Window)
 }
 
+/// Returns the read of a range selector within `min_over_time` or `max_over_time`.
+pub(crate) fn extremes(selection: &Selection, length: Millis, grid: Grid) -> Read {
+    let last_start = selection.timing.apply(grid.end()) - length + 1;
+    let first_end = selection.timing.apply(grid.start());
+    Read {
+        extremes_within: (last_start < first_end).then_some((last_start, first_end)),
+        ..range(selection, length, grid)
+    }
+}
+
 fn read(selection: &Selection, grid: Grid, range: Millis, detail: Detail) -> Read {
     Read {
         index: selection.index,
@@ -20,7 +30,7 @@ fn read(selection: &Selection, grid: Grid, range: Millis, detail: Detail) -> Rea
         start: selection.timing.apply(grid.start()) - range + 1,
         end: selection.timing.apply(grid.end()),
         detail,
-        // A window excludes its start and a rollup includes it, so none is known to be equivalent.
+        extremes_within: None,
     }
 }
 

@@ -45,6 +45,9 @@ pub struct Read {
     pub end: Millis,
     /// What the query uses.
     pub detail: Detail,
+    /// The first and last time of a period that is within every window, if the query uses only the smallest or the
+    /// largest value of each. Rollups within that period give the same result as their samples.
+    pub extremes_within: Option<(Millis, Millis)>,
 }
 
 /// What a query uses of the samples.
@@ -194,11 +197,18 @@ impl StoredSeries {
         Some(self.rollup(index).copied().unwrap_or(single))
     }
 
-    /// Returns the width of the widest rollup that is at least partly within a read, or zero.
+    /// Returns the width of the widest rollup that makes the result of a read approximate, or zero.
     pub(crate) fn widest_rollup(&self, read: &Read) -> Millis {
         let overlaps = |bucket: &Bucket| bucket.time >= read.start && bucket.first_time <= read.end;
+        let is_exact = |bucket: &Bucket| {
+            let period = read.extremes_within;
+            period.is_some_and(|(start, end)| bucket.first_time >= start && bucket.time <= end)
+        };
         let used = self.rollups.iter().filter(|r| overlaps(&r.bucket));
-        used.map(|rollup| rollup.width).max().unwrap_or_default()
+        used.filter(|rollup| !is_exact(&rollup.bucket))
+            .map(|rollup| rollup.width)
+            .max()
+            .unwrap_or_default()
     }
 }
 

@@ -13,7 +13,7 @@ use crate::fairness::{Claim, interleave};
 use crate::live::Window;
 use crate::messages::{ClaimAlerts, ClaimReply, SyncLog};
 use crate::moment::Moment;
-use crate::protocol::{FillWindows, Output};
+use crate::protocol::{FillWindows, Output, WindowsRead};
 use crate::query::{EvaluateRule, RuleResult};
 use crate::routing::{Router, receiver_of};
 use crate::rule::{CompiledRule, Scope};
@@ -271,7 +271,7 @@ impl Alerter {
         &mut self,
         rule: &Arc<CompiledRule>,
         window: &Window,
-        series: &[WindowSeries],
+        series: &[&WindowSeries],
     ) {
         if let Some(rule) = self.rules.find(rule) {
             rule.handle_window(window, series);
@@ -284,10 +284,10 @@ impl Alerter {
         &mut self,
         moment: &Moment<'_>,
         request: &FillWindows,
-        is_complete: bool,
+        outcome: WindowsRead,
     ) -> bool {
         let rule = self.rules.find(&request.rule);
-        rule.is_some_and(|rule| rule.handle_windows_filled(moment.now, is_complete))
+        rule.is_some_and(|rule| rule.handle_windows_filled(moment.now, outcome))
     }
 
     /// Takes the result of [`Output::Expand`], which is empty after a failure.

@@ -94,6 +94,7 @@ impl Gap {
             _ if self.is_in_record => query.can_follow_from(Missing::RecordedTerms),
             // Series that have ended are missing in Prometheus too, and `sum(up) < 3` is meant to report that.
             GapCause::Down if !self.is_in_window || rule.window().is_zero() => false,
+            _ if self.is_in_window => query.can_follow_from(Missing::Past),
             _ => query.can_follow_from(Missing::Samples),
         }
     }
@@ -114,6 +115,14 @@ impl Gap {
     /// Returns a gap for anything that the node `name` has recorded.
     pub(crate) fn of_node(name: &str) -> Gap {
         Gap::new(name, NO_INSTANCE, "", GapCause::Unanswered)
+    }
+
+    /// Returns a gap for the past of the windows that `name` lacks of an instance, or of all with [`NO_INSTANCE`].
+    pub(crate) fn in_windows(name: &str, instance: &str) -> Gap {
+        Gap {
+            is_in_window: true,
+            ..Gap::new(name, instance, "", GapCause::Unanswered)
+        }
     }
 
     fn new(name: &str, instance: &str, job: &str, cause: GapCause) -> Gap {

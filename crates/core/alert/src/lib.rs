@@ -65,12 +65,14 @@ pub use moment::Moment;
 pub use observation::{Condition, Element, Observation, Outcome};
 pub use output::ALERTS;
 pub use probes::{PROBE_FAILING, own_failures};
-pub use protocol::{DropReason, FillWindows, Note, Notification, NotifiedAlert, Output, Recording};
+pub use protocol::{
+    DropReason, FillWindows, Note, Notification, NotifiedAlert, Output, Recording, WindowsRead,
+};
 pub use query::{EvaluateRule, RuleResult, Steps};
 pub use reason::Reason;
 pub use recurrence::{ParseTimeOfDayError, Recurrence, TimeOfDay, Weekday, ZoneOffset};
 pub use routing::Routing;
-pub use rule::{CompiledRule, Scope};
+pub use rule::{CompiledRule, SHORT_READ_MAX, Scope};
 pub use rule_error::{NameError, RuleError, RuleMistake, check_name};
 pub use rules::ISOLATED;
 pub use saved::{Save, SavedState};

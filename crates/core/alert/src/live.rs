@@ -10,7 +10,7 @@ use peermon_model::memory::{Ledger, Pool, Reservation};
 use peermon_model::names::{JOB, NAME_LABEL, PUSHED_BY};
 use peermon_model::{Kind, LabelSet, Point, Selector, Series, SeriesId, Timestamp};
 use peermon_promql::{Budget, Buffer, Error, Storage, series_labels};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The samples of one query: about 25,000 series, or fewer with a window.
@@ -27,8 +27,41 @@ const STORED_ID: SeriesId = SeriesId(u64::MAX - 1);
 pub struct Window {
     /// The request for the store.
     pub request: ReadWindow,
+    /// Whether it is for a takeover, which reads all nodes. Otherwise it is for this node's own series.
+    pub(crate) is_from_all_nodes: bool,
     buffer: usize,
     selector: usize,
+}
+
+impl Window {
+    /// Returns its selector as `rule` has it. That of the request lacks the matchers for this node's labels.
+    pub fn selector_in<'a>(&self, rule: &'a CompiledRule) -> &'a Selector {
+        let condition = rule
+            .clear()
+            .filter(|_| self.buffer > 0)
+            .unwrap_or(rule.when());
+        condition.query.selectors()[self.selector]
+    }
+}
+
+/// The series whose samples a rule keeps in memory. It reads the others from the store, by queries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Buffered {
+    Nothing,
+    /// Those of the host and the daemon, whose alerts should not depend on a disk.
+    BuiltIn,
+    #[default]
+    All,
+}
+
+impl Buffered {
+    fn includes(self, series: &Series) -> bool {
+        match self {
+            Buffered::Nothing => false,
+            Buffered::BuiltIn => series.is_built_in(),
+            Buffered::All => true,
+        }
+    }
 }
 
 /// A buffer for a rule's `when`, and one for its `clear`.
@@ -40,6 +73,11 @@ pub(crate) struct LiveSeries {
     memory: Reservation,
     /// Whether the ledger has refused more memory since the last evaluation.
     is_short: bool,
+    buffered: Buffered,
+    /// Whether windows that do not fit can be left to the store.
+    can_spill: bool,
+    /// How many of the series that the buffers have dropped were left to the store.
+    spilled: u64,
 }
 
 impl LiveSeries {
@@ -53,6 +91,9 @@ impl LiveSeries {
             node: Default::default(),
             memory: ledger.reservation(Pool::Alerts, Principal::Rule(rule.name().into())),
             is_short: false,
+            buffered: Buffered::All,
+            can_spill: !rule.window().is_zero(),
+            spilled: 0,
         }
     }
 
@@ -83,13 +124,62 @@ impl LiveSeries {
         &self.node.0
     }
 
-    /// Counts how often a series was refused or evicted for lack of memory.
+    /// Counts how often a series was refused or evicted for lack of memory, and not left to the store.
     pub(crate) fn dropped(&self) -> u64 {
-        self.buffers.iter().map(Buffer::dropped).sum()
+        self.buffers.iter().map(Buffer::dropped).sum::<u64>() - self.spilled
+    }
+
+    pub(crate) fn buffered(&self) -> Buffered {
+        self.buffered
+    }
+
+    /// Tries again to keep all series. Their windows must then be filled.
+    pub(crate) fn buffer_all(&mut self) {
+        self.buffered = Buffered::All;
+    }
+
+    /// Takes the news that this node keeps no history, so that only the buffers have samples.
+    pub(crate) fn handle_no_store(&mut self) {
+        self.can_spill = false;
+        self.buffer_all();
+    }
+
+    /// Returns whether the rule has a window, and this node a store.
+    pub(crate) fn has_stored_windows(&self) -> bool {
+        self.can_spill
+    }
+
+    /// Leaves all series but those that are `kept` to the store, if there is one.
+    pub(crate) fn spill(&mut self, kept: Buffered) {
+        if self.can_spill {
+            self.buffered = self.buffered.min(kept);
+            self.spilled += self.dropped();
+            self.retain(|series| kept.includes(series));
+            self.reserve();
+        }
+    }
+
+    /// A series that was dropped would return with its next sample, but without its past.
+    fn spill_if_full(&mut self) {
+        if self.can_spill && self.dropped() > 0 {
+            let mut kept = Buffered::BuiltIn;
+            for buffer in &mut self.buffers {
+                if buffer.take_has_dropped_built_in() {
+                    kept = Buffered::Nothing;
+                }
+            }
+            self.spill(kept);
+        }
     }
 
     /// Returns whether the rule selects the series.
     pub(crate) fn push(&mut self, point: &Point) -> bool {
+        if !self.buffered.includes(&point.series) {
+            return self
+                .buffers
+                .iter()
+                .any(|buffer| buffer.selects(&point.series.key));
+        }
         let buffers = self.buffers.iter_mut();
         let is_selected = buffers.fold(false, |is_selected, buffer| {
             buffer.push(point) | is_selected
@@ -97,6 +187,7 @@ impl LiveSeries {
         if is_selected && !self.is_short && self.used_bytes() > self.memory.bytes() {
             self.reserve();
         }
+        self.spill_if_full();
         is_selected
     }
 
@@ -120,9 +211,10 @@ impl LiveSeries {
         if self.is_short {
             self.memory.set(self.used_bytes());
         }
+        self.spill_if_full();
     }
 
-    pub(crate) fn missing(&self, now: Timestamp, from_all_nodes: bool) -> Vec<Window> {
+    pub(crate) fn missing(&self, now: Timestamp, is_from_all_nodes: bool) -> Vec<Window> {
         let mut windows = Vec::new();
         for (position, buffer) in self.buffers.iter().enumerate() {
             windows.extend(
@@ -130,13 +222,14 @@ impl LiveSeries {
                     .missing(now.as_millis())
                     .into_iter()
                     .map(|read| Window {
+                        is_from_all_nodes,
                         buffer: position,
                         selector: read.index,
                         request: ReadWindow {
                             start: read.start,
                             end: read.end,
                             selector: read.selector,
-                            from_all_nodes,
+                            samples_only_of: Some(self.node.0.clone()),
                         },
                     }),
             );
@@ -153,21 +246,26 @@ impl LiveSeries {
         taken: impl Fn(&Series) -> Option<Timestamp>,
     ) {
         let buffer = &mut self.buffers[window.buffer];
-        let keys: BTreeSet<_> = stored.iter().map(|stored| &stored.series.key).collect();
-        let known: BTreeMap<_, _> = buffer
-            .series()
-            .filter_map(|series| Some((*keys.get(&series.key)?, Arc::clone(series))))
-            .collect();
         for stored in stored {
-            let series = known.get(&stored.series.key).cloned();
+            let series = buffer.find(&stored.series.key).cloned();
             let series = series.unwrap_or_else(|| with_producer(stored, window, rule));
+            if !self.buffered.includes(&series) {
+                continue;
+            }
             // Two clocks can put close readings in the wrong order, which would look like a reset.
             let end = taken(&series)
                 .filter(|_| series.kind == Kind::Counter)
                 .map_or(i64::MAX, |time| (time - 2 * TOLERANCE).as_millis());
             let samples =
                 &stored.samples[..stored.samples.partition_point(|(time, _)| *time < end)];
-            buffer.restore(window.selector, &series, &stored.rollups, samples);
+            // The read can have been for a longer window of another rule.
+            let too_old = samples.partition_point(|(time, _)| *time < window.request.start);
+            buffer.restore(
+                window.selector,
+                &series,
+                &stored.rollups,
+                &samples[too_old..],
+            );
         }
         self.reserve();
     }
@@ -281,7 +379,7 @@ fn share(series: &Series) -> Option<&Principal> {
 /// Returns a stored series with the producer that the store has for it. Other nodes do not name theirs.
 fn with_producer(stored: &WindowSeries, window: &Window, rule: &CompiledRule) -> Arc<Series> {
     let producer = match &stored.producer {
-        None | Some(Principal::Peer(_)) if window.request.from_all_nodes => {
+        None | Some(Principal::Peer(_)) if window.is_from_all_nodes => {
             Some(Principal::UntrustedRule(rule.name().into()))
         }
         producer => producer.clone(),

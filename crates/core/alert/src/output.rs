@@ -1,15 +1,11 @@
 //! The series that a rule writes: its results, or `ALERTS`.
 
-use crate::gaps::LOOKBACK;
 use crate::observation::Element;
 use crate::protocol::Recording;
-use crate::query::EvaluateRule;
 use crate::rule::{CompiledRule, RECORD_INTERVAL};
 use crate::targets::Coverage;
-use crate::tracker::Tracker;
 use peermon_api::{Alert, AlertState};
-use peermon_model::names::NAME_LABEL;
-use peermon_model::{LabelSet, Timestamp, Unit};
+use peermon_model::{Timestamp, Unit};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -64,51 +60,6 @@ pub(crate) struct WrittenAlerts {
 }
 
 impl WrittenAlerts {
-    /// Takes what the `previous` evaluator has left. Returns recordings for the time in which some targets were
-    /// `waiting` for a slow takeover, because a pause would end their series. They also have the alerts that only the
-    /// `tracker` knows, as when the previous evaluator did not answer.
-    pub(crate) fn inherit(
-        &mut self,
-        request: &EvaluateRule,
-        waiting: &Coverage,
-        previous: Vec<Element>,
-        tracker: &Tracker,
-        now: Timestamp,
-    ) -> Vec<Recording> {
-        let rule = &request.rule;
-        let known = BTreeSet::from_iter(previous.iter().map(identity));
-        let count = now
-            .since(request.taken)
-            .min(LOOKBACK)
-            .div_duration_f64(RECORD_INTERVAL) as u32;
-        let mut recordings = Vec::new();
-        for time in (0..count).map(|index| request.taken + RECORD_INTERVAL * index) {
-            let mut elements = previous.clone();
-            for alert in tracker
-                .recorded_alerts()
-                .filter(|alert| alert.since <= time)
-            {
-                let element = series(
-                    alert,
-                    alert.state.is_firing() && time.since(alert.since) >= rule.rule().hold.get(),
-                );
-                if !known.contains(&identity(&element)) {
-                    elements.push(element);
-                }
-            }
-            elements.retain(|element| waiting.includes(rule, &element.labels));
-            for element in &mut elements {
-                element.is_from_listener = true;
-            }
-            recordings.push(Recording {
-                elements,
-                ..Recording::new(rule, time, waiting.clone())
-            });
-        }
-        self.previous = Some(previous);
-        recordings
-    }
-
     /// Removes what the previous evaluator has left of some targets. Only a result for its own target can
     /// show that a series has ended.
     pub(crate) fn take_previous(
@@ -168,20 +119,11 @@ impl WrittenAlerts {
 
 /// Returns an alert's series in [`ALERTS`], without the name.
 pub(crate) fn alert_series(alert: &Alert) -> Element {
-    series(alert, alert.state != AlertState::Pending)
-}
-
-/// Returns the labels that the pending and the firing series of an alert share.
-fn identity(element: &Element) -> LabelSet {
-    element
-        .labels
-        .iter()
-        .filter(|(name, _)| ![ALERT_STATE, NAME_LABEL].contains(name))
-        .collect()
-}
-
-fn series(alert: &Alert, is_firing: bool) -> Element {
-    let state = if is_firing { "firing" } else { "pending" };
+    let state = if alert.state == AlertState::Pending {
+        "pending"
+    } else {
+        "firing"
+    };
     let labels = alert
         .labels
         .iter()

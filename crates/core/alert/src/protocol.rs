@@ -122,6 +122,17 @@ pub struct FillWindows {
     pub windows: Vec<Window>,
 }
 
+/// How an attempt at [`FillWindows`] has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WindowsRead {
+    /// The rule has all that the store has.
+    Complete,
+    /// The store did not answer.
+    Failed,
+    /// This node keeps no history.
+    NoStore,
+}
+
 /// The result of a recording rule, or the `ALERTS` of another rule.
 #[derive(Clone, Debug)]
 pub struct Recording {

@@ -27,10 +27,16 @@ pub struct EvaluateRule {
     pub time: Timestamp,
     /// The earlier evaluations to replay.
     pub past: Option<Steps>,
-    /// Whether it may have alerts. If not, `clear` is not needed, and nor is the subject of an empty result.
+    /// In a takeover, the last of them. An instance without a result at these steps or at present has no state to replay.
+    pub recent: Option<Steps>,
+    /// Whether it has alerts or an error. If not, `clear` is not needed, and nor is the subject of an empty result.
     pub is_active: bool,
     /// Whether another node may have evaluated it until now. The result then has what that node wrote.
     pub is_takeover: bool,
+    /// Whether its targets have been taken over, and need queries only until this node has polled them.
+    pub is_settling: bool,
+    /// Whether the windows of its targets are too large to be kept in memory.
+    pub is_from_store: bool,
     /// Since when its targets have been waiting for it, or else `time`.
     pub taken: Timestamp,
     /// The windows to read first, and to pass to `handle_window`.
@@ -61,6 +67,8 @@ pub struct RuleResult {
     pub unanswered: BTreeSet<String>,
     /// Whether a read of the past has failed, or has lacked a node that is running.
     pub lacks_past: bool,
+    /// Whether the windows were not passed on, because they do not fit in memory.
+    pub are_windows_too_large: bool,
     /// The names of the nodes that were missing when other rules recorded what this one has read.
     pub missing_in_records: BTreeSet<String>,
     /// The inputs at [`EvaluateRule::input_steps`].
@@ -81,7 +89,7 @@ pub struct Steps {
 }
 
 impl EvaluateRule {
-    /// With more instances than this, a query is for all of them, which is simpler to match. A takeover has no more.
+    /// The instances that one query names, and those of one takeover.
     pub const INSTANCES_NAMED_MAX: usize = 100;
 
     /// Returns a request for only the present.
@@ -95,8 +103,11 @@ impl EvaluateRule {
             instances: (rule.scope() == crate::Scope::Local).then_some(instances),
             time: time.whole_millis(),
             past: None,
+            recent: None,
             is_active: true,
             is_takeover: false,
+            is_settling: false,
+            is_from_store: false,
             taken: time.whole_millis(),
             windows: Vec::new(),
             irrelevant: BTreeSet::new(),
@@ -105,6 +116,11 @@ impl EvaluateRule {
             has_unpolled: false,
             episodes: Vec::new(),
         }
+    }
+
+    /// Returns whether its queries read so many samples that they can take seconds.
+    pub fn is_long(&self) -> bool {
+        self.is_from_store || self.rule.window() > crate::SHORT_READ_MAX
     }
 
     /// Returns the times at which [`Inputs`] must be read to tell whether `result` is complete, if
@@ -116,8 +132,11 @@ impl EvaluateRule {
             .iter()
             .filter(|node| names.contains(node.record.name.as_str()));
         // A node that runs keeps its targets, so even a rule without results must say that it cannot see them.
-        let is_quiet =
-            !self.is_active && result.present.when.holds.is_empty() && !self.rule.is_recording();
+        let is_quiet = !self.is_active
+            && result.present.when.holds.is_empty()
+            && result.past[0].holds.is_empty()
+            && !self.rule.is_recording()
+            && !(self.is_takeover && self.instances.is_some());
         if is_quiet && !nodes.clone().any(crate::moment::is_live) {
             return None;
         }

@@ -25,6 +25,8 @@ pub(crate) const RECORD_INTERVAL: Duration = Duration::from_secs(15);
 const EVALUATIONS_PER_WINDOW: u32 = 600;
 /// The longest time between evaluations of a rule without an `interval`.
 pub(crate) const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// Queries that read a longer past can take seconds, so they must not hold up the others.
+pub const SHORT_READ_MAX: Duration = Duration::from_hours(1);
 /// Starts the names of the metrics that only a node itself can report about itself.
 const RESERVED_PREFIX: &str = "peermon_";
 

@@ -28,6 +28,8 @@ const REORDER_MAX: Duration = Duration::from_secs(5);
 const STARTING: Duration = Duration::from_secs(90);
 /// The time between samples of [`ISOLATED`] while it does not change.
 const ISOLATED_INTERVAL: Duration = Duration::from_secs(15);
+/// The least time between takeovers. Targets that arrive within it are taken together, by all rules in the same step.
+const TAKEOVER_PAUSE: Duration = Duration::from_secs(1);
 /// An ID that the bus never assigns.
 const ISOLATED_ID: SeriesId = SeriesId(u64::MAX);
 
@@ -64,6 +66,8 @@ pub(crate) struct Rules {
     paused_until: Instant,
     /// Nor is any while the node [is away](peermon_model::Snapshot::is_away).
     is_away: bool,
+    /// See [`TAKEOVER_PAUSE`].
+    next_takeover: Instant,
     /// Whether this node has lost all its peers at once since it started.
     was_isolated: bool,
     /// The last value of [`ISOLATED`], and when the next is due.
@@ -399,6 +403,7 @@ impl Rules {
             placement: Arc::clone(&self.placement),
             uptime,
             duty,
+            may_take_over: moment.now >= self.next_takeover,
             trusts_past: uptime < STARTING && !self.was_isolated && isolated_from.is_empty(),
             isolated_from,
             incomplete_records: self
@@ -427,6 +432,10 @@ impl Rules {
                 rule.step(&round, &mut self.sharing, &mut self.effects);
             }
         }
+        if self.effects.has_begun_takeover {
+            self.next_takeover = moment.now + TAKEOVER_PAUSE;
+        }
+        self.needs_samples |= self.effects.needs_samples;
         self.sharing.poll(moment.now, &mut self.effects.outputs);
         std::mem::take(&mut self.effects)
     }

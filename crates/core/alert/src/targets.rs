@@ -10,12 +10,14 @@
 //!
 //! - An alert's ID does not depend on its evaluator, so the next one continues the same alert.
 //! - A node that loses a target forgets its alerts, and does not end them.
-//! - A target is evaluated by queries for as long as another node records series that the rule selects.
+//! - A target is evaluated by queries for as long as another node records series that the rule selects, or its
+//!   windows do not fit in memory.
 //!
 //! `docs/internals/alert-state.md` lists the steps.
 
 use crate::circumstances::Circumstances;
 use crate::gaps::HOLD_MAX;
+use crate::live::Buffered;
 use crate::query::EvaluateRule;
 use crate::query::Steps;
 use crate::rule::{CompiledRule, QUERY_INTERVAL, Scope};
@@ -23,7 +25,9 @@ use crate::sharing::{Overlap, Sharing};
 use peermon_model::names::JOB;
 use peermon_model::{LabelSet, Point, Principal, SeriesId, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The series from which a rule computes some results, independently of all others. A rule that spans
 /// instances has one target, with no instance.
@@ -72,6 +76,7 @@ pub(crate) struct Targets {
     is_querying: bool,
     /// Whether any target needs a query, now or later.
     has_work: bool,
+    buffered: Buffered,
 }
 
 /// How far the rule has got with one target.
@@ -85,6 +90,11 @@ pub(crate) struct Progress {
     /// Whether other nodes record selected series too, and whether that is certain.
     is_shared: bool,
     is_certain: bool,
+    /// Whether it has had a selected series that is neither the host's nor the daemon's.
+    has_other_producer: bool,
+    /// Whether its windows are not in the buffer, and since when none of its selected series has been on the bus.
+    pub(crate) is_from_store: bool,
+    empty_since: Option<Timestamp>,
     /// Whether queries evaluate it, and not the node's own samples.
     pub(crate) by_query: bool,
     /// The time of the last result that a query has given, and the scheduled time that was due at the last query.
@@ -102,6 +112,25 @@ pub(crate) struct Progress {
 struct Takeover {
     since: Timestamp,
     retry_at: Option<Timestamp>,
+}
+
+/// The queries that a rule may make in one step.
+#[derive(Clone, Copy)]
+pub(crate) struct Turn {
+    /// The time of the last scheduled evaluation that is due.
+    pub(crate) tick: Timestamp,
+    pub(crate) takeover: TakeoverTurn,
+    /// Whether scheduled evaluations are skipped.
+    pub(crate) is_resting: bool,
+}
+
+/// When a takeover may begin.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TakeoverTurn {
+    Later,
+    Now,
+    /// Now, in place of the scheduled evaluation.
+    AsScheduled,
 }
 
 /// The result of [`Targets::review`].
@@ -136,6 +165,7 @@ impl Targets {
         let progress = self.all.entry(target).or_default();
         progress.series = progress.series + usize::from(is_selected && !point.is_end())
             - usize::from(is_selected && has_ended);
+        progress.has_other_producer |= is_selected && !series.is_built_in();
 
         // A series with its own timestamps always ends with this marker.
         if point.is_moved() && can_move && !series.has_own_time {
@@ -191,6 +221,13 @@ impl Targets {
             self.awaited.remove(target);
         }
         was_awaited
+    }
+
+    /// Follows which series the rule keeps in memory. Returns whether that is a change.
+    pub(crate) fn set_buffered(&mut self, buffered: Buffered) -> bool {
+        let has_changed = std::mem::replace(&mut self.buffered, buffered) != buffered;
+        self.reviewed.take_if(|_| has_changed);
+        has_changed
     }
 
     /// Has the past of all targets read again.
@@ -283,6 +320,7 @@ impl Targets {
                 false => Overlap::Shared,
             };
             let is_own = target.instance == circumstances.moment.name && !progress.can_move;
+            progress.follow_buffer(circumstances, self.buffered, is_own);
             progress.update(circumstances, overlap, is_own);
 
             let has_left = std::mem::take(&mut progress.has_left);
@@ -318,8 +356,9 @@ impl Targets {
         &mut self,
         circumstances: &Circumstances<'_>,
         rule: &Arc<CompiledRule>,
-        tick: Timestamp,
+        turn: Turn,
     ) -> Option<EvaluateRule> {
+        let tick = turn.tick;
         self.has_work = self.has_work
             && self
                 .all
@@ -335,6 +374,14 @@ impl Targets {
             .all
             .values()
             .any(|progress| progress.is_takeover_due(now));
+        let must_wait = if is_takeover {
+            turn.takeover == TakeoverTurn::Later
+        } else {
+            turn.is_resting
+        };
+        if must_wait {
+            return None;
+        }
         let is_due = |progress: &Progress| match is_takeover {
             true => progress.is_takeover_due(now),
             false => {
@@ -359,10 +406,12 @@ impl Targets {
                 }
             })
             .min()?;
-        let is_scheduled = !is_takeover
-            && due
-                .iter()
-                .all(|(_, progress)| progress.asked.is_some() && progress.evaluated < tick);
+        let is_scheduled = if is_takeover {
+            turn.takeover == TakeoverTurn::AsScheduled && evaluated < tick
+        } else {
+            due.iter()
+                .all(|(_, progress)| progress.asked.is_some() && progress.evaluated < tick)
+        };
         let time = if is_scheduled { tick } else { now };
         for (_, progress) in &mut due {
             progress.is_in_query = true;
@@ -370,39 +419,13 @@ impl Targets {
         }
         self.is_querying = true;
 
-        // Two more intervals reach the evaluation at which the oldest timer began. They also give an alert on another
-        // poller's last sample its real start, without which it would look like a new episode.
-        let reads_others = due
-            .iter()
-            .any(|(_, progress)| progress.by_query && progress.can_move);
-        let memory = rule
-            .memory()
-            .or(reads_others.then_some(std::time::Duration::ZERO))
-            .filter(|_| is_takeover)
-            .map(|memory| memory.saturating_add(2 * rule.interval()));
-        let start = evaluated.max(now - HOLD_MAX) - memory.unwrap_or_default();
-        let instances = due
-            .iter()
-            .map(|(target, _)| target.instance.clone())
-            .collect();
-        if is_takeover {
-            tracing::debug!(
-                rule = rule.name(),
-                ?instances,
-                ?start,
-                reads_others,
-                "taking over targets, by reading their past"
-            );
-        }
-        let waiting = due.iter().filter(|(_, progress)| progress.is_waiting());
-        let taken = waiting.filter_map(|(_, progress)| progress.taken()).min();
-        Some(EvaluateRule {
+        Some(request(
+            circumstances,
+            rule,
+            &due,
             is_takeover,
-            taken: taken.unwrap_or(time),
-            past: Steps::between(rule, start, time).filter(|_| !rule.is_recording()),
-            has_unpolled: !circumstances.placement.unpolled.is_empty(),
-            ..EvaluateRule::present(rule, instances, time)
-        })
+            evaluated.max(now - HOLD_MAX)..time,
+        ))
     }
 
     /// Ends the query. `is_settled` says for which targets the node's own samples can take over.
@@ -425,7 +448,9 @@ impl Targets {
             .filter(|(_, progress)| progress.is_in_query)
         {
             progress.is_in_query = false;
+            progress.is_from_store &= progress.may_have_samples(rule, now);
             progress.by_query &= progress.is_shared
+                || progress.is_from_store
                 || !progress.is_certain
                 || self.awaited.contains_key(target)
                 || !is_settled(target, progress);
@@ -448,6 +473,52 @@ impl Targets {
             }
         }
     }
+}
+
+/// Returns the request that evaluates the `due` targets for the end of `period`, and for the times within it that they have missed.
+fn request(
+    circumstances: &Circumstances<'_>,
+    rule: &Arc<CompiledRule>,
+    due: &[(&Target, &mut Progress)],
+    is_takeover: bool,
+    period: Range<Timestamp>,
+) -> EvaluateRule {
+    let all = || due.iter().map(|(_, progress)| progress);
+    let instances = due.iter().map(|(target, _)| target.instance.clone());
+    let steps = |earlier: Duration| {
+        Steps::between(rule, period.start - earlier, period.end).filter(|_| !rule.is_recording())
+    };
+    let mut request = EvaluateRule {
+        is_takeover,
+        is_from_store: all().any(|progress| progress.is_from_store),
+        past: steps(Duration::ZERO),
+        has_unpolled: !circumstances.placement.unpolled.is_empty(),
+        ..EvaluateRule::present(rule, instances.collect(), period.end)
+    };
+    if !is_takeover {
+        request.is_settling = !request.is_from_store
+            && all().any(|progress| !progress.is_shared && progress.can_move);
+        return request;
+    }
+
+    // Two more intervals reach the evaluation at which the oldest timer began. They also give an alert on another
+    // poller's last sample its real start, without which it would look like a new episode.
+    let with_margin = |timer: Duration| steps(timer.saturating_add(2 * rule.interval()));
+    let keep = rule.rule().keep_firing_for.get();
+    request.recent = if keep.is_zero() {
+        request.past
+    } else {
+        with_margin(keep)
+    };
+    if rule.memory().is_some() || all().any(|progress| progress.by_query && progress.can_move) {
+        request.past = with_margin(rule.memory().unwrap_or_default());
+    }
+    let waiting = all().filter(|progress| progress.is_waiting());
+    request.taken = waiting
+        .filter_map(|progress| progress.taken())
+        .fold(period.end, Timestamp::min);
+    tracing::debug!(rule = rule.name(), instances = ?request.instances, past = ?request.past, "taking over targets, by reading their past");
+    request
 }
 
 /// How much a query has read.
@@ -479,7 +550,7 @@ impl Progress {
 
     /// Returns whether the query in progress is to fill its windows.
     pub(crate) fn needs_windows(&self) -> bool {
-        self.is_in_query && !self.is_shared
+        self.is_in_query && !self.is_shared && !self.is_from_store
     }
 
     /// Returns whether the first attempt to read its past is still to end.
@@ -500,6 +571,28 @@ impl Progress {
                 .is_none_or(|time| !(takeover.since..time).contains(&now))
         };
         self.takeover.is_some_and(is_due) && (self.series > 0 || self.is_certain)
+    }
+
+    /// Returns whether its windows can still have samples.
+    fn may_have_samples(&self, rule: &CompiledRule, now: Timestamp) -> bool {
+        self.empty_since
+            .is_none_or(|time| now.since(time) <= rule.window())
+    }
+
+    fn follow_buffer(
+        &mut self,
+        circumstances: &Circumstances<'_>,
+        buffered: Buffered,
+        is_own: bool,
+    ) {
+        let now = circumstances.moment.wall;
+        self.empty_since = (self.series == 0).then(|| self.empty_since.unwrap_or(now));
+        let is_buffered = match buffered {
+            Buffered::All => true,
+            Buffered::BuiltIn => is_own && !self.has_other_producer,
+            Buffered::Nothing => false,
+        };
+        self.is_from_store = !is_buffered && self.may_have_samples(circumstances.rule, now);
     }
 
     /// `is_own` says that no other node can have evaluated it.
@@ -524,7 +617,8 @@ impl Progress {
             true => self.is_certain && self.asked.is_none(),
             false => circumstances.rule.is_threshold() && self.series > 0,
         };
-        self.by_query = self.is_shared || ((self.by_query || is_new) && !needs_nothing);
+        self.by_query =
+            self.is_shared || self.is_from_store || ((self.by_query || is_new) && !needs_nothing);
         if self.by_query && !was_by_query {
             self.evaluated = now;
             self.asked = None;

@@ -45,7 +45,7 @@ impl Input {
         let reads = self.buffer.missing(time.as_millis()).into_iter();
         reads.map(|read| {
             let request = ReadWindow {
-                from_all_nodes: false,
+                samples_only_of: None,
                 start: read.start,
                 end: read.end,
                 selector: read.selector,

@@ -145,6 +145,11 @@ pub struct AlertRuleView {
     /// matcher at fault and the values that exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unmatched: Option<String>,
+    /// Remarks that follow the rule's name: that its window is longer than the history that is kept, or that it runs
+    /// less often than its interval.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub notes: Vec<String>,
     /// The definition.
     #[serde(flatten, deserialize_with = "peermon_api::codec::flattened")]
     pub rule: AlertRule,

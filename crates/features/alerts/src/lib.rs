@@ -12,7 +12,6 @@ mod config;
 mod delivery;
 mod driver;
 mod edit;
-mod evaluate;
 mod events;
 mod expansion;
 mod links;
@@ -23,6 +22,7 @@ mod preview;
 mod problems;
 mod query;
 mod reach;
+mod reads;
 mod recording;
 mod routes;
 mod schedule;
@@ -34,11 +34,13 @@ mod unmatched;
 mod validate;
 mod warnings;
 mod why;
+mod windows;
 
 pub use edit::check_size;
 pub use metrics::ALL as METRICS;
 pub use notify::ReceiverError;
 pub use validate::{check_receiver, check_rule, find_misspelling};
+pub use windows::describe_long_window;
 
 use peermon_runtime::{Context, Feature};
 
@@ -53,6 +55,7 @@ fn start(cx: &Context) {
     let service = service::Service::new(cx);
     let unmatched = unmatched::Unmatched::new(cx);
     query::register(&service, &unmatched);
+    windows::register(&service);
     edit::register(cx, &unmatched);
     preview::register(cx);
     reach::register(cx);

@@ -72,7 +72,8 @@ async fn rules(
         }
     }
     errors.extend(service.lock().rule_errors());
-    let mut unmatched = unmatched.list().await;
+    let (mut unmatched, mut notes) =
+        tokio::join!(unmatched.list(), crate::windows::notes(&service));
 
     let defaults = default_rules();
     let views = settings::rules(cx).into_iter().map(|(name, rule)| {
@@ -84,6 +85,7 @@ async fn rules(
         AlertRuleView {
             error: errors.remove(&name),
             unmatched: unmatched.remove(&name),
+            notes: notes.remove(&name).unwrap_or_default(),
             name,
             source: source.into(),
             rule,

@@ -1,7 +1,7 @@
 //! Publishes the results of recording rules, and the `ALERTS` of alerting rules, on the bus.
 
-use crate::evaluate;
 use crate::metrics::INCOMPLETE;
+use crate::reads::queries;
 use parking_lot::Mutex;
 use peermon_alert::{ALERTS, AlertRule, Coverage, Element, Recording, Scope};
 use peermon_model::Principal;
@@ -283,7 +283,7 @@ pub(crate) async fn finish_handover(
             .iter()
             .map(|series| series.key.target.clone())
             .collect();
-        let Ok([results, times]) = evaluate::follow_recorded(cx, &handover.rule, instances).await
+        let Ok([results, times]) = queries::follow_recorded(cx, &handover.rule, instances).await
         else {
             continue;
         };

@@ -4,10 +4,15 @@ use crate::actions::Actions;
 use crate::events::Fate;
 use crate::expansion::expand;
 use crate::problems::Faults;
+use crate::reads::{Reads, Sink};
 use crate::recording::Recorder;
-use crate::{delivery, evaluate, events, settings, store};
+use crate::{delivery, events, settings, store};
 use parking_lot::{Mutex, MutexGuard};
-use peermon_alert::{Alerter, AttemptId, Moment, Notification, Output, Save, SendOutcome, StartId};
+use peermon_alert::{
+    Alerter, AttemptId, CompiledRule, EvaluateRule, FillWindows, Moment, Notification, Output,
+    RuleResult, Save, SendOutcome, StartId, Window, WindowsRead,
+};
+use peermon_api::query::WindowSeries;
 use peermon_api::{Error, JournalEvent};
 use peermon_model::{Extension, NodeEntry, NodeId};
 use peermon_runtime::{Context, now, panic};
@@ -16,18 +21,12 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The rules that read stores at once, so that they leave room for the queries of people.
-const READS_MAX: usize = 2;
-/// A read that takes longer is waiting for another node, and gives up its turn.
-const READ_TURN: Duration = Duration::from_secs(1);
 /// The least time between writes, for alerts that change continuously, and that after a failure.
 const WRITE_PAUSE: Duration = Duration::from_millis(100);
 const WRITE_RETRY: Duration = Duration::from_secs(10);
-/// The time between attempts to read windows that the store has failed to return.
-const REFILL_PAUSE: Duration = Duration::from_mins(1);
 
 #[derive(Debug)]
 pub(crate) struct Service {
@@ -41,7 +40,7 @@ pub(crate) struct Service {
     pub(crate) is_stopping: AtomicBool,
     changed: Notify,
     actions: Actions,
-    reads: Semaphore,
+    reads: Arc<Reads>,
     pub(crate) recorder: Mutex<Recorder>,
     pub(crate) faults: Mutex<Faults>,
 }
@@ -57,7 +56,7 @@ impl Service {
             is_stopping: AtomicBool::new(false),
             changed: Notify::new(),
             actions: Actions::new(),
-            reads: Semaphore::new(READS_MAX),
+            reads: Reads::new(),
             recorder: Mutex::default(),
             faults: Mutex::default(),
         });
@@ -172,39 +171,28 @@ impl Service {
         events::record_attempt(&self.cx, &notification, fate);
     }
 
-    /// Runs a rule's reads in their turn.
-    async fn read<T>(&self, work: impl Future<Output = T>) -> T {
-        let permit = self.reads.acquire().await;
-        let mut work = std::pin::pin!(work);
-        if let Ok(result) = tokio::time::timeout(READ_TURN, &mut work).await {
-            return result;
-        }
-        drop(permit);
-        work.await
-    }
-
-    /// Reads the windows of a rule. After a failure the rule goes on without them, and this tries again until it
-    /// succeeds or the rule no longer lacks them.
-    async fn fill_windows(&self, request: &peermon_alert::FillWindows) {
-        loop {
-            let filling = evaluate::fill_windows(&self.cx, request, |window, series| {
-                self.with(|alerter, _| alerter.handle_window(&request.rule, window, series));
-            });
-            let result = self.read(panic::catch_async(Box::pin(filling))).await;
-            let is_complete = result.unwrap_or(false);
-            if !self.update(|alerter, moment| {
-                alerter.handle_windows_filled(moment, request, is_complete)
-            }) {
-                return;
-            }
-            tokio::time::sleep(REFILL_PAUSE).await;
-        }
-    }
-
     pub(crate) fn execute(self: &Arc<Self>, outputs: Vec<Output>) {
+        let mut windows = Vec::new();
+        let mut evaluations = Vec::new();
         for output in outputs {
-            self.cx.spawn(Arc::clone(self).perform(output));
+            match output {
+                Output::FillWindows(request) => windows.push(request),
+                Output::Evaluate(request) => evaluations.push(*request),
+                other => drop(self.cx.spawn(Arc::clone(self).perform(other))),
+            }
         }
+        if !windows.is_empty() || !evaluations.is_empty() {
+            self.cx.spawn(Arc::clone(self).read(windows, evaluations));
+        }
+    }
+
+    /// Starts the reads of one step together, so that rules can share them.
+    async fn read(self: Arc<Self>, windows: Vec<FillWindows>, evaluations: Vec<EvaluateRule>) {
+        // The recorder must have queued what this thread has published, before another thread reads the store.
+        tokio::task::yield_now().await;
+        let sink: Arc<dyn Sink> = self.clone();
+        self.reads.fill_windows(&self.cx, &sink, windows);
+        self.reads.evaluate(&self.cx, &sink, evaluations);
     }
 
     async fn perform(self: Arc<Self>, output: Output) {
@@ -247,26 +235,12 @@ impl Service {
                 tracing::debug!(receiver, ?outcome, "probed a receiver from a minority");
                 self.update(|alerter, moment| alerter.handle_probe(moment, &receiver, outcome));
             }
-            Output::FillWindows(request) => self.fill_windows(&request).await,
-            Output::Evaluate(request) => {
-                let reading = evaluate::observe(cx, &request, |window, series| {
-                    self.with(|alerter, _| alerter.handle_window(&request.rule, window, series));
-                });
-                let result = self.read(panic::catch_async(Box::pin(reading))).await;
-                let mut result = result.unwrap_or_else(|error| {
-                    Err(Error::Unavailable(format!("the evaluation {error}")))
-                });
-                if let Ok(result) = &mut result
-                    && let Some(expansion) =
-                        self.with(|alerter, moment| alerter.expansion(moment, &request, result))
-                {
-                    result.expanded = self.read(expand(cx, expansion)).await;
-                }
-                self.update(|alerter, moment| alerter.handle_evaluation(moment, &request, result));
+            Output::FillWindows(_) | Output::Evaluate(_) => {
+                unreachable!("`execute` starts reads together")
             }
             Output::Expand(expansion) => {
                 let rule = Arc::clone(&expansion.rule);
-                let expanded = self.read(expand(cx, *expansion)).await;
+                let expanded = self.reads.in_turn(expand(cx, *expansion)).await;
                 self.update(|alerter, _| alerter.handle_expanded(&rule, expanded));
             }
             Output::ListHeld(peer, request) => {
@@ -295,6 +269,36 @@ impl Service {
                 }
             }
         }
+    }
+}
+
+impl Sink for Service {
+    fn handle_window(&self, rule: &Arc<CompiledRule>, window: &Window, series: &[&WindowSeries]) {
+        let _guard = self.guard();
+        self.lock().handle_window(rule, window, series);
+    }
+
+    fn handle_windows_filled(&self, request: &FillWindows, outcome: WindowsRead) -> bool {
+        let lacks_past =
+            self.with(|alerter, moment| alerter.handle_windows_filled(moment, request, outcome));
+        self.changed.notify_one();
+        lacks_past
+    }
+
+    fn handle_evaluation(
+        self: Arc<Self>,
+        request: EvaluateRule,
+        mut result: Result<RuleResult, Error>,
+    ) {
+        self.cx.clone().spawn(async move {
+            if let Ok(result) = &mut result
+                && let Some(expansion) =
+                    self.with(|alerter, moment| alerter.expansion(moment, &request, result))
+            {
+                result.expanded = self.reads.in_turn(expand(&self.cx, expansion)).await;
+            }
+            self.update(|alerter, moment| alerter.handle_evaluation(moment, &request, result));
+        });
     }
 }
 

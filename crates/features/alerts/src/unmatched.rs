@@ -3,7 +3,7 @@
 //! A selector is first looked up on the local bus, which needs no request to other nodes, and then in
 //! the history of the cluster. All running nodes must answer. Stopped ones whose history has no copy are named.
 
-use crate::evaluate::copied_nodes;
+use crate::reads::queries::copied_nodes;
 use crate::{settings, validate};
 use parking_lot::Mutex;
 use peermon_alert::{AlertRule, CompiledRule, MEMBER_METRICS, default_rules};

@@ -9,8 +9,8 @@ use peermon_storage::Limits;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
-use utoipa::ToSchema;
 
+pub use peermon_api::history::{Sizing, SizingQuery};
 pub use peermon_page_log::COPIES;
 
 /// The interval of a series until its second sample.
@@ -21,48 +21,6 @@ const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Far more series, or samples per second, than any node can take.
 const ADDED_MAX: f64 = 1e12;
-
-/// Estimates how long a node can keep samples, and the disk space and memory that it needs.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-#[serde(default, deny_unknown_fields)]
-pub struct SizingQuery {
-    /// The node's name or ID. Defaults to the local node.
-    pub node: Option<String>,
-    /// Series that the node will record beyond its present ones. Each addition can be negative.
-    pub added_series: f64,
-    /// Further series in its store, which include those in its copies of other nodes.
-    pub added_stored_series: f64,
-    /// Further samples per second in its store.
-    pub added_samples_per_second: f64,
-}
-
-impl Call for SizingQuery {
-    type Response = Sizing;
-    const ROUTE: Route = Route::query("history/sizing");
-}
-
-/// What one node needs, if its samples compress as usual.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-pub struct Sizing {
-    /// The live series in its store, with those in its copies of other nodes.
-    pub series: u64,
-    /// Their samples per second.
-    pub samples_per_second: f64,
-    /// The option `history.retention.raw`, in seconds.
-    pub retention_seconds: f64,
-    /// The seconds of samples that will fit, up to that retention.
-    pub fitting_seconds: f64,
-    /// The option `history.size_max`, or the room in the file system if that is less, in bytes.
-    pub disk_limit_bytes: u64,
-    /// The value of that option at which all tiers reach their retention.
-    pub disk_needed_bytes: u64,
-    /// Whether the file system is known to have less room than that.
-    pub is_disk_too_small: bool,
-    /// The memory limit that the daemon needs, with room to take over from a failed node.
-    pub memory_needed_bytes: u64,
-    /// Whether it has that much.
-    pub has_enough_memory: bool,
-}
 
 /// Asks a node for its own estimate.
 #[derive(Serialize, Deserialize)]

@@ -433,6 +433,63 @@ async fn series_has_no_gap_when_its_poller_changes() -> TestResult {
 }
 
 #[tokio::test]
+async fn extremes_from_rollups_equal_those_of_the_samples() {
+    let mut fixture = Fixture::new(2);
+    let start = ago(13 * HOUR, MINUTE);
+    let samples = |minutes: std::ops::Range<i64>, peak: i64| {
+        minutes.map(move |minute| (start + minute * MINUTE, -(minute - peak).abs() as f64))
+    };
+    // The peaks are just before the window, within it, and where the second poller takes over.
+    for peak in [59, 200, 400] {
+        let series = format!("g{{peak='{peak}'}}");
+        fixture.publish(0, "switch", &series, samples(0..401, peak));
+        fixture.publish(1, "switch", &series, samples(401..770, peak));
+    }
+    let end = start + 12 * HOUR;
+    for text in ["min_over_time(g[11h])", "max_over_time(g[11h])"] {
+        for request in [
+            instant(text, Some(end)),
+            range(text, end - 5 * MINUTE, end, MINUTE),
+        ] {
+            let found = eventually(text, async || fixture.compare(0, &request).await.ok()).await;
+            assert_eq!(found.warnings, [""; 0]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn copies_that_exceed_the_memory_of_a_query_are_read_in_portions() {
+    let mut fixture = Fixture::new(2);
+    let start = ago(3 * HOUR, MINUTE);
+    for series in 0..64 {
+        for (node, seconds) in [(0, 0..4_000), (1, 4_000..8_000)] {
+            let samples = seconds.map(|second| (start + second, (second % 7 + series) as f64));
+            fixture.publish(node, "big", &format!("g{{n='{series}'}}"), samples);
+        }
+        let request = instant(&format!("count_over_time(g{{n='{series}'}}[4h])"), None);
+        eventually("the samples", async || {
+            fixture.compare(0, &request).await.ok()
+        })
+        .await;
+    }
+
+    // Each node has 4 MB of samples, and a query may take half of what is free.
+    let _taken = [0, 1].map(|node| {
+        let mut memory = fixture
+            .cluster
+            .node(node)
+            .memory
+            .for_request(&"other".into());
+        memory.set(memory.limit() - (6 << 20));
+        memory
+    });
+    let found = fixture
+        .check(0, &instant("avg_over_time(g[4h])", None))
+        .await;
+    assert_eq!(found.warnings, [""; 0]);
+}
+
+#[tokio::test]
 async fn cost_for_one_host_does_not_grow_with_other_hosts_or_nodes() {
     // With 200 hosts, a node's holdings match most other names too.
     let check = async |nodes: usize, hosts: usize| {
@@ -650,7 +707,7 @@ async fn rollups_are_read_only_where_samples_have_expired() -> TestResult {
     assert_eq!(values(&cx.call(&ended).await?), [1.0; 61]);
 
     let window = ReadWindow {
-        from_all_nodes: false,
+        samples_only_of: None,
         selector: "ended".parse().expect("a selector"),
         start: (start + 10 * HOUR) * 1000,
         end: (start + 11 * HOUR) * 1000,

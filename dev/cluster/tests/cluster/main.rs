@@ -8,3 +8,4 @@ mod large;
 mod month;
 mod remote_write;
 mod seeds;
+mod takeover;

@@ -42,6 +42,11 @@ fn unplugged_node_neither_ends_nor_raises_alerts() -> Result<()> {
 }
 
 #[test]
+fn node_that_was_unplugged_does_not_continue_its_timers() -> Result<()> {
+    run(&["scenarios/recovery-while-unplugged.toml"]).map(drop)
+}
+
+#[test]
 fn rack_without_its_uplink_neither_ends_nor_raises_alerts() -> Result<()> {
     run(&["scenarios/rack-loses-uplink.toml"]).map(drop)
 }

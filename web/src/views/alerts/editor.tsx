@@ -44,7 +44,7 @@ export function Editor(props: {
   const preview = useQuery(settled.when ? "alerts/preview" : null, { ...settled, last });
 
   const save = async () => {
-    const { name, source: _, error: __, unmatched: ___, ...fields } = draft;
+    const { name, source: _, error: __, unmatched: ___, notes: ____, ...fields } = draft;
     if (props.taken.includes(name)) throw new Error(`${name} exists; choose another name.`);
     const rule = { ...fields, ...condition, message: draft.message || null, enabled: true };
     const change = await control("alerts/apply", { rules: { [name]: rule } });

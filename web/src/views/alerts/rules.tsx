@@ -89,6 +89,9 @@ export function Rules() {
                 </p>
               )}
               {rule.unmatched && <p>Matches no series in the cluster: {rule.unmatched}</p>}
+              {rule.notes?.map((note) => (
+                <p key={note}>This rule {note}.</p>
+              ))}
             </div>
             {runbookUrl(rule) && !runbookUrl(rule)!.includes("{{") && (
               <a href={runbookUrl(rule)} target="_blank" rel="noreferrer">

@@ -458,7 +458,15 @@ impl SectionKeys {
             .len()
             .checked_sub(end)
             .filter(|end| start <= *end)?;
-        self.key.splice(start..end, rest.iter().copied());
+        // `Vec::splice` would copy one byte at a time, and a read skips hundreds of keys in each page.
+        let old_length = self.key.len();
+        let new_length = start + length + (old_length - end);
+        if new_length != old_length {
+            self.key.resize(new_length.max(old_length), 0);
+            self.key.copy_within(end..old_length, start + length);
+            self.key.truncate(new_length);
+        }
+        self.key[start..start + length].copy_from_slice(rest);
         self.offset += length;
         self.next += 1;
         Some(())

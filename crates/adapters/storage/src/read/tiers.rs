@@ -57,6 +57,8 @@ pub struct TieredSeries {
     /// Whether a rule has written it, which the producer of a copy does not say. Only a [`TierCursor`] sets it.
     #[serde(skip)]
     pub is_result: bool,
+    /// Whether it is on the bus of a node, and so has not ended however rarely it is measured. A store does not know that.
+    pub is_live: bool,
 }
 
 impl TieredSeries {
@@ -68,6 +70,7 @@ impl TieredSeries {
             samples: Vec::new(),
             import: None,
             is_result: false,
+            is_live: false,
         }
     }
 
@@ -153,6 +156,8 @@ fn single((time, value): (i64, f64)) -> (i64, Bucket) {
 /// has it. Those of one log are adjacent in one page of results.
 pub struct TierCursor {
     pub(crate) query: TierQuery,
+    /// See [`TierCursor::with_hours_within`].
+    pub(crate) hours_within: Option<RangeInclusive<i64>>,
     is_wanted: Box<dyn Fn(&SeriesKey) -> bool + Send + Sync>,
     /// The logs that remain.
     pub(crate) logs: VecDeque<Snapshot>,
@@ -176,10 +181,20 @@ impl TierCursor {
     ) -> TierCursor {
         TierCursor {
             query,
+            hours_within: None,
             is_wanted: Box::new(is_wanted),
             logs: VecDeque::new(),
             scan: None,
             keys_read: 0,
+        }
+    }
+
+    /// Makes the read return what is within `times` as rollups of an hour, whatever its resolution.
+    #[must_use]
+    pub fn with_hours_within(self, times: Option<RangeInclusive<i64>>) -> TierCursor {
+        TierCursor {
+            hours_within: times,
+            ..self
         }
     }
 
@@ -261,7 +276,10 @@ impl TierCursor {
                 Some(_) => with_import_margin(&self.query.times),
                 None => self.query.times.clone(),
             };
-            let data = read_series(&series, hits, &times, self.query.lookback)?;
+            let mut data = read_series(&series, hits, &times, self.query.lookback)?;
+            if let Some(times) = &self.hours_within {
+                data = data.to_hours_within(times);
+            }
             Ok(TieredSeries {
                 import,
                 is_result,
@@ -363,6 +381,23 @@ fn overlaps(bucket: &Bucket, times: &RangeInclusive<i64>) -> bool {
 }
 
 impl TieredSeries {
+    /// Returns the series with rollups of an hour in place of what is wholly within `times`.
+    fn to_hours_within(&self, times: &RangeInclusive<i64>) -> TieredSeries {
+        let hour = Tier::Hour.width();
+        let mode = Mode::rollup(self.series.key.metric.as_bytes(), self.series.kind);
+        let mut within = Resampler::new(mode, hour, 0..i64::MAX);
+        let mut all = Vec::new();
+        self.buckets().for_each(|(width, bucket)| {
+            if times.contains(&bucket.first_time) && times.contains(&bucket.time) {
+                within.push(bucket);
+            } else {
+                all.push((width, bucket));
+            }
+        });
+        all.extend(within.finish().into_iter().map(|bucket| (hour, bucket)));
+        TieredSeries::from_buckets(Arc::clone(&self.series), all)
+    }
+
     /// Appends the data of `hit` that is within `times`, as rollups of at least `width`.
     fn read(&mut self, hit: &Hit, times: &RangeInclusive<i64>, width: i64) -> Result<()> {
         let stored = hit.width();

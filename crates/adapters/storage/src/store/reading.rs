@@ -10,7 +10,7 @@ use crate::read::{
 };
 use peermon_api::archive::ReadLog;
 use peermon_model::{NodeId, Series, Timestamp};
-use peermon_page_log::{Choice, Content, Number, Numbers, PageInfo};
+use peermon_page_log::{Choice, Content, Number, Numbers, PageInfo, Tier};
 use peermon_platform::clock::instant;
 use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};
@@ -52,7 +52,15 @@ impl<'s> Reader<'s> {
     /// See [`Store::start_read`](super::Store::start_read).
     pub(super) fn start_read(&self, mut cursor: TierCursor) -> TierCursor {
         let query = &cursor.query;
-        let is_enough = |info: &PageInfo| info.tier().width() <= query.resolution;
+        let is_enough = |info: &PageInfo| match &cursor.hours_within {
+            // Minutes take longer to decode than the four samples that they usually stand for.
+            Some(times) => {
+                info.tier() == Tier::Hour
+                    && times.contains(&info.first)
+                    && times.contains(&info.last)
+            }
+            None => info.tier().width() <= query.resolution,
+        };
         let is_read = |id| query.filter.replicas || id == self.author.id;
         cursor.logs = self.snapshots(is_read, &query.times_with_lookback(), is_enough);
         cursor

@@ -36,6 +36,7 @@ pub struct Buffer {
     /// The large instances of some producers, as far as they were needed since the last count.
     large: BTreeMap<Option<Principal>, Vec<String>>,
     dropped: u64,
+    has_dropped_built_in: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -76,6 +77,7 @@ impl Buffer {
             bytes_max,
             large: BTreeMap::new(),
             dropped: 0,
+            has_dropped_built_in: false,
         })
     }
 
@@ -212,6 +214,28 @@ impl Buffer {
         self.dropped
     }
 
+    /// Returns whether a series of the host or the daemon has been dropped since the last call.
+    pub fn take_has_dropped_built_in(&mut self) -> bool {
+        std::mem::take(&mut self.has_dropped_built_in)
+    }
+
+    /// Returns whether the query selects a series.
+    pub fn selects(&self, key: &SeriesKey) -> bool {
+        let attached = node_labels(&self.node, key);
+        let mut selectors = self.tracks.iter().map(|track| &track.read.selector);
+        selectors
+            .any(|one| matches_series(one, key, &attached) && !self.host_targets.hides(one, key))
+    }
+
+    /// Returns the series with this key, if it has samples of it.
+    pub fn find(&self, key: &SeriesKey) -> Option<&Arc<Series>> {
+        let entry = self
+            .tracks
+            .iter()
+            .find_map(|track| track.entries.get(key))?;
+        Some(&entry.series)
+    }
+
     fn stored_selector(&self, track: &Track) -> Selector {
         track
             .read
@@ -242,6 +266,7 @@ impl Buffer {
             }
             if !self.has_room_for(series) {
                 self.dropped += 1;
+                self.has_dropped_built_in |= series.is_built_in();
                 return true;
             }
             self.tracks[position]
@@ -320,6 +345,7 @@ impl Buffer {
                 !is_removed
             });
             self.dropped += removed;
+            self.has_dropped_built_in |= producer.is_none() && removed > 0;
         }
     }
 

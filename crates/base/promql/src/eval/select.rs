@@ -80,7 +80,11 @@ impl Evaluator<'_> {
             parameters,
         };
         let keeps_name = matches!(function.name, "first_over_time" | "last_over_time");
-        self.ranges(input, grid, &mut |series, drops_name| {
+        let read = match function.name {
+            "min_over_time" | "max_over_time" => reads::extremes,
+            _ => reads::range,
+        };
+        self.ranges(input, grid, read, &mut |series, drops_name| {
             let values = self.slide(&slide, &series)?;
             sink(Column {
                 labels: series.labels,
@@ -102,7 +106,7 @@ impl Evaluator<'_> {
 
         let read = reads::range(selection, *range, grid);
         let mut results = Vec::new();
-        self.ranges(expr, grid, &mut |mut series, _| {
+        self.ranges(expr, grid, reads::range, &mut |mut series, _| {
             if !series.rollups.is_empty() {
                 let buckets = (0..).map_while(|index| series.bucket(index));
                 series.samples = buckets.flat_map(|b| outer_samples(&b)).collect();
@@ -128,12 +132,12 @@ impl Evaluator<'_> {
         &self,
         expr: &Expr,
         grid: Grid,
+        read: fn(&Selection, Millis, Grid) -> Read,
         visit: &mut dyn FnMut(StoredSeries, bool) -> Result<(), Error>,
     ) -> Result<(), Error> {
         match expr {
             Expr::Range(selection, range) => {
-                let read = reads::range(selection, *range, grid);
-                self.select(&read, &mut |mut series| {
+                self.select(&read(selection, *range, grid), &mut |mut series| {
                     remove_end_markers(&mut series);
                     visit(series, false)
                 })

@@ -21,3 +21,18 @@ fn only_some_comparisons_can_follow_from_missing_data() {
         );
     }
 }
+
+#[test]
+fn window_without_its_past_can_explain_any_average() {
+    for (text, expected) in [
+        ("avg_over_time(x[1w]) > 5", true),
+        ("predict_linear(x[1d], 3600) < 0", true),
+        ("rate(x[5m]) / rate(x[1d]) > 2", true),
+        ("min_over_time(x[1w]) > 5", true),
+        ("max_over_time(x[1w]) > 5", false),
+        ("increase(x[1d]) / y > 5", false),
+    ] {
+        let query = Query::parse(text).expect("it is valid");
+        assert_eq!(query.can_follow_from(Missing::Past), expected, "{text}");
+    }
+}

@@ -2,6 +2,7 @@
 
 mod budget;
 mod own;
+mod pace;
 mod queried;
 
 use crate::circumstances::{Circumstances, MemberIndex, Placement};
@@ -9,16 +10,17 @@ use crate::dependence::Dependence;
 use crate::describe::{self, Cause, Transition};
 use crate::expansion::Expanded;
 use crate::gaps::Gap;
-use crate::live::{LiveSeries, Window};
+use crate::live::{Buffered, LiveSeries, Window};
 use crate::moment::{Moment, is_live};
 use crate::observation::Observation;
 use crate::output::WrittenAlerts;
-use crate::protocol::{FillWindows, Output, Recording};
+use crate::protocol::{FillWindows, Output, Recording, WindowsRead};
 use crate::rule::{CompiledRule, Scope};
 use crate::sharing::Sharing;
 use crate::targets::{Coverage, Progress, Target, Targets};
 use crate::template;
 use crate::tracker::Tracker;
+use pace::{BufferRetry, Pace};
 use peermon_api::Alert;
 use peermon_api::query::WindowSeries;
 use peermon_expr::nodeset::fold;
@@ -56,6 +58,8 @@ pub(crate) struct Round<'a> {
     pub(crate) uptime: Duration,
     pub(crate) isolated_from: BTreeSet<&'a str>,
     pub(crate) duty: Duty,
+    /// Whether the rules may begin to take over targets in this step.
+    pub(crate) may_take_over: bool,
     /// Whether the table's times show what happened to members before this node started.
     pub(crate) trusts_past: bool,
     /// The metrics that this node's rules have last recorded from incomplete data, with what they lacked.
@@ -139,6 +143,9 @@ pub(crate) struct Effects {
     /// The alerts that fired, began to flap or were resolved.
     pub(crate) changes: Vec<(Scope, Transition)>,
     pub(crate) missed: Vec<MissedEpisode>,
+    pub(crate) has_begun_takeover: bool,
+    /// Whether a buffer lacks the latest samples on the bus.
+    pub(crate) needs_samples: bool,
 }
 
 /// An episode that began and ended while no node could evaluate its rule.
@@ -175,7 +182,7 @@ pub struct ActiveRule {
     was_incomplete: bool,
     /// [`LiveSeries::dropped`] when it last grew, and the time.
     overflow: Option<(u64, Instant)>,
-    /// If the store has failed to return the windows: when they no longer reach into the time that they lack.
+    /// If the windows could not be read or kept: when they no longer reach into the time that they lack.
     unread_until: Option<Instant>,
     /// See [`EvaluateRule::irrelevant`].
     irrelevant: BTreeSet<String>,
@@ -184,6 +191,10 @@ pub struct ActiveRule {
     /// What the last result of a recording rule lacked, as its readers see it.
     recorded_gaps: Arc<[Gap]>,
     schedule: Schedule,
+    pace: Pace,
+    buffer_retry: BufferRetry,
+    /// The [`Round::tick`] until whose end the takeover of a rule that spans instances waits.
+    deferred: Option<Timestamp>,
     /// What was wrong with the last evaluation over the node's own data, and with the last query.
     error: Option<String>,
     query_error: Option<QueryError>,
@@ -251,6 +262,9 @@ impl ActiveRule {
             last_current: None,
             recorded_gaps: Arc::default(),
             schedule: Schedule::default(),
+            pace: Pace::default(),
+            buffer_retry: BufferRetry::default(),
+            deferred: None,
             error: None,
             query_error: None,
             excess: 0,
@@ -288,6 +302,18 @@ impl ActiveRule {
             (None, Some(QueryError::Incomplete(nodes))) => Some(nodes),
             _ => None,
         }
+    }
+
+    /// Returns the time between the rule's evaluations, if it runs less often than it should because they are costly.
+    pub fn slowed_interval(&self) -> Option<Duration> {
+        self.pace.slowed()
+    }
+
+    /// Returns whether the rule's windows do not fit in memory, so that it is evaluated by queries.
+    pub fn is_from_store(&self) -> bool {
+        self.live
+            .as_ref()
+            .is_some_and(|live| live.buffered() != Buffered::All)
     }
 
     /// Returns how many alerts the last evaluation left out, because the rule has too many.
@@ -465,14 +491,14 @@ impl ActiveRule {
         }
     }
 
-    pub(crate) fn handle_window(&mut self, window: &Window, series: &[WindowSeries]) {
+    pub(crate) fn handle_window(&mut self, window: &Window, series: &[&WindowSeries]) {
         let Some(live) = &mut self.live else { return };
         let mut wanted = Vec::new();
-        for stored in series {
+        for &stored in series {
             let key = &stored.series.key;
             let target = self.rule.target(&key.target, key.label(JOB));
             let progress = self.targets.get(&target);
-            if window.request.from_all_nodes {
+            if window.is_from_all_nodes {
                 wanted.extend(
                     progress
                         .is_some_and(Progress::needs_windows)
@@ -499,12 +525,19 @@ impl ActiveRule {
     }
 
     /// Returns whether the windows still lack samples that could not be read.
-    pub(crate) fn handle_windows_filled(&mut self, now: Instant, is_complete: bool) -> bool {
+    pub(crate) fn handle_windows_filled(&mut self, now: Instant, outcome: WindowsRead) -> bool {
+        if let Some(live) = self
+            .live
+            .as_mut()
+            .filter(|_| outcome == WindowsRead::NoStore)
+        {
+            live.handle_no_store();
+        }
         if self.schedule.phase == Phase::Reading {
             self.schedule.phase = Phase::Ready;
             self.unread_until = Some(now + self.rule.window());
         }
-        if is_complete {
+        if outcome != WindowsRead::Failed {
             self.unread_until = None;
             self.schedule.has_new_data = true;
         }
@@ -532,6 +565,7 @@ impl ActiveRule {
         }
         let circumstances = round.circumstances(&rule);
         self.follow_duty(round, effects);
+        self.follow_buffer(round, effects);
         self.review(&circumstances, sharing, effects);
 
         match (self.schedule.phase, &self.live) {
@@ -551,29 +585,8 @@ impl ActiveRule {
             _ => {}
         }
 
-        if self.targets.has_work()
-            && !round.is_joining()
-            && let Some(mut request) =
-                self.targets
-                    .poll_query(&circumstances, &rule, round.tick(&rule))
-        {
-            request.is_active =
-                self.tracker.is_active() || request.past.is_some() || self.query_error.is_some();
-            request.reach = round.dependence(&rule).reach;
-            request.reads_records = round.dependence(&rule).reads_records();
-            if request.is_takeover {
-                request.reach = request
-                    .reach
-                    .saturating_add(rule.memory().unwrap_or_default());
-            } else {
-                request.irrelevant.clone_from(&self.irrelevant);
-            }
-            if let Some(live) = self.live.as_ref().filter(|_| {
-                request.is_takeover && !self.targets.select(Progress::needs_windows).is_empty()
-            }) {
-                request.windows = live.missing(now, true);
-            }
-            effects.outputs.push(Output::Evaluate(Box::new(request)));
+        if self.targets.has_work() && !round.is_joining() {
+            self.query_if_due(round, &circumstances, effects);
         }
 
         if self.duty == Duty::Owner && !rule.is_recording() {
@@ -582,6 +595,30 @@ impl ActiveRule {
                 self.written
                     .poll(&rule, now, self.tracker.recorded_alerts(), coverage)
                     .map(Output::Publish),
+            );
+        }
+    }
+
+    /// Moves the targets whose windows do not fit in memory to queries, and back.
+    fn follow_buffer(&mut self, round: &Round<'_>, effects: &mut Effects) {
+        let Some(live) = &mut self.live else { return };
+        if live.buffered() != Buffered::All && self.buffer_retry.poll(round.moment.now) {
+            live.buffer_all();
+        }
+        let buffered = live.buffered();
+        if !self.targets.set_buffered(buffered) {
+            return;
+        }
+        let rule = self.rule.name();
+        if buffered == Buffered::All {
+            tracing::debug!(rule, "trying again to keep the windows of a rule in memory");
+            effects.needs_samples = true;
+            self.refill_windows();
+        } else {
+            tracing::info!(
+                rule,
+                ?buffered,
+                "the windows of a rule do not fit in memory, so it reads them from history"
             );
         }
     }
@@ -605,6 +642,13 @@ impl ActiveRule {
         match (self.rule.scope(), duty) {
             (Scope::Cluster, Duty::None) => self.targets.leave(&Target::default()),
             (Scope::Cluster, _) if duty != before && before != Duty::Owner => {
+                // A standby, or an owner that was one and has no alerts, has nothing to write before its next evaluation.
+                let tick = round.tick(&self.rule);
+                let progress = self.targets.get(&Target::default());
+                let is_current = progress
+                    .is_some_and(|progress| progress.evaluated >= tick && !progress.is_taking());
+                let can_wait = duty == Duty::Standby || (is_current && !self.tracker.is_active());
+                self.deferred = can_wait.then_some(tick);
                 self.targets.take(Target::default(), true);
             }
             _ => {}
@@ -625,8 +669,11 @@ impl ActiveRule {
                     || !review.outdated.contains(&target_of(&self.rule, series))
             });
         }
-        self.query_error
-            .take_if(|_| self.targets.select(|progress| progress.by_query).is_empty());
+        let has_remark = self.query_error.is_some() || self.pace.slowed().is_some();
+        if has_remark && self.targets.select(|progress| progress.by_query).is_empty() {
+            self.query_error = None;
+            self.pace = Pace::default();
+        }
     }
 
     /// Forgets targets without ending their alerts or series.

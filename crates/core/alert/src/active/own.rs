@@ -13,7 +13,7 @@ use crate::probes::{PROBE_LABEL, SharedFailures};
 use crate::protocol::Output;
 use crate::rule::{IDLE_INTERVAL_MAX, Scope};
 use crate::targets::{Coverage, Progress};
-use peermon_model::names::INSTANCE;
+use peermon_model::names::{INSTANCE, NO_INSTANCE};
 use peermon_model::{Instant, Timestamp};
 use peermon_promql::Error;
 use std::time::Duration;
@@ -22,8 +22,7 @@ use std::time::Duration;
 const OVERFLOW_LINGER: Duration = Duration::from_mins(2);
 
 const INCOMPLETE: &str = "it selects more series than fit in its memory, so its result is \
-                          incomplete and resolves no alerts; select fewer series or use a shorter \
-                          window";
+                          incomplete and resolves no alerts; select fewer series";
 
 /// The time between updates of the alerts' timers, which bounds their cost while samples arrive fast.
 const TIMER_INTERVAL: Duration = Duration::from_millis(500);
@@ -118,6 +117,7 @@ impl ActiveRule {
     ) -> Duration {
         let rule = circumstances.rule;
         let budget = RuleBudget::new(&self.ledger);
+        let buffered = self.live.as_ref().map(LiveSeries::buffered);
         let mut result = match &mut self.live {
             Some(live) => live.observe(
                 rule,
@@ -128,15 +128,21 @@ impl ActiveRule {
             ),
             None => self.observe_members(round, time, &budget),
         };
-        let is_incomplete = self.has_overflowed(round.moment.now);
-        self.error = is_incomplete.then(|| INCOMPLETE.into());
+        // The ledger has just taken memory away. Queries take over in the next step.
+        if self.live.as_ref().map(LiveSeries::buffered) != buffered {
+            return Duration::ZERO;
+        }
+        let has_overflowed = self.has_overflowed(round.moment.now);
+        self.error = has_overflowed.then(|| INCOMPLETE.into());
+        let is_incomplete = has_overflowed || self.stands_in_for_store(round);
 
         let lacks_past = self.lacks_past(round.moment.now);
         if let Ok(observation) = &mut result {
             observation.gaps = round.gaps_in_records(rule);
             observation
                 .gaps
-                .extend(lacks_past.then(|| Gap::of_node(round.moment.name)));
+                .extend(lacks_past.then(|| Gap::in_windows(round.moment.name, NO_INSTANCE)));
+            observation.gaps.extend(self.gaps_of_unread_targets());
         }
         let expanded = self.schedule.expanded.take();
         match result {
@@ -185,6 +191,34 @@ impl ActiveRule {
         PAUSE * (samples / SAMPLES_PER_PAUSE + self.excess as usize / EXCESS_PER_PAUSE) as u32
     }
 
+    /// Returns whether queries fail, so that the buffer must do for series of this node that it does not have.
+    fn stands_in_for_store(&self, round: &Round<'_>) -> bool {
+        self.query_error.is_some() && {
+            let targets = self.targets.select(|progress| progress.is_from_store);
+            targets
+                .iter()
+                .any(|target| target.instance == round.moment.name)
+        }
+    }
+
+    /// Returns a gap for each target that is evaluated from this node's samples, although its past could not be read.
+    fn gaps_of_unread_targets(&self) -> Vec<Gap> {
+        if !self
+            .live
+            .as_ref()
+            .is_some_and(LiveSeries::has_stored_windows)
+        {
+            return Vec::new();
+        }
+        let unread = self
+            .targets
+            .select(|progress| progress.is_taking() && !progress.by_query);
+        unread
+            .iter()
+            .map(|target| Gap::in_windows(&target.instance, &target.instance))
+            .collect()
+    }
+
     fn forget_idle_targets(&mut self) {
         let mut idle = self.targets.select(Progress::is_idle);
         if idle.is_empty() {
@@ -210,6 +244,7 @@ impl ActiveRule {
         let dropped = self.live.as_ref().map_or(0, LiveSeries::dropped);
         if dropped > self.overflow.map_or(0, |(known, _)| known) {
             self.overflow = Some((dropped, now));
+            self.unread_until = Some(now + self.rule.window()).filter(|until| *until > now);
         }
         self.overflow
             .is_some_and(|(_, time)| now - time < OVERFLOW_LINGER)

@@ -8,12 +8,13 @@ use crate::describe::Transition;
 use crate::describe::{self};
 use crate::expansion::Expansion;
 use crate::gaps::{GapCause, LOOKBACK};
+use crate::live::Buffered;
 use crate::moment::is_live;
 use crate::observation::{Element, Observation};
 use crate::protocol::{Output, Recording};
 use crate::query::{EvaluateRule, RuleResult, Steps};
 use crate::rule::Scope;
-use crate::targets::{Completeness, Coverage, Progress, Target};
+use crate::targets::{Completeness, Coverage, Progress, TakeoverTurn, Target, Turn};
 
 use peermon_model::{MemberState, Principal, Timestamp};
 
@@ -21,14 +22,68 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl ActiveRule {
+    /// Starts the next query, if one is due.
+    pub(super) fn query_if_due(
+        &mut self,
+        round: &Round<'_>,
+        circumstances: &Circumstances<'_>,
+        effects: &mut Effects,
+    ) {
+        let rule = &self.rule;
+        let tick = round.tick(rule);
+        let takeover = match self.deferred {
+            Some(deferred) if deferred == tick => TakeoverTurn::Later,
+            Some(_) => TakeoverTurn::AsScheduled,
+            None if round.may_take_over || rule.scope() == Scope::Cluster => TakeoverTurn::Now,
+            None => TakeoverTurn::Later,
+        };
+        let turn = Turn {
+            tick,
+            takeover,
+            is_resting: self.pace.is_resting(round.moment.now),
+        };
+        let Some(mut request) = self.targets.poll_query(circumstances, rule, turn) else {
+            return;
+        };
+
+        request.is_active = self.tracker.is_active() || self.query_error.is_some();
+        request.reach = round.dependence(rule).reach;
+        request.reads_records = round.dependence(rule).reads_records();
+        if request.is_takeover {
+            self.deferred = None;
+            effects.has_begun_takeover |= rule.scope() == Scope::Local;
+            request.reach = request
+                .reach
+                .saturating_add(rule.memory().unwrap_or_default());
+            if let Some(live) = &self.live
+                && !self.targets.select(Progress::needs_windows).is_empty()
+            {
+                request.windows = live.missing(round.moment.wall, true);
+            }
+        } else {
+            self.pace.handle_query(round.moment.now);
+            request.past.take_if(|_| self.pace.slowed().is_some());
+            request.irrelevant.clone_from(&self.irrelevant);
+        }
+        effects.outputs.push(Output::Evaluate(Box::new(request)));
+    }
+
+    /// Sets the rule's pace by the time that a query has taken.
+    fn note_cost(&mut self, round: &Round<'_>, request: &EvaluateRule) {
+        if request.is_long() && !request.is_takeover && !request.is_settling {
+            self.pace.handle_answer(&self.rule, round.moment.now);
+        }
+    }
+
     /// Takes the failure of [`Output::Evaluate`]. A rule with a window waits for one more attempt, and
-    /// then makes do with the node's own samples.
+    /// then makes do with the node's own samples, as far as the missing ones cannot explain a result.
     pub(crate) fn handle_failure(
         &mut self,
         round: &Round<'_>,
         request: &EvaluateRule,
         error: &peermon_api::Error,
     ) {
+        self.note_cost(round, request);
         let can_wait = !self.rule.window().is_zero();
         self.targets.finish_query(
             request,
@@ -105,10 +160,23 @@ impl ActiveRule {
             coverage,
             ..round.circumstances(rule)
         };
-        let was_hindered = self.query_error.is_some() && result.unanswered.is_empty();
         result.complete(&circumstances, request);
         result.present.gaps.extend(round.gaps_in_records(rule));
-        let ends_hold = self.tracker.has_held_alerts() && result.present.gaps.is_empty();
+        if self.is_outdated(&result) {
+            tracing::debug!(
+                rule = rule.name(),
+                "a rule has its data again, and takes over from whoever had it"
+            );
+            self.targets
+                .finish_query(request, round.moment.wall, Completeness::Failed, |_, _| {
+                    false
+                });
+            self.query_error = None;
+            return self.take_again(round.moment.wall, effects);
+        }
+        if let Some(live) = self.live.as_mut().filter(|_| result.are_windows_too_large) {
+            live.spill(Buffered::BuiltIn);
+        }
         self.note_gaps(&circumstances, &result);
         self.query_error = excess.map(QueryError::Failed).or(self.query_error.take());
         // A takeover is about only some of the targets.
@@ -122,6 +190,10 @@ impl ActiveRule {
             .unanswered
             .iter()
             .any(|name| circumstances.member(name).is_some_and(is_live));
+        // A query that has waited for a node says nothing about the cost of the rule.
+        if !lacks_present {
+            self.note_cost(round, request);
+        }
         let mut is_partial = lacks_present || result.lacks_past;
         // The node's own samples would have the same gaps, and not show them.
         let lasting = Vec::from_iter(
@@ -151,19 +223,7 @@ impl ActiveRule {
                 effects,
             );
             if request.is_takeover && self.duty == Duty::Owner {
-                let waiting = self
-                    .targets
-                    .select(|progress| progress.is_in_query() && progress.is_waiting());
-                let recordings = self.written.inherit(
-                    request,
-                    &Coverage::Only(waiting),
-                    result.previous,
-                    &self.tracker,
-                    round.moment.wall,
-                );
-                effects
-                    .outputs
-                    .extend(recordings.into_iter().map(Output::Publish));
+                self.written.previous = Some(result.previous);
             }
         }
 
@@ -192,17 +252,17 @@ impl ActiveRule {
                 is_as_good && !lasting.iter().any(|gap| gap.is_about(&target.instance))
             },
         );
+    }
 
-        // The results that were incomplete may have hidden a recovery, after which `for` starts again, and from
-        // which `keep_firing_for` counts.
-        let doubts_start =
-            was_hindered && !rule.rule().hold.get().is_zero() && self.tracker.is_active();
-        let doubts_end = ends_hold
-            && !rule.rule().keep_firing_for.get().is_zero()
-            && self.tracker.has_recovering_alerts();
-        if (doubts_start || doubts_end) && !request.is_takeover && rule.scope() == Scope::Cluster {
-            self.take_again(round.moment.wall, effects);
-        }
+    /// Returns whether a rule that spans instances has timers that ran while it lacked data, and lacks none now. A node that
+    /// was unplugged, for example, has not seen the recovery after which `for` started again.
+    fn is_outdated(&self, result: &RuleResult) -> bool {
+        let has_timers = self.rule.memory().is_some() && self.tracker.is_active();
+        let has_lacked_data = self.query_error.is_some() || self.tracker.has_held_alerts();
+        self.rule.scope() == Scope::Cluster
+            && has_timers
+            && has_lacked_data
+            && result.present.gaps.is_empty()
     }
 
     fn note_gaps(&mut self, circumstances: &Circumstances<'_>, result: &RuleResult) {
@@ -383,6 +443,10 @@ impl ActiveRule {
             self.mark_foreign(&mut observation);
             tracker.apply(&circumstances, &observation);
             tracker.retain(|labels| checkpoint.allows(labels, observation.time));
+        }
+        if self.rule.memory().is_some() && result.present.gaps.is_empty() && !result.lacks_past {
+            self.tracker
+                .forget_held(circumstances.rule, circumstances.coverage);
         }
         effects.add_changes(self.rule.scope(), self.tracker.merge(tracker));
     }

@@ -246,12 +246,11 @@ impl Tracker {
             .any(|tracked| tracked.held_since.is_some())
     }
 
-    /// Returns whether an alert fires although the last evaluation did not return it.
-    pub(crate) fn has_recovering_alerts(&self) -> bool {
-        self.alerts.values().any(|tracked| {
-            tracked.lifecycle.is_firing()
-                && matches!(tracked.reading(), Some(Reading::Good | Reading::Unknown))
-        })
+    /// Forgets the alerts of some targets that were held, and whose state a replay can compute.
+    pub(crate) fn forget_held(&mut self, rule: &CompiledRule, targets: &Coverage) {
+        self.alerts.retain(|labels, tracked| {
+            !(tracked.can_move && tracked.held_since.is_some() && targets.includes(rule, labels))
+        });
     }
 
     pub(crate) fn dropped(&self) -> u64 {

@@ -5,10 +5,11 @@ mod evaluation;
 mod labels;
 mod producers;
 mod takeover;
+mod windows;
 
 use peermon_alert::{
     AlertRule, Alerter, Element, EvaluateRule, Inputs, Moment, Output, Placement, Policy,
-    Recording, RuleResult, Save, SavedState, StartId, default_rules,
+    Recording, RuleResult, Save, SavedState, StartId, WindowsRead, default_rules,
 };
 use peermon_api::Alert;
 use peermon_api::query::{ResultSeries, WindowSeries};
@@ -34,7 +35,7 @@ struct Node {
     seconds: u64,
     ids: BTreeMap<SeriesKey, SeriesId>,
     stored: Vec<WindowSeries>,
-    is_store_broken: bool,
+    store: WindowsRead,
 }
 
 impl Node {
@@ -59,7 +60,7 @@ impl Node {
             seconds: 0,
             ids: BTreeMap::new(),
             stored: Vec::new(),
-            is_store_broken: false,
+            store: WindowsRead::Complete,
         }
     }
 
@@ -124,12 +125,15 @@ impl Node {
         for output in &outputs {
             if let Output::FillWindows(request) = output {
                 for window in &request.windows {
-                    self.alerter
-                        .handle_window(&request.rule, window, &self.stored);
+                    self.alerter.handle_window(
+                        &request.rule,
+                        window,
+                        &Vec::from_iter(&self.stored),
+                    );
                 }
                 let moment = moment(&self.table, self.seconds);
                 self.alerter
-                    .handle_windows_filled(&moment, request, !self.is_store_broken);
+                    .handle_windows_filled(&moment, request, self.store);
             }
         }
         outputs
@@ -166,12 +170,12 @@ impl Node {
 
     /// Steps until the rule asks for a query.
     fn next_query(&mut self) -> EvaluateRule {
-        let outputs = (0..60).flat_map(|_| self.run(1));
+        let outputs = (0..300).flat_map(|_| self.run(1));
         let mut queries = outputs.filter_map(|output| match output {
             Output::Evaluate(request) => Some(*request),
             _ => None,
         });
-        queries.next().expect("a query within a minute")
+        queries.next().expect("a query within five minutes")
     }
 
     fn answer(&mut self, request: &EvaluateRule, result: RuleResult) {

@@ -46,7 +46,7 @@ fn window_that_cannot_be_read_is_not_taken_for_an_empty_one() {
             node.push(HOST, "x", value);
             for output in node.run(2) {
                 if let Output::Evaluate(request) = output {
-                    let unanswered = node.is_store_broken.then(|| "n1".into());
+                    let unanswered = (node.store == WindowsRead::Failed).then(|| "n1".into());
                     let result = RuleResult {
                         unanswered: unanswered.into_iter().collect(),
                         inputs: Some(Inputs::default()),
@@ -64,7 +64,9 @@ fn window_that_cannot_be_read_is_not_taken_for_an_empty_one() {
 
         // A working store has nothing either, so only a broken one leaves room for doubt.
         node.restart(rules, 10);
-        node.is_store_broken = is_store_broken;
+        if is_store_broken {
+            node.store = WindowsRead::Failed;
+        }
         run_with(&mut node, 1.0);
         assert_eq!(node.firing().len(), usize::from(is_store_broken));
     }

@@ -4,9 +4,10 @@ use super::archive;
 use super::budget::api_error;
 use super::need::{Latest, Need};
 use super::outcome::{Origin, Report};
+use super::portions::{self, Shard};
 use super::probes::Probes;
 use super::read::{ReadTiers, Recording};
-use super::runs::{Recorder, Recordings, Runs};
+use super::runs::{Recorder, Recordings, Runs, is_polls, polls_selectors};
 use super::scope::unanswered;
 use super::series::{MINUTE, checked, merge, transfer_width, with_width};
 use super::task::{Holder, Holders, Task};
@@ -17,8 +18,8 @@ use parking_lot::Mutex;
 use peermon_api::Error;
 use peermon_api::history::HistorySource;
 use peermon_api::select::SELECTORS_MAX;
-use peermon_model::names::{JOB, NAME_LABEL, NODE_JOB, SOURCE_LABEL, SOURCE_UP, UP, VIA_LABEL};
-use peermon_model::{LabelSet, MatchOperator, Principal, Selector, SeriesKey, Snapshot, Timestamp};
+use peermon_model::names::{JOB, SOURCE_LABEL, SOURCE_UP, VIA_LABEL};
+use peermon_model::{LabelSet, Principal, SeriesKey, Snapshot, Timestamp};
 use peermon_promql::Millis;
 use peermon_runtime::Reservation;
 use peermon_storage::{RangeQuery, SeriesData, SeriesFilter, TierQuery, TieredSeries};
@@ -34,31 +35,6 @@ const CONCURRENT_READS_MAX: usize = 16;
 const ARCHIVE_SUMMARIES: Millis = 1000;
 /// The time in which a holder of replicas must respond. Most have nothing that is needed.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Selects the series that have a sample for each poll of a target. That is `up`, unless the job has
-/// the name of the members' own, or the series are about another instance or job than their target.
-pub(super) fn polls_selectors() -> Vec<Selector> {
-    let select = |(name, matcher)| {
-        Selector::from_matchers([(NAME_LABEL, MatchOperator::Equal, name), matcher])
-            .expect("built-in selectors are valid")
-    };
-    let all = [
-        (UP, (JOB, MatchOperator::NotEqual, NODE_JOB)),
-        (SOURCE_UP, (JOB, MatchOperator::Equal, NODE_JOB)),
-        (SOURCE_UP, (VIA_LABEL, MatchOperator::NotEqual, "")),
-    ];
-    all.map(select).into()
-}
-
-/// Returns whether one of [`polls_selectors`] matches.
-fn is_polls(key: &SeriesKey) -> bool {
-    let is_of_member = key.label(JOB) == NODE_JOB;
-    match key.metric.as_str() {
-        UP => !is_of_member,
-        SOURCE_UP => is_of_member || key.labels.contains_key(VIA_LABEL),
-        _ => false,
-    }
-}
 
 /// The series that were fetched for one read, with the copies of each recording merged.
 pub(super) struct Copies<'a> {
@@ -114,6 +90,19 @@ impl<'a> Copies<'a> {
     /// Returns the series and their memory.
     pub(super) fn into_parts(self) -> (BTreeMap<SeriesKey, Recordings>, Reservation) {
         (self.series, self.memory)
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.memory.bytes()
+    }
+
+    /// Fails if fewer instances or series should be read at a time.
+    fn check_size(&self) -> Result<(), Error> {
+        let is_divisible = self.series.len() > 1 || self.polls.len() > 1;
+        if is_divisible && self.memory.bytes() > portions::BYTES_MAX {
+            return Err(Error::TooMany("the copies of one instance do not fit in memory; select fewer series or a shorter range".into()));
+        }
+        Ok(())
     }
 
     pub(super) fn polled_instances(&self) -> Vec<String> {
@@ -202,6 +191,11 @@ impl<'a> Fetcher<'a> {
         !self.holders.is_empty()
     }
 
+    /// Returns the same for one instance.
+    pub(super) fn has_holders_of(&self, instance: &str) -> bool {
+        self.holders.values().any(|names| names.contains(instance))
+    }
+
     pub(super) fn into_report(self) -> Report {
         self.report
     }
@@ -212,6 +206,7 @@ impl<'a> Fetcher<'a> {
         &mut self,
         need: &Need,
         query: &TierQuery,
+        shard: Shard,
         is_holder: bool,
         deadline: Instant,
         copies: &mut Copies<'_>,
@@ -220,6 +215,8 @@ impl<'a> Fetcher<'a> {
             let mut request = ReadTiers {
                 query: query.clone(),
                 latest: need.latest,
+                shard,
+                hours_within: need.hours_within.clone(),
             };
             let selectors = &mut request.query.filter.selectors;
             let polls = polls_selectors();
@@ -327,9 +324,19 @@ impl<'a> Fetcher<'a> {
                 Ok(()) => {}
                 Err(error @ Error::TooMany(_)) => return Err(error),
                 Err(error) => {
+                    let has_sent = !instances.is_empty()
+                        || self
+                            .report
+                            .covered
+                            .values()
+                            .any(|names| names.contains(&name));
+                    // No other store could send the rest in time either, and a window must not be cut short.
+                    if has_sent && Instant::now() >= deadline {
+                        return Err(api_error(peermon_promql::Error::Timeout));
+                    }
                     substitutes.extend(self.replace(&table, holder, &name));
                     // Most nodes that are asked for a replica have none.
-                    if holder.origin == Origin::Own || !instances.is_empty() {
+                    if holder.origin == Origin::Own || has_sent {
                         let entry = unanswered(&name, error.to_string());
                         self.report.add_unanswered(entry);
                     }
@@ -405,7 +412,9 @@ impl<'a> Fetcher<'a> {
                         series.producer =
                             Some(Principal::UntrustedRule(series.key.metric.as_str().into()));
                     }
-                    instances.extend(copies.lock().add(recorder, checked(data))?);
+                    let mut copies = copies.lock();
+                    instances.extend(copies.add(recorder, checked(data))?);
+                    copies.check_size()?;
                 }
                 None => return Ok(()),
             }

@@ -29,8 +29,9 @@ use tokio::time::Instant;
 
 /// With more nodes than this, each other zone combines its own results.
 pub(super) const DIRECT_NODES_MAX: usize = 64;
-/// Instances without an evaluator whose copies this node fetches together.
-const BATCH_INSTANCES: usize = 16;
+/// Instances without an evaluator that this node evaluates together. The external store refuses large reads.
+const BATCH_INSTANCES: usize = 100;
+const ARCHIVE_BATCH_INSTANCES: usize = 16;
 /// The shares of the remaining time for a survey, and for an evaluation that has a fallback.
 const SURVEY_SHARE: f64 = 0.25;
 const EVALUATION_SHARE: f64 = 0.7;
@@ -63,6 +64,7 @@ pub(super) async fn distribute(
         return Ok(distribution.total);
     }
 
+    scope.cx.count("query.reads", 1);
     if task.source != HistorySource::Archive {
         distribution.locate().await?;
         let surveyed = distribution.survey_replicas(&BTreeSet::new()).await?;
@@ -243,7 +245,7 @@ impl Distribution<'_> {
         {
             let holders = self.holders_of(name);
             // Replicas are not streamed, so they gain nothing. What the other recorders have must
-            // fit in the evaluator's memory.
+            // be sent to the evaluator.
             let recorders = holders.iter().filter(|holder| holder.origin == Origin::Own);
             let best = recorders.min_by_key(|holder| self.share_of(holder.node, name));
             if let Some(&Holder { node, .. }) = best {
@@ -360,7 +362,12 @@ impl Distribution<'_> {
             .retain(|name| !self.done.contains(name) && (has_archive || !self.lacks_series(name)));
 
         let remaining = Vec::from_iter(remaining);
-        let mut batches: Vec<_> = remaining.chunks(BATCH_INSTANCES).collect();
+        let size = if has_archive {
+            ARCHIVE_BATCH_INSTANCES
+        } else {
+            BATCH_INSTANCES
+        };
+        let mut batches: Vec<_> = remaining.chunks(size).collect();
         let deadline = before(self.deadline, EVALUATION_SHARE);
         while let Some(batch) = batches.pop() {
             let assignment = self.fallback(batch);
@@ -371,6 +378,13 @@ impl Distribution<'_> {
                 }
                 Err(error @ Error::Conflict(_)) => return Err(error),
                 Err(error) if self.task.source == HistorySource::Archive => return Err(error),
+                // Rules find their gaps from the nodes that are missing, and would take these targets for empty.
+                Err(error)
+                    if self.task.caller.client().is_none()
+                        && batch.iter().any(|name| self.choice.is_other(name)) =>
+                {
+                    return Err(error);
+                }
                 Err(error) => {
                     for name in batch {
                         let problem = format!("its copies could not be read: {error}");
@@ -540,7 +554,7 @@ impl Distribution<'_> {
         let groups = match *self.task.work {
             Work::Parts(_) => group_by_zone(&self.scope.table, &nodes),
             // Samples cannot be combined on the way.
-            Work::Samples(_) => nodes.iter().map(|node| vec![*node]).collect(),
+            Work::Samples(_) | Work::Inputs(_) => nodes.iter().map(|node| vec![*node]).collect(),
         };
         let groups = groups
             .into_iter()

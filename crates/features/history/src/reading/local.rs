@@ -2,13 +2,15 @@
 
 use super::budget::{QueryBudget, before, engine_error};
 use super::choice::NodeLabels;
-use super::copies::{Copies, Fetcher, polls_selectors};
+use super::copies::{Copies, Fetcher};
+use super::extremes;
 use super::former::{self, Gaps};
 use super::imported;
 use super::lost::{self, Lost};
 use super::need::{self, Latest, Need};
 use super::outcome::{Origin, Outcome, Report, Survey};
-use super::runs::{self, Logged, Recorder, Recordings};
+use super::portions::{Portion, Portions, Shard};
+use super::runs::{self, Logged, Recorder, Recordings, polls_selectors};
 use super::scope::unanswered;
 use super::series::{HOUR, MINUTE, merge, to_stored};
 use super::shared::Turn;
@@ -52,7 +54,7 @@ impl Task {
         // A scan waits for its consumer, so it must not take the turn of a query.
         let slots = match *self.work {
             Work::Parts(_) => &self.evaluator.evaluations,
-            Work::Samples(_) => &self.evaluator.scans,
+            Work::Samples(_) | Work::Inputs(_) => &self.evaluator.scans,
         };
         let gaps = self.find_gaps(&assignment).await;
         let slot = slots.acquire(&self.caller).await;
@@ -128,8 +130,6 @@ struct Wanted {
 /// One series as every reader sees it.
 struct Found {
     data: TieredSeries,
-    /// Whether it is on this node's bus, and so has not ended however rarely it is measured.
-    is_live: bool,
     /// Whether only the member that it is about has recorded it, so that it stops whenever that member does.
     stops_with_member: bool,
 }
@@ -166,6 +166,10 @@ impl<'a> NodeStorage<'a> {
                 .map(|part| part.evaluate(self, self.budget))
                 .collect(),
             Work::Samples(read) => self.send_samples(read).map(|()| Vec::new()),
+            Work::Inputs(read) => {
+                self.visit(&Need::of_inputs(read), &mut |found| self.send(&found.data))?;
+                Ok(Vec::new())
+            }
         }
     }
 
@@ -212,6 +216,9 @@ impl<'a> NodeStorage<'a> {
         report.metrics = self.metrics.into_inner();
         let is_needed =
             self.assignment.is_recorder || found.values().any(|finding| finding.has_series);
+        if is_needed && !evaluator.worker.is_enabled() {
+            report.without_history.insert(evaluator.cx.host.name());
+        }
         if is_needed && !evaluator.worker.is_enabled() && !needs.iter().all(Need::is_present) {
             let reason = if evaluator.cx.is_in_safe_mode {
                 SAFE_MODE
@@ -362,12 +369,61 @@ impl<'a> NodeStorage<'a> {
                 .filter(|name| need.selects_instance(name))
                 .cloned(),
         );
-        if targets.is_empty() {
+        let uncertain = self.visit_in_portions(need, targets, visit)?;
+        if uncertain.is_empty() {
             return Ok(());
         }
-        let evaluator = &self.task.evaluator;
-        let own_name = evaluator.cx.host.name();
 
+        tracing::debug!(
+            series = uncertain.len(),
+            "reading samples, because rollups leave extremes in doubt"
+        );
+        let targets = BTreeSet::from_iter(uncertain.iter().map(|key| key.target.clone()));
+        let samples = Need {
+            hours_within: None,
+            ..need.clone()
+        };
+        self.visit_in_portions(&samples, Vec::from_iter(targets), &mut |found| {
+            if uncertain.contains(&found.data.series.key) {
+                visit(found)?;
+            }
+            Ok(())
+        })?;
+        Ok(())
+    }
+
+    /// Does the work of [`NodeStorage::visit`]. Returns the series that it has left out, because rollups do not
+    /// [settle their extremes](extremes::are_certain).
+    fn visit_in_portions(
+        &self,
+        need: &Need,
+        targets: Vec<String>,
+        visit: &mut Visit<'_, Found>,
+    ) -> Result<BTreeSet<SeriesKey>, promql::Error> {
+        let mut uncertain = BTreeSet::new();
+        let mut portions = Portions::new(targets, need.detailed_span() + 2 * runs::MARGIN);
+        while let Some(portion) = portions.take(|name| self.fetcher.borrow().has_holders_of(name)) {
+            let query = self.tier_query(need, portion.instances.clone());
+            let is_wanted = |key: &SeriesKey| self.is_wanted(need, &portion, key);
+            match self.fetch(need, &query, portion.shard, &is_wanted) {
+                Ok(copies) => {
+                    portions.handle_fetched(&portion, copies.memory_bytes());
+                    uncertain.extend(self.visit_portion(need, &portion, query, copies, visit)?);
+                }
+                Err(promql::Error::Limit(_)) if portions.divide(portion.clone()) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(uncertain)
+    }
+
+    fn is_wanted(&self, need: &Need, portion: &Portion, key: &SeriesKey) -> bool {
+        portion.contains(key) && self.wanted.matches(&need.selectors, key)
+    }
+
+    /// Returns what to ask the stores for.
+    fn tier_query(&self, need: &Need, targets: Vec<String>) -> TierQuery {
+        let evaluator = &self.task.evaluator;
         let selectors = need.selectors.iter();
         let margin = match self.fetcher.borrow().has_holders() {
             true => runs::MARGIN,
@@ -382,7 +438,7 @@ impl<'a> NodeStorage<'a> {
             } else {
                 0
             });
-        let query = TierQuery {
+        TierQuery {
             filter: SeriesFilter {
                 selectors: selectors
                     .map(|one| self.wanted.labels.for_store(one))
@@ -393,14 +449,26 @@ impl<'a> NodeStorage<'a> {
             times: need.times.start() - margin..=end,
             resolution: need.resolution,
             lookback: need.lookback,
-        };
+        }
+    }
 
-        let is_wanted = |key: &SeriesKey| self.wanted.matches(&need.selectors, key);
-        let mut copies = self.fetch(need, &query, &is_wanted)?;
-        let runs = copies.take_runs(now().as_millis().min(end));
+    /// Reads a portion from the own store, and adds its `copies`. Returns the same as [`NodeStorage::visit_in_portions`].
+    fn visit_portion(
+        &self,
+        need: &Need,
+        portion: &Portion,
+        query: TierQuery,
+        mut copies: Copies<'_>,
+        visit: &mut Visit<'_, Found>,
+    ) -> Result<Vec<SeriesKey>, promql::Error> {
+        let evaluator = &self.task.evaluator;
+        let own_name = evaluator.cx.host.name();
+        let is_wanted = |key: &SeriesKey| self.is_wanted(need, portion, key);
+        let runs = copies.take_runs(now().as_millis().min(*query.times.end()));
         let (mut copies, mut memory) = copies.into_parts();
 
-        let points = self.latest(need, &query);
+        let mut points = self.latest(need, &query);
+        points.retain(|point| portion.contains(&point.series.key));
         memory
             .grow(points.len() * POINT_BYTES)
             .map_err(engine_error)?;
@@ -421,6 +489,7 @@ impl<'a> NodeStorage<'a> {
             lost_up.push(own_up);
         }
         let me = Recorder::Node(self.assignment.node);
+        let mut uncertain = Vec::new();
         let mut emit = |key: &SeriesKey, own: Option<TieredSeries>, mut recordings: Recordings| {
             let point = if latest.is_empty() {
                 None
@@ -438,6 +507,15 @@ impl<'a> NodeStorage<'a> {
                 keep_former_installations(&mut recordings, me, own);
             }
             lost_up.retain(|series| series.key != *key);
+            if let Some(period) = &need.hours_within
+                && !extremes::are_certain(
+                    &Vec::from_iter(own.iter().chain(recordings.values())),
+                    period,
+                )
+            {
+                uncertain.push(key.clone());
+                return Ok(());
+            }
 
             let stops_with_member = (own.is_none() || key.target == own_name)
                 && recordings.keys().all(|one| self.lost.is_subject(one, key));
@@ -445,22 +523,26 @@ impl<'a> NodeStorage<'a> {
                 return Ok(());
             };
             visit(Found {
-                data,
-                is_live: point.is_some(),
+                data: TieredSeries {
+                    is_live: point.is_some(),
+                    ..data
+                },
                 stops_with_member,
             })
         };
         if self.has_store(need) {
             let selectors = need.selectors.clone();
             let wanted = Arc::clone(&self.wanted);
+            let shard = portion.shard;
             let cursor = TierCursor::new(query, move |key| {
-                wanted.labels.matches_stored(&selectors, key)
+                shard.contains(key) && wanted.labels.matches_stored(&selectors, key)
             });
-            self.scan(cursor, &mut |Logged {
-                                        series,
-                                        own,
-                                        imports,
-                                    }| {
+            self.scan(need, cursor, &mut |logged| {
+                let Logged {
+                    series,
+                    own,
+                    imports,
+                } = logged;
                 let mut others = copies.remove(&series.key).unwrap_or_default();
                 for (import, data) in imports {
                     add_recording(&mut others, import, data);
@@ -485,10 +567,10 @@ impl<'a> NodeStorage<'a> {
             }
             visit(Found {
                 data,
-                is_live: false,
                 stops_with_member: true,
             })
-        })
+        })?;
+        Ok(uncertain)
     }
 
     /// Returns the time before which a member's missing heartbeats are an outage. That is when this node last started,
@@ -589,6 +671,7 @@ impl<'a> NodeStorage<'a> {
         &self,
         need: &Need,
         query: &TierQuery,
+        shard: Shard,
         is_wanted: &'w dyn Fn(&SeriesKey) -> bool,
     ) -> Result<Copies<'w>, promql::Error> {
         let mut copies = Copies::new(self.reservation(), is_wanted);
@@ -597,6 +680,7 @@ impl<'a> NodeStorage<'a> {
         self.budget.wait(fetcher.fetch(
             need,
             query,
+            shard,
             self.assignment.is_recorder,
             deadline,
             &mut copies,
@@ -608,7 +692,7 @@ impl<'a> NodeStorage<'a> {
             query.filter.selectors = polls_selectors();
             query.filter.targets = Some(targets);
             let me = Recorder::Node(self.assignment.node);
-            self.scan(TierCursor::new(query, |_| true), &mut |logged| {
+            self.scan(need, TierCursor::new(query, |_| true), &mut |logged| {
                 let added = logged.own.map(|own| copies.add_polls(me, own));
                 added.unwrap_or(Ok(())).map_err(engine_error)
             })?;
@@ -643,9 +727,15 @@ impl<'a> NodeStorage<'a> {
     }
 
     /// Passes series of the own store to `visit`, one at a time.
-    fn scan(&self, cursor: TierCursor, visit: &mut Visit<'_, Logged>) -> Result<(), promql::Error> {
+    fn scan(
+        &self,
+        need: &Need,
+        cursor: TierCursor,
+        visit: &mut Visit<'_, Logged>,
+    ) -> Result<(), promql::Error> {
         let mut memory = self.reservation();
         let worker = &self.task.evaluator.worker;
+        let cursor = cursor.with_hours_within(need.hours_within.clone());
         let mut cursor = self.wait_for_store(worker.start_read(cursor))?;
         while !cursor.is_done() {
             self.budget.check()?;
@@ -671,7 +761,10 @@ impl<'a> NodeStorage<'a> {
 
 impl Storage for NodeStorage<'_> {
     fn select(&self, read: &Read, visit: &mut Visitor<'_>) -> Result<(), promql::Error> {
-        let need = Need::of_selector(read);
+        let mut need = Need::of_selector(read);
+        // The other sources leave out recordings that could seem to settle an extreme.
+        need.hours_within
+            .take_if(|_| self.task.source != HistorySource::Auto);
         let mut is_found = false;
         // Rules keep the last values across a restart, so that a reboot neither resolves an alert nor resets its `for`.
         let shows_outages = read.detail == Detail::Latest && self.task.caller.client().is_some();
@@ -679,9 +772,8 @@ impl Storage for NodeStorage<'_> {
         self.visit(&need, &mut |found| {
             is_found = true;
             let may_have_outage = shows_outages && self.may_have_outage(&found, &need);
-            let Found {
-                mut data, is_live, ..
-            } = found;
+            let mut data = found.data;
+            let is_live = data.is_live;
             if may_have_outage {
                 if outages.is_none() {
                     outages = Some(self.find_outages(&need)?);

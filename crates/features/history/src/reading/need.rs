@@ -1,7 +1,9 @@
 //! What one read asks of the stores, for PromQL and for samples alike.
 
+use super::extremes;
 use super::series::HOUR;
-use super::window::{SampleRead, Window};
+use super::window::{SampleRead, TIME_MAX, Window};
+use peermon_api::query::ReadInputs;
 use peermon_model::names::{INSTANCE, NO_INSTANCE};
 use peermon_model::{Selector, Timestamp};
 use peermon_promql::{Detail, LOOKBACK, LOOKBACK_MAX, Millis, Read};
@@ -24,6 +26,8 @@ pub(super) struct Need {
     pub(super) resolution: Millis,
     /// The same for the external store, which can summarise any period.
     pub(super) archive_resolution: Millis,
+    /// The period for which rollups of an hour are enough. See [`extremes`].
+    pub(super) hours_within: Option<RangeInclusive<Millis>>,
     /// How far before `times` the last sample of a series that is rarely measured can be.
     pub(super) lookback: Millis,
     /// Whether summaries may stand in for samples that are too many. If not, the read fails.
@@ -60,6 +64,7 @@ impl Need {
             },
             resolution: 0,
             archive_resolution: 0,
+            hours_within: extremes::period(read),
             lookback: if is_instant {
                 LOOKBACK_MAX - LOOKBACK
             } else {
@@ -71,6 +76,38 @@ impl Need {
             } else {
                 Latest::WithoutStore
             },
+        }
+    }
+
+    /// Returns what any selector, with or without a window, needs within the times of `read`.
+    pub(super) fn of_inputs(read: &ReadInputs) -> Need {
+        let [start, end] = [read.start, read.end].map(|time| time.clamp(0, TIME_MAX));
+        let is_present = (now().as_millis() - end).abs() <= PRESENT_TOLERANCE;
+        Need {
+            selectors: read.selectors.clone(),
+            times: start..=end,
+            first: start,
+            resolution: 0,
+            archive_resolution: 0,
+            hours_within: None,
+            lookback: LOOKBACK_MAX - LOOKBACK,
+            accepts_summaries: true,
+            latest: if is_present {
+                Latest::Also
+            } else {
+                Latest::WithoutStore
+            },
+        }
+    }
+
+    /// Returns for how much time the read has samples, as opposed to rollups of an hour.
+    pub(super) fn detailed_span(&self) -> Millis {
+        let length = |times: &RangeInclusive<Millis>| times.end() - times.start();
+        let span = length(&self.times) - self.hours_within.as_ref().map_or(0, length);
+        if self.resolution >= HOUR {
+            span / 60
+        } else {
+            span
         }
     }
 
@@ -86,6 +123,7 @@ impl Need {
             resolution,
             // A wider summary could not be combined with what the nodes have.
             archive_resolution: if step <= HOUR { step } else { resolution },
+            hours_within: None,
             lookback: if window.is_some_and(Window::has_rates) {
                 HOUR
             } else {

@@ -42,6 +42,8 @@ pub(super) struct Report {
     pub(super) surveyed: BTreeMap<NodeId, Survey>,
     /// The metric names in the selectors that matched a series.
     pub(super) metrics: BTreeSet<String>,
+    /// The names of the needed nodes whose history is off. They are also `unanswered`, unless the query is about the present.
+    pub(super) without_history: BTreeSet<String>,
 }
 
 /// What a node holds of other instances for one query, by instance.
@@ -60,6 +62,7 @@ impl Report {
         self.failed.extend(other.failed);
         self.surveyed.extend(other.surveyed);
         self.metrics.extend(other.metrics);
+        self.without_history.extend(other.without_history);
         for (instance, holders) in other.covered {
             self.covered.entry(instance).or_default().extend(holders);
         }
@@ -96,6 +99,7 @@ impl Report {
             .chain(self.covered.keys())
             .chain(self.failed.values())
             .chain(&self.metrics)
+            .chain(&self.without_history)
             .chain(self.unanswered.iter().flat_map(|u| [&u.node, &u.error]));
         texts.map(|text| text.len() + ENTRY_BYTES).sum()
     }

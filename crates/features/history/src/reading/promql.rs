@@ -10,7 +10,7 @@ use super::rest::Rest;
 use super::scope::{Scope, duration, warnings};
 use super::task::{Task, Work};
 use super::window::Window;
-use super::{Queries, chart, labels, read, task};
+use super::{Queries, chart, inputs, labels, read, task};
 use peermon_api::prometheus::{self, EvaluateAsPrometheus};
 use peermon_api::query::{
     ChartValues, Evaluate, Evaluation, Explain, ExplainedPart, Explanation, IncompleteRecord,
@@ -42,7 +42,8 @@ pub(crate) fn register(queries: &Queries) {
     router.peer_call(&queries.evaluator, labels::serve_node);
     router.peer_subscribe(&queries.evaluator, task::serve);
     router.peer_subscribe(&queries.evaluator, read::serve_tiers);
-    router.peer_subscribe(queries, read::serve_window);
+    router.peer_subscribe(&queries.evaluator, read::serve_window);
+    router.peer_subscribe(queries, inputs::serve);
 }
 
 /// Evaluates a query over the cluster, after waiting for the caller's turn.
@@ -189,6 +190,7 @@ pub(crate) async fn incomplete_within(
         start: times.start.as_millis().min(end),
         end,
         detail: Detail::Window,
+        extremes_within: None,
     };
     let check = Check::new(&queries.cx, || selectors.into_iter().map(read).collect());
     let deadline = Instant::now() + TIMEOUT_MAX;

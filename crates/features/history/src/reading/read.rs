@@ -1,27 +1,24 @@
 //! Serves the local store, with its rollups, to evaluations on other nodes and to [`ReadWindow`].
 
-use super::Queries;
 use super::evaluator::Evaluator;
 use super::imported;
 use super::need::Latest;
+use super::portions::Shard;
 use super::runs::{self, Recorder};
-use super::scope::Scope;
-use super::select::Scan;
 use super::series::{summarise, transfer_width};
-use super::window::Window;
 use crate::store::worker::Worker;
 use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use peermon_api::history::HistorySource;
 use peermon_api::query::{ReadWindow, WindowSeries};
 use peermon_api::{Error, Route, Stream, Subscribe};
-use peermon_model::{NodeId, Point, Principal, Timestamp};
+use peermon_model::{NodeId, Point, Principal};
+use peermon_promql::Millis;
 use peermon_runtime::Reservation;
 use peermon_runtime::{blocking, requester};
 use peermon_storage::{SeriesFilter, TierCursor, TierQuery, TieredSeries};
 use peermon_timeseries::Bucket;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 type Pages = Stream<Vec<TieredSeries>>;
@@ -32,6 +29,10 @@ type Pages = Stream<Vec<TieredSeries>>;
 pub(super) struct ReadTiers {
     pub(super) query: TierQuery,
     pub(super) latest: Latest,
+    /// The only series to read, besides those that tell of polls.
+    pub(super) shard: Shard,
+    /// The period for which rollups of an hour are enough.
+    pub(super) hours_within: Option<RangeInclusive<Millis>>,
 }
 
 /// One node's recording of a series, or a part of it.
@@ -54,11 +55,17 @@ impl Subscribe for ReadTiers {
 pub(super) async fn serve_tiers(
     evaluator: Evaluator,
     from: NodeId,
-    ReadTiers { query, latest }: ReadTiers,
+    ReadTiers {
+        query,
+        latest,
+        shard,
+        hours_within,
+    }: ReadTiers,
 ) -> Result<Stream<Recording>, Error> {
     let width = transfer_width(query.resolution);
     let pages = if evaluator.worker.is_enabled() && latest != Latest::Only {
-        store_pages(&evaluator, from, query)
+        let cursor = TierCursor::new(query, move |key| shard.contains(key) || runs::is_polls(key));
+        store_pages(&evaluator, from, cursor.with_hours_within(hours_within))
     } else if latest == Latest::Never {
         stream::empty().boxed()
     } else {
@@ -76,14 +83,10 @@ pub(super) async fn serve_tiers(
 }
 
 pub(super) async fn serve_window(
-    queries: Queries,
+    evaluator: Evaluator,
     from: NodeId,
     request: ReadWindow,
 ) -> Result<Stream<WindowSeries>, Error> {
-    if request.from_all_nodes {
-        return read_from_all_nodes(&queries, from, request).await;
-    }
-    let evaluator = queries.evaluator;
     if !evaluator.worker.is_enabled() {
         return Err(Error::NotFound(HISTORY_OFF.into()));
     }
@@ -99,52 +102,30 @@ pub(super) async fn serve_window(
         lookback: 0,
     };
     let times = query.times.clone();
-    let pages = store_pages(&evaluator, from, query).map_ok(move |page| {
-        let all = runs::by_series(page).filter_map(|mut logged| {
-            let Some(imported) = imported::take(&mut logged.imports) else {
-                return logged.own;
-            };
-            let own = logged
-                .own
-                .unwrap_or_else(|| TieredSeries::new(logged.series));
-            Some(imported::combine(imported, own, &times)).filter(|data| !data.is_empty())
+    let only = request.samples_only_of;
+    let pages =
+        store_pages(&evaluator, from, TierCursor::new(query, |_| true)).map_ok(move |page| {
+            let all = runs::by_series(page).filter_map(|mut logged| {
+                if only
+                    .as_ref()
+                    .is_some_and(|name| *name != logged.series.key.target)
+                {
+                    return Some(TieredSeries::new(logged.series));
+                }
+                let Some(imported) = imported::take(&mut logged.imports) else {
+                    return logged.own;
+                };
+                let own = logged
+                    .own
+                    .unwrap_or_else(|| TieredSeries::new(logged.series));
+                Some(imported::combine(imported, own, &times)).filter(|data| !data.is_empty())
+            });
+            all.collect()
         });
-        all.collect()
-    });
     Ok(send(evaluator, from, pages.boxed(), window_series))
 }
 
-async fn read_from_all_nodes(
-    queries: &Queries,
-    from: NodeId,
-    request: ReadWindow,
-) -> Result<Stream<WindowSeries>, Error> {
-    let owner = requester(from);
-    let slot = queries.slots.acquire(&owner).await;
-    let scope = Scope::new(&queries.evaluator, &owner, slot, None, HistorySource::Auto)?;
-    let times = Timestamp::from_millis(request.start)..Timestamp::from_millis(request.end);
-    let mut scan = Scan::start(&scope, vec![request.selector], Some(Window::raw(times)))?;
-
-    let mut memory = scope.reservation();
-    let mut all = BTreeMap::new();
-    while let Some(part) = scan.next().await? {
-        memory.grow(part.memory_bytes())?;
-        let whole = all
-            .entry(part.series.key.clone())
-            .or_insert_with(|| TieredSeries::new(Arc::clone(&part.series)));
-        for (width, bucket) in part.buckets() {
-            whole.push(width, bucket);
-        }
-    }
-    Ok(stream::iter(all.into_values())
-        .map(move |data| {
-            let _memory = &memory;
-            Ok(window_series(data))
-        })
-        .boxed())
-}
-
-fn window_series(data: TieredSeries) -> WindowSeries {
+pub(super) fn window_series(data: TieredSeries) -> WindowSeries {
     WindowSeries {
         producer: data.series.producer.clone(),
         series: data.series,
@@ -175,13 +156,13 @@ fn send<T: Send + 'static>(
     items.try_flatten().boxed()
 }
 
-fn store_pages(evaluator: &Evaluator, peer: NodeId, query: TierQuery) -> Pages {
+fn store_pages(evaluator: &Evaluator, peer: NodeId, cursor: TierCursor) -> Pages {
     let owner = requester(peer);
     let memory = evaluator.cx.memory.for_request(&owner);
     let worker = evaluator.worker.clone();
     let pages = async move {
         let turn = worker.turn(peer).await;
-        let cursor = worker.start_read(TierCursor::new(query, |_| true)).await?;
+        let cursor = worker.start_read(cursor).await?;
         drop(turn);
         let next = move |state| next_page(worker.clone(), peer, state);
         Ok::<_, Error>(stream::try_unfold((cursor, memory), next))

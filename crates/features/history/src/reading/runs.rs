@@ -8,7 +8,8 @@
 use super::overlaps::unite;
 use crate::recording::holdings::is_result;
 use peermon_model::float::STALE;
-use peermon_model::{Kind, NodeId, Series};
+use peermon_model::names::{JOB, NAME_LABEL, NODE_JOB, SOURCE_UP, UP, VIA_LABEL};
+use peermon_model::{Kind, MatchOperator, NodeId, Selector, Series, SeriesKey};
 use peermon_page_log::ImportId;
 use peermon_promql::Millis;
 use peermon_storage::TieredSeries;
@@ -31,6 +32,31 @@ pub(super) const MARGIN: Millis = peermon_promql::LOOKBACK;
 /// Evaluators write `ALERTS` at least every [`INTERVAL_DEFAULT`]. A failover adds the samples that were not
 /// saved, and the time to notice it.
 const ALERTS_PAUSE_MAX: Millis = 3 * INTERVAL_DEFAULT;
+
+/// Selects the series that have a sample for each poll of a target. That is `up`, unless the job has
+/// the name of the members' own, or the series are about another instance or job than their target.
+pub(super) fn polls_selectors() -> Vec<Selector> {
+    let select = |(name, matcher)| {
+        Selector::from_matchers([(NAME_LABEL, MatchOperator::Equal, name), matcher])
+            .expect("built-in selectors are valid")
+    };
+    let all = [
+        (UP, (JOB, MatchOperator::NotEqual, NODE_JOB)),
+        (SOURCE_UP, (JOB, MatchOperator::Equal, NODE_JOB)),
+        (SOURCE_UP, (VIA_LABEL, MatchOperator::NotEqual, "")),
+    ];
+    all.map(select).into()
+}
+
+/// Returns whether one of [`polls_selectors`] matches.
+pub(super) fn is_polls(key: &SeriesKey) -> bool {
+    let is_of_member = key.label(JOB) == NODE_JOB;
+    match key.metric.as_str() {
+        UP => !is_of_member,
+        SOURCE_UP => is_of_member || key.labels.contains_key(VIA_LABEL),
+        _ => false,
+    }
+}
 
 /// Who measured some samples.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

@@ -18,6 +18,16 @@ pub(super) fn to_stored(data: TieredSeries, labels: LabelSet) -> StoredSeries {
 
 /// Adds what `copy` has about the times that `data` lacks, so that no sample counts twice.
 pub(super) fn merge(data: TieredSeries, copy: &TieredSeries) -> TieredSeries {
+    // Two holders usually have the same.
+    if data.rollups == copy.rollups
+        && data
+            .samples
+            .iter()
+            .map(|one| one.0)
+            .eq(copy.samples.iter().map(|one| one.0))
+    {
+        return data;
+    }
     let mut buckets: Vec<_> = data.buckets().collect();
     let is_missing = |(_, bucket): &(Millis, Bucket)| {
         let next = buckets.partition_point(|(_, known)| known.time < bucket.first_time);
@@ -70,6 +80,13 @@ pub(super) fn with_width(data: SeriesData, width: Millis) -> TieredSeries {
 /// gets that of the finest tier that can have it.
 pub(super) fn checked(data: TieredSeries) -> TieredSeries {
     let times = 0..TIME_MAX;
+    let is_sorted = data.samples.is_sorted_by(|a, b| a.0 < b.0);
+    if data.rollups.is_empty()
+        && is_sorted
+        && data.samples.iter().all(|(time, _)| times.contains(time))
+    {
+        return data;
+    }
     let valid = data.buckets().filter(|(width, bucket)| {
         let is_ordered = (0..=bucket.time).contains(&bucket.first_time);
         times.contains(width) && times.contains(&bucket.time) && is_ordered && bucket.count > 0
@@ -80,7 +97,10 @@ pub(super) fn checked(data: TieredSeries) -> TieredSeries {
         _ => (width, bucket),
     });
     let buckets = buckets.collect();
-    TieredSeries::from_buckets(data.series, buckets)
+    TieredSeries {
+        is_live: data.is_live,
+        ..TieredSeries::from_buckets(data.series, buckets)
+    }
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ use super::window::SampleRead;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, stream};
 use peermon_api::history::{HistorySource, UnansweredNode};
+use peermon_api::query::ReadInputs;
 use peermon_api::{Error, Route, Stream, Subscribe};
 use peermon_model::names::{INSTANCE, NO_INSTANCE};
 use peermon_model::{NodeId, Principal, Timestamp};
@@ -45,6 +46,9 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// A larger difference between two nodes' clocks can move samples out of a query's windows. It is
 /// well above the time that a request can take to arrive.
 const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(15);
+/// The messages of samples that wait for their consumer. Most are short series, for each of which two threads would
+/// otherwise take turns.
+pub(super) const QUEUE_LENGTH: usize = 8;
 /// The size of the messages of a result.
 const PIECE_BYTES: usize = 256 << 10;
 /// A query has at most 64 selectors, and `avg` makes two parts of one.
@@ -112,29 +116,40 @@ pub(super) enum Work {
     Parts(Vec<Part>),
     /// Send them.
     Samples(SampleRead),
+    /// Send them with all that the engine needs to evaluate queries over them.
+    Inputs(ReadInputs),
 }
 
 impl Work {
     pub(super) fn parts(&self) -> &[Part] {
         match self {
             Work::Parts(parts) => parts,
-            Work::Samples(_) => &[],
+            Work::Samples(_) | Work::Inputs(_) => &[],
         }
     }
 
     /// Returns whether the query is to see no labels of nodes.
     pub(super) fn ignores_daemons(&self) -> bool {
+        if let Work::Inputs(read) = self {
+            return read
+                .selectors
+                .iter()
+                .any(peermon_model::Selector::ignores_daemons);
+        }
         let mut selectors = self.parts().iter().flat_map(|part| part.query.selectors());
         selectors.any(peermon_model::Selector::ignores_daemons)
     }
 
     pub(super) fn needs(&self) -> Result<Vec<Need>, promql::Error> {
         let mut needs = Vec::new();
-        if let Work::Samples(read) = self {
-            needs.push(Need::of_samples(read, read.window.as_ref()));
-        }
-        for part in self.parts() {
-            needs.extend(part.query.reads(part.grid)?.iter().map(Need::of_selector));
+        match self {
+            Work::Samples(read) => needs.push(Need::of_samples(read, read.window.as_ref())),
+            Work::Inputs(read) => needs.push(Need::of_inputs(read)),
+            Work::Parts(parts) => {
+                for part in parts {
+                    needs.extend(part.query.reads(part.grid)?.iter().map(Need::of_selector));
+                }
+            }
         }
         Ok(needs)
     }
@@ -241,7 +256,7 @@ impl Task {
         let mut running = FuturesUnordered::new();
         let concurrency = match *self.work {
             Work::Parts(_) => CONCURRENT_REQUESTS_MAX,
-            Work::Samples(_) => CONCURRENT_SCANS_MAX,
+            Work::Samples(_) | Work::Inputs(_) => CONCURRENT_SCANS_MAX,
         };
         loop {
             while running.len() < concurrency
@@ -375,7 +390,7 @@ pub(super) async fn serve(
     }
     let deadline = Instant::now() + request.timeout.min(TIMEOUT_MAX);
     let clock = clock_warning(evaluator.cx.host.name(), request.sent, now());
-    let (output, samples) = mpsc::channel(1);
+    let (output, samples) = mpsc::channel(QUEUE_LENGTH);
     let task = Task {
         evaluator,
         caller: requester(from),

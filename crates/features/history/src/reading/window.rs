@@ -15,7 +15,7 @@ pub(crate) const SECONDS_MAX: i64 = 3600 << 20;
 /// Points per message, which bounds the buffers of a query that reads many nodes.
 const MESSAGE_POINTS: usize = 4096;
 /// About a century, in milliseconds. It bounds a peer's times, so that sums cannot overflow.
-const TIME_MAX: Millis = 2 * 1000 * SECONDS_MAX;
+pub(super) const TIME_MAX: Millis = 2 * 1000 * SECONDS_MAX;
 
 /// A request for series.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -119,7 +119,10 @@ impl Window {
 
 /// Divides a series into messages, oldest first.
 pub(super) fn messages(data: &TieredSeries) -> impl Iterator<Item = TieredSeries> {
-    let empty = || TieredSeries::new(Arc::clone(&data.series));
+    let empty = || TieredSeries {
+        is_live: data.is_live,
+        ..TieredSeries::new(Arc::clone(&data.series))
+    };
     let rollups = data.rollups.chunks(MESSAGE_POINTS);
     let rollups = rollups.map(move |rollups| TieredSeries {
         rollups: rollups.to_vec(),

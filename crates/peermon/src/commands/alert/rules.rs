@@ -18,7 +18,7 @@ pub(super) struct Args {
     /// Print a file for `peermon import`
     #[arg(long, conflicts_with = "json")]
     toml: bool,
-    /// Print a JSON array: name, source, error, unmatched, enabled, when, for, severity, labels, annotations, record
+    /// Print a JSON array: name, source, error, unmatched, notes, enabled, when, for, severity, labels, annotations, record
     #[arg(long)]
     json: bool,
 }
@@ -63,7 +63,7 @@ pub(super) fn run(
         let text = to_toml(&rules).map_err(|error| Failure::new(error.to_string()))?;
         output.line(text.trim_end())?;
         // As comments, they leave the file valid.
-        for note in rules.iter().filter_map(describe_unmatched) {
+        for note in rules.iter().flat_map(notes) {
             output.line(&format!("# {note}"))?;
         }
         return Ok(());
@@ -82,6 +82,7 @@ pub(super) fn run(
         rule,
         error,
         unmatched,
+        ..
     } in &rules
     {
         let state = match error {
@@ -108,18 +109,20 @@ pub(super) fn run(
     for error in rules.iter().filter_map(|view| view.error.as_ref()) {
         output.line(&one_line(error))?;
     }
-    for note in rules.iter().filter_map(describe_unmatched) {
+    for note in rules.iter().flat_map(notes) {
         output.line(&note)?;
     }
     Ok(())
 }
 
-fn describe_unmatched(view: &AlertRuleView) -> Option<String> {
-    let reason = one_line(view.unmatched.as_ref()?);
-    Some(format!(
-        "rule {} matches no series in the cluster: {reason}",
-        view.name
-    ))
+/// Lists the lines about a rule that follow the table.
+fn notes(view: &AlertRuleView) -> impl Iterator<Item = String> {
+    let unmatched = view
+        .unmatched
+        .iter()
+        .map(|reason| format!("matches no series in the cluster: {reason}"));
+    let notes = unmatched.chain(view.notes.iter().cloned());
+    notes.map(|note| format!("rule {} {}", view.name, one_line(&note)))
 }
 
 /// Formats the rules without the fields that have their default value.

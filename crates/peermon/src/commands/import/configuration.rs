@@ -1,6 +1,6 @@
 //! Makes the cluster follow a `prometheus.yml`, an `alertmanager.yml` and rule files.
 
-use super::sizing::Estimate;
+use super::sizing::{Estimate, describe_long_windows};
 use super::{Args, alertmanager, home, overlap, remote_write, version};
 use crate::Failure;
 use crate::commands::alert::files::{Diagnostic, Format, Source, locate};
@@ -185,6 +185,11 @@ pub(super) fn run(
     if site.sources.is_some() {
         report.overlaps = overlap::find(&stored, &site.alerts.rules);
     }
+    report.notes.extend(describe_long_windows(
+        client,
+        sizing.as_ref(),
+        &site.alerts.rules,
+    ));
     report.sizing = sizing;
     report.problems = std::mem::take(&mut site.problems);
 

@@ -1,6 +1,8 @@
 //! Estimates what a poller will need for the imported jobs.
 
 use crate::commands::alert::shared::count;
+use peermon_alerts::api::AlertRule;
+use peermon_alerts::describe_long_window;
 use peermon_api::{Connection, ConnectionExt, Error};
 use peermon_history::sizing::{COPIES, Sizing, SizingQuery};
 use peermon_sources::api::JobSize;
@@ -50,6 +52,25 @@ impl Estimate {
         let [fits, needs] = crate::commands::status::describe_sizing(&self.sizing);
         format!("{text}: {fits}. It needs {needs}.")
     }
+}
+
+/// Names the rules that look further back than samples will be kept, by the `estimate` or else at the present load.
+pub(super) fn describe_long_windows(
+    client: &dyn Connection,
+    estimate: Option<&Estimate>,
+    rules: &BTreeMap<String, AlertRule>,
+) -> Vec<String> {
+    let estimated = estimate.map(|estimate| estimate.sizing.clone());
+    let Some(sizing) = estimated.or_else(|| client.call(&SizingQuery::default()).ok()) else {
+        return Vec::new();
+    };
+    let describe = |(name, rule)| {
+        Some(format!(
+            "rule {name} {}",
+            describe_long_window(rule, &sizing)?
+        ))
+    };
+    rules.iter().filter_map(describe).collect()
 }
 
 /// Returns what the jobs add to each poller, and the number of targets whose series are assumed.

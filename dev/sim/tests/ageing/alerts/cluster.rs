@@ -248,7 +248,11 @@ impl Cluster {
             }
             Output::FillWindows(request) => {
                 self.with(index, |alerter, moment| {
-                    alerter.handle_windows_filled(moment, &request, true);
+                    alerter.handle_windows_filled(
+                        moment,
+                        &request,
+                        peermon_alert::WindowsRead::Complete,
+                    );
                 });
             }
             Output::Record(_) | Output::Note(..) => {}
