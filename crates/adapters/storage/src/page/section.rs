@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// What a block can expand to. It is many times what a section needs.
 pub(super) const BLOCK_BYTES_MAX: usize = 8 << 20;
@@ -24,6 +25,8 @@ pub(super) const BLOCK_BYTES_MAX: usize = 8 << 20;
 const KEY_BLOCK_BYTES_MAX: usize = 512 << 10;
 pub(super) const SECTION_SERIES_MAX: usize = 1024;
 pub(super) const BLOCK_TIMELINES_MAX: usize = 256;
+/// The keys between two [`RestartPoint`]s.
+const RESTART_INTERVAL: usize = 32;
 /// Fewer sections are read without the index of labels.
 pub(super) const INDEXED_SECTIONS_MIN: usize = 3;
 /// A section of records ends with the first one beyond this size. They compress better together.
@@ -161,6 +164,18 @@ struct KeyBlock {
     table: KeyTable,
     bytes: Vec<u8>,
     start: usize,
+    /// They are found when a second read uses the block, as all small pages with the same list do.
+    restart_points: OnceLock<Vec<RestartPoint>>,
+    is_used: AtomicBool,
+}
+
+/// A whole key from which decoding can continue, as in LevelDB's blocks.
+#[derive(Debug)]
+struct RestartPoint {
+    key: Box<[u8]>,
+    /// The position and the offset of the key after it.
+    next: usize,
+    offset: usize,
 }
 
 /// The second block of a section.
@@ -339,13 +354,14 @@ impl Section {
         let block = self
             .page
             .load(&self.cache, self.segment, self.keys, KeyBlock::parse)?;
-        Ok(SectionKeys {
-            offset: block.start,
-            block,
-            series: self.data.series.clone(),
-            next: 0,
-            key: Vec::new(),
-        })
+        if block.is_used.swap(true, Ordering::Relaxed) {
+            block
+                .restart_points
+                .get_or_init(|| find_restart_points(&block));
+        }
+        let mut keys = SectionKeys::new(block, self.data.series.clone());
+        keys.skip_while(|point| point.next <= usize::from(self.data.series.start));
+        Ok(keys)
     }
 
     pub(crate) fn data(&self) -> Result<SectionData> {
@@ -372,13 +388,16 @@ impl KeyBlock {
             table,
             bytes,
             start,
+            restart_points: OnceLock::new(),
+            is_used: AtomicBool::new(false),
         };
         let size = block.memory_bytes();
         Ok((block, size))
     }
 
     fn memory_bytes(&self) -> usize {
-        self.bytes.len() + 14 * self.table.lengths.len()
+        // Each key has 14 bytes in the table, and about 4 in restart points.
+        self.bytes.len() + 18 * self.table.lengths.len()
     }
 }
 
@@ -414,7 +433,55 @@ impl DataBlock {
     }
 }
 
+/// Stops at a key that is malformed, which a read then finds by itself, or that is too long to keep.
+fn find_restart_points(block: &Arc<KeyBlock>) -> Vec<RestartPoint> {
+    const KEY_BYTES_MAX: usize = 1024;
+    let mut keys = SectionKeys::new(Arc::clone(block), 0..0);
+    let mut points = Vec::new();
+    while keys.decode_next().is_some() && keys.key.len() <= KEY_BYTES_MAX {
+        if keys.next.is_multiple_of(RESTART_INTERVAL) {
+            points.push(RestartPoint {
+                key: keys.key().into(),
+                next: keys.next,
+                offset: keys.offset,
+            });
+        }
+    }
+    points
+}
+
 impl SectionKeys {
+    fn new(block: Arc<KeyBlock>, series: Range<u16>) -> SectionKeys {
+        SectionKeys {
+            offset: block.start,
+            block,
+            series,
+            next: 0,
+            key: Vec::new(),
+        }
+    }
+
+    /// Skips most keys before `from`. Call [`SectionKeys::advance`] next.
+    pub(crate) fn skip_towards(&mut self, from: &[u8]) {
+        self.skip_while(|point| *point.key < *from);
+    }
+
+    /// Moves to the last of the following restart points that `is_passed` accepts.
+    fn skip_while(&mut self, is_passed: impl Fn(&RestartPoint) -> bool) {
+        let points = self
+            .block
+            .restart_points
+            .get()
+            .map_or(&[][..], Vec::as_slice);
+        let following = points.iter().skip(self.next / RESTART_INTERVAL);
+        if let Some(point) = following.take_while(|point| is_passed(point)).last() {
+            self.key.clear();
+            self.key.extend_from_slice(&point.key);
+            self.next = point.next;
+            self.offset = point.offset;
+        }
+    }
+
     /// Moves to the next series, and returns whether there is one.
     pub(crate) fn advance(&mut self) -> Result<bool> {
         while self.next < usize::from(self.series.end) {

@@ -308,7 +308,7 @@ impl Walk {
             }
             self.keys_read += 1;
             let remains = match source {
-                Source::Page(page) => page.advance()?,
+                Source::Page(page) => page.advance(from)?,
                 Source::Head(head) => head.advance(from, is_rare.then_some(&self.selection)),
             };
             if !remains {
@@ -380,8 +380,11 @@ impl PageSource {
         }))
     }
 
-    /// Moves to the next key, and returns whether there is one.
-    fn advance(&mut self) -> Result<bool> {
+    /// Moves to a later key, and returns whether there is one. It skips only keys before `from`.
+    fn advance(&mut self, from: &[u8]) -> Result<bool> {
+        if !from.is_empty() {
+            self.keys.skip_towards(from);
+        }
         if self.keys.advance()? {
             return Ok(true);
         }
