@@ -550,13 +550,10 @@ async fn only_nodes_with_a_copy_are_asked_for_the_target_of_a_dead_poller() {
     })
     .await;
 
-    // Each store is surveyed, and the new poller evaluates what they have found.
-    for (text, evaluations) in [("g{instance='a'}", 1), ("g{instance='a',new='2'}", 0)] {
+    // The catalogues name the stores, so the evaluation by the new poller is the only assignment.
+    for text in ["g{instance='a'}", "g{instance='a',new='2'}"] {
         eventually(text, async || {
-            let stores =
-                (0..7).filter(|index| *index == poller || has_copy(&fixture.cluster, *index));
-            let expected = stores.count() as u64 + evaluations;
-            (fixture.cost(0, &query(text)).await[0] == expected).then_some(())
+            (fixture.cost(0, &query(text)).await[0] == 1).then_some(())
         })
         .await;
     }

@@ -6,9 +6,10 @@ use super::choice::Choice;
 
 use super::distribute::DIRECT_NODES_MAX;
 use super::need::Need;
+use super::outcome::Origin;
 use super::runs;
 use super::scope::Scope;
-use super::task::SILENCE_MAX;
+use super::task::{Holder, SILENCE_MAX};
 use crate::recording::holdings::{Catalogue, WatchCatalogue};
 use crate::replication::ring;
 use futures_util::{FutureExt, StreamExt, future};
@@ -36,6 +37,10 @@ type Consulted = BTreeMap<NodeId, Option<Arc<Catalogue>>>;
 pub(super) struct Places {
     /// The instances that only one node has recorded, by that node.
     pub(super) sole: BTreeMap<NodeId, Vec<String>>,
+    /// The stores that have recorded each of the other instances within the times of the query.
+    pub(super) holders: BTreeMap<String, BTreeSet<Holder>>,
+    /// Those instances whose job has a selected metric.
+    pub(super) with_series: BTreeSet<String>,
     /// The instances that each node must survey, or `None` for all.
     pub(super) surveys: BTreeMap<NodeId, Option<Vec<String>>>,
     /// The nodes whose catalogues have anything for the query.
@@ -51,6 +56,8 @@ struct Listed<'a> {
     job: &'a str,
     node: NodeId,
     is_copy: bool,
+    /// Whether it has samples within the times of the query. Older ones matter only if they are rarely measured.
+    is_recent: bool,
 }
 
 impl Places {
@@ -127,7 +134,27 @@ impl Places {
                 places.sole.entry(node).or_default().push(instance.clone());
                 continue;
             }
-            for of_node in group.chunk_by(|a, b| a.node == b.node) {
+            // A survey of a target that has moved would cost as much as its read. For running members, one survey
+            // usually saves a read by each of them.
+            let is_member = choice.live.contains_key(instance);
+            let (known, doubtful): (Vec<_>, Vec<_>) =
+                group.iter().partition(|one| one.is_recent && !is_member);
+            for one in known {
+                let origin = if one.is_copy {
+                    Origin::Any
+                } else {
+                    Origin::Own
+                };
+                let holders = places.holders.entry(instance.clone()).or_default();
+                holders.insert(Holder {
+                    origin,
+                    node: one.node,
+                });
+                if jobs.contains(one.job) {
+                    places.with_series.insert(instance.clone());
+                }
+            }
+            for of_node in doubtful.chunk_by(|a, b| a.node == b.node) {
                 let names = places.surveys.entry(of_node[0].node).or_default();
                 names.get_or_insert_default().push(instance.clone());
             }
@@ -153,6 +180,8 @@ fn list<'a>(
             || (choice.is_other(name) && needs.iter().any(|need| need.selects_instance(name)))
     };
     let since = choice.since.as_millis() - runs::MARGIN;
+    let starts = needs.iter().map(|need| *need.times.start());
+    let start = starts.min().unwrap_or(since) - runs::MARGIN;
 
     let mut all = Vec::new();
     let mut matching = BTreeSet::new();
@@ -177,7 +206,8 @@ fn list<'a>(
             {
                 matching.insert(job);
             }
-            all.extend(found.into_iter().map(|(instance, _)| Listed {
+            all.extend(found.into_iter().map(|(instance, seen)| Listed {
+                is_recent: seen.until().is_none_or(|until| until.as_millis() >= start),
                 instance,
                 job,
                 node,

@@ -126,7 +126,7 @@ struct Distribution<'a> {
     choice: Choice,
     total: Combination,
     places: Places,
-    /// The stores that surveys found, by instance. A member's own store is not listed.
+    /// The stores that catalogues and surveys found, by instance. A member's own store is not listed.
     holders: BTreeMap<String, BTreeSet<Holder>>,
     /// The instances for which one of those stores has matching series, and not only runs.
     with_series: BTreeSet<String>,
@@ -149,6 +149,8 @@ impl Distribution<'_> {
             &mut self.failed,
         )
         .await;
+        self.holders = std::mem::take(&mut self.places.holders);
+        self.with_series = std::mem::take(&mut self.places.with_series);
         let surveys = std::mem::take(&mut self.places.surveys);
         self.survey(surveys, Origin::Own).await
     }

@@ -36,7 +36,7 @@ pub(super) fn combine(
 }
 
 /// Returns `preferred`, with what `other` has about the times before and after it and in its gaps.
-fn prefer(preferred: TieredSeries, other: &TieredSeries) -> TieredSeries {
+fn prefer(mut preferred: TieredSeries, other: &TieredSeries) -> TieredSeries {
     if other.is_empty() {
         return preferred;
     }
@@ -50,6 +50,15 @@ fn prefer(preferred: TieredSeries, other: &TieredSeries) -> TieredSeries {
             .get(next)
             .is_none_or(|one| bucket.time < one.first - margin)
     };
+    // A week of samples takes five times the memory as buckets, and most of the time of its query.
+    if preferred.rollups.is_empty() && other.rollups.is_empty() {
+        let free = other.buckets().filter(is_free);
+        preferred
+            .samples
+            .extend(free.map(|(_, bucket)| (bucket.time, bucket.last)));
+        preferred.samples.sort_by_key(|(time, _)| *time);
+        return preferred;
+    }
     let series = Arc::clone(&preferred.series);
     let buckets = preferred.buckets().chain(other.buckets().filter(is_free));
     let is_free_at = |time| is_free(&(0, Bucket::sample(time, 0.0)));

@@ -82,7 +82,7 @@ impl Portions {
 
     /// Takes back a portion that is too large. Returns false if it cannot be divided.
     pub(super) fn divide(&mut self, portion: Portion) -> bool {
-        let Shard { index, count } = portion.shard;
+        let count = portion.shard.count;
         if portion.copied == 0 || count >= SHARDS_MAX {
             return false;
         }
@@ -98,13 +98,17 @@ impl Portions {
             }
             return true;
         }
-        self.shards.extend((0..FACTOR as u64).map(|part| Portion {
-            shard: Shard {
-                index: index + part * count,
-                count: count * FACTOR as u64,
-            },
-            ..portion.clone()
-        }));
+        // The shards that remain are of the same size, so they would not fit either.
+        self.shards.push(portion);
+        for large in std::mem::take(&mut self.shards) {
+            self.shards.extend((0..FACTOR as u64).map(|part| Portion {
+                shard: Shard {
+                    index: large.shard.index + part * count,
+                    count: count * FACTOR as u64,
+                },
+                ..large.clone()
+            }));
+        }
         true
     }
 }

@@ -196,6 +196,7 @@ async fn wait_for_replica(cx: &Context) {
 struct ReadTiers {
     query: TierQuery,
     latest: String,
+    shard: serde_json::Value,
 }
 
 /// The part of its answer that the tests read.
@@ -223,6 +224,11 @@ impl ReadTiers {
             lookback: 0,
         };
         let latest = "Never".into();
-        ReadTiers { query, latest }
+        let shard = json!({"index": 0, "count": 1});
+        ReadTiers {
+            query,
+            latest,
+            shard,
+        }
     }
 }
