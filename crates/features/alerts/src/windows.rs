@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 use peermon_alert::{AlertRule, SHORT_READ_MAX, default_rules};
 use peermon_api::history::{Sizing, SizingQuery};
 use peermon_api::{Call, Error, Route};
-use peermon_model::{Extension, NodeId, Unit, units};
+use peermon_model::{Extension, NodeId};
 use peermon_promql::{Buffer, Query, format_duration};
 use peermon_runtime::is_live;
 use serde::{Deserialize, Serialize};
@@ -14,6 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
+const MINUTE: i64 = 60_000;
+const HOUR: i64 = 60 * MINUTE;
 /// How long a list of rules waits for each answer.
 const WAIT: Duration = Duration::from_secs(1);
 /// The pollers that are asked. Targets are spread evenly, so the others would say the same.
@@ -144,9 +146,11 @@ pub fn describe_long_window(rule: &AlertRule, sizing: &Sizing) -> Option<String>
         (true, false) => ("fit on the disk", "history.size_max"),
         (false, _) => ("are kept", "history.retention.raw"),
     };
+    let fitting = (sizing.fitting_seconds * 1000.0) as i64;
+    let unit = if fitting >= HOUR { HOUR } else { MINUTE };
     Some(format!(
         "looks back {}, but only about {} of samples {limit}, so the rest of its window is approximate or missing; raise {options}",
         format_duration(window),
-        units::format(Unit::Seconds, sizing.fitting_seconds),
+        format_duration(fitting / unit * unit),
     ))
 }

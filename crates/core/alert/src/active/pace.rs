@@ -8,7 +8,7 @@ use std::time::Duration;
 const TIME_DIVISOR: u32 = 20;
 /// However costly it is, a rule runs this often in its window.
 const EVALUATIONS_PER_WINDOW_MIN: u32 = 10;
-/// It also runs before its recorded series go stale, even if a query takes its whole minute.
+/// The longest time by which it delays an alert, besides that of the query itself.
 const INTERVAL_MAX: Duration = Duration::from_mins(3);
 /// How long a rule stays with the store before it tries its buffer again. The time doubles with each attempt.
 const RETRY_MIN: Duration = Duration::from_mins(30);

@@ -70,7 +70,12 @@ impl ActiveRule {
 
     /// Sets the rule's pace by the time that a query has taken.
     fn note_cost(&mut self, round: &Round<'_>, request: &EvaluateRule) {
-        if request.is_long() && !request.is_takeover && !request.is_settling {
+        // Other rules apply their own windows to recorded series, which must therefore keep their interval.
+        if request.is_long()
+            && !request.is_takeover
+            && !request.is_settling
+            && !self.rule.is_recording()
+        {
             self.pace.handle_answer(&self.rule, round.moment.now);
         }
     }
@@ -190,10 +195,7 @@ impl ActiveRule {
             .unanswered
             .iter()
             .any(|name| circumstances.member(name).is_some_and(is_live));
-        // A query that has waited for a node says nothing about the cost of the rule.
-        if !lacks_present {
-            self.note_cost(round, request);
-        }
+        self.note_cost(round, request);
         let mut is_partial = lacks_present || result.lacks_past;
         // The node's own samples would have the same gaps, and not show them.
         let lasting = Vec::from_iter(

@@ -23,7 +23,8 @@ use peermon_runtime::panic::{self, Panicked};
 use queries::Queries;
 use samples::{SHARED_SPAN_MAX, Samples, Wanted};
 use shared::Shared;
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -58,7 +59,7 @@ struct Lanes {
     long: Semaphore,
 }
 
-/// What the requests of one step have in common, if they are for the same instances.
+/// What the requests of one step have in common, if they are in one of its [`batches`].
 #[derive(Clone)]
 struct Batch {
     cx: Context,
@@ -98,9 +99,7 @@ impl Reads {
         sink: &Arc<dyn Sink>,
         requests: Vec<EvaluateRule>,
     ) {
-        for requests in group_by(requests, |request| {
-            (is_of_takeover(request), request.instances.clone())
-        }) {
+        for requests in batches(requests) {
             let batch = Batch {
                 cx: if is_of_takeover(&requests[0]) {
                     self.on_thread(cx)
@@ -210,7 +209,7 @@ impl Batch {
             queries::add_selectors(request, &mut wanted);
             end = end.max(request.time);
         }
-        Samples::read(&self.cx, wanted, requests[0].instances.as_ref(), end).await
+        Samples::read(&self.cx, wanted, self.shared.instances.as_ref(), end).await
     }
 
     /// Evaluates a rule by queries, which run where the data is.
@@ -271,6 +270,26 @@ impl Batch {
         let result = replayed.await;
         Arc::clone(&self.sink).handle_evaluation(request, result);
     }
+}
+
+/// Groups the requests of one step that can share reads. The first of each group has the instances of all the others.
+fn batches(mut requests: Vec<EvaluateRule>) -> Vec<Vec<EvaluateRule>> {
+    requests.sort_by_key(|request| Reverse(request.instances.as_ref().map(BTreeSet::len)));
+    let mut all: Vec<Vec<EvaluateRule>> = Vec::new();
+    for request in requests {
+        let has_room = |first: &EvaluateRule| {
+            let has_instances = match (&first.instances, &request.instances) {
+                (Some(more), Some(own)) => own.is_subset(more),
+                (more, own) => more == own,
+            };
+            has_instances && is_of_takeover(first) == is_of_takeover(&request)
+        };
+        match all.iter_mut().find(|batch| has_room(&batch[0])) {
+            Some(batch) => batch.push(request),
+            None => all.push(vec![request]),
+        }
+    }
+    all
 }
 
 fn is_of_takeover(request: &EvaluateRule) -> bool {

@@ -245,10 +245,7 @@ impl<'a> Queries<'a> {
     /// Returns the series that the rule has written, on any node.
     async fn written(&mut self, steps: Option<Steps>) -> Result<Vec<ResultSeries>, Error> {
         let query = parse(&written_by(&self.request.rule)?.to_promql())?;
-        let samples = self
-            .shared
-            .written(self.cx, self.request.instances.as_ref())
-            .await;
+        let samples = self.shared.written(self.cx).await;
         self.evaluate(&query, steps, samples).await
     }
 
@@ -328,12 +325,17 @@ impl<'a> Queries<'a> {
         let query = parse(&text)?;
         let grid = self.grid(steps)?;
         let time = self.request.time;
-        let key = (text, steps.map_or(time, |steps| steps.start), time);
+        let key = (
+            self.instances.clone(),
+            text,
+            steps.map_or(time, |steps| steps.start),
+            time,
+        );
         let answer = match self
             .samples
             .and_then(|samples| samples.evaluate(&query, grid))
         {
-            Some(answer) => answer?,
+            Some(answer) => self.own_part(answer?),
             None => {
                 self.shared
                     .searches
@@ -353,11 +355,26 @@ impl<'a> Queries<'a> {
     ) -> Result<Vec<ResultSeries>, Error> {
         let grid = self.grid(steps)?;
         let answer = match samples.and_then(|samples| samples.evaluate(query, grid)) {
-            Some(answer) => answer?,
+            Some(answer) => self.own_part(answer?),
             None => self.ask(query, grid).await?,
         };
         self.unanswered.extend(answer.unanswered);
         Ok(answer.series)
+    }
+
+    /// Removes the results for the instances that were read only for other rules.
+    fn own_part(&self, mut answer: Answer) -> Answer {
+        if let Some(instances) = &self.instances {
+            answer.series.retain(|series| {
+                instances.contains(
+                    series
+                        .labels
+                        .get(INSTANCE)
+                        .map_or(NO_INSTANCE, String::as_str),
+                )
+            });
+        }
+        answer
     }
 
     async fn ask(&mut self, query: &Query, grid: Grid) -> Result<Answer, Error> {

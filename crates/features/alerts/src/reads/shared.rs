@@ -12,22 +12,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::OnceCell;
 
-/// The reads that the requests of one step share, if they are for the same instances.
+/// `None` stands for all instances.
+type Instances = Option<BTreeSet<String>>;
+
+/// The reads that the requests of one batch share.
 #[derive(Default)]
 pub(super) struct Shared {
+    /// Those of all its requests.
+    pub(super) instances: Instances,
     /// The metrics that the rules write, each with the first time at which they need its value.
     metrics: BTreeMap<String, Timestamp>,
     end: Timestamp,
     written: OnceCell<Option<Samples>>,
-    /// The queries that search for gaps, by their text and their first and last time.
-    pub(super) searches: Memo<(String, Timestamp, Timestamp), Answer>,
+    /// The queries that search for gaps, by their instances, their text and their first and last time.
+    pub(super) searches: Memo<(Instances, String, Timestamp, Timestamp), Answer>,
     /// The nodes of which a copy can be read, by the nodes in question and the start of the period.
     pub(super) copies: Memo<(BTreeSet<String>, Timestamp), BTreeSet<String>>,
 }
 
 impl Shared {
     pub(super) fn new(requests: &[EvaluateRule]) -> Shared {
-        let mut shared = Shared::default();
+        let mut shared = Shared {
+            instances: requests[0].instances.clone(),
+            ..Shared::default()
+        };
         for request in requests.iter().filter(|request| request.is_takeover) {
             // A longer past is read only for the instances that have an alert.
             let past = request
@@ -44,17 +52,13 @@ impl Shared {
     }
 
     /// Returns `ALERTS` and the recorded series, unless they cannot be read at once. Each rule then asks for its own.
-    pub(super) async fn written(
-        &self,
-        cx: &Context,
-        instances: Option<&BTreeSet<String>>,
-    ) -> Option<&Samples> {
+    pub(super) async fn written(&self, cx: &Context) -> Option<&Samples> {
         let read = async || {
             let mut wanted = Wanted::default();
             for (metric, start) in &self.metrics {
                 wanted.add(&Selector::named(metric), start.as_millis() - LOOKBACK);
             }
-            let samples = Samples::read(cx, wanted, instances, self.end).await;
+            let samples = Samples::read(cx, wanted, self.instances.as_ref(), self.end).await;
             samples.inspect_err(|error| tracing::debug!(%error, "cannot read what the previous evaluator wrote")).ok()
         };
         self.written.get_or_init(read).await.as_ref()

@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 
 /// The series of a target whose job has not been scraped: about those of node_exporter on a server.
 const ASSUMED_SERIES: f64 = 1000.0;
+/// The rules whose windows each get a note.
+const LONG_WINDOWS_NAMED_MAX: usize = 3;
 
 /// The needs of a poller with this node's limits, as `--json` prints them.
 #[derive(Serialize)]
@@ -70,7 +72,12 @@ pub(super) fn describe_long_windows(
             describe_long_window(rule, &sizing)?
         ))
     };
-    rules.iter().filter_map(describe).collect()
+    let mut notes = Vec::from_iter(rules.iter().filter_map(describe));
+    if notes.len() > LONG_WINDOWS_NAMED_MAX {
+        let others = count(notes.split_off(LONG_WINDOWS_NAMED_MAX).len(), "more rule");
+        notes.push(format!("the same holds for {others}; once the targets are scraped, `peermon alert rule list` has a better estimate"));
+    }
+    notes
 }
 
 /// Returns what the jobs add to each poller, and the number of targets whose series are assumed.
