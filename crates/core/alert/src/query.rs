@@ -123,6 +123,15 @@ impl EvaluateRule {
         self.is_from_store || self.rule.window() > crate::SHORT_READ_MAX
     }
 
+    /// Returns whether `result` has a series that can have an alert, or an alert that some node has recorded.
+    pub fn may_have_alerts(&self, result: &RuleResult) -> bool {
+        let has_results = !result.present.when.holds.is_empty() || !result.past[0].holds.is_empty();
+        // With `clear`, an alert outlasts its results for any time.
+        let may_outlast =
+            self.rule.clear().is_some() && (self.is_active || !result.past_alerts.is_empty());
+        has_results || may_outlast || !result.previous.is_empty()
+    }
+
     /// Returns the times at which [`Inputs`] must be read to tell whether `result` is complete, if
     /// that is in doubt and can matter.
     pub fn input_steps(&self, table: &Snapshot, result: &RuleResult) -> Option<Steps> {
@@ -131,12 +140,11 @@ impl EvaluateRule {
             .nodes
             .iter()
             .filter(|node| names.contains(node.record.name.as_str()));
-        // A node that runs keeps its targets, so even a rule without results must say that it cannot see them.
         let is_quiet = !self.is_active
-            && result.present.when.holds.is_empty()
-            && result.past[0].holds.is_empty()
+            && !self.may_have_alerts(result)
             && !self.rule.is_recording()
             && !(self.is_takeover && self.instances.is_some());
+        // A node that runs keeps its targets, so even a rule without results must say that it cannot see them.
         if is_quiet && !nodes.clone().any(crate::moment::is_live) {
             return None;
         }

@@ -47,6 +47,11 @@ fn node_that_was_unplugged_does_not_continue_its_timers() -> Result<()> {
 }
 
 #[test]
+fn unplugged_node_does_not_resolve_an_absence() -> Result<()> {
+    run(&["scenarios/absent-while-unplugged.toml"]).map(drop)
+}
+
+#[test]
 fn rack_without_its_uplink_neither_ends_nor_raises_alerts() -> Result<()> {
     run(&["scenarios/rack-loses-uplink.toml"]).map(drop)
 }

@@ -122,11 +122,13 @@ impl Tracked {
         }
         let reading = self.read_absence(rule, labels, subject, results);
 
+        // If `absent` returns nothing, the series is back, whatever else is missing.
+        let is_disproved = rule.when().query.is_absence() && results.when.get(labels).is_none();
         // A pending alert whose node is down starts again, as it does in Prometheus. So does one that the last
         // values do not confirm.
         gaps.retain(|gap| {
             !self.old_gaps.contains(&gap.name)
-                && !rule.when().query.is_absence()
+                && !is_disproved
                 && (self.lifecycle.is_firing()
                     || gap.is_only_input
                     || (gap.cause != GapCause::Down && !gap.has_last_values))

@@ -51,15 +51,7 @@ pub(super) fn add_selectors(request: &EvaluateRule, wanted: &mut Wanted) {
 
 /// Returns whether the past can give the targets of a takeover an alert, given the `result` of [`Queries::observe`].
 pub(super) fn needs_replay(request: &EvaluateRule, result: &RuleResult) -> bool {
-    request.is_takeover && request.past.is_some() && may_have_alerts(request, result)
-}
-
-fn may_have_alerts(request: &EvaluateRule, result: &RuleResult) -> bool {
-    let has_results = !result.present.when.holds.is_empty() || !result.past[0].holds.is_empty();
-    // With `clear`, an alert outlasts its results for any time.
-    let may_outlast =
-        request.rule.clear().is_some() && (request.is_active || !result.past_alerts.is_empty());
-    has_results || may_outlast || !result.previous.is_empty()
+    request.is_takeover && request.past.is_some() && request.may_have_alerts(result)
 }
 
 /// Returns the present results of a recording rule for some `instances`, and the times of the last samples that any
@@ -121,7 +113,7 @@ impl<'a> Queries<'a> {
         let recent = self.read_recent(&mut result).await;
         self.note_past(recent, &mut result);
 
-        let is_active = request.is_active || may_have_alerts(request, &result);
+        let is_active = request.is_active || request.may_have_alerts(&result);
         result.present.when = outcome(self.condition(rule.when(), None, is_active).await?);
         if let Some(clear) = rule
             .clear()
