@@ -138,6 +138,12 @@ pub(crate) fn run(
                      source again with --replace and --each or --nodes",
                 )?;
             }
+            if !is_placed && view.kind == "snmp" && !is_loopback(&view.target) {
+                output.hint(
+                    "Any node may poll it. If the device answers only some, add the source again \
+                     with --replace and --nodes.",
+                )?;
+            }
             if let Some(warning) = &view.error {
                 output.hint(&sanitise(&format!("warning: {warning}")))?;
             }

@@ -8,70 +8,163 @@ use async_snmp::{
 };
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Stops the walk of an agent that answers without end.
 const ROWS_MAX: usize = 10_000;
 /// Longer strings are cut, which bounds the memory of a column.
 const TEXT_BYTES_MAX: usize = 255;
+const SYS_UP_TIME: &[u32] = &[1, 3, 6, 1, 2, 1, 1, 3, 0];
 const RETRIES: u32 = 2;
 const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
 /// The values below an OID, by the rest of their OID.
 pub(super) type Column = BTreeMap<Vec<u32>, Value>;
 
-/// How the tables of one agent are read.
-pub(super) struct Walking {
-    pub(super) allow_nonincreasing_oids: bool,
-    pub(super) bulk_size: Mutex<BulkSize>,
+/// Where an agent is, and how its tables are read.
+pub(super) struct Device {
+    host: String,
+    port: u16,
+    allow_nonincreasing_oids: bool,
+    /// The address at which it last answered.
+    answered: Option<SocketAddr>,
 }
 
 /// A socket for one poll.
 pub(super) struct Agent {
     client: UdpClient,
-    walking: Arc<Walking>,
+    allow_nonincreasing_oids: bool,
+    bulk_size: Mutex<BulkSize>,
 }
 
-impl Agent {
-    /// Opens a socket. All attempts of one request fit in `timeout`.
+/// How far a poll has come, which decides the likely cause of a missing answer.
+#[derive(Clone, Copy, PartialEq)]
+enum Stage {
+    /// Nothing has answered. An agent also ignores a wrong community.
+    Community,
+    /// Nothing has answered the first request of version 3, which needs no credentials.
+    Discovery,
+    /// The agent has answered that request, but none with credentials.
+    Login,
+    /// It has accepted the credentials.
+    Reading,
+}
+
+impl Device {
+    pub(super) fn new(host: String, port: u16, allow_nonincreasing_oids: bool) -> Device {
+        Device {
+            host,
+            port,
+            allow_nonincreasing_oids,
+            answered: None,
+        }
+    }
+
+    pub(super) fn host(&self) -> &str {
+        &self.host
+    }
+
+    /// Finds an address at which the agent answers. Returns a socket for it, and sysUpTime in hundredths of a second.
+    ///
+    /// All attempts of one request fit in `timeout`.
     pub(super) async fn connect(
-        host: &str,
-        port: u16,
+        &mut self,
         login: &Login,
         timeout: Duration,
-        walking: &Arc<Walking>,
-    ) -> Result<Agent, RunError> {
-        let mut builder = Client::builder((host, port), login.auth.clone())
+    ) -> Result<(Agent, Option<u32>), RunError> {
+        let mut addresses = self.addresses().await?;
+        let mut stage = Stage::Community;
+        let mut failures = 0;
+        loop {
+            let error = match self.attempt(addresses[0], login, timeout, &mut stage).await {
+                Ok(connected) => {
+                    self.answered = Some(addresses[0]);
+                    return Ok(connected);
+                }
+                Err(error) => error,
+            };
+            if failures == RETRIES
+                || !matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Network)
+            {
+                return Err(describe(error, stage));
+            }
+            tracing::debug!(address = %addresses[0], %error, "no answer from an SNMP agent");
+            failures += 1;
+            if stage != Stage::Login {
+                addresses.rotate_left(1);
+            }
+        }
+    }
+
+    /// Returns one or two addresses to try in turn. Many agents listen on only one IP version, which is usually 4.
+    async fn addresses(&self) -> Result<Vec<SocketAddr>, RunError> {
+        let failed = |error| RunError::context(format!("cannot look up {}", self.host), error);
+        let host = self.host.trim_matches(['[', ']']);
+        let mut addresses = Vec::from_iter(
+            tokio::net::lookup_host((host, self.port))
+                .await
+                .map_err(failed)?,
+        );
+        if addresses.is_empty() {
+            return Err(failed(std::io::ErrorKind::NotFound.into()));
+        }
+        addresses.sort_by_key(SocketAddr::is_ipv6);
+        addresses.dedup_by_key(|address| address.is_ipv6());
+        addresses.sort_by_key(|address| Some(*address) != self.answered);
+        Ok(addresses)
+    }
+
+    async fn attempt(
+        &self,
+        address: SocketAddr,
+        login: &Login,
+        timeout: Duration,
+        stage: &mut Stage,
+    ) -> Result<(Agent, Option<u32>), Box<Error>> {
+        let mut builder = Client::builder(address, login.auth.clone())
             .request_timeout((timeout / (RETRIES + 2)).min(REQUEST_TIMEOUT_MAX))
             // The library would repeat a bulk request without making it smaller.
             .retry(Retry::none());
         if let Some(salt) = &login.des_salt {
             builder = builder.des_salt_state(salt.clone());
         }
-        let client = Box::pin(builder.connect()).await;
+        let agent = Agent {
+            client: Box::pin(builder.connect()).await?,
+            allow_nonincreasing_oids: self.allow_nonincreasing_oids,
+            bulk_size: Mutex::default(),
+        };
 
-        walking.bulk_size.lock().begin_poll();
-        Ok(Agent {
-            client: client.map_err(describe)?,
-            walking: Arc::clone(walking),
-        })
+        if agent.client.version() == Version::V3 {
+            *stage = Stage::Discovery;
+            Box::pin(agent.client.rediscover_engine()).await?;
+            *stage = Stage::Login;
+        }
+        let uptime = agent.get_once(SYS_UP_TIME).await?;
+        Ok((agent, uptime.and_then(|ticks| ticks.as_u32())))
     }
+}
 
+impl Agent {
     /// Returns a value, or `None` if the agent does not have it.
     pub(super) async fn get(&self, oid: &[u32]) -> Result<Option<Value>, RunError> {
-        let oid = Oid::from_slice(oid);
         let mut timeouts = 0;
         loop {
-            match Box::pin(self.client.get(&oid)).await {
-                Ok(response) => {
-                    let value = response.single().map(|binding| binding.value.clone());
-                    return Ok(value.filter(|value| !value.is_exception()));
-                }
-                Err(error) if status(&error) == Some(ErrorStatus::NoSuchName) => return Ok(None),
+            match self.get_once(oid).await {
                 Err(error) if is_timeout(&error) && timeouts < RETRIES => timeouts += 1,
-                Err(error) => return Err(describe(error)),
+                result => return result.map_err(|error| describe(error, Stage::Reading)),
             }
+        }
+    }
+
+    async fn get_once(&self, oid: &[u32]) -> Result<Option<Value>, Box<Error>> {
+        match Box::pin(self.client.get(&Oid::from_slice(oid))).await {
+            Ok(response) => {
+                let value = response.single().map(|binding| binding.value.clone());
+                Ok(value.filter(|value| !value.is_exception()))
+            }
+            Err(error) if status(&error) == Some(ErrorStatus::NoSuchName) => Ok(None),
+            Err(error) => Err(error),
         }
     }
 
@@ -89,7 +182,7 @@ impl Agent {
                 if value.is_exception() || !oid.starts_with(&root) {
                     return Ok(rows);
                 }
-                if oid <= last && !self.walking.allow_nonincreasing_oids {
+                if oid <= last && !self.allow_nonincreasing_oids {
                     return Err(RunError::Input(format!(
                         "the OIDs below {root} do not increase; set allow_nonincreasing_oids = true"
                     )));
@@ -113,7 +206,7 @@ impl Agent {
 
     /// Returns some of the rows after `last`, or none at the end of the agent's view.
     async fn next_rows(&self, last: &Oid) -> Result<Vec<VarBind>, RunError> {
-        let size = &self.walking.bulk_size;
+        let size = &self.bulk_size;
         let mut timeouts = 0;
         loop {
             let rows = size.lock().rows();
@@ -147,7 +240,7 @@ impl Agent {
                     timeouts += 1;
                     size.lock().handle_timeout(timeouts);
                 }
-                _ => return Err(describe(error)),
+                _ => return Err(describe(error, Stage::Reading)),
             }
         }
     }
@@ -226,14 +319,22 @@ pub(super) fn distinct(names: BTreeMap<&Vec<u32>, String>) -> BTreeMap<&Vec<u32>
     rows.collect()
 }
 
-fn describe(error: Box<Error>) -> RunError {
-    match error.kind() {
-        // An agent ignores a request with the wrong community.
-        ErrorKind::Timeout => RunError::Stopped("no response")
-            .hint("check the address, the credentials and the device's access list"),
-        ErrorKind::Auth | ErrorKind::Report => {
-            RunError::Other(error).hint("check `user`, the passwords and their protocols")
-        }
+fn describe(error: Box<Error>, stage: Stage) -> RunError {
+    const CREDENTIALS: &str = "check `user`, the passwords and their protocols";
+    let no_answer = |text: &str| RunError::NoAnswer(text.into());
+    match (error.kind(), stage) {
+        (ErrorKind::Timeout, Stage::Community) => no_answer("no response").hint(
+            "check the address, the community and the device's access list, and use --nodes if only some nodes reach it",
+        ),
+        (ErrorKind::Timeout, Stage::Discovery) => no_answer("no response").hint(
+            "check the address, the version and the device's access list, and use --nodes if only some nodes reach it",
+        ),
+        // The library discards the agent's refusal, because that is not authenticated.
+        (ErrorKind::Timeout, Stage::Login) => no_answer("the agent answers, but does not accept the login").hint(CREDENTIALS),
+        (ErrorKind::Timeout, Stage::Reading) => no_answer("the agent stopped answering during the poll").hint("if that recurs, raise `timeout`"),
+        (ErrorKind::Network, _) => RunError::Other(error).hint("check the address, and use --nodes if only some nodes reach it"),
+        (ErrorKind::Auth | ErrorKind::Report, _) => RunError::Other(error).hint(CREDENTIALS),
+        (_, Stage::Login) if status(&error) == Some(ErrorStatus::AuthorizationError) => RunError::Other(error).hint(CREDENTIALS),
         _ => RunError::Other(error),
     }
 }

@@ -4,29 +4,19 @@
 
 /// The sizes to try, in rows.
 const SIZES: [u32; 3] = [25, 5, 1];
-/// Polls after which the largest size is tried again, in case the cause has gone.
-const RESET_POLLS: u32 = 100;
 
-/// The size of bulk requests to one agent.
+/// The size of bulk requests during one poll. The next one starts afresh, so that a loss cannot slow it.
 #[derive(Default)]
 pub(super) struct BulkSize {
     /// An index into [`SIZES`].
     step: usize,
     /// Whether the agent has sent a full response of this size.
     is_proven: bool,
-    polls_since_reduction: u32,
 }
 
 impl BulkSize {
     pub(super) fn rows(&self) -> u32 {
         SIZES[self.step]
-    }
-
-    pub(super) fn begin_poll(&mut self) {
-        self.polls_since_reduction += u32::from(self.step > 0);
-        if self.polls_since_reduction >= RESET_POLLS {
-            *self = BulkSize::default();
-        }
     }
 
     pub(super) fn handle_response(&mut self, rows: usize) {
@@ -44,7 +34,7 @@ impl BulkSize {
     pub(super) fn reduce(&mut self) {
         *self = BulkSize {
             step: (self.step + 1).min(SIZES.len() - 1),
-            ..BulkSize::default()
+            is_proven: false,
         };
     }
 }
@@ -61,8 +51,5 @@ mod tests {
         assert_eq!(size.rows(), 25);
         size.handle_timeout(2);
         assert_eq!(size.rows(), 5);
-
-        (0..RESET_POLLS).for_each(|_| size.begin_poll());
-        assert_eq!(size.rows(), 25);
     }
 }

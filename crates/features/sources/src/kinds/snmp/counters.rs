@@ -18,6 +18,27 @@ const COUNTERS_MAX: usize = 100_000;
 /// be due to an agent that refreshes its two tables at different times.
 const STALLS_MAX: u32 = 2;
 
+/// Agents update their counters only every few seconds.
+const UPDATE_LAG: Duration = Duration::from_secs(15);
+/// How many times its stated speed a port may carry, because virtual and bundled ports understate it.
+const SPEED_MARGIN: f64 = 100.0;
+/// The least speed to which that margin applies, in bytes per second. A loopback interface claims 10 Mbit/s.
+const SPEED_MIN: f64 = 125e6;
+/// The speed that is assumed of a port that states none.
+const SPEED_UNKNOWN: f64 = 1.25e9;
+/// The bytes that the smallest Ethernet frame takes on the wire.
+const FRAME_BYTES_MIN: f64 = 84.0;
+
+/// What limits the increase of a counter.
+#[derive(Clone, Copy)]
+pub(super) enum Growth {
+    /// It counts the bytes of a port, whose speed in bytes per second may be known.
+    Bytes(Option<f64>),
+    /// It counts the errors or drops of such a port.
+    Packets(Option<f64>),
+    Unknown,
+}
+
 /// The counters of one device.
 #[derive(Default)]
 pub(super) struct Counters {
@@ -33,11 +54,19 @@ pub(super) struct Counters {
 }
 
 struct Counter {
-    raw: u64,
+    /// The last reading that was possible.
+    last: Reading,
+    /// A later one that was not. The next reading shows which of the two the device continues from.
+    doubtful: Option<Reading>,
     is_wide: bool,
     total: u64,
     poll: u64,
-    time: Option<Instant>,
+}
+
+#[derive(Clone, Copy)]
+struct Reading {
+    raw: u64,
+    time: Instant,
 }
 
 /// The last values of a counter in both widths.
@@ -74,11 +103,11 @@ impl Counters {
         (metric, row): (&str, &str),
         wide: Option<&Value>,
         narrow: Option<&Value>,
-        rate_max: Option<f64>,
+        growth: Growth,
     ) -> Option<f64> {
         let usable_narrow = narrow.filter(|value| !is_placeholder(value));
         let (Some(wide), Some(narrow)) = (wide, usable_narrow) else {
-            return self.total((metric, row), wide.or(narrow)?, rate_max);
+            return self.total((metric, row), wide.or(narrow)?, growth);
         };
         let key = (metric.to_string(), row.to_string());
         let mut pair = Pair {
@@ -103,14 +132,15 @@ impl Counters {
         if is_stuck && let Some(counter) = self.known.get_mut(&key).filter(|c| c.is_wide) {
             // Continue the total from the previous 32-bit value.
             counter.is_wide = false;
-            counter.raw = self.pairs.get(&key).unwrap_or(&pair).narrow;
+            counter.doubtful = None;
+            counter.last.raw = self.pairs.get(&key).unwrap_or(&pair).narrow;
         }
         self.pairs.insert(key, pair);
 
         match (is_stuck, is_stalled) {
-            (true, _) => self.total((metric, row), narrow, rate_max),
+            (true, _) => self.total((metric, row), narrow, growth),
             (false, true) => None,
-            (false, false) => self.total((metric, row), wide, rate_max),
+            (false, false) => self.total((metric, row), wide, growth),
         }
     }
 
@@ -120,14 +150,14 @@ impl Counters {
         counter.is_some_and(|counter| !counter.is_wide)
     }
 
-    /// Returns the total of a counter that increases by at most `rate_max` per second.
+    /// Returns the total of a counter, to which an impossible reading adds nothing.
     ///
     /// Returns `None` for a placeholder, and for a 32-bit value if the same counter recently had 64 bits.
     pub(super) fn total(
         &mut self,
         (metric, row): (&str, &str),
         value: &Value,
-        rate_max: Option<f64>,
+        growth: Growth,
     ) -> Option<f64> {
         if is_placeholder(value) {
             return None;
@@ -135,36 +165,106 @@ impl Counters {
         let raw = value.as_u64()?;
         let is_wide = matches!(value, Value::Counter64(_));
         let key = (metric.to_string(), row.to_string());
-        let total = match self.known.get(&key) {
-            None if self.known.len() >= COUNTERS_MAX => return None,
-            None => raw,
-            Some(last) if last.is_wide && !is_wide => return None,
-            Some(last) if last.is_wide != is_wide => last.total,
-            Some(last) if raw >= last.raw => last.total + (raw - last.raw) % EXACT_MAX,
-            Some(last) if is_wide || self.restart > last.poll => raw,
-            Some(last) => {
-                let increase = (raw as u32).wrapping_sub(last.raw as u32);
-                let elapsed = self.now.zip(last.time).map(|(now, then)| now - then);
-                // Agents update their counters only every few seconds.
-                let limit = rate_max
-                    .zip(elapsed)
-                    .map_or(INCREASE_MAX, |(rate, t)| rate * (t.as_secs_f64() + 15.0));
-                match f64::from(increase) <= limit {
-                    true => last.total + u64::from(increase),
-                    false => raw,
-                }
-            }
-        } % EXACT_MAX;
-
-        let counter = Counter {
+        if self.known.len() >= COUNTERS_MAX && !self.known.contains_key(&key) {
+            return None;
+        }
+        let reading = Reading {
             raw,
-            is_wide,
-            total,
-            poll: self.poll,
-            time: self.now,
+            time: self.now?,
         };
-        self.known.insert(key, counter);
-        Some(total as f64)
+        let counter = self.known.entry(key).or_insert(Counter {
+            last: reading,
+            doubtful: None,
+            is_wide,
+            total: raw % EXACT_MAX,
+            poll: self.poll,
+        });
+
+        if counter.is_wide && !is_wide {
+            return None;
+        } else if counter.is_wide != is_wide {
+            counter.is_wide = is_wide;
+            counter.accept(reading, counter.total);
+        } else if self.restart > counter.poll && raw < counter.last.raw {
+            counter.accept(reading, raw);
+        } else if !counter.advance(reading, growth) {
+            tracing::debug!(
+                metric,
+                row,
+                raw,
+                last = counter.last.raw,
+                "an impossible reading adds nothing to a counter"
+            );
+        }
+        counter.poll = self.poll;
+        Some(counter.total as f64)
+    }
+}
+
+impl Counter {
+    /// Adds the increase up to `reading`. Returns `false` if it is impossible.
+    fn advance(&mut self, reading: Reading, growth: Growth) -> bool {
+        let increase_from = |earlier| growth.increase(earlier, reading, self.is_wide);
+        let from_last = increase_from(self.last);
+        let from_doubtful = self.doubtful.and_then(increase_from);
+        let Some(increase) = from_last.into_iter().chain(from_doubtful).min() else {
+            self.doubtful = Some(reading);
+            return false;
+        };
+
+        // A total that equals the device's own counter continues smoothly when another node takes over.
+        let was_cleared = from_last != Some(increase)
+            && reading.raw < self.last.raw / 2
+            && reading.raw as f64 <= growth.usual_max(reading.time - self.last.time);
+        let total = if was_cleared {
+            reading.raw
+        } else {
+            self.total + increase % EXACT_MAX
+        };
+        self.accept(reading, total);
+        true
+    }
+
+    fn accept(&mut self, reading: Reading, total: u64) {
+        self.last = reading;
+        self.doubtful = None;
+        self.total = total % EXACT_MAX;
+    }
+}
+
+impl Growth {
+    /// Returns the increase between two readings, unless it is impossible.
+    fn increase(self, from: Reading, to: Reading, is_wide: bool) -> Option<u64> {
+        let elapsed = to.time - from.time;
+        let (increase, limit) = match to.raw.checked_sub(from.raw) {
+            Some(increase) => (increase, self.possible_max(elapsed)),
+            None if is_wide => return None,
+            None => {
+                let wrapped = (to.raw as u32).wrapping_sub(from.raw as u32);
+                (wrapped.into(), self.usual_max(elapsed))
+            }
+        };
+        (increase as f64 <= limit).then_some(increase)
+    }
+
+    /// Returns the largest increase that explains a fall, as a wrap or as a new start from zero.
+    fn usual_max(self, elapsed: Duration) -> f64 {
+        match self {
+            Growth::Bytes(Some(speed)) => speed * (elapsed + UPDATE_LAG).as_secs_f64(),
+            _ => INCREASE_MAX.min(self.possible_max(elapsed)),
+        }
+    }
+
+    /// Returns the largest increase that is believed at all.
+    fn possible_max(self, elapsed: Duration) -> f64 {
+        let bytes = |speed: Option<f64>| {
+            speed.unwrap_or(SPEED_UNKNOWN).max(SPEED_MIN) * (elapsed + UPDATE_LAG).as_secs_f64()
+        };
+        match self {
+            Growth::Bytes(speed) => bytes(speed) * SPEED_MARGIN,
+            Growth::Packets(speed) => bytes(speed) / FRAME_BYTES_MIN,
+            Growth::Unknown => f64::INFINITY,
+        }
     }
 }
 
@@ -182,17 +282,40 @@ mod tests {
         for (uptime, value, expected) in steps {
             now += Duration::from_secs(30);
             counters.begin(Some(*uptime), now);
-            let total = counters.total(("m", "row"), value, None);
+            let total = counters.total(("m", "row"), value, Growth::Unknown);
             assert_eq!(total.map(|total| total as u64), *expected, "{value:?}");
         }
     }
 
     #[test]
-    fn falling_wide_counter_is_a_reset() {
-        check(&[
-            (0, Counter64(1 << 40), Some(1 << 40)),
-            (3000, Counter64(7), Some(7)),
-        ]);
+    fn impossible_reading_of_a_port_adds_nothing() {
+        const TB: u64 = 1 << 40;
+        for (case, readings, totals) in [
+            ("steps back once", [TB, TB - 9, TB + 5], [TB, TB, TB + 5]),
+            (
+                "steps back for good",
+                [TB, TB - 9, TB - 4],
+                [TB, TB, TB + 5],
+            ),
+            ("is zero once", [900, 0, 905], [900, 900, 905]),
+            ("jumps once", [TB, 9 * TB, TB + 5], [TB, TB, TB + 5]),
+            ("jumps for good", [TB, 9 * TB, 9 * TB + 5], [TB, TB, TB + 5]),
+            ("is cleared", [TB, 7, 12], [TB, TB, 12]),
+            (
+                "understates its speed",
+                [0, TB / 9, TB / 5],
+                [0, TB / 9, TB / 5],
+            ),
+        ] {
+            let mut counters = Counters::default();
+            let mut now = Instant::now();
+            let found = readings.map(|raw| {
+                now += Duration::from_secs(30);
+                counters.begin(None, now);
+                counters.total(("m", "row"), &Counter64(raw), Growth::Bytes(Some(1.25e6)))
+            });
+            assert_eq!(found, totals.map(|total| Some(total as f64)), "it {case}");
+        }
     }
 
     #[test]
@@ -229,7 +352,11 @@ mod tests {
 
     #[test]
     fn cleared_counter_is_not_a_wrap() {
-        check(&[(0, Counter32(5), Some(5)), (3000, Counter32(1), Some(1))]);
+        check(&[
+            (0, Counter32(5), Some(5)),
+            (3000, Counter32(0), Some(5)),
+            (6000, Counter32(1), Some(1)),
+        ]);
     }
 
     /// Each step has the 64-bit value, the 32-bit value and the expected total.
@@ -238,7 +365,8 @@ mod tests {
         for &(wide, narrow, expected) in steps {
             counters.begin(None, Instant::now());
             let [wide, narrow] = [Counter64(wide), Counter32(narrow)];
-            let total = counters.total_of_either(("m", "row"), Some(&wide), Some(&narrow), None);
+            let total =
+                counters.total_of_either(("m", "row"), Some(&wide), Some(&narrow), Growth::Unknown);
             assert_eq!(total.map(|total| total as u64), expected, "{narrow:?}");
         }
     }

@@ -1,7 +1,7 @@
 //! Values and table columns that the definition names by OID.
 
 use super::agent::{Agent, Column, distinct, dotted, is_placeholder, number, text};
-use super::counters::Counters;
+use super::counters::{Counters, Growth};
 use crate::env::Env;
 use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
 use crate::sample::Sample;
@@ -81,7 +81,7 @@ impl CustomOid {
                 continue;
             }
             let sample = if matches!(value, Value::Counter32(_) | Value::Counter64(_)) {
-                let total = counters.total((&self.metric, &row), value, None);
+                let total = counters.total((&self.metric, &row), value, Growth::Unknown);
                 total.map(|total| Sample::counter(&self.metric, unit, total * scale))
             } else {
                 number(value).map(|number| Sample::gauge(&self.metric, unit, number * scale))

@@ -9,6 +9,7 @@ use peermon_model::Unit::{self, Bytes, Count};
 const HOST: &[u32] = &[1, 3, 6, 1, 2, 1, 25];
 const UCD: &[u32] = &[1, 3, 6, 1, 4, 1, 2021];
 const FIXED_DISK: &[u32] = &[1, 3, 6, 1, 2, 1, 25, 2, 1, 4];
+const FLASH_MEMORY: &[u32] = &[1, 3, 6, 1, 2, 1, 25, 2, 1, 9];
 const UNKNOWN_BLOCKS: i32 = -1;
 
 /// The metric, its help text, its unit, its MIB, the rest of its OID, and a factor.
@@ -60,7 +61,9 @@ async fn file_systems(agent: &Agent, env: &Env) -> Result<(), RunError> {
     let block_sizes = agent.walk(HOST, &[2, 3, 1, 4]).await?;
     let disks = types.iter().filter_map(|(index, kind)| {
         let name = text(names.get(index)?)?;
-        (kind.as_oid()?.arcs() == FIXED_DISK).then_some((index, name))
+        [FIXED_DISK, FLASH_MEMORY]
+            .contains(&kind.as_oid()?.arcs())
+            .then_some((index, name))
     });
     let disks = distinct(disks.collect());
 

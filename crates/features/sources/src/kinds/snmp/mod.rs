@@ -20,7 +20,7 @@ use crate::error::{DefinitionError, RunError};
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
-use agent::{Agent, Walking};
+use agent::Device;
 use async_trait::async_trait;
 use counters::Counters;
 use credentials::{Credentials, Login};
@@ -28,7 +28,6 @@ use custom::CustomOid;
 use peermon_model::Unit;
 use peermon_platform::clock::instant;
 use serde::Deserialize;
-use std::sync::Arc;
 
 pub(crate) const KIND: Kind = Kind {
     name: "snmp",
@@ -52,7 +51,6 @@ pub(crate) const KIND: Kind = Kind {
     build,
 };
 
-const SYS_UP_TIME: &[u32] = &[1, 3, 6, 1, 2, 1, 1, 3, 0];
 const FACTS: &[(&str, &[u32])] = &[
     ("description", &[1, 3, 6, 1, 2, 1, 1, 1, 0]),
     ("name", &[1, 3, 6, 1, 2, 1, 1, 5, 0]),
@@ -82,38 +80,31 @@ enum Profile {
 }
 
 struct Snmp {
-    host: String,
-    port: u16,
+    device: Device,
     profile: Profile,
     oids: Vec<CustomOid>,
     credentials: Credentials,
     login: Option<Login>,
     counters: Counters,
-    walking: Arc<Walking>,
 }
 
 fn build(spec: &Spec) -> Result<Box<dyn Source>, DefinitionError> {
     let options: Options = spec.options()?;
     let (host, port) = spec.host_and_port(Some(161))?;
     Ok(Box::new(Snmp {
-        host,
-        port,
+        device: Device::new(host, port, options.allow_nonincreasing_oids),
         profile: options.profile.unwrap_or(Profile::Interfaces),
         oids: options.oids,
         credentials: Credentials::new(spec, &options.credentials)?,
         login: None,
         counters: Counters::default(),
-        walking: Arc::new(Walking {
-            allow_nonincreasing_oids: options.allow_nonincreasing_oids,
-            bulk_size: Default::default(),
-        }),
     }))
 }
 
 #[async_trait]
 impl Source for Snmp {
     fn host(&self) -> Option<&str> {
-        Some(&self.host)
+        Some(self.device.host())
     }
 
     /// It may be a proxy or a simulator, and only a target has a port table.
@@ -124,9 +115,8 @@ impl Source for Snmp {
     async fn run(&mut self, env: &Env) -> Result<(), RunError> {
         let login = self.credentials.login(env, &mut self.login).await?;
         let timeout = env.spec().timeout;
-        let agent = Agent::connect(&self.host, self.port, login, timeout, &self.walking).await?;
+        let (agent, ticks) = self.device.connect(login, timeout).await?;
 
-        let ticks = agent.get(SYS_UP_TIME).await?.and_then(|v| v.as_u32());
         self.counters.begin(ticks, instant());
         if let Some(ticks) = ticks {
             let uptime = Sample::gauge("snmp.uptime", Unit::Seconds, f64::from(ticks) / 100.0);

@@ -1,7 +1,7 @@
 //! The interface profile: the tables of IF-MIB.
 
 use super::agent::{Agent, distinct, dotted, number, text};
-use super::counters::Counters;
+use super::counters::{Counters, Growth};
 use crate::env::Env;
 use crate::error::RunError;
 use crate::sample::Sample;
@@ -82,9 +82,12 @@ pub(super) async fn poll(
         let unit = if is_bytes { Unit::Bytes } else { Unit::Count };
         for (index, port) in &ports {
             let key = (metric, port.as_str());
-            let rate_max = speed(index).filter(|_| is_bytes);
-            let total =
-                counters.total_of_either(key, wide.get(*index), narrow.get(*index), rate_max);
+            let growth = if is_bytes {
+                Growth::Bytes(speed(index))
+            } else {
+                Growth::Packets(speed(index))
+            };
+            let total = counters.total_of_either(key, wide.get(*index), narrow.get(*index), growth);
             if let Some(total) = total {
                 let sample = Sample::counter(metric, unit, total);
                 env.push(sample.help(help).label("port", port))?;

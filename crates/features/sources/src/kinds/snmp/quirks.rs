@@ -81,11 +81,11 @@ async fn placeholders_of_ports_are_not_readings() {
 
 #[tokio::test]
 async fn placeholders_of_hosts_are_not_readings() {
-    let disk = Value::ObjectIdentifier(Oid::parse("1.3.6.1.2.1.25.2.1.4").unwrap());
+    let flash = Value::ObjectIdentifier(Oid::parse("1.3.6.1.2.1.25.2.1.9").unwrap());
     let agent = ScriptedAgent::new(&[
         ("25.1.5.0", Value::Integer(-1)),
         ("25.2.2.0", Value::Integer(i32::MAX)),
-        ("25.2.3.1.2.1", disk),
+        ("25.2.3.1.2.1", flash),
         ("25.2.3.1.3.1", Value::OctetString("/".into())),
         ("25.2.3.1.4.1", Value::Integer(4096)),
         ("25.2.3.1.5.1", Value::Integer(i32::MAX)),

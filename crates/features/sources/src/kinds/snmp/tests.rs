@@ -102,15 +102,19 @@ async fn snmpd_answers_every_version() {
         assert!(test.warnings.concat().contains("no 1.3.6.1.2.1.4.999.0"));
     }
 
-    for mut options in [
-        json!({"community": "wrong-secret"}),
-        user("new", "sha256", "aes", "wrong-secret"),
+    for (mut options, cause) in [
+        (json!({"community": "wrong-secret"}), "the community"),
+        (
+            user("new", "sha256", "aes", "wrong-secret"),
+            "the passwords",
+        ),
+        (user("nobody", "sha256", "aes", "wrong-secret"), "`user`"),
     ] {
-        options["timeout"] = "1s".into();
+        options["timeout"] = "3s".into();
         let test = poll(definition("snmp", &address, options)).await;
         let error = test.error.unwrap();
         assert!(
-            error.contains("check") && !error.contains("secret"),
+            error.contains(cause) && !error.contains("secret"),
             "{error}"
         );
     }
