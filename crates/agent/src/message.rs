@@ -34,6 +34,8 @@ pub(crate) enum Message {
     HttpProbed(NodeId, Option<peermon_model::PeerFault>),
     /// A feature changed the extensions of the local record.
     ExtensionsChanged,
+    /// The order of some member's addresses has changed.
+    AddressesChosen,
     /// The features have saved their state during a clean stop.
     FeaturesStopped,
     /// A reload has finished reading the configuration.

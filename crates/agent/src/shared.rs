@@ -37,6 +37,9 @@ const SAMPLES_IDLE_AFTER_START: Duration = Duration::from_secs(30);
 /// Snapshots are published at the full rate for this long after one is read.
 const SNAPSHOT_IDLE_AFTER: Duration = Duration::from_secs(2);
 
+/// The addresses of the members that have several, with the chosen one first.
+pub(crate) type AddressOrders = BTreeMap<NodeId, Vec<std::net::SocketAddr>>;
+
 /// State shared by the event loop and the API.
 #[derive(Debug)]
 pub(crate) struct Shared {
@@ -106,6 +109,7 @@ pub(crate) struct FeatureState {
     /// The extensions that the local record should have.
     pub(crate) extensions: watch::Sender<BTreeMap<Extension, Vec<u8>>>,
     pub(crate) located: LocatedNodes,
+    pub(crate) address_orders: ArcSwap<AddressOrders>,
     /// The drains in the cluster settings.
     pub(crate) drains: ArcSwap<peermon_admin::Drains>,
     /// Carries collection rounds to the sample bus.

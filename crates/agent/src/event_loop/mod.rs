@@ -5,6 +5,7 @@
 //! owns its state and timers, and none refers to the loop.
 
 mod address_filter;
+mod address_order;
 mod clone_check;
 mod collectors;
 mod diagnostics;
@@ -281,6 +282,7 @@ impl EventLoop {
                 self.store.handle_error(&error);
                 self.publisher.roster().handle_save_failure();
             }
+            Message::AddressesChosen => self.publisher.mark_table_changed(now),
             Message::ExtensionsChanged => self.publish_extensions(now),
             Message::FeaturesStopped => {
                 if let Some(shutdown) = &mut self.shutdown {

@@ -1,6 +1,7 @@
 //! Publishes snapshots of the table at a limited rate, and then the events that they reflect.
 
 use super::address_filter::AddressFilter;
+use super::address_order::AddressSorter;
 use super::drains::DrainMarker;
 use super::member_log::MemberLog;
 use crate::clock;
@@ -30,6 +31,7 @@ pub(super) struct Publisher {
     period: Duration,
     roster: Roster,
     address_filter: AddressFilter,
+    address_sorter: AddressSorter,
     drains: DrainMarker,
     member_log: MemberLog,
     /// Events held back until a snapshot reflects them.
@@ -58,6 +60,7 @@ impl Publisher {
             period,
             roster,
             address_filter: AddressFilter::default(),
+            address_sorter: AddressSorter::default(),
             drains: DrainMarker::default(),
             member_log: MemberLog::default(),
             pending_events: Vec::new(),
@@ -203,6 +206,8 @@ impl Publisher {
         node.refresh(now, &mut snapshot);
         self.roster.apply(node, &mut snapshot);
         self.address_filter.apply(&mut snapshot);
+        self.address_sorter
+            .apply(&mut snapshot, &self.shared.features.address_orders.load());
         self.drains
             .apply(&mut snapshot, &self.shared.features.drains.load());
         self.table_changed |= snapshot.generation != self.shared.snapshot.load().generation;

@@ -203,7 +203,7 @@ fn current_peers(node: &Node, table: &Snapshot) -> Vec<SocketAddr> {
     let members = gone
         .into_iter()
         .chain(live)
-        .filter_map(|entry| entry.record.addresses.first().copied());
+        .filter_map(|entry| entry.record.address());
     let mut seen = BTreeSet::new();
     neighbours
         .chain(members)

@@ -7,7 +7,7 @@ mod socket;
 mod watch;
 
 pub use socket::SocketError;
-pub(crate) use socket::{SendOutcome, Sockets};
+pub(crate) use socket::{SendOutcome, Sockets, source_address};
 pub(crate) use watch::AddressWatch;
 
 /// Receive buffer size. It exceeds the largest valid datagram (about 1,452 bytes), so a full buffer

@@ -416,7 +416,7 @@ fn open(address: SocketAddr) -> io::Result<(UdpSocket, SocketAddr)> {
 }
 
 /// Returns the source address that the kernel would use for `to`, without sending anything.
-fn source_address(to: SocketAddr) -> Option<IpAddr> {
+pub(crate) fn source_address(to: SocketAddr) -> Option<IpAddr> {
     let any = if to.is_ipv4() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED)
     } else {

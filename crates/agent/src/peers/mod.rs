@@ -49,7 +49,7 @@ pub(crate) fn start(
         dial_back::answer(cx, transport.clone())
     });
     versions::start(cx);
-    addresses::register(cx, shared, directory);
+    addresses::start(cx, shared, directory);
     diagnostics::register(cx, shared);
     gpus::register(cx, shared);
     faults::start(cx, shared);

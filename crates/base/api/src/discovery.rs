@@ -1,7 +1,7 @@
 //! Tells other programs where nodes are: Prometheus, ssh and job launchers.
 
 use crate::{Call, FactValue, NodeView, NodesQuery, Route, State};
-use peermon_model::Escaping;
+use peermon_model::{Escaping, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -123,6 +123,31 @@ pub struct VerifiedAddress {
 impl Call for VerifyAddress {
     type Response = VerifiedAddress;
     const ROUTE: Route = Route::query("addresses/verify").timeout(Duration::from_secs(20));
+}
+
+/// Asks a member at which address it reaches another one now. Fails if that has no address of the IP version.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ChooseAddress {
+    /// The other member.
+    pub node: NodeId,
+    /// The address to try first. By default, that of the member's name is.
+    pub prefer: Option<IpAddr>,
+    /// 4 or 6, unless either will do.
+    pub ip_version: Option<u8>,
+}
+
+/// The result of [`ChooseAddress`].
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct ChosenAddress {
+    /// An address at which the member answers, or the likeliest one if it answers at none.
+    pub address: IpAddr,
+    /// The preferred address, if the member does not answer there but does at another.
+    pub unanswered: Option<IpAddr>,
+}
+
+impl Call for ChooseAddress {
+    type Response = ChosenAddress;
+    const ROUTE: Route = Route::peer("addresses/choose").timeout(Duration::from_secs(12));
 }
 
 #[cfg(test)]

@@ -50,7 +50,8 @@ pub use caller::{Authenticate, Caller, Role};
 pub use claims::{CancelClaim, ChooseRequest, ClaimRequest, ClaimTerms, ListClaims};
 pub use devices::*;
 pub use discovery::{
-    ListScrapeTargets, ScrapeTarget, VerifiedAddress, VerifyAddress, scrape_targets,
+    ChooseAddress, ChosenAddress, ListScrapeTargets, ScrapeTarget, VerifiedAddress, VerifyAddress,
+    scrape_targets,
 };
 pub use endpoint::*;
 pub use error::Error;

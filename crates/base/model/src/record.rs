@@ -4,7 +4,7 @@ use crate::names::RESERVED_LABELS;
 use crate::quantity::Quantiser;
 use crate::{LabelSet, Unit, Vitals, ZoneName, vitals};
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 /// The version of a node's record within one incarnation.
@@ -145,7 +145,7 @@ pub struct Record {
     pub name: NodeName,
     /// The node's zone.
     pub zone: ZoneName,
-    /// Gossip addresses, in order of preference.
+    /// Gossip addresses, in order of preference. A daemon sorts those in its table; see [`Record::address`].
     pub addresses: Vec<SocketAddr>,
     /// The configured time between rows. The budget can lengthen it.
     pub period: Duration,
@@ -170,6 +170,27 @@ pub struct Record {
 }
 
 impl Record {
+    /// Returns the address to dial, test or hand out. In a daemon's table, that is the address of the node's name if
+    /// the node answers there, and otherwise one that answers.
+    pub fn address(&self) -> Option<SocketAddr> {
+        self.addresses.first().copied()
+    }
+
+    /// Returns whether `ip` is one of the node's gossip addresses.
+    pub fn advertises(&self, ip: IpAddr) -> bool {
+        let mut addresses = self.addresses.iter();
+        addresses.any(|address| address.ip().to_canonical() == ip.to_canonical())
+    }
+
+    /// Returns whether the node advertises `ip`, or has it on one of its network cards.
+    pub fn has_address(&self, ip: IpAddr) -> bool {
+        let is_listed = match self.facts.value("host.addresses") {
+            Some(crate::Value::Text(text)) => text.split(' ').any(|word| word.parse() == Ok(ip)),
+            _ => false,
+        };
+        is_listed || self.advertises(ip)
+    }
+
     /// Lists what the node's self-probes have found, most severe first.
     pub fn findings(&self) -> impl Iterator<Item = Finding<'_>> {
         self.notices

@@ -20,6 +20,9 @@ pub(crate) fn apply(measurements: &mut Measurements) {
                 *device = "IFB".into();
             }
         }
+        if let Some(address) = &mut host.unanswered_address {
+            *address = Ipv4Addr::new(192, 0, 2, 100 + number).into();
+        }
         if let Some(address) = &mut host.address {
             address.set_ip(Ipv4Addr::new(192, 0, 2, number).into());
         }

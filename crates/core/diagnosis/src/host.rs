@@ -16,6 +16,9 @@ pub struct Endpoint {
     pub external: bool,
     /// The address and port under test.
     pub address: Option<SocketAddr>,
+    /// The address that would have been tested if the host had answered there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unanswered_address: Option<std::net::IpAddr>,
     /// Who looks after the host.
     pub contact: Option<String>,
     /// Who looks after its network.

@@ -50,6 +50,11 @@ pub(crate) fn rows(measurements: &Measurements, baseline: Option<&Baseline>) -> 
         }
     };
 
+    add("Link", &|flow| {
+        let interface = &flow.sender.facts.interface;
+        let destination = flow.receiver.address.filter(|_| !interface.is_empty())?;
+        Some(format!("{interface} to {}", destination.ip()))
+    });
     add("TCP", &|flow| flow.leg.tcp.as_ref().map(throughput));
     add("TCP, earlier", &|flow| comparison(flow, baseline?));
     add("TCP, small segments", &|flow| {

@@ -518,7 +518,7 @@ fn down_addresses(table: &Snapshot) -> impl Iterator<Item = SocketAddr> {
         .nodes
         .iter()
         .filter(|node| node.state == MemberState::Down || (node.is_off() && !node.record.left));
-    down.filter_map(|node| node.record.addresses.first().copied())
+    down.filter_map(|node| node.record.address())
 }
 
 #[cfg(test)]

@@ -71,7 +71,7 @@ fn write_cluster(
 
 fn write_host(xml: &mut String, node: &NodeEntry, age: u64, time: u64) -> fmt::Result {
     let record = &node.record;
-    let ip = record.addresses.first().map(|a| a.ip().to_string());
+    let ip = record.address().map(|a| a.ip().to_string());
     writeln!(
         xml,
         r#"<HOST NAME="{}" IP="{}" TAGS="" REPORTED="{}" TN="{age}" TMAX="{TMAX}" DMAX="0" LOCATION="{}" GMOND_STARTED="0">"#,

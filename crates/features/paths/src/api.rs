@@ -16,13 +16,13 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 #[serde(deny_unknown_fields)]
 #[serde(default)]
 pub struct RunPathTest {
-    /// A node.
+    /// A node's name, or one of its addresses to test that network.
     pub a: String,
     /// Another node. Admins may also give `iperf3://HOST[:PORT]` or `stamp://HOST[:PORT]`.
     pub b: String,
     /// Shortens the test, and omits parallel streams and two-way TCP.
     pub quick: bool,
-    /// 4 or 6. Defaults to the first version that both hosts have.
+    /// 4 or 6. Defaults to the version of the address that A chooses for B.
     pub ip_version: Option<u8>,
     /// The length of each single-stream transfer.
     pub duration_seconds: Option<f64>,
@@ -97,6 +97,12 @@ pub struct PathTestSummary {
     pub a: String,
     /// The second host.
     pub b: String,
+    /// The first host's address in the test.
+    #[schema(value_type = Option<String>)]
+    pub a_address: Option<std::net::IpAddr>,
+    /// The second host's address in the test.
+    #[schema(value_type = Option<String>)]
+    pub b_address: Option<std::net::IpAddr>,
     /// The overall result.
     pub verdict: Verdict,
     /// The rule of the top finding, if there is a problem.
@@ -219,6 +225,9 @@ pub struct MeshLink {
     pub from: String,
     /// The reflector.
     pub to: String,
+    /// The reflector's address that was probed.
+    #[schema(value_type = Option<String>)]
+    pub address: Option<std::net::IpAddr>,
     /// The median round-trip time.
     pub rtt_seconds: Option<f64>,
     /// Its jitter.

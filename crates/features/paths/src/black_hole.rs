@@ -76,13 +76,13 @@ pub(crate) async fn check(local: &Local, peers: &[&Record]) -> Option<Check> {
 async fn receive_from(local: &Local, peer: NodeId) -> Result<Option<u32>, Error> {
     local.require_enabled()?;
     let reflector = local
-        .reflector(local.address())
+        .reflectors()
         .map_err(|error| local.failure("open its test port (path.port)", &error))?;
     let port = reflector.port();
     local.cx.peer_call(peer, &Search { port }).await
 }
 
-/// Probes `caller`, at the address that it advertises and no other.
+/// Probes `caller`, at an address that it advertises and no other.
 async fn search(
     (local, searches): (Arc<Local>, Arc<Semaphore>),
     caller: NodeId,
@@ -92,7 +92,7 @@ async fn search(
     let table = local.cx.host.table();
     let address = table
         .node(&caller)
-        .and_then(|node| node.record.addresses.first().map(SocketAddr::ip))
+        .and_then(|node| Some(node.record.address()?.ip()))
         .filter(|address| can_be_peer(&table, *address))
         .ok_or_else(|| refuse(&local, "does not know the other node by a usable address"))?;
     let permit = searches

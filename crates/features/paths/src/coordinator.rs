@@ -38,7 +38,7 @@ pub(crate) async fn run(
     request: RunPathTest,
 ) -> Result<Stream<PathEvent>, Error> {
     let cx = &local.cx;
-    let plan = Plan::new(&cx.host.table(), &caller, &request).await?;
+    let plan = Plan::new(cx, &caller, &request).await?;
     let (mut test, sessions) = Test::open(cx, &plan, request).await?;
     let planned = plan
         .subtests
@@ -51,7 +51,8 @@ pub(crate) async fn run(
         let may_follow_up = |time| local.charge_user(&caller, time).is_ok();
         let [a, b] = [A, B].map(|end| test.ends[end].endpoint.name.clone());
         let measure = test.measure(&plan, &events, may_follow_up);
-        let work = async { tokio::join!(measure, store.baseline(&a, &b)) };
+        let addresses = plan.addresses.map(|address| Some(address.ip()));
+        let work = async { tokio::join!(measure, store.baseline(&a, &b, addresses)) };
         let (outcome, baseline) = tokio::select! {
             result = work => result,
             () = events.closed() => return,
@@ -153,7 +154,10 @@ impl Test {
             test.ends[index] = End {
                 session: Some((node, opened.session)),
                 target: opened.target,
-                endpoint: opened.endpoint,
+                endpoint: Endpoint {
+                    unanswered_address: plan.unanswered[index],
+                    ..opened.endpoint
+                },
                 leg: Leg::default(),
             };
         }

@@ -2,7 +2,7 @@
 
 use crate::api::{EstimateTransfer, TransferEstimate};
 use crate::store::{Store, carried_data, median};
-use peermon_api::{Caller, Error, find_node};
+use peermon_api::{Caller, ChooseAddress, Error, find_node};
 use peermon_runtime::{Context, is_live, now};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,9 @@ pub(crate) async fn estimate(
         ));
     }
 
-    let tests = store.between(&a, &b).await;
+    let tests = store
+        .between(&a, &b, [None, destination(&cx, &a, &b).await])
+        .await;
     let measured = || tests.iter().filter_map(|test| test.forward_bits_per_second);
     if measured().next().is_some_and(|rate| !carried_data(rate)) {
         return Err(Error::Unavailable(format!(
@@ -59,6 +61,18 @@ pub(crate) async fn estimate(
         tests: tests.len(),
         latest,
     })
+}
+
+/// Returns the address to which a transfer from `a` to `b` would go, if both are running members.
+async fn destination(cx: &Context, a: &str, b: &str) -> Option<std::net::IpAddr> {
+    let table = cx.host.table();
+    let [a, b] = [a, b].map(|name| Some(find_node(&table, name).ok()?.record.id));
+    let request = ChooseAddress {
+        node: b?,
+        prefer: None,
+        ip_version: None,
+    };
+    Some(cx.peer_call(a?, &request).await.ok()?.address)
 }
 
 /// Returns what other traffic leaves of `rate`. TCP gets about half even on a full path.

@@ -12,6 +12,7 @@ mod config;
 mod coordinator;
 mod estimate;
 pub mod fuzzing;
+mod link;
 mod local;
 mod measure;
 mod mesh;
@@ -41,6 +42,7 @@ pub const FEATURE: Feature = Feature {
 fn start(cx: &Context) {
     let local = local::Local::new(cx);
     let store = store::start(cx);
+    link::start(cx);
     session::start(&local);
     mesh::start(&local);
     network_checks::start(&local);

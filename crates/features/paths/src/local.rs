@@ -25,6 +25,15 @@ const SLOT_WAIT: Duration = Duration::from_secs(1);
 /// An address and the configured port.
 type Binding = (IpAddr, Option<u16>);
 
+/// The reflectors on a node's addresses, which run until this is dropped.
+pub(crate) struct Reflectors(Vec<Arc<Reflector>>);
+
+impl Reflectors {
+    pub(crate) fn port(&self) -> u16 {
+        self.0[0].port()
+    }
+}
+
 pub(crate) struct Local {
     pub(crate) cx: Context,
     slot: Arc<tokio::sync::Mutex<()>>,
@@ -54,8 +63,18 @@ impl Local {
         let table = self.cx.host.table();
         table
             .node(&table.me)
-            .and_then(|me| me.record.addresses.first())
-            .map_or(Ipv4Addr::LOCALHOST.into(), SocketAddr::ip)
+            .and_then(|me| me.record.address())
+            .map_or(Ipv4Addr::LOCALHOST.into(), |address| address.ip())
+    }
+
+    /// Returns the other addresses that the node advertises.
+    pub(crate) fn other_addresses(&self) -> Vec<IpAddr> {
+        let table = self.cx.host.table();
+        let all = table
+            .node(&table.me)
+            .into_iter()
+            .flat_map(|me| &me.record.addresses);
+        all.skip(1).map(SocketAddr::ip).collect()
     }
 
     pub(crate) fn require_enabled(&self) -> Result<(), Error> {
@@ -122,6 +141,25 @@ impl Local {
 
     /// Returns the reflector on `address`, which runs for as long as anything holds it.
     pub(crate) fn reflector(&self, address: IpAddr) -> io::Result<Arc<Reflector>> {
+        self.reflector_on(address, TEST_PORT)
+    }
+
+    /// Returns reflectors on all advertised addresses, because each peer chooses its own among those.
+    ///
+    /// Fails if the preferred address cannot be bound.
+    pub(crate) fn reflectors(&self) -> io::Result<Reflectors> {
+        let mut running = vec![self.reflector(self.address())?];
+        let port = running[0].port();
+        for address in self.other_addresses() {
+            match self.reflector_on(address, port) {
+                Ok(reflector) => running.push(reflector),
+                Err(error) => tracing::debug!(%address, %error, "cannot open another reflector"),
+            }
+        }
+        Ok(Reflectors(running))
+    }
+
+    fn reflector_on(&self, address: IpAddr, default_port: u16) -> io::Result<Arc<Reflector>> {
         let port = self.config().port;
         let mut reflectors = self.reflectors.lock();
         reflectors.retain(|_, reflector| reflector.strong_count() > 0);
@@ -129,7 +167,7 @@ impl Local {
             return Ok(running);
         }
 
-        let reflector = Arc::new(bind(address, port, TEST_PORT, |address| {
+        let reflector = Arc::new(bind(address, port, default_port, |address| {
             let cx = self.cx.clone();
             Reflector::start(address, move || {
                 cx.count("path.dropped.too_many_senders", 1);

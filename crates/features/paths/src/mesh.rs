@@ -3,8 +3,8 @@
 //! A node that takes part advertises its reflector's port, so probing needs no peer connections.
 
 use crate::api::{MeshLink, MeshSchedule, MeshView, SetMeshSchedule, ShowMesh};
-use crate::local::Local;
-use crate::measure::{Pattern, Reflector, on_thread, probe};
+use crate::local::{Local, Reflectors};
+use crate::measure::{Pattern, on_thread, probe};
 use crate::permit::can_be_peer;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
@@ -222,11 +222,9 @@ impl Mesh {
         }
     }
 
-    fn update_reflector(&self, current: &mut Option<Arc<Reflector>>, wanted: bool) {
+    fn update_reflector(&self, current: &mut Option<Reflectors>, wanted: bool) {
         let cx = &self.local.cx;
-        let result = wanted
-            .then(|| self.local.reflector(self.local.address()))
-            .transpose();
+        let result = wanted.then(|| self.local.reflectors()).transpose();
         cx.set_problem(
             "path reflector",
             result
@@ -236,7 +234,7 @@ impl Mesh {
         );
 
         let previous = std::mem::replace(current, result.ok().flatten());
-        let port = current.as_ref().map(|reflector| reflector.port());
+        let port = current.as_ref().map(Reflectors::port);
         if port != previous.map(|reflector| reflector.port()) {
             cx.host.advertise(
                 Extension::REFLECTOR,
@@ -268,7 +266,7 @@ impl Mesh {
                     sent: 1,
                     ..Probes::default()
                 });
-                let link = self.publish(&name, &probes, time, interval);
+                let link = self.publish(&name, address, &probes, time, interval);
                 self.links.lock().insert(name, (link, started));
             })
             .await;
@@ -277,6 +275,7 @@ impl Mesh {
     fn publish(
         &self,
         peer: &str,
+        address: SocketAddr,
         probes: &Probes,
         time: Timestamp,
         interval: Duration,
@@ -285,6 +284,7 @@ impl Mesh {
         let link = MeshLink {
             from: cx.host.name(),
             to: peer.into(),
+            address: Some(address.ip()),
             rtt_seconds: probes.rtt.as_ref().map(|rtt| rtt.median_seconds),
             jitter_seconds: probes.rtt.as_ref().map(|rtt| rtt.jitter_seconds),
             loss: probes.loss(),
@@ -379,7 +379,7 @@ fn reflector_of(node: &NodeEntry) -> Option<SocketAddr> {
         .get(&Extension::REFLECTOR)?
         .first_chunk()?;
     Some(SocketAddr::new(
-        node.record.addresses.first()?.ip(),
+        node.record.address()?.ip(),
         u16::from_be_bytes(*port),
     ))
 }

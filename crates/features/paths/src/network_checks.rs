@@ -1,18 +1,18 @@
 //! The checks of connections, ports and network settings in `peermon status --doctor`.
 
-use crate::local::{Local, TEST_PORT, listen};
-use crate::measure::{Pattern, Reflector, on_thread, probe};
+use crate::local::{Local, Reflectors, TEST_PORT, listen};
+use crate::measure::{Pattern, on_thread, probe};
 use crate::permit::can_be_peer;
 use futures_util::future::join_all;
 use peermon_api::doctor::{Check, CheckNetwork, NetworkChecks};
-use peermon_api::{Call, Error, Route};
+use peermon_api::{Call, ChooseAddress, Error, Route};
 use peermon_diagnosis::tuning;
 use peermon_diagnosis::units::delay;
 use peermon_model::{NodeId, Record, Snapshot, Timestamp, rendezvous, units};
 use peermon_runtime::{Context, live_peers, system_time};
 use serde::{Deserialize, Serialize};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
@@ -51,6 +51,8 @@ struct ConnectBack {
 /// The ports that a peer could not reach.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Blocked {
+    /// The address at which it has tried them.
+    address: IpAddr,
     gossip_tcp: bool,
     test_tcp: bool,
     test_udp: bool,
@@ -75,17 +77,17 @@ async fn examine(
         .take(PEERS_MAX)
         .filter_map(|id| Some(&*table.node(id)?.record))
         .collect();
-    let (outbound, inbound, mtu) = tokio::join!(
+    let (outbound, names, inbound, mtu) = tokio::join!(
         join_all(peers.iter().map(|peer| check_peer(cx, peer))),
+        join_all(peers.iter().map(|peer| check_name(cx, peer))),
         check_inbound(&local, &table, &peers),
         crate::black_hole::check(&local, &peers)
     );
 
-    let own = table.node(&table.me).map(|node| &*node.record);
-    let towards = own
-        .or(peers.first().copied())
-        .and_then(|record| record.addresses.first())
-        .map_or(local.address(), SocketAddr::ip);
+    let towards = peers
+        .first()
+        .and_then(|peer| peer.address())
+        .map_or(local.address(), |address| address.ip());
     let facts = local.endpoint(towards).await?.facts;
     let detail = facts
         .clock_error_seconds
@@ -100,7 +102,12 @@ async fn examine(
     )];
     host.extend(tuning::check(&facts, request.rtt_seconds));
     Ok(NetworkChecks {
-        peers: outbound.into_iter().chain(inbound).chain(mtu).collect(),
+        peers: outbound
+            .into_iter()
+            .chain(names.into_iter().flatten())
+            .chain(inbound)
+            .chain(mtu)
+            .collect(),
         host,
     })
 }
@@ -131,10 +138,36 @@ async fn check_peer(cx: &Context, peer: &Record) -> Check {
     }
 }
 
+/// Says which of a peer's addresses this node uses, if it has several.
+async fn check_name(cx: &Context, peer: &Record) -> Option<Check> {
+    if peer.addresses.len() < 2 {
+        return None;
+    }
+    let request = ChooseAddress {
+        node: peer.id,
+        prefer: None,
+        ip_version: None,
+    };
+    let chosen = cx.peer_call(cx.host.id(), &request).await.ok()?;
+    let detail = match chosen.unanswered {
+        Some(named) => format!(
+            "{}, because it does not answer at {named}, the address of its name",
+            chosen.address
+        ),
+        None => chosen.address.to_string(),
+    };
+    Some(Check {
+        name: format!("address of {}", peer.name),
+        ok: chosen.unanswered.is_none(),
+        detail,
+        fix: None,
+    })
+}
+
 /// Checks that the test port can be opened, and that `peers` can reach this node's ports.
 async fn check_inbound(local: &Local, table: &Snapshot, peers: &[&Record]) -> Vec<Check> {
     let own = table.node(&table.me);
-    let Some(address) = own.and_then(|node| node.record.addresses.first()) else {
+    let Some(address) = own.and_then(|node| node.record.address()) else {
         return Vec::new();
     };
     // A running test is using the port, and a new one must not find it taken.
@@ -146,7 +179,7 @@ async fn check_inbound(local: &Local, table: &Snapshot, peers: &[&Record]) -> Ve
     let sockets = slot.as_ref().map(|_| open_test_port(local));
     let test_ports = sockets.as_ref().and_then(|sockets| {
         let (tcp, udp) = sockets.as_ref().ok()?;
-        Some((tcp.local_addr().ok()?.port(), udp.port()))
+        Some((tcp[0].local_addr().ok()?.port(), udp.port()))
     });
 
     let request = ConnectBack { test_ports };
@@ -158,6 +191,10 @@ async fn check_inbound(local: &Local, table: &Snapshot, peers: &[&Record]) -> Ve
         .collect();
     let check = |name: &str, port: String, is_blocked: fn(&Blocked) -> bool| {
         let blocked = answers.iter().filter(|(_, answer)| is_blocked(answer));
+        let tried = blocked
+            .clone()
+            .next()
+            .map_or(address.ip(), |(_, answer)| answer.address);
         let blocked: Vec<_> = blocked.map(|(peer, _)| *peer).collect();
         let detail = if answers.is_empty() {
             format!("{port} can be opened; no peer has tried it")
@@ -166,7 +203,7 @@ async fn check_inbound(local: &Local, table: &Snapshot, peers: &[&Record]) -> Ve
         } else {
             format!("{port} is not reachable from {}", blocked.join(", "))
         };
-        let fix = format!("allow incoming {port} on {} in the firewall", address.ip());
+        let fix = format!("allow incoming {port} on {tried} in the firewall");
         Check::new(name, blocked.is_empty(), detail, fix)
     };
 
@@ -184,26 +221,35 @@ async fn check_inbound(local: &Local, table: &Snapshot, peers: &[&Record]) -> Ve
     checks
 }
 
-fn open_test_port(local: &Local) -> Result<(TcpListener, Arc<Reflector>), String> {
+/// Opens the test port on each advertised address.
+fn open_test_port(local: &Local) -> Result<(Vec<TcpListener>, Reflectors), String> {
     let address = local.address();
     let configured = local.config().port;
     let wanted = configured.unwrap_or(if address.is_loopback() { 0 } else { TEST_PORT });
     let failed = |error: io::Error| format!("cannot open {wanted}: {error}");
-    let tcp = listen(address, Some(wanted), TEST_PORT).map_err(failed)?;
-    let udp = local.reflector(address).map_err(failed)?;
+    let mut tcp = vec![listen(address, Some(wanted), TEST_PORT).map_err(failed)?];
+    let port = tcp[0].local_addr().map_err(failed)?.port();
+    // Behind NAT, the first listener already covers all addresses.
+    tcp.extend(
+        local
+            .other_addresses()
+            .into_iter()
+            .filter_map(|other| listen(other, Some(port), TEST_PORT).ok()),
+    );
+    let udp = local.reflectors().map_err(failed)?;
     if wanted != 0 && udp.port() != wanted {
         return Err(format!("UDP {wanted} is in use"));
     }
     Ok((tcp, udp))
 }
 
-/// Tries the ports of `caller`, at the address that it advertises and no other.
+/// Tries the ports of `caller`, at an address that it advertises and no other.
 async fn connect_back(cx: Context, caller: NodeId, request: ConnectBack) -> Result<Blocked, Error> {
     let table = cx.host.table();
     let own = table.node(&table.me).map(|node| &node.record.addresses);
     let address = table
         .node(&caller)
-        .and_then(|node| node.record.addresses.first().copied())
+        .and_then(|node| node.record.address())
         .filter(|to| can_be_peer(&table, to.ip()))
         .filter(|to| own.is_some_and(|own| own.iter().any(|a| a.is_ipv4() == to.is_ipv4())))
         .ok_or_else(|| Error::NotFound("the nodes have no IP version in common".into()))?;
@@ -233,6 +279,7 @@ async fn connect_back(cx: Context, caller: NodeId, request: ConnectBack) -> Resu
     let (gossip_tcp, test_tcp, test_udp) =
         tokio::join!(tcp_blocked(address.port()), test_tcp, test_udp);
     Ok(Blocked {
+        address: address.ip(),
         gossip_tcp,
         test_tcp,
         test_udp,

@@ -11,13 +11,13 @@ use std::net::{IpAddr, Ipv4Addr};
 /// Checks the two addresses of a new session.
 pub(crate) fn session(local: &Local, coordinator: NodeId, open: &Open) -> Result<(), Error> {
     let table = local.cx.host.table();
-    if !advertises(&table, table.me, open.own) {
+    if !has_address(&table, table.me, open.own) {
         return Err(refuse(local, "listens only on its own addresses"));
     }
 
     if let Some(member) = open.member {
         if member == table.me
-            || !advertises(&table, member, open.other)
+            || !has_address(&table, member, open.other)
             || !can_be_peer(&table, open.other)
         {
             return Err(refuse(
@@ -98,7 +98,8 @@ pub(crate) fn refuse(local: &Local, does: &str) -> Error {
     Error::Forbidden(format!("{} {does}", local.cx.host.name()))
 }
 
-fn advertises(table: &Snapshot, node: NodeId, address: IpAddr) -> bool {
-    let addresses = table.node(&node).map(|node| &node.record.addresses);
-    addresses.is_some_and(|addresses| addresses.iter().any(|known| known.ip() == address))
+fn has_address(table: &Snapshot, node: NodeId, address: IpAddr) -> bool {
+    table
+        .node(&node)
+        .is_some_and(|node| node.record.has_address(address))
 }

@@ -1,19 +1,23 @@
 //! Checks a request and turns it into addresses and a list of sub-tests.
 
 use crate::api::RunPathTest;
+use crate::link::{self, Member};
 use crate::measure::tcp::STREAMS_MAX;
 use crate::protocol::DURATIONS;
-use peermon_api::{Caller, Error, Role, find_node};
+use peermon_api::{Caller, Error, Role};
 use peermon_diagnosis::Direction::{self, Forward, Reverse};
-use peermon_model::{NodeEntry, NodeId, Snapshot};
-use peermon_runtime::is_live;
-use std::net::SocketAddr;
+use peermon_model::NodeId;
+use peermon_runtime::Context;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 pub(crate) struct Plan {
     /// A and B, if they are members.
     pub(crate) nodes: [Option<NodeId>; 2],
+    /// A member's port is zero, because it chooses that when the test starts.
     pub(crate) addresses: [SocketAddr; 2],
+    /// The addresses that would have been used if the members had answered there.
+    pub(crate) unanswered: [Option<IpAddr>; 2],
     pub(crate) subtests: Vec<(SubTest, Duration)>,
 }
 
@@ -89,84 +93,65 @@ impl SubTest {
 
 impl Plan {
     pub(crate) async fn new(
-        table: &Snapshot,
+        cx: &Context,
         caller: &Caller,
         request: &RunPathTest,
     ) -> Result<Plan, Error> {
         validate(request).map_err(|problem| Error::BadRequest(problem.into()))?;
-        let a = live_node(table, &request.a)?;
+        let table = cx.host.table();
+        let a = Member::find(&table, &request.a)?;
         let seconds = request
             .duration_seconds
             .unwrap_or(if request.quick { 1.7 } else { 3.5 });
 
-        let (b, candidates, subtests) = match request.b.split_once("://") {
-            None => {
-                let b = live_node(table, &request.b)?;
-                (
-                    Some(b.record.id),
-                    b.record.addresses.clone(),
-                    between_members(request, seconds),
-                )
+        let Some((scheme, host)) = request.b.split_once("://") else {
+            let b = Member::find(&table, &request.b)?;
+            if b.record.id == a.record.id {
+                return Err(Error::BadRequest(format!(
+                    "both ends are {}; name two different nodes",
+                    a.record.name
+                )));
             }
-            Some(("iperf3", host)) => (
-                None,
-                resolve(caller, host, 5201).await?,
-                vec![
+            let ends = link::between(cx, a, b, request.ip_version).await?;
+            return Ok(Plan {
+                nodes: [Some(a.record.id), Some(b.record.id)],
+                addresses: ends.map(|end| (end.address, 0).into()),
+                unanswered: ends.map(|end| end.unanswered),
+                subtests: with_durations(&between_members(request, seconds)),
+            });
+        };
+
+        let (port, subtests) = match scheme {
+            "iperf3" => (
+                5201,
+                [
                     (SubTest::Iperf3(Forward), seconds),
                     (SubTest::Iperf3(Reverse), seconds),
                 ],
             ),
-            Some(("stamp" | "twamp", host)) => (
-                None,
-                resolve(caller, host, 862).await?,
-                vec![(SubTest::Routes, 0.0), (SubTest::Idle, seconds)],
-            ),
-            Some((scheme, _)) => {
+            "stamp" | "twamp" => (862, [(SubTest::Routes, 0.0), (SubTest::Idle, seconds)]),
+            _ => {
                 return Err(Error::BadRequest(format!(
                     "unknown kind of server {scheme:?}; use iperf3://HOST or stamp://HOST"
                 )));
             }
         };
-        if b == Some(a.record.id) {
-            return Err(Error::BadRequest(format!(
-                "both ends are {}; name two different nodes",
-                a.record.name
-            )));
-        }
-
-        let addresses = a
-            .record
-            .addresses
-            .iter()
-            .filter(|own| {
-                request
-                    .ip_version
-                    .is_none_or(|version| own.is_ipv4() == (version == 4))
-            })
-            .find_map(|own| {
-                Some([
-                    *own,
-                    *candidates
-                        .iter()
-                        .find(|other| other.is_ipv4() == own.is_ipv4())?,
-                ])
-            })
-            .ok_or_else(|| {
-                Error::BadRequest(format!(
-                    "{} and {} have no addresses of a suitable IP version; see \
-                     `peermon status NODE --info`",
-                    request.a, request.b
-                ))
-            })?;
+        let server = resolve(caller, host, port).await?;
+        let (own, server) = link::to_server(cx, a, server, request.ip_version).await?;
         Ok(Plan {
-            nodes: [Some(a.record.id), b],
-            addresses,
-            subtests: subtests
-                .into_iter()
-                .map(|(test, seconds)| (test, Duration::from_secs_f64(seconds)))
-                .collect(),
+            nodes: [Some(a.record.id), None],
+            addresses: [(own, 0).into(), server],
+            unanswered: [None; 2],
+            subtests: with_durations(&subtests),
         })
     }
+}
+
+fn with_durations(subtests: &[(SubTest, f64)]) -> Vec<(SubTest, Duration)> {
+    subtests
+        .iter()
+        .map(|(test, seconds)| (*test, Duration::from_secs_f64(*seconds)))
+        .collect()
 }
 
 fn between_members(request: &RunPathTest, seconds: f64) -> Vec<(SubTest, f64)> {
@@ -226,17 +211,6 @@ fn validate(request: &RunPathTest) -> Result<(), &'static str> {
     } else {
         Ok(())
     }
-}
-
-fn live_node<'a>(table: &'a Snapshot, name: &str) -> Result<&'a NodeEntry, Error> {
-    let node = find_node(table, name)?;
-    if is_live(node) {
-        return Ok(node);
-    }
-    Err(Error::Unavailable(format!(
-        "{name} is not up (its state is {}); check its daemon",
-        node.state.name()
-    )))
 }
 
 /// Resolves a server outside the cluster, to which only admins may direct traffic.

@@ -9,6 +9,7 @@ use peermon_api::{Caller, Error, JournalEvent};
 use peermon_diagnosis::{Baseline, Measurements, Report, Verdict};
 use peermon_runtime::{Context, now};
 use std::collections::VecDeque;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,16 +67,36 @@ impl Store {
 
     /// Returns the latest tests between two hosts, turned so that `forward` is from `a` to `b`.
     /// Tests that only measured their own rate limit are used if there are no others.
-    pub(crate) async fn between(&self, a: &str, b: &str) -> Vec<PathTestSummary> {
+    /// Those over other networks of the hosts than that of their `addresses` are left out.
+    pub(crate) async fn between(
+        &self,
+        a: &str,
+        b: &str,
+        addresses: [Option<IpAddr>; 2],
+    ) -> Vec<PathTestSummary> {
         let mut tests = self.search(&[a.into(), b.into()]).await.tests;
         for test in tests.iter_mut().filter(|test| test.a != a) {
             std::mem::swap(&mut test.a, &mut test.b);
+            std::mem::swap(&mut test.a_address, &mut test.b_address);
             std::mem::swap(
                 &mut test.forward_bits_per_second,
                 &mut test.reverse_bits_per_second,
             );
         }
         tests.retain(|test| test.b == b && test.forward_bits_per_second > Some(0.0));
+        let table = self.cx.host.table();
+        // An address that a host no longer has was probably on the same network as its new one.
+        let is_elsewhere = |name: &str, used: Option<IpAddr>, wanted: Option<IpAddr>| {
+            used.zip(wanted).is_some_and(|(used, wanted)| {
+                used != wanted
+                    && peermon_api::find_node(&table, name)
+                        .is_ok_and(|node| node.record.has_address(used))
+            })
+        };
+        tests.retain(|test| {
+            !is_elsewhere(a, test.a_address, addresses[0])
+                && !is_elsewhere(b, test.b_address, addresses[1])
+        });
         if tests.iter().any(|test| !test.capped) {
             tests.retain(|test| !test.capped);
         }
@@ -83,8 +104,13 @@ impl Store {
         tests
     }
 
-    pub(crate) async fn baseline(&self, a: &str, b: &str) -> Option<Baseline> {
-        let tests = tokio::time::timeout(BASELINE_TIMEOUT, self.between(a, b))
+    pub(crate) async fn baseline(
+        &self,
+        a: &str,
+        b: &str,
+        addresses: [Option<IpAddr>; 2],
+    ) -> Option<Baseline> {
+        let tests = tokio::time::timeout(BASELINE_TIMEOUT, self.between(a, b, addresses))
             .await
             .ok()?;
         (!tests.is_empty()).then(|| Baseline {
@@ -201,6 +227,8 @@ fn summarise(report: &Report) -> PathTestSummary {
         time: report.time,
         a: path.a.name.clone(),
         b: path.b.name.clone(),
+        a_address: path.a.address.map(|address| address.ip()),
+        b_address: path.b.address.map(|address| address.ip()),
         verdict: report.verdict,
         rule: report
             .findings

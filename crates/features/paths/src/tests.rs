@@ -3,7 +3,9 @@
 use crate::api::RunPathTest;
 use crate::protocol::{Action, Open, Opened, Step, Target};
 use futures_util::StreamExt;
-use peermon_api::{Caller, Dispatch, Error, Role, Stream, Subscribe, codec};
+use peermon_api::{
+    Caller, ChooseAddress, ChosenAddress, Dispatch, Error, Role, Stream, Subscribe, codec,
+};
 use peermon_model::Principal;
 use peermon_runtime::testing::Cluster;
 use serde_json::Value;
@@ -23,7 +25,19 @@ struct End {
 }
 
 fn cluster() -> Cluster {
-    Cluster::new(3, &[crate::FEATURE])
+    let cluster = Cluster::new(3, &[crate::FEATURE]);
+    for index in 0..3 {
+        cluster
+            .node(index)
+            .router
+            .peer_call(&(), |(), _, _: ChooseAddress| async {
+                Ok(ChosenAddress {
+                    address: LOOPBACK,
+                    unanswered: None,
+                })
+            });
+    }
+    cluster
 }
 
 async fn open(

@@ -226,7 +226,7 @@ impl Updates {
 
 /// Returns the address at which clients reach a node's services.
 pub(crate) fn address_of(node: &NodeEntry) -> Option<IpAddr> {
-    Some(node.record.addresses.first()?.ip().to_canonical())
+    Some(node.record.address()?.ip().to_canonical())
 }
 
 fn validated(records: Vec<ServiceRecord>) -> Result<Vec<ServiceRecord>, Error> {

@@ -19,7 +19,7 @@ pub(crate) struct Entry {
     pub(crate) name: String,
     pub(crate) id: String,
     pub(crate) state: State,
-    /// In order of preference, without unspecified or IPv6 link-local addresses.
+    /// The preferred address of each IP version. Clients shuffle an answer, so the node's other networks are left out.
     pub(crate) addresses: Vec<IpAddr>,
     /// Gossip port.
     pub(crate) port: u16,
@@ -40,7 +40,8 @@ impl Entry {
         let mut addresses: Vec<IpAddr> = Vec::new();
         for a in sockets.iter().map(|s| s.ip().to_canonical()) {
             let link_local = matches!(a, IpAddr::V6(v6) if v6.is_unicast_link_local());
-            if !link_local && !a.is_unspecified() && !addresses.contains(&a) {
+            let is_first = addresses.iter().all(|known| known.is_ipv4() != a.is_ipv4());
+            if !link_local && !a.is_unspecified() && is_first {
                 addresses.push(a);
             }
         }

@@ -4,5 +4,6 @@
 
 mod faults;
 mod fixture;
+mod networks;
 mod outside;
 mod workflow;

@@ -72,6 +72,33 @@ impl RoutedPath {
         Ok(path)
     }
 
+    /// Joins the hosts directly by another link, on which each has the `device` and one of the `addresses`, such as
+    /// `10.78.0.1/24`.
+    pub fn add_link(&self, device: &str, addresses: [&str; 2]) -> Result<()> {
+        let [a, b] = &self.hosts;
+        a.shell(&format!(
+            "ip link add {device} type veth peer name {device} netns {}",
+            b.namespace
+        ))?;
+        for (host, address) in self.hosts.iter().zip(addresses) {
+            host.shell(&format!(
+                "ip address add {address} dev {device}; ip link set {device} up"
+            ))?;
+        }
+        Ok(())
+    }
+
+    /// Sets `/etc/hosts` for the programs that start on the two hosts from now on.
+    pub fn set_names(&self, lines: &str) -> Result<()> {
+        for host in &self.hosts {
+            std::fs::write(
+                host.etc_dir().join("hosts"),
+                format!("127.0.0.1 localhost\n{lines}\n"),
+            )?;
+        }
+        Ok(())
+    }
+
     /// Limits the traffic from side `from`, with a queue that holds `queue_ms` of it.
     pub fn shape(&self, from: usize, megabits: u32, queue_ms: u32) -> Result<()> {
         let to = 1 - from;

@@ -33,6 +33,7 @@ macro_rules! rules {
 // Causes come before their symptoms. This order ranks findings of equal severity.
 rules! {
     blocked_port: Observed,
+    other_network: Observed,
     mtu_mismatch: Observed,
     mtu_black_hole: Observed,
     duplex_mismatch: Observed,

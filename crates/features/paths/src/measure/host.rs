@@ -47,14 +47,16 @@ const INTERFACE_COUNTERS: &[&str] = &[
     "tx_window_errors",
 ];
 
+/// Returns the address from which this host sends to `peer`, unless it has no route there.
+pub(crate) fn source_towards(peer: IpAddr) -> Option<IpAddr> {
+    // Connecting a UDP socket selects a route and sends nothing.
+    let socket = sys::connect_udp((peer, 9).into()).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
 /// Returns the interface whose address this host uses to reach `peer`.
 pub(crate) fn interface_towards(peer: IpAddr) -> Option<String> {
-    // Connecting a UDP socket selects a route and sends nothing.
-    let source = sys::connect_udp((peer, 9).into())
-        .ok()?
-        .local_addr()
-        .ok()?
-        .ip();
+    let source = source_towards(peer)?;
     let interface = if_addrs::get_if_addrs()
         .ok()?
         .into_iter()

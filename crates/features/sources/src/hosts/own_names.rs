@@ -3,9 +3,8 @@
 //! Each member resolves only the targets that start with its own name, and gossips which of them it is.
 
 use crate::manager::Manager;
-use peermon_model::{Extension, Record, Value, rendezvous};
+use peermon_model::{Extension, Record, rendezvous};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,9 +45,9 @@ pub(super) async fn run(manager: Arc<Manager>) {
             let table = host.table();
             // A failure of the name server changes nothing.
             if let Some(me) = table.node(&table.me).filter(|_| !addresses.is_empty()) {
-                let is_own = addresses
-                    .iter()
-                    .any(|ip| has_address(&me.record, ip.to_canonical()));
+                let is_own = addresses.iter().any(|ip| {
+                    ip.to_canonical().is_loopback() || me.record.has_address(ip.to_canonical())
+                });
                 if verdicts.insert(name.clone(), is_own) != Some(is_own) {
                     tracing::info!(
                         name,
@@ -73,19 +72,6 @@ pub(super) async fn run(manager: Arc<Manager>) {
             () = tokio::time::sleep(REFRESH_INTERVAL), if !names.is_empty() => {}
         }
     }
-}
-
-fn has_address(record: &Record, ip: IpAddr) -> bool {
-    let is_listed = match record.facts.value("host.addresses") {
-        Some(Value::Text(text)) => text.split(' ').any(|word| word.parse() == Ok(ip)),
-        _ => false,
-    };
-    is_listed
-        || ip.is_loopback()
-        || record
-            .addresses
-            .iter()
-            .any(|address| address.ip().to_canonical() == ip)
 }
 
 fn hash(name: &str) -> [u8; 8] {

@@ -19,6 +19,9 @@ use crate::output::Output;
 /// Measures latency, loss, routes, MTU and throughput in both directions, and prints a diagnosis
 /// with its evidence and a fix. The test fills the path unless --rate is given. Ctrl-C stops both
 /// ends. The nodes use TCP and UDP port 19813.
+///
+/// If the nodes have several networks, the test uses the one that B's name leads to on A, as scp
+/// would. Give a node's address instead of its name to test another.
 #[derive(clap::Args, Debug)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -26,6 +29,7 @@ use crate::output::Output;
 Examples:
   peermon path node1 node2
   peermon path node1 node2 --quick --rate 200M
+  peermon path node1 10.2.0.2
   peermon path node1 iperf3://dtn.example.org
   peermon path estimate node1 node2 --size 500G"
 )]
