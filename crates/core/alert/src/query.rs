@@ -140,12 +140,12 @@ impl EvaluateRule {
             .nodes
             .iter()
             .filter(|node| names.contains(node.record.name.as_str()));
-        let is_quiet = !self.is_active
-            && !self.may_have_alerts(result)
-            && !self.rule.is_recording()
-            && !(self.is_takeover && self.instances.is_some());
+        let gaps_matter = self.is_active
+            || self.may_have_alerts(result)
+            || self.rule.is_recording()
+            || (self.is_takeover && self.instances.is_some());
         // A node that runs keeps its targets, so even a rule without results must say that it cannot see them.
-        if is_quiet && !nodes.clone().any(crate::moment::is_live) {
+        if !gaps_matter && !nodes.clone().any(crate::moment::is_live) {
             return None;
         }
         let longest = nodes
