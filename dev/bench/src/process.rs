@@ -117,6 +117,17 @@ impl ProcessMonitor {
     }
 }
 
+/// Returns the most resident memory that a process has had, in bytes.
+///
+/// # Errors
+///
+/// Fails if the process has exited.
+pub fn peak_bytes(pid: u32) -> Result<f64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let kib = field(&status, "VmHWM:").context("the process has exited")?;
+    Ok(kib as f64 * 1024.0)
+}
+
 impl CpuCounters {
     fn add(&mut self, other: &CpuCounters) {
         self.on_cpu += other.on_cpu;

@@ -2,6 +2,7 @@
 
 mod clickhouse;
 mod queries;
+mod rules;
 mod targets;
 
 use crate::comparison::{Comparison, Usage, measure, milliseconds, percent};
@@ -9,25 +10,17 @@ use crate::plot::{Axis, COLOURS, Dot, Line, Plot};
 use crate::{parse_seconds, rig, within};
 use anyhow::{Context, Result, ensure};
 use peermon_model::units::bytes;
-use peermon_testbed::{Listen, LoopbackCluster, ReferenceServer};
+use peermon_testbed::{Listen, LoopbackCluster, Process, ReferenceServer};
 use queries::{Client, QUERIES};
-use serde_json::json;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
+use targets::Site;
 
-/// The rules take these expressions in turn. The last of each five spans all targets.
-const RULES: [&str; 10] = [
-    r#"sum without (cpu, mode) (rate(node_cpu_seconds_total{job="site",mode!="idle"}[5m]))"#,
-    r#"1 - node_filesystem_free_bytes{job="site"} / node_filesystem_size_bytes{job="site"}"#,
-    r#"increase(node_network_transmit_drop_total{job="site",device!="lo"}[10m])"#,
-    r#"avg_over_time(node_load5{job="site"}[15m])"#,
-    r#"sum(rate(node_cpu_seconds_total{job="site",mode=~"iowait|steal"}[5m]))"#,
-    r#"node_memory_MemTotal_bytes{job="site"} - node_memory_MemAvailable_bytes{job="site"}"#,
-    r#"predict_linear(node_filesystem_files_free{job="site"}[1h], 14400)"#,
-    r#"rate(node_disk_io_time_seconds_total{job="site"}[5m])"#,
-    r#"changes(node_boot_time_seconds{job="site"}[30m])"#,
-    r#"count by (job) (up{job="site"} == 1)"#,
-];
+/// The time that is measured after a daemon has been killed.
+const FAILURE_SPAN: Duration = Duration::from_mins(1);
 /// The share of scrapes that each side must have recorded for the costs to be comparable.
 const RECORDED_MIN: f64 = 0.99;
 
@@ -36,14 +29,11 @@ pub(crate) struct Options {
     /// Numbers of targets, which run one after another
     #[arg(long, value_delimiter = ',', default_value = "50,200,800", value_parser = within(1..=2_000))]
     targets: Vec<usize>,
-    /// Alert rules, none of which fires
-    #[arg(long, default_value_t = 20)]
-    rules: usize,
     /// Seconds to measure for, which is also the range of the queries
     #[arg(long, default_value_t = 240, value_parser = within(15..=86_400))]
     seconds: usize,
-    /// Seconds before the measurement; the queries need 50, so that each rate has two samples
-    #[arg(long, default_value = "60", value_parser = parse_seconds)]
+    /// Seconds before the measurement; --clickhouse needs 150, because an imported past is not exported
+    #[arg(long, default_value = "150", value_parser = parse_seconds)]
     warm_up: Duration,
     /// Runs of each query, of which the median is reported
     #[arg(long, default_value_t = 11, value_parser = within(1..=1_000))]
@@ -51,59 +41,120 @@ pub(crate) struct Options {
     /// Then export each site to two ClickHouse shards, and repeat the queries from there
     #[arg(long)]
     clickhouse: bool,
+    /// Then stop one shard for this many seconds, and check that the export catches up
+    #[arg(long, requires = "clickhouse", value_parser = parse_seconds)]
+    shard_outage: Option<Duration>,
     /// Write a plot of CPU use against the number of targets to this SVG file
     #[arg(long)]
     plot: Option<PathBuf>,
 }
 
 pub(crate) fn run(peermon: &Path, options: &Options) -> Result<()> {
-    targets::serve()?;
+    let site = targets::serve()?;
     let mut growth = Vec::new();
     for &count in &options.targets {
-        let (usages, mut cluster, client) = compare(peermon, options, count)?;
+        let mut sides = Sides::start(peermon, &site, count)?;
+        std::thread::sleep(options.warm_up);
+        let (usages, client) = compare(&sides, options, count)?;
         growth.push((count, usages));
         if let Some(file) = &options.plot {
-            std::fs::write(file, plot(&growth, options.rules))?;
+            std::fs::write(file, plot(&growth))?;
         }
         if options.clickhouse {
-            clickhouse::run(&mut cluster, &client)?;
+            clickhouse::run(&mut sides.cluster, &client, options.shard_outage)?;
         }
+        measure_failure(&mut sides, count, usages[0])?;
     }
     Ok(())
 }
 
-/// Prints the table of one size. Returns the use of both sides, and the cluster with its client.
-fn compare(
-    peermon: &Path,
-    options: &Options,
-    count: usize,
-) -> Result<([Usage; 2], LoopbackCluster, Client)> {
-    let cluster = rig::complete(LoopbackCluster::new(peermon)?, peermon)?;
-    cluster.write("rules.yml", &rule_file(options.rules))?;
-    let prometheus =
-        ReferenceServer::prometheus(Listen::Loopback, cluster.directory(), &config(count), &[])?;
-    cluster.shell(0, "import prometheus.yml")?;
+/// Three daemons, and all that they replace.
+struct Sides {
+    prometheus: ReferenceServer,
+    /// Alertmanager, and a node_exporter for each daemon.
+    companions: Vec<Process>,
+    cluster: LoopbackCluster,
+}
 
-    std::thread::sleep(options.warm_up);
-    let daemons = rig::pids(&cluster.daemons)?;
-    let server = [prometheus.process.id()];
+impl Sides {
+    fn start(peermon: &Path, site: &Site, count: usize) -> Result<Sides> {
+        let cluster = rig::complete(LoopbackCluster::new(peermon)?, peermon)?;
+        let directory = cluster.directory();
+        let alertmanager = ReferenceServer::alertmanager(Listen::Loopback, directory, &routes())?;
+        let mut companions = vec![alertmanager.process];
+        let mut hosts = Vec::new();
+        for _ in &cluster.daemons {
+            let (process, address) = rig::serve(&mut Command::new(rig::NODE_EXPORTER))?;
+            companions.push(process);
+            hosts.push(address);
+        }
+
+        let flags = ["--web.enable-remote-write-receiver"];
+        let prometheus = ReferenceServer::prometheus(Listen::Loopback, directory, "", &flags)?;
+        rules::fill_windows(prometheus.address, site, count)?;
+        cluster.shell(
+            0,
+            &format!("import --history http://{}", prometheus.address),
+        )?;
+
+        let mut config = config(count);
+        cluster.write("rules.yml", rules::FILE)?;
+        cluster.write("site.yml", &config.to_string())?;
+        cluster.shell(0, "import site.yml prometheus-alertmanager.yml")?;
+
+        let hosts = json!({"job_name": "hosts", "static_configs": [{"targets": hosts}]});
+        config["scrape_configs"] = json!([config["scrape_configs"][0], hosts]);
+        let receivers = json!([{"targets": [alertmanager.address]}]);
+        config["alerting"] = json!({"alertmanagers": [{"static_configs": receivers}]});
+        cluster.write("prometheus.yml", &config.to_string())?;
+        kill_process(Pid::from_child(&prometheus.process), Signal::HUP)?;
+        Ok(Sides {
+            prometheus,
+            companions,
+            cluster,
+        })
+    }
+
+    /// Returns the addresses of the Prometheus API of peermon and of Prometheus.
+    fn urls(&self) -> Result<[String; 2]> {
+        let http = self.cluster.daemons[0]
+            .spec()
+            .http
+            .context("no HTTP address")?;
+        Ok([
+            format!("http://{http}/prometheus"),
+            format!("http://{}", self.prometheus.address),
+        ])
+    }
+}
+
+/// Prints the table of one size. Returns the use of the daemons and of Prometheus, and a client for the measured period.
+fn compare(sides: &Sides, options: &Options, count: usize) -> Result<([Usage; 2], Client)> {
+    let daemons = rig::pids(&sides.cluster.daemons)?;
+    let server = [sides.prometheus.process.id()];
+    let companions = Vec::from_iter(sides.companions.iter().map(|process| process.id()));
     let duration = Duration::from_secs(options.seconds as u64);
-    let usages = measure([&daemons, &server], duration)?;
+    let [own, other, rest] = measure([&daemons, &server, &companions], duration)?;
+    let usages = [own, other];
 
     let client = Client::new(duration, options.repeats)?;
-    let http = cluster.daemons[0].spec().http.context("no HTTP address")?;
-    let own_url = format!("http://{http}/prometheus");
-    let other_url = format!("http://{}", prometheus.address);
+    let [own_url, other_url] = sides.urls()?;
     let series = check_work(&client, &own_url, options, count)?;
     let expected = check_work(&client, &other_url, options, count)?;
     ensure!(series == expected, "{series} series instead of {expected}");
 
     let title = format!(
         "{count} targets, {series} series and {} rules",
-        options.rules
+        rules::COUNT
     );
     let mut table = Comparison::new(&title, "Prometheus");
-    table.add("CPU", usages.map(|one| one.cpu), percent, Some(1.0));
+    table.add("CPU", usages.map(|one| one.cpu), percent, None);
+    table.add(
+        "CPU, with Alertmanager and three node_exporters",
+        [own.cpu, other.cpu + rest.cpu],
+        percent,
+        Some(1.0),
+    );
     table.add("Heap", usages.map(|one| one.heap), bytes, None);
     table.add(
         "Written per day",
@@ -129,7 +180,40 @@ fn compare(
         Ok(())
     });
     table.print();
-    queried.map(|()| (usages, cluster, client))
+    queried.map(|()| (usages, client))
+}
+
+/// Kills a daemon, and prints what the next minute costs the others.
+fn measure_failure(sides: &mut Sides, count: usize, quiet: Usage) -> Result<()> {
+    sides.cluster.daemons.pop().context("no daemon")?.kill()?;
+    let [usage] = measure([&rig::pids(&sides.cluster.daemons)?], FAILURE_SPAN)?;
+    let mut table = Comparison::new("One daemon dies", "Before");
+    table.add(
+        "CPU in the next minute",
+        [usage.cpu, quiet.cpu],
+        percent,
+        Some(3.0),
+    );
+    table.print();
+
+    let [url, _] = sides.urls()?;
+    check_alerts(&Client::new(FAILURE_SPAN, 1)?, &url, count)
+}
+
+fn check_alerts(client: &Client, url: &str, count: usize) -> Result<()> {
+    let response = client.json(&format!("{url}/api/v1/alerts"), &[])?;
+    let alerts = response["data"]["alerts"].as_array().into_iter().flatten();
+    let firing = alerts
+        .filter(|alert| alert["state"] == "firing" && alert["labels"]["job"] == "site")
+        .count();
+    let faulty =
+        (0..count).filter(|index| targets::is_faulty(&targets::address(*index).to_string()));
+    let expected = rules::FIRING * faulty.count();
+    ensure!(
+        firing == expected,
+        "{url} has {firing} alerts instead of {expected}"
+    );
+    Ok(())
 }
 
 /// Fails if a side has saved work by missing scrapes or rules. Returns the series that it scrapes.
@@ -153,36 +237,35 @@ fn check_work(client: &Client, url: &str, options: &Options, count: usize) -> Re
         .flatten();
     let (healthy, failing): (Vec<_>, Vec<_>) = rules.partition(|rule| rule["health"] != "err");
     ensure!(
-        healthy.len() == options.rules,
+        healthy.len() == rules::COUNT,
         "{url} evaluates only {} rules: {failing:?}",
         healthy.len()
     );
 
+    check_alerts(client, url, count)?;
     client.number(url, r#"sum(scrape_samples_scraped{job="site"})"#)
 }
 
-fn config(count: usize) -> String {
+fn config(count: usize) -> Value {
     let interval = format!("{}s", rig::INTERVAL.as_secs());
     let targets = Vec::from_iter((0..count).map(targets::address));
-    let config = json!({
+    json!({
         "global": {"scrape_interval": interval, "evaluation_interval": interval},
         "rule_files": ["rules.yml"],
         "scrape_configs": [{"job_name": "site", "static_configs": [{"targets": targets}]}],
+    })
+}
+
+fn routes() -> String {
+    let url = format!("http://{}/alerts", targets::address(0));
+    let config = json!({
+        "route": {"receiver": "team", "group_by": ["alertname"]},
+        "receivers": [{"name": "team", "webhook_configs": [{"url": url}]}],
     });
     config.to_string()
 }
 
-fn rule_file(count: usize) -> String {
-    let rules = (1..=count)
-        .zip(RULES.iter().cycle())
-        .map(|(number, expression)| {
-            let condition = format!("({expression}) > {number}e18");
-            json!({"alert": format!("Site{number}"), "expr": condition, "for": "10m"})
-        });
-    json!({"groups": [{"name": "site", "rules": Vec::from_iter(rules)}]}).to_string()
-}
-
-fn plot(growth: &[(usize, [Usage; 2])], rules: usize) -> String {
+fn plot(growth: &[(usize, [Usage; 2])]) -> String {
     let line = |side: usize, name: &str| {
         let dots = growth.iter().map(|(count, usages)| Dot {
             x: *count as f64,
@@ -197,7 +280,7 @@ fn plot(growth: &[(usize, [Usage; 2])], rules: usize) -> String {
         }
     };
     let plot = Plot {
-        title: &format!("CPU use of a site with {rules} rules"),
+        title: &format!("CPU use of a site with {} rules", rules::COUNT),
         x: Axis {
             name: "targets",
             log: true,

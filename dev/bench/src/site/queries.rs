@@ -3,6 +3,7 @@
 use crate::comparison::median;
 use crate::rig;
 use anyhow::{Context, Result, ensure};
+use peermon_api::history::QUERY_TIMEOUT;
 use peermon_bench::process::cpu_seconds;
 use peermon_outbound::http;
 use serde_json::Value;
@@ -36,6 +37,8 @@ pub(super) const QUERIES: [(&str, &str); 6] = [
     ),
 ];
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
+/// A slow query is repeated less often.
+const REPEAT_SECONDS_MAX: f64 = 5.0;
 /// Queries end this many seconds ago, so that no scrape in their range is still running.
 const LAG: u64 = 10;
 
@@ -115,7 +118,7 @@ impl Client {
 
         let mut times = Vec::new();
         let mut costs = Vec::new();
-        for _ in 0..self.repeats {
+        while times.len() < self.repeats && times.iter().sum::<f64>() < REPEAT_SECONDS_MAX {
             let before = cpu_seconds(pids)?;
             let started = Instant::now();
             self.get(url, &parameters)?;
@@ -132,7 +135,7 @@ impl Client {
     }
 
     fn get(&self, url: &str, parameters: &[(&str, &str)]) -> Result<Vec<u8>> {
-        let request = self.http.get(url).query(parameters);
+        let request = self.http.get(url).query(parameters).timeout(QUERY_TIMEOUT);
         Ok(self
             .runtime
             .block_on(http::fetch(request, RESPONSE_BYTES_MAX))?)
