@@ -1,13 +1,20 @@
 //! The traits that backends implement, and the parts that all stores share.
 
-use crate::candidates::Candidates;
+use crate::candidates::{Candidates, Points};
 use async_trait::async_trait;
 use peermon_api::JournalEvent;
-use peermon_api::archive::{ArchivedBucket, LogPage, ReadArchive, ReadArchivedEvents};
+use peermon_api::archive::{ArchivedBucket, LogPage, ReadArchivedEvents, Reduction};
 use peermon_model::escaping::Collision;
 use peermon_model::{Kind, SeriesKey, Timestamp, Unit, float};
 use serde::Serialize;
 use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// With [`Reduction::Latest`], a store returns the last sample of each period of this length.
+pub(crate) const LATEST_PERIOD: Duration = Duration::from_mins(2);
+
+/// Receives the ID of a series, and the time and value of a sample or an end marker.
+pub type SampleVisitor<'a> = dyn FnMut(i64, Timestamp, f64) + Send + 'a;
 
 /// A destination for samples and events.
 #[async_trait]
@@ -46,16 +53,29 @@ pub enum Access {
 /// A database. Writing data twice has no visible effect.
 #[async_trait]
 pub trait Store: Writer {
+    /// Returns the size of page that it writes best, in bytes of memory.
+    fn write_bytes(&self) -> usize;
+
     /// Lists a page of series in the order of their IDs, which may repeat.
     async fn series(&self, candidates: &Candidates<'_>) -> Result<Vec<StoredSeries>, Error>;
 
-    /// Returns up to `limit` buckets of these series, with their IDs, oldest first. A step has
-    /// separate buckets for its finite, infinite and NaN samples.
+    /// Lists the targets of the series, each once.
+    async fn targets(&self, candidates: &Candidates<'_>) -> Result<Vec<String>, Error>;
+
+    /// Visits at least the samples that `reduction` needs, in any order. One that was written twice can come twice.
+    async fn samples(
+        &self,
+        points: &Points,
+        reduction: Reduction,
+        visit: &mut SampleVisitor<'_>,
+    ) -> Result<(), Error>;
+
+    /// Returns buckets with the IDs of their series, oldest first. Each period of `width` has separate buckets for its
+    /// finite, infinite and NaN samples.
     async fn buckets(
         &self,
-        ids: &[i64],
-        query: &ReadArchive,
-        limit: usize,
+        points: &Points,
+        width: Duration,
     ) -> Result<Vec<(i64, ArchivedBucket)>, Error>;
 
     /// Returns the newest matching events, oldest first.
@@ -126,21 +146,7 @@ pub(crate) fn nullable(value: f64) -> Option<f64> {
     (!float::is_stale(value)).then_some(value)
 }
 
-/// Returns the bucket that marks the end of a series.
-pub(crate) fn end_bucket(time: Timestamp) -> ArchivedBucket {
-    ArchivedBucket {
-        time,
-        last: float::STALE,
-        min: float::STALE,
-        max: float::STALE,
-        sum: float::STALE,
-        count: 0,
-    }
-}
-
-/// Returns the width of a bucket in microseconds.
-pub(crate) fn step_micros(query: &ReadArchive) -> i64 {
-    i64::try_from(query.step.as_micros())
-        .unwrap_or(i64::MAX)
-        .max(1)
+/// Converts a period to microseconds. The result is positive, so that SQL can divide by it.
+pub(crate) fn micros(period: Duration) -> i64 {
+    i64::try_from(period.as_micros()).unwrap_or(i64::MAX).max(1)
 }

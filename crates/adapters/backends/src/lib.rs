@@ -6,6 +6,7 @@ mod backend;
 mod candidates;
 mod clickhouse;
 mod command;
+mod described;
 mod endpoint;
 mod otlp;
 mod postgres;
@@ -13,12 +14,14 @@ pub mod prometheus;
 mod search;
 mod split;
 
-pub use backend::{Access, Error, Rejection, Store, StoredSeries, WriteReport, Writer};
-pub use candidates::{Candidates, Filter};
+pub use backend::{
+    Access, Error, Rejection, SampleVisitor, Store, StoredSeries, WriteReport, Writer,
+};
+pub use candidates::{Candidates, Filter, Points};
 pub use command::Command;
 pub use endpoint::Endpoint;
 pub use otlp::Otlp;
-pub use search::read;
+pub use search::{list_targets, read};
 
 use std::sync::Arc;
 

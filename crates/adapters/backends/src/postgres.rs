@@ -1,22 +1,26 @@
 //! The PostgreSQL store.
 
 use crate::backend::{
-    Access, Error, Store, StoredSeries, WriteReport, Writer, end_bucket, id, json, nullable,
-    step_micros,
+    Access, Error, LATEST_PERIOD, SampleVisitor, Store, StoredSeries, WriteReport, Writer, id,
+    json, micros, nullable,
 };
-use crate::candidates::Candidates;
+use crate::candidates::{Candidates, Points};
+use crate::described::Described;
 use crate::endpoint::Endpoint;
 use async_trait::async_trait;
 use peermon_api::JournalEvent;
-use peermon_api::archive::{ArchivedBucket, LogPage, ReadArchive, ReadArchivedEvents};
-use peermon_model::{SeriesKey, Timestamp};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use peermon_api::archive::{ArchivedBucket, LogPage, ReadArchivedEvents, Reduction};
+use peermon_model::{SeriesKey, Timestamp, float};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use tokio::sync::Mutex;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::{Client, Config, Row};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_util::task::AbortOnDropHandle;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Up to 130,000 samples, which a slow disk inserts within the time limit of a statement.
+const WRITE_BYTES: usize = 2 << 20;
 /// Huge values are divided by this power of two for summing, because an overflow is an error.
 const HUGE_SCALE: f64 = 4_294_967_296.0;
 
@@ -26,6 +30,7 @@ pub(crate) struct Postgres {
     endpoint: Endpoint,
     config: Config,
     access: Access,
+    described: Mutex<Described>,
 }
 
 impl Postgres {
@@ -43,6 +48,7 @@ impl Postgres {
             endpoint,
             config,
             access,
+            described: Mutex::default(),
         })
     }
 
@@ -70,8 +76,50 @@ impl Postgres {
         let lacks_tables: bool = client.query_one(setup, &[]).await?.try_get(0)?;
         if lacks_tables && self.access == Access::ReadWrite {
             client.batch_execute(include_str!("postgres.sql")).await?;
+            *self.described.lock().await = Described::default();
         }
         Ok((client, task))
+    }
+
+    /// Returns some columns of the candidates, sorted by the first.
+    async fn select_series(
+        &self,
+        columns: &str,
+        candidates: &Candidates<'_>,
+    ) -> Result<Vec<Row>, Error> {
+        let (client, _connection) = self.connect().await?;
+        let filters = candidates.filters.iter().map(|filter| {
+            serde_json::json!({
+                "prefix": text(filter.prefix),
+                "is_whole_name": filter.is_whole_name,
+                "required": filter.labels,
+            })
+        });
+        let filters = json(&Vec::from_iter(filters));
+        let targets: Vec<_> = candidates.targets.iter().map(|name| text(name)).collect();
+
+        // The planner cannot see into the filters, but uses the index for a list of names.
+        let names = candidates
+            .filters
+            .iter()
+            .map(|filter| filter.is_whole_name.then(|| text(filter.prefix)));
+        let names = names.collect::<Option<Vec<_>>>().unwrap_or_default();
+
+        let sql = format!(
+            "WITH filters AS MATERIALIZED (
+                 SELECT * FROM jsonb_to_recordset($1::text::jsonb)
+                     AS (prefix text, is_whole_name boolean, required jsonb))
+             SELECT {columns} FROM peermon.series
+             WHERE id > $2 AND (node = ANY($3) OR cardinality($3) = 0)
+                 AND (metric = ANY($4) OR cardinality($4) = 0) AND EXISTS (
+                     SELECT FROM filters WHERE starts_with(metric, prefix)
+                         AND (metric = prefix OR NOT is_whole_name) AND labels @> required)
+             ORDER BY 1 LIMIT {}",
+            candidates.limit
+        );
+        Ok(client
+            .query(&sql, &[&filters, &candidates.after, &targets, &names])
+            .await?)
     }
 }
 
@@ -80,18 +128,24 @@ impl Writer for Postgres {
     async fn write(&self, page: &LogPage) -> Result<WriteReport, Error> {
         let (client, _connection) = self.connect().await?;
 
+        // A server that fails may come back without the rows, so only a successful write puts this back.
+        let mut described = std::mem::take(&mut *self.described.lock().await);
+        let mut new = Vec::new();
         let mut definitions = Vec::new();
         let mut ids = Vec::new();
         let mut times = Vec::new();
         let mut values = Vec::new();
         for series in &page.series {
             let id = id(&series.key);
-            let key = storable(&series.key);
-            definitions.push(serde_json::json!({
-                "id": id, "node": key.target, "metric": key.metric, "labels": key.labels,
-                "unit": series.unit, "kind": series.kind,
-                "exact_key": (key != series.key).then(|| json(&series.key)),
-            }));
+            if !described.contains(id) {
+                new.push(id);
+                let key = storable(&series.key);
+                definitions.push(serde_json::json!({
+                    "id": id, "node": key.target, "metric": key.metric, "labels": key.labels,
+                    "unit": series.unit, "kind": series.kind,
+                    "exact_key": (key != series.key).then(|| json(&series.key)),
+                }));
+            }
             for &(time, value) in &series.points {
                 ids.push(id);
                 times.push(system_time(time));
@@ -122,44 +176,82 @@ impl Writer for Postgres {
                 )
                 .await?;
         }
+        described.extend(new, Instant::now());
+        *self.described.lock().await = described;
         Ok(WriteReport::default())
     }
 }
 
 #[async_trait]
 impl Store for Postgres {
-    async fn series(&self, candidates: &Candidates<'_>) -> Result<Vec<StoredSeries>, Error> {
-        let (client, _connection) = self.connect().await?;
-        let filters = candidates.filters.iter().map(|filter| {
-            serde_json::json!({
-                "prefix": text(filter.prefix),
-                "is_whole_name": filter.is_whole_name,
-                "required": filter.labels,
-            })
-        });
-        let filters = json(&Vec::from_iter(filters));
-        let targets: Vec<_> = candidates.targets.iter().map(|name| text(name)).collect();
+    fn write_bytes(&self) -> usize {
+        WRITE_BYTES
+    }
 
-        let sql = "WITH filters AS MATERIALIZED (
-                       SELECT * FROM jsonb_to_recordset($1::text::jsonb)
-                           AS (prefix text, is_whole_name boolean, required jsonb))
-                   SELECT id, node, metric, labels::text, unit, kind, exact_key FROM peermon.series
-                   WHERE id > $2 AND (node = ANY($3) OR cardinality($3) = 0) AND EXISTS (
-                       SELECT FROM filters WHERE starts_with(metric, prefix)
-                           AND (metric = prefix OR NOT is_whole_name) AND labels @> required)
-                   ORDER BY id LIMIT $4";
-        let limit = candidates.limit as i64;
-        let rows = client
-            .query(sql, &[&filters, &candidates.after, &targets, &limit])
-            .await?;
+    async fn series(&self, candidates: &Candidates<'_>) -> Result<Vec<StoredSeries>, Error> {
+        let columns = "id, node, metric, labels::text, unit, kind, exact_key";
+        let rows = self.select_series(columns, candidates).await?;
         rows.iter().map(stored_series).collect()
+    }
+
+    async fn targets(&self, candidates: &Candidates<'_>) -> Result<Vec<String>, Error> {
+        let rows = self.select_series("DISTINCT node", candidates).await?;
+        rows.iter().map(|row| Ok(row.try_get(0)?)).collect()
+    }
+
+    async fn samples(
+        &self,
+        points: &Points,
+        reduction: Reduction,
+        visit: &mut SampleVisitor<'_>,
+    ) -> Result<(), Error> {
+        let all = "id, micros, value
+                   FROM peermon.points, int8(extract(epoch FROM time) * 1000000) AS micros
+                   WHERE id = ANY($1) AND time >= $2 AND time < $3";
+        let reduced = match reduction {
+            Reduction::None | Reduction::Buckets(_) => all.into(),
+            Reduction::Windows { end, step, length } => {
+                format!(
+                    "{all} AND ({} - micros) % {} < {}",
+                    end.0,
+                    micros(step),
+                    micros(length)
+                )
+            }
+            Reduction::Latest { end, step } => {
+                let age = format!("({} - micros)", end.0);
+                let step = micros(step);
+                let period = format!(
+                    "id, {age} / {step}, {age} % {step} / {}",
+                    micros(LATEST_PERIOD)
+                );
+                format!("DISTINCT ON ({period}) {all} ORDER BY {period}, micros DESC")
+            }
+        };
+        // A row for each sample would take several times the memory.
+        let sql = format!(
+            "SELECT id, array_agg(micros), array_agg(value) FROM (SELECT {reduced} LIMIT {}) AS samples GROUP BY id",
+            points.limit
+        );
+
+        let (client, _connection) = self.connect().await?;
+        let from = system_time(points.times.start);
+        let to = system_time(points.times.end);
+        for row in client.query(&sql, &[&points.ids, &from, &to]).await? {
+            let id = row.try_get(0)?;
+            let times: Vec<i64> = row.try_get(1)?;
+            let values: Vec<Option<f64>> = row.try_get(2)?;
+            for (time, value) in times.into_iter().zip(values) {
+                visit(id, Timestamp(time), value.unwrap_or(float::STALE));
+            }
+        }
+        Ok(())
     }
 
     async fn buckets(
         &self,
-        ids: &[i64],
-        query: &ReadArchive,
-        limit: usize,
+        points: &Points,
+        width: Duration,
     ) -> Result<Vec<(i64, ArchivedBucket)>, Error> {
         let (client, _connection) = self.connect().await?;
         // Arrays compare by their first element, so the largest pair holds the last value.
@@ -167,20 +259,18 @@ impl Store for Postgres {
         let sql = "SELECT id, max(micros), count(value), (max(ARRAY[micros::float8, value]))[2],
                           min(value), max(value),
                           coalesce(sum(value) FILTER (WHERE abs(value) < 1e290), 0),
-                          coalesce(sum(value / $7) FILTER (WHERE abs(value) >= 1e290), 0)
+                          coalesce(sum(value / $6) FILTER (WHERE abs(value) >= 1e290), 0)
                    FROM peermon.points, int8(extract(epoch FROM time) * 1000000) AS micros
-                   WHERE id = ANY($1) AND time >= $2 AND time < $3 AND (value IS NOT NULL OR $6)
+                   WHERE id = ANY($1) AND time >= $2 AND time < $3 AND value IS NOT NULL
                    GROUP BY id, micros / $4, abs(value) < 'Infinity', value = 'NaN'
                    ORDER BY 2 LIMIT $5";
-        let from = system_time(query.from);
-        let to = system_time(query.to);
-        let step = step_micros(query);
-        let limit = limit as i64;
-        let with_markers = query.step.is_zero();
+        let from = system_time(points.times.start);
+        let to = system_time(points.times.end);
+        let limit = points.limit as i64;
         let rows = client
             .query(
                 sql,
-                &[&ids, &from, &to, &step, &limit, &with_markers, &HUGE_SCALE],
+                &[&points.ids, &from, &to, &micros(width), &limit, &HUGE_SCALE],
             )
             .await?;
         rows.iter()
@@ -248,9 +338,6 @@ fn stored_series(row: &Row) -> Result<StoredSeries, Error> {
 fn bucket(row: &Row) -> Result<ArchivedBucket, Error> {
     let time = Timestamp(row.try_get(1)?);
     let count = row.try_get::<_, i64>(2)?.unsigned_abs();
-    if count == 0 {
-        return Ok(end_bucket(time));
-    }
     Ok(ArchivedBucket {
         time,
         last: row.try_get(3)?,

@@ -14,6 +14,8 @@ CREATE TABLE IF NOT EXISTS peermon.series (
     exact_key text
 );
 
+CREATE INDEX IF NOT EXISTS series_by_metric ON peermon.series (metric, node);
+
 CREATE TABLE IF NOT EXISTS peermon.points (
     id bigint NOT NULL,
     time timestamptz NOT NULL,

@@ -1,17 +1,25 @@
 //! Reads the series that match a query from a store.
 
-use crate::backend::{Error, Store, StoredSeries, step_micros};
-use crate::candidates::{Candidates, Filter};
-use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive};
+use crate::backend::{Error, Store, StoredSeries, micros};
+use crate::candidates::{Candidates, Filter, Points};
+use peermon_api::archive::{
+    ArchivedBucket, ArchivedSeries, ListArchivedTargets, ReadArchive, Reduction,
+};
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NODE_JOB};
-use peermon_model::{Labels, Selector, labels_bytes};
-use std::collections::BTreeMap;
+use peermon_model::{Labels, Selector, Timestamp, float, labels_bytes};
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// Series in one response: ten for each node of the largest cluster.
-const SERIES_MAX: usize = 20_000;
-/// Buckets in one response, so that it fits in one frame of a peer connection.
-const BUCKETS_MAX: usize = 300_000;
+/// The size of a response, so that it fits in one message between peers. The caller divides a larger read.
+const RESPONSE_BYTES_MAX: usize = 15 << 20;
+/// What each series counts besides its key, for the memory that decoding it takes.
+const SERIES_BYTES: usize = 256;
+const SAMPLE_BYTES: usize = size_of::<(Timestamp, f64)>();
+/// Targets in one list, which fit in a message too.
+const TARGETS_MAX: usize = 200_000;
+/// The samples from the lookback that a series keeps. They give its last value and its interval.
+const EARLIER_SAMPLES: usize = 3;
 /// Candidates in one statement. ClickHouse limits statements to 256 KiB, and an ID has 19 digits.
 const CANDIDATES_MAX: usize = 10_000;
 /// The time for finding the series, which is less than the request's own limit.
@@ -19,6 +27,11 @@ const SEARCH_TIME_MAX: Duration = Duration::from_secs(15);
 /// The filters of one statement, which the database tries on every series.
 const FILTERS_MAX: usize = 128;
 const FILTERS_BYTES_MAX: usize = 64 << 10;
+/// The names of the targets in one statement. A longer list is checked here.
+const TARGETS_BYTES_MAX: usize = 128 << 10;
+
+/// Series by their IDs.
+type Matched = HashMap<i64, ArchivedSeries>;
 
 /// Returns the matching series that have samples in the query's range, sorted by key.
 ///
@@ -27,29 +40,52 @@ const FILTERS_BYTES_MAX: usize = 64 << 10;
 /// Returns [`Error::Invalid`] if the result would be too large, or the search too slow.
 pub async fn read(store: &dyn Store, query: &ReadArchive) -> Result<Vec<ArchivedSeries>, Error> {
     let deadline = Instant::now() + SEARCH_TIME_MAX;
+    let targets_bytes: usize = query
+        .targets
+        .iter()
+        .map(|name| name.len() + "'', ".len())
+        .sum();
     let mut candidates = Candidates {
         filters: filters(&query.selectors),
-        targets: &query.targets,
+        targets: if targets_bytes <= TARGETS_BYTES_MAX {
+            &query.targets
+        } else {
+            &[]
+        },
+        times: lookback_start(query)..query.to,
         after: -1,
         limit: CANDIDATES_MAX,
     };
     let mut found = Vec::new();
-    let mut room = BUCKETS_MAX;
+    let mut room = Room(RESPONSE_BYTES_MAX);
 
     // Candidates are read in pages, so that only the result counts against the limits.
     loop {
         let page = store.series(&candidates).await?;
         let next = page.get(CANDIDATES_MAX - 1).map(|last| last.id);
 
-        let selectors = query.selectors.clone();
-        let matched = tokio::task::spawn_blocking(move || matching(page, &selectors, deadline))
+        let wanted = query.clone();
+        let mut matched = tokio::task::spawn_blocking(move || matching(page, &wanted, deadline))
             .await
             .map_err(|error| Error::Unavailable(error.to_string()))??;
-        found.extend(with_buckets(store, query, matched, &mut room).await?);
-        if found.len() > SERIES_MAX {
-            return Err(Error::Invalid(format!(
-                "more than {SERIES_MAX} series match; select fewer nodes or metrics"
-            )));
+        if let Reduction::Buckets(width) = query.reduction {
+            add_buckets(store, query, width, &mut matched, &mut room).await?;
+        } else {
+            add_samples(
+                store,
+                query.from..query.to,
+                query.reduction,
+                &mut matched,
+                &mut room,
+            )
+            .await?;
+            add_earlier_samples(store, query, &mut matched, &mut room).await?;
+        }
+        for series in matched.into_values() {
+            if !series.samples.is_empty() || !series.buckets.is_empty() {
+                room.take(SERIES_BYTES + series.key.memory_bytes())?;
+                found.push(series);
+            }
         }
 
         let Some(after) = next else {
@@ -58,6 +94,49 @@ pub async fn read(store: &dyn Store, query: &ReadArchive) -> Result<Vec<Archived
         };
         candidates.after = after;
     }
+}
+
+/// Lists at least the targets that have matching series in the query's range.
+///
+/// # Errors
+///
+/// Returns [`Error::Invalid`] if there are too many.
+pub async fn list_targets(
+    store: &dyn Store,
+    query: &ListArchivedTargets,
+) -> Result<Vec<String>, Error> {
+    let candidates = Candidates {
+        filters: filters(&query.selectors),
+        targets: &[],
+        times: query.from..query.to,
+        after: -1,
+        limit: TARGETS_MAX + 1,
+    };
+    let targets = store.targets(&candidates).await?;
+    if targets.len() > TARGETS_MAX {
+        return Err(Error::Invalid(format!(
+            "more than {TARGETS_MAX} instances match; name the job or the instances"
+        )));
+    }
+    Ok(targets)
+}
+
+/// The bytes that a response can still take.
+struct Room(usize);
+
+impl Room {
+    fn take(&mut self, bytes: usize) -> Result<(), Error> {
+        self.0 = self.0.checked_sub(bytes).ok_or_else(|| {
+            Error::Invalid(
+                "the external store has too many samples for this query; select fewer series or a shorter range".into(),
+            )
+        })?;
+        Ok(())
+    }
+}
+
+fn lookback_start(query: &ReadArchive) -> Timestamp {
+    (query.from - query.lookback).max(Timestamp(0))
 }
 
 /// Returns filters that pass at least the series that `selectors` match.
@@ -99,15 +178,20 @@ fn required_labels(selector: &Selector) -> Labels {
         .collect()
 }
 
-/// Returns the series that match, by ID and without buckets. Patterns can make this slow.
+/// Returns the series that match, without samples. Patterns can make this slow.
 fn matching(
     page: Vec<StoredSeries>,
-    selectors: &[Selector],
+    query: &ReadArchive,
     deadline: Instant,
-) -> Result<BTreeMap<i64, ArchivedSeries>, Error> {
-    let mut matched = BTreeMap::new();
+) -> Result<Matched, Error> {
+    let targets: HashSet<_> = query.targets.iter().collect();
+    let mut matched = Matched::new();
     for stored in page {
-        for selector in selectors {
+        let has_target = targets.is_empty() || targets.contains(&stored.key.target);
+        if !has_target || !query.shard.contains(&stored.key) {
+            continue;
+        }
+        for selector in &query.selectors {
             if Instant::now() >= deadline {
                 return Err(Error::Invalid(
                     "searching the external store took too long; name the metric or the nodes, or \
@@ -120,6 +204,7 @@ fn matching(
                     key: stored.key,
                     unit: stored.unit,
                     kind: stored.kind,
+                    samples: Vec::new(),
                     buckets: Vec::new(),
                 };
                 matched.insert(stored.id, series);
@@ -130,33 +215,104 @@ fn matching(
     Ok(matched)
 }
 
-/// Reads the buckets of `series`, subtracts their number from `room`, and omits empty series.
-async fn with_buckets(
+/// Describes the rows of `series`, unless there can be none. The limit is one more than `fitting`, to detect an excess.
+fn points(series: &Matched, times: Range<Timestamp>, fitting: usize) -> Option<Points> {
+    let metrics = BTreeSet::from_iter(series.values().map(|one| &one.key.metric));
+    (!series.is_empty() && !times.is_empty()).then(|| Points {
+        ids: series.keys().copied().collect(),
+        metrics: metrics.into_iter().cloned().collect(),
+        times,
+        limit: fitting + 1,
+    })
+}
+
+async fn add_samples(
+    store: &dyn Store,
+    times: Range<Timestamp>,
+    reduction: Reduction,
+    series: &mut Matched,
+    room: &mut Room,
+) -> Result<(), Error> {
+    let Some(points) = points(series, times, room.0 / SAMPLE_BYTES) else {
+        return Ok(());
+    };
+    let mut lists = Vec::from_iter(series.iter_mut().map(|(id, one)| (*id, &mut one.samples)));
+    lists.sort_unstable_by_key(|(id, _)| *id);
+    let mut count = 0;
+    let mut current = 0;
+    let mut add = |id, time, value| {
+        count += 1;
+        // Most samples belong to the same series as the one before.
+        if lists[current].0 != id {
+            match lists.binary_search_by_key(&id, |(id, _)| *id) {
+                Ok(index) => current = index,
+                Err(_) => return,
+            }
+        }
+        lists[current].1.push((time, value));
+    };
+    store.samples(&points, reduction, &mut add).await?;
+    room.take(count * SAMPLE_BYTES)?;
+
+    for (_, samples) in lists {
+        samples.sort_by_key(|(time, _)| *time);
+        samples.dedup_by_key(|(time, _)| *time);
+    }
+    Ok(())
+}
+
+/// Reads the lookback for the series that may be rarely measured.
+async fn add_earlier_samples(
     store: &dyn Store,
     query: &ReadArchive,
-    mut series: BTreeMap<i64, ArchivedSeries>,
-    room: &mut usize,
-) -> Result<Vec<ArchivedSeries>, Error> {
-    if series.is_empty() {
-        return Ok(Vec::new());
+    series: &mut Matched,
+    room: &mut Room,
+) -> Result<(), Error> {
+    let mut sparse: Matched = series.extract_if(|_, one| one.samples.len() < 2).collect();
+    let reduction = Reduction::Latest {
+        end: query.from,
+        step: query.lookback,
+    };
+    add_samples(
+        store,
+        lookback_start(query)..query.from,
+        reduction,
+        &mut sparse,
+        room,
+    )
+    .await?;
+
+    for (id, mut one) in sparse {
+        let earlier = one.samples.partition_point(|(time, _)| *time < query.from);
+        let last = one.samples[..earlier].last();
+        let has_ended = last.is_some_and(|(_, value)| float::is_stale(*value));
+        let kept = if has_ended { 0 } else { EARLIER_SAMPLES };
+        one.samples.drain(..earlier.saturating_sub(kept));
+        series.insert(id, one);
     }
+    Ok(())
+}
 
-    let ids: Vec<_> = series.keys().copied().collect();
-    let buckets = store.buckets(&ids, query, *room + 1).await?;
-    *room = room.checked_sub(buckets.len()).ok_or_else(|| {
-        Error::Invalid(format!(
-            "the result exceeds {BUCKETS_MAX} points; use a longer step"
-        ))
-    })?;
+async fn add_buckets(
+    store: &dyn Store,
+    query: &ReadArchive,
+    width: Duration,
+    series: &mut Matched,
+    room: &mut Room,
+) -> Result<(), Error> {
+    let bytes = size_of::<ArchivedBucket>();
+    let Some(points) = points(series, query.from..query.to, room.0 / bytes) else {
+        return Ok(());
+    };
+    let buckets = store.buckets(&points, width).await?;
+    room.take(buckets.len() * bytes)?;
 
-    let step = step_micros(query);
     for (id, bucket) in buckets {
         series
             .entry(id)
-            .and_modify(|one| push(&mut one.buckets, bucket, step));
+            .and_modify(|one| push(&mut one.buckets, bucket, micros(width)));
     }
-    series.retain(|_, one| !one.buckets.is_empty());
-    Ok(series.into_values().collect())
+    Ok(())
 }
 
 /// Keeps one bucket for each step, as the embedded store does: that of its finite samples, or
@@ -197,6 +353,10 @@ mod tests {
             unit: Unit::None,
             kind: Kind::Gauge,
         };
-        assert!(matching(vec![series], &[Selector::all()], Instant::now()).is_err());
+        let query = ReadArchive {
+            selectors: vec![Selector::all()],
+            ..ReadArchive::default()
+        };
+        assert!(matching(vec![series], &query, Instant::now()).is_err());
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::select::SelectedSeries;
 use crate::{Call, JournalEvent, Route, Subscribe};
-use peermon_model::{Kind, Selector, SeriesKey, Timestamp, Unit};
+use peermon_model::{Kind, Selector, SeriesKey, Timestamp, Unit, rendezvous};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::time::Duration;
@@ -29,12 +29,16 @@ pub struct ReadLog {
     /// Another node, whose log is then read from this node's copy. Without a copy, the batch is empty.
     #[serde(default)]
     pub author: Option<peermon_model::NodeId>,
+    /// Whether the reader passes each piece on as it arrives. The batch then need not fit in memory, and can have half
+    /// an hour of each series. That makes catching up much cheaper, because most of the work is per series.
+    #[serde(default)]
+    pub is_streamed: bool,
 }
 
 impl Subscribe for ReadLog {
     /// A batch can be larger than a message, so its series come in pieces. The last item has the rest, and no series.
     type Item = LogPage;
-    const ROUTE: Route = Route::peer("history/log").timeout(READ_TIMEOUT);
+    const ROUTE: Route = Route::peer_binary("history/log").timeout(READ_TIMEOUT);
 }
 
 /// All samples and events that have some numbers of a log, normally a few megabytes at most.
@@ -91,7 +95,7 @@ impl From<SelectedSeries> for RawSeries {
 ///
 /// A node sends this to itself, and it is forwarded if another node has the connection. The
 /// response is `None` if there is no external store.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ReadArchive {
     /// The series to include.
     pub selectors: Vec<Selector>,
@@ -101,8 +105,66 @@ pub struct ReadArchive {
     pub from: Timestamp,
     /// The end, exclusive.
     pub to: Timestamp,
-    /// The width of a bucket. Buckets start at multiples of it; zero gives one per sample.
-    pub step: Duration,
+    /// What the store returns in place of all samples.
+    pub reduction: Reduction,
+    /// A series with fewer than two samples in the range also gets its last ones from this long before it.
+    pub lookback: Duration,
+    /// The part of the matching series that is wanted.
+    pub shard: Shard,
+}
+
+/// How a store reduces the samples of each series.
+///
+/// A query is evaluated at `end`, `end - step`, `end - 2 * step` and so on.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Reduction {
+    /// All samples.
+    #[default]
+    None,
+    /// The last sample before each evaluation, and one for about every two minutes in between. The latter show that the
+    /// series is not one that is rarely measured, whose samples stay valid for longer.
+    Latest {
+        /// The time of the last evaluation.
+        end: Timestamp,
+        /// The time between evaluations.
+        step: Duration,
+    },
+    /// The samples in a window before each evaluation.
+    Windows {
+        /// The time of the last evaluation.
+        end: Timestamp,
+        /// The time between evaluations.
+        step: Duration,
+        /// The length of a window.
+        length: Duration,
+    },
+    /// Buckets of this width, which start at multiples of it.
+    Buckets(Duration),
+}
+
+/// The series whose hash, divided by `count`, leaves `index`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Shard {
+    /// From 0.
+    pub index: u64,
+    /// The number of shards.
+    pub count: u64,
+}
+
+impl Shard {
+    /// All series.
+    pub const ALL: Shard = Shard { index: 0, count: 1 };
+
+    /// Returns whether a series is in this shard. The answer is the same on every node.
+    pub fn contains(self, key: &SeriesKey) -> bool {
+        self.count <= 1 || (rendezvous::hash(&key.to_string()) >> 16) % self.count == self.index
+    }
+}
+
+impl Default for Shard {
+    fn default() -> Shard {
+        Shard::ALL
+    }
 }
 
 impl Call for ReadArchive {
@@ -121,16 +183,17 @@ pub struct ArchivedSeries {
     pub unit: Unit,
     /// Gauge or counter.
     pub kind: Kind,
-    /// The buckets that contain samples, oldest first.
+    /// Times and values, oldest first. [`peermon_model::float::STALE`] marks an end of the series.
+    #[serde(with = "crate::packed")]
+    pub samples: Vec<(Timestamp, f64)>,
+    /// With [`Reduction::Buckets`], the buckets take the place of the samples. None is empty, and the oldest is first.
     #[serde(with = "crate::packed")]
     pub buckets: Vec<ArchivedBucket>,
 }
 
 /// A summary of the samples in one step. Counters are summarised as stored, not as rates.
 ///
-/// With a step of zero, the end of a series is a bucket whose `count` is 0 and whose `last` is
-/// [`peermon_model::float::STALE`]. Longer steps leave such markers out, and include NaN and
-/// infinite samples only if there are no others.
+/// It leaves out end markers, and includes NaN and infinite samples only if there are no others.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ArchivedBucket {
     /// The time of the last sample.
@@ -145,6 +208,24 @@ pub struct ArchivedBucket {
     pub sum: f64,
     /// The number of samples.
     pub count: u64,
+}
+
+/// Like [`ReadArchive`], but lists the targets that have matching series. It reads no samples, so it can list more.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ListArchivedTargets {
+    /// The series.
+    pub selectors: Vec<Selector>,
+    /// The start, inclusive.
+    pub from: Timestamp,
+    /// The end, exclusive.
+    pub to: Timestamp,
+}
+
+impl Call for ListArchivedTargets {
+    type Response = Option<Vec<String>>;
+    const ROUTE: Route = Route::peer("archive/targets")
+        .costly()
+        .timeout(READ_TIMEOUT);
 }
 
 /// Like [`ReadArchive`], for events. Returns the newest `limit` events, oldest first.

@@ -29,6 +29,8 @@ fn read(selection: &Selection, grid: Grid, range: Millis, detail: Detail) -> Rea
         selector: selection.selector.clone(),
         start: selection.timing.apply(grid.start()) - range + 1,
         end: selection.timing.apply(grid.end()),
+        step: grid.step(),
+        window: range,
         detail,
         extremes_within: None,
     }

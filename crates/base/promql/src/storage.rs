@@ -43,6 +43,10 @@ pub struct Read {
     pub start: Millis,
     /// The last time, inclusive.
     pub end: Millis,
+    /// The time between evaluations, the last of which is at `end`. It is `None` if there is only one.
+    pub step: Option<Millis>,
+    /// How far back each evaluation reads.
+    pub window: Millis,
     /// What the query uses.
     pub detail: Detail,
     /// The first and last time of a period that is within every window, if the query uses only the smallest or the

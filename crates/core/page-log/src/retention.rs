@@ -109,6 +109,19 @@ impl<P: AsRef<PageInfo> + Clone> Log<P> {
         self.remove(&ids)
     }
 
+    /// Returns the Unix millisecond from which there is data in every part that [`Log::evict`] may have shortened. Those
+    /// are the parts whose size is near that of the largest.
+    pub fn start_of_large_parts(&self) -> Option<i64> {
+        let largest = self.parts.values().map(|part| part.bytes(..)).max()?;
+        let large = self
+            .parts
+            .values()
+            .filter(|part| part.bytes(..) >= largest / 4);
+        large
+            .filter_map(|part| self.infos(part).map(|(_, info)| info.first).min())
+            .max()
+    }
+
     /// Lists the pages that go with the oldest one of a tier, unless the tier needs them to reach
     /// further back than the finer ones.
     fn oldest(&self, part: &Part, tier: Tier, now: i64) -> Option<Vec<PageId>> {

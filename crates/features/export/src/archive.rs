@@ -2,7 +2,7 @@
 
 use crate::readers::Readers;
 use futures_util::future::BoxFuture;
-use peermon_api::archive::{ArchivedSeries, ReadArchive, ReadArchivedEvents};
+use peermon_api::archive::{ArchivedSeries, ListArchivedTargets, ReadArchive, ReadArchivedEvents};
 use peermon_api::select::check_selectors;
 use peermon_api::{Call, Error, JournalEvent};
 use peermon_backends::Store;
@@ -34,6 +34,7 @@ impl Archive {
             readers: Arc::default(),
         };
         cx.router.peer_call(&archive, Archive::samples);
+        cx.router.peer_call(&archive, Archive::targets);
         cx.router.peer_call(&archive, Archive::events);
         archive
     }
@@ -61,6 +62,26 @@ impl Archive {
             let _slot = self.queries.acquire(&requester(from)).await;
             let series = peermon_backends::read(&*store, &query).await;
             series.map(Some).map_err(api_error)
+        };
+        self.read_anywhere(from, &query, Box::pin(read)).await
+    }
+
+    async fn targets(
+        self,
+        from: NodeId,
+        query: ListArchivedTargets,
+    ) -> Result<Option<Vec<String>>, Error> {
+        check_selectors(&query.selectors)?;
+        let mut memory = self.cx.memory.for_request(&requester(from));
+        memory.grow(query.selectors.iter().map(Selector::memory_bytes).sum())?;
+
+        let read = async {
+            let Some(store) = self.store() else {
+                return Ok(None);
+            };
+            let _slot = self.queries.acquire(&requester(from)).await;
+            let targets = peermon_backends::list_targets(&*store, &query).await;
+            targets.map(Some).map_err(api_error)
         };
         self.read_anywhere(from, &query, Box::pin(read)).await
     }

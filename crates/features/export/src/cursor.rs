@@ -1,8 +1,8 @@
 //! The position of an export in each node's log.
 
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use peermon_api::archive::{LogPage, RawSeries, ReadLog};
-use peermon_api::{Error, Subscribe};
+use peermon_api::{Error, Stream, Subscribe};
 use peermon_model::{NodeId, Principal, Timestamp};
 use peermon_page_log::{Number, Numbers};
 use peermon_runtime::{Context, blocking};
@@ -39,19 +39,28 @@ impl Cursor {
         node: NodeId,
         request: ReadLog,
     ) -> Result<LogPage, Error> {
+        in_time(join(self.pieces(cx, node, request))).await
+    }
+
+    /// Like [`Cursor::read`], but returns the pieces of the batch as they arrive. The last item is an error, or the one
+    /// piece without series.
+    pub(crate) fn pieces(&self, cx: &Context, node: NodeId, request: ReadLog) -> Stream<LogPage> {
         let request = ReadLog {
             done: self.done.ranges().into(),
             since: self.since,
             again: self.pending.clone(),
             ..request
         };
-        let reading = tokio::time::timeout(ReadLog::ROUTE.timeout, read_batch(cx, node, &request));
-        let mut page = reading
-            .await
-            .map_err(|_| Error::Unavailable("timed out".into()))??;
-        // Only progress can be followed by another page at once.
-        page.more &= !self.done.covers(&page.numbers.clone().into());
-        Ok(page)
+        let opener = cx.clone();
+        let opening = async move { opener.peer_subscribe(node, &request).await };
+        let batch = IncomingBatch {
+            cx: cx.clone(),
+            node,
+            done: self.done.clone(),
+            pieces: stream::once(opening).try_flatten().boxed(),
+            is_complete: false,
+        };
+        stream::try_unfold(batch, IncomingBatch::next).boxed()
     }
 
     /// Returns the position after a batch.
@@ -73,15 +82,46 @@ impl Cursor {
     }
 }
 
-async fn read_batch(cx: &Context, node: NodeId, request: &ReadLog) -> Result<LogPage, Error> {
-    let mut pieces = cx.peer_subscribe(node, request).await?;
+struct IncomingBatch {
+    cx: Context,
+    node: NodeId,
+    /// The numbers that were written before this batch.
+    done: Numbers,
+    pieces: Stream<LogPage>,
+    is_complete: bool,
+}
+
+impl IncomingBatch {
+    async fn next(mut self) -> Result<Option<(LogPage, Self)>, Error> {
+        if self.is_complete {
+            return Ok(None);
+        }
+        let piece = in_time(self.pieces.try_next()).await?;
+        let mut piece = piece.ok_or_else(ends_early)?;
+        self.cx.memory.admit(&Principal::Peer(self.node))?;
+        self.is_complete = piece.series.is_empty();
+        // Only progress can be followed by another batch at once.
+        piece.more &= !self.done.covers(&piece.numbers.clone().into());
+        Ok(Some((piece, self)))
+    }
+}
+
+async fn in_time<T>(read: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let result = tokio::time::timeout(ReadLog::ROUTE.timeout, read).await;
+    result.map_err(|_| Error::Unavailable("timed out".into()))?
+}
+
+fn ends_early() -> Error {
+    Error::Unavailable("the batch ends early".into())
+}
+
+async fn join(mut pieces: Stream<LogPage>) -> Result<LogPage, Error> {
     let mut series = Vec::new();
     let mut bytes = 0;
     while let Some(mut piece) = pieces.try_next().await? {
         if piece.series.is_empty() {
             return Ok(LogPage { series, ..piece });
         }
-        cx.memory.admit(&Principal::Peer(node))?;
         bytes += piece
             .series
             .iter()
@@ -94,7 +134,7 @@ async fn read_batch(cx: &Context, node: NodeId, request: &ReadLog) -> Result<Log
         }
         series.append(&mut piece.series);
     }
-    Err(Error::Unavailable("the batch ends early".into()))
+    Err(ends_early())
 }
 
 /// The cursors of one export, with one file per node.

@@ -4,7 +4,8 @@ use crate::config::Export;
 use crate::cursor::{Cursor, Cursors};
 use crate::merged::Sender;
 use futures_util::future::join_all;
-use peermon_api::archive::{LogPage, ReadLog};
+use futures_util::{StreamExt, stream};
+use peermon_api::archive::{LogPage, RawSeries, ReadLog};
 use peermon_backends::{Error, WriteReport};
 use peermon_model::{NodeId, SeriesKey};
 use peermon_runtime::{CLOCK_LEAD_MAX, Context, is_live};
@@ -15,6 +16,8 @@ use tokio::time::Instant;
 
 /// Nodes whose pages are read concurrently and held in memory.
 pub(crate) const PAGES_MAX: usize = 16;
+/// An estimate of the memory of one event.
+const EVENT_BYTES: usize = 2048;
 /// Ends a write to a server that accepted the connection and then stopped responding.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Longer than the timeouts of reading and writing one batch.
@@ -35,6 +38,29 @@ pub(crate) struct Exporter {
     is_busy: watch::Sender<bool>,
     /// The problems that outlast their round: their components, and when they end.
     notices: BTreeMap<String, Instant>,
+}
+
+/// What has been read for the next write to a store.
+#[derive(Default)]
+struct Insert {
+    page: LogPage,
+    bytes: usize,
+    /// The last piece of each batch that this write completes, without its events.
+    completed: Vec<(NodeId, LogPage)>,
+}
+
+impl Insert {
+    /// Moves the series and events of `piece` here.
+    fn append(&mut self, piece: &mut LogPage) {
+        self.bytes += piece
+            .series
+            .iter()
+            .map(RawSeries::memory_bytes)
+            .sum::<usize>();
+        self.bytes += piece.events.len() * EVENT_BYTES;
+        self.page.series.append(&mut piece.series);
+        self.page.events.append(&mut piece.events);
+    }
 }
 
 impl Exporter {
@@ -85,34 +111,84 @@ impl Exporter {
         }
     }
 
-    /// Copies one page from each node. Returns whether any node has another page ready.
+    /// Copies one batch from each node. Returns whether any node has another batch ready.
     async fn round(&mut self) -> Result<bool, Error> {
+        match self.export.store.as_ref().map(|store| store.write_bytes()) {
+            Some(bytes) => self.stream_batches(bytes).await,
+            None => self.write_whole_batches().await,
+        }
+    }
+
+    /// Combines the pieces from all nodes into writes of about `write_bytes`. A store ignores what it gets twice, so a
+    /// batch that was written in part is simply read again.
+    async fn stream_batches(&mut self, write_bytes: usize) -> Result<bool, Error> {
+        let nodes = self.nodes();
+        let mut batches = Vec::new();
+        for (index, (id, _)) in nodes.iter().enumerate() {
+            let cursor = self.cursors.get(*id).await;
+            let pieces = cursor.pieces(&self.cx, *id, self.request());
+            // A new export keeps the start of its backfill, even if it restarts before its first write succeeds.
+            self.save(*id, cursor).await;
+            batches.push(stream::repeat(index).zip(pieces));
+        }
+
+        let mut is_behind = false;
+        let mut insert = Insert::default();
+        let mut pieces = stream::iter(batches).flatten_unordered(PAGES_MAX).boxed();
+        while let Some((index, piece)) = pieces.next().await {
+            self.is_busy.send_replace(true);
+            let (id, name) = &nodes[index];
+            let is_last = piece.as_ref().is_ok_and(|piece| piece.series.is_empty());
+            let Some(mut piece) = self.accept(name, piece) else {
+                continue;
+            };
+            insert.append(&mut piece);
+            if is_last {
+                is_behind |= piece.more;
+                insert.completed.push((*id, piece));
+            }
+            if insert.bytes >= write_bytes {
+                self.insert(std::mem::take(&mut insert)).await?;
+            }
+        }
+        self.insert(insert).await?;
+        Ok(is_behind)
+    }
+
+    async fn insert(&mut self, insert: Insert) -> Result<(), Error> {
+        self.send(&insert.page).await?;
+        for (node, last) in insert.completed {
+            let cursor = self.cursors.get(node).await;
+            self.save(node, cursor.after(&last)).await;
+        }
+        Ok(())
+    }
+
+    /// Writes each batch by itself, so that a receiver that rejects one node's data accepts that of the others.
+    async fn write_whole_batches(&mut self) -> Result<bool, Error> {
         let mut is_behind = false;
         for nodes in self.nodes().chunks(PAGES_MAX) {
             self.is_busy.send_replace(true);
-            let mut pages = Vec::new();
             let results = join_all(nodes.iter().map(|(id, _)| self.read(*id))).await;
             for ((id, name), result) in nodes.iter().zip(results) {
-                match result {
-                    Ok(page) => pages.push((*id, self.without_future(name, page))),
-                    Err(error) => {
-                        self.problem = Some(format!("cannot read the history of {name}: {error}"));
-                    }
+                if let Some(page) = self.accept(name, result) {
+                    is_behind |= page.more;
+                    self.write(*id, page).await?;
                 }
-            }
-            is_behind |= pages.iter().any(|(_, page)| page.more);
-
-            // Stores prefer large writes. For others, one node's bad data must not affect the rest.
-            let size = if self.export.store.is_some() {
-                PAGES_MAX
-            } else {
-                1
-            };
-            for batch in pages.chunks_mut(size) {
-                self.write(batch).await?;
             }
         }
         Ok(is_behind)
+    }
+
+    /// Returns what should be written of a read from `node`, or reports that it failed.
+    fn accept(&mut self, node: &str, read: Result<LogPage, peermon_api::Error>) -> Option<LogPage> {
+        match read {
+            Ok(page) => Some(self.without_future(node, page)),
+            Err(error) => {
+                self.problem = Some(format!("cannot read the history of {node}: {error}"));
+                None
+            }
+        }
     }
 
     fn nodes(&mut self) -> Vec<(NodeId, String)> {
@@ -131,11 +207,15 @@ impl Exporter {
 
     async fn read(&self, id: NodeId) -> Result<LogPage, peermon_api::Error> {
         let cursor = self.cursors.get(id).await;
-        let request = ReadLog {
+        cursor.read(&self.cx, id, self.request()).await
+    }
+
+    fn request(&self) -> ReadLog {
+        ReadLog {
             selectors: self.export.options.metrics.clone(),
+            is_streamed: self.export.store.is_some(),
             ..ReadLog::default()
-        };
-        cursor.read(&self.cx, id, request).await
+        }
     }
 
     /// Leaves out what is far in the future. It would stay in the destination, beyond its retention.
@@ -166,28 +246,19 @@ impl Exporter {
         page
     }
 
-    /// Writes the pages together, and advances their cursors unless the write must be retried.
-    async fn write(&mut self, pages: &mut [(NodeId, LogPage)]) -> Result<(), Error> {
-        let mut merged = LogPage::default();
-        for (node, page) in &mut *pages {
-            merged.series.append(&mut page.series);
-            merged.events.append(&mut page.events);
-            let mut cursor = self.cursors.get(*node).await;
-            if !page.numbers.is_empty() {
-                cursor.pending = Some(page.numbers.clone());
-            }
-            self.save(*node, cursor).await;
+    /// Writes a whole batch, and advances the node's cursor unless the write must be retried.
+    async fn write(&mut self, node: NodeId, mut page: LogPage) -> Result<(), Error> {
+        let mut cursor = self.cursors.get(node).await;
+        if !page.numbers.is_empty() {
+            cursor.pending = Some(page.numbers.clone());
         }
+        self.save(node, cursor.clone()).await;
 
         if self.export.options.remote_write.is_some() {
-            self.relabel(&mut merged);
+            self.relabel(&mut page);
         }
-        self.send(&merged).await?;
-
-        for (node, page) in pages {
-            let cursor = self.cursors.get(*node).await;
-            self.save(*node, cursor.after(page)).await;
-        }
+        self.send(&page).await?;
+        self.save(node, cursor.after(&page)).await;
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! PromQL on in-memory clusters, compared with an evaluation in one place.
 
 use futures_util::{StreamExt, TryStreamExt, future, stream};
-use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive};
+use peermon_api::archive::{ArchivedSeries, ListArchivedTargets, ReadArchive};
 use peermon_api::history::HistorySource;
 use peermon_api::query::{
     Evaluate, Evaluation, Explain, LabelListing, ListLabels, ReadWindow, ResultSeries,
@@ -824,19 +824,12 @@ async fn external_store_supplies_what_the_nodes_lack() -> TestResult {
         _: NodeId,
         _: ReadArchive,
     ) -> Result<Option<Vec<ArchivedSeries>>, Error> {
-        let bucket = |second| ArchivedBucket {
-            time: time(second),
-            last: 1.0,
-            min: 1.0,
-            max: 1.0,
-            sum: 1.0,
-            count: 1,
-        };
         let series = ["n1", "forgotten"].map(|name| ArchivedSeries {
             key: SeriesKey::new(name, "g"),
             unit: Unit::Count,
             kind: Kind::Gauge,
-            buckets: vec![bucket(start), bucket(start + 10)],
+            samples: vec![(time(start), 1.0), (time(start + 10), 1.0)],
+            buckets: Vec::new(),
         });
         Ok(Some(series.into()))
     }
@@ -846,6 +839,10 @@ async fn external_store_supplies_what_the_nodes_lack() -> TestResult {
     for index in 0..2 {
         let cx = fixture.cluster.node(index);
         cx.router.peer_call(&start, archive);
+        cx.router
+            .peer_call(&(), |(), _, _: ListArchivedTargets| async {
+                Ok(Some(vec!["n1".into(), "forgotten".into()]))
+            });
         cx.host
             .advertise(peermon_model::Extension::ARCHIVE, Some(Vec::new()));
     }

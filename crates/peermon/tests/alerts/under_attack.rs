@@ -354,7 +354,7 @@ impl Attacker {
             r#""*","#.repeat(2_000_000)
         );
         let mut session = self.member.connect(self.gossip).await?;
-        session.request("history/log", body.as_bytes()).await?;
+        session.request("archive/targets", body.as_bytes()).await?;
         hold(session).await
     }
 

@@ -12,7 +12,7 @@ use peermon_api::query::{ChartValues, Evaluate};
 use peermon_backends::{Access, Endpoint};
 use peermon_history::api::SqlQuery;
 use peermon_model::escaping::{is_legacy_label_name, is_legacy_metric_name};
-use peermon_model::{Float, Labels, Selector, SeriesKey, Timestamp, float};
+use peermon_model::{Float, Labels, Selector, SeriesKey, float};
 use peermon_outbound::http;
 use peermon_runtime::now;
 use peermon_testbed::{Daemon, eventually, require_program};
@@ -24,7 +24,6 @@ use prost::Message;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
-use std::time::Duration;
 
 /// Every generated series has this label, so that its name can be anything.
 const SELECTOR: &str = r#"{generated="yes"}"#;
@@ -307,15 +306,13 @@ fn from_store(url: &str) -> Result<Found> {
     let store = peermon_backends::store(Endpoint::new(url.parse()?, None), Access::ReadWrite)?;
     let request = ReadArchive {
         selectors: vec![SELECTOR.parse()?],
-        targets: Vec::new(),
-        from: Timestamp(0),
         to: now(),
-        step: Duration::ZERO,
+        ..ReadArchive::default()
     };
     let series = block_on(async { Ok(peermon_backends::read(&*store, &request).await?) })?;
     let last_values = series
         .iter()
-        .filter_map(|s| Some((s.key.all_labels(), text(s.buckets.last()?.last))));
+        .filter_map(|s| Some((s.key.all_labels(), text(s.samples.last()?.1))));
     Ok(last_values.collect())
 }
 

@@ -1,13 +1,19 @@
 //! One test suite for every store.
 
-use super::fixture::{await_copy, block_on, command, daemon, get, history, isolated, outage};
-use anyhow::{Result, ensure};
-use peermon_api::JournalEvent;
-use peermon_api::archive::{ArchivedBucket, LogPage, RawSeries, ReadArchive, ReadArchivedEvents};
+use super::fixture::{METRIC, await_copy, block_on, command, daemon, history, isolated, outage};
+use anyhow::{Result, anyhow, ensure};
+use peermon_api::archive::{
+    ArchivedBucket, LogPage, RawSeries, ReadArchive, ReadArchivedEvents, Reduction,
+};
 use peermon_api::history::HistorySource;
+use peermon_api::query::Evaluate;
+use peermon_api::{ConnectionExt, JournalEvent};
 use peermon_backends::{Access, Endpoint, Store, read};
 use peermon_model::{Kind, MatchOperator, Selector, SeriesKey, Timestamp, Unit, float};
-use peermon_testbed::{Process, TestDir, clickhouse, eventually, require_program};
+use peermon_outbound::http;
+use peermon_testbed::{
+    Daemon, Process, TestDir, clickhouse, eventually, python_environment, require_program,
+};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -82,14 +88,73 @@ fn two_clickhouse_shards_pass_the_store_suite() -> Result<()> {
         check_store(directory, clickhouse::URL, &mut second)?;
 
         for port in [8123, 8124] {
-            let count = get(
-                port,
-                "/",
-                &[("query", "SELECT count() FROM metrics.points_local")],
-            )?;
+            let count = execute(port, "SELECT count() FROM metrics.points_local")?;
             ensure!(count.trim() != "0", "the shard on port {port} is empty");
         }
-        check_reader("clickhouse://reader@127.0.0.1/metrics")
+        check_reader("clickhouse://reader@127.0.0.1/metrics")?;
+        check_retention(clickhouse::URL, &[8123, 8124], "DROP PARTITION")
+    })
+}
+
+#[test]
+#[ignore = "system: needs the database and network namespaces"]
+fn current_clickhouse_passes_the_store_suite() -> Result<()> {
+    let Some(bin) = python_environment(&["--no-deps", "chdb-core"]) else {
+        return Ok(());
+    };
+    isolated(move |directory| {
+        let url = "clickhouse://127.0.0.1/metrics";
+        let mut engine = command(&bin.join("python"), directory.path(), "-c");
+        engine.arg(include_str!("clickhouse_engine.py"));
+        let mut server = Process::serve(engine, 8123)?;
+        check_store(directory, url, &mut server)?;
+
+        ensure!(execute(8123, "SHOW CREATE metrics.points")?.contains("ZSTD"));
+        check_retention(url, &[8123], "MODIFY TTL")
+    })
+}
+
+/// Runs those statements of the guide that contain `keyword`. They must delete the samples of 2017, and keep today's.
+fn check_retention(url: &str, ports: &[u16], keyword: &str) -> Result<()> {
+    let guide = include_str!("../../../../docs/guides/export.md");
+    for line in guide
+        .lines()
+        .filter(|line| line.starts_with("ALTER") && line.contains(keyword))
+    {
+        for port in ports {
+            execute(*port, &line.replace("2026-01-05", "2017-07-10"))?;
+        }
+    }
+
+    eventually("the deletion", || {
+        for rows in [
+            "series WHERE week < '2018-01-01'",
+            "points WHERE time < 1600000000000000",
+            "events WHERE time < 1600000000000000",
+        ] {
+            let count = execute(ports[0], &format!("SELECT count() FROM metrics.{rows}"))?;
+            ensure!(count.trim() == "0", "{rows}: {count}");
+        }
+        Ok(())
+    })?;
+    let recent = ReadArchive {
+        to: peermon_runtime::now(),
+        ..query(Selector::named(METRIC))
+    };
+    let store = open_store(url, Access::ReadOnly)?;
+    ensure!(!block_on(async { Ok(read(&*store, &recent).await?) })?.is_empty());
+    Ok(())
+}
+
+fn execute(port: u16, sql: &str) -> Result<String> {
+    block_on(async {
+        let request = http::client()
+            .post(format!("http://127.0.0.1:{port}"))
+            .body(sql.to_string());
+        let body = http::fetch(request, usize::MAX).await;
+        Ok(String::from_utf8(
+            body.map_err(|error| anyhow!("{sql}: {error:?}"))?,
+        )?)
     })
 }
 
@@ -130,6 +195,7 @@ fn check_store(directory: &TestDir, url: &str, server: &mut Process) -> Result<(
     block_on(check_round_trip(&*open()?))?;
     block_on(check_special_values(&*open()?))?;
     block_on(check_selectors(&*open()?))?;
+    block_on(check_reductions(&*open()?))?;
 
     // `member` has no credentials. The repository node writes and reads for it.
     let config = format!("[[export]]\nstore = '{url}'\nnodes = 'all'\ninterval = '1s'");
@@ -137,6 +203,7 @@ fn check_store(directory: &TestDir, url: &str, server: &mut Process) -> Result<(
     let member = daemon(directory, 1, "")?;
     let archived = || history(&member, HistorySource::Archive);
     await_copy(&member, Timestamp(0), archived)?;
+    check_queries(&member)?;
     await_copy(&member, outage(server, &mut repository)?, archived)
 }
 
@@ -147,12 +214,8 @@ async fn check_round_trip(store: &dyn Store) -> Result<()> {
 
     let mut query = query("app.*{shard=a}".parse()?);
     let found = read(store, &query).await?;
-    let points: Vec<_> = found
-        .iter()
-        .flat_map(|s| &s.buckets)
-        .map(|b| (b.time, b.last))
-        .collect();
-    assert_eq!(points, page.series[0].points);
+    assert_eq!(found.len(), 1);
+    assert_eq!(found[0].samples, page.series[0].points);
     assert_eq!(
         (&found[0].key, found[0].unit, found[0].kind),
         (&page.series[0].key, Unit::Bytes, Kind::Counter)
@@ -160,7 +223,7 @@ async fn check_round_trip(store: &dyn Store) -> Result<()> {
 
     query.from = at(1);
     query.to = at(61);
-    query.step = Duration::from_mins(1);
+    query.reduction = Reduction::Buckets(Duration::from_mins(1));
     let expected = ArchivedBucket {
         time: at(3),
         last: 2.0,
@@ -202,16 +265,10 @@ async fn check_special_values(store: &dyn Store) -> Result<()> {
     write(store, vec![SeriesKey::new("old", "special")], &points).await?;
 
     let mut query = query(Selector::named("special"));
-    let buckets = read(store, &query).await?.remove(0).buckets;
-    let expected = points
-        .iter()
-        .map(|&(t, v)| (t, v.to_bits(), u64::from(!float::is_stale(v))));
-    assert_eq!(
-        Vec::from_iter(buckets.iter().map(|b| (b.time, b.last.to_bits(), b.count))),
-        Vec::from_iter(expected)
-    );
+    let samples = read(store, &query).await?.remove(0).samples;
+    assert_eq!(bits(&samples), bits(&points));
 
-    query.step = Duration::from_secs(1);
+    query.reduction = Reduction::Buckets(Duration::from_secs(1));
     let buckets = read(store, &query).await?.remove(0).buckets;
     let summary = |b: &ArchivedBucket| format!("{} {:?}", b.count, [b.last, b.min, b.max, b.sum]);
     assert_eq!(
@@ -229,11 +286,18 @@ async fn check_special_values(store: &dyn Store) -> Result<()> {
 async fn check_selectors(store: &dyn Store) -> Result<()> {
     let key = |name: &str| SeriesKey::new("old", name).with_label(name, name);
     let names = [AWKWARD, "x%", "x\\", "x_", "x\0", "x ", "x\n"];
-    // There are more of these than a query may return.
-    let many = (0..20_001).map(|n| SeriesKey::new("old", "many").with_label("n", &n.to_string()));
+    // These take several pages, and do not fit in one response.
+    let padding = "x".repeat(600);
+    let many = (0..20_001).map(|n| {
+        SeriesKey::new("old", "many")
+            .with_label("n", &n.to_string())
+            .with_label("padding", &padding)
+    });
     let keys = names.map(key).into_iter().chain(many).collect();
     write(store, keys, &[(at(0), 1.0)]).await?;
 
+    let all = read(store, &query(Selector::named("many"))).await;
+    assert!(matches!(all, Err(peermon_backends::Error::Invalid(_))));
     for name in names {
         let matchers = ["__name__", name].map(|label| (label, MatchOperator::Equal, name));
         let found = read(store, &query(Selector::from_matchers(matchers)?)).await?;
@@ -252,6 +316,84 @@ async fn check_selectors(store: &dyn Store) -> Result<()> {
         assert_eq!(found.len(), expected, "{selector}");
     }
     Ok(())
+}
+
+async fn check_reductions(store: &dyn Store) -> Result<()> {
+    let point = |second: i64| {
+        (
+            at(second),
+            if second == 590 {
+                float::STALE
+            } else {
+                second as f64
+            },
+        )
+    };
+    let points = Vec::from_iter((0..600).step_by(10).map(point));
+    write(store, vec![SeriesKey::new("old", "clock")], &points).await?;
+    write(
+        store,
+        vec![SeriesKey::new("old", "hourly")],
+        &[0, 3600].map(point),
+    )
+    .await?;
+
+    let end = at(600);
+    let step = Duration::from_mins(5);
+    let length = Duration::from_secs(20);
+    for (reduction, seconds) in [
+        (
+            Reduction::Latest { end, step },
+            vec![0, 60, 180, 300, 360, 480, 590],
+        ),
+        (
+            Reduction::Windows { end, step, length },
+            vec![0, 290, 300, 590],
+        ),
+    ] {
+        let query = ReadArchive {
+            to: end,
+            reduction,
+            ..query(Selector::named("clock"))
+        };
+        let expected = Vec::from_iter(seconds.into_iter().map(point));
+        assert_eq!(
+            bits(&read(store, &query).await?[0].samples),
+            bits(&expected),
+            "{reduction:?}"
+        );
+    }
+    Ok(())
+}
+
+/// Evaluates queries about a target of which only the store knows.
+fn check_queries(daemon: &Daemon) -> Result<()> {
+    for (query, second, expected) in [
+        ("count(many)", 10, 20_001.0),
+        ("sum_over_time(clock[15m:5m])", 600, 300.0),
+        (
+            "sum_over_time(sum_over_time(clock[20s])[15m:5m])",
+            600,
+            590.0,
+        ),
+        ("hourly", 5000, 3600.0),
+    ] {
+        let response = daemon.client().call(&Evaluate {
+            query: query.into(),
+            to: Some(at(second)),
+            ..Evaluate::default()
+        })?;
+        let values = response.series.iter().map(|series| series.points[0].1);
+        assert_eq!(Vec::from_iter(values), [expected], "{query}: {response:?}");
+    }
+    Ok(())
+}
+
+fn bits(points: &[(Timestamp, f64)]) -> Vec<(Timestamp, u64)> {
+    points
+        .iter()
+        .map(|(time, value)| (*time, value.to_bits()))
+        .collect()
 }
 
 async fn write(store: &dyn Store, keys: Vec<SeriesKey>, points: &[(Timestamp, f64)]) -> Result<()> {
@@ -273,10 +415,9 @@ async fn write(store: &dyn Store, keys: Vec<SeriesKey>, points: &[(Timestamp, f6
 fn query(selector: Selector) -> ReadArchive {
     ReadArchive {
         selectors: vec![selector],
-        targets: Vec::new(),
         from: at(0),
         to: at(100),
-        step: Duration::ZERO,
+        ..ReadArchive::default()
     }
 }
 

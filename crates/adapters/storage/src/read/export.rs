@@ -11,7 +11,8 @@ use peermon_timeseries::Bucket;
 use std::ops::Range;
 use std::time::Instant;
 
-/// A batch with more samples, series or bytes of events, is shortened if it has several numbers.
+/// A batch with more samples, series or bytes of events, is shortened if it has several numbers. For a streamed
+/// batch, only the events count.
 const POINTS_MAX: usize = 150_000;
 const SERIES_MAX: usize = 50_000;
 const EVENT_BYTES_MAX: usize = 2 << 20;
@@ -24,6 +25,7 @@ pub struct ExportCursor {
     since: Timestamp,
     /// Whether the batch must have exactly its numbers, because it repeats an earlier one.
     is_fixed: bool,
+    is_streamed: bool,
     samples: Snapshot,
     events: Vec<Choice<Page>>,
     scan: Option<Scan>,
@@ -48,6 +50,7 @@ impl ExportCursor {
             omits_built_in: request.omits_built_in,
             since: request.since.unwrap_or(Timestamp(i64::MIN)),
             is_fixed: request.again.is_some(),
+            is_streamed: request.is_streamed,
             samples,
             events,
             scan: None,
@@ -66,7 +69,16 @@ impl ExportCursor {
         self.is_done
     }
 
-    /// Returns the batch, with the samples of each series and the events in order of time.
+    /// Removes the series that have been read, unless the batch may still be shortened.
+    pub fn take_series(&mut self) -> Vec<RawSeries> {
+        if self.is_streamed || self.is_done {
+            std::mem::take(&mut self.batch.series)
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Returns the rest of the batch, with the samples of each series and the events in order of time.
     pub fn finish(mut self) -> LogPage {
         self.batch.events.sort_by_key(|event| event.time);
         self.batch
@@ -155,7 +167,8 @@ impl ExportCursor {
                 kind: series.kind,
                 points,
             }));
-        Ok(self.points <= POINTS_MAX && self.batch.series.len() <= SERIES_MAX)
+        let is_small = self.points <= POINTS_MAX && self.batch.series.len() <= SERIES_MAX;
+        Ok(is_small || self.is_streamed)
     }
 }
 

@@ -440,6 +440,18 @@ impl Store {
         self.maintenance.budget().saturating_sub(self.logs.bytes())
     }
 
+    /// Returns the Unix millisecond before which the size limit may have deleted all resolutions of some of this node's
+    /// series. It is `None` while the store has room.
+    pub fn evicted_until(&self) -> Option<i64> {
+        // Whole pages are deleted, so even a full store has some room.
+        let is_full = self.free_bytes() < self.used_bytes() / 2;
+        self.logs
+            .own()
+            .pages
+            .start_of_large_parts()
+            .filter(|_| is_full)
+    }
+
     /// Starts the page that will have all that a server recorded in some Unix seconds.
     ///
     /// # Errors

@@ -25,6 +25,8 @@ pub(super) const UNHURRIED: Duration = Duration::from_secs(1);
 const LIST_TOLERANCE: i64 = 15;
 /// The samples that a batch of an export should have.
 const EXPORT_POINTS: f64 = 50_000.0;
+/// The numbers that a streamed batch has at least. A log takes about one each second.
+const STREAMED_NUMBERS: Number = 1800;
 
 /// A view of all that a store can read: its pages, and the data that is not in a page yet.
 pub(super) struct Reader<'s> {
@@ -195,10 +197,15 @@ impl<'s> Reader<'s> {
         );
         let pending = Numbers::from_iter(sizes.iter().map(|(numbers, _)| *numbers)).without(&done);
 
+        let count_min = if request.is_streamed {
+            STREAMED_NUMBERS
+        } else {
+            1
+        };
         let numbers = request
             .again
             .clone()
-            .unwrap_or_else(|| next_batch(&pending, &sizes));
+            .unwrap_or_else(|| next_batch(&pending, &sizes, count_min));
         let more = !pending.without(&numbers.clone().into()).is_empty();
         ExportCursor::new(request, numbers, more, samples, events)
     }
@@ -262,7 +269,7 @@ fn records(
 
 /// Returns the first of the `pending` numbers, as many as should fit in a batch. `sizes` has the
 /// numbers and rows of each page.
-fn next_batch(pending: &Numbers, sizes: &[(&Numbers, u64)]) -> Range<Number> {
+fn next_batch(pending: &Numbers, sizes: &[(&Numbers, u64)], count_min: Number) -> Range<Number> {
     let Some(first) = pending.ranges().first() else {
         return 0..0;
     };
@@ -272,6 +279,6 @@ fn next_batch(pending: &Numbers, sizes: &[(&Numbers, u64)]) -> Range<Number> {
     let density: f64 = at_start
         .map(|(numbers, rows)| *rows as f64 / numbers.count() as f64)
         .sum();
-    let count = ((EXPORT_POINTS / density) as Number).max(1);
+    let count = ((EXPORT_POINTS / density) as Number).max(count_min);
     first.start..first.end.min(first.start.saturating_add(count))
 }

@@ -90,11 +90,7 @@ fn import_ages_like_recorded_history_but_stays_apart_from_it() -> Result<(), Err
 
     let request = ReadLog {
         selectors: vec![Selector::all()],
-        done: Vec::new(),
-        since: None,
-        again: None,
-        omits_built_in: false,
-        author: None,
+        ..ReadLog::default()
     };
     let mut export = store.start_export(request, NOW.into());
     while !export.is_done() {

@@ -1,19 +1,18 @@
 //! Reads the external store.
 
 use super::scope::unanswered;
-use super::window::SECONDS_MAX;
+use super::series::checked;
 use crate::recording::renames::Renames;
-use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive};
+use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive, Reduction, Shard};
 use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_api::{Call, Error};
 use peermon_model::names::INSTANCE;
 use peermon_model::{Extension, Kind, Selector, Series, SeriesId, SeriesKey, Timestamp};
 use peermon_runtime::Context;
-use peermon_storage::{RangeQuery, SeriesData};
+use peermon_storage::TieredSeries;
 use peermon_timeseries::Bucket;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The name of the external store in lists of nodes.
 pub(super) const NAME: &str = "archive";
@@ -55,39 +54,29 @@ pub(super) async fn call<T>(
     }
 }
 
-/// Answers `query` like an embedded store.
+/// Reads series, under the present names of their nodes. The result can have some that were not asked for.
 pub(super) async fn samples(
     cx: &Context,
     source: HistorySource,
-    query: &RangeQuery,
+    request: &ReadArchive,
     failures: &mut Vec<UnansweredNode>,
-) -> Result<Vec<SeriesData>, Error> {
-    // The previous step is the base of a counter's first rate.
-    let lookback = if query.step.as_secs() < SECONDS_MAX as u64 {
-        query.step
-    } else {
-        Duration::ZERO
-    };
-    let request = ReadArchive {
-        selectors: query.filter.selectors.clone(),
-        targets: query.filter.targets.clone().unwrap_or_default(),
-        from: (query.range.start - lookback).max(Timestamp(0)),
-        to: query.range.end,
-        step: query.step,
-    };
-    let mut found = call(cx, source, &request, failures).await?;
-
+) -> Result<Vec<TieredSeries>, Error> {
+    let mut found = call(cx, source, request, failures).await?;
     let renames = Renames::new(&cx.host.table());
-    if !renames.is_empty() {
-        if let Some(earlier) = under_former_names(&request, &renames) {
-            found.retain(|series| !earlier.targets.contains(&series.key.target));
-            found.extend(call(cx, source, &earlier, failures).await?);
-        }
-        found = with_present_names(found, &renames);
-        found.retain(|series| query.filter.matches(&series.key));
+    if let Some(earlier) = under_former_names(request, &renames) {
+        found.retain(|series| !earlier.targets.contains(&series.key.target));
+        found.extend(call(cx, source, &earlier, failures).await?);
     }
-    let converted = found.into_iter().map(|series| convert(series, query));
-    Ok(converted.filter(|data| !data.buckets.is_empty()).collect())
+
+    let converted = found
+        .into_iter()
+        .map(|series| convert(series, request.reduction));
+    if renames.is_empty() {
+        return Ok(converted.collect());
+    }
+    Ok(converted
+        .flat_map(|data| with_present_names(&data, &renames))
+        .collect())
 }
 
 /// Returns the request for what the selected nodes exported before they were renamed, if any was.
@@ -102,59 +91,56 @@ fn under_former_names(request: &ReadArchive, renames: &Renames) -> Option<ReadAr
     (!targets.is_empty()).then_some(ReadArchive {
         selectors,
         targets,
+        // The shard of a series depends on its present name.
+        shard: Shard::ALL,
         ..*request
     })
 }
 
-/// Moves each bucket to the series of the node that had its name at the time.
-fn with_present_names(found: Vec<ArchivedSeries>, renames: &Renames) -> Vec<ArchivedSeries> {
-    let mut by_key = BTreeMap::new();
-    for series in found {
-        let name = |bucket: &ArchivedBucket| renames.present_name(&series.key.target, bucket.time);
-        for run in series.buckets.chunk_by(|a, b| name(a) == name(b)) {
+/// Moves each sample to the series of the node that had its name at the time.
+fn with_present_names(data: &TieredSeries, renames: &Renames) -> Vec<TieredSeries> {
+    let key = &data.series.key;
+    let mut by_name = BTreeMap::new();
+    for (width, bucket) in data.buckets() {
+        let name = renames.present_name(&key.target, Timestamp::from_millis(bucket.time));
+        let renamed = by_name.entry(name).or_insert_with(|| {
             let key = SeriesKey {
-                target: name(&run[0]).into(),
-                ..series.key.clone()
+                target: name.into(),
+                ..key.clone()
             };
-            let renamed = by_key.entry(key.clone()).or_insert(ArchivedSeries {
+            TieredSeries::new(Arc::new(Series {
                 key,
-                unit: series.unit,
-                kind: series.kind,
-                buckets: Vec::new(),
-            });
-            renamed.buckets.extend_from_slice(run);
-            renamed.buckets.sort_by_key(|bucket| bucket.time);
-        }
+                ..Series::clone(&data.series)
+            }))
+        });
+        renamed.push(width, bucket);
     }
-    by_key.into_values().collect()
+    by_name.into_values().collect()
 }
 
-fn convert(archived: ArchivedSeries, query: &RangeQuery) -> SeriesData {
-    let ArchivedSeries {
-        key,
-        unit,
-        kind,
-        buckets,
-    } = archived;
-    let mut resampler = query.resampler(kind);
-    let step = query.step_millis().max(1);
-    let count_max = buckets.iter().map(|bucket| bucket.count).max();
-    let interval = step as f64 / count_max.unwrap_or(1).max(1) as f64;
-    for archived in buckets {
-        resampler.push(bucket(&archived, kind, step, interval));
-    }
-    let series = Arc::new(Series {
+fn convert(archived: ArchivedSeries, reduction: Reduction) -> TieredSeries {
+    let mut data = TieredSeries::new(Arc::new(Series {
         id: SeriesId(0),
-        key,
-        unit,
-        kind,
+        key: archived.key,
+        unit: archived.unit,
+        kind: archived.kind,
         has_own_time: false,
         producer: None,
-    });
-    SeriesData {
-        series,
-        buckets: resampler.finish(),
+    }));
+    let samples = archived.samples.into_iter();
+    data.samples = samples
+        .map(|(time, value)| (time.as_millis(), value))
+        .collect();
+
+    if let Reduction::Buckets(width) = reduction {
+        let width = width.as_millis() as i64;
+        let count_max = archived.buckets.iter().map(|bucket| bucket.count).max();
+        let interval = width as f64 / count_max.unwrap_or(1).max(1) as f64;
+        for summary in &archived.buckets {
+            data.push(width, bucket(summary, archived.kind, width, interval));
+        }
     }
+    checked(data)
 }
 
 /// Converts the summary of a step. External stores do not return its first sample, so that is
@@ -169,7 +155,6 @@ fn bucket(archived: &ArchivedBucket, kind: Kind, step: i64, interval: f64) -> Bu
         ..
     } = *archived;
     let time = archived.time.as_millis();
-    // An end marker has a count of 0.
     if count <= 1 {
         return Bucket::sample(time, last);
     }

@@ -2,27 +2,28 @@
 
 use super::archive;
 use super::budget::api_error;
-use super::need::{Latest, Need};
+use super::need::{Latest, Need, duration, reduction_to_buckets};
 use super::outcome::{Origin, Report};
-use super::portions::{self, Shard};
+use super::portions::{self, Fetched, Portion};
 use super::probes::Probes;
 use super::read::{ReadTiers, Recording};
 use super::runs::{Recorder, Recordings, Runs, is_polls, polls_selectors};
 use super::scope::unanswered;
-use super::series::{MINUTE, checked, merge, transfer_width, with_width};
+use super::series::{MINUTE, checked, merge, transfer_width};
 use super::task::{Holder, Holders, Task};
 use crate::replication::ring;
 use crate::store::worker::READ_TIMEOUT;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use peermon_api::Error;
-use peermon_api::history::HistorySource;
+use peermon_api::archive::{ReadArchive, Reduction};
+use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_api::select::SELECTORS_MAX;
 use peermon_model::names::{JOB, SOURCE_LABEL, SOURCE_UP, VIA_LABEL};
 use peermon_model::{LabelSet, Principal, SeriesKey, Snapshot, Timestamp};
 use peermon_promql::Millis;
 use peermon_runtime::Reservation;
-use peermon_storage::{RangeQuery, SeriesData, SeriesFilter, TierQuery, TieredSeries};
+use peermon_storage::{TierQuery, TieredSeries};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
@@ -31,7 +32,7 @@ use tokio::time::{Instant, timeout_at};
 
 /// Stores that are read at the same time.
 const CONCURRENT_READS_MAX: usize = 16;
-/// The summaries of each series that stand in for samples that the external store refuses.
+/// The summaries of each series that stand in for too many samples in the external store.
 const ARCHIVE_SUMMARIES: Millis = 1000;
 /// The time in which a holder of replicas must respond. Most have nothing that is needed.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -42,6 +43,8 @@ pub(super) struct Copies<'a> {
     /// The recordings of `up`, by the instance and the other labels of the target.
     polls: BTreeMap<String, BTreeMap<LabelSet, Recordings>>,
     memory: Reservation,
+    /// The part of `memory` that is for series from the external store.
+    archived_bytes: usize,
     is_wanted: &'a dyn Fn(&SeriesKey) -> bool,
 }
 
@@ -83,6 +86,7 @@ impl<'a> Copies<'a> {
             series: BTreeMap::new(),
             polls: BTreeMap::new(),
             memory,
+            archived_bytes: 0,
             is_wanted,
         }
     }
@@ -92,8 +96,11 @@ impl<'a> Copies<'a> {
         (self.series, self.memory)
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
-        self.memory.bytes()
+    pub(super) fn memory_bytes(&self) -> Fetched {
+        Fetched {
+            from_nodes: self.memory.bytes().saturating_sub(self.archived_bytes),
+            from_archive: self.archived_bytes,
+        }
     }
 
     /// Fails if fewer instances or series should be read at a time.
@@ -200,13 +207,12 @@ impl<'a> Fetcher<'a> {
         self.report
     }
 
-    /// Adds the answers of the holders to `copies`, and then that of the external store. If this
-    /// node `is_holder`, the external store is read only for the time before its own store.
+    /// Adds the answers of the holders to `copies`, and then that of the external store.
     pub(super) async fn fetch(
         &mut self,
         need: &Need,
         query: &TierQuery,
-        shard: Shard,
+        portion: &Portion,
         is_holder: bool,
         deadline: Instant,
         copies: &mut Copies<'_>,
@@ -215,7 +221,7 @@ impl<'a> Fetcher<'a> {
             let mut request = ReadTiers {
                 query: query.clone(),
                 latest: need.latest,
-                shard,
+                shard: portion.shard,
                 hours_within: need.hours_within.clone(),
             };
             let selectors = &mut request.query.filter.selectors;
@@ -231,6 +237,30 @@ impl<'a> Fetcher<'a> {
                 .await?;
         }
 
+        let times = self.archive_times(need, is_holder).await;
+        if times.is_empty() {
+            return Ok(());
+        }
+        let request = archive_request(need, query, portion, times);
+        let task = self.task;
+        let mut failures = Vec::new();
+        let read = archive::samples(&task.evaluator.cx, task.source, &request, &mut failures);
+        let answer = timeout_at(deadline, read).await.ok();
+
+        let bytes_before = copies.memory.bytes();
+        for data in task.accept_archive_answer(answer, failures, &mut self.report)? {
+            if let Some(instance) = copies.add(Recorder::Unknown, data)? {
+                let holders = self.report.covered.entry(instance).or_default();
+                holders.insert(archive::NAME.into());
+            }
+        }
+        copies.archived_bytes = copies.memory.bytes().saturating_sub(bytes_before);
+        Ok(())
+    }
+
+    /// Returns the period to read from the external store, which can be empty. If this node `is_holder` of the instances,
+    /// that is only the time before its own store.
+    pub(super) async fn archive_times(&self, need: &Need, is_holder: bool) -> Range<Millis> {
         let has_failed = self
             .report
             .unanswered
@@ -240,59 +270,13 @@ impl<'a> Fetcher<'a> {
             || has_failed
             || need.latest == Latest::Only
         {
-            return Ok(());
+            return 0..0;
         }
         let mut end = need.times.end() + 1;
         if is_holder && self.report.unanswered.is_empty() {
-            end = end.min(self.task.evaluator.recorded_since().await);
+            end = end.min(self.task.evaluator.store_start().await.of_all);
         }
-        let times = (*need.times.start()).max(0)..end;
-        if times.is_empty() {
-            return Ok(());
-        }
-        for data in self
-            .read_archive(need, &query.filter, times, deadline)
-            .await?
-        {
-            if let Some(instance) = copies.add(Recorder::Unknown, data)? {
-                let holders = self.report.covered.entry(instance).or_default();
-                holders.insert(archive::NAME.into());
-            }
-        }
-        Ok(())
-    }
-
-    /// Reads the external store. If it refuses so many points, wider summaries take their place.
-    async fn read_archive(
-        &mut self,
-        need: &Need,
-        filter: &SeriesFilter,
-        times: Range<Millis>,
-        deadline: Instant,
-    ) -> Result<Vec<TieredSeries>, Error> {
-        let mut width = need.archive_resolution;
-        let wide = transfer_width((times.end - times.start) / ARCHIVE_SUMMARIES).max(MINUTE);
-        loop {
-            let query = RangeQuery {
-                filter: filter.clone(),
-                range: Timestamp::from_millis(times.start)..Timestamp::from_millis(times.end),
-                step: Duration::from_millis(width as u64),
-                totals: true,
-            };
-            match self
-                .task
-                .read_archive(&query, deadline, &mut self.report)
-                .await
-            {
-                Err(Error::TooMany(_)) if need.accepts_summaries && width < wide => width = wide,
-                found => {
-                    return Ok(found?
-                        .into_iter()
-                        .map(|data| with_width(data, width))
-                        .collect());
-                }
-            }
-        }
+        (*need.times.start()).max(0)..end
     }
 
     /// Reads some holders. Returns those that have replicas of the nodes that failed.
@@ -422,22 +406,44 @@ impl<'a> Fetcher<'a> {
     }
 }
 
+fn archive_request(
+    need: &Need,
+    query: &TierQuery,
+    portion: &Portion,
+    times: Range<Millis>,
+) -> ReadArchive {
+    let wide = transfer_width((times.end - times.start) / ARCHIVE_SUMMARIES).max(MINUTE);
+    let reduction = match need.reduction {
+        Reduction::Buckets(width) if width >= duration(wide) => need.reduction,
+        _ if portion.is_summarised => reduction_to_buckets(wide),
+        exact => exact,
+    };
+    ReadArchive {
+        selectors: query.filter.selectors.clone(),
+        targets: portion.instances.clone(),
+        from: Timestamp::from_millis(times.start),
+        to: Timestamp::from_millis(times.end),
+        reduction,
+        lookback: duration(need.lookback),
+        shard: portion.shard,
+    }
+}
+
 impl Task {
-    /// Reads the external store. Unless it is the only source, a failure is added to `report`.
-    pub(super) async fn read_archive(
+    /// Returns what the external store has found. `answer` is `None` after a timeout. Unless the store is the only source,
+    /// its failures are added to `report`.
+    pub(super) fn accept_archive_answer<T>(
         &self,
-        query: &RangeQuery,
-        deadline: Instant,
+        answer: Option<Result<Vec<T>, Error>>,
+        mut failures: Vec<UnansweredNode>,
         report: &mut Report,
-    ) -> Result<Vec<SeriesData>, Error> {
-        let mut failures = Vec::new();
-        let read = archive::samples(&self.evaluator.cx, self.source, query, &mut failures);
-        let found = match timeout_at(deadline, read).await {
-            Ok(found) => found?,
-            Err(_) if self.source == HistorySource::Archive => {
+    ) -> Result<Vec<T>, Error> {
+        let found = match answer {
+            Some(found) => found?,
+            None if self.source == HistorySource::Archive => {
                 return Err(api_error(peermon_promql::Error::Timeout));
             }
-            Err(_) => {
+            None => {
                 failures.push(unanswered(archive::NAME, "timed out".into()));
                 Vec::new()
             }

@@ -12,26 +12,25 @@ use super::probes::Probes;
 use super::scope::{Scope, unanswered};
 use super::series::HOUR;
 use super::task::{Assignment, Holder, Task, Work};
-use super::window::SECONDS_MAX;
 use crate::replication::ring;
 use peermon_api::Error;
+use peermon_api::archive::ListArchivedTargets;
 use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_model::{MemberState, NodeId, Snapshot, Timestamp};
 use peermon_promql as promql;
 use peermon_runtime::is_live;
-use peermon_storage::{RangeQuery, SeriesFilter};
 use peermon_targets::{Holdings, Summary};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 /// With more nodes than this, each other zone combines its own results.
 pub(super) const DIRECT_NODES_MAX: usize = 64;
-/// Instances without an evaluator that this node evaluates together. The external store refuses large reads.
-const BATCH_INSTANCES: usize = 100;
-const ARCHIVE_BATCH_INSTANCES: usize = 16;
+/// Instances without an evaluator that this node evaluates together. It reads them in smaller portions if necessary.
+const BATCH_INSTANCES: usize = 1000;
+/// The time for which every node can be expected to keep its history, however many targets it polls.
+const RETENTION_MIN: promql::Millis = 6 * HOUR;
 /// The shares of the remaining time for a survey, and for an evaluation that has a fallback.
 const SURVEY_SHARE: f64 = 0.25;
 const EVALUATION_SHARE: f64 = 0.7;
@@ -364,12 +363,7 @@ impl Distribution<'_> {
             .retain(|name| !self.done.contains(name) && (has_archive || !self.lacks_series(name)));
 
         let remaining = Vec::from_iter(remaining);
-        let size = if has_archive {
-            ARCHIVE_BATCH_INSTANCES
-        } else {
-            BATCH_INSTANCES
-        };
-        let mut batches: Vec<_> = remaining.chunks(size).collect();
+        let mut batches: Vec<_> = remaining.chunks(BATCH_INSTANCES).collect();
         let deadline = before(self.deadline, EVALUATION_SHARE);
         while let Some(batch) = batches.pop() {
             let assignment = self.fallback(batch);
@@ -468,7 +462,8 @@ impl Distribution<'_> {
             _ => {
                 !self.failed.is_empty()
                     || !self.scope.down.is_empty()
-                    || start < self.task.evaluator.recorded_since().await
+                    || start < peermon_runtime::now().as_millis() - RETENTION_MIN
+                    || start < self.task.evaluator.store_start().await.of_all
             }
         };
         if !is_needed {
@@ -478,30 +473,27 @@ impl Distribution<'_> {
         let labels = NodeLabels::new(&self.scope.table, |_| true);
         let selectors = self.needs.iter().flat_map(|need| &need.selectors);
         let selectors = selectors.map(|selector| labels.for_store(selector));
-        // Rollups list the series cheaply, but only for whole hours.
-        let end = (end + HOUR).min(SECONDS_MAX * 1000);
-        let start = (start / HOUR * HOUR).clamp(0, end - 1);
-        let query = RangeQuery {
-            filter: SeriesFilter {
-                selectors: selectors.collect(),
-                ..SeriesFilter::default()
-            },
-            range: Timestamp::from_millis(start)..Timestamp::from_millis(end),
-            step: Duration::from_secs(SECONDS_MAX as u64),
-            totals: true,
+        let request = ListArchivedTargets {
+            selectors: selectors.collect(),
+            from: need::since(&self.needs),
+            to: Timestamp::from_millis(end + 1),
         };
-        let deadline = before(self.deadline, SURVEY_SHARE);
+        let mut failures = Vec::new();
+        let listing = archive::call(&self.scope.cx, self.task.source, &request, &mut failures);
+        let answer = timeout_at(before(self.deadline, SURVEY_SHARE), listing)
+            .await
+            .ok();
         let report = &mut self.total.report;
-        let found = match self.task.read_archive(&query, deadline, report).await {
+        let mut names = match self.task.accept_archive_answer(answer, failures, report) {
             Err(error @ Error::TooMany(_)) if self.task.source == HistorySource::Auto => {
                 report.add_unanswered(unanswered(archive::NAME, error.to_string()));
                 Vec::new()
             }
             found => found?,
         };
-        let names = found.iter().map(|data| &data.series.key.target);
-        let names = names.filter(|name| self.choice.is_other(name));
-        Ok(names.cloned().collect())
+        names.retain(|name| self.choice.is_other(name));
+        names.retain(|name| self.needs.iter().any(|need| need.selects_instance(name)));
+        Ok(names.into_iter().collect())
     }
 
     /// Has each node survey some instances, or all.

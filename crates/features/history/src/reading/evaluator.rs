@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use peermon_api::history::QUERY_TIMEOUT;
 use peermon_promql::Millis;
 use peermon_runtime::{Context, Slots, now};
+use peermon_storage::Store;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -46,7 +47,16 @@ pub(super) struct Evaluator {
     /// Admits one query of each caller that is repeated for lack of memory.
     pub(super) retries: Slots,
     /// When the start of the store was found, and that start.
-    start: Arc<Mutex<Option<(Instant, Millis)>>>,
+    start: Arc<Mutex<Option<(Instant, Start)>>>,
+}
+
+/// How far back this node's store reaches. Both times are the present if that is unknown.
+#[derive(Clone, Copy)]
+pub(super) struct Start {
+    /// The time from which it has the host's own series.
+    pub(super) of_host: Millis,
+    /// The time from which it has all series. At the size limit, large sources lose their past first.
+    pub(super) of_all: Millis,
 }
 
 impl Evaluator {
@@ -72,18 +82,24 @@ impl Evaluator {
         }
     }
 
-    /// Returns the time from which the store has what this node recorded, or else the present.
-    pub(super) async fn recorded_since(&self) -> Millis {
+    pub(super) async fn store_start(&self) -> Start {
         let known = *self.start.lock();
         if let Some((_, start)) = known.filter(|(found, _)| found.elapsed() < START_TTL) {
             return start;
         }
 
-        let read = self.worker.run(first_heartbeat);
-        let Ok(Ok(first)) = timeout(START_TIMEOUT, read).await else {
-            return now().as_millis();
+        let read = |store: &mut Store| Ok((first_heartbeat(store)?, store.evicted_until()));
+        let Ok(Ok((first, evicted_until))) = timeout(START_TIMEOUT, self.worker.run(read)).await
+        else {
+            let present = now().as_millis();
+            return Start {
+                of_host: present,
+                of_all: present,
+            };
         };
-        let start = first.unwrap_or_else(now).as_millis();
+        let of_host = first.unwrap_or_else(now).as_millis();
+        let of_all = of_host.max(evicted_until.unwrap_or(of_host));
+        let start = Start { of_host, of_all };
         *self.start.lock() = Some((Instant::now(), start));
         start
     }

@@ -9,7 +9,7 @@ use super::imported;
 use super::lost::{self, Lost};
 use super::need::{self, Latest, Need};
 use super::outcome::{Origin, Outcome, Report, Survey};
-use super::portions::{Portion, Portions, Shard};
+use super::portions::{Overflow, Portion, Portions};
 use super::runs::{self, Logged, Recorder, Recordings, polls_selectors};
 use super::scope::unanswered;
 use super::series::{HOUR, MINUTE, merge, to_stored};
@@ -42,6 +42,8 @@ const FETCH_SHARE: f64 = 0.5;
 const READ_SLICE: Duration = Duration::from_millis(5);
 /// A longer read finds outages from the minutes of the heartbeats. It misses those within one minute.
 const EXACT_OUTAGES_SPAN_MAX: Millis = 3 * HOUR;
+/// A read of the external store that is no longer than this is always exact.
+const EXACT_ARCHIVE_SPAN_MAX: Millis = 72 * HOUR;
 pub(super) const SAFE_MODE: &str = "it is in safe mode";
 const DAMAGED: &str = "a page of its history was damaged";
 
@@ -175,10 +177,14 @@ impl<'a> NodeStorage<'a> {
 
     /// Sends the series of a read. Samples that are too many for one step are read in several.
     fn send_samples(&self, read: &SampleRead) -> Result<(), promql::Error> {
-        let mut windows = vec![read.window.clone()];
-        while let Some(window) = windows.pop() {
+        let whole = Need::of_samples(read, read.window.as_ref());
+        let mut windows = vec![(
+            read.window.clone(),
+            self.portions(&whole, &self.wanted.instances)?,
+        )];
+        while let Some((window, mut portions)) = windows.pop() {
             let need = Need::of_samples(read, window.as_ref());
-            let result = self.visit(&need, &mut |found| match &window {
+            let result = self.visit_in_portions(&need, &mut portions, &mut |found| match &window {
                 Some(window) => self.send(&window.apply(found.data)),
                 None => self.send(&latest_sample(found.data)),
             });
@@ -189,10 +195,10 @@ impl<'a> NodeStorage<'a> {
                 .and_then(|raw| dividing_time(&raw.millis(), now().as_millis()));
             match (result, raw.zip(time.map(Timestamp::from_millis))) {
                 (Err(promql::Error::Limit(_)), Some((Window { range, .. }, time))) => {
-                    windows.push(Some(Window::raw(time..range.end)));
-                    windows.push(Some(Window::raw(range.start..time)));
+                    windows.push((Some(Window::raw(time..range.end)), portions.clone()));
+                    windows.push((Some(Window::raw(range.start..time)), portions));
                 }
-                (result, _) => result?,
+                (result, _) => drop(result?),
             }
         }
         Ok(())
@@ -363,13 +369,8 @@ impl<'a> NodeStorage<'a> {
 
     /// Passes each matching series to `visit` once, with its runs chosen and its copies merged.
     fn visit(&self, need: &Need, visit: &mut Visit<'_, Found>) -> Result<(), promql::Error> {
-        let instances = self.wanted.instances.iter();
-        let targets = Vec::from_iter(
-            instances
-                .filter(|name| need.selects_instance(name))
-                .cloned(),
-        );
-        let uncertain = self.visit_in_portions(need, targets, visit)?;
+        let mut portions = self.portions(need, &self.wanted.instances)?;
+        let uncertain = self.visit_in_portions(need, &mut portions, visit)?;
         if uncertain.is_empty() {
             return Ok(());
         }
@@ -383,7 +384,8 @@ impl<'a> NodeStorage<'a> {
             hours_within: None,
             ..need.clone()
         };
-        self.visit_in_portions(&samples, Vec::from_iter(targets), &mut |found| {
+        let mut portions = self.portions(&samples, &targets)?;
+        self.visit_in_portions(&samples, &mut portions, &mut |found| {
             if uncertain.contains(&found.data.series.key) {
                 visit(found)?;
             }
@@ -392,23 +394,50 @@ impl<'a> NodeStorage<'a> {
         Ok(())
     }
 
+    /// Plans the read of those `instances` that `need` selects.
+    fn portions(
+        &self,
+        need: &Need,
+        instances: &BTreeSet<String>,
+    ) -> Result<Portions, promql::Error> {
+        let overflow = match self.archive_span(need)? {
+            0 => Overflow::Shard,
+            _ if !need.accepts_summaries => Overflow::Fail,
+            span if span > EXACT_ARCHIVE_SPAN_MAX => Overflow::Summarise,
+            _ => Overflow::Shard,
+        };
+        let selected = instances.iter().filter(|name| need.selects_instance(name));
+        let span = need.detailed_span() + 2 * runs::MARGIN;
+        Ok(Portions::new(selected.cloned().collect(), span, overflow))
+    }
+
+    /// Returns the length of the period that is read from the external store.
+    fn archive_span(&self, need: &Need) -> Result<Millis, promql::Error> {
+        let fetcher = self.fetcher.borrow();
+        let times = fetcher.archive_times(need, self.assignment.is_recorder);
+        let times = self.budget.wait(async { Ok(times.await) })?;
+        Ok((times.end - times.start).max(0))
+    }
+
     /// Does the work of [`NodeStorage::visit`]. Returns the series that it has left out, because rollups do not
-    /// [settle their extremes](extremes::are_certain).
+    /// [settle their extremes](extremes::are_certain). If it reaches a limit, `portions` has what remains to be read.
     fn visit_in_portions(
         &self,
         need: &Need,
-        targets: Vec<String>,
+        portions: &mut Portions,
         visit: &mut Visit<'_, Found>,
     ) -> Result<BTreeSet<SeriesKey>, promql::Error> {
         let mut uncertain = BTreeSet::new();
-        let mut portions = Portions::new(targets, need.detailed_span() + 2 * runs::MARGIN);
-        while let Some(portion) = portions.take(|name| self.fetcher.borrow().has_holders_of(name)) {
+        let reads_archive = self.archive_span(need)? > 0;
+        let has_copies = |name: &str| reads_archive || self.fetcher.borrow().has_holders_of(name);
+        while let Some(portion) = portions.take(has_copies) {
             let query = self.tier_query(need, portion.instances.clone());
             let is_wanted = |key: &SeriesKey| self.is_wanted(need, &portion, key);
-            match self.fetch(need, &query, portion.shard, &is_wanted) {
+            match self.fetch(need, &query, &portion, &is_wanted) {
                 Ok(copies) => {
                     portions.handle_fetched(&portion, copies.memory_bytes());
-                    uncertain.extend(self.visit_portion(need, &portion, query, copies, visit)?);
+                    let visited = self.visit_portion(need, &portion, query, copies, visit);
+                    uncertain.extend(visited.inspect_err(|_| portions.put_back(portion.clone()))?);
                 }
                 Err(promql::Error::Limit(_)) if portions.divide(portion.clone()) => {}
                 Err(error) => return Err(error),
@@ -484,7 +513,7 @@ impl<'a> NodeStorage<'a> {
         if self.has_store(need) && !need.is_present() && is_wanted(&own_up.key) {
             own_start = Some(
                 self.budget
-                    .wait(async { Ok(evaluator.recorded_since().await) })?,
+                    .wait(async { Ok(evaluator.store_start().await.of_host) })?,
             );
             lost_up.push(own_up);
         }
@@ -599,7 +628,7 @@ impl<'a> NodeStorage<'a> {
         let heartbeats = Need {
             selectors: vec![host_selector(&HEARTBEAT.name)],
             resolution,
-            archive_resolution: resolution,
+            reduction: need::reduction_to_buckets(resolution),
             latest: Latest::Never,
             ..need.clone()
         };
@@ -671,7 +700,7 @@ impl<'a> NodeStorage<'a> {
         &self,
         need: &Need,
         query: &TierQuery,
-        shard: Shard,
+        portion: &Portion,
         is_wanted: &'w dyn Fn(&SeriesKey) -> bool,
     ) -> Result<Copies<'w>, promql::Error> {
         let mut copies = Copies::new(self.reservation(), is_wanted);
@@ -680,7 +709,7 @@ impl<'a> NodeStorage<'a> {
         self.budget.wait(fetcher.fetch(
             need,
             query,
-            shard,
+            portion,
             self.assignment.is_recorder,
             deadline,
             &mut copies,

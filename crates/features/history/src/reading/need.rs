@@ -1,15 +1,17 @@
 //! What one read asks of the stores, for PromQL and for samples alike.
 
 use super::extremes;
-use super::series::HOUR;
+use super::series::{HOUR, MINUTE};
 use super::window::{SampleRead, TIME_MAX, Window};
+use peermon_api::archive::Reduction;
 use peermon_api::query::ReadInputs;
-use peermon_model::names::{INSTANCE, NO_INSTANCE};
+use peermon_model::names::{INSTANCE, NO_INSTANCE, UP};
 use peermon_model::{Selector, Timestamp};
 use peermon_promql::{Detail, LOOKBACK, LOOKBACK_MAX, Millis, Read};
 use peermon_runtime::now;
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 /// A time this close to the local clock means the present, whatever the clock of the asking node.
 const PRESENT_TOLERANCE: Millis = 10_000;
@@ -24,8 +26,8 @@ pub(super) struct Need {
     pub(super) first: Millis,
     /// The width of the widest rollups that give the same result as the samples, or zero.
     pub(super) resolution: Millis,
-    /// The same for the external store, which can summarise any period.
-    pub(super) archive_resolution: Millis,
+    /// What the external store can send in place of all samples, without changing the result.
+    pub(super) reduction: Reduction,
     /// The period for which rollups of an hour are enough. See [`extremes`].
     pub(super) hours_within: Option<RangeInclusive<Millis>>,
     /// How far before `times` the last sample of a series that is rarely measured can be.
@@ -63,7 +65,7 @@ impl Need {
                 read.start
             },
             resolution: 0,
-            archive_resolution: 0,
+            reduction: reduction_to_steps(read),
             hours_within: extremes::period(read),
             lookback: if is_instant {
                 LOOKBACK_MAX - LOOKBACK
@@ -88,7 +90,7 @@ impl Need {
             times: start..=end,
             first: start,
             resolution: 0,
-            archive_resolution: 0,
+            reduction: Reduction::None,
             hours_within: None,
             lookback: LOOKBACK_MAX - LOOKBACK,
             accepts_summaries: true,
@@ -122,7 +124,7 @@ impl Need {
             first: window.map_or(present, |window| window.range.start.as_millis()),
             resolution,
             // A wider summary could not be combined with what the nodes have.
-            archive_resolution: if step <= HOUR { step } else { resolution },
+            reduction: reduction_to_buckets(if step <= HOUR { step } else { resolution }),
             hours_within: None,
             lookback: if window.is_some_and(Window::has_rates) {
                 HOUR
@@ -158,4 +160,38 @@ impl Need {
 /// Returns the time of the oldest sample that can matter to any of the reads.
 pub(super) fn since(needs: &[Need]) -> Timestamp {
     needs.iter().map(Need::since).min().unwrap_or_else(now)
+}
+
+/// Asks for buckets of this width, or for all samples if it is zero.
+pub(super) fn reduction_to_buckets(width: Millis) -> Reduction {
+    match width {
+        0 => Reduction::None,
+        _ => Reduction::Buckets(duration(width)),
+    }
+}
+
+/// Leaves out the samples that no step of a query uses.
+fn reduction_to_steps(read: &Read) -> Reduction {
+    // A gap in one of these metrics means an outage, or the end of an alert.
+    if matches!(read.selector.name(), None | Some(UP | "ALERTS")) {
+        return Reduction::None;
+    }
+    let end = Timestamp::from_millis(read.end);
+    match (read.detail, read.step) {
+        // With a shorter step, grouping the samples costs more than sending them.
+        (Detail::Latest, Some(step)) if step >= MINUTE => Reduction::Latest {
+            end,
+            step: duration(step),
+        },
+        (Detail::Window, Some(step)) if step > read.window => Reduction::Windows {
+            end,
+            step: duration(step),
+            length: duration(read.window),
+        },
+        _ => Reduction::None,
+    }
+}
+
+pub(super) fn duration(millis: Millis) -> Duration {
+    Duration::from_millis(millis.unsigned_abs())
 }

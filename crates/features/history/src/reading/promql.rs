@@ -184,11 +184,14 @@ pub(crate) async fn incomplete_within(
     times: Range<Timestamp>,
 ) -> Result<Vec<IncompleteRecord>, Error> {
     let end = times.end.min(now()).as_millis();
+    let start = times.start.as_millis().min(end);
     let read = |selector| Read {
         index: 0,
         selector,
-        start: times.start.as_millis().min(end),
+        start,
         end,
+        step: None,
+        window: end - start + 1,
         detail: Detail::Window,
         extremes_within: None,
     };

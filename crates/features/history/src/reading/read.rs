@@ -3,12 +3,12 @@
 use super::evaluator::Evaluator;
 use super::imported;
 use super::need::Latest;
-use super::portions::Shard;
 use super::runs::{self, Recorder};
 use super::series::{summarise, transfer_width};
 use crate::store::worker::Worker;
 use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use peermon_api::archive::Shard;
 use peermon_api::query::{ReadWindow, WindowSeries};
 use peermon_api::{Error, Route, Stream, Subscribe};
 use peermon_model::{NodeId, Point, Principal};

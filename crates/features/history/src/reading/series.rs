@@ -3,7 +3,7 @@
 use super::overlaps::unite;
 use peermon_model::LabelSet;
 use peermon_promql::{Millis, StoredSeries};
-use peermon_storage::{SeriesData, TieredSeries};
+use peermon_storage::TieredSeries;
 use peermon_timeseries::{Bucket, Mode, Resampler};
 
 pub(super) const MINUTE: Millis = 60_000;
@@ -65,15 +65,6 @@ pub(super) fn summarise(data: TieredSeries, width: Millis) -> TieredSeries {
         }
     }
     summary
-}
-
-/// Converts buckets that all have the same `width`.
-pub(super) fn with_width(data: SeriesData, width: Millis) -> TieredSeries {
-    let buckets = data.buckets.into_iter().map(|bucket| (width, bucket));
-    checked(TieredSeries {
-        rollups: buckets.collect(),
-        ..TieredSeries::new(data.series)
-    })
 }
 
 /// Sorts data from another node or system, and removes what is impossible. A rollup without a width

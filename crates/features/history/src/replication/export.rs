@@ -2,8 +2,8 @@
 
 use crate::seconds;
 use crate::store::worker::Worker;
-use futures_util::{StreamExt, stream};
-use peermon_api::archive::{LogPage, ReadLog};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use peermon_api::archive::{LogPage, RawSeries, ReadLog};
 use peermon_api::{Error, Stream};
 use peermon_model::{NodeId, Principal};
 use peermon_runtime::{Context, Slots, now};
@@ -14,6 +14,9 @@ use tokio::time::timeout;
 /// Batches that are read at the same time, and those of one node.
 const READS_MAX: usize = 4;
 const READS_PER_NODE_MAX: usize = 1;
+/// The same for streamed batches, which take little memory, but can last for minutes.
+const STREAMS_MAX: usize = 8;
+const STREAMS_PER_NODE_MAX: usize = 4;
 /// The ranges of numbers that a reader can name. It has one for each recent start of this node.
 const RANGES_MAX: usize = 4096;
 /// How long a request waits for a node that has just started, before it gets an empty batch.
@@ -24,11 +27,13 @@ const PIECE_BYTES: usize = 256 << 10;
 
 pub(crate) fn register(cx: &Context, worker: &Worker) {
     let reads = Slots::new(READS_MAX, READS_PER_NODE_MAX);
-    cx.router.peer_subscribe(&(worker.clone(), reads), serve);
+    let streams = Slots::new(STREAMS_MAX, STREAMS_PER_NODE_MAX);
+    cx.router
+        .peer_subscribe(&(worker.clone(), reads, streams), serve);
 }
 
 async fn serve(
-    (worker, reads): (Worker, Slots),
+    (worker, reads, streams): (Worker, Slots, Slots),
     reader: NodeId,
     request: ReadLog,
 ) -> Result<Stream<LogPage>, Error> {
@@ -39,25 +44,41 @@ async fn serve(
     if timeout(RESTORE_WAIT, worker.restored()).await.is_err() {
         return Ok(stream::iter([Ok(LogPage::default())]).boxed());
     }
-    let slot = reads.acquire(&Principal::Peer(reader)).await;
+    let slots = if request.is_streamed { streams } else { reads };
+    let slot = slots.acquire(&Principal::Peer(reader)).await;
     let start = worker.run(|store| Ok(store.start_export(request, seconds(now()))));
-    let mut cursor: ExportCursor = start.await?;
-    while !cursor.is_done() {
-        let slice = worker.resume(cursor, |_, cursor, deadline| cursor.advance(deadline));
-        ((), cursor) = slice.await?;
-    }
-    let items = pieces(cursor.finish()).into_iter().map(move |piece| {
+    let cursor = Some(start.await?);
+    let slices = stream::try_unfold(cursor, move |cursor| read_slice(worker.clone(), cursor));
+    let items = slices.map_ok(move |pieces| {
         // The slot bounds the batches that are in memory.
         let _slot = &slot;
-        Ok(piece)
+        stream::iter(pieces).map(Ok)
     });
-    Ok(stream::iter(items).boxed())
+    Ok(items.try_flatten().boxed())
 }
 
-fn pieces(mut batch: LogPage) -> Vec<LogPage> {
+/// Reads for a few milliseconds. Returns the pieces that are ready, and the cursor unless they are the last.
+async fn read_slice(
+    worker: Worker,
+    cursor: Option<ExportCursor>,
+) -> Result<Option<(Vec<LogPage>, Option<ExportCursor>)>, Error> {
+    let Some(cursor) = cursor else {
+        return Ok(None);
+    };
+    let slice = worker.resume(cursor, |_, cursor, deadline| cursor.advance(deadline));
+    let ((), mut cursor) = slice.await?;
+    let mut ready = pieces(cursor.take_series());
+    if !cursor.is_done() {
+        return Ok(Some((ready, Some(cursor))));
+    }
+    ready.push(cursor.finish());
+    Ok(Some((ready, None)))
+}
+
+fn pieces(all: Vec<RawSeries>) -> Vec<LogPage> {
     let mut pieces = Vec::new();
     let mut bytes = PIECE_BYTES;
-    for series in std::mem::take(&mut batch.series) {
+    for series in all {
         if bytes >= PIECE_BYTES {
             pieces.push(LogPage::default());
             bytes = 0;
@@ -69,14 +90,12 @@ fn pieces(mut batch: LogPage) -> Vec<LogPage> {
             .series
             .push(series);
     }
-    pieces.push(batch);
     pieces
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use peermon_api::archive::RawSeries;
     use peermon_model::{Kind, SeriesKey, Timestamp, Unit};
 
     #[test]
@@ -87,16 +106,8 @@ mod tests {
             kind: Kind::Gauge,
             points: vec![(Timestamp(0), 1.0)],
         }));
-        let rest = LogPage {
-            numbers: 7..8,
-            ..LogPage::default()
-        };
-        let mut pieces = pieces(LogPage {
-            series: series.clone(),
-            ..rest.clone()
-        });
+        let pieces = pieces(series.clone());
 
-        assert_eq!(pieces.pop(), Some(rest));
         for piece in &pieces {
             assert!(serde_json::to_vec(piece).expect("JSON").len() < 2 * PIECE_BYTES);
         }

@@ -112,6 +112,14 @@ async fn log_and_sql_return_everything_after_a_clean_stop() -> TestResult {
     assert_eq!((values(&batches).len(), events), (260_000, 1));
     assert!(batches.iter().all(|batch| batch.series.len() <= 1));
 
+    let mut streamed = ReadLog {
+        is_streamed: true,
+        ..request("test.*")
+    };
+    let batches = read(&cx, &mut streamed).await?;
+    assert_eq!(values(&batches).len(), 260_000);
+    assert!(batches.iter().any(|batch| batch.series.len() == 2));
+
     let sql = "SELECT state, count(*), (SELECT kind FROM events)
                FROM samples JOIN nodes ON name = node WHERE metric LIKE 'test.%'";
     let request = SqlQuery {

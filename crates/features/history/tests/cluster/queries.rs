@@ -5,7 +5,7 @@ use super::{
     serve_empty_catalogue, values, wait_for_copy,
 };
 use futures_util::StreamExt;
-use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive, ReadLog};
+use peermon_api::archive::{ArchivedSeries, ListArchivedTargets, ReadArchive, ReadLog};
 use peermon_api::chart::Chart;
 use peermon_api::history::HistorySource;
 use peermon_api::query::{ChartValues, Evaluate};
@@ -223,25 +223,22 @@ async fn archive_supplies_what_the_embedded_store_lacks() -> TestResult {
             metric: "peermon_cpu_busy_ratio".into(),
             labels: [].into(),
         };
-        let bucket = ArchivedBucket {
-            time: ago(900),
-            last: 1.0,
-            min: 1.0,
-            max: 1.0,
-            sum: 1.0,
-            count: 1,
-        };
         Ok(Some(vec![ArchivedSeries {
             key,
             unit: Unit::Ratio,
             kind: Kind::Gauge,
-            buckets: vec![bucket],
+            samples: vec![(ago(900), 1.0)],
+            buckets: Vec::new(),
         }]))
     }
 
     let cluster = Cluster::new(1, &[FEATURE]);
     let cx = cluster.node(0);
     cx.router.peer_call(&(), archive);
+    cx.router
+        .peer_call(&(), |(), _, _: ListArchivedTargets| async {
+            Ok(Some(vec!["n0".into()]))
+        });
     cx.host
         .advertise(peermon_model::Extension::ARCHIVE, Some(Vec::new()));
     publish(&cx, "cpu.busy", ago(100), &[0.5]).await;

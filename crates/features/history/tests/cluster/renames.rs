@@ -2,7 +2,7 @@
 
 use super::{TestResult, ago, emit, publish, wait_for_replica, wait_for_values};
 use peermon_api::Error;
-use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive};
+use peermon_api::archive::{ArchivedSeries, ReadArchive};
 use peermon_api::history::StoredEventsQuery;
 use peermon_history::FEATURE;
 use peermon_history::api::UsageReportQuery;
@@ -73,20 +73,13 @@ async fn external_store_is_read_under_former_names() {
         let key = SeriesKey::new("n0", "peermon_cpu_busy_ratio");
         let is_selected = request.selectors.iter().any(|one| one.matches(&key))
             && (request.targets.is_empty() || request.targets.contains(&key.target));
-        let bucket = |time, value| ArchivedBucket {
-            time,
-            last: value,
-            min: value,
-            max: value,
-            sum: value,
-            count: 1,
-        };
         let earlier = start - Duration::from_secs(900);
         let series = is_selected.then(|| ArchivedSeries {
             key,
             unit: Unit::Ratio,
             kind: Kind::Gauge,
-            buckets: vec![bucket(earlier, 1.0), bucket(start, 0.5)],
+            samples: vec![(earlier, 1.0), (start, 0.5)],
+            buckets: Vec::new(),
         });
         Ok(Some(Vec::from_iter(series)))
     }

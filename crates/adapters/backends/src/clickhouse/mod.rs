@@ -3,46 +3,39 @@
 //! `ReplacingMergeTree` removes repeated rows only when it merges parts, so queries remove them
 //! too. In a cluster, each table is a `Distributed` table, sharded by ID.
 
+mod native;
+mod tables;
+
 use crate::backend::{
-    Access, Error, Store, StoredSeries, WriteReport, Writer, end_bucket, id, json, nullable,
-    step_micros,
+    Access, Error, LATEST_PERIOD, SampleVisitor, Store, StoredSeries, WriteReport, Writer, json,
+    micros,
 };
-use crate::candidates::{Candidates, Filter};
+use crate::candidates::{Candidates, Filter, Points};
+use crate::described::Described;
 use crate::endpoint::Endpoint;
 use async_trait::async_trait;
 use peermon_api::JournalEvent;
-use peermon_api::archive::{ArchivedBucket, LogPage, ReadArchive, ReadArchivedEvents};
+use peermon_api::archive::{ArchivedBucket, LogPage, ReadArchivedEvents, Reduction};
 use peermon_model::Timestamp;
 use peermon_outbound::http;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use tables::{Inserts, metric_id, week};
+use tokio::sync::Mutex;
 use url::Url;
 
 /// Exceeds the size of the largest permitted result.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// The 64-bit columns of a bucket.
 const BUCKET_COLUMNS: usize = 7;
-
-/// The name, columns and layout of each table. Times are Unix microseconds, and a NULL value
-/// marks the end of a series.
-const TABLES: [(&str, &str, &str); 3] = [
-    (
-        "series",
-        "id Int64, node String, metric String, labels String, unit String, kind String",
-        "ORDER BY (metric, node, id)",
-    ),
-    (
-        "points",
-        "id Int64, time Int64, value Nullable(Float64)",
-        "PARTITION BY toYYYYMM(toDateTime(intDiv(time, 1000000))) ORDER BY (id, time)",
-    ),
-    (
-        "events",
-        "id Int64, time Int64, node String, kind String, message String, data String",
-        "ORDER BY (time, id)",
-    ),
-];
+/// Up to a million samples. Each insert makes a part, which the server must merge.
+const WRITE_BYTES: usize = 16 << 20;
+/// The series that are encoded before other tasks get a turn.
+const SERIES_PER_TURN: usize = 1024;
+/// The metrics that fit in a statement beside the IDs. With more, it would read most of the table anyway.
+const METRICS_MAX: usize = 2000;
 
 pub(crate) struct ClickHouse {
     endpoint: Endpoint,
@@ -52,6 +45,7 @@ pub(crate) struct ClickHouse {
     cluster: Option<String>,
     access: Access,
     has_tables: AtomicBool,
+    described: Mutex<Described>,
 }
 
 impl ClickHouse {
@@ -104,38 +98,34 @@ impl ClickHouse {
             cluster,
             access,
             has_tables: false.into(),
+            described: Mutex::default(),
         })
     }
 
     async fn create_tables(&self) -> Result<(), Error> {
-        let database = &self.database;
-        let mut statements = vec![format!("CREATE DATABASE IF NOT EXISTS {database}")];
-        for (name, columns, layout) in TABLES {
-            let create = format!("CREATE TABLE IF NOT EXISTS {database}.{name}");
-            let suffix = if self.cluster.is_some() { "_local" } else { "" };
-            statements.push(format!(
-                "{create}{suffix} ({columns}) ENGINE = ReplacingMergeTree {layout}"
-            ));
-            if let Some(cluster) = &self.cluster {
-                let engine = format!(
-                    "Distributed({}, {database}, {name}_local, id)",
-                    quote(cluster)
-                );
-                statements.push(format!("{create} ({columns}) ENGINE = {engine}"));
-            }
-        }
-
         for server in &self.servers {
-            for statement in &statements {
-                let request = self.endpoint.post(server).await?.body(statement.clone());
-                self.fetch(request).await?;
+            let request = self.endpoint.post(server).await?;
+            let major = "SELECT toUInt32(splitByChar('.', version())[1])";
+            let version = serde_json::from_slice(&self.fetch(request.body(major)).await?)?;
+            tracing::debug!(%server, version, "creating the tables that ClickHouse lacks");
+            for statement in tables::create(&self.database, self.cluster.as_deref(), version) {
+                let request = self.endpoint.post(server).await?;
+                self.fetch(request.body(statement)).await?;
             }
         }
+        self.has_tables.store(true, Ordering::Relaxed);
         Ok(())
     }
 
     /// Runs a statement, which may be followed by data.
     async fn execute(&self, body: Vec<u8>) -> Result<Vec<u8>, Error> {
+        let request = self.request(body).await?;
+        // Otherwise a late error is appended to a response that has the status 200.
+        self.fetch(request.query(&[("wait_end_of_query", "1")]))
+            .await
+    }
+
+    async fn request(&self, body: Vec<u8>) -> Result<reqwest::RequestBuilder, Error> {
         let may_write = self.access == Access::ReadWrite;
         if may_write && !self.has_tables.load(Ordering::Relaxed) {
             self.create_tables().await?;
@@ -145,11 +135,7 @@ impl ClickHouse {
             .post(&self.servers[0])
             .await?
             .body(body)
-            .query(&[
-                ("database", &*self.database),
-                // Otherwise a late error is appended to a response that has the status 200.
-                ("wait_end_of_query", "1"),
-            ]);
+            .query(&[("database", &self.database)]);
         // An account with `readonly = 1` may change no setting.
         if may_write {
             request = request.query(&[
@@ -158,15 +144,16 @@ impl ClickHouse {
                 ("max_execution_time", "20"),
             ]);
         }
-        let response = self.fetch(request).await;
-        // A server that failed may come back empty.
-        self.has_tables.store(response.is_ok(), Ordering::Relaxed);
-        response
+        Ok(request)
     }
 
     async fn fetch(&self, request: reqwest::RequestBuilder) -> Result<Vec<u8>, Error> {
         let response = http::fetch(request, RESPONSE_BYTES_MAX).await;
-        response.map_err(|error| Error::Unavailable(self.endpoint.describe(&error)))
+        response.map_err(|error| self.failure(&error))
+    }
+
+    fn failure(&self, error: &http::Error) -> Error {
+        Error::Unavailable(self.endpoint.describe(error))
     }
 
     async fn select<T: DeserializeOwned>(&self, sql: &str) -> Result<Vec<T>, Error> {
@@ -184,65 +171,38 @@ impl ClickHouse {
 
 #[async_trait]
 impl Writer for ClickHouse {
-    // Uses RowBinary because ClickHouse rounds numbers that it parses from text.
     async fn write(&self, page: &LogPage) -> Result<WriteReport, Error> {
-        let mut definitions = Vec::new();
-        let mut points = Vec::new();
-        let mut events = Vec::new();
-        for series in &page.series {
-            let key = &series.key;
-            let id = id(&series.key);
-            let strings = [
-                &key.target,
-                &key.metric,
-                &json(&key.labels),
-                series.unit.name(),
-                series.kind.name(),
-            ];
-            push_row(&mut definitions, &[id], &strings);
-            for &(time, value) in &series.points {
-                push_row(&mut points, &[id, time.0], &[]);
-                let value = nullable(value);
-                points.push(u8::from(value.is_none()));
-                points.extend(value.into_iter().flat_map(f64::to_le_bytes));
-            }
+        // A server that fails may come back empty, so only a successful write puts this back.
+        let mut described = std::mem::take(&mut *self.described.lock().await);
+        let mut inserts = Inserts::default();
+        for series in page.series.chunks(SERIES_PER_TURN) {
+            inserts.add_series(series, &described);
+            tokio::task::yield_now().await;
         }
         for event in &page.events {
-            let strings = [
-                &*event.node,
-                &event.kind,
-                &event.message,
-                &json(&event.data),
-            ];
-            push_row(&mut events, &[id(event), event.time.0], &strings);
+            inserts.add_event(event);
         }
 
-        for (table, rows) in [
-            ("series", definitions),
-            ("points", points),
-            ("events", events),
-        ] {
-            if !rows.is_empty() {
-                let statement = format!("INSERT INTO {table} FORMAT RowBinary\n");
-                self.execute([statement.into_bytes(), rows].concat())
-                    .await?;
-            }
+        for statement in inserts.take_statements() {
+            let result = self.execute(statement).await;
+            result.inspect_err(|_| self.has_tables.store(false, Ordering::Relaxed))?;
         }
+        described.extend(inserts.newly_described, Instant::now());
+        *self.described.lock().await = described;
         Ok(WriteReport::default())
     }
 }
 
 #[async_trait]
 impl Store for ClickHouse {
+    fn write_bytes(&self) -> usize {
+        WRITE_BYTES
+    }
+
     async fn series(&self, candidates: &Candidates<'_>) -> Result<Vec<StoredSeries>, Error> {
-        let mut conditions = vec!["0".to_string()];
-        conditions.extend(candidates.filters.iter().map(condition));
         let sql = format!(
-            "SELECT DISTINCT id, node, metric, labels, unit, kind FROM series
-             WHERE id > {} AND ({}) {} ORDER BY id LIMIT {}",
-            candidates.after,
-            conditions.join(" OR "),
-            node_filter(candidates.targets),
+            "SELECT DISTINCT id, node, metric, labels, unit, kind FROM series WHERE {} ORDER BY id LIMIT {}",
+            series_condition(candidates),
             candidates.limit
         );
         let rows = self.select(&sql).await?.into_iter();
@@ -252,24 +212,71 @@ impl Store for ClickHouse {
         .collect()
     }
 
+    async fn targets(&self, candidates: &Candidates<'_>) -> Result<Vec<String>, Error> {
+        let sql = format!(
+            "SELECT DISTINCT node FROM series WHERE {} LIMIT {}",
+            series_condition(candidates),
+            candidates.limit
+        );
+        let rows: Vec<[String; 1]> = self.select(&sql).await?;
+        Ok(rows.into_flattened())
+    }
+
+    async fn samples(
+        &self,
+        points: &Points,
+        reduction: Reduction,
+        visit: &mut SampleVisitor<'_>,
+    ) -> Result<(), Error> {
+        let sql = format!(
+            "{} LIMIT {} FORMAT Native",
+            select_samples(points, reduction),
+            points.limit
+        );
+        let request = self.request(sql.into()).await?;
+        let mut response = http::send(request)
+            .await
+            .map_err(|error| self.failure(&error))?;
+        if !response.status().is_success() {
+            let refusal = http::read(response, RESPONSE_BYTES_MAX).await;
+            return refusal.map(drop).map_err(|error| self.failure(&error));
+        }
+
+        let mut unread = Vec::new();
+        while unread.len() <= RESPONSE_BYTES_MAX
+            && let Some(chunk) = response
+                .chunk()
+                .await
+                .map_err(|error| self.failure(&error.into()))?
+        {
+            unread.extend_from_slice(&chunk);
+            while let Some(bytes) = native::read_block(&unread, visit) {
+                unread.drain(..bytes);
+            }
+        }
+        // A server appends a late error as text.
+        if !unread.is_empty() {
+            return Err(Error::Unavailable(
+                "the query failed part-way; see the server's log for the reason".into(),
+            ));
+        }
+        Ok(())
+    }
+
     async fn buckets(
         &self,
-        ids: &[i64],
-        query: &ReadArchive,
-        limit: usize,
+        points: &Points,
+        width: Duration,
     ) -> Result<Vec<(i64, ArchivedBucket)>, Error> {
-        let ids = ids.iter().map(i64::to_string).collect::<Vec<_>>().join(",");
-        let from = query.from.0;
-        let to = query.to.0;
-        let step = step_micros(query);
-        let with_markers = u8::from(query.step.is_zero());
+        let wanted = points_condition(points);
+        let step = micros(width);
+        let limit = points.limit;
         let value = "assumeNotNull(value)";
         // RowBinary keeps NaN and infinities, which JSON would turn into null.
         let sql = format!(
-            "SELECT id, max(time) AS latest, countIf(isNotNull(value)), argMax({value}, time),
+            "SELECT id, max(time) AS latest, count(), argMax({value}, time),
                     min({value}), max({value}), sum({value})
-             FROM points FINAL WHERE id IN ({ids}) AND time >= {from} AND time < {to}
-                 AND (isNotNull(value) OR {with_markers})
+             FROM points FINAL WHERE {wanted} AND isNotNull(value)
              GROUP BY id, intDiv(time, {step}), isFinite({value}), isNaN({value})
              ORDER BY latest LIMIT {limit} FORMAT RowBinary"
         );
@@ -326,10 +333,6 @@ fn bucket(row: &[[u8; 8]; BUCKET_COLUMNS]) -> (i64, ArchivedBucket) {
     let id = i64::from_le_bytes(id);
     let time = Timestamp(i64::from_le_bytes(time));
     let count = u64::from_le_bytes(count);
-    if count == 0 {
-        return (id, end_bucket(time));
-    }
-
     let bucket = ArchivedBucket {
         time,
         last: f64::from_le_bytes(last),
@@ -339,6 +342,64 @@ fn bucket(row: &[[u8; 8]; BUCKET_COLUMNS]) -> (i64, ArchivedBucket) {
         count,
     };
     (id, bucket)
+}
+
+/// Returns a query for the columns that [`native::read_block`] expects. It has no `FINAL`, which is slow, because the
+/// caller removes repeated samples.
+fn select_samples(points: &Points, reduction: Reduction) -> String {
+    let wanted = points_condition(points);
+    let all = "SELECT id, time, assumeNotNull(value), isNull(value) FROM points";
+    match reduction {
+        Reduction::None | Reduction::Buckets(_) => format!("{all} WHERE {wanted}"),
+        Reduction::Windows { end, step, length } => {
+            format!(
+                "{all} WHERE {wanted} AND ({} - time) % {} < {}",
+                end.0,
+                micros(step),
+                micros(length)
+            )
+        }
+        Reduction::Latest { end, step } => {
+            let age = format!("({} - time)", end.0);
+            let step = micros(step);
+            let period = micros(LATEST_PERIOD);
+            format!(
+                "SELECT id, max(time), argMax(assumeNotNull(value), time), argMax(isNull(value), time)
+                 FROM points WHERE {wanted} GROUP BY id, {age} - {age} % {step} % {period}"
+            )
+        }
+    }
+}
+
+fn points_condition(points: &Points) -> String {
+    let ids = Vec::from_iter(points.ids.iter().map(i64::to_string)).join(",");
+    let from = points.times.start.0;
+    let to = points.times.end.0;
+    let condition = format!("id IN ({ids}) AND time >= {from} AND time < {to}");
+    if points.metrics.len() > METRICS_MAX {
+        return condition;
+    }
+    let metrics = points
+        .metrics
+        .iter()
+        .map(|name| metric_id(name).to_string());
+    format!(
+        "metric_id IN ({}) AND {condition}",
+        Vec::from_iter(metrics).join(",")
+    )
+}
+
+fn series_condition(candidates: &Candidates<'_>) -> String {
+    let mut filters = vec!["0".to_string()];
+    filters.extend(candidates.filters.iter().map(condition));
+    format!(
+        "week >= toDate({}) AND week <= toDate({}) AND id > {} AND ({}) {}",
+        week(candidates.times.start),
+        week(candidates.times.end),
+        candidates.after,
+        filters.join(" OR "),
+        node_filter(candidates.targets)
+    )
 }
 
 /// Converts a filter to SQL, without `LIKE`, in which parts of a name would be wildcards.
@@ -353,15 +414,6 @@ fn condition(filter: &Filter<'_>) -> String {
         parts.push(format!("position(labels, {}) > 0", quote(&entry)));
     }
     format!("({})", parts.join(" AND "))
-}
-
-/// Appends a RowBinary row of 64-bit columns followed by string columns.
-fn push_row(rows: &mut Vec<u8>, numbers: &[i64], strings: &[&str]) {
-    rows.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));
-    for string in strings {
-        prost::encode_length_delimiter(string.len(), rows).expect("a vector can grow");
-        rows.extend(string.as_bytes());
-    }
 }
 
 fn node_filter(nodes: &[String]) -> String {
