@@ -11,7 +11,7 @@ use peermon_api::query::ResultSeries;
 use peermon_model::names::{INSTANCE, JOB, NO_INSTANCE, NODE_JOB};
 use peermon_model::{LabelSet, NodeEntry, Selector, Timestamp};
 use peermon_promql::Missing;
-use peermon_targets::Holdings;
+use peermon_targets::{Holdings, Summary};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -213,6 +213,19 @@ impl<'a> Input<'a> {
     }
 }
 
+/// A member that is not running, and what remains of its history.
+struct StoppedNode<'a> {
+    entry: &'a NodeEntry,
+    name: &'a str,
+    stopped: Timestamp,
+    /// The instances that it was recording when it stopped.
+    instances: Summary,
+    /// Whether a running node has a copy of its history, up to the end.
+    has_copy: bool,
+    /// The cause of a gap whose series have ended with the member.
+    cause: GapCause,
+}
+
 /// The search for what one selector lacks.
 struct Search<'a> {
     circumstances: &'a Circumstances<'a>,
@@ -313,91 +326,155 @@ impl Search<'_> {
     }
 
     /// Finds the series that a node had until it `stopped`, and that no other has continued or ended.
-    fn of_stopped(&self, node: &NodeEntry, stopped: Timestamp, inputs: &Inputs) -> Vec<Gap> {
-        let name = node.record.name.as_str();
-        let has_copy = inputs.copied.contains(name);
-        // A node that this one has not seen since its own start may have stopped where its copy ends.
-        let has_window = has_copy
-            || (stopped <= self.circumstances.started + TOLERANCE
-                && inputs.partly_copied.contains(name));
-        let held = Holdings::since(node, stopped);
-        let down = match self.circumstances.isolated_from.contains(name) {
-            true => GapCause::Unanswered,
-            false => GapCause::Down,
+    fn of_stopped(&self, entry: &NodeEntry, stopped: Timestamp, inputs: &Inputs) -> Vec<Gap> {
+        let name = entry.record.name.as_str();
+        // A node that has lost all its peers cannot tell whether they have really stopped.
+        let is_isolated = self.circumstances.isolated_from.contains(name);
+        let node = StoppedNode {
+            entry,
+            name,
+            stopped,
+            instances: Holdings::since(entry, stopped),
+            has_copy: inputs.copied.contains(name),
+            cause: if is_isolated {
+                GapCause::Unanswered
+            } else {
+                GapCause::Down
+            },
         };
 
         let mut gaps = Vec::new();
-        if !has_copy && !node.is_off() && self.may_select(name, NODE_JOB) {
-            gaps.push(Gap::new(name, name, NODE_JOB, down));
+        if !node.has_copy {
+            gaps.extend(self.in_host_series(&node));
+            gaps.extend(self.in_aggregates(&node));
+            gaps.extend(self.in_unscraped_targets(&node, inputs));
+            gaps.extend(self.in_lost_windows(&node, inputs));
         }
-        // Nothing shows which series its targets have, until their next pollers have scraped them.
-        if !has_copy
-            && self.request.time.since(stopped) < self.circumstances.rule.interval()
-            && !self.circumstances.rule.is_per_instance()
-        {
-            gaps.extend(
-                self.of_running(node)
-                    .into_iter()
-                    .filter(|gap| gap.labels.get(INSTANCE).is_none()),
-            );
-        }
-        if !has_copy && self.request.time.since(stopped) < LOOKBACK {
-            let named = self.request.instances.iter().flatten();
-            let unscraped = named.filter(|instance| {
-                held.may_contain(instance)
-                    && inputs.polls.get(*instance) < Some(&stopped)
-                    && !self
-                        .inputs
-                        .iter()
-                        .any(|input| input.instance == *instance && input.last_sample > stopped)
-            });
-            gaps.extend(unscraped.map(|instance| Gap::new(name, instance, "", down)));
-        }
-        if !has_window && self.request.time.since(stopped) < self.request.reach {
-            let named = self.request.instances.iter().flatten().map(String::as_str);
-            let instances = named.chain(self.inputs.iter().map(|input| input.instance));
-            gaps.extend(
-                instances
-                    .filter(|instance| held.may_contain(instance))
-                    .map(|instance| Gap {
-                        is_in_window: true,
-                        ..Gap::new(name, instance, "", down)
-                    }),
-            );
-        }
+        gaps.extend(
+            self.inputs
+                .iter()
+                .filter_map(|input| self.in_last_samples(&node, input)),
+        );
+        gaps
+    }
 
-        // A node ends its series some time before the others hear that it has stopped.
-        for input in self
-            .inputs
-            .iter()
-            .filter(|input| input.last_sample <= stopped && input.until + Inputs::STEP >= stopped)
-        {
-            let has_value = input.until > self.request.time;
-            let has_ended = !has_value && input.until < input.last_sample + LOOKBACK;
-            let cause = if input.instance == name {
-                (!node.is_off() && (!has_ended || [NODE_JOB, ""].contains(&input.job)))
-                    .then_some(down)
-            } else {
-                (!has_ended
-                    && !self.is_current(input)
-                    && input.job != NODE_JOB
-                    && held.may_contain(input.instance))
-                .then_some(if has_value {
-                    GapCause::Unanswered
-                } else {
-                    down
-                })
-            };
-            gaps.extend(cause.map(|cause| Gap {
-                labels: input.labels.into(),
-                has_last_values: has_value,
-                is_only_input: has_value
-                    && !has_copy
-                    && input.instance != name
-                    && self.circumstances.rule.is_per_instance(),
-                ..Gap::new(name, input.instance, input.job, cause)
-            }));
+    /// Returns a gap for the member's own host metrics, unless it was switched off in the normal way.
+    fn in_host_series(&self, node: &StoppedNode<'_>) -> Option<Gap> {
+        if node.entry.is_off() || !self.may_select(node.name, NODE_JOB) {
+            return None;
+        }
+        Some(Gap::new(node.name, node.name, NODE_JOB, node.cause))
+    }
+
+    /// Returns a gap in every result of a rule such as `sum(x)`, for one interval after the member has stopped. Nothing
+    /// shows which series the member's targets have, until their next pollers have scraped them.
+    fn in_aggregates(&self, node: &StoppedNode<'_>) -> Vec<Gap> {
+        let rule = self.circumstances.rule;
+        if rule.is_per_instance() || self.request.time.since(node.stopped) >= rule.interval() {
+            return Vec::new();
+        }
+        let mut gaps = self.of_running(node.entry);
+        gaps.retain(|gap| gap.labels.get(INSTANCE).is_none());
+        gaps
+    }
+
+    /// Returns a gap for each of the member's targets that no other node has polled yet.
+    fn in_unscraped_targets(&self, node: &StoppedNode<'_>, inputs: &Inputs) -> Vec<Gap> {
+        // By now, Prometheus would not use the last samples either.
+        if self.request.time.since(node.stopped) >= LOOKBACK {
+            return Vec::new();
+        }
+        let mut gaps = Vec::new();
+        for instance in self.request.instances.iter().flatten() {
+            if !node.instances.may_contain(instance) {
+                continue;
+            }
+            let has_new_poll = inputs.polls.get(instance) >= Some(&node.stopped);
+            let has_new_sample = self
+                .inputs
+                .iter()
+                .any(|input| input.instance == instance && input.last_sample > node.stopped);
+            if !has_new_poll && !has_new_sample {
+                gaps.push(Gap::new(node.name, instance, "", node.cause));
+            }
         }
         gaps
+    }
+
+    /// Returns a gap for each of the member's targets, while the rule's windows reach back to the member's lost history.
+    fn in_lost_windows(&self, node: &StoppedNode<'_>, inputs: &Inputs) -> Vec<Gap> {
+        if self.request.time.since(node.stopped) >= self.request.reach {
+            return Vec::new();
+        }
+        // A member that stopped before this node started may have stopped just where the copy of its history ends.
+        let was_never_seen = node.stopped <= self.circumstances.started + TOLERANCE;
+        if was_never_seen && inputs.partly_copied.contains(node.name) {
+            return Vec::new();
+        }
+        let named = self.request.instances.iter().flatten().map(String::as_str);
+        named
+            .chain(self.inputs.iter().map(|input| input.instance))
+            .filter(|instance| node.instances.may_contain(instance))
+            .map(|instance| Gap {
+                is_in_window: true,
+                ..Gap::new(node.name, instance, "", node.cause)
+            })
+            .collect()
+    }
+
+    /// Returns a gap if the samples of `input` stop when the member did.
+    fn in_last_samples(&self, node: &StoppedNode<'_>, input: &Input<'_>) -> Option<Gap> {
+        // A member ends its series some time before the others hear that it has stopped.
+        let has_ended_earlier = input.until + Inputs::STEP < node.stopped;
+        if has_ended_earlier || input.last_sample > node.stopped {
+            return None;
+        }
+        let has_value = input.until > self.request.time;
+        let is_polled = input.instance != node.name;
+        let cause = if is_polled {
+            self.cause_for_target(node, input)?
+        } else {
+            self.cause_for_host(node, input)?
+        };
+        let may_be_outdated = has_value && is_polled && !node.has_copy;
+        Some(Gap {
+            labels: input.labels.into(),
+            has_last_values: has_value,
+            is_only_input: may_be_outdated && self.circumstances.rule.is_per_instance(),
+            ..Gap::new(node.name, input.instance, input.job, cause)
+        })
+    }
+
+    /// Says why series about the stopped member itself are missing, unless they have ended normally.
+    fn cause_for_host(&self, node: &StoppedNode<'_>, input: &Input<'_>) -> Option<GapCause> {
+        if node.entry.is_off() {
+            return None;
+        }
+        // Queries add an end marker to the host metrics and recorded series of a lost member, so only the marker of a
+        // scrape job proves an end.
+        let is_scraped = ![NODE_JOB, ""].contains(&input.job);
+        if is_scraped && self.has_end_marker(input) {
+            return None;
+        }
+        Some(node.cause)
+    }
+
+    /// Says why series about another instance are missing, if the stopped member is the reason.
+    fn cause_for_target(&self, node: &StoppedNode<'_>, input: &Input<'_>) -> Option<GapCause> {
+        if input.job == NODE_JOB || !node.instances.may_contain(input.instance) {
+            return None;
+        }
+        if self.has_end_marker(input) || self.is_current(input) {
+            return None;
+        }
+        if input.until > self.request.time {
+            return Some(GapCause::Unanswered);
+        }
+        Some(node.cause)
+    }
+
+    /// Returns whether the series lost their value before the lookback of their last sample had passed.
+    fn has_end_marker(&self, input: &Input<'_>) -> bool {
+        input.until <= self.request.time && input.until < input.last_sample + LOOKBACK
     }
 }

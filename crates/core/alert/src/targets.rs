@@ -226,7 +226,9 @@ impl Targets {
     /// Follows which series the rule keeps in memory. Returns whether that is a change.
     pub(crate) fn set_buffered(&mut self, buffered: Buffered) -> bool {
         let has_changed = std::mem::replace(&mut self.buffered, buffered) != buffered;
-        self.reviewed.take_if(|_| has_changed);
+        if has_changed {
+            self.reviewed = None;
+        }
         has_changed
     }
 
@@ -457,7 +459,8 @@ impl Targets {
             if completeness != Completeness::Failed {
                 progress.evaluated = request.time;
             }
-            if let Some(Takeover { since, .. }) = progress.takeover.take_if(|_| request.is_takeover)
+            if request.is_takeover
+                && let Some(Takeover { since, .. }) = progress.takeover.take()
                 && completeness != Completeness::Complete
                 && now.since(since) < useful_for
             {

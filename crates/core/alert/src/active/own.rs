@@ -35,6 +35,15 @@ const SAMPLES_PER_PAUSE: usize = 200_000;
 /// The same for results that had no room as alerts, which are sorted again each time.
 const EXCESS_PER_PAUSE: usize = 250;
 
+/// The work that a rule has in one step.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Due {
+    /// Evaluate the rule for this time.
+    Evaluation(Timestamp),
+    /// Only advance `for` and `keep_firing_for`, with the last results.
+    Timers,
+}
+
 impl ActiveRule {
     /// Evaluates the rule over the node's own samples or the table, or else advances its timers.
     pub(super) fn evaluate_if_due(
@@ -43,50 +52,93 @@ impl ActiveRule {
         circumstances: &Circumstances<'_>,
         effects: &mut Effects,
     ) {
-        let Moment { now, wall, .. } = *round.moment;
-        let rule = circumstances.rule;
-        let schedule = &mut self.schedule;
-        let has_ticks =
-            rule.is_recording() || (rule.scope() == Scope::Local && rule.rule().interval.is_some());
-        let tick = round.tick(rule);
-        let is_new_tick = schedule.tick != Some(tick);
-        let is_due = now >= schedule.due && (is_new_tick || !has_ticks);
-        let has_news = schedule.has_new_data && now >= schedule.earliest && !rule.is_recording();
-        let is_between_ticks = has_ticks && schedule.last == Some(tick);
-        // A sample that has not been evaluated may be a recovery.
-        let is_collecting = (1..schedule.samples_awaited).contains(&schedule.samples);
-        let are_timers_due = now >= schedule.timers_due
-            && !is_between_ticks
-            && !is_collecting
-            && self.error.is_none()
-            && !self.tracker.is_empty();
-        if schedule.is_expanding || (!is_due && !has_news && !are_timers_due) {
+        let Some(due) = self.due(round) else {
             return;
-        }
-        schedule.timers_due = now + TIMER_INTERVAL;
-        let time = if has_ticks && !has_news && schedule.last.is_some_and(|last| last < tick) {
-            tick
-        } else {
-            wall
         };
+        let rule = circumstances.rule;
+        self.schedule.timers_due = round.moment.now + TIMER_INTERVAL;
 
         // While queries fail, the node's own instance stays, because its alerts must not depend on a disk.
         let mut queried = self.targets.select(|progress| progress.by_query);
-        queried.retain(|target| self.query_error.is_none() || target.instance != round.moment.name);
+        if self.query_error.is_some() {
+            queried.retain(|target| target.instance != round.moment.name);
+        }
         let circumstances = Circumstances {
             coverage: &Coverage::Except(queried),
             ..*circumstances
         };
-        if !is_due && !has_news {
+        let Due::Evaluation(time) = due else {
             return effects.add_changes(rule.scope(), self.tracker.advance(&circumstances));
-        }
+        };
 
         // The queries of templates run once in an interval, however often samples arrive.
-        let query_pause = rule.interval() * u32::from(self.schedule.expanded.is_some());
+        let query_pause = if self.schedule.expanded.is_some() {
+            rule.interval()
+        } else {
+            Duration::ZERO
+        };
         let pause = self.evaluate(round, &circumstances, time, effects);
-        if self.schedule.is_expanding {
-            return;
+        if !self.schedule.is_expanding {
+            self.schedule_next(round, time, pause, query_pause);
+            self.forget_idle_targets();
         }
+    }
+
+    fn due(&self, round: &Round<'_>) -> Option<Due> {
+        let Moment { now, wall, .. } = *round.moment;
+        let schedule = &self.schedule;
+        let tick = round.tick(&self.rule);
+        if schedule.is_expanding {
+            return None;
+        }
+        let has_news = schedule.has_new_data && !self.rule.is_recording();
+        if has_news && now >= schedule.earliest {
+            return Some(Due::Evaluation(wall));
+        }
+        if now >= schedule.due && !self.has_ticks() {
+            return Some(Due::Evaluation(wall));
+        }
+        if now >= schedule.due && schedule.tick != Some(tick) {
+            // The first evaluation is for the present, and none is for a time before the previous one.
+            let is_in_order = schedule.last.is_some_and(|last| last < tick);
+            return Some(Due::Evaluation(if is_in_order { tick } else { wall }));
+        }
+        if now >= schedule.timers_due && self.may_advance_timers(tick) {
+            return Some(Due::Timers);
+        }
+        None
+    }
+
+    /// Returns whether the rule is evaluated at multiples of its interval, as in Prometheus.
+    fn has_ticks(&self) -> bool {
+        let has_interval = self.rule.scope() == Scope::Local && self.rule.rule().interval.is_some();
+        has_interval || self.rule.is_recording()
+    }
+
+    /// Returns whether the last results still stand, so that an alert may fire or end without another evaluation.
+    fn may_advance_timers(&self, tick: Timestamp) -> bool {
+        if self.tracker.is_empty() || self.error.is_some() {
+            return false;
+        }
+        // As in Prometheus, nothing changes between two scheduled evaluations.
+        if self.has_ticks() && self.schedule.last == Some(tick) {
+            return false;
+        }
+        // A sample that has not been evaluated may be a recovery.
+        !(1..self.schedule.samples_awaited).contains(&self.schedule.samples)
+    }
+
+    /// Plans the evaluation after the one for `time`. `pause` bounds the rule's CPU use, and `query_pause` the queries of
+    /// its templates.
+    fn schedule_next(
+        &mut self,
+        round: &Round<'_>,
+        time: Timestamp,
+        pause: Duration,
+        query_pause: Duration,
+    ) {
+        let rule = &self.rule;
+        let now = round.moment.now;
         self.schedule.samples = 0;
         self.schedule.samples_awaited = self.targets.series_besides(round.moment.name);
         let mut idle = (rule.window() / 60).clamp(IDLE_INTERVAL_MIN, IDLE_INTERVAL_MAX);
@@ -94,16 +146,15 @@ impl ActiveRule {
             idle = idle.min(rule.interval());
         }
         self.schedule.last = Some(time);
-        self.schedule.tick = Some(tick);
+        self.schedule.tick = Some(round.tick(rule));
         self.schedule.has_new_data = false;
         self.schedule.earliest = now + pause.max(rule.data_pause()).max(query_pause);
         self.schedule.due = now
-            + if has_ticks {
+            + if self.has_ticks() {
                 pause
             } else {
                 pause.max(idle).max(query_pause)
             };
-        self.forget_idle_targets();
     }
 
     /// Returns the pause that the work has earned. An error is neither a fault nor a recovery, so it

@@ -4,10 +4,9 @@ use super::budget::RuleBudget;
 use super::{ActiveRule, Duty, Effects, MissedEpisode, QueryError, Round};
 use crate::checkpoint::Checkpoint;
 use crate::circumstances::Circumstances;
-use crate::describe::Transition;
-use crate::describe::{self};
+use crate::describe::{self, Transition};
 use crate::expansion::Expansion;
-use crate::gaps::{GapCause, LOOKBACK};
+use crate::gaps::{Gap, GapCause, LOOKBACK};
 use crate::live::Buffered;
 use crate::moment::is_live;
 use crate::observation::{Element, Observation};
@@ -20,6 +19,84 @@ use peermon_model::{MemberState, Principal, Timestamp};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// How the result of a query compares with what this node's own samples give.
+struct ResultQuality {
+    completeness: Completeness,
+    /// Whether a running node did not answer.
+    lacks_running_node: bool,
+    /// Whether this node's own store did not answer.
+    lacks_own_store: bool,
+    /// The series groups for which this node's own samples give another result.
+    differing: BTreeSet<Target>,
+    /// The gaps that this node's own samples have too. Only queries can detect them.
+    lasting_gaps: Vec<Gap>,
+}
+
+impl ResultQuality {
+    fn new(
+        circumstances: &Circumstances<'_>,
+        result: &RuleResult,
+        differing: BTreeSet<Target>,
+    ) -> ResultQuality {
+        let lacks_running_node = result
+            .unanswered
+            .iter()
+            .any(|name| circumstances.member(name).is_some_and(is_live));
+        let gaps = result.present.gaps.iter();
+        let lasting = gaps.filter(|gap| gap.cause == GapCause::Unpolled || gap.is_in_window);
+        ResultQuality {
+            completeness: if lacks_running_node || result.lacks_past {
+                Completeness::Partial
+            } else {
+                Completeness::Complete
+            },
+            lacks_running_node,
+            lacks_own_store: result.unanswered.contains(circumstances.moment.name),
+            differing,
+            lasting_gaps: lasting.cloned().collect(),
+        }
+    }
+
+    /// Returns whether this node's own samples are as good as the query, so that a series group needs no more queries.
+    fn can_use_own_samples(
+        &self,
+        request: &EvaluateRule,
+        target: &Target,
+        progress: &Progress,
+    ) -> bool {
+        if self
+            .lasting_gaps
+            .iter()
+            .any(|gap| gap.is_about(&target.instance))
+        {
+            return false;
+        }
+        let is_same = !self.differing.contains(target);
+        if !self.lacks_running_node {
+            return is_same && self.has_full_windows(request, progress);
+        }
+        if is_same {
+            return true;
+        }
+        if !progress.has_series() {
+            return false;
+        }
+        // The query is incomplete too. It is better only if it has more of the window than the buffer has.
+        self.lacks_own_store || self.has_full_windows(request, progress)
+    }
+
+    /// Returns whether the buffer has all the past samples that the rule reads of a series group.
+    fn has_full_windows(&self, request: &EvaluateRule, progress: &Progress) -> bool {
+        if request.rule.window().is_zero() {
+            return true;
+        }
+        if request.is_takeover {
+            return self.completeness == Completeness::Complete;
+        }
+        !progress.is_taking()
+    }
+}
 
 impl ActiveRule {
     /// Starts the next query, if one is due.
@@ -62,7 +139,9 @@ impl ActiveRule {
             }
         } else {
             self.pace.handle_query(round.moment.now);
-            request.past.take_if(|_| self.pace.slowed().is_some());
+            if self.pace.slowed().is_some() {
+                request.past = None;
+            }
             request.irrelevant.clone_from(&self.irrelevant);
         }
         effects.outputs.push(Output::Evaluate(Box::new(request)));
@@ -152,7 +231,9 @@ impl ActiveRule {
             .err()
             .map(|error| error.to_string());
         // As in Prometheus, alerts end, but recorded series get no end marker.
-        if let Some(excess) = excess.clone().filter(|_| rule.is_recording()) {
+        if let Some(excess) = excess.clone()
+            && rule.is_recording()
+        {
             return self.handle_failure(round, request, &peermon_api::Error::TooMany(excess));
         }
 
@@ -179,81 +260,66 @@ impl ActiveRule {
             self.query_error = None;
             return self.take_again(round.moment.wall, effects);
         }
-        if let Some(live) = self.live.as_mut().filter(|_| result.are_windows_too_large) {
+        if result.are_windows_too_large
+            && let Some(live) = &mut self.live
+        {
             live.spill(Buffered::BuiltIn);
         }
         self.note_gaps(&circumstances, &result);
-        self.query_error = excess.map(QueryError::Failed).or(self.query_error.take());
-        // A takeover is about only some of the targets.
-        self.irrelevant.retain(|_| !request.is_takeover);
+        if let Some(excess) = excess {
+            self.query_error = Some(QueryError::Failed(excess));
+        }
+        // A takeover is about only some of the series groups, so the others may still have gaps.
+        if request.is_takeover {
+            self.irrelevant.clear();
+        }
         result
             .previous
             .retain(|element| asked.includes(rule, &element.labels));
         let differing = self.compare(&circumstances, &mut result.present);
-        let lacks_own_store = result.unanswered.contains(round.moment.name);
-        let lacks_present = result
-            .unanswered
-            .iter()
-            .any(|name| circumstances.member(name).is_some_and(is_live));
+        let mut quality = ResultQuality::new(&circumstances, &result, differing);
         self.note_cost(round, request);
-        let mut is_partial = lacks_present || result.lacks_past;
-        // The node's own samples would have the same gaps, and not show them.
-        let lasting = Vec::from_iter(
-            result
-                .present
-                .gaps
-                .iter()
-                .filter(|gap| gap.cause == GapCause::Unpolled || gap.is_in_window)
-                .cloned(),
-        );
-        if rule.is_recording() {
-            let recording = self.record(&circumstances, result);
-            // Until it has recorded a result, the rules that read it have no evaluator either.
-            is_partial |= recording.is_none();
-            effects.outputs.extend(recording.map(Output::Publish));
-        } else {
-            if request.is_takeover {
-                for by_query in [false, true] {
-                    self.replay(round, request, &result, by_query, effects);
-                }
-                self.schedule.has_new_data = true;
-            }
-            self.catch_up(
-                &circumstances,
-                request.past.filter(|_| !result.lacks_past),
-                &result,
-                effects,
-            );
-            if request.is_takeover && self.duty == Duty::Owner {
-                self.written.previous = Some(result.previous);
-            }
-        }
 
-        let completeness = if is_partial {
-            Completeness::Partial
+        if !rule.is_recording() {
+            self.update_alerts(round, &circumstances, request, result, effects);
+        } else if let Some(recording) = self.record(&circumstances, result) {
+            effects.outputs.push(Output::Publish(recording));
         } else {
-            Completeness::Complete
-        };
+            // Until this rule has recorded a result, the rules that read it have no evaluator either.
+            quality.completeness = Completeness::Partial;
+        }
         self.targets.finish_query(
             request,
             round.moment.wall,
-            completeness,
-            |target, progress| {
-                let is_filling = !rule.window().is_zero()
-                    && if request.is_takeover {
-                        is_partial
-                    } else {
-                        progress.is_taking()
-                    };
-                let is_as_good = match (differing.contains(target), lacks_present) {
-                    (false, _) => lacks_present || !is_filling,
-                    // A partial result is better only if it has more of the window.
-                    (true, true) => progress.has_series() && (lacks_own_store || !is_filling),
-                    (true, false) => false,
-                };
-                is_as_good && !lasting.iter().any(|gap| gap.is_about(&target.instance))
-            },
+            quality.completeness,
+            |target, progress| quality.can_use_own_samples(request, target, progress),
         );
+    }
+
+    /// Applies the result of an alerting rule: first the past, and then the present.
+    fn update_alerts(
+        &mut self,
+        round: &Round<'_>,
+        circumstances: &Circumstances<'_>,
+        request: &EvaluateRule,
+        result: RuleResult,
+        effects: &mut Effects,
+    ) {
+        if request.is_takeover {
+            for by_query in [false, true] {
+                self.replay(round, request, &result, by_query, effects);
+            }
+            self.schedule.has_new_data = true;
+        }
+        let past = if result.lacks_past {
+            None
+        } else {
+            request.past
+        };
+        self.catch_up(circumstances, past, &result, effects);
+        if request.is_takeover && self.duty == Duty::Owner {
+            self.written.previous = Some(result.previous);
+        }
     }
 
     /// Returns whether a rule that spans instances has timers that ran while it lacked data, and lacks none now. A node that
@@ -413,16 +479,17 @@ impl ActiveRule {
         let targets = self
             .targets
             .select(|progress| progress.is_in_query() && progress.by_query == by_query);
-        let Some(steps) = request
-            .past
-            .filter(|_| !targets.is_empty() && (by_query || self.rule.memory().is_some()))
-        else {
+        let Some(steps) = request.past else {
             return;
         };
-        let end = self
-            .evaluated()
-            .filter(|_| by_query)
-            .unwrap_or(request.time);
+        let has_state = by_query || self.rule.memory().is_some();
+        if targets.is_empty() || !has_state {
+            return;
+        }
+        let end = match self.evaluated() {
+            Some(evaluated) if by_query => evaluated,
+            _ => request.time,
+        };
         let circumstances = Circumstances {
             coverage: &Coverage::Only(targets),
             is_past: true,

@@ -5,7 +5,7 @@ use super::trends::Trends;
 use super::{Results, Tracked, Verdict};
 use crate::circumstances::Circumstances;
 use crate::describe::{self, Cause, HELD_BECAUSE, Occurrence, Transition};
-use crate::gaps::{self, GapCause, HOLD_MAX};
+use crate::gaps::{self, Gap, GapCause, HOLD_MAX};
 use crate::observation::Element;
 use crate::rule::{CompiledRule, Scope};
 use crate::state::Reading;
@@ -24,6 +24,13 @@ const RESTORE_GRACE_POLLED: Duration = Duration::from_secs(5);
 const RESTORE_GRACE_MEMBER: Duration = Duration::from_hours(24);
 /// How long it waits if missing data looks the same as a recovery.
 const RESTORE_GRACE_WITHOUT_SUBJECT: Duration = Duration::from_mins(1);
+
+/// Keeps a firing alert firing, and restarts a pending one.
+const UNDECIDED: Verdict = Verdict {
+    reading: Reading::Between,
+    value: None,
+    cause: None,
+};
 
 impl Tracked {
     pub(super) fn reading(&self) -> Option<Reading> {
@@ -50,67 +57,82 @@ impl Tracked {
         Some(since.max(self.resumed.unwrap_or(since)))
     }
 
-    /// Returns `None` if the evaluation says nothing about the alert.
+    /// Decides what an evaluation means for the alert. `None` leaves the alert and its timers as they are.
     pub(super) fn judge(
         &mut self,
         circumstances: &Circumstances<'_>,
         labels: &LabelSet,
         results: &Results<'_>,
     ) -> Option<Verdict> {
-        let rule = circumstances.rule;
-        let undecided = Verdict {
-            reading: Reading::Between,
-            value: None,
-            cause: None,
-        };
-        let isolated_from = circumstances.isolated_from;
-        if rule.scope() == Scope::Members
-            && !isolated_from.is_empty()
-            && (!rule.is_per_instance()
-                || isolated_from.contains(labels.get(INSTANCE).unwrap_or_default()))
-        {
-            return Some(undecided);
+        if is_about_unreachable_member(circumstances, labels) {
+            return Some(UNDECIDED);
         }
 
-        let may_lack_any = rule.scope() != Scope::Members && circumstances.moment.is_in_safe_mode();
-        let mut gaps = Vec::from_iter(results.gaps.iter().filter(|gap| gap.affects(labels)));
+        let gaps = Vec::from_iter(results.gaps.iter().filter(|gap| gap.affects(labels)));
         self.old_gaps
             .retain(|name| gaps.iter().any(|gap| gap.name == *name));
-        // Old values confirm nothing, and another side of a partition may be polling the targets.
-        let result = results
-            .when
-            .get(labels)
-            .filter(|_| !gaps.iter().any(|gap| gap.is_only_input));
-        self.is_unpolled =
-            result.is_none() && gaps.iter().any(|gap| gap.cause == GapCause::Unpolled);
-        if let Some(element) = result {
-            let is_unproven = gaps.iter().any(|gap| gap.can_explain(rule))
-                || (may_lack_any && rule.when().query.can_follow_from(Missing::Series));
-            if is_unproven && !self.lifecycle.is_firing() && !element.was_firing {
-                tracing::debug!(
-                    rule = rule.name(),
-                    ?labels,
-                    ?gaps,
-                    "missing data could explain a result, so it starts no alert"
-                );
-                return None;
+        // Old values confirm nothing, because another side of a partition may have seen the target recover.
+        let is_stale = gaps.iter().any(|gap| gap.is_only_input);
+        match results.when.get(labels) {
+            Some(element) if !is_stale => {
+                self.is_unpolled = false;
+                self.judge_match(circumstances, labels, element, results, &gaps)
             }
-            if self.lifecycle.state().is_none() && !element.was_firing {
-                self.old_gaps = gaps
-                    .iter()
-                    .filter(|gap| gap.cause != GapCause::Unpolled && !gap.has_last_values)
-                    .map(|gap| gap.name.clone())
-                    .collect();
+            _ => {
+                self.is_unpolled = gaps.iter().any(|gap| gap.cause == GapCause::Unpolled);
+                self.judge_no_match(circumstances, labels, results, gaps)
             }
-            self.note_result(circumstances, labels, element, results);
-            return Some(Verdict {
-                reading: Reading::Bad,
-                value: Some(element.value),
-                cause: None,
-            });
         }
-        if circumstances.is_incomplete || (may_lack_any && self.lifecycle.is_firing()) {
-            return Some(undecided);
+    }
+
+    /// Judges an evaluation in which `when` has returned the alert's series.
+    fn judge_match(
+        &mut self,
+        circumstances: &Circumstances<'_>,
+        labels: &LabelSet,
+        element: &Element,
+        results: &Results<'_>,
+        gaps: &[&Gap],
+    ) -> Option<Verdict> {
+        let has_fired = self.lifecycle.is_firing() || element.was_firing;
+        if !has_fired && can_missing_data_match(circumstances, gaps) {
+            tracing::debug!(
+                rule = circumstances.rule.name(),
+                ?labels,
+                ?gaps,
+                "missing data could explain a result, so it starts no alert"
+            );
+            return None;
+        }
+        if !has_fired && self.lifecycle.state().is_none() {
+            self.old_gaps = gaps
+                .iter()
+                .filter(|gap| gap.cause != GapCause::Unpolled && !gap.has_last_values)
+                .map(|gap| gap.name.clone())
+                .collect();
+        }
+        self.note_result(circumstances, labels, element, results);
+        Some(Verdict {
+            reading: Reading::Bad,
+            value: Some(element.value),
+            cause: None,
+        })
+    }
+
+    /// Judges an evaluation in which `when` has not returned the alert's series, or only from stale samples.
+    fn judge_no_match(
+        &mut self,
+        circumstances: &Circumstances<'_>,
+        labels: &LabelSet,
+        results: &Results<'_>,
+        mut gaps: Vec<&Gap>,
+    ) -> Option<Verdict> {
+        let rule = circumstances.rule;
+        if circumstances.is_incomplete {
+            return Some(UNDECIDED);
+        }
+        if may_lack_any_series(circumstances) && self.lifecycle.is_firing() {
+            return Some(UNDECIDED);
         }
 
         let series = self.subject.as_ref().unwrap_or(labels);
@@ -123,23 +145,11 @@ impl Tracked {
         let reading = self.read_absence(rule, labels, subject, results);
 
         // If `absent` returns nothing, the series is back, whatever else is missing.
-        let is_disproved = rule.when().query.is_absence() && results.when.get(labels).is_none();
-        // A pending alert whose node is down starts again, as it does in Prometheus. So does one that the last
-        // values do not confirm.
-        gaps.retain(|gap| {
-            !self.old_gaps.contains(&gap.name)
-                && !is_disproved
-                && (self.lifecycle.is_firing()
-                    || gap.is_only_input
-                    || (gap.cause != GapCause::Down && !gap.has_last_values))
-        });
-        let may_wait = gaps.iter().any(|gap| {
-            gap.cause == GapCause::Unpolled
-                || self
-                    .held_since
-                    .is_none_or(|since| results.time.since(since) < HOLD_MAX)
-        });
-        if may_wait {
+        if rule.when().query.is_absence() && results.when.get(labels).is_none() {
+            gaps.clear();
+        }
+        gaps.retain(|gap| self.is_held_by(gap));
+        if gaps.iter().any(|gap| self.may_wait_for(gap, results.time)) {
             if self.held_since.is_none() {
                 tracing::debug!(
                     rule = rule.name(),
@@ -157,25 +167,59 @@ impl Tracked {
         if self.held_since.is_some() {
             tracing::debug!(rule = rule.name(), ?labels, ?reading, remaining = ?gaps, "no longer holding an alert");
         }
-        if gaps.is_empty() {
+        let cause = if gaps.is_empty() {
             self.end_hold();
-        }
-
-        let cause = match reading {
-            _ if !gaps.is_empty() => Some(Cause::MissingNode),
-            Reading::Unknown if circumstances.was_incomplete => Some(Cause::Limit),
-            Reading::Unknown => Some(Cause::MissingData),
-            Reading::Good if subject.is_none() && circumstances.was_incomplete => {
-                Some(Cause::Limit)
-            }
-            Reading::Good if subject.is_none() && self.is_outdated => Some(Cause::RuleChanged),
-            _ => None,
+            self.cause_of_end(circumstances, reading, subject)
+        } else {
+            Some(Cause::MissingNode)
         };
         Some(Verdict {
             reading,
             value: subject.map(|element| element.value),
             cause,
         })
+    }
+
+    /// Returns whether the alert should stay as it is, because `gap` may be why its series has left the result.
+    fn is_held_by(&self, gap: &Gap) -> bool {
+        // This data was already missing when the alert began, so the alert does not depend on it.
+        if self.old_gaps.contains(&gap.name) {
+            return false;
+        }
+        if self.lifecycle.is_firing() || gap.is_only_input {
+            return true;
+        }
+        // The alert is pending. As in Prometheus, `for` starts again if the host is down.
+        if gap.cause == GapCause::Down {
+            return false;
+        }
+        // `for` also starts again if the query has seen the last samples, and they did not match.
+        !gap.has_last_values
+    }
+
+    /// Returns false once `gap` has held the alert for too long. A target that no node polls holds it for any time.
+    fn may_wait_for(&self, gap: &Gap, now: Timestamp) -> bool {
+        gap.cause == GapCause::Unpolled
+            || self
+                .held_since
+                .is_none_or(|since| now.since(since) < HOLD_MAX)
+    }
+
+    /// Says why the alert would end, unless the reason is a recovery.
+    fn cause_of_end(
+        &self,
+        circumstances: &Circumstances<'_>,
+        reading: Reading,
+        subject: Option<&Element>,
+    ) -> Option<Cause> {
+        match reading {
+            Reading::Bad | Reading::Between => None,
+            Reading::Good if subject.is_some() => None,
+            _ if circumstances.was_incomplete => Some(Cause::Limit),
+            Reading::Unknown => Some(Cause::MissingData),
+            Reading::Good if self.is_outdated => Some(Cause::RuleChanged),
+            Reading::Good => None,
+        }
     }
 
     fn hold(&mut self, now: Timestamp, reason: String) {
@@ -392,4 +436,30 @@ impl Tracked {
             alert.suppressed = suppressed;
         }
     }
+}
+
+/// Returns whether an alert from the cluster table, such as `node-down`, may only show that this node is cut off.
+fn is_about_unreachable_member(circumstances: &Circumstances<'_>, labels: &LabelSet) -> bool {
+    let unreachable = circumstances.isolated_from;
+    if circumstances.rule.scope() != Scope::Members || unreachable.is_empty() {
+        return false;
+    }
+    if !circumstances.rule.is_per_instance() {
+        return true;
+    }
+    unreachable.contains(labels.get(INSTANCE).unwrap_or_default())
+}
+
+/// Returns true in safe mode, in which a node cannot tell which series it lacks. Its cluster table is still complete.
+fn may_lack_any_series(circumstances: &Circumstances<'_>) -> bool {
+    circumstances.rule.scope() != Scope::Members && circumstances.moment.is_in_safe_mode()
+}
+
+/// Returns whether the rule may have matched only because data is missing, as `sum(x) < 10` can.
+fn can_missing_data_match(circumstances: &Circumstances<'_>, gaps: &[&Gap]) -> bool {
+    let rule = circumstances.rule;
+    if gaps.iter().any(|gap| gap.can_explain(rule)) {
+        return true;
+    }
+    may_lack_any_series(circumstances) && rule.when().query.can_follow_from(Missing::Series)
 }
