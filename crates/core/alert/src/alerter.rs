@@ -12,7 +12,7 @@ use crate::expansion::{Expanded, Expansion};
 use crate::fairness::{Claim, interleave};
 use crate::live::Window;
 use crate::messages::{ClaimAlerts, ClaimReply, SyncLog};
-use crate::moment::Moment;
+use crate::moment::{FIRST_CONTACT_WAIT, FULL_TABLE_WAIT, NodeSnapshot};
 use crate::protocol::{FillWindows, Output, WindowsRead};
 use crate::query::{EvaluateRule, RuleResult};
 use crate::routing::{Router, receiver_of};
@@ -31,8 +31,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time for a node that starts or resumes to hear from the others.
-pub(crate) const WARM_UP: Duration = Duration::from_secs(3);
 /// How long the summary mentions pending alerts after the last one, to limit gossip.
 const PENDING_LINGER: Duration = Duration::from_mins(10);
 /// The part of an alert's name that is gossiped, because a record has little room.
@@ -51,7 +49,7 @@ pub struct Alerter {
     /// The node's name, and the monotonic and wall clocks, when they were last seen.
     name: String,
     seen_at: (Instant, Timestamp),
-    circumstances: Circumstances,
+    view_inputs: ViewInputs,
     rules: Rules,
     /// The errors of the rules that do not compile, by name.
     rule_errors: BTreeMap<String, String>,
@@ -77,7 +75,7 @@ pub struct Alerter {
 
 /// What a [`View`] is made of, besides the moment.
 #[derive(Debug)]
-struct Circumstances {
+struct ViewInputs {
     started: Instant,
     clock: AgreedClock,
     policy: Policy,
@@ -89,28 +87,28 @@ struct Circumstances {
 
 impl Alerter {
     /// Creates an alerter that continues from `saved`. `run` must be random. Its samples and episodes
-    /// draw on `ledger`. `moment` must have the machine's own clock.
+    /// draw on `ledger`. `snapshot` must have the machine's own clock.
     pub fn new(
-        moment: &Moment<'_>,
+        snapshot: &NodeSnapshot<'_>,
         run: StartId,
         policy: Policy,
         mut saved: SavedState,
         ledger: &Ledger,
     ) -> Alerter {
         let node = saved.node.unwrap_or_else(|| NodeState {
-            name: moment.name.into(),
+            name: snapshot.name.into(),
             ..NodeState::default()
         });
-        let clock = AgreedClock::new(moment, node.agreed_time, node.clock_offsets);
-        let moment = &Moment {
-            wall: clock.now(moment),
-            ..*moment
+        let clock = AgreedClock::new(snapshot, node.agreed_time, node.clock_offsets);
+        let snapshot = &NodeSnapshot {
+            wall: clock.now(snapshot),
+            ..*snapshot
         };
         let mut alerter = Alerter {
             name: node.name,
-            seen_at: (moment.now, moment.wall),
-            circumstances: Circumstances {
-                started: moment.now,
+            seen_at: (snapshot.now, snapshot.wall),
+            view_inputs: ViewInputs {
+                started: snapshot.now,
                 clock,
                 policy: Policy::default(),
                 router: Router::default(),
@@ -120,7 +118,7 @@ impl Alerter {
             },
             rules: Rules::new(ledger.clone()),
             rule_errors: BTreeMap::new(),
-            delivery: Delivery::new(moment, run, saved.log, saved.leases, ledger),
+            delivery: Delivery::new(snapshot, run, saved.log, saved.leases, ledger),
             drain: node.drain,
             outputs: Vec::new(),
             summary: None,
@@ -130,25 +128,25 @@ impl Alerter {
             imports: 0,
             stored: Stored::default(),
             saved_silences: node.agreed_time.map(|_| 0),
-            saved_at: moment.now,
+            saved_at: snapshot.now,
             unsaved: false,
         };
         alerter.handle_policy(policy);
-        alerter.rules.handle_table_change(moment);
+        alerter.rules.handle_table_change(snapshot);
 
-        let was_brief = (node.time..node.time + RESTART_MAX).contains(&moment.wall);
+        let was_brief = (node.time..node.time + RESTART_MAX).contains(&snapshot.wall);
         for active in alerter.rules.iter_mut() {
             let alerts = saved.alerts.remove(&active.key()).unwrap_or_default();
             let (_, tracker) = active.parts();
-            tracker.restore(moment.wall, alerts, was_brief);
+            tracker.restore(snapshot.wall, alerts, was_brief);
         }
-        alerter.follow_name_and_clock(moment);
+        alerter.follow_name_and_clock(snapshot);
         alerter
     }
 
     /// Applies new settings. Call [`Alerter::handle_table_change`] next.
     pub fn handle_policy(&mut self, policy: Policy) {
-        let old = &self.circumstances.policy;
+        let old = &self.view_inputs.policy;
         if policy.rules != old.rules {
             self.rule_errors = self.rules.configure(&policy.rules);
             // The file must not bring back the alerts of a rule that is removed and added again.
@@ -157,8 +155,8 @@ impl Alerter {
         self.rules.set_site(&policy);
         let router = Router::new(&policy.routing, &policy.receivers);
         self.delivery.handle_policy(old, &policy, &router);
-        self.circumstances.router = router;
-        self.circumstances.policy = policy;
+        self.view_inputs.router = router;
+        self.view_inputs.policy = policy;
     }
 
     /// Forgets the failures and limits of a receiver whose address or credentials have changed.
@@ -169,10 +167,10 @@ impl Alerter {
     /// Takes the set of all revoked nodes. What they wrote is withdrawn, and their alerts are closed.
     /// If this node is among them, it closes its own alerts and sends nothing else.
     pub fn handle_revoked(&mut self, revoked: BTreeSet<NodeId>) {
-        if revoked != self.circumstances.revoked {
+        if revoked != self.view_inputs.revoked {
             self.delivery
                 .handle_revoked(self.seen_at.0, &revoked, &mut self.outputs);
-            self.circumstances.revoked = revoked;
+            self.view_inputs.revoked = revoked;
         }
     }
 
@@ -184,28 +182,28 @@ impl Alerter {
     /// Reacts to a change of membership. `eligible` returns the nodes that may send to a receiver.
     pub fn handle_table_change<'a>(
         &mut self,
-        moment: &Moment<'a>,
+        snapshot: &NodeSnapshot<'a>,
         eligible: impl Fn(&str) -> Vec<&'a NodeEntry>,
     ) {
-        self.rules.handle_table_change(moment);
-        let Circumstances {
+        self.rules.handle_table_change(snapshot);
+        let ViewInputs {
             router,
             minority_since,
             ..
-        } = &mut self.circumstances;
+        } = &mut self.view_inputs;
 
-        let is_minority = moment.is_minority();
+        let is_minority = snapshot.is_minority();
         if let Some(since) = minority_since.filter(|_| !is_minority) {
             self.delivery.handle_rejoin();
             // The others may have samples that the windows lack. A starting node's minority is too brief for that.
-            if moment.now - since >= crate::active::WARM_UP {
+            if snapshot.now - since >= FULL_TABLE_WAIT {
                 self.rules.iter_mut().for_each(ActiveRule::refill_windows);
             }
         }
-        *minority_since = is_minority.then(|| minority_since.unwrap_or(moment.now));
+        *minority_since = is_minority.then(|| minority_since.unwrap_or(snapshot.now));
         let receivers = router.destinations().keys();
         self.delivery.assign(
-            moment,
+            snapshot,
             receivers
                 .map(|name| (name.clone(), eligible(receiver_of(name))))
                 .collect(),
@@ -214,13 +212,14 @@ impl Alerter {
 
     /// Takes the member that each target measures, so that a silence of that member covers the target.
     pub fn handle_polled_targets(&mut self, targets: Arc<PolledTargets>) {
-        self.circumstances.targets = targets;
+        self.view_inputs.targets = targets;
     }
 
     /// Takes the news that the process has not run for several seconds, as after `SIGSTOP`. Its
     /// samples and its table are then out of date, so the rules wait for new ones.
-    pub fn handle_resume(&mut self, moment: &Moment<'_>) {
-        self.rules.handle_resume(moment, moment.now + WARM_UP);
+    pub fn handle_resume(&mut self, snapshot: &NodeSnapshot<'_>) {
+        self.rules
+            .handle_resume(snapshot, snapshot.now + FIRST_CONTACT_WAIT);
     }
 
     /// Takes the news that this node's store has gained samples of the past. The rules of all nodes fill
@@ -253,11 +252,11 @@ impl Alerter {
     /// Fails if the alert is invalid, or if there is no room for it.
     pub fn handle_posted(
         &mut self,
-        moment: &Moment<'_>,
+        snapshot: &NodeSnapshot<'_>,
         sender: &Principal,
         alert: PostedAlert,
     ) -> Result<(), PostError> {
-        self.delivery.handle_posted(moment, sender, alert)
+        self.delivery.handle_posted(snapshot, sender, alert)
     }
 
     /// Returns whether the rules' selectors have changed since the last call, or samples were lost.
@@ -282,12 +281,12 @@ impl Alerter {
     /// its windows, so that the caller should try again later.
     pub fn handle_windows_filled(
         &mut self,
-        moment: &Moment<'_>,
+        snapshot: &NodeSnapshot<'_>,
         request: &FillWindows,
         outcome: WindowsRead,
     ) -> bool {
         let rule = self.rules.find(&request.rule);
-        rule.is_some_and(|rule| rule.handle_windows_filled(moment.now, outcome))
+        rule.is_some_and(|rule| rule.handle_windows_filled(snapshot.now, outcome))
     }
 
     /// Takes the result of [`Output::Expand`], which is empty after a failure.
@@ -300,14 +299,14 @@ impl Alerter {
     /// Returns the work that gives [`RuleResult::expanded`], if the rule's templates need any.
     pub fn expansion(
         &mut self,
-        moment: &Moment<'_>,
+        snapshot: &NodeSnapshot<'_>,
         request: &EvaluateRule,
         result: &RuleResult,
     ) -> Option<Expansion> {
         request.rule.deferred_templates().first()?;
         let round = self
             .rules
-            .round(moment, moment.now - self.circumstances.started);
+            .round(snapshot, snapshot.now - self.view_inputs.started);
         self.rules
             .find(&request.rule)?
             .expansion(&round, request, result)
@@ -316,13 +315,13 @@ impl Alerter {
     /// Takes the result of [`Output::Evaluate`]. After an error, the alerts stay as they are.
     pub fn handle_evaluation(
         &mut self,
-        moment: &Moment<'_>,
+        snapshot: &NodeSnapshot<'_>,
         request: &EvaluateRule,
         result: Result<RuleResult, peermon_api::Error>,
     ) {
-        self.follow_name_and_clock(moment);
-        let uptime = moment.now - self.circumstances.started;
-        let round = self.rules.round(moment, uptime);
+        self.follow_name_and_clock(snapshot);
+        let uptime = snapshot.now - self.view_inputs.started;
+        let round = self.rules.round(snapshot, uptime);
         if request.episodes.is_empty() {
             return self.rules.handle_evaluation(&round, request, result);
         }
@@ -350,8 +349,13 @@ impl Alerter {
     }
 
     /// Answers another node's [`Output::Sync`].
-    pub fn handle_sync(&mut self, moment: &Moment<'_>, from: NodeId, request: &SyncLog) -> SyncLog {
-        let view = self.circumstances.view(moment);
+    pub fn handle_sync(
+        &mut self,
+        snapshot: &NodeSnapshot<'_>,
+        from: NodeId,
+        request: &SyncLog,
+    ) -> SyncLog {
+        let view = self.view_inputs.view(snapshot);
         self.delivery.handle_sync(&view, &self.rules, from, request)
     }
 
@@ -359,65 +363,75 @@ impl Alerter {
     /// next page, if there is one.
     pub fn handle_sync_reply(
         &mut self,
-        moment: &Moment<'_>,
+        snapshot: &NodeSnapshot<'_>,
         from: NodeId,
         reply: Option<&SyncLog>,
     ) -> Option<Output> {
         self.delivery
-            .handle_sync_reply(&self.circumstances.view(moment), from, reply)
+            .handle_sync_reply(&self.view_inputs.view(snapshot), from, reply)
     }
 
     /// Answers another node's [`Output::Claim`].
     pub fn handle_claim(
         &mut self,
-        moment: &Moment<'_>,
+        snapshot: &NodeSnapshot<'_>,
         from: NodeId,
         claim: &ClaimAlerts,
     ) -> ClaimReply {
         self.delivery
-            .handle_claim(&self.circumstances.view(moment), from, claim)
+            .handle_claim(&self.view_inputs.view(snapshot), from, claim)
     }
 
     /// Takes the result of [`Output::Claim`], which is `None` on failure.
     pub fn handle_claim_reply(
         &mut self,
-        moment: &Moment<'_>,
+        snapshot: &NodeSnapshot<'_>,
         from: NodeId,
         attempt: AttemptId,
         reply: Option<&ClaimReply>,
     ) {
         self.delivery
-            .handle_claim_reply(&self.circumstances.view(moment), from, attempt, reply);
+            .handle_claim_reply(&self.view_inputs.view(snapshot), from, attempt, reply);
     }
 
     /// Takes the result of [`Output::Send`].
-    pub fn handle_sent(&mut self, moment: &Moment<'_>, attempt: AttemptId, outcome: SendOutcome) {
-        let view = self.circumstances.view(moment);
+    pub fn handle_sent(
+        &mut self,
+        snapshot: &NodeSnapshot<'_>,
+        attempt: AttemptId,
+        outcome: SendOutcome,
+    ) {
+        let view = self.view_inputs.view(snapshot);
         self.delivery
             .handle_sent(&view, attempt, outcome, &mut self.outputs);
     }
 
     /// Takes the result of [`Output::Probe`].
-    pub fn handle_probe(&mut self, moment: &Moment<'_>, receiver: &str, outcome: SendOutcome) {
-        self.delivery.handle_probe(moment.now, receiver, outcome);
+    pub fn handle_probe(
+        &mut self,
+        snapshot: &NodeSnapshot<'_>,
+        receiver: &str,
+        outcome: SendOutcome,
+    ) {
+        self.delivery.handle_probe(snapshot.now, receiver, outcome);
     }
 
     /// Evaluates rules, advances notifications, and returns the work to do.
-    pub fn step(&mut self, moment: &Moment<'_>) -> Vec<Output> {
-        self.follow_name_and_clock(moment);
-        self.follow_silences(moment);
+    pub fn step(&mut self, snapshot: &NodeSnapshot<'_>) -> Vec<Output> {
+        self.follow_name_and_clock(snapshot);
+        self.follow_silences(snapshot);
         let mut outputs = std::mem::take(&mut self.outputs);
-        self.evaluate(moment, &mut outputs);
-        self.act(moment, &mut outputs);
+        self.evaluate(snapshot, &mut outputs);
+        self.act(snapshot, &mut outputs);
 
-        let view = self.circumstances.view(moment);
+        let view = self.view_inputs.view(snapshot);
         // Like a starting node, one that wakes up must first learn what the others have sent.
-        let is_ready = view.uptime >= WARM_UP
-            && !self.rules.is_paused(moment.now)
-            && !self.circumstances.clock.is_catching_up();
+        let is_ready = view.uptime >= FIRST_CONTACT_WAIT
+            && !self.rules.is_paused(snapshot.now)
+            && !self.view_inputs.clock.is_catching_up();
         self.delivery
             .step(&view, &self.rules, is_ready, &mut outputs);
-        self.advertise(moment, &mut outputs);
+        self.advertise(snapshot, &mut outputs);
         outputs
     }
 
@@ -489,35 +503,35 @@ impl Alerter {
     }
 
     /// Returns the state of each receiver to which this node sends, by name.
-    pub fn receivers(&self, moment: &Moment<'_>) -> BTreeMap<String, ReceiverStatus> {
-        self.delivery.receivers(moment.now)
+    pub fn receivers(&self, snapshot: &NodeSnapshot<'_>) -> BTreeMap<String, ReceiverStatus> {
+        self.delivery.receivers(snapshot.now)
     }
 
-    /// Compares the machine's own clock, which `moment` must have, with those of other nodes. Call it before
+    /// Compares the machine's own clock, which `snapshot` must have, with those of other nodes. Call it before
     /// each step.
     ///
     /// Returns the Unix time of [`Instant::ZERO`] on which most nodes agree, if any do. All other methods
     /// expect a wall-clock time that has been corrected by it.
-    pub fn update_clock(&mut self, moment: &Moment<'_>) -> Option<Duration> {
-        self.clock_offset = clock_offset(moment);
-        let clock = &mut self.circumstances.clock;
+    pub fn update_clock(&mut self, snapshot: &NodeSnapshot<'_>) -> Option<Duration> {
+        self.clock_offset = clock_offset(snapshot);
+        let clock = &mut self.view_inputs.clock;
         let offsets = clock.offsets();
-        let boot_time = clock.update(moment);
+        let boot_time = clock.update(snapshot);
         self.unsaved |= clock.offsets() != offsets;
         boot_time
     }
 
     /// Returns how many seconds the machine's clock is ahead of the median of its zone's reference clocks,
     /// to within about half a second.
-    pub fn clock_skew(&self, moment: &Moment<'_>) -> Option<f64> {
-        clock_skew(moment, self.clock_offset?)
+    pub fn clock_skew(&self, snapshot: &NodeSnapshot<'_>) -> Option<f64> {
+        clock_skew(snapshot, self.clock_offset?)
     }
 
     /// Describes the limits that keep alerts from being sent, or the node from draining itself.
-    pub fn exceeded_limits(&self, moment: &Moment<'_>) -> Vec<String> {
+    pub fn exceeded_limits(&self, snapshot: &NodeSnapshot<'_>) -> Vec<String> {
         let mut limits = self
             .delivery
-            .exceeded_limits(&self.circumstances.view(moment));
+            .exceeded_limits(&self.view_inputs.view(snapshot));
         for active in self.rules().filter(|active| active.excess() > 0) {
             let (name, count) = (active.rule().name(), active.excess());
             limits.push(format!(
@@ -532,9 +546,9 @@ impl Alerter {
 
     /// Returns requests that bring [`Alerter::list`] up to date. The first call for each list should
     /// set `is_new_list`, which also fetches the pending alerts.
-    pub fn refresh(&mut self, moment: &Moment<'_>, is_new_list: bool) -> Vec<Output> {
+    pub fn refresh(&mut self, snapshot: &NodeSnapshot<'_>, is_new_list: bool) -> Vec<Output> {
         self.delivery
-            .refresh(&self.circumstances.view(moment), is_new_list)
+            .refresh(&self.view_inputs.view(snapshot), is_new_list)
     }
 
     /// Returns whether responses to those requests are about to arrive.
@@ -544,17 +558,17 @@ impl Alerter {
 
     /// Lists the known alerts, most severe first, including those of nodes that are down or stopped.
     /// A local list has only what this node evaluates.
-    pub fn list(&self, moment: &Moment<'_>, is_local: bool) -> AlertList {
+    pub fn list(&self, snapshot: &NodeSnapshot<'_>, is_local: bool) -> AlertList {
         self.delivery
-            .list(&self.circumstances.view(moment), &self.rules, is_local)
+            .list(&self.view_inputs.view(snapshot), &self.rules, is_local)
     }
 
     /// Evaluates the rules that are due, and has their alerts recorded.
-    fn evaluate(&mut self, moment: &Moment<'_>, outputs: &mut Vec<Output>) {
-        let view = self.circumstances.view(moment);
+    fn evaluate(&mut self, snapshot: &NodeSnapshot<'_>, outputs: &mut Vec<Output>) {
+        let view = self.view_inputs.view(snapshot);
         self.rules
             .close_departed(&|member, name| view.departure(member, name));
-        let effects = self.rules.step(moment, view.uptime);
+        let effects = self.rules.step(snapshot, view.uptime);
         outputs.extend(effects.outputs);
         let mut changes = effects.changes;
 
@@ -567,7 +581,11 @@ impl Alerter {
                 .follow_rules(&view, &self.rules, resolved, &effects.missed, outputs);
         changes.retain(|(_, change)| !released.contains(&change.alert.id));
 
-        Rules::keep_own_changes(moment, self.delivery.roles().is_holder(), &mut changes);
+        Rules::keep_own_changes(
+            snapshot,
+            self.delivery.roles().stores_alert_log(),
+            &mut changes,
+        );
         let changes = interleave(changes, |(_, change)| Claim::from(&*change.alert));
         outputs.extend(
             changes
@@ -593,8 +611,8 @@ impl Alerter {
         let state = SavedState {
             node: Some(NodeState {
                 name: self.name.clone(),
-                agreed_time: self.circumstances.clock.to_save(self.seen_at.0),
-                clock_offsets: self.circumstances.clock.offsets(),
+                agreed_time: self.view_inputs.clock.to_save(self.seen_at.0),
+                clock_offsets: self.view_inputs.clock.offsets(),
                 time: self.seen_at.1,
                 drain: self.drain.clone(),
             }),
@@ -607,23 +625,23 @@ impl Alerter {
     }
 
     /// Carries the alerts over a rename of this node and a jump of its wall clock.
-    fn follow_name_and_clock(&mut self, moment: &Moment<'_>) {
-        if let Some(step) = ClockStep::since(self.seen_at, moment) {
+    fn follow_name_and_clock(&mut self, snapshot: &NodeSnapshot<'_>) {
+        if let Some(step) = ClockStep::since(self.seen_at, snapshot) {
             self.rules.handle_clock_step(step);
         }
-        self.seen_at = (moment.now, moment.wall);
+        self.seen_at = (snapshot.now, snapshot.wall);
 
-        if self.name != moment.name {
-            let old = std::mem::replace(&mut self.name, moment.name.into());
-            self.rules.handle_rename(moment, &old);
+        if self.name != snapshot.name {
+            let old = std::mem::replace(&mut self.name, snapshot.name.into());
+            self.rules.handle_rename(snapshot, &old);
             self.unsaved = true;
         }
     }
 
     /// Has the time saved whenever a silence begins or ends, so that a restart continues from there.
-    fn follow_silences(&mut self, moment: &Moment<'_>) {
-        let Circumstances { clock, policy, .. } = &self.circumstances;
-        let in_force = clock.to_save(moment.now).map(|time| {
+    fn follow_silences(&mut self, snapshot: &NodeSnapshot<'_>) {
+        let ViewInputs { clock, policy, .. } = &self.view_inputs;
+        let in_force = clock.to_save(snapshot.now).map(|time| {
             let silences = policy.silences.values();
             silences.filter(|silence| silence.is_active(time)).count()
         });
@@ -631,15 +649,15 @@ impl Alerter {
         self.saved_silences = in_force;
     }
 
-    fn act(&mut self, moment: &Moment<'_>, outputs: &mut Vec<Output>) {
+    fn act(&mut self, snapshot: &NodeSnapshot<'_>, outputs: &mut Vec<Output>) {
         // A listen-only node is not in the table, and takes no actions.
-        let view = self.circumstances.view(moment);
+        let view = self.view_inputs.view(snapshot);
         if view.node(view.me()).is_none() {
             return;
         }
         let is_allowed = |alert: &Alert| view.silence(alert, Some(view.me()), None).is_none();
         for (rule, tracker) in self.rules.iter_mut().map(ActiveRule::parts) {
-            for (alert, attempt) in tracker.start_attempts(rule, moment.wall, &is_allowed) {
+            for (alert, attempt) in tracker.start_attempts(rule, snapshot.wall, &is_allowed) {
                 outputs.push(Output::Run(rule.rule().action.clone(), alert, attempt));
             }
         }
@@ -649,11 +667,11 @@ impl Alerter {
             .iter()
             .filter(|active| active.rule().rule().action.drain)
             .flat_map(|active| active.tracker().actionable_alerts())
-            .filter(|alert| alert.state.is_firing() && alert.node == moment.name)
+            .filter(|alert| alert.state.is_firing() && alert.node == snapshot.name)
             .map(|alert| (&**alert, alert.suppressed.is_none() && is_allowed(alert)))
             .collect();
         let before = self.drain.clone();
-        self.drain.update(moment, view.policy, &causes);
+        self.drain.update(snapshot, view.policy, &causes);
         self.unsaved |= self.drain != before;
 
         let advertised = self
@@ -668,8 +686,8 @@ impl Alerter {
         }
     }
 
-    fn advertise(&mut self, moment: &Moment<'_>, outputs: &mut Vec<Output>) {
-        let now = moment.now;
+    fn advertise(&mut self, snapshot: &NodeSnapshot<'_>, outputs: &mut Vec<Output>) {
+        let now = snapshot.now;
         let has_pending =
             |active: &&ActiveRule| active.alerts().any(|a| a.state == AlertState::Pending);
         for active in self.rules.iter().filter(has_pending) {
@@ -678,12 +696,12 @@ impl Alerter {
                 self.last_pending = Some(now);
             }
         }
-        if moment.table.node(&moment.table.me).is_none() {
+        if snapshot.table.node(&snapshot.table.me).is_none() {
             return;
         }
 
-        let (digest, firing) = self.delivery.summary(moment.table.me);
-        let is_warm = now - self.circumstances.started >= WARM_UP;
+        let (digest, firing) = self.delivery.summary(snapshot.table.me);
+        let is_warm = now - self.view_inputs.started >= FIRST_CONTACT_WAIT;
         let summary = Summary {
             digest,
             firing,
@@ -695,26 +713,26 @@ impl Alerter {
             clock: self
                 .clock_offset
                 .and_then(|offset| {
-                    reference_clock(moment, offset, self.summary.and_then(|old| old.clock))
+                    reference_clock(snapshot, offset, self.summary.and_then(|old| old.clock))
                 })
                 .filter(|_| is_warm),
         };
         if self.summary.replace(summary) != Some(summary) {
             outputs.push(Output::Advertise(Extension::ALERTS, Some(summary.encode())));
         }
-        self.advertise_critical(moment, outputs);
+        self.advertise_critical(snapshot, outputs);
     }
 
     /// Tells placement of a critical alert on this node's own series. A silence does not repair the
     /// node, so it makes no difference.
-    fn advertise_critical(&mut self, moment: &Moment<'_>, outputs: &mut Vec<Output>) {
+    fn advertise_critical(&mut self, snapshot: &NodeSnapshot<'_>, outputs: &mut Vec<Output>) {
         let critical = self
             .rules
             .iter()
             .filter(|active| active.rule().scope() == Scope::Local)
             .flat_map(|active| active.tracker().actionable_alerts())
             .filter(|alert| alert.severity == AlertSeverity::Critical)
-            .find(|alert| alert.state.is_firing() && alert.node == moment.name)
+            .find(|alert| alert.state.is_firing() && alert.node == snapshot.name)
             .map(|alert| alert.name.bytes().take(CRITICAL_NAME_BYTES_MAX).collect());
         if self.critical != critical {
             self.critical.clone_from(&critical);
@@ -723,13 +741,13 @@ impl Alerter {
     }
 }
 
-impl Circumstances {
-    fn view<'a>(&'a self, moment: &Moment<'a>) -> View<'a> {
+impl ViewInputs {
+    fn view<'a>(&'a self, snapshot: &NodeSnapshot<'a>) -> View<'a> {
         View {
-            moment: *moment,
+            snapshot: *snapshot,
             is_time_confirmed: self.clock.is_confirmed(),
-            silence_time: self.clock.for_silences(moment),
-            uptime: moment.now - self.started,
+            silence_time: self.clock.for_silences(snapshot),
+            uptime: snapshot.now - self.started,
             policy: &self.policy,
             router: &self.router,
             targets: &self.targets,

@@ -3,7 +3,7 @@
 //! Samples alone cannot tell when a rule was created, or whether `keep_firing_for` or `clear` has kept an
 //! alert firing since before the replay. `ALERTS` is in the same log as the samples, so it survives as they do.
 
-use crate::circumstances::Circumstances;
+use crate::circumstances::EvalContext;
 use crate::describe::{self, Occurrence};
 use crate::gaps::Gap;
 use crate::observation::{Element, Observation};
@@ -33,7 +33,7 @@ pub(crate) struct Checkpoint<'a> {
 impl<'a> Checkpoint<'a> {
     /// The past in `result` has this `step`, and the rule was last `changed` at that time.
     pub(crate) fn new(
-        circumstances: &Circumstances<'_>,
+        eval: &EvalContext<'_>,
         result: &'a RuleResult,
         step: Duration,
         changed: Timestamp,
@@ -45,13 +45,8 @@ impl<'a> Checkpoint<'a> {
             recorded.entry(labels).or_default().push(series);
         }
         // History that is lost or out of reach must not look like a fault.
-        let trusted_from = match circumstances
-            .rule
-            .when()
-            .query
-            .can_follow_from(Missing::Series)
-        {
-            true => circumstances.moment.wall,
+        let trusted_from = match eval.rule.when().query.can_follow_from(Missing::Series) {
+            true => eval.snapshot.wall,
             false => changed,
         };
         Checkpoint {
@@ -65,14 +60,10 @@ impl<'a> Checkpoint<'a> {
     }
 
     /// Marks the results whose alerts were firing, and removes those that cannot have had one.
-    pub(crate) fn apply(
-        &mut self,
-        circumstances: &Circumstances<'_>,
-        observation: &mut Observation,
-    ) {
+    pub(crate) fn apply(&mut self, eval: &EvalContext<'_>, observation: &mut Observation) {
         let time = observation.time;
         for element in observation.elements_mut() {
-            element.was_firing = self.find(circumstances, element).iter().any(|series| {
+            element.was_firing = self.find(eval, element).iter().any(|series| {
                 has(series, time)
                     && series
                         .labels
@@ -81,18 +72,18 @@ impl<'a> Checkpoint<'a> {
             });
         }
         let step = self.step;
-        observation.when.holds.retain(|element| {
+        observation.when.matches.retain(|element| {
             // Such a result is there at every step, so it does not show that an alert began a step before its record.
             let is_explained =
-                |gap: &Gap| gap.affects(&element.labels) && gap.can_explain(circumstances.rule);
+                |gap: &Gap| gap.affects(&element.labels) && gap.can_explain(eval.rule);
             if self.gaps.iter().any(is_explained) {
                 return self
-                    .find(circumstances, element)
+                    .find(eval, element)
                     .iter()
                     .any(|series| has(series, time));
             }
             let is_trusted = time >= self.trusted_from && !self.lacks_past(&element.labels);
-            is_trusted || is_recorded(self.find(circumstances, element), time, step)
+            is_trusted || is_recorded(self.find(eval, element), time, step)
         });
     }
 
@@ -109,22 +100,18 @@ impl<'a> Checkpoint<'a> {
     fn lacks_past(&self, labels: &LabelSet) -> bool {
         self.gaps
             .iter()
-            .any(|gap| (gap.is_in_window || gap.is_only_input) && gap.affects(labels))
+            .any(|gap| (gap.is_in_window || gap.has_only_stale_samples) && gap.affects(labels))
     }
 
-    fn find(
-        &mut self,
-        circumstances: &Circumstances<'_>,
-        element: &Element,
-    ) -> &[&'a ResultSeries] {
+    fn find(&mut self, eval: &EvalContext<'_>, element: &Element) -> &[&'a ResultSeries] {
         if self.recorded.is_empty() {
             return &[];
         }
         self.found
-            .entry(describe::identity(circumstances, element))
+            .entry(describe::identity(eval, element))
             .or_insert_with_key(|labels| {
                 let mut alert = describe::alert(
-                    circumstances,
+                    eval,
                     Occurrence {
                         labels,
                         element,

@@ -1,8 +1,8 @@
 //! What an evaluation of a rule knows besides its results.
 
-use crate::moment::{Moment, is_live};
+use crate::moment::{NodeSnapshot, is_live};
 use crate::rule::{CompiledRule, Scope};
-use crate::targets::Coverage;
+use crate::targets::GroupFilter;
 use crate::template;
 
 use peermon_model::{NodeEntry, Principal};
@@ -10,7 +10,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-static ALL_TARGETS: Coverage = Coverage::ALL;
+static ALL_TARGETS: GroupFilter = GroupFilter::ALL;
 static NO_NAMES: BTreeSet<&str> = BTreeSet::new();
 static NO_PLACEMENT: Placement = Placement {
     movable_sources: BTreeSet::new(),
@@ -21,8 +21,8 @@ static NO_PLACEMENT: Placement = Placement {
 
 /// The circumstances of an evaluation.
 #[derive(Clone, Copy)]
-pub(crate) struct Circumstances<'a> {
-    pub(crate) moment: &'a Moment<'a>,
+pub(crate) struct EvalContext<'a> {
+    pub(crate) snapshot: &'a NodeSnapshot<'a>,
     pub(crate) rule: &'a CompiledRule,
     pub(crate) members: &'a MemberIndex,
     pub(crate) context: &'a template::Context,
@@ -30,7 +30,7 @@ pub(crate) struct Circumstances<'a> {
     /// The members whose loss may only mean that this node is cut off.
     pub(crate) isolated_from: &'a BTreeSet<&'a str>,
     /// The targets that the evaluation is about. The alerts of others stay as they are.
-    pub(crate) coverage: &'a Coverage,
+    pub(crate) group_filter: &'a GroupFilter,
     /// Whether this evaluation, and the previous one, lacked series that did not fit in memory.
     pub(crate) is_incomplete: bool,
     pub(crate) was_incomplete: bool,
@@ -59,34 +59,34 @@ pub struct Placement {
 #[derive(Debug, Default)]
 pub(crate) struct MemberIndex(OnceCell<Vec<usize>>);
 
-impl<'a> Circumstances<'a> {
+impl<'a> EvalContext<'a> {
     /// Returns the circumstances of a complete evaluation of all targets.
     pub(crate) fn new(
-        moment: &'a Moment<'a>,
+        snapshot: &'a NodeSnapshot<'a>,
         rule: &'a CompiledRule,
         members: &'a MemberIndex,
         context: &'a template::Context,
-    ) -> Circumstances<'a> {
-        Circumstances {
-            moment,
+    ) -> EvalContext<'a> {
+        EvalContext {
+            snapshot,
             rule,
             members,
             context,
             placement: &NO_PLACEMENT,
             isolated_from: &NO_NAMES,
-            coverage: &ALL_TARGETS,
+            group_filter: &ALL_TARGETS,
             is_incomplete: false,
             was_incomplete: false,
             is_past: false,
             uptime: None,
-            started: moment.wall,
+            started: snapshot.wall,
         }
     }
 
     /// Finds the member with a name. A reinstalled machine replaces its former identity.
     pub(crate) fn member(&self, name: &str) -> Option<&'a NodeEntry> {
-        let table = self.moment.table;
-        if name == self.moment.name && !name.is_empty() {
+        let table = self.snapshot.table;
+        if name == self.snapshot.name && !name.is_empty() {
             return table.node(&table.me);
         }
 

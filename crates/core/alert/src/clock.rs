@@ -1,6 +1,6 @@
 //! The time on which most nodes agree, which a wrong or jumping wall clock does not change.
 
-use crate::moment::Moment;
+use crate::moment::NodeSnapshot;
 use crate::summary::{clock_offset, reference_times};
 use peermon_model::{Instant, Timestamp};
 use std::time::Duration;
@@ -56,12 +56,12 @@ impl AgreedClock {
     ///
     /// A wall clock that was wrong is taken to be so still, unless it has been set back.
     pub(crate) fn new(
-        moment: &Moment<'_>,
+        snapshot: &NodeSnapshot<'_>,
         saved: Option<Timestamp>,
         offsets: Offsets,
     ) -> AgreedClock {
-        let now = moment.now;
-        let corrected = shifted(moment.wall, offsets.wall);
+        let now = snapshot.now;
+        let corrected = shifted(snapshot.wall, offsets.wall);
         AgreedClock {
             offsets,
             anchor: (offsets.wall != 0 && saved.is_some_and(|time| time <= corrected + TOLERANCE))
@@ -73,16 +73,16 @@ impl AgreedClock {
     }
 
     /// See [`Alerter::update_clock`](crate::Alerter::update_clock).
-    pub(crate) fn update(&mut self, moment: &Moment<'_>) -> Option<Duration> {
-        self.anchor.take_if(|(at, _)| moment.now - *at > HOLD);
-        let mut clocks = reference_times(moment);
-        if let Some(time) = self.continued(moment, &clocks) {
-            self.anchor = Some((moment.now, time));
+    pub(crate) fn update(&mut self, snapshot: &NodeSnapshot<'_>) -> Option<Duration> {
+        self.anchor.take_if(|(at, _)| snapshot.now - *at > HOLD);
+        let mut clocks = reference_times(snapshot);
+        if let Some(time) = self.continued(snapshot, &clocks) {
+            self.anchor = Some((snapshot.now, time));
             self.doubted_until = None;
         }
-        let current = self.now(moment);
-        let of_peer = clocks.first().map(|time| (moment.now, *time));
-        clocks.push(moment.wall);
+        let current = self.now(snapshot);
+        let of_peer = clocks.first().map(|time| (snapshot.now, *time));
+        clocks.push(snapshot.wall);
         clocks.sort_unstable();
 
         // Of an even number of clocks, the present time decides between the two in the middle.
@@ -94,31 +94,33 @@ impl AgreedClock {
 
         // Only a fast wall clock that was never confirmed is corrected at once.
         let must_wait = is_shared && !agrees(current) && (self.is_confirmed() || current < median);
-        self.outvoted_since = must_wait.then(|| self.outvoted_since.unwrap_or(moment.now));
+        self.outvoted_since = must_wait.then(|| self.outvoted_since.unwrap_or(snapshot.now));
         let is_accepted = match self.outvoted_since {
-            Some(since) => moment.now - since >= FOLLOW_DELAY,
+            Some(since) => snapshot.now - since >= FOLLOW_DELAY,
             None => is_shared || (agrees(current) && self.anchor.is_some()),
         };
         if is_accepted {
             // Following the noise of the comparison would make the times of samples jump.
-            let running = self.anchor.map(|(at, time)| time + (moment.now - at));
+            let running = self.anchor.map(|(at, time)| time + (snapshot.now - at));
             let steady = running.filter(|time| distance(*time, median) < TOLERANCE / 2);
-            self.anchor = Some((moment.now, steady.unwrap_or(median)));
+            self.anchor = Some((snapshot.now, steady.unwrap_or(median)));
             self.outvoted_since = None;
         }
 
         self.doubted_until
-            .take_if(|until| is_accepted || moment.now >= *until);
+            .take_if(|until| is_accepted || snapshot.now >= *until);
         self.alternative = self.doubted_until.and(self.alternative.or(of_peer));
-        self.update_offsets(moment);
+        self.update_offsets(snapshot);
         self.anchor
             .map(|(at, time)| (time - (at - Instant::ZERO)).since(Timestamp(0)))
     }
 
-    pub(crate) fn for_silences(&self, moment: &Moment<'_>) -> SilenceTime {
+    pub(crate) fn for_silences(&self, snapshot: &NodeSnapshot<'_>) -> SilenceTime {
         SilenceTime {
-            now: moment.wall,
-            alternative: self.alternative.map(|(at, time)| time + (moment.now - at)),
+            now: snapshot.wall,
+            alternative: self
+                .alternative
+                .map(|(at, time)| time + (snapshot.now - at)),
         }
     }
 
@@ -133,14 +135,14 @@ impl AgreedClock {
         self.offsets
     }
 
-    fn update_offsets(&mut self, moment: &Moment<'_>) {
-        let wall = self.now(moment).as_millis() - moment.wall.as_millis();
+    fn update_offsets(&mut self, snapshot: &NodeSnapshot<'_>) {
+        let wall = self.now(snapshot).as_millis() - snapshot.wall.as_millis();
         let differs =
             |old: i64, new: i64| Duration::from_millis(old.abs_diff(new)) >= TOLERANCE / 2;
         if differs(self.offsets.wall, wall) {
             self.offsets.wall = wall;
         }
-        if let Some(own) = clock_offset(moment).filter(|_| self.is_confirmed())
+        if let Some(own) = clock_offset(snapshot).filter(|_| self.is_confirmed())
             && self
                 .offsets
                 .cluster
@@ -151,12 +153,12 @@ impl AgreedClock {
     }
 
     /// Returns the clock of a peer that still shows the time on which this node agreed before its start.
-    fn continued(&self, moment: &Moment<'_>, peers: &[Timestamp]) -> Option<Timestamp> {
+    fn continued(&self, snapshot: &NodeSnapshot<'_>, peers: &[Timestamp]) -> Option<Timestamp> {
         let saved = self
             .offsets
             .cluster
             .filter(|_| self.doubted_until.is_some())?;
-        let expected = shifted(moment.wall, saved.saturating_sub(clock_offset(moment)?));
+        let expected = shifted(snapshot.wall, saved.saturating_sub(clock_offset(snapshot)?));
         peers
             .iter()
             .copied()
@@ -173,11 +175,11 @@ impl AgreedClock {
         !self.is_confirmed() && self.outvoted_since.is_some()
     }
 
-    /// Returns the wall clock of `moment`, corrected if it is wrong.
-    pub(crate) fn now(&self, moment: &Moment<'_>) -> Timestamp {
-        let agreed = self.anchor.map(|(at, time)| time + (moment.now - at));
-        let corrected = agreed.filter(|time| distance(*time, moment.wall) >= TOLERANCE);
-        corrected.unwrap_or(moment.wall)
+    /// Returns the wall clock of `snapshot`, corrected if it is wrong.
+    pub(crate) fn now(&self, snapshot: &NodeSnapshot<'_>) -> Timestamp {
+        let agreed = self.anchor.map(|(at, time)| time + (snapshot.now - at));
+        let corrected = agreed.filter(|time| distance(*time, snapshot.wall) >= TOLERANCE);
+        corrected.unwrap_or(snapshot.wall)
     }
 }
 
@@ -190,11 +192,14 @@ pub(crate) struct ClockStep {
 
 impl ClockStep {
     /// Returns the step since the monotonic and wall clocks read `earlier`, if there was one.
-    pub(crate) fn since(earlier: (Instant, Timestamp), moment: &Moment<'_>) -> Option<ClockStep> {
+    pub(crate) fn since(
+        earlier: (Instant, Timestamp),
+        snapshot: &NodeSnapshot<'_>,
+    ) -> Option<ClockStep> {
         let (instant, wall) = earlier;
         let step = ClockStep {
-            expected: wall + (moment.now - instant),
-            actual: moment.wall,
+            expected: wall + (snapshot.now - instant),
+            actual: snapshot.wall,
         };
         (distance(step.expected, step.actual) >= TOLERANCE).then_some(step)
     }

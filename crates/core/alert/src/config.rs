@@ -78,7 +78,7 @@ pub struct AlertRule {
     pub when: String,
     /// How long the query must return a series before the alert fires.
     #[serde(rename = "for")]
-    pub hold: Seconds,
+    pub for_duration: Seconds,
     /// How long the alert keeps firing after the query has stopped returning its series.
     pub keep_firing_for: Seconds,
     /// A PromQL query that must also return the series before the alert is resolved.
@@ -124,7 +124,7 @@ impl Default for AlertRule {
     fn default() -> Self {
         AlertRule {
             when: String::new(),
-            hold: Seconds::default(),
+            for_duration: Seconds::default(),
             keep_firing_for: Seconds::default(),
             clear: None,
             severity: AlertSeverity::default(),
@@ -254,19 +254,19 @@ impl Silence {
         self.matchers.iter().find_map(node_name)
     }
 
-    /// `origin` raised the alert, unless it is from the cluster table. `subject` is the member that
+    /// `origin` raised the alert, unless it is from the cluster table. `member` is the member that
     /// it is about, and `host` the one that its target names.
     pub(crate) fn covers(
         &self,
         alert: &Alert,
         origin: Option<NodeId>,
-        subject: Option<NodeId>,
+        member: Option<NodeId>,
         host: Option<TargetHost<'_>>,
         table: &Snapshot,
         time: SilenceTime,
     ) -> bool {
         // An alert can still have the name that its node had before a rename.
-        let has_id = subject.is_some_and(|id| self.node_ids.contains(id));
+        let has_id = member.is_some_and(|id| self.node_ids.contains(id));
         let has_name = |name: &str| {
             self.nodes.contains(name) && self.node_ids.current_name(name, table) == name
         };
@@ -292,7 +292,7 @@ impl Silence {
         // Whatever the clocks say, a silence that exists has been created.
         let alternative = time.alternative.map(|other| other.max(self.created));
         self.member
-            .is_none_or(|only| [origin.or(subject), poller].contains(&Some(only)))
+            .is_none_or(|only| [origin.or(member), poller].contains(&Some(only)))
             && is_about_its_nodes
             && has_labels
             && (self.is_active(time.now) || alternative.is_some_and(|other| self.is_active(other)))

@@ -1,6 +1,6 @@
 //! The labels, message and evidence of an alert.
 
-use crate::circumstances::Circumstances;
+use crate::circumstances::EvalContext;
 use crate::observation::{Element, Texts};
 use crate::probes::{self, PROBE_LABEL};
 use crate::rule::{CompiledRule, Scope};
@@ -131,13 +131,13 @@ impl Cause {
 
 /// Returns the labels by which results belong to the same series. An alert continues when its node gets
 /// other labels.
-pub(crate) fn series_identity(circumstances: &Circumstances<'_>, labels: &LabelSet) -> LabelSet {
-    let attached = labelling_node(circumstances, labels)
+pub(crate) fn series_identity(eval: &EvalContext<'_>, labels: &LabelSet) -> LabelSet {
+    let attached = labelling_node(eval, labels)
         .map(|node| node.record.target_labels())
         .unwrap_or_default();
     let is_own = |&(name, value): &(&str, &str)| {
         !value.is_empty()
-            && (circumstances.rule.keeps_names() || name != NAME_LABEL)
+            && (eval.rule.keeps_names() || name != NAME_LABEL)
             && attached.get(name) != Some(value)
     };
     labels.iter().filter(is_own).collect()
@@ -145,17 +145,14 @@ pub(crate) fn series_identity(circumstances: &Circumstances<'_>, labels: &LabelS
 
 /// Returns the labels that identify the alert of a result. A new value of a computed label makes a new
 /// alert, as in Prometheus.
-pub(crate) fn identity(circumstances: &Circumstances<'_>, element: &Element) -> LabelSet {
-    let mut labels = series_identity(circumstances, &element.labels);
-    let templates = &circumstances.rule.rule().labels;
+pub(crate) fn identity(eval: &EvalContext<'_>, element: &Element) -> LabelSet {
+    let mut labels = series_identity(eval, &element.labels);
+    let templates = &eval.rule.rule().labels;
     if templates.values().any(|text| {
-        text.contains("$value") || text.contains(".Value") || is_deferred(circumstances.rule, text)
+        text.contains("$value") || text.contains(".Value") || is_deferred(eval.rule, text)
     }) {
-        let computed = Expander::new(circumstances, &labels, element).values(
-            circumstances.rule,
-            templates,
-            MESSAGE_BYTES_MAX,
-        );
+        let computed =
+            Expander::new(eval, &labels, element).values(eval.rule, templates, MESSAGE_BYTES_MAX);
         labels.insert(
             COMPUTED_LABEL,
             &crate::stable_hash(computed.values()).to_string(),
@@ -184,20 +181,20 @@ pub(crate) fn memory_bytes(rule: &CompiledRule, series: &LabelSet) -> usize {
     let text = series.memory_bytes();
     let templates = rule.labels.values().chain(rule.annotations.values());
     let expanded = templates.map(|one| LABEL_BYTES + (one.len() + text).min(ANNOTATION_BYTES_MAX));
-    // The alert, its identity, its subject and its last result each have the labels.
+    // The alert, its identity, its operand and its last result each have the labels.
     ALERT_BYTES + LABEL_BYTES * series.len() + 4 * text + expanded.sum::<usize>()
 }
 
 /// Returns a pending alert, without its start and producer.
-pub(crate) fn alert(circumstances: &Circumstances<'_>, occurrence: Occurrence<'_>) -> Alert {
-    let Circumstances { moment, rule, .. } = circumstances;
+pub(crate) fn alert(eval: &EvalContext<'_>, occurrence: Occurrence<'_>) -> Alert {
+    let EvalContext { snapshot, rule, .. } = eval;
     let Element { value, unit, .. } = *occurrence.element;
     let labels = &series_of(occurrence.labels);
     let instance = labels.get(INSTANCE).unwrap_or_default();
-    let expander = Expander::new(circumstances, labels, occurrence.element);
+    let expander = Expander::new(eval, labels, occurrence.element);
 
-    let is_local = rule.scope() == Scope::Local && instance == moment.name;
-    let usage = moment.usage.filter(|_| is_local);
+    let is_local = rule.scope() == Scope::Local && instance == snapshot.name;
+    let usage = snapshot.usage.filter(|_| is_local);
     let annotations = expander.values(rule, &rule.rule().annotations, ANNOTATION_BYTES_MAX);
     let advice = match (&*rule.rule().advice, annotations.get("description")) {
         _ if occurrence.is_withheld && rule.has_action() => ACTION_WITHHELD,
@@ -213,7 +210,7 @@ pub(crate) fn alert(circumstances: &Circumstances<'_>, occurrence: Occurrence<'_
         name: rule.alert_name().into(),
         node: instance.into(),
         severity: severity(rule, &own_labels),
-        hold: rule.rule().hold.get().as_secs_f64(),
+        hold: rule.rule().for_duration.get().as_secs_f64(),
         labels: alert_labels(rule, &expander.series, own_labels),
         advice: advice.into(),
         annotations,
@@ -257,21 +254,17 @@ pub(crate) fn mark_closed(alert: &mut Alert, reason: &str) {
 }
 
 /// Returns the member whose labels the rule sees on a series.
-fn labelling_node<'a>(
-    circumstances: &'a Circumstances<'_>,
-    labels: &LabelSet,
-) -> Option<&'a NodeEntry> {
-    circumstances
-        .member(labels.get(INSTANCE)?)
-        .filter(|_| !circumstances.rule.ignores_daemons())
+fn labelling_node<'a>(eval: &'a EvalContext<'_>, labels: &LabelSet) -> Option<&'a NodeEntry> {
+    eval.member(labels.get(INSTANCE)?)
+        .filter(|_| !eval.rule.ignores_daemons())
 }
 
 /// Returns the labels of the node and of the series, which take precedence.
-fn series_labels(circumstances: &Circumstances<'_>, labels: &LabelSet) -> Labels {
+fn series_labels(eval: &EvalContext<'_>, labels: &LabelSet) -> Labels {
     let mut all = Labels::new();
-    if let Some(node) = labelling_node(circumstances, labels) {
+    if let Some(node) = labelling_node(eval, labels) {
         all = node.record.target_labels().to_map();
-        if circumstances.rule.rule().group.is_none() {
+        if eval.rule.rule().group.is_none() {
             all.insert("zone".into(), node.record.zone.to_string());
         }
     }
@@ -345,13 +338,9 @@ pub(crate) struct Expander {
 }
 
 impl Expander {
-    pub(crate) fn new(
-        circumstances: &Circumstances<'_>,
-        labels: &LabelSet,
-        element: &Element,
-    ) -> Expander {
+    pub(crate) fn new(eval: &EvalContext<'_>, labels: &LabelSet, element: &Element) -> Expander {
         let instance = labels.get(INSTANCE).unwrap_or_default();
-        let series = series_labels(circumstances, labels);
+        let series = series_labels(eval, labels);
         let mut variables = series.clone();
         variables.extend(
             element
@@ -359,16 +348,16 @@ impl Expander {
                 .get(NAME_LABEL)
                 .map(|name| (NAME_LABEL.into(), name.into())),
         );
-        if circumstances.rule.rule().group.is_none() {
+        if eval.rule.rule().group.is_none() {
             variables.entry("node".into()).or_insert(instance.into());
         }
-        let (problem, next_step) = explain(circumstances, labels).unwrap_or_default();
+        let (problem, next_step) = explain(eval, labels).unwrap_or_default();
         let context = template::Context {
             problem,
             next_step,
             unit: Some(element.unit),
-            unreachable: nodeset::fold(circumstances.isolated_from.iter().copied()).text,
-            ..circumstances.context.clone()
+            unreachable: nodeset::fold(eval.isolated_from.iter().copied()).text,
+            ..eval.context.clone()
         };
         Expander {
             series,
@@ -435,28 +424,28 @@ fn is_deferred(rule: &CompiledRule, text: &str) -> bool {
 }
 
 /// Returns `$problem` and `$nextStep`, the texts for the codes in the labels of a series.
-fn explain(circumstances: &Circumstances<'_>, labels: &LabelSet) -> Option<(String, String)> {
-    let moment = circumstances.moment;
+fn explain(eval: &EvalContext<'_>, labels: &LabelSet) -> Option<(String, String)> {
+    let snapshot = eval.snapshot;
     let instance = labels.get(INSTANCE);
     if let Some(probe) = labels.get(PROBE_LABEL) {
         let node = match instance {
-            Some(name) => Some(circumstances.member(name)?),
+            Some(name) => Some(eval.member(name)?),
             None => None,
         };
-        return Some((probes::describe(moment, node, probe), String::new()));
+        return Some((probes::describe(snapshot, node, probe), String::new()));
     }
 
     let component = labels
         .get("component")
-        .filter(|_| instance == Some(moment.name))?;
-    let fault = moment.faults.iter().find(|fault| {
+        .filter(|_| instance == Some(snapshot.name))?;
+    let fault = snapshot.faults.iter().find(|fault| {
         fault.component == component
             && labels.get("kind") == Some(&*fault.kind)
             && labels.get("device").unwrap_or_default() == fault.device
     });
     Some(match fault {
         Some(fault) => (fault.reason.clone(), fault.next_step.clone()),
-        None => (moment.problems?.get(component)?.clone(), String::new()),
+        None => (snapshot.problems?.get(component)?.clone(), String::new()),
     })
 }
 

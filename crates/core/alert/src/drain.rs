@@ -4,7 +4,7 @@
 //! only if it ranks within the limit among the nodes that are drained or have asked to be.
 
 use crate::config::Policy;
-use crate::moment::{Moment, is_live};
+use crate::moment::{NodeSnapshot, is_live};
 use crate::summary::{DrainState, Summary};
 use peermon_api::Alert;
 use peermon_model::Instant;
@@ -31,7 +31,7 @@ impl Drain {
     /// start one. A silence prevents a drain, but does not return a faulty node to service.
     pub(crate) fn update(
         &mut self,
-        moment: &Moment<'_>,
+        snapshot: &NodeSnapshot<'_>,
         policy: &Policy,
         causes: &[(&Alert, bool)],
     ) {
@@ -53,13 +53,13 @@ impl Drain {
             return;
         };
 
-        let has_waited = moment.now - *self.requested.get_or_insert(moment.now) >= REQUEST_WAIT;
-        let size = moment.members().filter(|node| !node.hidden).count();
+        let has_waited = snapshot.now - *self.requested.get_or_insert(snapshot.now) >= REQUEST_WAIT;
+        let size = snapshot.members().filter(|node| !node.hidden).count();
         let limit = policy.drain_limit.unwrap_or((size / 10).max(1));
-        let ahead = moment.members().filter(|node| {
+        let ahead = snapshot.members().filter(|node| {
             let state = Summary::of(node).unwrap_or_default().drain;
             let id = node.record.id;
-            let me = moment.table.me;
+            let me = snapshot.table.me;
             is_live(node)
                 && id != me
                 && state != DrainState::None

@@ -55,7 +55,7 @@ pub(crate) enum Kind {
 
 /// One node's record of an alert that fired. Several nodes can each have one of the same event.
 ///
-/// The origin writes the fields up to `witnesses`, and counts its changes in `version`. The origin or
+/// The origin writes the fields up to `unreachable_peers`, and counts its changes in `version`. The origin or
 /// a sender sets `end`. Senders add to `settled`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Episode {
@@ -69,16 +69,16 @@ pub(crate) struct Episode {
     pub(crate) rule: String,
     pub(crate) kind: Kind,
     /// The member that the alert is about.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) subject: Option<Sighting>,
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "subject")]
+    pub(crate) member: Option<Sighting>,
     /// When `for` had passed.
     pub(crate) fired: Timestamp,
     /// Whether the origin has a current reading.
     pub(crate) is_observed: bool,
     /// Some of the members that the origin had lost, if it was in a minority and the alert may rest
     /// on their silence.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) witnesses: Vec<Sighting>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty", rename = "witnesses")]
+    pub(crate) unreachable_peers: Vec<Sighting>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) end: Option<End>,
     /// The receivers that have been told of the end, or need not be.
@@ -187,7 +187,7 @@ impl Episode {
     /// Returns whether a witness is back without having restarted. The origin was then cut off, and
     /// the record of the other side stands.
     pub(crate) fn is_refuted(&self, table: &Snapshot) -> bool {
-        self.witnesses.iter().any(|witness| {
+        self.unreachable_peers.iter().any(|witness| {
             let node = table.node(&witness.node);
             node.is_some_and(|node| witness.has_kept_running(node, self.alert.since))
         })
@@ -208,7 +208,7 @@ impl Episode {
 
     /// Returns whether the end of `other` shows that this episode is over. What a minority saw does not.
     pub(crate) fn is_ended_by(&self, other: &Episode) -> bool {
-        self.is_same_event(other) && other.witnesses.is_empty()
+        self.is_same_event(other) && other.unreachable_peers.is_empty()
     }
 
     /// Returns the union of two copies.
@@ -241,7 +241,7 @@ impl Episode {
             + alert_size(&self.alert)
             + text_size(self.settled.iter().chain(owed))
             + text_size(reason.map(EndReason::text))
-            + NODE_BYTES * (self.witnesses.len() + self.via.len())
+            + NODE_BYTES * (self.unreachable_peers.len() + self.via.len())
     }
 }
 

@@ -3,7 +3,7 @@
 //! Such a template is *deferred*. An attempt to expand it shows which queries it needs. The caller runs
 //! those, and it is tried again, once for each level of queries that depend on others.
 
-use crate::circumstances::Circumstances;
+use crate::circumstances::EvalContext;
 use crate::describe::{self, ANNOTATION_BYTES_MAX, Expander, LABEL_BYTES};
 use crate::observation::{Element, Observation, Texts};
 use crate::rule::{self, CompiledRule};
@@ -62,15 +62,14 @@ struct Answer {
 impl Expansion {
     /// Prepares the templates for some results, unless there is nothing to do.
     pub(crate) fn new(
-        circumstances: &Circumstances<'_>,
+        eval: &EvalContext<'_>,
         rule: &Arc<CompiledRule>,
         tracker: &Tracker,
         time: Timestamp,
         results: &mut dyn Iterator<Item = Element>,
     ) -> Option<Expansion> {
         rule.deferred_templates().first()?;
-        let identify =
-            |element: &Element| describe::series_identity(circumstances, &element.labels);
+        let identify = |element: &Element| describe::series_identity(eval, &element.labels);
         let previous = BTreeMap::from_iter(
             tracker
                 .last_results()
@@ -80,9 +79,7 @@ impl Expansion {
         let mut expanded = Expanded::default();
         let mut waiting = Vec::new();
         let mut bytes = 0;
-        for element in
-            results.filter(|element| circumstances.coverage.includes(rule, &element.labels))
-        {
+        for element in results.filter(|element| eval.group_filter.includes(rule, &element.labels)) {
             if expanded
                 .0
                 .insert(element.labels.clone(), Arc::default())
@@ -94,7 +91,7 @@ impl Expansion {
             if bytes <= ALERTS_BYTES_MAX {
                 let identity = identify(&element);
                 waiting.push(Waiting {
-                    expander: Expander::new(circumstances, &identity, &element),
+                    expander: Expander::new(eval, &identity, &element),
                     previous: previous.get(&identity).and_then(|texts| (*texts).clone()),
                     series: element.labels,
                 });

@@ -2,7 +2,7 @@
 //!
 //! A node that does not answer is no gap by itself: its targets move, and its history has copies.
 
-use crate::circumstances::Circumstances;
+use crate::circumstances::EvalContext;
 use crate::clock::TOLERANCE;
 use crate::moment::is_live;
 use crate::query::EvaluateRule;
@@ -33,7 +33,7 @@ pub struct Gap {
     /// Whether the series continue, and lack only their past.
     pub(crate) is_in_window: bool,
     /// Whether the results that it affects prove nothing, because other nodes may know them to be outdated.
-    pub(crate) is_only_input: bool,
+    pub(crate) has_only_stale_samples: bool,
     /// Whether a recording rule lacked it, whose results this rule reads.
     is_in_record: bool,
 }
@@ -103,7 +103,7 @@ impl Gap {
     pub(crate) fn for_readers(&self) -> Option<Gap> {
         (self.cause != GapCause::Down).then(|| Gap {
             is_in_record: true,
-            is_only_input: false,
+            has_only_stale_samples: false,
             ..self.clone()
         })
     }
@@ -136,7 +136,7 @@ impl Gap {
             cause,
             has_last_values: false,
             is_in_window: false,
-            is_only_input: false,
+            has_only_stale_samples: false,
             is_in_record: false,
         }
     }
@@ -162,21 +162,21 @@ pub(crate) fn absence(node: &NodeEntry) -> Option<Duration> {
 
 /// Returns the gaps in the result of `request`, for which the `unanswered` nodes could not be read.
 pub(crate) fn find(
-    circumstances: &Circumstances<'_>,
+    eval: &EvalContext<'_>,
     request: &EvaluateRule,
     unanswered: &BTreeSet<String>,
     inputs: &Inputs,
 ) -> Vec<Gap> {
     let nodes = Vec::from_iter(
         unanswered
-            .difference(&request.irrelevant)
-            .filter_map(|name| circumstances.member(name)),
+            .difference(&request.nodes_without_gaps)
+            .filter_map(|name| eval.member(name)),
     );
     let mut gaps = BTreeSet::new();
-    for (index, selector) in circumstances.rule.selectors().enumerate() {
+    for (index, selector) in eval.rule.selectors().enumerate() {
         let series = inputs.latest.get(index).into_iter().flatten();
         let search = Search {
-            circumstances,
+            eval,
             request,
             selector,
             inputs: series.filter_map(Input::new).collect(),
@@ -190,7 +190,7 @@ pub(crate) fn find(
             } else if is_live(node) {
                 gaps.extend(search.of_running(node));
             } else if let Some(time) = absence(node) {
-                gaps.extend(search.of_stopped(node, circumstances.moment.wall - time, inputs));
+                gaps.extend(search.of_stopped(node, eval.snapshot.wall - time, inputs));
             }
         }
     }
@@ -228,7 +228,7 @@ struct StoppedNode<'a> {
 
 /// The search for what one selector lacks.
 struct Search<'a> {
-    circumstances: &'a Circumstances<'a>,
+    eval: &'a EvalContext<'a>,
     request: &'a EvaluateRule,
     selector: &'a Selector,
     inputs: Vec<Input<'a>>,
@@ -247,20 +247,20 @@ impl Search<'_> {
     }
 
     fn unpolled(&self) -> impl Iterator<Item = Gap> {
-        let unpolled = &self.circumstances.placement.unpolled;
+        let unpolled = &self.eval.placement.unpolled;
         let present = || {
             self.inputs
                 .iter()
                 .filter(|input| input.until > self.request.time)
         };
-        let is_only_input = self.circumstances.rule.is_per_instance()
+        let has_only_stale_samples = self.eval.rule.is_per_instance()
             || present().all(|input| unpolled.contains(&(input.instance.into(), input.job.into())));
         let selected = unpolled
             .iter()
             .filter(|(instance, job)| self.may_select(instance, job));
         selected.map(move |(instance, job)| Gap {
-            is_only_input: self.circumstances.placement.is_cut_off
-                || (is_only_input
+            has_only_stale_samples: self.eval.placement.is_cut_off
+                || (has_only_stale_samples
                     && present().any(|input| input.instance == instance && input.job == job)),
             ..Gap::new(instance, instance, job, GapCause::Unpolled)
         })
@@ -268,7 +268,7 @@ impl Search<'_> {
 
     /// A recorded aggregate has no instance, so any unpolled target can be the reason why it has no value.
     fn unrecorded(&self) -> Option<Gap> {
-        let (instance, _) = self.circumstances.placement.unpolled.first()?;
+        let (instance, _) = self.eval.placement.unpolled.first()?;
         let is_wanted =
             self.request.reads_records && self.request.instances.as_ref()?.contains(NO_INSTANCE);
         let has_value = self
@@ -281,7 +281,7 @@ impl Search<'_> {
     /// Returns whether the last sample is as recent as it would be without a failure. Prometheus advises windows of
     /// at least four scrapes.
     fn is_current(&self, input: &Input<'_>) -> bool {
-        let rule = self.circumstances.rule;
+        let rule = self.eval.rule;
         let age = self.request.time.since(input.last_sample);
         age <= rule.interval() && (rule.window().is_zero() || 4 * age <= rule.window())
     }
@@ -314,7 +314,7 @@ impl Search<'_> {
     /// can still list it, for other metrics or by chance.
     fn is_recorded_elsewhere(&self, instance: &str) -> bool {
         // An orphan can be about another job of that instance, whose series are all on the silent node.
-        if !self.request.episodes.is_empty() && self.circumstances.rule.is_per_job() {
+        if !self.request.episodes.is_empty() && self.eval.rule.is_per_job() {
             return false;
         }
         let mut inputs = self
@@ -329,7 +329,7 @@ impl Search<'_> {
     fn of_stopped(&self, entry: &NodeEntry, stopped: Timestamp, inputs: &Inputs) -> Vec<Gap> {
         let name = entry.record.name.as_str();
         // A node that has lost all its peers cannot tell whether they have really stopped.
-        let is_isolated = self.circumstances.isolated_from.contains(name);
+        let is_isolated = self.eval.isolated_from.contains(name);
         let node = StoppedNode {
             entry,
             name,
@@ -369,7 +369,7 @@ impl Search<'_> {
     /// Returns a gap in every result of a rule such as `sum(x)`, for one interval after the member has stopped. Nothing
     /// shows which series the member's targets have, until their next pollers have scraped them.
     fn in_aggregates(&self, node: &StoppedNode<'_>) -> Vec<Gap> {
-        let rule = self.circumstances.rule;
+        let rule = self.eval.rule;
         if rule.is_per_instance() || self.request.time.since(node.stopped) >= rule.interval() {
             return Vec::new();
         }
@@ -407,7 +407,7 @@ impl Search<'_> {
             return Vec::new();
         }
         // A member that stopped before this node started may have stopped just where the copy of its history ends.
-        let was_never_seen = node.stopped <= self.circumstances.started + TOLERANCE;
+        let was_never_seen = node.stopped <= self.eval.started + TOLERANCE;
         if was_never_seen && inputs.partly_copied.contains(node.name) {
             return Vec::new();
         }
@@ -440,7 +440,7 @@ impl Search<'_> {
         Some(Gap {
             labels: input.labels.into(),
             has_last_values: has_value,
-            is_only_input: may_be_outdated && self.circumstances.rule.is_per_instance(),
+            has_only_stale_samples: may_be_outdated && self.eval.rule.is_per_instance(),
             ..Gap::new(node.name, input.instance, input.job, cause)
         })
     }

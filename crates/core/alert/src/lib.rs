@@ -61,7 +61,7 @@ pub use gaps::{Gap, Inputs};
 pub use live::Window;
 pub use members::MEMBER_METRICS;
 pub use messages::{ClaimAlerts, ClaimReply, SyncLog};
-pub use moment::Moment;
+pub use moment::NodeSnapshot;
 pub use observation::{Condition, Element, Observation, Outcome};
 pub use output::ALERTS;
 pub use probes::{PROBE_FAILING, own_failures};
@@ -77,7 +77,7 @@ pub use rule_error::{NameError, RuleError, RuleMistake, check_name};
 pub use rules::ISOLATED;
 pub use saved::{Save, SavedState};
 
-pub use targets::Coverage;
+pub use targets::GroupFilter;
 
 /// How far ahead of this node's clock another node's times may be. It allows for a wrong time zone.
 const CLOCK_LEAD_MAX: std::time::Duration = std::time::Duration::from_hours(24);

@@ -270,15 +270,15 @@ impl LiveSeries {
         self.reserve();
     }
 
-    /// Evaluates the rule. `is_active` says that it has alerts, and `needs_subject` asks for the
-    /// subject even if it has none.
+    /// Evaluates the rule. `is_active` says that it has alerts, and `needs_operand` asks for the
+    /// operand even if it has none.
     pub(crate) fn observe(
         &mut self,
         rule: &CompiledRule,
         now: Timestamp,
         budget: &dyn Budget,
         is_active: bool,
-        needs_subject: bool,
+        needs_operand: bool,
     ) -> Result<Observation, Error> {
         for buffer in &mut self.buffers {
             buffer.expire(now.as_millis());
@@ -287,16 +287,16 @@ impl LiveSeries {
         let storages: [&dyn Storage; 2] = [&self.buffers[0], &self.buffers[self.buffers.len() - 1]];
         let mut observation = Observation::of(rule, now, storages, budget, is_active)?;
         observation.lacks_input = self.buffers[0].series().next().is_none();
-        if let Some(subject) = rule
+        if let Some(operand) = rule
             .when()
-            .subject
+            .operand
             .as_ref()
-            .filter(|_| needs_subject && observation.when.subject.is_none())
+            .filter(|_| needs_operand && observation.when.operand.is_none())
         {
-            observation.when.subject = Some(elements(subject, now, &self.buffers[0], budget)?);
+            observation.when.operand = Some(elements(operand, now, &self.buffers[0], budget)?);
         }
 
-        let results = &mut observation.when.holds;
+        let results = &mut observation.when.matches;
         if !results.is_empty() && rule.rule().record.is_none() {
             self.assign_producers(results);
         }
@@ -362,7 +362,7 @@ fn mark_untrusted(results: &mut [Element], confirmed: Vec<Element>, is_recorded:
         .map(|element| (element.labels, element.value))
         .collect();
     for result in results {
-        result.is_from_listener = confirmed
+        result.is_untrusted = confirmed
             .get(&result.labels)
             .is_none_or(|value| is_recorded && value.to_bits() != result.value.to_bits());
     }

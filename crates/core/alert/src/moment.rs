@@ -6,12 +6,16 @@ use peermon_model::{Instant, MemberState, NodeEntry, NodeId, Snapshot, Timestamp
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// The time that a node needs to hear from any peer, after it has started or resumed.
+pub(crate) const FIRST_CONTACT_WAIT: Duration = Duration::from_secs(3);
+/// The time that a starting node needs to learn the whole cluster table. Until then, counts of members are too low.
+pub(crate) const FULL_TABLE_WAIT: Duration = Duration::from_secs(10);
 /// Nodes that are lost within this time of each other were probably lost for the same reason.
 pub(crate) const SAME_CAUSE: Duration = Duration::from_secs(10);
 
 /// What a node knows at one point in time.
 #[derive(Clone, Copy, Debug)]
-pub struct Moment<'a> {
+pub struct NodeSnapshot<'a> {
     /// The monotonic time.
     pub now: Instant,
     /// The wall-clock time.
@@ -28,7 +32,7 @@ pub struct Moment<'a> {
     pub faults: &'a [FaultView],
 }
 
-impl<'a> Moment<'a> {
+impl<'a> NodeSnapshot<'a> {
     /// Members that may still be booting are left out, because they are no reason for an alert yet.
     pub(crate) fn members(&self) -> impl Iterator<Item = &'a NodeEntry> + Clone + use<'a> {
         self.table

@@ -14,33 +14,33 @@ pub struct Condition {
     /// The query.
     pub query: Query,
     /// The quantity that it tests, if a series can leave that result only for lack of data.
-    pub subject: Option<Query>,
+    pub operand: Option<Query>,
 }
 
 impl Condition {
     pub(crate) fn new(query: Query) -> Condition {
-        let subject = Some(query.subject()).filter(|subject| {
-            !subject.is_conditional() && subject.expansion() != query.expansion()
+        let operand = Some(query.subject()).filter(|operand| {
+            !operand.is_conditional() && operand.expansion() != query.expansion()
         });
-        Condition { query, subject }
+        Condition { query, operand }
     }
 
-    /// Evaluates the query, and the subject if `needs_subject` is set or the query returns a series.
+    /// Evaluates the query, and the operand if `needs_operand` is set or the query returns a series.
     fn evaluate(
         &self,
         time: Timestamp,
         storage: &dyn Storage,
         budget: &dyn Budget,
-        needs_subject: bool,
+        needs_operand: bool,
     ) -> Result<Outcome, Error> {
-        let holds = elements(&self.query, time, storage, budget)?;
-        let subject = self
-            .subject
+        let matches = elements(&self.query, time, storage, budget)?;
+        let operand = self
+            .operand
             .as_ref()
-            .filter(|_| needs_subject || !holds.is_empty())
-            .map(|subject| elements(subject, time, storage, budget))
+            .filter(|_| needs_operand || !matches.is_empty())
+            .map(|operand| elements(operand, time, storage, budget))
             .transpose()?;
-        Ok(Outcome { holds, subject })
+        Ok(Outcome { matches, operand })
     }
 }
 
@@ -75,7 +75,7 @@ impl Observation {
             ..Observation::default()
         };
         if rule.is_recording() {
-            observation.when.holds = elements(&rule.when().query, time, when, budget)?;
+            observation.when.matches = elements(&rule.when().query, time, when, budget)?;
         } else {
             observation.when = rule.when().evaluate(time, when, budget, is_active)?;
         }
@@ -88,22 +88,22 @@ impl Observation {
 
     /// Discards the results and fails, if there are more than the rule's `limit`.
     pub(crate) fn apply_limit(&mut self, rule: &CompiledRule) -> Result<(), Error> {
-        let count = self.when.holds.len();
+        let count = self.when.matches.len();
         let Some(limit) = rule.rule().limit.filter(|limit| count > limit.get()) else {
             return Ok(());
         };
-        self.when.holds.clear();
+        self.when.matches.clear();
         Err(Error::Evaluation(format!(
             "{count} results exceed the limit of {limit}, so all are discarded; raise `limit`"
         )))
     }
 
-    /// Lists the results of `when` and of its subject.
+    /// Lists the results of `when` and of its operand.
     pub(crate) fn elements_mut(&mut self) -> impl Iterator<Item = &mut Element> {
         self.when
-            .holds
+            .matches
             .iter_mut()
-            .chain(self.when.subject.iter_mut().flatten())
+            .chain(self.when.operand.iter_mut().flatten())
     }
 }
 
@@ -111,9 +111,9 @@ impl Observation {
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
     /// The series for which the condition holds.
-    pub holds: Vec<Element>,
-    /// The series of the subject, if it was evaluated.
-    pub subject: Option<Vec<Element>>,
+    pub matches: Vec<Element>,
+    /// The series of the operand, if it was evaluated.
+    pub operand: Option<Vec<Element>>,
 }
 
 /// One series of an instant vector.
@@ -129,7 +129,7 @@ pub struct Element {
     pub(crate) producer: Option<peermon_model::Principal>,
     /// Whether, without the samples of listeners and other nodes, the result would lack the series or
     /// a recording rule would store another value.
-    pub is_from_listener: bool,
+    pub is_untrusted: bool,
     /// In a replay, whether its alert is known to have been firing at this time.
     pub(crate) was_firing: bool,
     pub(crate) texts: Option<Arc<Texts>>,
@@ -146,7 +146,7 @@ impl Element {
             unit,
             value,
             producer: None,
-            is_from_listener: false,
+            is_untrusted: false,
             was_firing: false,
             texts: None,
         }

@@ -3,7 +3,7 @@
 use crate::observation::Element;
 use crate::protocol::Recording;
 use crate::rule::{CompiledRule, RECORD_INTERVAL};
-use crate::targets::Coverage;
+use crate::targets::GroupFilter;
 use peermon_api::{Alert, AlertState};
 use peermon_model::{Timestamp, Unit};
 use std::collections::BTreeSet;
@@ -15,8 +15,12 @@ pub const ALERTS: &str = "ALERTS";
 pub(crate) const ALERT_STATE: &str = "alertstate";
 
 impl Recording {
-    /// Returns a recording without series, which ends those of `coverage`.
-    pub(crate) fn new(rule: &Arc<CompiledRule>, time: Timestamp, coverage: Coverage) -> Recording {
+    /// Returns a recording without series, which ends those of `group_filter`.
+    pub(crate) fn new(
+        rule: &Arc<CompiledRule>,
+        time: Timestamp,
+        group_filter: GroupFilter,
+    ) -> Recording {
         let interval = match rule.rule().interval {
             _ if rule.is_recording() => rule.interval(),
             Some(interval) => interval.get().min(RECORD_INTERVAL),
@@ -27,24 +31,24 @@ impl Recording {
             time,
             interval,
             elements: Vec::new(),
-            coverage,
+            group_filter,
             is_handover: false,
             previous: Vec::new(),
             missing: None,
         }
     }
 
-    /// Returns a recording that leaves the series of `coverage` to another node.
+    /// Returns a recording that leaves the series of `group_filter` to another node.
     pub(crate) fn handover(
         rule: &Arc<CompiledRule>,
         time: Timestamp,
-        coverage: Coverage,
+        group_filter: GroupFilter,
     ) -> Recording {
         Recording {
             // Every node has the results of a rule over the table, so the next one continues them at once.
             is_handover: rule.scope() != crate::Scope::Members,
             missing: Some(BTreeSet::new()),
-            ..Recording::new(rule, time, coverage)
+            ..Recording::new(rule, time, group_filter)
         }
     }
 }
@@ -65,13 +69,13 @@ impl WrittenAlerts {
     pub(crate) fn take_previous(
         &mut self,
         rule: &CompiledRule,
-        coverage: &Coverage,
+        group_filter: &GroupFilter,
     ) -> Vec<Element> {
         let Some(previous) = &mut self.previous else {
             return Vec::new();
         };
         previous
-            .extract_if(.., |element| coverage.includes(rule, &element.labels))
+            .extract_if(.., |element| group_filter.includes(rule, &element.labels))
             .collect()
     }
 
@@ -81,12 +85,12 @@ impl WrittenAlerts {
         rule: &Arc<CompiledRule>,
         now: Timestamp,
         alerts: impl Iterator<Item = &'a Arc<Alert>> + Clone,
-        coverage: impl FnOnce() -> Coverage,
+        group_filter: impl FnOnce() -> GroupFilter,
     ) -> Option<Recording> {
         if self.states.is_empty() && self.previous.is_none() && alerts.clone().next().is_none() {
             return None;
         }
-        let mut recording = Recording::new(rule, now, Coverage::ALL);
+        let mut recording = Recording::new(rule, now, GroupFilter::ALL);
         let states = alerts
             .clone()
             .map(|alert| (&alert.id, alert.state.is_firing()));
@@ -102,14 +106,14 @@ impl WrittenAlerts {
             .map(|(id, is_firing)| (id.clone(), is_firing))
             .collect();
         self.time = now;
-        recording.coverage = coverage();
-        recording.previous = self.take_previous(rule, &recording.coverage);
+        recording.group_filter = group_filter();
+        recording.previous = self.take_previous(rule, &recording.group_filter);
         self.previous = None;
         // The past can make a pending alert fire, but cannot change one that does.
         recording.elements = alerts
             .map(|alert| (alert.state.is_firing(), alert_series(alert)))
             .filter(|(is_firing, element)| {
-                *is_firing || recording.coverage.includes(rule, &element.labels)
+                *is_firing || recording.group_filter.includes(rule, &element.labels)
             })
             .map(|(_, element)| element)
             .collect();
@@ -130,7 +134,7 @@ pub(crate) fn alert_series(alert: &Alert) -> Element {
         .map(|(name, value)| (name.as_str(), value.as_str()));
     Element {
         // An alert can have any cause, so it must not start the action of another rule.
-        is_from_listener: true,
+        is_untrusted: true,
         ..Element::new(
             labels.chain([(ALERT_STATE, state)]).collect(),
             Unit::None,

@@ -2,7 +2,7 @@
 //!
 //! Every node derives this from the findings in the cluster table, so it needs no query.
 
-use crate::moment::{Moment, is_live};
+use crate::moment::{NodeSnapshot, is_live};
 use peermon_model::names::{JOB, NAME_LABEL, NODE_JOB};
 use peermon_model::{LabelSet, Metric, NodeEntry, Unit};
 use peermon_promql::{Error, Read, Sample, Storage, StoredSeries, Visitor};
@@ -25,15 +25,15 @@ pub static PROBE_FAILING: Metric = Metric::gauge(
 .with_labels(&[PROBE_LABEL]);
 
 /// Returns this node's value of [`PROBE_FAILING`] for each probe that it fails.
-pub fn own_failures<'a>(moment: &Moment<'a>) -> BTreeMap<&'a str, f64> {
+pub fn own_failures<'a>(snapshot: &NodeSnapshot<'a>) -> BTreeMap<&'a str, f64> {
     let mut values = BTreeMap::new();
-    let Some(me) = moment.table.node(&moment.table.me) else {
+    let Some(me) = snapshot.table.node(&snapshot.table.me) else {
         return values;
     };
     for probe in failed_probes(me) {
-        let tally = Tally::of(moment, probe);
+        let tally = Tally::of(snapshot, probe);
         // A laptop on another network is not expected to reach the site's servers.
-        let is_away = moment.table.is_away();
+        let is_away = snapshot.table.is_away();
         values.insert(
             probe,
             if tally.is_shared() || is_away {
@@ -47,8 +47,12 @@ pub fn own_failures<'a>(moment: &Moment<'a>) -> BTreeMap<&'a str, f64> {
 }
 
 /// Returns what a probe has found on `node`, or without one, on the first running node that fails it.
-pub(crate) fn describe(moment: &Moment<'_>, node: Option<&NodeEntry>, probe: &str) -> String {
-    let node = node.or_else(|| running(moment).find(|node| fails(node, probe)));
+pub(crate) fn describe(
+    snapshot: &NodeSnapshot<'_>,
+    node: Option<&NodeEntry>,
+    probe: &str,
+) -> String {
+    let node = node.or_else(|| running(snapshot).find(|node| fails(node, probe)));
     let findings = node.into_iter().flat_map(|node| node.record.findings());
     let texts = findings
         .filter(|finding| finding.probe == probe)
@@ -58,7 +62,7 @@ pub(crate) fn describe(moment: &Moment<'_>, node: Option<&NodeEntry>, probe: &st
 
 /// Serves the series of [`PROBE_FAILING`] that are about the whole cluster.
 pub(crate) struct SharedFailures<'a> {
-    pub(crate) moment: &'a Moment<'a>,
+    pub(crate) snapshot: &'a NodeSnapshot<'a>,
     /// The probes that have an alert, which needs a 0 to resolve.
     pub(crate) alerting: BTreeSet<&'a str>,
 }
@@ -66,7 +70,7 @@ pub(crate) struct SharedFailures<'a> {
 impl Storage for SharedFailures<'_> {
     fn select(&self, read: &Read, visit: &mut Visitor<'_>) -> Result<(), Error> {
         let mut probes = self.alerting.clone();
-        probes.extend(running(self.moment).flat_map(failed_probes));
+        probes.extend(running(self.snapshot).flat_map(failed_probes));
 
         for probe in probes {
             let labels = LabelSet::from([
@@ -75,7 +79,7 @@ impl Storage for SharedFailures<'_> {
                 (PROBE_LABEL, probe),
             ]);
             if read.selector.matches_labels(&labels) {
-                let value = Tally::of(self.moment, probe).shared_value();
+                let value = Tally::of(self.snapshot, probe).shared_value();
                 let mut series = StoredSeries::new(
                     labels,
                     vec![Sample {
@@ -100,13 +104,13 @@ struct Tally {
 }
 
 impl Tally {
-    fn of(moment: &Moment<'_>, probe: &str) -> Tally {
+    fn of(snapshot: &NodeSnapshot<'_>, probe: &str) -> Tally {
         let mut tally = Tally::default();
-        for node in running(moment) {
+        for node in running(snapshot) {
             tally.running += 1;
             if fails(node, probe) {
                 tally.failing += 1;
-            } else if node.in_state + (moment.now - moment.table.taken) >= FIRST_RESULTS {
+            } else if node.in_state + (snapshot.now - snapshot.table.taken) >= FIRST_RESULTS {
                 tally.passing += 1;
             }
         }
@@ -129,8 +133,8 @@ impl Tally {
     }
 }
 
-fn running<'a>(moment: &Moment<'a>) -> impl Iterator<Item = &'a NodeEntry> + use<'a> {
-    moment.members().filter(|node| is_live(node))
+fn running<'a>(snapshot: &NodeSnapshot<'a>) -> impl Iterator<Item = &'a NodeEntry> + use<'a> {
+    snapshot.members().filter(|node| is_live(node))
 }
 
 /// A full disk also fails the probe `write`. That is left out, because `filesystem-full` reports the cause.

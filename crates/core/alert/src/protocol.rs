@@ -7,7 +7,7 @@ use crate::messages::{ClaimAlerts, SyncLog};
 use crate::observation::Element;
 use crate::query::EvaluateRule;
 use crate::rule::CompiledRule;
-use crate::targets::Coverage;
+use crate::targets::GroupFilter;
 use peermon_api::Alert;
 use peermon_model::{Extension, Labels, NodeId, Timestamp};
 use peermon_targets::ListHeld;
@@ -145,7 +145,7 @@ pub struct Recording {
     /// The series.
     pub elements: Vec<Element>,
     /// The targets that they are about. The rule's other series stay as they are.
-    pub coverage: Coverage,
+    pub group_filter: GroupFilter,
     /// Whether another node continues the series of those targets.
     pub is_handover: bool,
     /// The series that another node had written. Those that are not among `elements` must end.

@@ -1,11 +1,11 @@
 //! The evaluation of a rule by queries over the cluster's history.
 
-use crate::circumstances::Circumstances;
+use crate::circumstances::EvalContext;
 use crate::episode::EpisodeId;
 use crate::gaps::{self, Inputs};
 use crate::live::Window;
 use crate::observation::{Element, Observation};
-use crate::replay::Ranges;
+use crate::replay::PastResults;
 use crate::rule::CompiledRule;
 use peermon_api::query::ResultSeries;
 use peermon_model::{Snapshot, Timestamp};
@@ -29,7 +29,7 @@ pub struct EvaluateRule {
     pub past: Option<Steps>,
     /// In a takeover, the last of them. An instance without a result at these steps or at present has no state to replay.
     pub recent: Option<Steps>,
-    /// Whether it has alerts or an error. If not, `clear` is not needed, and nor is the subject of an empty result.
+    /// Whether it has alerts or an error. If not, `clear` is not needed, and nor is the operand of an empty result.
     pub is_active: bool,
     /// Whether another node may have evaluated it until now. The result then has what that node wrote.
     pub is_takeover: bool,
@@ -42,7 +42,7 @@ pub struct EvaluateRule {
     /// The windows to read first, and to pass to `handle_window`.
     pub windows: Vec<Window>,
     /// The names of the nodes that are down, and are known to have left no gap.
-    pub(crate) irrelevant: BTreeSet<String>,
+    pub(crate) nodes_without_gaps: BTreeSet<String>,
     /// How old the samples can be on which its result depends, also through recording rules.
     pub reach: Duration,
     /// Whether it selects what another rule records.
@@ -58,7 +58,7 @@ pub struct RuleResult {
     /// The result at the time of the request.
     pub present: Observation,
     /// The results of `when` and `clear` at the steps of the past.
-    pub past: [Ranges; 2],
+    pub past: PastResults,
     /// After a takeover, the rule's `ALERTS` at those steps.
     pub past_alerts: Vec<ResultSeries>,
     /// After a takeover, the series that the rule had at [`EvaluateRule::taken`].
@@ -110,7 +110,7 @@ impl EvaluateRule {
             is_from_store: false,
             taken: time.whole_millis(),
             windows: Vec::new(),
-            irrelevant: BTreeSet::new(),
+            nodes_without_gaps: BTreeSet::new(),
             reach: Duration::ZERO,
             reads_records: false,
             has_unpolled: false,
@@ -125,7 +125,8 @@ impl EvaluateRule {
 
     /// Returns whether `result` has a series that can have an alert, or an alert that some node has recorded.
     pub fn may_have_alerts(&self, result: &RuleResult) -> bool {
-        let has_results = !result.present.when.holds.is_empty() || !result.past[0].holds.is_empty();
+        let has_results =
+            !result.present.when.matches.is_empty() || !result.past.when.matches.is_empty();
         // With `clear`, an alert outlasts its results for any time.
         let may_outlast =
             self.rule.clear().is_some() && (self.is_active || !result.past_alerts.is_empty());
@@ -135,7 +136,7 @@ impl EvaluateRule {
     /// Returns the times at which [`Inputs`] must be read to tell whether `result` is complete, if
     /// that is in doubt and can matter.
     pub fn input_steps(&self, table: &Snapshot, result: &RuleResult) -> Option<Steps> {
-        let names = &result.unanswered - &self.irrelevant;
+        let names = &result.unanswered - &self.nodes_without_gaps;
         let nodes = table
             .nodes
             .iter()
@@ -175,11 +176,11 @@ impl RuleResult {
     }
 
     /// Sets the time, the texts and the gaps of the present.
-    pub(crate) fn complete(&mut self, circumstances: &Circumstances<'_>, request: &EvaluateRule) {
+    pub(crate) fn complete(&mut self, eval: &EvalContext<'_>, request: &EvaluateRule) {
         self.present.time = request.time;
         self.expanded.attach(&mut self.present);
         if let Some(inputs) = &self.inputs {
-            self.present.gaps = gaps::find(circumstances, request, &self.unanswered, inputs);
+            self.present.gaps = gaps::find(eval, request, &self.unanswered, inputs);
         }
     }
 }

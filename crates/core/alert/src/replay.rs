@@ -1,9 +1,9 @@
 //! Replays a rule over history, with the same code that follows its alerts live.
 
-use crate::circumstances::{Circumstances, MemberIndex};
+use crate::circumstances::{EvalContext, MemberIndex};
 use crate::describe;
 use crate::members::MemberSeries;
-use crate::moment::Moment;
+use crate::moment::NodeSnapshot;
 use crate::observation::{Element, Observation, Outcome};
 use crate::rule::{CompiledRule, Scope};
 use crate::template::Context;
@@ -38,13 +38,22 @@ pub struct AlertEpisode {
     pub alert: Alert,
 }
 
+/// The results of a rule's queries over a range of times.
+#[derive(Clone, Debug, Default)]
+pub struct PastResults {
+    /// The results of `when`.
+    pub when: Ranges,
+    /// The results of `clear`, which are empty if the rule has none.
+    pub clear: Ranges,
+}
+
 /// The results of range queries for a [`Condition`](crate::Condition).
 #[derive(Clone, Debug, Default)]
 pub struct Ranges {
     /// The result of its query.
-    pub holds: Vec<ResultSeries>,
-    /// The result of its subject.
-    pub subject: Option<Vec<ResultSeries>>,
+    pub matches: Vec<ResultSeries>,
+    /// The result of its operand.
+    pub operand: Option<Vec<ResultSeries>>,
 }
 
 /// Returns the shortest time between the evaluations of an alerting rule, in whole seconds. A rule
@@ -98,11 +107,11 @@ pub fn over_membership(
         }
     }
 
-    let hold = rule.rule().hold.get();
+    let for_duration = rule.rule().for_duration.get();
     let ticks = (0..=TICKS).map(|tick| range.start + range.end.since(range.start) / TICKS * tick);
     let times = changes
         .iter()
-        .flat_map(|change| [change.0, change.0 + hold]);
+        .flat_map(|change| [change.0, change.0 + for_duration]);
     let times: BTreeSet<_> = times.chain(ticks).filter(|t| *t <= range.end).collect();
 
     let mut replay = Replay::default();
@@ -123,7 +132,7 @@ pub fn over_membership(
             });
         }
         let storage = MemberSeries {
-            nodes: moment(&table, time)
+            nodes: snapshot(&table, time)
                 .members_by_name()
                 .into_values()
                 .collect(),
@@ -141,10 +150,11 @@ pub fn over_membership(
 /// Lists what the range queries for `when` and `clear` have returned at each of `times`.
 pub(crate) fn observations(
     rule: &CompiledRule,
-    ranges: &[Ranges; 2],
+    ranges: &PastResults,
     times: impl Iterator<Item = Timestamp>,
 ) -> impl Iterator<Item = Observation> {
-    let [when, clear] = ranges.each_ref().map(Cursor::new);
+    let when = Cursor::new(&ranges.when);
+    let clear = Cursor::new(&ranges.clear);
     times.map(move |time| {
         let mut observation = Observation {
             time,
@@ -160,8 +170,8 @@ pub(crate) fn observations(
 
 /// Reads [`Ranges`] one step at a time.
 struct Cursor<'a> {
-    holds: Vec<(LabelSet, &'a ResultSeries)>,
-    subject: Option<Vec<(LabelSet, &'a ResultSeries)>>,
+    matches: Vec<(LabelSet, &'a ResultSeries)>,
+    operand: Option<Vec<(LabelSet, &'a ResultSeries)>>,
 }
 
 impl<'a> Cursor<'a> {
@@ -170,8 +180,8 @@ impl<'a> Cursor<'a> {
             Vec::from_iter(all.iter().map(|series| ((&series.labels).into(), series)))
         };
         Cursor {
-            holds: label(&ranges.holds),
-            subject: ranges.subject.as_ref().map(label),
+            matches: label(&ranges.matches),
+            operand: ranges.operand.as_ref().map(label),
         }
     }
 
@@ -185,8 +195,8 @@ impl<'a> Cursor<'a> {
             found.collect()
         };
         Outcome {
-            holds: elements(&self.holds),
-            subject: self.subject.as_ref().map(elements),
+            matches: elements(&self.matches),
+            operand: self.operand.as_ref().map(elements),
         }
     }
 }
@@ -212,7 +222,7 @@ impl Replay {
         &mut self,
         rule: &CompiledRule,
         table: &Snapshot,
-        ranges: &[Ranges; 2],
+        ranges: &PastResults,
         times: impl Iterator<Item = Timestamp>,
     ) -> Result<bool, Error> {
         for observation in observations(rule, ranges, times) {
@@ -258,7 +268,7 @@ impl Replay {
         table: &Snapshot,
         observation: &Observation,
     ) -> Result<bool, Error> {
-        let results = observation.when.holds.iter();
+        let results = observation.when.matches.iter();
         let bytes: usize = results
             .map(|one| describe::memory_bytes(rule, &one.labels))
             .sum();
@@ -271,14 +281,14 @@ impl Replay {
         }
 
         let time = observation.time;
-        let moment = moment(table, time);
+        let snapshot = snapshot(table, time);
         let members = MemberIndex::default();
         let context = Context::default();
-        let circumstances = Circumstances {
+        let eval = EvalContext {
             is_past: true,
-            ..Circumstances::new(&moment, rule, &members, &context)
+            ..EvalContext::new(&snapshot, rule, &members, &context)
         };
-        for describe::Transition { alert, .. } in self.tracker.apply(&circumstances, observation) {
+        for describe::Transition { alert, .. } in self.tracker.apply(&eval, observation) {
             if !alert.state.is_firing() {
                 if let Some(position) = self.open.remove(&alert.id) {
                     self.episodes[position].resolved = Some(time);
@@ -297,8 +307,8 @@ impl Replay {
     }
 }
 
-pub(crate) fn moment(table: &Snapshot, wall: Timestamp) -> Moment<'_> {
-    Moment {
+pub(crate) fn snapshot(table: &Snapshot, wall: Timestamp) -> NodeSnapshot<'_> {
+    NodeSnapshot {
         now: table.taken,
         wall,
         name: "",

@@ -4,7 +4,7 @@ use crate::config::AlertRule;
 use crate::observation::Condition;
 use crate::probes::PROBE_FAILING;
 use crate::rule_error::{RuleError, RuleMistake};
-use crate::targets::Target;
+use crate::targets::SeriesGroup;
 use crate::{members, template};
 use peermon_model::names::{
     self, DAEMON_LABEL, INSTANCE, JOB, NO_INSTANCE, NODE_JOB, PUSHED_BY, UP,
@@ -218,18 +218,18 @@ impl CompiledRule {
     }
 
     /// Returns the target to which a series or a result belongs.
-    pub(crate) fn target(&self, instance: &str, job: &str) -> Target {
+    pub(crate) fn series_group(&self, instance: &str, job: &str) -> SeriesGroup {
         match self.scope {
-            Scope::Local => Target {
+            Scope::Local => SeriesGroup {
                 instance: instance.into(),
                 job: self.is_per_job.then(|| job.into()),
             },
-            Scope::Members | Scope::Cluster => Target::default(),
+            Scope::Members | Scope::Cluster => SeriesGroup::default(),
         }
     }
 
-    pub(crate) fn target_of(&self, labels: &LabelSet) -> Target {
-        self.target(
+    pub(crate) fn series_group_of(&self, labels: &LabelSet) -> SeriesGroup {
+        self.series_group(
             labels.get(INSTANCE).unwrap_or(NO_INSTANCE),
             labels.get(JOB).unwrap_or_default(),
         )
@@ -285,7 +285,7 @@ impl CompiledRule {
     pub fn memory(&self) -> Option<Duration> {
         let timers = self
             .rule
-            .hold
+            .for_duration
             .get()
             .saturating_add(self.rule.keep_firing_for.get());
         (!self.is_recording() && (!timers.is_zero() || self.clear.is_some())).then_some(timers)

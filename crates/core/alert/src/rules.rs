@@ -6,7 +6,7 @@ use crate::clock::ClockStep;
 use crate::config::{AlertRule, Policy};
 use crate::dependence::{self, Dependence};
 use crate::describe::{Cause, Transition};
-use crate::moment::{Moment, is_live};
+use crate::moment::{FIRST_CONTACT_WAIT, NodeSnapshot, is_live};
 use crate::query::{EvaluateRule, RuleResult};
 use crate::rule::{CompiledRule, Scope};
 use crate::sharing::Sharing;
@@ -244,11 +244,11 @@ impl Rules {
     }
 
     /// Moves the alerts about this node from the name `old` to its present one.
-    pub(crate) fn handle_rename(&mut self, moment: &Moment<'_>, old: &str) {
+    pub(crate) fn handle_rename(&mut self, snapshot: &NodeSnapshot<'_>, old: &str) {
         let mut closed = Vec::new();
         for (rule, tracker) in self.rules.iter_mut().map(ActiveRule::parts) {
             if rule.scope() == Scope::Local {
-                closed.extend(tracker.rename(moment, rule, old));
+                closed.extend(tracker.rename(snapshot, rule, old));
             }
         }
         self.effects.add_changes(Scope::Local, closed);
@@ -321,16 +321,16 @@ impl Rules {
         }
     }
 
-    pub(crate) fn handle_table_change(&mut self, moment: &Moment<'_>) {
-        self.sharing.handle_table_change(moment);
-        self.evaluators = evaluators(moment);
-        let members = moment.members().map(|node| (node.record.id, node.state));
+    pub(crate) fn handle_table_change(&mut self, snapshot: &NodeSnapshot<'_>) {
+        self.sharing.handle_table_change(snapshot);
+        self.evaluators = evaluators(snapshot);
+        let members = snapshot.members().map(|node| (node.record.id, node.state));
         if !members.clone().eq(self.members.iter().copied()) {
             self.members = members.collect();
-            let live = moment.members().filter(|node| is_live(node));
+            let live = snapshot.members().filter(|node| is_live(node));
             let since = live.map(|node| {
                 let known = self.live_since.get(&node.record.id).copied();
-                (node.record.id, known.unwrap_or(moment.now))
+                (node.record.id, known.unwrap_or(snapshot.now))
             });
             self.live_since = since.collect();
 
@@ -340,9 +340,9 @@ impl Rules {
             }
         }
 
-        let others = moment
+        let others = snapshot
             .members()
-            .filter(|node| node.record.id != moment.table.me);
+            .filter(|node| node.record.id != snapshot.table.me);
         let imports = others
             .filter_map(Summary::of)
             .map(|summary| u64::from(summary.imports))
@@ -351,20 +351,20 @@ impl Rules {
             self.rules.iter_mut().for_each(ActiveRule::refill_windows);
         }
 
-        let me = moment.table.node(&moment.table.me);
+        let me = snapshot.table.node(&snapshot.table.me);
         let labels = me.map(|me| me.record.target_labels()).unwrap_or_default();
-        if self.node.0 != moment.name || self.node.1 != labels {
-            self.node = (moment.name.into(), labels);
+        if self.node.0 != snapshot.name || self.node.1 != labels {
+            self.node = (snapshot.name.into(), labels);
             self.reroute();
         }
     }
 
     /// Pauses the rules until `time`, after this node has not run for a while.
-    pub(crate) fn handle_resume(&mut self, moment: &Moment<'_>, time: Instant) {
+    pub(crate) fn handle_resume(&mut self, snapshot: &NodeSnapshot<'_>, time: Instant) {
         self.paused_until = time;
-        if moment.members().nth(1).is_some() {
+        if snapshot.members().nth(1).is_some() {
             for rule in &mut self.rules {
-                rule.take_again(moment.wall, &mut self.effects);
+                rule.take_again(snapshot.wall, &mut self.effects);
             }
         }
     }
@@ -389,21 +389,25 @@ impl Rules {
         }
     }
 
-    pub(crate) fn round<'a>(&self, moment: &'a Moment<'a>, uptime: Duration) -> Round<'a> {
-        let isolated_from = moment.isolated_from();
-        let duty = match self.evaluators.iter().position(|id| *id == moment.table.me) {
+    pub(crate) fn round<'a>(&self, snapshot: &'a NodeSnapshot<'a>, uptime: Duration) -> Round<'a> {
+        let isolated_from = snapshot.isolated_from();
+        let duty = match self
+            .evaluators
+            .iter()
+            .position(|id| *id == snapshot.table.me)
+        {
             Some(0) => Duty::Owner,
             Some(_) => Duty::Standby,
             None => Duty::None,
         };
         Round {
-            moment,
+            snapshot,
             members: MemberIndex::default(),
             site: Arc::clone(&self.site),
             placement: Arc::clone(&self.placement),
             uptime,
             duty,
-            may_take_over: moment.now >= self.next_takeover,
+            may_take_over: snapshot.now >= self.next_takeover,
             trusts_past: uptime < STARTING && !self.was_isolated && isolated_from.is_empty(),
             isolated_from,
             incomplete_records: self
@@ -420,23 +424,23 @@ impl Rules {
     }
 
     /// Evaluates the rules that are due.
-    pub(crate) fn step(&mut self, moment: &Moment<'_>, uptime: Duration) -> Effects {
-        if std::mem::replace(&mut self.is_away, moment.table.is_away()) && !self.is_away {
-            self.handle_resume(moment, moment.now + crate::alerter::WARM_UP);
+    pub(crate) fn step(&mut self, snapshot: &NodeSnapshot<'_>, uptime: Duration) -> Effects {
+        if std::mem::replace(&mut self.is_away, snapshot.table.is_away()) && !self.is_away {
+            self.handle_resume(snapshot, snapshot.now + FIRST_CONTACT_WAIT);
         }
-        let round = self.round(moment, uptime);
+        let round = self.round(snapshot, uptime);
         self.was_isolated |= !round.isolated_from.is_empty();
-        self.push_isolation(moment, !round.isolated_from.is_empty());
-        if !self.is_paused(moment.now) && !self.is_away {
+        self.push_isolation(snapshot, !round.isolated_from.is_empty());
+        if !self.is_paused(snapshot.now) && !self.is_away {
             for rule in &mut self.rules {
                 rule.step(&round, &mut self.sharing, &mut self.effects);
             }
         }
         if self.effects.has_begun_takeover {
-            self.next_takeover = moment.now + TAKEOVER_PAUSE;
+            self.next_takeover = snapshot.now + TAKEOVER_PAUSE;
         }
         self.needs_samples |= self.effects.needs_samples;
-        self.sharing.poll(moment.now, &mut self.effects.outputs);
+        self.sharing.poll(snapshot.now, &mut self.effects.outputs);
         std::mem::take(&mut self.effects)
     }
 
@@ -446,19 +450,19 @@ impl Rules {
     /// by all that could send them, and by the keepers, other than the node concerned. Queries merge
     /// the copies.
     pub(crate) fn keep_own_changes(
-        moment: &Moment<'_>,
-        is_holder: bool,
+        snapshot: &NodeSnapshot<'_>,
+        stores_alert_log: bool,
         changes: &mut Vec<(Scope, Transition)>,
     ) {
         if changes.iter().all(|(scope, _)| *scope == Scope::Local) {
             return;
         }
-        let me = moment.table.me;
-        let ranked = evaluators(moment);
+        let me = snapshot.table.me;
+        let ranked = evaluators(snapshot);
         changes.retain(|(scope, Transition { alert, .. })| match scope {
             Scope::Local => true,
-            Scope::Members if alert.node == moment.name => ranked.iter().all(|id| *id == me),
-            Scope::Members => is_holder,
+            Scope::Members if alert.node == snapshot.name => ranked.iter().all(|id| *id == me),
+            Scope::Members => stores_alert_log,
             Scope::Cluster => ranked.first().is_none_or(|id| *id == me),
         });
     }
@@ -481,19 +485,19 @@ impl Rules {
         self.needs_samples = true;
     }
 
-    fn push_isolation(&mut self, moment: &Moment<'_>, is_isolated: bool) {
-        let is_current = |(was_isolated, due)| was_isolated == is_isolated && moment.now < due;
+    fn push_isolation(&mut self, snapshot: &NodeSnapshot<'_>, is_isolated: bool) {
+        let is_current = |(was_isolated, due)| was_isolated == is_isolated && snapshot.now < due;
         if self.isolation.is_some_and(is_current) {
             return;
         }
         // A node that has only just started cannot tell yet.
-        if moment.members().nth(1).is_none() && !self.routes.contains_key(&ISOLATED_ID) {
+        if snapshot.members().nth(1).is_none() && !self.routes.contains_key(&ISOLATED_ID) {
             return;
         }
-        self.isolation = Some((is_isolated, moment.now + ISOLATED_INTERVAL));
+        self.isolation = Some((is_isolated, snapshot.now + ISOLATED_INTERVAL));
         let series = Arc::new(Series {
             id: ISOLATED_ID,
-            key: SeriesKey::new(moment.name, &*ISOLATED.name),
+            key: SeriesKey::new(snapshot.name, &*ISOLATED.name),
             unit: ISOLATED.unit,
             kind: ISOLATED.kind,
             has_own_time: false,
@@ -501,13 +505,13 @@ impl Rules {
         });
         self.push(&Point {
             series,
-            time: moment.wall,
+            time: snapshot.wall,
             value: f64::from(is_isolated),
         });
     }
 }
 
 /// Returns the owner and the standby of the rules that span nodes.
-fn evaluators(moment: &Moment<'_>) -> Vec<NodeId> {
-    moment.assign(2, moment.members())
+fn evaluators(snapshot: &NodeSnapshot<'_>) -> Vec<NodeId> {
+    snapshot.assign(2, snapshot.members())
 }

@@ -4,10 +4,10 @@
 //! runs as a query. Gossip says which nodes may have such series. Each is asked for its jobs and metric
 //! names, and again only when they change.
 
-use crate::circumstances::Circumstances;
-use crate::moment::{Moment, is_live};
+use crate::circumstances::EvalContext;
+use crate::moment::{NodeSnapshot, is_live};
 use crate::protocol::Output;
-use crate::targets::Target;
+use crate::targets::SeriesGroup;
 use peermon_model::names::NODE_JOB;
 use peermon_model::{Instant, NodeId, Selector};
 use peermon_targets::{HeldJob, Holdings, ListHeld, Summary};
@@ -63,11 +63,11 @@ impl Sharing {
         self.version += 1;
     }
 
-    pub(crate) fn handle_table_change(&mut self, moment: &Moment<'_>) {
+    pub(crate) fn handle_table_change(&mut self, snapshot: &NodeSnapshot<'_>) {
         let mut previous = std::mem::take(&mut self.holders);
-        for node in moment
+        for node in snapshot
             .members()
-            .filter(|node| is_live(node) && node.record.id != moment.table.me)
+            .filter(|node| is_live(node) && node.record.id != snapshot.table.me)
         {
             let Some(holdings) = Holdings::of(node) else {
                 continue;
@@ -88,21 +88,21 @@ impl Sharing {
     /// that this node is the one that is meant to record the series that it has.
     pub(crate) fn overlap(
         &mut self,
-        circumstances: &Circumstances<'_>,
-        target: &Target,
+        eval: &EvalContext<'_>,
+        group: &SeriesGroup,
         is_assigned: bool,
     ) -> Overlap {
-        let rule = circumstances.rule;
-        let is_own = target.instance == circumstances.moment.name;
-        let is_host = target.job.as_deref() == Some(NODE_JOB);
+        let rule = eval.rule;
+        let is_own = group.instance == eval.snapshot.name;
+        let is_host = group.job.as_deref() == Some(NODE_JOB);
         // A member has series of its own, and labels that only queries attach to the others.
-        if let Some(member) = circumstances.member(&target.instance).filter(|_| !is_own)
-            && ((!rule.is_per_series() && (is_host || target.job.is_none()))
+        if let Some(member) = eval.member(&group.instance).filter(|_| !is_own)
+            && ((!rule.is_per_series() && (is_host || group.job.is_none()))
                 || !member.record.target_labels().is_empty())
         {
             return Overlap::Shared;
         }
-        let selectors = Vec::from_iter(rule.selectors_for(&target.instance));
+        let selectors = Vec::from_iter(rule.selectors_for(&group.instance));
         if selectors.is_empty()
             || (is_own && is_host && rule.is_per_series())
             || (is_assigned && rule.is_threshold())
@@ -112,11 +112,11 @@ impl Sharing {
 
         let mut overlap = Overlap::Exclusive;
         for holder in self.holders.values_mut() {
-            match holder.overlap(target, &selectors) {
+            match holder.overlap(group, &selectors) {
                 Overlap::Shared => return Overlap::Shared,
                 Overlap::Unknown if !holder.has_failed => overlap = Overlap::Unknown,
                 // A node's alerts about itself must not depend on another, and one job has one poller.
-                Overlap::Unknown if !is_own && target.job.is_none() => return Overlap::Shared,
+                Overlap::Unknown if !is_own && group.job.is_none() => return Overlap::Shared,
                 Overlap::Unknown | Overlap::Exclusive => {}
             }
         }
@@ -166,8 +166,8 @@ impl Sharing {
 
 impl Holder {
     /// Returns whether it records a selected series of the target.
-    fn overlap(&mut self, target: &Target, selectors: &[&Selector]) -> Overlap {
-        let instance = &target.instance;
+    fn overlap(&mut self, group: &SeriesGroup, selectors: &[&Selector]) -> Overlap {
+        let instance = &group.instance;
         if !self.instances.may_contain(instance) {
             return Overlap::Exclusive;
         }
@@ -184,7 +184,7 @@ impl Holder {
         };
         let has_series = answer.jobs.iter().any(|held| {
             held.instances.contains(instance)
-                && target.job.as_ref().is_none_or(|job| *job == held.job)
+                && group.job.as_ref().is_none_or(|job| *job == held.job)
                 && selectors.iter().any(|selector| held.may_match(selector))
         });
         match has_series {

@@ -16,13 +16,13 @@ const FLAP_QUIET: Duration = Duration::from_mins(5);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Reading {
     /// The condition holds.
-    Bad,
+    Matched,
     /// Neither the condition nor the clear condition holds.
-    Between,
+    Undecided,
     /// The alert can be resolved.
-    Good,
+    Cleared,
     /// The series has ended, which ends the alert too.
-    Unknown,
+    SeriesEnded,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -31,7 +31,8 @@ pub(crate) struct Lifecycle {
     state: Option<AlertState>,
     since: Timestamp,
     /// Whether the last decisive reading was bad, and since when.
-    is_bad: bool,
+    #[serde(rename = "is_bad")]
+    is_matched: bool,
     changed: Timestamp,
     firings: Vec<Timestamp>,
     attempts: u32,
@@ -48,22 +49,22 @@ impl Lifecycle {
     }
 
     /// Returns since when the condition has held, if it does.
-    pub(crate) fn holds_since(&self) -> Option<Timestamp> {
-        self.is_bad.then_some(self.changed)
+    pub(crate) fn matches_since(&self) -> Option<Timestamp> {
+        self.is_matched.then_some(self.changed)
     }
 
     /// Starts a pending alert whose condition has held since before its first reading.
     pub(crate) fn begin_at(&mut self, time: Timestamp) {
         self.state = Some(AlertState::Pending);
         self.since = time;
-        self.is_bad = true;
+        self.is_matched = true;
         self.changed = time;
         self.attempts = 0;
     }
 
     /// Notes that the condition has not held since before the next reading.
     pub(crate) fn recover_at(&mut self, time: Timestamp) {
-        if std::mem::take(&mut self.is_bad) {
+        if std::mem::take(&mut self.is_matched) {
             self.changed = time;
         }
     }
@@ -90,13 +91,13 @@ impl Lifecycle {
     pub(crate) fn update(&mut self, now: Timestamp, reading: Reading, rule: &AlertRule) {
         self.expire(now, rule);
 
-        let is_bad = match reading {
-            Reading::Bad => true,
-            Reading::Good | Reading::Unknown => false,
-            Reading::Between => self.is_bad && self.is_firing(),
+        let is_matched = match reading {
+            Reading::Matched => true,
+            Reading::Cleared | Reading::SeriesEnded => false,
+            Reading::Undecided => self.is_matched && self.is_firing(),
         };
-        if is_bad != self.is_bad {
-            self.is_bad = is_bad;
+        if is_matched != self.is_matched {
+            self.is_matched = is_matched;
             self.changed = now;
         }
 
@@ -108,9 +109,9 @@ impl Lifecycle {
         self.state = match self.state {
             Some(AlertState::Flapping) if stable_for < FLAP_QUIET => self.state,
             Some(AlertState::Firing) if stable_for < rule.keep_firing_for.get() => self.state,
-            _ if !is_bad => None,
+            _ if !is_matched => None,
             Some(AlertState::Firing | AlertState::Flapping) => Some(AlertState::Firing),
-            _ if stable_for < rule.hold.get() => Some(AlertState::Pending),
+            _ if stable_for < rule.for_duration.get() => Some(AlertState::Pending),
             _ if rule.flap_limit == 0 => Some(AlertState::Firing),
             _ => {
                 self.firings.push(now);
@@ -134,7 +135,7 @@ impl Lifecycle {
 
     /// Records a run of the action's command if one is due, and returns its number.
     pub(crate) fn start_attempt(&mut self, now: Timestamp, action: &AlertAction) -> Option<u32> {
-        let is_due = self.is_firing() && self.is_bad && self.last_attempt.is_none();
+        let is_due = self.is_firing() && self.is_matched && self.last_attempt.is_none();
         (is_due && self.attempts < action.attempts).then(|| {
             self.attempts += 1;
             self.last_attempt = Some(now);
@@ -173,10 +174,10 @@ mod tests {
         let states = readings.chars().zip(0..).map(|(symbol, minute)| {
             let now = Timestamp(0) + Duration::from_mins(minute);
             let reading = match symbol {
-                '#' => Reading::Bad,
-                '-' => Reading::Between,
-                '.' => Reading::Good,
-                _ => Reading::Unknown,
+                '#' => Reading::Matched,
+                '-' => Reading::Undecided,
+                '.' => Reading::Cleared,
+                _ => Reading::SeriesEnded,
             };
             lifecycle.update(now, reading, &rule);
             let ran =

@@ -1,6 +1,6 @@
 //! What a node gossips about its alerts.
 
-use crate::moment::{Moment, is_live};
+use crate::moment::{NodeSnapshot, is_live};
 use peermon_model::{Extension, NodeEntry, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -44,8 +44,8 @@ impl Summary {
 }
 
 /// Returns how many seconds a clock with this [`clock_offset`] is ahead of the median of the reference clocks.
-pub(crate) fn clock_skew(moment: &Moment<'_>, offset: i64) -> Option<f64> {
-    let mut offsets: Vec<_> = references(moment)
+pub(crate) fn clock_skew(snapshot: &NodeSnapshot<'_>, offset: i64) -> Option<f64> {
+    let mut offsets: Vec<_> = references(snapshot)
         .filter_map(|node| Summary::of(node)?.clock)
         .collect();
     offsets.sort_unstable();
@@ -54,46 +54,46 @@ pub(crate) fn clock_skew(moment: &Moment<'_>, offset: i64) -> Option<f64> {
 }
 
 /// Returns the present time by each of the zone's reference clocks, other than this node's.
-pub(crate) fn reference_times(moment: &Moment<'_>) -> Vec<Timestamp> {
-    let Some(own) = clock_offset(moment) else {
+pub(crate) fn reference_times(snapshot: &NodeSnapshot<'_>) -> Vec<Timestamp> {
+    let Some(own) = clock_offset(snapshot) else {
         return Vec::new();
     };
     // A former installation of this machine seems alive for a moment, and had the same clock.
-    let others = references(moment).filter(|node| {
-        node.record.id != moment.table.me && node.record.name.as_str() != moment.name
+    let others = references(snapshot).filter(|node| {
+        node.record.id != snapshot.table.me && node.record.name.as_str() != snapshot.name
     });
     let offsets = others.filter_map(|node| Summary::of(node)?.clock);
     let leads = offsets.map(|offset| offset.saturating_sub(own));
     leads
-        .map(|lead| Timestamp::from_millis(moment.wall.as_millis().saturating_add(lead)))
+        .map(|lead| Timestamp::from_millis(snapshot.wall.as_millis().saturating_add(lead)))
         .collect()
 }
 
 /// Returns the next value of [`Summary::clock`].
 pub(crate) fn reference_clock(
-    moment: &Moment<'_>,
+    snapshot: &NodeSnapshot<'_>,
     offset: i64,
     published: Option<i64>,
 ) -> Option<i64> {
-    references(moment).find(|node| node.record.id == moment.table.me)?;
+    references(snapshot).find(|node| node.record.id == snapshot.table.me)?;
     published
         .filter(|old| old.abs_diff(offset) < CLOCK_TOLERANCE_MS)
         .or(Some(offset))
 }
 
-fn references<'a>(moment: &Moment<'a>) -> impl Iterator<Item = &'a NodeEntry> {
-    let zone = moment
+fn references<'a>(snapshot: &NodeSnapshot<'a>) -> impl Iterator<Item = &'a NodeEntry> {
+    let zone = snapshot
         .table
-        .node(&moment.table.me)
+        .node(&snapshot.table.me)
         .map(|me| &me.record.zone);
-    moment
+    snapshot
         .members()
         .filter(move |node| is_live(node) && Some(&node.record.zone) == zone)
         .take(REFERENCE_CLOCKS)
 }
 
 /// Returns the wall-clock time minus the cluster time, in milliseconds.
-pub(crate) fn clock_offset(moment: &Moment<'_>) -> Option<i64> {
-    let cluster_time = moment.table.clock + (moment.now - moment.table.taken);
-    (!moment.table.clock.is_zero()).then(|| (moment.wall - cluster_time).0 / 1000)
+pub(crate) fn clock_offset(snapshot: &NodeSnapshot<'_>) -> Option<i64> {
+    let cluster_time = snapshot.table.clock + (snapshot.now - snapshot.table.taken);
+    (!snapshot.table.clock.is_zero()).then(|| (snapshot.wall - cluster_time).0 / 1000)
 }

@@ -15,7 +15,7 @@
 //!
 //! `docs/internals/alert-state.md` lists the steps.
 
-use crate::circumstances::Circumstances;
+use crate::circumstances::EvalContext;
 use crate::gaps::HOLD_MAX;
 use crate::live::Buffered;
 use crate::query::EvaluateRule;
@@ -32,7 +32,7 @@ use std::time::Duration;
 /// The series from which a rule computes some results, independently of all others. A rule that spans
 /// instances has one target, with no instance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Target {
+pub struct SeriesGroup {
     pub(crate) instance: String,
     /// `None` if the rule combines jobs.
     pub(crate) job: Option<String>,
@@ -40,35 +40,35 @@ pub struct Target {
 
 /// The targets that one evaluation of a rule is about.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Coverage {
+pub enum GroupFilter {
     /// All but these.
-    Except(BTreeSet<Target>),
+    Except(BTreeSet<SeriesGroup>),
     /// Only these.
-    Only(BTreeSet<Target>),
+    Only(BTreeSet<SeriesGroup>),
 }
 
-impl Coverage {
+impl GroupFilter {
     /// All targets.
-    pub const ALL: Coverage = Coverage::Except(BTreeSet::new());
+    pub const ALL: GroupFilter = GroupFilter::Except(BTreeSet::new());
 
     /// Returns whether it includes the target of a result of `rule`.
     pub fn includes(&self, rule: &CompiledRule, labels: &LabelSet) -> bool {
         match self {
-            Coverage::Except(targets) => {
-                targets.is_empty() || !targets.contains(&rule.target_of(labels))
+            GroupFilter::Except(groups) => {
+                groups.is_empty() || !groups.contains(&rule.series_group_of(labels))
             }
-            Coverage::Only(targets) => targets.contains(&rule.target_of(labels)),
+            GroupFilter::Only(groups) => groups.contains(&rule.series_group_of(labels)),
         }
     }
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Targets {
-    all: BTreeMap<Target, Progress>,
+pub(crate) struct SeriesGroups {
+    all: BTreeMap<SeriesGroup, Progress>,
     /// Those that this node polls while only another has selected series. That may be their former poller.
-    left_to_others: BTreeSet<Target>,
+    left_to_others: BTreeSet<SeriesGroup>,
     /// The jobs of each target that have moved to this node, and have not been polled yet.
-    awaited: BTreeMap<Target, BTreeSet<String>>,
+    awaited: BTreeMap<SeriesGroup, BTreeSet<String>>,
     /// The series on the bus that the rule selects, or that tell of a poll.
     live: BTreeSet<SeriesId>,
     /// [`Sharing::version`] at the last review, or `None` after a change of the targets.
@@ -133,16 +133,16 @@ pub(crate) enum TakeoverTurn {
     AsScheduled,
 }
 
-/// The result of [`Targets::review`].
+/// The result of [`SeriesGroups::review`].
 #[derive(Default)]
 pub(crate) struct Review {
     /// The targets that are now another node's.
-    pub(crate) released: BTreeSet<Target>,
+    pub(crate) released: BTreeSet<SeriesGroup>,
     /// Those of which only the live series may stay in the buffer, because the others would get gaps.
-    pub(crate) outdated: BTreeSet<Target>,
+    pub(crate) outdated: BTreeSet<SeriesGroup>,
 }
 
-impl Targets {
+impl SeriesGroups {
     /// Notes a sample or end marker of a selected series, or else of the `source.up` of a target that may
     /// have some. Returns whether the series begins or ends with it.
     pub(crate) fn push(
@@ -159,10 +159,10 @@ impl Targets {
         let has_ended = point.is_end() && self.live.remove(&series.id);
         let job = series.key.label(JOB);
         let can_move = can_move();
-        let target = rule.target(&series.key.target, job);
-        self.left_to_others.remove(&target);
-        self.stop_awaiting(&target, job);
-        let progress = self.all.entry(target).or_default();
+        let group = rule.series_group(&series.key.target, job);
+        self.left_to_others.remove(&group);
+        self.stop_awaiting(&group, job);
+        let progress = self.all.entry(group).or_default();
         progress.series = progress.series + usize::from(is_selected && !point.is_end())
             - usize::from(is_selected && has_ended);
         progress.has_other_producer |= is_selected && !series.is_built_in();
@@ -183,42 +183,42 @@ impl Targets {
     }
 
     /// Takes a target, or takes it again, without a sample of it.
-    pub(crate) fn take(&mut self, target: Target, can_move: bool) {
-        let progress = self.all.entry(target).or_default();
+    pub(crate) fn take(&mut self, group: SeriesGroup, can_move: bool) {
+        let progress = self.all.entry(group).or_default();
         progress.is_new = true;
         progress.can_move |= can_move;
         self.reviewed = None;
     }
 
     /// Takes a target whose `job` is about to be polled, or gives it up if that has not happened.
-    pub(crate) fn set_awaited(&mut self, target: Target, job: &str, is_awaited: bool) {
+    pub(crate) fn set_awaited(&mut self, group: SeriesGroup, job: &str, is_awaited: bool) {
         if is_awaited {
-            let progress = self.all.entry(target.clone()).or_default();
+            let progress = self.all.entry(group.clone()).or_default();
             if progress.jobs.insert(job.into()) {
                 progress.has_left = false;
                 self.awaited
-                    .entry(target.clone())
+                    .entry(group.clone())
                     .or_default()
                     .insert(job.into());
-                self.take(target, true);
+                self.take(group, true);
             }
-        } else if self.stop_awaiting(&target, job) {
-            self.left_to_others.remove(&target);
-            if let Some(progress) = self.all.get_mut(&target) {
+        } else if self.stop_awaiting(&group, job) {
+            self.left_to_others.remove(&group);
+            if let Some(progress) = self.all.get_mut(&group) {
                 progress.jobs.remove(job);
             }
-            self.leave(&target);
+            self.leave(&group);
         }
     }
 
     /// Returns whether the job was awaited.
-    fn stop_awaiting(&mut self, target: &Target, job: &str) -> bool {
-        let Some(jobs) = self.awaited.get_mut(target) else {
+    fn stop_awaiting(&mut self, group: &SeriesGroup, job: &str) -> bool {
+        let Some(jobs) = self.awaited.get_mut(group) else {
             return false;
         };
         let was_awaited = jobs.remove(job);
         if jobs.is_empty() {
-            self.awaited.remove(target);
+            self.awaited.remove(group);
         }
         was_awaited
     }
@@ -240,8 +240,8 @@ impl Targets {
         self.reviewed = None;
     }
 
-    pub(crate) fn leave(&mut self, target: &Target) {
-        if let Some(progress) = self.all.get_mut(target) {
+    pub(crate) fn leave(&mut self, group: &SeriesGroup) {
+        if let Some(progress) = self.all.get_mut(group) {
             progress.has_left = true;
             self.reviewed = None;
         }
@@ -256,8 +256,8 @@ impl Targets {
             .for_each(|progress| progress.series = 0);
     }
 
-    pub(crate) fn get(&self, target: &Target) -> Option<&Progress> {
-        self.all.get(target)
+    pub(crate) fn get(&self, group: &SeriesGroup) -> Option<&Progress> {
+        self.all.get(group)
     }
 
     /// Returns whether targets or series have come or gone since the last review.
@@ -265,17 +265,14 @@ impl Targets {
         self.reviewed.is_none()
     }
 
-    /// Returns whether [`Targets::poll_query`] can have a result.
+    /// Returns whether [`SeriesGroups::poll_query`] can have a result.
     pub(crate) fn has_work(&self) -> bool {
         self.has_work
     }
 
     /// Counts the selected series on the bus whose instance is not `name`.
     pub(crate) fn series_besides(&self, name: &str) -> usize {
-        let others = self
-            .all
-            .iter()
-            .filter(|(target, _)| target.instance != name);
+        let others = self.all.iter().filter(|(group, _)| group.instance != name);
         others.map(|(_, progress)| progress.series).sum()
     }
 
@@ -283,69 +280,60 @@ impl Targets {
         self.live.contains(&series)
     }
 
-    pub(crate) fn select(&self, is_wanted: impl Fn(&Progress) -> bool) -> BTreeSet<Target> {
+    pub(crate) fn select(&self, is_wanted: impl Fn(&Progress) -> bool) -> BTreeSet<SeriesGroup> {
         let wanted = self.all.iter().filter(|(_, progress)| is_wanted(progress));
-        wanted.map(|(target, _)| target.clone()).collect()
+        wanted.map(|(group, _)| group.clone()).collect()
     }
 
-    pub(crate) fn remove(&mut self, targets: &BTreeSet<Target>) {
-        self.all.retain(|target, _| !targets.contains(target));
+    pub(crate) fn remove(&mut self, groups: &BTreeSet<SeriesGroup>) {
+        self.all.retain(|group, _| !groups.contains(group));
     }
 
     /// Follows what has happened to the series here and on other nodes.
-    pub(crate) fn review(
-        &mut self,
-        circumstances: &Circumstances<'_>,
-        sharing: &mut Sharing,
-    ) -> Review {
+    pub(crate) fn review(&mut self, eval: &EvalContext<'_>, sharing: &mut Sharing) -> Review {
         let mut review = Review::default();
         if self.reviewed == Some(sharing.version()) {
             return review;
         }
 
         let is_free =
-            |target: &Target| sharing.overlap(circumstances, target, false) == Overlap::Exclusive;
-        for target in Vec::from_iter(self.left_to_others.extract_if(.., is_free)) {
-            self.take(target, true);
+            |group: &SeriesGroup| sharing.overlap(eval, group, false) == Overlap::Exclusive;
+        for group in Vec::from_iter(self.left_to_others.extract_if(.., is_free)) {
+            self.take(group, true);
         }
         self.reviewed = Some(sharing.version());
 
-        for (target, progress) in &mut self.all {
-            let is_local = circumstances.rule.scope() == Scope::Local;
+        for (group, progress) in &mut self.all {
+            let is_local = eval.rule.scope() == Scope::Local;
             let was_shared = progress.is_shared;
             let overlap = match is_local {
-                true => sharing.overlap(
-                    circumstances,
-                    target,
-                    progress.can_move && progress.series > 0,
-                ),
+                true => sharing.overlap(eval, group, progress.can_move && progress.series > 0),
                 false => Overlap::Shared,
             };
-            let is_own = target.instance == circumstances.moment.name && !progress.can_move;
-            progress.follow_buffer(circumstances, self.buffered, is_own);
-            progress.update(circumstances, overlap, is_own);
+            let is_own = group.instance == eval.snapshot.name && !progress.can_move;
+            progress.follow_buffer(eval, self.buffered, is_own);
+            progress.update(eval, overlap, is_own);
 
             let has_left = std::mem::take(&mut progress.has_left);
             if progress.series == 0
-                && !self.awaited.contains_key(target)
+                && !self.awaited.contains_key(group)
                 && (has_left || (progress.is_shared && is_local && !is_own))
             {
                 tracing::debug!(
-                    rule = circumstances.rule.name(),
-                    ?target,
+                    rule = eval.rule.name(),
+                    ?group,
                     has_left,
                     ?overlap,
                     "releasing a target to another evaluator"
                 );
-                review.released.insert(target.clone());
+                review.released.insert(group.clone());
                 let is_polled = !has_left && progress.can_move && !progress.jobs.is_empty();
-                self.left_to_others
-                    .extend(is_polled.then(|| target.clone()));
+                self.left_to_others.extend(is_polled.then(|| group.clone()));
             } else if progress.by_query
                 && !is_own
                 && (has_left || (progress.is_shared && !was_shared))
             {
-                review.outdated.insert(target.clone());
+                review.outdated.insert(group.clone());
             }
         }
         self.remove(&review.released);
@@ -356,7 +344,7 @@ impl Targets {
     /// Returns the next query, if one is due. Takeovers go first.
     pub(crate) fn poll_query(
         &mut self,
-        circumstances: &Circumstances<'_>,
+        eval: &EvalContext<'_>,
         rule: &Arc<CompiledRule>,
         turn: Turn,
     ) -> Option<EvaluateRule> {
@@ -370,7 +358,7 @@ impl Targets {
             return None;
         }
 
-        let now = circumstances.moment.wall.whole_millis();
+        let now = eval.snapshot.wall.whole_millis();
 
         let is_takeover = self
             .all
@@ -422,7 +410,7 @@ impl Targets {
         self.is_querying = true;
 
         Some(request(
-            circumstances,
+            eval,
             rule,
             &due,
             is_takeover,
@@ -436,7 +424,7 @@ impl Targets {
         request: &EvaluateRule,
         now: Timestamp,
         completeness: Completeness,
-        is_settled: impl Fn(&Target, &Progress) -> bool,
+        is_settled: impl Fn(&SeriesGroup, &Progress) -> bool,
     ) {
         let rule = &request.rule;
         let useful_for = rule
@@ -444,7 +432,7 @@ impl Targets {
             .unwrap_or_default()
             .saturating_add(rule.window() + 2 * rule.interval());
         self.is_querying = false;
-        for (target, progress) in self
+        for (group, progress) in self
             .all
             .iter_mut()
             .filter(|(_, progress)| progress.is_in_query)
@@ -454,8 +442,8 @@ impl Targets {
             progress.by_query &= progress.is_shared
                 || progress.is_from_store
                 || !progress.is_certain
-                || self.awaited.contains_key(target)
-                || !is_settled(target, progress);
+                || self.awaited.contains_key(group)
+                || !is_settled(group, progress);
             if completeness != Completeness::Failed {
                 progress.evaluated = request.time;
             }
@@ -466,7 +454,7 @@ impl Targets {
             {
                 tracing::debug!(
                     rule = rule.name(),
-                    ?target,
+                    ?group,
                     ?completeness,
                     "a takeover lacks data, and will be repeated"
                 );
@@ -480,14 +468,14 @@ impl Targets {
 
 /// Returns the request that evaluates the `due` targets for the end of `period`, and for the times within it that they have missed.
 fn request(
-    circumstances: &Circumstances<'_>,
+    eval: &EvalContext<'_>,
     rule: &Arc<CompiledRule>,
-    due: &[(&Target, &mut Progress)],
+    due: &[(&SeriesGroup, &mut Progress)],
     is_takeover: bool,
     period: Range<Timestamp>,
 ) -> EvaluateRule {
     let all = || due.iter().map(|(_, progress)| progress);
-    let instances = due.iter().map(|(target, _)| target.instance.clone());
+    let instances = due.iter().map(|(group, _)| group.instance.clone());
     let steps = |earlier: Duration| {
         Steps::between(rule, period.start - earlier, period.end).filter(|_| !rule.is_recording())
     };
@@ -495,7 +483,7 @@ fn request(
         is_takeover,
         is_from_store: all().any(|progress| progress.is_from_store),
         past: steps(Duration::ZERO),
-        has_unpolled: !circumstances.placement.unpolled.is_empty(),
+        has_unpolled: !eval.placement.unpolled.is_empty(),
         ..EvaluateRule::present(rule, instances.collect(), period.end)
     };
     if !is_takeover {
@@ -582,25 +570,20 @@ impl Progress {
             .is_none_or(|time| now.since(time) <= rule.window())
     }
 
-    fn follow_buffer(
-        &mut self,
-        circumstances: &Circumstances<'_>,
-        buffered: Buffered,
-        is_own: bool,
-    ) {
-        let now = circumstances.moment.wall;
+    fn follow_buffer(&mut self, eval: &EvalContext<'_>, buffered: Buffered, is_own: bool) {
+        let now = eval.snapshot.wall;
         self.empty_since = (self.series == 0).then(|| self.empty_since.unwrap_or(now));
         let is_buffered = match buffered {
             Buffered::All => true,
             Buffered::BuiltIn => is_own && !self.has_other_producer,
             Buffered::Nothing => false,
         };
-        self.is_from_store = !is_buffered && self.may_have_samples(circumstances.rule, now);
+        self.is_from_store = !is_buffered && self.may_have_samples(eval.rule, now);
     }
 
     /// `is_own` says that no other node can have evaluated it.
-    fn update(&mut self, circumstances: &Circumstances<'_>, overlap: Overlap, is_own: bool) {
-        let now = circumstances.moment.wall.whole_millis();
+    fn update(&mut self, eval: &EvalContext<'_>, overlap: Overlap, is_own: bool) {
+        let now = eval.snapshot.wall.whole_millis();
         let was_by_query = self.by_query;
         let is_new =
             std::mem::take(&mut self.is_new) || (self.is_shared && overlap == Overlap::Exclusive);
@@ -618,7 +601,7 @@ impl Progress {
 
         let needs_nothing = match is_own {
             true => self.is_certain && self.asked.is_none(),
-            false => circumstances.rule.is_threshold() && self.series > 0,
+            false => eval.rule.is_threshold() && self.series > 0,
         };
         self.by_query =
             self.is_shared || self.is_from_store || ((self.by_query || is_new) && !needs_nothing);

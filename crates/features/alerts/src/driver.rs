@@ -4,7 +4,7 @@ use crate::api::{AlertReceiver, ReceiverKind};
 use crate::metrics::Metrics;
 use crate::service::{Service, revoked_nodes};
 use crate::{delivery, senders, settings};
-use peermon_alert::{ActiveRule, Alerter, Moment, Placement, default_rules};
+use peermon_alert::{ActiveRule, Alerter, NodeSnapshot, Placement, default_rules};
 use peermon_model::Selector;
 use peermon_model::names::SOURCE_UP;
 use peermon_platform::clock::set_agreed_boot_time;
@@ -204,11 +204,11 @@ impl Driver {
         }
         let table_changed = std::mem::take(&mut self.table_changed);
         let outputs = self.service.with(|alerter, moment| {
-            set_agreed_boot_time(alerter.update_clock(&Moment {
+            set_agreed_boot_time(alerter.update_clock(&NodeSnapshot {
                 wall: system_time(),
                 ..*moment
             }));
-            let moment = &Moment {
+            let moment = &NodeSnapshot {
                 wall: now(),
                 ..*moment
             };
@@ -303,7 +303,7 @@ fn demands(alerter: &Alerter) -> Vec<Demand> {
         let span = if rule.rule().record.is_some() && rule.window().is_zero() {
             rule.interval()
         } else if rule.window().is_zero() {
-            rule.rule().hold.get()
+            rule.rule().for_duration.get()
         } else {
             rule.window()
         };

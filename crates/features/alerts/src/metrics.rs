@@ -1,6 +1,6 @@
 //! Series that describe alerts, and those that the default rules need and no collector produces.
 
-use peermon_alert::{Alerter, Moment, PROBE_FAILING, own_failures};
+use peermon_alert::{Alerter, NodeSnapshot, PROBE_FAILING, own_failures};
 use peermon_model::Principal;
 use peermon_model::names::{MISSING_LABEL, RECORD_LABEL, RULE_INCOMPLETE};
 use peermon_model::{Metric, Point, Unit};
@@ -84,7 +84,7 @@ impl Metrics {
         &mut self,
         cx: &Context,
         alerter: &Alerter,
-        moment: &Moment<'_>,
+        moment: &NodeSnapshot<'_>,
         refresh: bool,
     ) {
         let current = Metrics::measure(alerter, moment);
@@ -143,7 +143,7 @@ impl Metrics {
         cx.bus.publish(points);
     }
 
-    fn measure(alerter: &Alerter, moment: &Moment<'_>) -> Metrics {
+    fn measure(alerter: &Alerter, moment: &NodeSnapshot<'_>) -> Metrics {
         let mut metrics = Metrics::default();
         let mut previous = None;
         for active in alerter.rules() {

@@ -2,7 +2,7 @@
 
 use crate::api::{AlertEpisode, AlertPreview, PreviewAlertRule, Seconds};
 use crate::{settings, validate};
-use peermon_alert::replay::{self, EPISODES_MAX, Ranges, Replay};
+use peermon_alert::replay::{self, EPISODES_MAX, PastResults, Ranges, Replay};
 use peermon_alert::{AlertAction, AlertRule, CompiledRule, Condition, Scope, Steps};
 use peermon_api::history::StoredEventsQuery;
 use peermon_api::query::{Evaluate, ResultSeries};
@@ -43,7 +43,7 @@ async fn preview(
     let rule = compile(&cx, &request)?;
     let to = now();
     let from = to - request.last.map_or(DEFAULT_PERIOD, Seconds::get);
-    let range = from - rule.rule().hold.get()..to;
+    let range = from - rule.rule().for_duration.get()..to;
 
     let slot = slots.acquire(&caller.principal).await;
     let mut reader = Reader {
@@ -90,7 +90,7 @@ fn compile(cx: &Context, request: &PreviewAlertRule) -> Result<CompiledRule, Err
         rule.clear = None;
     }
     rule.clear = request.clear.clone().or(rule.clear);
-    rule.hold = request.hold.unwrap_or(rule.hold);
+    rule.for_duration = request.hold.unwrap_or(rule.for_duration);
 
     let name = request.name.as_deref().unwrap_or("test");
     if rule.record.is_some() {
@@ -229,7 +229,7 @@ impl Reader<'_> {
         rule: &CompiledRule,
         part: Steps,
         is_active: bool,
-    ) -> Result<Option<[Ranges; 2]>, Error> {
+    ) -> Result<Option<PastResults>, Error> {
         let request = Evaluate {
             from: Some(part.start),
             to: part.times().last(),
@@ -237,42 +237,42 @@ impl Reader<'_> {
             nodes: self.nodes.clone(),
             ..Evaluate::default()
         };
-        let holds = self.evaluate(&rule.when().query, &request).await?;
-        let is_quiet = holds.is_empty() && !is_active;
+        let matches = self.evaluate(&rule.when().query, &request).await?;
+        let is_quiet = matches.is_empty() && !is_active;
         if is_quiet && self.has_samples {
             return Ok(None);
         }
 
-        let when = self.with_subject(holds, rule.when(), &request).await?;
-        self.has_samples |= !is_quiet || !when.subject.as_ref().is_some_and(Vec::is_empty);
+        let when = self.with_operand(matches, rule.when(), &request).await?;
+        self.has_samples |= !is_quiet || !when.operand.as_ref().is_some_and(Vec::is_empty);
         if is_quiet {
             return Ok(None);
         }
         let mut clear = Ranges::default();
         if let Some(condition) = rule.clear() {
-            let holds = self.evaluate(&condition.query, &request).await?;
-            clear = self.with_subject(holds, condition, &request).await?;
+            let matches = self.evaluate(&condition.query, &request).await?;
+            clear = self.with_operand(matches, condition, &request).await?;
         }
-        Ok(Some([when, clear]))
+        Ok(Some(PastResults { when, clear }))
     }
 
-    async fn with_subject(
+    async fn with_operand(
         &mut self,
-        holds: Vec<ResultSeries>,
+        matches: Vec<ResultSeries>,
         condition: &Condition,
         request: &Evaluate,
     ) -> Result<Ranges, Error> {
-        let mut subject = None;
-        if let Some(query) = &condition.subject {
+        let mut operand = None;
+        if let Some(query) = &condition.operand {
             match self.evaluate(query, request).await {
-                Ok(series) => subject = Some(series),
+                Ok(series) => operand = Some(series),
                 Err(Error::TooMany(_)) => self.warn(
                     "the rule selects too many series to tell missing data from a recovery".into(),
                 ),
                 Err(error) => return Err(error),
             }
         }
-        Ok(Ranges { holds, subject })
+        Ok(Ranges { matches, operand })
     }
 
     async fn evaluate(

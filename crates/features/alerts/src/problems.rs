@@ -2,7 +2,7 @@
 
 use crate::delivery;
 use crate::notify::{Delivery, Error};
-use peermon_alert::{Alerter, DropReason, Moment, Note, ReceiverStatus};
+use peermon_alert::{Alerter, DropReason, NodeSnapshot, Note, ReceiverStatus};
 use peermon_model::units;
 use peermon_runtime::Context;
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,7 +85,7 @@ impl Faults {
     }
 
     /// Sets the problems that exist, and clears the others.
-    pub(crate) fn report(&mut self, cx: &Context, alerter: &Alerter, moment: &Moment<'_>) {
+    pub(crate) fn report(&mut self, cx: &Context, alerter: &Alerter, moment: &NodeSnapshot<'_>) {
         let statuses = alerter.receivers(moment);
         let mut problems = BTreeMap::<String, Vec<String>>::new();
         let mut errors = alerter.rule_errors();

@@ -3,7 +3,7 @@
 use crate::metrics::INCOMPLETE;
 use crate::reads::queries;
 use parking_lot::Mutex;
-use peermon_alert::{ALERTS, AlertRule, Coverage, Element, Recording, Scope};
+use peermon_alert::{ALERTS, AlertRule, Element, GroupFilter, Recording, Scope};
 use peermon_model::Principal;
 use peermon_model::names::{MISSING_LABEL, NAME_LABEL, RECORD_LABEL, RULES_INSTANCE};
 use peermon_model::{Kind, LabelSet, Point, Series, SeriesId, SeriesKey, Timestamp};
@@ -81,7 +81,10 @@ impl Recorder {
         });
         // Ending the old series first makes room for the new ones.
         let ended = published.extract_if(.., |key, old| {
-            recording.coverage.includes(&recording.rule, &old.labels) && !results.contains_key(key)
+            recording
+                .group_filter
+                .includes(&recording.rule, &old.labels)
+                && !results.contains_key(key)
         });
         let series = Vec::from_iter(ended.map(|(_, old)| old));
         for Recorded { series: old, .. } in &series {
@@ -152,7 +155,7 @@ impl Recorder {
     fn missing_in_inputs(&self, recording: &Recording) -> BTreeSet<String> {
         let rule = &recording.rule;
         let is_input = |name: &str| match name == metric(rule.rule()) {
-            true => recording.coverage != Coverage::ALL,
+            true => recording.group_filter != GroupFilter::ALL,
             false => {
                 rule.is_recording() && rule.selectors().any(|selector| selector.matches_name(name))
             }
@@ -378,7 +381,7 @@ fn key(recording: &Recording, element: &Element) -> SeriesKey {
 
 /// Returns whether a result may start actions. The producers of other nodes' series are not known.
 fn is_trusted(recording: &Recording, element: &Element) -> bool {
-    recording.rule.scope() == Scope::Local && !element.is_from_listener
+    recording.rule.scope() == Scope::Local && !element.is_untrusted
 }
 
 fn publish(cx: &Context, points: impl Iterator<Item = Point>) {

@@ -9,8 +9,8 @@ use crate::recording::Recorder;
 use crate::{delivery, events, settings, store};
 use parking_lot::{Mutex, MutexGuard};
 use peermon_alert::{
-    Alerter, AttemptId, CompiledRule, EvaluateRule, FillWindows, Moment, Notification, Output,
-    RuleResult, Save, SendOutcome, StartId, Window, WindowsRead,
+    Alerter, AttemptId, CompiledRule, EvaluateRule, FillWindows, NodeSnapshot, Notification,
+    Output, RuleResult, Save, SendOutcome, StartId, Window, WindowsRead,
 };
 use peermon_api::query::WindowSeries;
 use peermon_api::{Error, JournalEvent};
@@ -69,7 +69,7 @@ impl Service {
     }
 
     /// Calls `function` with the alerter and the current time and table.
-    pub(crate) fn with<T>(&self, function: impl FnOnce(&mut Alerter, &Moment<'_>) -> T) -> T {
+    pub(crate) fn with<T>(&self, function: impl FnOnce(&mut Alerter, &NodeSnapshot<'_>) -> T) -> T {
         let _guard = self.guard();
         at_present(&self.cx, |moment| function(&mut self.lock(), moment))
     }
@@ -137,7 +137,10 @@ impl Service {
     }
 
     /// Like [`Service::with`], and has the alerter stepped soon afterwards.
-    pub(crate) fn update<T>(&self, function: impl FnOnce(&mut Alerter, &Moment<'_>) -> T) -> T {
+    pub(crate) fn update<T>(
+        &self,
+        function: impl FnOnce(&mut Alerter, &NodeSnapshot<'_>) -> T,
+    ) -> T {
         self.changed.notify_one();
         self.with(function)
     }
@@ -318,7 +321,7 @@ fn restore(cx: &Context) -> Alerter {
     // The keys of a hash map come from the system's random numbers.
     let run = StartId(RandomState::new().hash_one(now()));
     let mut alerter = at_present(cx, |moment| {
-        let moment = &Moment {
+        let moment = &NodeSnapshot {
             wall: peermon_runtime::system_time(),
             ..*moment
         };
@@ -338,7 +341,7 @@ pub(crate) fn revoked_nodes(cx: &Context) -> BTreeSet<NodeId> {
     revoked
 }
 
-fn at_present<T>(cx: &Context, function: impl FnOnce(&Moment<'_>) -> T) -> T {
+fn at_present<T>(cx: &Context, function: impl FnOnce(&NodeSnapshot<'_>) -> T) -> T {
     let samples = cx.host.samples();
     let mut table = cx.host.table();
     let is_replaced = |node: &NodeEntry| node.hidden && !node.state.is_live();
@@ -347,7 +350,7 @@ fn at_present<T>(cx: &Context, function: impl FnOnce(&Moment<'_>) -> T) -> T {
             .nodes
             .retain(|node| !is_replaced(node));
     }
-    function(&Moment {
+    function(&NodeSnapshot {
         table: &table,
         now: cx.host.now(),
         wall: now(),

@@ -150,9 +150,9 @@ fn describe_rule(view: &AlertRuleView) -> String {
         Ok(Scope::Cluster) => "An owner and a standby evaluate it over the series of all nodes",
         Ok(Scope::Local) | Err(_) => "Each node evaluates it over its own series and targets",
     };
-    let wait = match rule.hold.get() {
+    let wait = match rule.for_duration.get() {
         Duration::ZERO => "at once".into(),
-        hold => format!("after {}", seconds(hold)),
+        for_duration => format!("after {}", seconds(for_duration)),
     };
     let condition = Vec::from_iter(rule.when.split_whitespace()).join(" ");
     format!("The rule {name} fires {wait} on `{condition}`. {place}.")

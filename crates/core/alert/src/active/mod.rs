@@ -5,19 +5,19 @@ mod own;
 mod pace;
 mod queried;
 
-use crate::circumstances::{Circumstances, MemberIndex, Placement};
+use crate::circumstances::{EvalContext, MemberIndex, Placement};
 use crate::dependence::Dependence;
 use crate::describe::{self, Cause, Transition};
 use crate::expansion::Expanded;
 use crate::gaps::Gap;
 use crate::live::{Buffered, LiveSeries, Window};
-use crate::moment::{Moment, is_live};
+use crate::moment::{FIRST_CONTACT_WAIT, FULL_TABLE_WAIT, NodeSnapshot, is_live};
 use crate::observation::Observation;
 use crate::output::WrittenAlerts;
 use crate::protocol::{FillWindows, Output, Recording, WindowsRead};
 use crate::rule::{CompiledRule, Scope};
 use crate::sharing::Sharing;
-use crate::targets::{Coverage, Progress, Target, Targets};
+use crate::targets::{GroupFilter, Progress, SeriesGroup, SeriesGroups};
 use crate::template;
 use crate::tracker::Tracker;
 use pace::{BufferRetry, Pace};
@@ -32,9 +32,6 @@ use peermon_model::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Time for a starting node to learn the table, before which counts would be too low.
-pub(crate) const WARM_UP: Duration = Duration::from_secs(10);
 
 /// The memory and the samples of one evaluation, which runs on the caller's thread.
 const EVALUATION_BYTES_MAX: usize = 32 << 20;
@@ -51,7 +48,7 @@ pub(crate) struct Site {
 
 /// What all rules need to know in one step.
 pub(crate) struct Round<'a> {
-    pub(crate) moment: &'a Moment<'a>,
+    pub(crate) snapshot: &'a NodeSnapshot<'a>,
     pub(crate) members: MemberIndex,
     pub(crate) site: Arc<Site>,
     pub(crate) placement: Arc<Placement>,
@@ -67,13 +64,13 @@ pub(crate) struct Round<'a> {
 }
 
 impl Round<'_> {
-    pub(crate) fn circumstances<'a>(&'a self, rule: &'a CompiledRule) -> Circumstances<'a> {
-        Circumstances {
+    pub(crate) fn eval_context<'a>(&'a self, rule: &'a CompiledRule) -> EvalContext<'a> {
+        EvalContext {
             placement: &self.placement,
             isolated_from: &self.isolated_from,
-            started: self.moment.wall - self.uptime,
+            started: self.snapshot.wall - self.uptime,
             uptime: (self.trusts_past && rule.follows_member_state()).then_some(self.uptime),
-            ..Circumstances::new(self.moment, rule, &self.members, &self.site.context)
+            ..EvalContext::new(self.snapshot, rule, &self.members, &self.site.context)
         }
     }
 
@@ -104,27 +101,27 @@ impl Round<'_> {
     /// Returns the time of the rule's last scheduled evaluation that is due. It is the same on every node.
     pub(crate) fn tick(&self, rule: &CompiledRule) -> Timestamp {
         let delay = self.dependence(rule).delay(rule.interval());
-        crate::query::round_down(self.moment.wall - delay, rule.interval())
+        crate::query::round_down(self.snapshot.wall - delay, rule.interval())
     }
 
     /// Returns whether it is too early for rules about all nodes. A node that rejoins a running cluster
     /// need not wait, because the others hand it their duties at once.
     fn is_warming_up(&self) -> bool {
-        let long_ago = (self.moment.wall - self.uptime - WARM_UP).as_seconds();
+        let long_ago = (self.snapshot.wall - self.uptime - FULL_TABLE_WAIT).as_seconds();
         let is_older = |node: &NodeEntry| {
-            node.record.id != self.moment.table.me
+            node.record.id != self.snapshot.table.me
                 && is_live(node)
                 && f64::from(node.record.incarnation.0) < long_ago
         };
-        self.uptime < WARM_UP
-            && (self.uptime < crate::alerter::WARM_UP
+        self.uptime < FULL_TABLE_WAIT
+            && (self.uptime < FIRST_CONTACT_WAIT
                 || self.is_joining()
-                || !self.moment.members().any(is_older))
+                || !self.snapshot.members().any(is_older))
     }
 
     /// Returns whether this node has yet to hear from members that may be running.
     fn is_joining(&self) -> bool {
-        self.uptime < WARM_UP && self.moment.table.nodes.iter().any(|node| node.awaited)
+        self.uptime < FULL_TABLE_WAIT && self.snapshot.table.nodes.iter().any(|node| node.awaited)
     }
 }
 
@@ -174,7 +171,7 @@ pub struct ActiveRule {
     tracker: Tracker,
     /// The samples of a local rule.
     live: Option<LiveSeries>,
-    targets: Targets,
+    groups: SeriesGroups,
     /// The node's part at the last step. Only an owner writes series, and every node owns its local rules.
     duty: Duty,
     written: WrittenAlerts,
@@ -184,8 +181,8 @@ pub struct ActiveRule {
     overflow: Option<(u64, Instant)>,
     /// If the windows could not be read or kept: when they no longer reach into the time that they lack.
     unread_until: Option<Instant>,
-    /// See [`EvaluateRule::irrelevant`].
-    irrelevant: BTreeSet<String>,
+    /// See [`EvaluateRule::nodes_without_gaps`].
+    nodes_without_gaps: BTreeSet<String>,
     /// The last time for which a recording rule had no old values among its inputs.
     last_current: Option<Timestamp>,
     /// What the last result of a recording rule lacked, as its readers see it.
@@ -252,13 +249,13 @@ impl ActiveRule {
             tracker: Tracker::new(memory),
             ledger: ledger.clone(),
             live,
-            targets: Targets::default(),
+            groups: SeriesGroups::default(),
             duty: Duty::None,
             written: WrittenAlerts::default(),
             was_incomplete: false,
             overflow: None,
             unread_until: None,
-            irrelevant: BTreeSet::new(),
+            nodes_without_gaps: BTreeSet::new(),
             last_current: None,
             recorded_gaps: Arc::default(),
             schedule: Schedule::default(),
@@ -396,7 +393,7 @@ impl ActiveRule {
         self.tracker = previous.tracker;
         self.tracker.handle_rule_change(old.when != new.when);
         for (labels, _) in self.tracker.labels().filter(|(_, can_move)| *can_move) {
-            self.targets.take(self.rule.target_of(labels), true);
+            self.groups.take(self.rule.series_group_of(labels), true);
         }
         if old.when == new.when
             && old.clear == new.clear
@@ -419,7 +416,7 @@ impl ActiveRule {
         let Series { key, producer, .. } = &*point.series;
         let is_selected = live.push(point);
         let is_poll = key.metric == SOURCE_UP
-            && (self.targets.is_live(point.series.id)
+            && (self.groups.is_live(point.series.id)
                 || self
                     .rule
                     .selectors_for(&key.target)
@@ -430,7 +427,7 @@ impl ActiveRule {
 
         let is_own = key.target == live.node_name();
         let can_move = || placement.can_move(&self.rule, is_own, producer.as_ref());
-        if self.targets.push(&self.rule, point, is_selected, can_move) && is_poll && !can_move() {
+        if self.groups.push(&self.rule, point, is_selected, can_move) && is_poll && !can_move() {
             self.tracker.handle_poll(point);
         }
         // As in Prometheus, polled samples and the results of rules wait for the rule's interval.
@@ -451,7 +448,7 @@ impl ActiveRule {
 
     /// Returns whether it has got samples that should not wait for the next regular step.
     pub(crate) fn has_news(&self) -> bool {
-        (self.schedule.has_new_data && !self.rule.is_recording()) || self.targets.has_changed()
+        (self.schedule.has_new_data && !self.rule.is_recording()) || self.groups.has_changed()
     }
 
     /// Takes the targets that have moved to the node `name`, without waiting for their samples.
@@ -462,8 +459,8 @@ impl ActiveRule {
                 .selectors_for(instance)
                 .any(|selector| selector.matches_label(JOB, job));
             if self.live.is_some() && instance != name && may_select {
-                self.targets.set_awaited(
-                    self.rule.target(instance, job),
+                self.groups.set_awaited(
+                    self.rule.series_group(instance, job),
                     job,
                     new.taken.contains(pair),
                 );
@@ -472,22 +469,22 @@ impl ActiveRule {
     }
 
     /// Takes targets that have alerts and no evaluator. Any node that begins to poll one replaces this one.
-    pub(crate) fn take_unclaimed(&mut self, targets: BTreeSet<Target>) {
-        for target in targets {
-            if self.targets.get(&target).is_none() {
-                self.targets.take(target, true);
+    pub(crate) fn take_unclaimed(&mut self, groups: BTreeSet<SeriesGroup>) {
+        for group in groups {
+            if self.groups.get(&group).is_none() {
+                self.groups.take(group, true);
             }
         }
     }
 
     /// Computes afresh the state of the targets that can move, after a time in which this node could not follow them.
     pub(crate) fn take_again(&mut self, now: Timestamp, effects: &mut Effects) {
-        let targets = self.targets.select(|progress| progress.can_move);
-        self.release(now, &targets, effects);
-        self.targets.forget_series();
-        self.targets.remove(&targets);
-        for target in targets {
-            self.targets.take(target, true);
+        let groups = self.groups.select(|progress| progress.can_move);
+        self.release(now, &groups, effects);
+        self.groups.forget_series();
+        self.groups.remove(&groups);
+        for group in groups {
+            self.groups.take(group, true);
         }
     }
 
@@ -496,8 +493,8 @@ impl ActiveRule {
         let mut wanted = Vec::new();
         for &stored in series {
             let key = &stored.series.key;
-            let target = self.rule.target(&key.target, key.label(JOB));
-            let progress = self.targets.get(&target);
+            let group = self.rule.series_group(&key.target, key.label(JOB));
+            let progress = self.groups.get(&group);
             if window.is_from_all_nodes {
                 wanted.extend(
                     progress
@@ -511,11 +508,13 @@ impl ActiveRule {
                         .then_some(stored),
                 );
             } else if progress.is_none() && !is_announced(stored.producer.as_ref()) {
-                self.targets.take(target, false);
+                self.groups.take(group, false);
             }
         }
         live.restore(&self.rule, window, &wanted, |series| {
-            self.targets.get(&target_of(&self.rule, series))?.taken()
+            self.groups
+                .get(&series_group_of(&self.rule, series))?
+                .taken()
         });
     }
 
@@ -552,21 +551,21 @@ impl ActiveRule {
         if self.live.is_some() && !self.rule.window().is_zero() {
             self.schedule.phase = Phase::New;
             self.schedule.due = Instant::ZERO;
-            self.targets.take_all();
+            self.groups.take_all();
         }
     }
 
     /// Does what is due.
     pub(crate) fn step(&mut self, round: &Round<'_>, sharing: &mut Sharing, effects: &mut Effects) {
         let rule = Arc::clone(&self.rule);
-        let now = round.moment.wall;
+        let now = round.snapshot.wall;
         if round.is_warming_up() && !rule.is_per_instance() {
             return;
         }
-        let circumstances = round.circumstances(&rule);
+        let eval = round.eval_context(&rule);
         self.follow_duty(round, effects);
         self.follow_buffer(round, effects);
-        self.review(&circumstances, sharing, effects);
+        self.review(&eval, sharing, effects);
 
         match (self.schedule.phase, &self.live) {
             (Phase::New, Some(live)) => {
@@ -580,20 +579,20 @@ impl ActiveRule {
                 if rule.scope() != Scope::Cluster
                     && (!rule.is_recording() || self.duty == Duty::Owner) =>
             {
-                self.evaluate_if_due(round, &circumstances, effects);
+                self.evaluate_if_due(round, &eval, effects);
             }
             _ => {}
         }
 
-        if self.targets.has_work() && !round.is_joining() {
-            self.query_if_due(round, &circumstances, effects);
+        if self.groups.has_work() && !round.is_joining() {
+            self.query_if_due(round, &eval, effects);
         }
 
         if self.duty == Duty::Owner && !rule.is_recording() {
-            let coverage = || Coverage::Except(self.targets.select(Progress::is_waiting));
+            let group_filter = || GroupFilter::Except(self.groups.select(Progress::is_waiting));
             effects.outputs.extend(
                 self.written
-                    .poll(&rule, now, self.tracker.recorded_alerts(), coverage)
+                    .poll(&rule, now, self.tracker.recorded_alerts(), group_filter)
                     .map(Output::Publish),
             );
         }
@@ -602,11 +601,11 @@ impl ActiveRule {
     /// Moves the targets whose windows do not fit in memory to queries, and back.
     fn follow_buffer(&mut self, round: &Round<'_>, effects: &mut Effects) {
         let Some(live) = &mut self.live else { return };
-        if live.buffered() != Buffered::All && self.buffer_retry.poll(round.moment.now) {
+        if live.buffered() != Buffered::All && self.buffer_retry.poll(round.snapshot.now) {
             live.buffer_all();
         }
         let buffered = live.buffered();
-        if !self.targets.set_buffered(buffered) {
+        if !self.groups.set_buffered(buffered) {
             return;
         }
         let rule = self.rule.name();
@@ -635,93 +634,82 @@ impl ActiveRule {
             self.written = WrittenAlerts::default();
             effects.outputs.push(Output::Publish(Recording::handover(
                 &self.rule,
-                round.moment.wall,
-                Coverage::ALL,
+                round.snapshot.wall,
+                GroupFilter::ALL,
             )));
         }
         match (self.rule.scope(), duty) {
-            (Scope::Cluster, Duty::None) => self.targets.leave(&Target::default()),
+            (Scope::Cluster, Duty::None) => self.groups.leave(&SeriesGroup::default()),
             (Scope::Cluster, _) if duty != before && before != Duty::Owner => {
                 // A standby, or an owner that was one and has no alerts, has nothing to write before its next evaluation.
                 let tick = round.tick(&self.rule);
-                let progress = self.targets.get(&Target::default());
+                let progress = self.groups.get(&SeriesGroup::default());
                 let is_current = progress
                     .is_some_and(|progress| progress.evaluated >= tick && !progress.is_taking());
                 let can_wait = duty == Duty::Standby || (is_current && !self.tracker.is_active());
                 self.deferred = can_wait.then_some(tick);
-                self.targets.take(Target::default(), true);
+                self.groups.take(SeriesGroup::default(), true);
             }
             _ => {}
         }
     }
 
-    fn review(
-        &mut self,
-        circumstances: &Circumstances<'_>,
-        sharing: &mut Sharing,
-        effects: &mut Effects,
-    ) {
-        let review = self.targets.review(circumstances, sharing);
-        self.release(circumstances.moment.wall, &review.released, effects);
+    fn review(&mut self, eval: &EvalContext<'_>, sharing: &mut Sharing, effects: &mut Effects) {
+        let review = self.groups.review(eval, sharing);
+        self.release(eval.snapshot.wall, &review.released, effects);
         if let Some(live) = self.live.as_mut().filter(|_| !review.outdated.is_empty()) {
             live.retain(|series| {
-                self.targets.is_live(series.id)
-                    || !review.outdated.contains(&target_of(&self.rule, series))
+                self.groups.is_live(series.id)
+                    || !review
+                        .outdated
+                        .contains(&series_group_of(&self.rule, series))
             });
         }
         let has_remark = self.query_error.is_some() || self.pace.slowed().is_some();
-        if has_remark && self.targets.select(|progress| progress.by_query).is_empty() {
+        if has_remark && self.groups.select(|progress| progress.by_query).is_empty() {
             self.query_error = None;
             self.pace = Pace::default();
         }
     }
 
     /// Forgets targets without ending their alerts or series.
-    fn release(&mut self, now: Timestamp, targets: &BTreeSet<Target>, effects: &mut Effects) {
-        if targets.is_empty() {
+    fn release(&mut self, now: Timestamp, groups: &BTreeSet<SeriesGroup>, effects: &mut Effects) {
+        if groups.is_empty() {
             return;
         }
         if let Some(live) = &mut self.live {
-            live.retain(|series| !targets.contains(&target_of(&self.rule, series)));
+            live.retain(|series| !groups.contains(&series_group_of(&self.rule, series)));
         }
-        let coverage = Coverage::Only(targets.clone());
-        self.tracker.release(&self.rule, &coverage);
-        self.written.take_previous(&self.rule, &coverage);
+        let group_filter = GroupFilter::Only(groups.clone());
+        self.tracker.release(&self.rule, &group_filter);
+        self.written.take_previous(&self.rule, &group_filter);
         self.excess = 0;
         effects.outputs.push(Output::Publish(Recording::handover(
-            &self.rule, now, coverage,
+            &self.rule,
+            now,
+            group_filter,
         )));
     }
 
-    fn apply(
-        &mut self,
-        circumstances: &Circumstances<'_>,
-        observation: &Observation,
-    ) -> Vec<Transition> {
+    fn apply(&mut self, eval: &EvalContext<'_>, observation: &Observation) -> Vec<Transition> {
         let dropped = self.tracker.dropped();
-        let changes = self.tracker.apply(circumstances, observation);
+        let changes = self.tracker.apply(eval, observation);
         self.excess = self.tracker.dropped() - dropped;
         changes
     }
 
-    fn recording(
-        &mut self,
-        circumstances: &Circumstances<'_>,
-        observation: Observation,
-    ) -> Recording {
+    fn recording(&mut self, eval: &EvalContext<'_>, observation: Observation) -> Recording {
         self.recorded_gaps = observation
             .gaps
             .iter()
             .filter_map(Gap::for_readers)
             .collect();
-        let mut elements = observation.when.holds;
-        elements.retain(|element| circumstances.coverage.includes(&self.rule, &element.labels));
+        let mut elements = observation.when.matches;
+        elements.retain(|element| eval.group_filter.includes(&self.rule, &element.labels));
         Recording {
             elements,
-            previous: self
-                .written
-                .take_previous(&self.rule, circumstances.coverage),
-            ..Recording::new(&self.rule, observation.time, circumstances.coverage.clone())
+            previous: self.written.take_previous(&self.rule, eval.group_filter),
+            ..Recording::new(&self.rule, observation.time, eval.group_filter.clone())
         }
     }
 }
@@ -735,6 +723,6 @@ fn is_announced(producer: Option<&Principal>) -> bool {
     }
 }
 
-fn target_of(rule: &CompiledRule, series: &Series) -> Target {
-    rule.target(&series.key.target, series.key.label(JOB))
+fn series_group_of(rule: &CompiledRule, series: &Series) -> SeriesGroup {
+    rule.series_group(&series.key.target, series.key.label(JOB))
 }

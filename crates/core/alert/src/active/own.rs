@@ -1,18 +1,18 @@
 //! Evaluates a rule over the node's own samples, or over the cluster table.
 
 use super::budget::RuleBudget;
-use super::{ActiveRule, EVALUATION_SAMPLES_MAX, Effects, Round, target_of};
-use crate::circumstances::Circumstances;
+use super::{ActiveRule, EVALUATION_SAMPLES_MAX, Effects, Round, series_group_of};
+use crate::circumstances::EvalContext;
 use crate::expansion::Expansion;
 use crate::gaps::Gap;
 use crate::live::LiveSeries;
 use crate::members::MemberSeries;
-use crate::moment::Moment;
+use crate::moment::NodeSnapshot;
 use crate::observation::Observation;
 use crate::probes::{PROBE_LABEL, SharedFailures};
 use crate::protocol::Output;
 use crate::rule::{IDLE_INTERVAL_MAX, Scope};
-use crate::targets::{Coverage, Progress};
+use crate::targets::{GroupFilter, Progress};
 use peermon_model::names::{INSTANCE, NO_INSTANCE};
 use peermon_model::{Instant, Timestamp};
 use peermon_promql::Error;
@@ -49,26 +49,26 @@ impl ActiveRule {
     pub(super) fn evaluate_if_due(
         &mut self,
         round: &Round<'_>,
-        circumstances: &Circumstances<'_>,
+        eval: &EvalContext<'_>,
         effects: &mut Effects,
     ) {
         let Some(due) = self.due(round) else {
             return;
         };
-        let rule = circumstances.rule;
-        self.schedule.timers_due = round.moment.now + TIMER_INTERVAL;
+        let rule = eval.rule;
+        self.schedule.timers_due = round.snapshot.now + TIMER_INTERVAL;
 
         // While queries fail, the node's own instance stays, because its alerts must not depend on a disk.
-        let mut queried = self.targets.select(|progress| progress.by_query);
+        let mut queried = self.groups.select(|progress| progress.by_query);
         if self.query_error.is_some() {
-            queried.retain(|target| target.instance != round.moment.name);
+            queried.retain(|group| group.instance != round.snapshot.name);
         }
-        let circumstances = Circumstances {
-            coverage: &Coverage::Except(queried),
-            ..*circumstances
+        let eval = EvalContext {
+            group_filter: &GroupFilter::Except(queried),
+            ..*eval
         };
         let Due::Evaluation(time) = due else {
-            return effects.add_changes(rule.scope(), self.tracker.advance(&circumstances));
+            return effects.add_changes(rule.scope(), self.tracker.advance(&eval));
         };
 
         // The queries of templates run once in an interval, however often samples arrive.
@@ -77,15 +77,15 @@ impl ActiveRule {
         } else {
             Duration::ZERO
         };
-        let pause = self.evaluate(round, &circumstances, time, effects);
+        let pause = self.evaluate(round, &eval, time, effects);
         if !self.schedule.is_expanding {
             self.schedule_next(round, time, pause, query_pause);
-            self.forget_idle_targets();
+            self.forget_idle_groups();
         }
     }
 
     fn due(&self, round: &Round<'_>) -> Option<Due> {
-        let Moment { now, wall, .. } = *round.moment;
+        let NodeSnapshot { now, wall, .. } = *round.snapshot;
         let schedule = &self.schedule;
         let tick = round.tick(&self.rule);
         if schedule.is_expanding {
@@ -138,9 +138,9 @@ impl ActiveRule {
         query_pause: Duration,
     ) {
         let rule = &self.rule;
-        let now = round.moment.now;
+        let now = round.snapshot.now;
         self.schedule.samples = 0;
-        self.schedule.samples_awaited = self.targets.series_besides(round.moment.name);
+        self.schedule.samples_awaited = self.groups.series_besides(round.snapshot.name);
         let mut idle = (rule.window() / 60).clamp(IDLE_INTERVAL_MIN, IDLE_INTERVAL_MAX);
         if self.schedule.samples_awaited > 0 {
             idle = idle.min(rule.interval());
@@ -162,11 +162,11 @@ impl ActiveRule {
     fn evaluate(
         &mut self,
         round: &Round<'_>,
-        circumstances: &Circumstances<'_>,
+        eval: &EvalContext<'_>,
         time: Timestamp,
         effects: &mut Effects,
     ) -> Duration {
-        let rule = circumstances.rule;
+        let rule = eval.rule;
         let budget = RuleBudget::new(&self.ledger);
         let buffered = self.live.as_ref().map(LiveSeries::buffered);
         let mut result = match &mut self.live {
@@ -183,43 +183,43 @@ impl ActiveRule {
         if self.live.as_ref().map(LiveSeries::buffered) != buffered {
             return Duration::ZERO;
         }
-        let has_overflowed = self.has_overflowed(round.moment.now);
+        let has_overflowed = self.has_overflowed(round.snapshot.now);
         self.error = has_overflowed.then(|| INCOMPLETE.into());
         let is_incomplete = has_overflowed || self.stands_in_for_store(round);
 
-        let lacks_past = self.lacks_past(round.moment.now);
+        let lacks_past = self.lacks_past(round.snapshot.now);
         if let Ok(observation) = &mut result {
             observation.gaps = round.gaps_in_records(rule);
             observation
                 .gaps
-                .extend(lacks_past.then(|| Gap::in_windows(round.moment.name, NO_INSTANCE)));
-            observation.gaps.extend(self.gaps_of_unread_targets());
+                .extend(lacks_past.then(|| Gap::in_windows(round.snapshot.name, NO_INSTANCE)));
+            observation.gaps.extend(self.gaps_of_unread_groups());
         }
         let expanded = self.schedule.expanded.take();
         match result {
             Err(error) => self.error = Some(error.to_string()),
             Ok(_) if is_incomplete && rule.is_recording() => {}
             Ok(observation) if rule.is_recording() => {
-                let mut recording = self.recording(circumstances, observation);
+                let mut recording = self.recording(eval, observation);
                 if lacks_past {
-                    recording.missing = Some([round.moment.name.into()].into());
+                    recording.missing = Some([round.snapshot.name.into()].into());
                 }
                 effects.outputs.push(Output::Publish(recording));
             }
             // The series that fit must still alert, so that a flood cannot hide a fault.
             Ok(mut observation) => {
-                let holds = &mut observation.when.holds;
+                let matches = &mut observation.when.matches;
                 if let Some(expanded) = expanded {
-                    observation.postponed = holds
+                    observation.postponed = matches
                         .extract_if(.., |element| expanded.is_older_than(element))
                         .collect();
                     expanded.attach(&mut observation);
                 } else if let Some(expansion) = Expansion::new(
-                    circumstances,
+                    eval,
                     &self.rule,
                     &self.tracker,
                     time,
-                    &mut holds.iter().cloned(),
+                    &mut matches.iter().cloned(),
                 ) {
                     self.schedule.is_expanding = true;
                     effects.outputs.push(Output::Expand(Box::new(expansion)));
@@ -228,10 +228,10 @@ impl ActiveRule {
 
                 let was_incomplete = std::mem::replace(&mut self.was_incomplete, is_incomplete);
                 let changes = self.apply(
-                    &Circumstances {
+                    &EvalContext {
                         is_incomplete,
                         was_incomplete,
-                        ..*circumstances
+                        ..*eval
                     },
                     &observation,
                 );
@@ -245,15 +245,15 @@ impl ActiveRule {
     /// Returns whether queries fail, so that the buffer must do for series of this node that it does not have.
     fn stands_in_for_store(&self, round: &Round<'_>) -> bool {
         self.query_error.is_some() && {
-            let targets = self.targets.select(|progress| progress.is_from_store);
-            targets
+            let groups = self.groups.select(|progress| progress.is_from_store);
+            groups
                 .iter()
-                .any(|target| target.instance == round.moment.name)
+                .any(|group| group.instance == round.snapshot.name)
         }
     }
 
     /// Returns a gap for each target that is evaluated from this node's samples, although its past could not be read.
-    fn gaps_of_unread_targets(&self) -> Vec<Gap> {
+    fn gaps_of_unread_groups(&self) -> Vec<Gap> {
         if !self
             .live
             .as_ref()
@@ -262,16 +262,16 @@ impl ActiveRule {
             return Vec::new();
         }
         let unread = self
-            .targets
+            .groups
             .select(|progress| progress.is_taking() && !progress.by_query);
         unread
             .iter()
-            .map(|target| Gap::in_windows(&target.instance, &target.instance))
+            .map(|group| Gap::in_windows(&group.instance, &group.instance))
             .collect()
     }
 
-    fn forget_idle_targets(&mut self) {
-        let mut idle = self.targets.select(Progress::is_idle);
+    fn forget_idle_groups(&mut self) {
+        let mut idle = self.groups.select(Progress::is_idle);
         if idle.is_empty() {
             return;
         }
@@ -279,15 +279,15 @@ impl ActiveRule {
             .live
             .iter()
             .flat_map(LiveSeries::series)
-            .map(|series| target_of(&self.rule, series));
-        for target in with_samples.chain(
+            .map(|series| series_group_of(&self.rule, series));
+        for group in with_samples.chain(
             self.tracker
                 .labels()
-                .map(|(labels, _)| self.rule.target_of(labels)),
+                .map(|(labels, _)| self.rule.series_group_of(labels)),
         ) {
-            idle.remove(&target);
+            idle.remove(&group);
         }
-        self.targets.remove(&idle);
+        self.groups.remove(&idle);
     }
 
     /// Returns whether series have recently been left out for lack of memory.
@@ -307,7 +307,7 @@ impl ActiveRule {
         time: Timestamp,
         budget: &RuleBudget,
     ) -> Result<Observation, Error> {
-        let moment = round.moment;
+        let snapshot = round.snapshot;
         let is_active = self.tracker.is_active();
         if self.rule.is_about_probes() {
             let alerting = self
@@ -315,11 +315,11 @@ impl ActiveRule {
                 .labels()
                 .filter_map(|(labels, _)| labels.get(PROBE_LABEL))
                 .collect();
-            let storage = SharedFailures { moment, alerting };
+            let storage = SharedFailures { snapshot, alerting };
             return Observation::of(&self.rule, time, [&storage; 2], budget, is_active);
         }
 
-        let by_name = moment.members_by_name();
+        let by_name = snapshot.members_by_name();
         let is_lost = |name: &str| by_name.get(name).is_some_and(|node| !node.state.is_live());
         let mut nodes: Vec<_> = by_name.values().copied().collect();
         if self.is_table_part && !is_active {
@@ -328,14 +328,14 @@ impl ActiveRule {
         let storage = MemberSeries {
             nodes,
             host_targets: round.site.host_targets.clone(),
-            elapsed: moment.now - moment.table.taken,
+            elapsed: snapshot.now - snapshot.table.taken,
         };
 
         let mut observation = Observation::of(&self.rule, time, [&storage; 2], budget, is_active)?;
         if self.is_table_part {
             observation
                 .when
-                .holds
+                .matches
                 .retain(|element| element.labels.get(INSTANCE).is_some_and(is_lost));
         }
         Ok(observation)

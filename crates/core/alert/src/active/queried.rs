@@ -3,7 +3,7 @@
 use super::budget::RuleBudget;
 use super::{ActiveRule, Duty, Effects, MissedEpisode, QueryError, Round};
 use crate::checkpoint::Checkpoint;
-use crate::circumstances::Circumstances;
+use crate::circumstances::EvalContext;
 use crate::describe::{self, Transition};
 use crate::expansion::Expansion;
 use crate::gaps::{Gap, GapCause, LOOKBACK};
@@ -13,7 +13,7 @@ use crate::observation::{Element, Observation};
 use crate::protocol::{Output, Recording};
 use crate::query::{EvaluateRule, RuleResult, Steps};
 use crate::rule::Scope;
-use crate::targets::{Completeness, Coverage, Progress, TakeoverTurn, Target, Turn};
+use crate::targets::{Completeness, GroupFilter, Progress, SeriesGroup, TakeoverTurn, Turn};
 
 use peermon_model::{MemberState, Principal, Timestamp};
 
@@ -28,21 +28,21 @@ struct ResultQuality {
     /// Whether this node's own store did not answer.
     lacks_own_store: bool,
     /// The series groups for which this node's own samples give another result.
-    differing: BTreeSet<Target>,
+    differing: BTreeSet<SeriesGroup>,
     /// The gaps that this node's own samples have too. Only queries can detect them.
     lasting_gaps: Vec<Gap>,
 }
 
 impl ResultQuality {
     fn new(
-        circumstances: &Circumstances<'_>,
+        eval: &EvalContext<'_>,
         result: &RuleResult,
-        differing: BTreeSet<Target>,
+        differing: BTreeSet<SeriesGroup>,
     ) -> ResultQuality {
         let lacks_running_node = result
             .unanswered
             .iter()
-            .any(|name| circumstances.member(name).is_some_and(is_live));
+            .any(|name| eval.member(name).is_some_and(is_live));
         let gaps = result.present.gaps.iter();
         let lasting = gaps.filter(|gap| gap.cause == GapCause::Unpolled || gap.is_in_window);
         ResultQuality {
@@ -52,7 +52,7 @@ impl ResultQuality {
                 Completeness::Complete
             },
             lacks_running_node,
-            lacks_own_store: result.unanswered.contains(circumstances.moment.name),
+            lacks_own_store: result.unanswered.contains(eval.snapshot.name),
             differing,
             lasting_gaps: lasting.cloned().collect(),
         }
@@ -62,17 +62,17 @@ impl ResultQuality {
     fn can_use_own_samples(
         &self,
         request: &EvaluateRule,
-        target: &Target,
+        group: &SeriesGroup,
         progress: &Progress,
     ) -> bool {
         if self
             .lasting_gaps
             .iter()
-            .any(|gap| gap.is_about(&target.instance))
+            .any(|gap| gap.is_about(&group.instance))
         {
             return false;
         }
-        let is_same = !self.differing.contains(target);
+        let is_same = !self.differing.contains(group);
         if !self.lacks_running_node {
             return is_same && self.has_full_windows(request, progress);
         }
@@ -103,7 +103,7 @@ impl ActiveRule {
     pub(super) fn query_if_due(
         &mut self,
         round: &Round<'_>,
-        circumstances: &Circumstances<'_>,
+        eval: &EvalContext<'_>,
         effects: &mut Effects,
     ) {
         let rule = &self.rule;
@@ -117,9 +117,9 @@ impl ActiveRule {
         let turn = Turn {
             tick,
             takeover,
-            is_resting: self.pace.is_resting(round.moment.now),
+            is_resting: self.pace.is_resting(round.snapshot.now),
         };
-        let Some(mut request) = self.targets.poll_query(circumstances, rule, turn) else {
+        let Some(mut request) = self.groups.poll_query(eval, rule, turn) else {
             return;
         };
 
@@ -133,16 +133,18 @@ impl ActiveRule {
                 .reach
                 .saturating_add(rule.memory().unwrap_or_default());
             if let Some(live) = &self.live
-                && !self.targets.select(Progress::needs_windows).is_empty()
+                && !self.groups.select(Progress::needs_windows).is_empty()
             {
-                request.windows = live.missing(round.moment.wall, true);
+                request.windows = live.missing(round.snapshot.wall, true);
             }
         } else {
-            self.pace.handle_query(round.moment.now);
+            self.pace.handle_query(round.snapshot.now);
             if self.pace.slowed().is_some() {
                 request.past = None;
             }
-            request.irrelevant.clone_from(&self.irrelevant);
+            request
+                .nodes_without_gaps
+                .clone_from(&self.nodes_without_gaps);
         }
         effects.outputs.push(Output::Evaluate(Box::new(request)));
     }
@@ -155,7 +157,7 @@ impl ActiveRule {
             && !request.is_settling
             && !self.rule.is_recording()
         {
-            self.pace.handle_answer(&self.rule, round.moment.now);
+            self.pace.handle_answer(&self.rule, round.snapshot.now);
         }
     }
 
@@ -169,16 +171,16 @@ impl ActiveRule {
     ) {
         self.note_cost(round, request);
         let can_wait = !self.rule.window().is_zero();
-        self.targets.finish_query(
+        self.groups.finish_query(
             request,
-            round.moment.wall,
+            round.snapshot.wall,
             Completeness::Failed,
             |_, progress| !(can_wait && progress.is_waiting()),
         );
-        let coverage = &Coverage::Only(self.targets.select(|progress| progress.by_query));
-        self.tracker.handle_failure(&Circumstances {
-            coverage,
-            ..round.circumstances(&request.rule)
+        let group_filter = &GroupFilter::Only(self.groups.select(|progress| progress.by_query));
+        self.tracker.handle_failure(&EvalContext {
+            group_filter,
+            ..round.eval_context(&request.rule)
         });
         self.query_error = Some(QueryError::Failed(error.to_string()));
         self.written.previous.get_or_insert_default();
@@ -192,9 +194,9 @@ impl ActiveRule {
         request: &EvaluateRule,
         result: &RuleResult,
     ) -> Option<Expansion> {
-        let past = &result.past[0];
-        let past = past.holds.iter().chain(
-            past.subject
+        let past = &result.past.when;
+        let past = past.matches.iter().chain(
+            past.operand
                 .iter()
                 .flatten()
                 .filter(|_| request.is_takeover),
@@ -206,9 +208,9 @@ impl ActiveRule {
                 series.points.last()?.1,
             ))
         });
-        let mut results = result.present.when.holds.iter().cloned().chain(past);
+        let mut results = result.present.when.matches.iter().cloned().chain(past);
         Expansion::new(
-            &round.circumstances(&self.rule),
+            &round.eval_context(&self.rule),
             &self.rule,
             &self.tracker,
             request.time,
@@ -237,62 +239,64 @@ impl ActiveRule {
             return self.handle_failure(round, request, &peermon_api::Error::TooMany(excess));
         }
 
-        let asked = Coverage::Only(self.targets.select(Progress::is_in_query));
-        let coverage = &Coverage::Only(
-            self.targets
+        let asked = GroupFilter::Only(self.groups.select(Progress::is_in_query));
+        let group_filter = &GroupFilter::Only(
+            self.groups
                 .select(|progress| progress.is_in_query() && progress.by_query),
         );
-        let circumstances = Circumstances {
-            coverage,
-            ..round.circumstances(rule)
+        let eval = EvalContext {
+            group_filter,
+            ..round.eval_context(rule)
         };
-        result.complete(&circumstances, request);
+        result.complete(&eval, request);
         result.present.gaps.extend(round.gaps_in_records(rule));
         if self.is_outdated(&result) {
             tracing::debug!(
                 rule = rule.name(),
                 "a rule has its data again, and takes over from whoever had it"
             );
-            self.targets
-                .finish_query(request, round.moment.wall, Completeness::Failed, |_, _| {
-                    false
-                });
+            self.groups.finish_query(
+                request,
+                round.snapshot.wall,
+                Completeness::Failed,
+                |_, _| false,
+            );
             self.query_error = None;
-            return self.take_again(round.moment.wall, effects);
+            return self.take_again(round.snapshot.wall, effects);
         }
         if result.are_windows_too_large
             && let Some(live) = &mut self.live
         {
             live.spill(Buffered::BuiltIn);
         }
-        self.note_gaps(&circumstances, &result);
+        self.note_gaps(&eval, &result);
         if let Some(excess) = excess {
             self.query_error = Some(QueryError::Failed(excess));
         }
         // A takeover is about only some of the series groups, so the others may still have gaps.
         if request.is_takeover {
-            self.irrelevant.clear();
+            self.nodes_without_gaps.clear();
         }
         result
             .previous
             .retain(|element| asked.includes(rule, &element.labels));
-        let differing = self.compare(&circumstances, &mut result.present);
-        let mut quality = ResultQuality::new(&circumstances, &result, differing);
+        let differing = self.compare(&eval, &mut result.present);
+        let mut quality = ResultQuality::new(&eval, &result, differing);
         self.note_cost(round, request);
 
         if !rule.is_recording() {
-            self.update_alerts(round, &circumstances, request, result, effects);
-        } else if let Some(recording) = self.record(&circumstances, result) {
+            self.update_alerts(round, &eval, request, result, effects);
+        } else if let Some(recording) = self.record(&eval, result) {
             effects.outputs.push(Output::Publish(recording));
         } else {
             // Until this rule has recorded a result, the rules that read it have no evaluator either.
             quality.completeness = Completeness::Partial;
         }
-        self.targets.finish_query(
+        self.groups.finish_query(
             request,
-            round.moment.wall,
+            round.snapshot.wall,
             quality.completeness,
-            |target, progress| quality.can_use_own_samples(request, target, progress),
+            |group, progress| quality.can_use_own_samples(request, group, progress),
         );
     }
 
@@ -300,7 +304,7 @@ impl ActiveRule {
     fn update_alerts(
         &mut self,
         round: &Round<'_>,
-        circumstances: &Circumstances<'_>,
+        eval: &EvalContext<'_>,
         request: &EvaluateRule,
         result: RuleResult,
         effects: &mut Effects,
@@ -316,7 +320,7 @@ impl ActiveRule {
         } else {
             request.past
         };
-        self.catch_up(circumstances, past, &result, effects);
+        self.catch_up(eval, past, &result, effects);
         if request.is_takeover && self.duty == Duty::Owner {
             self.written.previous = Some(result.previous);
         }
@@ -333,17 +337,17 @@ impl ActiveRule {
             && result.present.gaps.is_empty()
     }
 
-    fn note_gaps(&mut self, circumstances: &Circumstances<'_>, result: &RuleResult) {
+    fn note_gaps(&mut self, eval: &EvalContext<'_>, result: &RuleResult) {
         let names = BTreeSet::from_iter(result.present.gaps.iter().map(|gap| gap.name.as_str()));
-        let is_running = |name: &str| circumstances.member(name).is_some_and(is_live);
+        let is_running = |name: &str| eval.member(name).is_some_and(is_live);
         let silent = names.iter().copied().filter(|name| is_running(name));
         let silent = BTreeSet::from_iter(silent.map(String::from));
         self.query_error = (!silent.is_empty()).then_some(QueryError::Incomplete(silent));
 
         if result.inputs.as_ref().is_some_and(|one| !one.is_unknown) {
-            self.irrelevant.clone_from(&result.unanswered);
+            self.nodes_without_gaps.clone_from(&result.unanswered);
         }
-        self.irrelevant.retain(|name| {
+        self.nodes_without_gaps.retain(|name| {
             result.unanswered.contains(name) && !is_running(name) && !names.contains(name.as_str())
         });
     }
@@ -352,33 +356,32 @@ impl ActiveRule {
     /// which those give other results.
     fn compare(
         &mut self,
-        circumstances: &Circumstances<'_>,
+        eval: &EvalContext<'_>,
         queried: &mut Observation,
-    ) -> BTreeSet<Target> {
+    ) -> BTreeSet<SeriesGroup> {
         let budget = RuleBudget::new(&self.ledger);
         let own = self.live.as_mut().and_then(|live| {
-            live.observe(circumstances.rule, queried.time, &budget, false, false)
+            live.observe(eval.rule, queried.time, &budget, false, false)
                 .ok()
         });
-        let identify =
-            |element: &Element| describe::series_identity(circumstances, &element.labels);
+        let identify = |element: &Element| describe::series_identity(eval, &element.labels);
         let mut own = BTreeMap::from_iter(
             own.iter()
-                .flat_map(|own| &own.when.holds)
+                .flat_map(|own| &own.when.matches)
                 .map(|element| (identify(element), element)),
         );
 
         self.mark_foreign(queried);
         let mut differing = BTreeSet::new();
-        for element in &mut queried.when.holds {
+        for element in &mut queried.when.matches {
             if let Some(own) = own.remove(&identify(element)) {
-                element.is_from_listener = own.is_from_listener;
+                element.is_untrusted = own.is_untrusted;
                 element.producer.clone_from(&own.producer);
             } else {
-                differing.insert(self.rule.target_of(&element.labels));
+                differing.insert(self.rule.series_group_of(&element.labels));
             }
         }
-        differing.extend(own.keys().map(|labels| self.rule.target_of(labels)));
+        differing.extend(own.keys().map(|labels| self.rule.series_group_of(labels)));
         differing
     }
 
@@ -387,24 +390,20 @@ impl ActiveRule {
     fn mark_foreign(&self, observation: &mut Observation) {
         for element in observation.elements_mut() {
             let known = self
-                .targets
-                .get(&self.rule.target_of(&element.labels))
+                .groups
+                .get(&self.rule.series_group_of(&element.labels))
                 .and_then(|progress| progress.producer.clone());
             element.producer = Some(
                 known
                     .filter(|producer| !producer.is_built_in())
                     .unwrap_or_else(|| Principal::Rule(self.rule.name().into())),
             );
-            element.is_from_listener = true;
+            element.is_untrusted = true;
         }
     }
 
     /// Returns what to record of a query. That is nothing while it has old values in place of missing ones.
-    fn record(
-        &mut self,
-        circumstances: &Circumstances<'_>,
-        result: RuleResult,
-    ) -> Option<Recording> {
+    fn record(&mut self, eval: &EvalContext<'_>, result: RuleResult) -> Option<Recording> {
         let RuleResult {
             mut present,
             previous,
@@ -412,14 +411,17 @@ impl ActiveRule {
             ..
         } = result;
         // The other side has the whole window, and queries could not tell which of two results to believe.
-        if circumstances.moment.is_minority() {
+        if eval.snapshot.is_minority() {
             let lacks_window = |element: &Element| {
                 present
                     .gaps
                     .iter()
                     .any(|gap| gap.is_in_window && gap.affects(&element.labels))
             };
-            present.when.holds.retain(|element| !lacks_window(element));
+            present
+                .when
+                .matches
+                .retain(|element| !lacks_window(element));
         }
         let has_old_values = present
             .gaps
@@ -427,8 +429,7 @@ impl ActiveRule {
             .any(|gap| gap.cause != GapCause::Down && !gap.is_in_window);
         // A member can be alive and never answer, as without history. A new rule does not wait for that.
         let is_alive = |name: &str| {
-            circumstances
-                .member(name)
+            eval.member(name)
                 .is_some_and(|node| node.state == MemberState::Alive)
         };
         let can_wait = !previous.is_empty() || !present.gaps.iter().all(|gap| is_alive(&gap.name));
@@ -442,28 +443,29 @@ impl ActiveRule {
         let is_recent = self
             .last_current
             .is_some_and(|time| present.time.since(time) < LOOKBACK);
-        if has_old_values && (is_recent || circumstances.placement.is_cut_off) {
+        if has_old_values && (is_recent || eval.placement.is_cut_off) {
             // The rules that read it must not go on with its last result either.
             let lacks_all = self.rule.scope() == Scope::Cluster
-                && present.gaps.iter().any(|gap| gap.is_only_input);
-            return lacks_all.then(|| Recording::handover(&self.rule, present.time, Coverage::ALL));
+                && present.gaps.iter().any(|gap| gap.has_only_stale_samples);
+            return lacks_all
+                .then(|| Recording::handover(&self.rule, present.time, GroupFilter::ALL));
         }
 
         missing.extend(present.gaps.iter().map(|gap| gap.name.clone()));
         Some(Recording {
             missing: Some(missing),
-            ..self.recording(circumstances, present)
+            ..self.recording(eval, present)
         })
     }
 
     /// Returns the time up to which the targets that wait for the query have been evaluated.
     fn evaluated(&self) -> Option<Timestamp> {
-        let targets = self
-            .targets
+        let groups = self
+            .groups
             .select(|progress| progress.is_in_query() && progress.by_query);
-        targets
+        groups
             .iter()
-            .filter_map(|target| Some(self.targets.get(target)?.evaluated))
+            .filter_map(|group| Some(self.groups.get(group)?.evaluated))
             .max()
     }
 
@@ -476,24 +478,24 @@ impl ActiveRule {
         by_query: bool,
         effects: &mut Effects,
     ) {
-        let targets = self
-            .targets
+        let groups = self
+            .groups
             .select(|progress| progress.is_in_query() && progress.by_query == by_query);
         let Some(steps) = request.past else {
             return;
         };
         let has_state = by_query || self.rule.memory().is_some();
-        if targets.is_empty() || !has_state {
+        if groups.is_empty() || !has_state {
             return;
         }
         let end = match self.evaluated() {
             Some(evaluated) if by_query => evaluated,
             _ => request.time,
         };
-        let circumstances = Circumstances {
-            coverage: &Coverage::Only(targets),
+        let eval = EvalContext {
+            group_filter: &GroupFilter::Only(groups),
             is_past: true,
-            ..round.circumstances(&request.rule)
+            ..round.eval_context(&request.rule)
         };
         let changed = round
             .site
@@ -501,21 +503,19 @@ impl ActiveRule {
             .get(self.rule.name())
             .copied()
             .unwrap_or_default();
-        let mut checkpoint = Checkpoint::new(&circumstances, result, steps.step, changed);
+        let mut checkpoint = Checkpoint::new(&eval, result, steps.step, changed);
 
         let mut tracker = self.tracker.for_replay();
-        for mut observation in result.past_at(
-            circumstances.rule,
-            steps.times().take_while(|time| *time <= end),
-        ) {
-            checkpoint.apply(&circumstances, &mut observation);
+        for mut observation in
+            result.past_at(eval.rule, steps.times().take_while(|time| *time <= end))
+        {
+            checkpoint.apply(&eval, &mut observation);
             self.mark_foreign(&mut observation);
-            tracker.apply(&circumstances, &observation);
+            tracker.apply(&eval, &observation);
             tracker.retain(|labels| checkpoint.allows(labels, observation.time));
         }
         if self.rule.memory().is_some() && result.present.gaps.is_empty() && !result.lacks_past {
-            self.tracker
-                .forget_held(circumstances.rule, circumstances.coverage);
+            self.tracker.forget_held(eval.rule, eval.group_filter);
         }
         effects.add_changes(self.rule.scope(), self.tracker.merge(tracker));
     }
@@ -523,7 +523,7 @@ impl ActiveRule {
     /// Applies the evaluations that were missed since the last result, and then the present one.
     fn catch_up(
         &mut self,
-        circumstances: &Circumstances<'_>,
+        eval: &EvalContext<'_>,
         past: Option<Steps>,
         result: &RuleResult,
         effects: &mut Effects,
@@ -537,7 +537,7 @@ impl ActiveRule {
             .filter(|time| *time > evaluated);
         let mut fired = BTreeMap::new();
         for mut observation in result
-            .past_at(circumstances.rule, times)
+            .past_at(eval.rule, times)
             .chain([result.present.clone()])
         {
             let is_past = observation.time < result.present.time;
@@ -545,13 +545,7 @@ impl ActiveRule {
                 observation.gaps.clone_from(&result.present.gaps);
                 self.mark_foreign(&mut observation);
             }
-            let changes = self.apply(
-                &Circumstances {
-                    is_past,
-                    ..*circumstances
-                },
-                &observation,
-            );
+            let changes = self.apply(&EvalContext { is_past, ..*eval }, &observation);
             for Transition { alert, .. } in &changes {
                 if alert.state.is_firing() {
                     fired

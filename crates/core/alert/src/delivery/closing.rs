@@ -7,10 +7,10 @@ use super::orphans::Orphans;
 use super::posted::POSTED_LIFETIME;
 use super::sync::Links;
 use super::view::View;
-use crate::active::WARM_UP;
 use crate::describe::Cause;
 use crate::episode::{End, EndReason, Episode, EpisodeId, Kind, UNREACHABLE};
 use crate::episode_log::{Log, RETENTION};
+use crate::moment::FULL_TABLE_WAIT;
 use crate::moment::is_live;
 use crate::protocol::Output;
 use crate::rule::{CompiledRule, Scope};
@@ -57,7 +57,7 @@ pub(super) struct Evidence<'a, 'v> {
     /// The IDs of the pending and firing alerts that follow from this node's table.
     pub(super) table_alerts: &'a BTreeSet<&'a str>,
     /// Whether this node is a sender or keeper.
-    pub(super) is_holder: bool,
+    pub(super) stores_alert_log: bool,
     /// The IDs of the alerts that fire on this node, whose rules will end them.
     pub(super) own_firing: &'a BTreeSet<&'a str>,
 }
@@ -99,11 +99,11 @@ impl Closer {
 
             if let Some((time, cause)) = self.verdict(evidence, episode, absence) {
                 let reason = cause.map(EndReason::Known);
-                let audible = view
+                let unmuted = view
                     .muting(episode)
                     .is_none()
                     .then(|| time.since(episode.fired));
-                let end = end_of(view, episode, reason, audible);
+                let end = end_of(view, episode, reason, unmuted);
                 ends.push((
                     episode.id,
                     End {
@@ -117,7 +117,7 @@ impl Closer {
             }
         }
         self.orphans.follow(
-            &evidence.rules.round(&view.moment, view.uptime),
+            &evidence.rules.round(&view.snapshot, view.uptime),
             &orphans,
             outputs,
         );
@@ -139,14 +139,14 @@ impl Closer {
         let can_continue = matches!(episode.kind, Kind::Target | Kind::Cluster)
             && evidence.rule_of(episode).is_some();
         if view.revoked.contains(&episode.id.origin) && !can_continue {
-            return Some((view.moment.wall, Some(Cause::NodeRevoked)));
+            return Some((view.snapshot.wall, Some(Cause::NodeRevoked)));
         } else if is_rule_removed {
-            return Some((view.moment.wall, Some(Cause::RuleRemoved)));
+            return Some((view.snapshot.wall, Some(Cause::RuleRemoved)));
         } else if absence
             .unlisted_since
             .is_some_and(|since| now - since >= RETENTION)
         {
-            return Some((view.moment.wall, Some(Cause::NodeUnlisted)));
+            return Some((view.snapshot.wall, Some(Cause::NodeUnlisted)));
         }
 
         match episode.kind {
@@ -154,21 +154,21 @@ impl Closer {
                 let cause = evidence.judge_own(episode, absence);
                 // Several nodes can each poll a target that never moves.
                 let is_about_origin = episode
-                    .subject
-                    .is_some_and(|subject| subject.node == episode.id.origin);
+                    .member
+                    .is_some_and(|sighting| sighting.node == episode.id.origin);
                 let recovery = evidence
                     .recovery(episode)
                     .filter(|_| episode.id.origin == view.me() || !is_about_origin);
-                recovery.or(cause.map(|cause| (view.moment.wall, Some(cause))))
+                recovery.or(cause.map(|cause| (view.snapshot.wall, Some(cause))))
             }
             Kind::Posted => evidence.recovery(episode).or_else(|| {
                 let has_expired = now - absence.since >= POSTED_LIFETIME;
-                has_expired.then_some((view.moment.wall, Some(Cause::MissingData)))
+                has_expired.then_some((view.snapshot.wall, Some(Cause::MissingData)))
             }),
             Kind::Member => evidence.judge_member(episode, absence),
             Kind::Target | Kind::Cluster if evidence.rule_of(episode).is_none() => {
                 (now - absence.since >= SETTINGS_LAG)
-                    .then_some((view.moment.wall, Some(Cause::RuleChanged)))
+                    .then_some((view.snapshot.wall, Some(Cause::RuleChanged)))
             }
             Kind::Target | Kind::Cluster => evidence
                 .recovery(episode)
@@ -198,8 +198,8 @@ impl Evidence<'_, '_> {
     /// Returns whether it is for this node to decide an unobserved episode by a query.
     fn is_orphan(&self, episode: &Episode) -> bool {
         matches!(episode.kind, Kind::Target | Kind::Cluster)
-            && self.is_holder
-            && self.view.uptime >= WARM_UP
+            && self.stores_alert_log
+            && self.view.uptime >= FULL_TABLE_WAIT
             && !self.is_observed_elsewhere(episode)
             && !self.own_firing.contains(episode.alert.id.as_str())
     }
@@ -234,11 +234,11 @@ impl Evidence<'_, '_> {
         let origin = episode.id.origin;
         let alert = &episode.alert;
         let is_about_origin = episode
-            .subject
-            .is_some_and(|subject| subject.node == origin);
+            .member
+            .is_some_and(|sighting| sighting.node == origin);
         if origin == view.me() {
             // The rule has lost its alert, as it does with the state file.
-            let is_renamed = is_about_origin && alert.node != view.moment.name;
+            let is_renamed = is_about_origin && alert.node != view.snapshot.name;
             let has_waited = self.has_had_time(episode, Some(origin), view.now() - absence.since);
             return is_renamed
                 .then_some(Cause::NodeRenamed)
@@ -277,10 +277,10 @@ impl Evidence<'_, '_> {
 
     fn judge_member(&self, episode: &Episode, absence: Absence) -> Option<Verdict> {
         let view = self.view;
-        let now = view.moment.wall;
+        let now = view.snapshot.wall;
         if let Some(cause) = episode
-            .subject
-            .and_then(|subject| self.departure(episode, subject.node))
+            .member
+            .and_then(|sighting| self.departure(episode, sighting.node))
         {
             return Some((now, Some(cause)));
         }
@@ -295,7 +295,7 @@ impl Evidence<'_, '_> {
         if !has_reading || self.table_alerts.contains(episode.alert.id.as_str()) {
             return None;
         }
-        let Some(subject) = episode.subject else {
+        let Some(sighting) = episode.member else {
             return self.sees_cluster().then_some((now, None));
         };
 
@@ -304,10 +304,10 @@ impl Evidence<'_, '_> {
         let incarnation = node.record.incarnation.0;
         let is_news = match node.state {
             MemberState::Alive => node.in_state >= TABLE_LAG,
-            MemberState::Left => incarnation >= subject.incarnation,
+            MemberState::Left => incarnation >= sighting.incarnation,
             MemberState::Suspect => false,
             MemberState::Down | MemberState::Stale | MemberState::Off => {
-                subject.incarnation != 0 && incarnation > subject.incarnation
+                sighting.incarnation != 0 && incarnation > sighting.incarnation
             }
         };
         is_news.then(|| (now - node.in_state.min(view.uptime), None))
@@ -347,7 +347,7 @@ impl Evidence<'_, '_> {
 
     /// Like [`View::departure`], except for a name that this node may have from an older record.
     fn departure(&self, episode: &Episode, member: NodeId) -> Option<Cause> {
-        let seen = episode.subject.filter(|subject| subject.node == member);
+        let seen = episode.member.filter(|sighting| sighting.node == member);
         let is_newer = |node: &NodeEntry| {
             seen.is_some_and(|seen| node.record.incarnation.0 > seen.incarnation)
         };
@@ -362,7 +362,7 @@ impl Evidence<'_, '_> {
         let is_minority = view
             .minority_since
             .is_some_and(|since| view.now() - since < MINORITY_WAIT);
-        !is_minority && !view.moment.table.nodes.iter().any(|node| node.awaited)
+        !is_minority && !view.snapshot.table.nodes.iter().any(|node| node.awaited)
     }
 
     fn may_be_pending(&self, node: NodeId, id: &str) -> bool {
@@ -388,7 +388,7 @@ impl Evidence<'_, '_> {
         let delay = rules
             .map(|rule| {
                 rule.window()
-                    .saturating_add(rule.rule().hold.get() * u32::from(may_be_pending))
+                    .saturating_add(rule.rule().for_duration.get() * u32::from(may_be_pending))
             })
             .max();
         elapsed.saturating_sub(FIRST_READING) > delay.unwrap_or_default()
@@ -396,19 +396,19 @@ impl Evidence<'_, '_> {
 }
 
 /// Returns an end at the present time. The episode is owed to the receivers for whose group wait it
-/// was `audible`, as Alertmanager sends no alert that ends within that wait.
+/// was `unmuted`, as Alertmanager sends no alert that ends within that wait.
 pub(super) fn end_of(
     view: &View<'_>,
     episode: &Episode,
     reason: Option<EndReason>,
-    audible: Option<Duration>,
+    unmuted: Option<Duration>,
 ) -> End {
     let receivers = view.router.destinations().iter().filter(|(_, to)| {
         let route = view.route(to, &episode.alert);
-        route.is_some_and(|route| audible >= Some(route.group_wait))
+        route.is_some_and(|route| unmuted >= Some(route.group_wait))
     });
     End {
-        time: view.moment.wall.max(episode.alert.since),
+        time: view.snapshot.wall.max(episode.alert.since),
         stated: None,
         reason,
         owed: receivers.map(|(name, _)| name.clone()).collect(),

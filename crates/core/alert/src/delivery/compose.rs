@@ -90,7 +90,7 @@ pub(super) fn compose(
         listed: recorded.map(|listed| listed.alert.id.clone()).collect(),
         flush: Some(Flush {
             group,
-            time: planner.view.moment.wall,
+            time: planner.view.snapshot.wall,
             is_complete: unlisted == 0,
         }),
         alerts: alerts.len() + unchanged.len(),

@@ -69,7 +69,7 @@ pub(super) fn list(
         let is_wanted = episode.id.origin == view.me() || !is_local;
         if is_wanted
             && episode.is_open()
-            && !episode.is_refuted(view.moment.table)
+            && !episode.is_refuted(view.snapshot.table)
             && (episode.kind != Kind::Member || agrees_with_table(view, episode))
         {
             let mut alert = Alert::clone(&episode.alert);
@@ -84,8 +84,8 @@ pub(super) fn list(
     for active in rules.iter() {
         let is_from_table = active.rule().scope() == Scope::Members;
         let origin = (!is_from_table).then(|| view.me());
-        let firing = active.tracker().firing(view.moment.wall);
-        let firing = firing.filter(|firing| is_from_table || firing.holds_for.is_some());
+        let firing = active.tracker().firing(view.snapshot.wall);
+        let firing = firing.filter(|firing| is_from_table || firing.active_for.is_some());
         let pending = active
             .alerts()
             .filter(|alert| alert.state == AlertState::Pending);
@@ -118,7 +118,7 @@ pub(super) fn list(
         )
     });
     let others = view
-        .moment
+        .snapshot
         .members()
         .filter(|node| !is_local && node.record.id != view.me());
     let lost = others.clone().filter(|node| is_lost(node));
@@ -143,10 +143,10 @@ fn urgency(alert: &Alert) -> impl Ord + use<> {
 /// Returns whether to list another node's episode about a member. This node's own table decides, but
 /// may not have shown the member as gone for long enough.
 fn agrees_with_table(view: &View<'_>, episode: &Episode) -> bool {
-    let subject = episode.subject.and_then(|subject| view.node(subject.node));
+    let member = episode.member.and_then(|sighting| view.node(sighting.node));
     let is_observed = episode.is_observed && view.is_up(episode.id.origin);
     is_observed
-        && subject
+        && member
             .is_some_and(|node| !is_live(node) && node.record.name.as_str() == episode.alert.node)
 }
 
@@ -154,8 +154,8 @@ fn agrees_with_table(view: &View<'_>, episode: &Episode) -> bool {
 fn absence(view: &View<'_>, episode: &Episode) -> Option<String> {
     let origin = episode.id.origin;
     let is_about_origin = episode
-        .subject
-        .is_some_and(|subject| subject.node == origin);
+        .member
+        .is_some_and(|sighting| sighting.node == origin);
     if view.is_up(origin) || !(episode.kind == Kind::Own || is_about_origin) {
         return None;
     }

@@ -60,13 +60,13 @@ use crate::describe::Transition;
 use crate::episode::{EndReason, Kind, StartId};
 use crate::episode_log::{Changes, Delta, Log, MessageSubject, Stream};
 use crate::messages::{ClaimAlerts, ClaimReply, SyncLog};
-use crate::moment::Moment;
+use crate::moment::NodeSnapshot;
 use crate::protocol::{Note, Output};
 use crate::query::{EvaluateRule, RuleResult};
 use crate::routing::{Inhibitions, Router, receiver_of};
 use crate::rule::Scope;
 use crate::rules::Rules;
-use crate::targets::Target;
+use crate::targets::SeriesGroup;
 use closing::{Closer, Evidence};
 use leases::Leases;
 use notifier::{Notifier, Shared};
@@ -110,13 +110,13 @@ pub(crate) struct Delivery {
 
 impl Delivery {
     pub(crate) fn new(
-        moment: &Moment<'_>,
+        snapshot: &NodeSnapshot<'_>,
         run: StartId,
         log: Changes,
         leases: Vec<SavedLease>,
         ledger: &Ledger,
     ) -> Delivery {
-        let (now, me) = (moment.now, moment.table.me);
+        let (now, me) = (snapshot.now, snapshot.table.me);
         let mut log = Log::new(now, me, run, log, ledger);
         Delivery {
             leases: Leases::new(now, me, leases, &mut log),
@@ -179,7 +179,7 @@ impl Delivery {
         round: &Round<'_>,
         request: &EvaluateRule,
         result: Option<RuleResult>,
-    ) -> BTreeSet<Target> {
+    ) -> BTreeSet<SeriesGroup> {
         self.closer
             .orphans
             .handle_result(round, &self.log, &self.links, request, result)
@@ -192,11 +192,12 @@ impl Delivery {
 
     pub(crate) fn handle_posted(
         &mut self,
-        moment: &Moment<'_>,
+        snapshot: &NodeSnapshot<'_>,
         sender: &Principal,
         alert: PostedAlert,
     ) -> Result<(), PostError> {
-        self.posted.add((moment.now, moment.wall), sender, alert)
+        self.posted
+            .add((snapshot.now, snapshot.wall), sender, alert)
     }
 
     pub(crate) fn handle_revoked(
@@ -218,10 +219,10 @@ impl Delivery {
 
     pub(crate) fn assign(
         &mut self,
-        moment: &Moment<'_>,
+        snapshot: &NodeSnapshot<'_>,
         eligible: BTreeMap<String, Vec<&NodeEntry>>,
     ) {
-        self.roles.assign(moment, eligible);
+        self.roles.assign(snapshot, eligible);
     }
 
     /// Takes the alerts that this node's rules have just resolved, and follows those that fire. Returns
@@ -239,7 +240,7 @@ impl Delivery {
             self.opener.close_all(view, &mut self.log);
             return BTreeSet::new();
         }
-        let is_holder = self.roles.is_holder();
+        let stores_alert_log = self.roles.stores_alert_log();
         let unreachable = self.opener.follow_links(view, &self.links);
         let is_resolved = |change: &Transition| !change.alert.state.is_firing();
         let ends = std::mem::take(&mut self.posted.stated_ends);
@@ -260,7 +261,7 @@ impl Delivery {
         outputs.extend(
             unreachable
                 .into_iter()
-                .filter(|_| is_holder)
+                .filter(|_| stores_alert_log)
                 .map(Output::Record),
         );
 
@@ -279,7 +280,7 @@ impl Delivery {
         outputs.extend(posted.into_iter().map(Output::Record));
 
         self.opener
-            .follow_rules(view, rules, &self.posted, is_holder, &mut self.log);
+            .follow_rules(view, rules, &self.posted, stores_alert_log, &mut self.log);
         released
     }
 
@@ -360,7 +361,7 @@ impl Delivery {
             log: &self.log,
             roles: &self.roles,
             attempts: self.leases.in_progress(),
-            table: view.moment.table,
+            table: view.snapshot.table,
         };
         let mut reply = self.links.reply(view.now(), peer, own);
         if request.wants_pending {
@@ -387,7 +388,7 @@ impl Delivery {
             log: &self.log,
             roles: &self.roles,
             attempts: self.leases.in_progress(),
-            table: view.moment.table,
+            table: view.snapshot.table,
         };
         self.links.finish(view, peer, progress, own)
     }
@@ -521,7 +522,7 @@ impl Delivery {
         let own = self.opener.refused().describe();
         let peers = self.links.incomplete().filter_map(|id| view.node(id));
         let peers = peers.map(|node| format!("some alerts from {}", node.record.name));
-        let all = own.chain(peers.filter(|_| self.roles.is_holder()));
+        let all = own.chain(peers.filter(|_| self.roles.stores_alert_log()));
         all.map(|alerts| format!("{alerts} are not sent, because the memory for alerts is full"))
             .collect()
     }
@@ -552,7 +553,7 @@ impl Delivery {
             log: &self.log,
             roles: &self.roles,
             attempts: self.leases.in_progress(),
-            table: view.moment.table,
+            table: view.snapshot.table,
         };
         self.links.step(view, own, outputs);
     }
@@ -575,13 +576,13 @@ impl Delivery {
         self.opener.review(view, &mut self.log, outputs);
         // Equal halves would refute each other, so the one with the receivers counts as the majority.
         if view.minority_since.is_some()
-            && view.moment.is_half()
+            && view.snapshot.is_half()
             && self
                 .notifiers
                 .values()
                 .any(|notifier| notifier.is_receiver_down(view))
         {
-            self.opener.drop_witnesses(view, &mut self.log);
+            self.opener.drop_unreachable_peers(view, &mut self.log);
         }
         // A node that has not heard of a revocation yet may have sent more.
         self.discard_floods(view.revoked, outputs);
@@ -617,7 +618,7 @@ impl Delivery {
         let alerts = rules.iter().flat_map(ActiveRule::alerts);
         let firing = alerts.filter(|alert| alert.state.is_firing());
         let evidence = Evidence {
-            is_holder: self.roles.is_holder(),
+            stores_alert_log: self.roles.stores_alert_log(),
             own_firing: &firing.map(|alert| alert.id.as_str()).collect(),
             view,
             log: &self.log,
@@ -635,7 +636,7 @@ impl Delivery {
             }
             self.log.update_episode(view.now(), &id, |episode| {
                 // Each node's own evaluation records the end of what follows from the table.
-                if episode.kind != Kind::Member && (is_own || self.roles.is_holder()) {
+                if episode.kind != Kind::Member && (is_own || self.roles.stores_alert_log()) {
                     let reason = end
                         .reason
                         .as_ref()
@@ -657,7 +658,7 @@ impl Delivery {
             log: &self.log,
             roles: &self.roles,
             attempts: self.leases.in_progress(),
-            table: view.moment.table,
+            table: view.snapshot.table,
         };
         let is_due = now - self.started >= roles::HANDOVER && self.log.has_foreign_records();
         if !is_due || !self.links.has_handed_over(view.me(), own) {

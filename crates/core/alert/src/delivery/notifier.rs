@@ -518,7 +518,7 @@ impl Notifier {
     ) {
         let run = log.run();
         log.update_entry(view.now(), &self.receiver, alert, |entry| {
-            entry.advance(run, view.moment.wall, view.is_time_confirmed);
+            entry.advance(run, view.snapshot.wall, view.is_time_confirmed);
             entry.message = message.id;
             entry.flush = message.flush.or(entry.flush);
             for Notice { episode, .. } in notices {
@@ -553,7 +553,7 @@ impl Notifier {
                 entry.set_firing(&notice.episode);
             }
             if entry.firing.is_some() {
-                entry.advance(run, view.moment.wall, view.is_time_confirmed);
+                entry.advance(run, view.snapshot.wall, view.is_time_confirmed);
                 entry.doubt(None);
             }
         });

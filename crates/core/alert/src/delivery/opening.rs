@@ -68,8 +68,8 @@ struct Open {
     opened: Instant,
     muting: Option<String>,
     /// Since when it has not been muted, and the longest earlier time for which it was not.
-    audible_since: Option<Instant>,
-    audible_before: Duration,
+    unmuted_since: Option<Instant>,
+    unmuted_before: Duration,
     /// Since when its witnesses have been out of date.
     doubted_since: Option<Instant>,
     /// The last pass in which its alert fired.
@@ -129,7 +129,7 @@ impl Opener {
             });
             let is_statement = cause.is_some_and(|cause| cause != Cause::MissingData);
             tracing::debug!(episode = ?open.id, labels = ?alert.labels, ?cause, "the alert of an episode has ended");
-            let audible = open.audible(view.now());
+            let unmuted = open.unmuted(view.now());
             self.update(view, log, open.id, |episode| {
                 if !is_statement && has_lost_sight(view, episode) {
                     episode.is_observed = false;
@@ -141,7 +141,7 @@ impl Opener {
                         last.annotations.clone_from(&alert.annotations);
                         last.message.clone_from(&alert.message);
                     }
-                    let mut end = end_of(view, episode, reason, audible);
+                    let mut end = end_of(view, episode, reason, unmuted);
                     end.stated = stated_ends.get(&alert.id).copied();
                     episode.end = Some(end);
                 }
@@ -155,7 +155,7 @@ impl Opener {
         let firing = Firing {
             alert: &missed.alert,
             member: None,
-            holds_for: Some(view.moment.wall.since(missed.alert.since)),
+            active_for: Some(view.snapshot.wall.since(missed.alert.since)),
             is_observed: true,
             can_move: true,
         };
@@ -167,10 +167,10 @@ impl Opener {
         let Some(open) = self.begin(view, &candidate, true, log) else {
             return;
         };
-        let audible = open.audible_since.map(|_| missed.ended.since(missed.fired));
+        let unmuted = open.unmuted_since.map(|_| missed.ended.since(missed.fired));
         self.update(view, log, open.id, |episode| {
             episode.fired = missed.fired;
-            let mut end = end_of(view, episode, None, audible);
+            let mut end = end_of(view, episode, None, unmuted);
             end.time = missed.ended;
             episode.end = Some(end);
         });
@@ -202,7 +202,7 @@ impl Opener {
         view: &View<'_>,
         rules: &Rules,
         posted: &Posted,
-        is_holder: bool,
+        stores_alert_log: bool,
         log: &mut Log,
     ) {
         self.pass += 1;
@@ -217,8 +217,8 @@ impl Opener {
         self.refused = Excess::default();
         for active in rules.iter() {
             let rule = active.rule();
-            for firing in active.tracker().firing(view.moment.wall) {
-                let may_open = is_holder || rule.scope() != Scope::Members;
+            for firing in active.tracker().firing(view.snapshot.wall) {
+                let may_open = stores_alert_log || rule.scope() != Scope::Members;
                 self.follow(
                     view,
                     &Candidate {
@@ -235,7 +235,7 @@ impl Opener {
             let firing = Firing {
                 alert: &alert,
                 member: Some(node),
-                holds_for: Some(view.moment.wall.since(alert.since)),
+                active_for: Some(view.snapshot.wall.since(alert.since)),
                 is_observed: true,
                 can_move: false,
             };
@@ -244,13 +244,13 @@ impl Opener {
                 rule: None,
                 is_posted: false,
             };
-            self.follow(view, &candidate, is_holder, log);
+            self.follow(view, &candidate, stores_alert_log, log);
         }
         for alert in posted.firing() {
             let firing = Firing {
                 alert,
                 member: None,
-                holds_for: Some(view.moment.wall.since(alert.since)),
+                active_for: Some(view.snapshot.wall.since(alert.since)),
                 is_observed: true,
                 can_move: false,
             };
@@ -293,12 +293,12 @@ impl Opener {
     }
 
     /// Lets the open episodes about members stand, whoever returns.
-    pub(super) fn drop_witnesses(&mut self, view: &View<'_>, log: &mut Log) {
+    pub(super) fn drop_unreachable_peers(&mut self, view: &View<'_>, log: &mut Log) {
         let open = log
             .episodes_from(view.me())
             .filter(|episode| episode.is_open() && episode.kind == Kind::Member);
         for id in Vec::from_iter(open.map(|episode| episode.id)) {
-            self.update(view, log, id, |episode| episode.witnesses.clear());
+            self.update(view, log, id, |episode| episode.unreachable_peers.clear());
         }
     }
 
@@ -355,7 +355,7 @@ impl Opener {
         let mut open = Open::new(view, episode);
         open.muting = view.muting(episode);
         if open.muting.is_none() {
-            open.audible_before = Duration::MAX;
+            open.unmuted_before = Duration::MAX;
         }
         Some(open)
     }
@@ -370,17 +370,17 @@ impl Opener {
         let Firing {
             alert,
             member,
-            holds_for,
+            active_for,
             ..
         } = candidate.firing;
         let since_end = self
             .ended_elsewhere
             .get(&alert.id)
             .map(|time| view.now() - *time);
-        let holds_for =
-            holds_for.filter(|_| may_open && since_end.is_none_or(|time| time >= SETTLE))?;
-        let holds_for = holds_for.min(since_end.unwrap_or(holds_for));
-        let start = view.moment.wall - holds_for;
+        let active_for =
+            active_for.filter(|_| may_open && since_end.is_none_or(|time| time >= SETTLE))?;
+        let active_for = active_for.min(since_end.unwrap_or(active_for));
+        let start = view.snapshot.wall - active_for;
         let mut alert = candidate.outgoing(view);
         if distance(start, alert.since) >= TOLERANCE {
             Arc::make_mut(&mut alert).since = start;
@@ -392,20 +392,20 @@ impl Opener {
             alert,
             rule: String::new(),
             kind: Kind::Own,
-            subject: None,
+            member: None,
 
-            fired: view.moment.wall,
+            fired: view.snapshot.wall,
             is_observed: true,
-            witnesses: Vec::new(),
+            unreachable_peers: Vec::new(),
             end: None,
             settled: [].into(),
             via: Vec::new(),
         };
         candidate.describe(view, &mut episode);
-        if candidate.reads_silence(view, &episode) {
-            episode.witnesses = view.witnesses(member);
+        if candidate.could_fire_from_partition(view, &episode) {
+            episode.unreachable_peers = view.unreachable_peers(member);
         }
-        tracing::debug!(episode = ?episode.id, labels = ?episode.alert.labels, kind = ?episode.kind, witnesses = episode.witnesses.len(), "opening an episode");
+        tracing::debug!(episode = ?episode.id, labels = ?episode.alert.labels, kind = ?episode.kind, unreachable_peers = episode.unreachable_peers.len(), "opening an episode");
         let mut open = Open::new(view, &episode);
         open.source = Some(Arc::clone(candidate.firing.alert));
         if !log.open(view.now(), episode) {
@@ -446,26 +446,26 @@ impl Open {
             is_from_minority: view.minority_since.is_some(),
             opened: view.now(),
             muting: None,
-            audible_since: view.muting(episode).is_none().then(|| view.now()),
-            audible_before: Duration::ZERO,
+            unmuted_since: view.muting(episode).is_none().then(|| view.now()),
+            unmuted_before: Duration::ZERO,
             doubted_since: None,
             pass: 0,
         }
     }
 
     /// Returns the longest time for which it has not been muted, unless it always has been.
-    fn audible(&self, now: Instant) -> Option<Duration> {
-        let before = Some(self.audible_before).filter(|time| !time.is_zero());
-        before.max(self.audible_since.map(|since| now - since))
+    fn unmuted(&self, now: Instant) -> Option<Duration> {
+        let before = Some(self.unmuted_before).filter(|time| !time.is_zero());
+        before.max(self.unmuted_since.map(|since| now - since))
     }
 
     fn follow_muting(&mut self, view: &View<'_>, episode: &Episode, outputs: &mut Vec<Output>) {
         let muting = view.muting(episode);
-        if muting == self.muting && muting.is_none() == self.audible_since.is_some() {
+        if muting == self.muting && muting.is_none() == self.unmuted_since.is_some() {
             return;
         }
-        self.audible_before = self.audible(view.now()).unwrap_or_default();
-        self.audible_since = muting.is_none().then(|| view.now());
+        self.unmuted_before = self.unmuted(view.now()).unwrap_or_default();
+        self.unmuted_since = muting.is_none().then(|| view.now());
         if muting != self.muting {
             let note = muting.clone().map_or(Note::Unmuted, Note::Muted);
             outputs.push(Output::Note(Arc::clone(&episode.alert), note));
@@ -484,7 +484,7 @@ impl Open {
         let Firing {
             alert, is_observed, ..
         } = candidate.firing;
-        let witnesses = self.review_witnesses(view, candidate, episode);
+        let unreachable_peers = self.review_unreachable_peers(view, candidate, episode);
         let resends = resends || (self.is_from_minority && view.minority_since.is_none());
         let is_new = self.source.as_ref().is_none_or(|source| {
             !Arc::ptr_eq(source, alert) && (resends || !differs_only_in_value(source, alert))
@@ -495,17 +495,22 @@ impl Open {
         let may_differ = match episode.kind {
             Kind::Own => candidate.firing.can_move,
             Kind::Target => !candidate.firing.can_move,
-            Kind::Member => episode.subject.map(|s| s.node) != candidate.firing.member,
+            Kind::Member => episode.member.map(|s| s.node) != candidate.firing.member,
             Kind::Cluster | Kind::Posted => false,
         };
-        if !is_new && !may_differ && is_observed == episode.is_observed && witnesses.is_none() {
+        if !is_new
+            && !may_differ
+            && is_observed == episode.is_observed
+            && unreachable_peers.is_none()
+        {
             return None;
         }
 
         let mut revised = Episode {
             alert: candidate.outgoing(view),
             is_observed,
-            witnesses: witnesses.unwrap_or_else(|| episode.witnesses.clone()),
+            unreachable_peers: unreachable_peers
+                .unwrap_or_else(|| episode.unreachable_peers.clone()),
             ..episode.clone()
         };
         if alert.since != episode.alert.since {
@@ -521,22 +526,22 @@ impl Open {
 
     /// Returns new witnesses if this node has lost the majority just after opening the episode, or
     /// if the alert has outlasted a partition.
-    fn review_witnesses(
+    fn review_unreachable_peers(
         &mut self,
         view: &View<'_>,
         candidate: &Candidate<'_>,
         episode: &Episode,
     ) -> Option<Vec<Sighting>> {
         let now = view.now();
-        let is_due = if episode.witnesses.is_empty() {
+        let is_due = if episode.unreachable_peers.is_empty() {
             let is_recent = |since| since - self.opened < SAME_CAUSE && since >= self.opened;
             // A node that starts is in a minority for a moment, which says nothing about earlier readings.
             view.minority_since.is_some_and(is_recent)
-                && view.moment.wall.since(episode.fired) < (2 * SAME_CAUSE).min(view.uptime)
-                && candidate.reads_silence(view, episode)
+                && view.snapshot.wall.since(episode.fired) < (2 * SAME_CAUSE).min(view.uptime)
+                && candidate.could_fire_from_partition(view, episode)
         } else {
-            let is_outdated = candidate.firing.holds_for.is_some()
-                && (view.minority_since.is_none() || episode.is_refuted(view.moment.table));
+            let is_outdated = candidate.firing.active_for.is_some()
+                && (view.minority_since.is_none() || episode.is_refuted(view.snapshot.table));
             let wait = match episode.kind {
                 Kind::Target | Kind::Own => TARGET_SETTLE,
                 _ => SETTLE,
@@ -546,7 +551,7 @@ impl Open {
                 .take_if(|since| now - *since >= wait)
                 .is_some()
         };
-        is_due.then(|| view.witnesses(candidate.firing.member))
+        is_due.then(|| view.unreachable_peers(candidate.firing.member))
     }
 }
 
@@ -574,19 +579,19 @@ impl Candidate<'_> {
             Scope::Local if can_move => Kind::Target,
             Scope::Local => Kind::Own,
         };
-        let subject = self.firing.member.and_then(|id| view.node(id));
-        episode.subject = subject.map(Sighting::of);
+        let member = self.firing.member.and_then(|id| view.node(id));
+        episode.member = member.map(Sighting::of);
     }
 
     /// Returns whether the alert would also fire if this node were merely cut off.
-    fn reads_silence(&self, view: &View<'_>, episode: &Episode) -> bool {
+    fn could_fire_from_partition(&self, view: &View<'_>, episode: &Episode) -> bool {
         match episode.kind {
             Kind::Member => true,
             Kind::Cluster => self.rule.is_some_and(|rule| {
                 rule.reads_reachability() || rule.when().query.can_follow_from(Missing::Series)
             }),
             Kind::Target | Kind::Own => {
-                episode.alert.node != view.moment.name
+                episode.alert.node != view.snapshot.name
                     && self.rule.is_some_and(CompiledRule::reads_reachability)
             }
             Kind::Posted => false,
@@ -597,7 +602,7 @@ impl Candidate<'_> {
 /// Returns whether an alert has left this node's results only because its member is missing from the table.
 fn has_lost_sight(view: &View<'_>, episode: &Episode) -> bool {
     episode.kind == Kind::Member
-        && episode.subject.is_some()
+        && episode.member.is_some()
         && view.member_named(&episode.alert.node).is_none()
 }
 
@@ -625,7 +630,7 @@ fn unreachable_alert(view: &View<'_>, node: &str, duration: Duration) -> Alert {
         labels: labels
             .map(|(name, value)| (name.to_string(), value.to_string()))
             .into(),
-        since: view.moment.wall - duration,
+        since: view.snapshot.wall - duration,
         message: format!("{node} has alerts, but does not accept peer connections"),
         advice: "Run `peermon alert list` on it, and allow TCP on the gossip port.".into(),
         ..Alert::default()

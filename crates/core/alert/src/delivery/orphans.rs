@@ -6,7 +6,7 @@
 use super::sync::Links;
 use crate::Scope;
 use crate::active::Round;
-use crate::circumstances::Circumstances;
+use crate::circumstances::EvalContext;
 use crate::describe::Cause;
 use crate::episode::{Episode, EpisodeId};
 use crate::episode_log::Log;
@@ -15,7 +15,7 @@ use crate::moment::is_live;
 use crate::protocol::Output;
 use crate::query::{EvaluateRule, RuleResult, Steps};
 use crate::rule::CompiledRule;
-use crate::targets::Target;
+use crate::targets::SeriesGroup;
 use crate::tracker::Tracker;
 use peermon_model::names::NO_INSTANCE;
 use peermon_model::{Instant, LabelSet, Timestamp};
@@ -55,7 +55,7 @@ impl Orphans {
         for (episode, rule) in episodes {
             let tick = round.tick(rule);
             let mut orphan = previous.remove(&episode.id).unwrap_or(Orphan {
-                since: round.moment.now,
+                since: round.snapshot.now,
                 was_found: false,
                 tick,
                 held: None,
@@ -99,28 +99,28 @@ impl Orphans {
         links: &Links,
         request: &EvaluateRule,
         result: Option<RuleResult>,
-    ) -> BTreeSet<Target> {
+    ) -> BTreeSet<SeriesGroup> {
         let rule = &*request.rule;
         self.busy.remove(rule.name());
         let mut unclaimed = BTreeSet::new();
-        let Some(mut result) = result.filter(|_| !round.moment.is_in_safe_mode()) else {
+        let Some(mut result) = result.filter(|_| !round.snapshot.is_in_safe_mode()) else {
             return unclaimed;
         };
-        let circumstances = Circumstances {
+        let eval = EvalContext {
             is_past: true,
-            ..round.circumstances(rule)
+            ..round.eval_context(rule)
         };
-        result.complete(&circumstances, request);
-        let firing = still_firing(&circumstances, request, &result);
-        let with_data = result.present.when.subject.as_ref().map(|subject| {
+        result.complete(&eval, request);
+        let firing = still_firing(&eval, request, &result);
+        let with_data = result.present.when.operand.as_ref().map(|operand| {
             BTreeSet::from_iter(
-                subject
+                operand
                     .iter()
-                    .map(|element| rule.target_of(&element.labels)),
+                    .map(|element| rule.series_group_of(&element.labels)),
             )
         });
 
-        let now = round.moment.now;
+        let now = round.snapshot.now;
 
         for episode in request.episodes.iter().filter_map(|id| log.episode(id)) {
             let Some(orphan) = self.all.get_mut(&episode.id) else {
@@ -135,7 +135,7 @@ impl Orphans {
                     && result.present.gaps.is_empty()
                 {
                     tracing::debug!(episode = ?episode.id, ?labels, "an orphan still fires without an evaluator, so this node takes its target");
-                    unclaimed.insert(rule.target_of(&labels));
+                    unclaimed.insert(rule.series_group_of(&labels));
                 }
                 orphan.was_found = true;
                 continue;
@@ -150,7 +150,7 @@ impl Orphans {
             );
             let lacks_data = with_data
                 .as_ref()
-                .is_some_and(|targets| !targets.contains(&rule.target_of(&labels)));
+                .is_some_and(|targets| !targets.contains(&rule.series_group_of(&labels)));
             // Without the past, the window has to fill again and `keep_firing_for` to run.
             let wait = match (lacks_data && !orphan.was_found, result.lacks_past) {
                 (_, true) => rule.rule().keep_firing_for.get(),
@@ -159,7 +159,7 @@ impl Orphans {
             };
             // A node that runs behind a blocked port still evaluates its targets, and may have the alert as firing.
             let is_blocked = |name: &str| {
-                let node = circumstances.member(name);
+                let node = eval.member(name);
                 node.is_some_and(|node| is_live(node) && links.is_failing(node.record.id))
             };
             if gaps.iter().any(|gap| {
@@ -200,26 +200,23 @@ fn request(round: &Round<'_>, rule: &Arc<CompiledRule>, time: Timestamp) -> Eval
 
 /// Returns the IDs of the alerts that fire now, provided that they had fired before.
 fn still_firing(
-    circumstances: &Circumstances<'_>,
+    eval: &EvalContext<'_>,
     request: &EvaluateRule,
     result: &RuleResult,
 ) -> BTreeSet<String> {
     let mut tracker = Tracker::default();
-    let past = result.past_at(
-        circumstances.rule,
-        request.past.into_iter().flat_map(Steps::times),
-    );
+    let past = result.past_at(eval.rule, request.past.into_iter().flat_map(Steps::times));
     for (index, mut observation) in past.chain([result.present.clone()]).enumerate() {
         observation
             .when
-            .holds
+            .matches
             .iter_mut()
             .for_each(|element| element.was_firing = true);
         observation
             .elements_mut()
             .for_each(|element| element.was_firing |= index == 0);
         observation.gaps.clear();
-        tracker.apply(circumstances, &observation);
+        tracker.apply(eval, &observation);
     }
     tracker.alerts().map(|alert| alert.id.clone()).collect()
 }

@@ -122,12 +122,13 @@ impl Outbox {
         let group = route.group_id(&first.episode.alert);
         let entry = planner.log.entry(planner.receiver, alert);
         // Only the owner can know why an alert from before this node's start has not been sent.
-        let may_have_been_muted = is_standby && view.moment.wall.since(first.time()) > view.uptime;
+        let may_have_been_muted =
+            is_standby && view.snapshot.wall.since(first.time()) > view.uptime;
         let ready_at = |seen: Instant| {
             let change = Change {
                 notice: first,
                 route,
-                seen: view.moment.wall - (now - seen),
+                seen: view.snapshot.wall - (now - seen),
                 was_muted: may_have_been_muted || planner.muted.contains(alert),
                 last_own: entry.and_then(|held| Some(held.value.flush?.time)),
             };

@@ -14,7 +14,7 @@ use super::sync::Links;
 use super::view::View;
 use crate::describe::{Cause, HELD_BECAUSE};
 use crate::episode::{End, EndReason, Episode, EpisodeId, Kind};
-use crate::episode_log::{Certainty, Entry, Held, Log};
+use crate::episode_log::{Certainty, Entry, Log, LogItem};
 use crate::protocol::DropReason;
 use crate::routing::{Destination, Inhibitions, ResolvedRoute};
 use peermon_model::Timestamp;
@@ -63,13 +63,13 @@ pub(super) struct Planner<'a, 'v> {
 
 /// The records about one alert.
 struct Records<'a> {
-    entry: Option<&'a Held<Entry>>,
+    entry: Option<&'a LogItem<Entry>>,
     /// The episode that the receiver may count as firing.
     announced: Option<&'a Episode>,
     /// The open episodes, without those that the end of a partition has refuted.
     open: Vec<&'a Episode>,
     /// The episodes whose end this receiver has not settled: the announced one, then by their ends.
-    ended: Vec<&'a Held<Episode>>,
+    ended: Vec<&'a LogItem<Episode>>,
 }
 
 impl<'a> Planner<'a, '_> {
@@ -83,7 +83,7 @@ impl<'a> Planner<'a, '_> {
         }
 
         // An end that falls in a muted time is reported after it.
-        let now = self.view.moment.wall;
+        let now = self.view.snapshot.wall;
         plan.notices
             .retain(|notice| !self.is_route_muted(&notice.episode, now));
         plan.is_muted = match records.open.first() {
@@ -155,7 +155,7 @@ impl<'a> Planner<'a, '_> {
     fn is_held_back(&self, episode: &Episode) -> bool {
         self.route(episode).is_some_and(|_| {
             self.is_inhibited(episode)
-                || self.is_route_muted(episode, self.view.moment.wall)
+                || self.is_route_muted(episode, self.view.snapshot.wall)
                 || self.view.silence_of(episode).is_some()
         })
     }
@@ -171,15 +171,15 @@ impl<'a> Planner<'a, '_> {
     fn records(&self, alert: &str) -> Records<'a> {
         let counts = |episode: &Episode| !self.is_stand_in || episode.id.origin == self.view.me();
         let entry = self.log.entry(self.receiver, alert);
-        let entry = entry.filter(|held| held.value.firing.as_ref().is_none_or(counts));
-        let announced = entry.and_then(|held| held.value.firing.as_ref());
+        let entry = entry.filter(|item| item.value.firing.as_ref().is_none_or(counts));
+        let announced = entry.and_then(|item| item.value.firing.as_ref());
         let (open, mut ended): (Vec<_>, Vec<_>) = self
             .log
             .episodes_of(alert)
-            .filter(|held| counts(&held.value))
-            .partition(|held| held.value.is_open());
-        ended.retain(|held| !held.value.settled.contains(self.receiver));
-        ended.sort_by_key(|Held { value, .. }| {
+            .filter(|item| counts(&item.value))
+            .partition(|item| item.value.is_open());
+        ended.retain(|item| !item.value.settled.contains(self.receiver));
+        ended.sort_by_key(|LogItem { value, .. }| {
             let is_announced = announced.is_some_and(|a| a.id == value.id);
             (
                 !is_announced,
@@ -187,7 +187,7 @@ impl<'a> Planner<'a, '_> {
                 value.id,
             )
         });
-        let open = open.into_iter().map(|held| &held.value);
+        let open = open.into_iter().map(|item| &item.value);
         Records {
             entry,
             announced,
@@ -199,17 +199,17 @@ impl<'a> Planner<'a, '_> {
     fn plan_ends(&self, records: &Records<'a>, plan: &mut Plan) {
         let mut remaining = records.ended.clone();
         while !remaining.is_empty() {
-            let held = remaining.remove(0);
-            let episode = &held.value;
+            let item = remaining.remove(0);
+            let episode = &item.value;
             let announced = records.announced.filter(|a| a.id == episode.id);
-            let age = self.view.now() - held.changed;
+            let age = self.view.now() - item.changed;
 
-            if announced.is_none() && !episode.witnesses.is_empty() {
+            if announced.is_none() && !episode.unreachable_peers.is_empty() {
                 if self.is_refuted(episode) {
                     let is_told = records.announced.is_some()
                         || records
                             .entry
-                            .is_some_and(|held| held.value.has_resolved(episode));
+                            .is_some_and(|item| item.value.has_resolved(episode));
                     let is_dropped = self.is_owed(episode) && !is_told;
                     plan.settled
                         .push((episode.id, is_dropped.then_some(DropReason::Refuted)));
@@ -247,10 +247,10 @@ impl<'a> Planner<'a, '_> {
     fn take_copies(
         &self,
         episode: &'a Episode,
-        remaining: &mut Vec<&'a Held<Episode>>,
+        remaining: &mut Vec<&'a LogItem<Episode>>,
     ) -> Vec<&'a Episode> {
         let mut copies = vec![episode];
-        remaining.retain(|Held { value, .. }| {
+        remaining.retain(|LogItem { value, .. }| {
             let is_copy = episode.is_same_event(value)
                 && !self.is_refuted(value)
                 && copies.iter().all(|copy| copy.id.origin != value.id.origin);
@@ -269,7 +269,7 @@ impl<'a> Planner<'a, '_> {
     ) -> Result<(), Option<DropReason>> {
         let is_resolved = records
             .entry
-            .is_some_and(|held| held.value.has_resolved(copies[0]));
+            .is_some_and(|item| item.value.has_resolved(copies[0]));
         if is_resolved || !copies.iter().any(|copy| self.is_owed(copy)) {
             Err(None)
         } else if copies
@@ -364,12 +364,12 @@ impl<'a> Planner<'a, '_> {
         let (Some(entry), Some(announced)) = (records.entry, records.announced) else {
             return;
         };
-        let held = self.log.episode(&announced.id);
-        let now = self.view.moment.wall;
+        let item = self.log.episode(&announced.id);
+        let now = self.view.snapshot.wall;
         if self.view.uptime < CATCHING_UP && self.log.is_outdated(now, &entry.value) {
             plan.is_entry_outdated = true;
-        } else if held.is_some() || self.log.is_finished(&announced.id) {
-            let end = held.and_then(|episode| episode.end.clone()).unwrap_or(End {
+        } else if item.is_some() || self.log.is_finished(&announced.id) {
+            let end = item.and_then(|episode| episode.end.clone()).unwrap_or(End {
                 time: now,
                 stated: None,
                 reason: None,
@@ -391,7 +391,7 @@ impl<'a> Planner<'a, '_> {
         let is_outdated = || {
             let is_resolved = records
                 .entry
-                .is_some_and(|held| held.value.has_resolved(episode));
+                .is_some_and(|item| item.value.has_resolved(episode));
             match self.is_observed(episode) {
                 true => {
                     is_resolved
@@ -414,7 +414,7 @@ impl<'a> Planner<'a, '_> {
     }
 
     fn is_reminder_due(&self, records: &Records<'a>, episode: &Episode) -> bool {
-        let Some(Held {
+        let Some(LogItem {
             value: entry,
             changed,
             ..
@@ -422,7 +422,7 @@ impl<'a> Planner<'a, '_> {
         else {
             return false;
         };
-        let now = self.view.moment.wall;
+        let now = self.view.snapshot.wall;
         let route = self.view.timing(self.destination, &episode.alert);
         let known_for = self.view.now() - *changed;
         let was_overdue = (now - known_for).since(entry.time) >= route.repeat_interval;
@@ -447,7 +447,7 @@ impl<'a> Planner<'a, '_> {
     fn was_just_resolved(&self, records: &Records<'a>) -> bool {
         records
             .entry
-            .is_some_and(|held| self.view.now() - held.changed < HANDOVER_WAIT)
+            .is_some_and(|item| self.view.now() - item.changed < HANDOVER_WAIT)
     }
 
     pub(super) fn is_observed(&self, episode: &Episode) -> bool {
@@ -463,14 +463,14 @@ impl<'a> Planner<'a, '_> {
     }
 
     fn is_refuted(&self, episode: &Episode) -> bool {
-        episode.is_refuted(self.view.moment.table)
+        episode.is_refuted(self.view.snapshot.table)
     }
 }
 
 impl Records<'_> {
     /// Returns whether the receiver certainly counts the alert as firing.
     fn is_confirmed(&self) -> bool {
-        let certainty = self.entry.map(|held| held.value.certainty);
+        let certainty = self.entry.map(|item| item.value.certainty);
         self.announced.is_some() && certainty == Some(Certainty::Confirmed)
     }
 
@@ -479,7 +479,7 @@ impl Records<'_> {
         let others = self
             .ended
             .iter()
-            .map(|held| &held.value)
+            .map(|item| &item.value)
             .filter(|other| episode.is_ended_by(other));
         others
             .filter_map(|other| other.end.as_ref())

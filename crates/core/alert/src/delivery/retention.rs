@@ -9,7 +9,7 @@
 
 use super::view::View;
 use crate::episode::{Episode, EpisodeId};
-use crate::episode_log::{Held, Log, RETENTION};
+use crate::episode_log::{Log, LogItem, RETENTION};
 use crate::protocol::DropReason;
 use crate::protocol::{Note, Output};
 use crate::routing::receiver_of;
@@ -30,8 +30,8 @@ pub(super) fn settled<'a>(
     log: &Log,
 ) -> Vec<EpisodeId> {
     let episodes = alerts.flat_map(|alert| log.episodes_of(alert));
-    let settled = episodes.filter(|held| is_settled(view, held));
-    settled.map(|held| held.value.id).collect()
+    let settled = episodes.filter(|item| is_settled(view, item));
+    settled.map(|item| item.value.id).collect()
 }
 
 /// Drops the episodes that have been owed for too long, or whose room newer ones need. Returns
@@ -41,10 +41,10 @@ pub(super) fn enforce_limits(view: &View<'_>, log: &mut Log, outputs: &mut Vec<O
     let mut dropped = Vec::new();
     let mut waiting = Vec::new();
     for alert in log.alerts() {
-        let mut ended = Vec::from_iter(log.episodes_of(alert).filter(|held| !held.value.is_open()));
-        ended.sort_by_key(|held| std::cmp::Reverse(held.value.alert.since));
+        let mut ended = Vec::from_iter(log.episodes_of(alert).filter(|item| !item.value.is_open()));
+        ended.sort_by_key(|item| std::cmp::Reverse(item.value.alert.since));
         let mut own = 0;
-        for Held { value, changed, .. } in ended {
+        for LogItem { value, changed, .. } in ended {
             let is_own = value.id.origin == view.me();
             own += usize::from(is_own);
             if now - *changed >= RETENTION {
@@ -75,8 +75,8 @@ pub(super) fn enforce_limits(view: &View<'_>, log: &mut Log, outputs: &mut Vec<O
 
 /// A receiver that takes the alert must settle it even if it is not owed, because it may have been
 /// announced with others of its group.
-fn is_settled(view: &View<'_>, held: &Held<Episode>) -> bool {
-    let episode = &held.value;
+fn is_settled(view: &View<'_>, item: &LogItem<Episode>) -> bool {
+    let episode = &item.value;
     let Some(end) = &episode.end else {
         return false;
     };
@@ -84,7 +84,7 @@ fn is_settled(view: &View<'_>, held: &Held<Episode>) -> bool {
     let accepting = receivers
         .iter()
         .filter(|(_, to)| view.route(to, &episode.alert).is_some());
-    let may_be_new = view.now() - held.changed < UNKNOWN_RECEIVER_WAIT;
+    let may_be_new = view.now() - item.changed < UNKNOWN_RECEIVER_WAIT;
     let owed = end
         .owed
         .iter()

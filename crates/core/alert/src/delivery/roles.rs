@@ -10,7 +10,7 @@
 //! - A former sender is still believed for [`HANDOVER`], so that its last deliveries are not
 //!   repeated.
 
-use crate::moment::Moment;
+use crate::moment::NodeSnapshot;
 use peermon_model::{Instant, NodeEntry, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -76,7 +76,7 @@ impl Roles {
     /// Chooses the senders of each receiver among the nodes that may send to it.
     pub(super) fn assign(
         &mut self,
-        moment: &Moment<'_>,
+        snapshot: &NodeSnapshot<'_>,
         eligible: BTreeMap<String, Vec<&NodeEntry>>,
     ) {
         let usable = eligible
@@ -84,10 +84,10 @@ impl Roles {
             .filter(|(_, nodes)| nodes.iter().any(|node| node.record.id == self.me));
         self.usable = usable.map(|(name, _)| name.clone()).collect();
 
-        let keepers = moment.assign(SENDERS, moment.members());
+        let keepers = snapshot.assign(SENDERS, snapshot.members());
         let senders = eligible.into_iter();
         let senders: BTreeMap<_, _> = senders
-            .map(|(name, nodes)| (name, moment.assign(SENDERS, nodes)))
+            .map(|(name, nodes)| (name, snapshot.assign(SENDERS, nodes)))
             .collect();
         if senders == self.senders && keepers == self.keepers {
             return;
@@ -98,7 +98,7 @@ impl Roles {
         for (receiver, nodes) in std::mem::replace(&mut self.senders, senders) {
             let former = nodes.into_iter().map(|node| (node, receiver.clone()));
             self.former
-                .extend(former.map(|key| (key, moment.now + HANDOVER)));
+                .extend(former.map(|key| (key, snapshot.now + HANDOVER)));
         }
     }
 
@@ -163,13 +163,13 @@ impl Roles {
         senders.chain(&self.keepers).copied().collect()
     }
 
-    pub(crate) fn is_holder(&self) -> bool {
+    pub(crate) fn stores_alert_log(&self) -> bool {
         let mut senders = self.senders.values().flatten();
         self.keepers.contains(&self.me) || senders.any(|id| *id == self.me)
     }
 
     pub(super) fn keeps_episodes(&self) -> bool {
-        self.is_holder() || self.reading_until.is_some()
+        self.stores_alert_log() || self.reading_until.is_some()
     }
 
     /// Returns whether this node sends to any receiver, or has recently.

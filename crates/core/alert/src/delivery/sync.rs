@@ -138,7 +138,7 @@ impl Own<'_> {
         function: impl FnOnce(&Audience<'_>) -> T,
     ) -> T {
         let is_sender = self.roles.has_sent();
-        let relays = want.episodes && (is_sender || self.roles.is_holder());
+        let relays = want.episodes && (is_sender || self.roles.stores_alert_log());
         function(&Audience {
             stream: Stream {
                 node: peer,
@@ -323,7 +323,7 @@ impl Links {
     pub(super) fn refresh(&mut self, view: &View<'_>, roles: &Roles) {
         let now = view.now();
         let others = view
-            .moment
+            .snapshot
             .members()
             .filter(|n| is_live(n) && n.record.id != view.me());
         let asked_at = |id: NodeId| Some(self.links.get(&id)?.pending.as_ref()?.0);
@@ -337,7 +337,7 @@ impl Links {
             self.link(now, id, roles).wants_pending = true;
         }
 
-        if !roles.is_holder() {
+        if !roles.stores_alert_log() {
             for holder in roles.holders() {
                 self.prompt(holder);
             }
@@ -482,8 +482,8 @@ impl Links {
             episode.is_open()
                 && episode.kind == Kind::Own
                 && episode
-                    .subject
-                    .is_some_and(|subject| subject.node == episode.id.origin)
+                    .member
+                    .is_some_and(|sighting| sighting.node == episode.id.origin)
                 && !view.is_up(episode.id.origin)
         });
         for node in left.filter_map(|episode| view.member_named(&episode.alert.node)) {
@@ -521,7 +521,7 @@ impl Links {
             // A cluster that has never had an alert opens no connections for them.
             let is_active = own.log.bytes() > 0
                 || view
-                    .moment
+                    .snapshot
                     .members()
                     .any(|node| Advertised::of(node).has_episodes());
             let is_wanted = |node: &&NodeEntry| {
@@ -531,7 +531,7 @@ impl Links {
                     || has_episodes(id)
                     || self.links.get(&id).is_some_and(|link| link.wants_pending)
             };
-            view.moment.members().filter(is_wanted).collect()
+            view.snapshot.members().filter(is_wanted).collect()
         } else {
             // A sender that this node did not believe must repeat what it has said.
             let is_waiting = |id: &NodeId| {
@@ -587,7 +587,7 @@ impl Link {
             keeps_episodes: terms.keeps_episodes,
             revoked: view.revoked,
         };
-        let rejected = log.merge(&view.moment, &trust, changes);
+        let rejected = log.merge(&view.snapshot, &trust, changes);
         if rejected.over_limit > 0 {
             self.refetch_at.get_or_insert(view.now() + REFETCH);
         }

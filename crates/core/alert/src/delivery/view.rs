@@ -6,7 +6,7 @@ use crate::describe::Cause;
 use crate::episode::{Episode, Kind, Sighting};
 use crate::episode_log::Log;
 use crate::members::is_lost;
-use crate::moment::{Moment, is_live};
+use crate::moment::{NodeSnapshot, is_live};
 use crate::routing::{Destination, Inhibitions, ResolvedRoute, Router};
 use peermon_api::Alert;
 use peermon_model::{Instant, NodeEntry, NodeId, PolledTarget, PolledTargets};
@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The lost members that an episode names. One that returns is enough.
-const WITNESSES_MAX: usize = 5;
+const UNREACHABLE_PEERS_MAX: usize = 5;
 
 pub(crate) struct View<'a> {
-    pub(crate) moment: Moment<'a>,
+    pub(crate) snapshot: NodeSnapshot<'a>,
     pub(crate) is_time_confirmed: bool,
     pub(crate) silence_time: SilenceTime,
     pub(crate) uptime: Duration,
@@ -40,19 +40,19 @@ pub(crate) type Routed = BTreeMap<*const Alert, (Arc<Alert>, Vec<usize>)>;
 
 impl<'a> View<'a> {
     pub(crate) fn now(&self) -> Instant {
-        self.moment.now
+        self.snapshot.now
     }
 
     pub(crate) fn me(&self) -> NodeId {
-        self.moment.table.me
+        self.snapshot.table.me
     }
 
     pub(crate) fn node(&self, id: NodeId) -> Option<&'a NodeEntry> {
-        self.moment.table.node(&id)
+        self.snapshot.table.node(&id)
     }
 
     pub(crate) fn member_named(&self, name: &str) -> Option<&'a NodeEntry> {
-        let by_name = self.by_name.get_or_init(|| self.moment.members_by_name());
+        let by_name = self.by_name.get_or_init(|| self.snapshot.members_by_name());
         by_name.get(name).copied()
     }
 
@@ -64,8 +64,8 @@ impl<'a> View<'a> {
     /// them, it is unknown whether a silence applies, or whether the episode is from long ago.
     pub(crate) fn is_listed(&self, episode: &Episode) -> bool {
         let is_listed = |id: NodeId| id == self.me() || self.node(id).is_some();
-        let subject = episode.subject.filter(|_| episode.kind == Kind::Member);
-        is_listed(episode.id.origin) && subject.is_none_or(|subject| is_listed(subject.node))
+        let member = episode.member.filter(|_| episode.kind == Kind::Member);
+        is_listed(episode.id.origin) && member.is_none_or(|sighting| is_listed(sighting.node))
     }
 
     /// Returns a rule's alert as silences and receivers see it, with external labels and relabelled.
@@ -119,7 +119,7 @@ impl<'a> View<'a> {
                 episode.is_open()
                     && episode.alert.suppressed.is_none()
                     && (episode.kind != Kind::Own || self.is_up(episode.id.origin))
-                    && !episode.is_refuted(self.moment.table)
+                    && !episode.is_refuted(self.snapshot.table)
                     && !episode.is_hearsay()
                     && !self.revoked.contains(&episode.id.origin)
                     && rules
@@ -143,7 +143,7 @@ impl<'a> View<'a> {
         self.silence(
             &episode.alert,
             origin,
-            episode.subject.map(|subject| subject.node),
+            episode.member.map(|sighting| sighting.node),
         )
     }
 
@@ -152,17 +152,17 @@ impl<'a> View<'a> {
         &self,
         alert: &Alert,
         origin: Option<NodeId>,
-        subject: Option<NodeId>,
+        member: Option<NodeId>,
     ) -> Option<&'a Silence> {
         if self.policy.silences.is_empty() {
             return None;
         }
         let named = self.member_named(&alert.node).map(|node| node.record.id);
-        let subject = named.or(subject);
-        let (table, time) = (self.moment.table, self.silence_time);
+        let member = named.or(member);
+        let (table, time) = (self.snapshot.table, self.silence_time);
         let mut silences = self.policy.silences.values();
         let host = self.target_host(alert);
-        silences.find(|s| s.covers(alert, origin, subject, host, table, time))
+        silences.find(|s| s.covers(alert, origin, member, host, table, time))
     }
 
     /// Returns the member that the target of an alert names, unless the alert can also be about another machine.
@@ -214,16 +214,16 @@ impl<'a> View<'a> {
     }
 
     /// Returns the members whose return would show that this node was cut off, if it is in a
-    /// minority. `subject` comes first, and then those that were lost last.
-    pub(crate) fn witnesses(&self, subject: Option<NodeId>) -> Vec<Sighting> {
+    /// minority. `member` comes first, and then those that were lost last.
+    pub(crate) fn unreachable_peers(&self, member: Option<NodeId>) -> Vec<Sighting> {
         if self.minority_since.is_none() {
             return Vec::new();
         }
-        let nodes = self.moment.table.nodes.iter();
+        let nodes = self.snapshot.table.nodes.iter();
         let mut lost: Vec<_> = nodes.filter(|node| is_lost(node)).collect();
-        lost.sort_by_key(|node| (Some(node.record.id) != subject, node.in_state));
+        lost.sort_by_key(|node| (Some(node.record.id) != member, node.in_state));
         lost.into_iter()
-            .take(WITNESSES_MAX)
+            .take(UNREACHABLE_PEERS_MAX)
             .map(Sighting::of)
             .collect()
     }

@@ -72,7 +72,7 @@ impl Budget {
             self.episodes = self.episodes + added - removed;
             match self.held_by(&share) + added - removed {
                 0 => self.shares.remove(&share),
-                held => self.shares.insert(share, held),
+                item => self.shares.insert(share, item),
             };
         }
     }

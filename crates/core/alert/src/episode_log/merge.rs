@@ -10,7 +10,7 @@ use super::finished::Finished;
 use super::{Certainty, Changes, ENTRY_BASE_BYTES, Entry, Log, RETENTION, RUNS_MAX, Stream};
 use crate::describe::Cause;
 use crate::episode::{End, EndReason, Episode, Kind};
-use crate::moment::{Moment, is_live};
+use crate::moment::{NodeSnapshot, is_live};
 use peermon_api::Alert;
 use peermon_model::{Instant, NodeId, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,7 +66,7 @@ pub(crate) struct Rejected {
 impl Log {
     pub(crate) fn merge(
         &mut self,
-        moment: &Moment<'_>,
+        snapshot: &NodeSnapshot<'_>,
         trust: &Trust<'_>,
         changes: &Changes,
     ) -> Rejected {
@@ -75,13 +75,13 @@ impl Log {
             return rejected;
         }
         for finished in &changes.finished {
-            self.merge_finished(moment.now, trust, finished, &mut rejected);
+            self.merge_finished(snapshot.now, trust, finished, &mut rejected);
         }
         for episode in &changes.episodes {
             if !is_valid(episode) {
                 rejected.invalid += 1;
-            } else if let Some(episode) = self.believe(moment, trust, episode) {
-                self.merge_episode(moment, trust, episode, &mut rejected);
+            } else if let Some(episode) = self.believe(snapshot, trust, episode) {
+                self.merge_episode(snapshot, trust, episode, &mut rejected);
             }
         }
         for entry in changes
@@ -89,7 +89,7 @@ impl Log {
             .iter()
             .filter(|e| trust.receivers.contains(&e.receiver))
         {
-            self.merge_entry(moment, trust, entry, &mut rejected);
+            self.merge_entry(snapshot, trust, entry, &mut rejected);
         }
         rejected
     }
@@ -102,11 +102,11 @@ impl Log {
         let episodes = self.episodes().filter(|e| is_tainted(e.id.origin, &e.via));
         let episodes = Vec::from_iter(episodes.map(|episode| episode.id));
         let finished = self.finished.iter();
-        let finished = finished.filter(|((origin, _), held)| is_tainted(*origin, &held.value.via));
+        let finished = finished.filter(|((origin, _), item)| is_tainted(*origin, &item.value.via));
         let finished = Vec::from_iter(finished.map(|(key, _)| *key));
         let entries = self.entries.values().flat_map(|entries| entries.values());
-        let entries = entries.filter(|held| has_any(&held.value.via, revoked));
-        let entries = Vec::from_iter(entries.map(|held| held.value.clone()));
+        let entries = entries.filter(|item| has_any(&item.value.via, revoked));
+        let entries = Vec::from_iter(entries.map(|item| item.value.clone()));
         self.has_removals |= !(episodes.is_empty() && finished.is_empty() && entries.is_empty());
 
         for key in &finished {
@@ -119,16 +119,16 @@ impl Log {
             }
         }
         for id in episodes {
-            let held = &self.episodes[&id].value;
-            let end = held.is_hearsay().then(|| End {
-                time: held.fired,
+            let item = &self.episodes[&id].value;
+            let end = item.is_hearsay().then(|| End {
+                time: item.fired,
                 stated: None,
                 reason: Some(EndReason::Known(Cause::NodeRevoked)),
                 owed: BTreeSet::new(),
             });
             let episode = Episode {
                 end,
-                ..copy_of(held)
+                ..copy_of(item)
             };
             self.remove_episode(&id);
             // An announced episode must stay, so that it is closed if its origin does not return.
@@ -136,7 +136,7 @@ impl Log {
                 .entries
                 .values()
                 .filter_map(|e| e.get(&episode.alert.id));
-            if entries.any(|held| held.value.firing.as_ref().is_some_and(|f| f.id == id)) {
+            if entries.any(|item| item.value.firing.as_ref().is_some_and(|f| f.id == id)) {
                 self.put_episode(now, episode, None);
             }
         }
@@ -177,7 +177,7 @@ impl Log {
             .entries
             .values()
             .flat_map(BTreeMap::values)
-            .map(|held| &held.value)
+            .map(|item| &item.value)
         {
             if let Some(firing) = &entry.firing
                 && let Some(node) = author(firing, &entry.via)
@@ -197,7 +197,7 @@ impl Log {
     /// Returns as much of a peer's episode as that peer is believed about.
     fn believe(
         &self,
-        moment: &Moment<'_>,
+        snapshot: &NodeSnapshot<'_>,
         trust: &Trust<'_>,
         episode: &Episode,
     ) -> Option<Episode> {
@@ -215,7 +215,7 @@ impl Log {
         episode.version = episode.version.min(u32::MAX.into());
         if !trust.is_sender() {
             // Any node may say which alerts another had when it went down.
-            let is_gone = moment
+            let is_gone = snapshot
                 .table
                 .node(&origin)
                 .is_some_and(|node| !is_live(node));
@@ -230,7 +230,7 @@ impl Log {
 
     fn merge_episode(
         &mut self,
-        moment: &Moment<'_>,
+        snapshot: &NodeSnapshot<'_>,
         trust: &Trust<'_>,
         mut new: Episode,
         rejected: &mut Rejected,
@@ -239,12 +239,12 @@ impl Log {
             return;
         }
         let from = trust.stream;
-        self.keep_alerts_apart(moment, &mut new);
+        self.keep_alerts_apart(snapshot, &mut new);
         let Some(old) = self.episode(&new.id) else {
             if new.id.origin == self.me && new.id.run == self.run {
                 rejected.invalid += 1;
             } else if self.admits(&new) {
-                self.put_episode(moment.now, new, Some(from));
+                self.put_episode(snapshot.now, new, Some(from));
             } else {
                 rejected.over_limit += 1;
             }
@@ -268,12 +268,12 @@ impl Log {
         if !is_copy {
             add_relays(&mut merged.via, &old_relays);
         }
-        self.put_episode(moment.now, merged, is_copy.then_some(from));
+        self.put_episode(snapshot.now, merged, is_copy.then_some(from));
     }
 
     /// Gives the alert another ID if it could pass for a different one. A node chooses the IDs of its
     /// alerts, and could otherwise hide or resolve those of another.
-    fn keep_alerts_apart(&self, moment: &Moment<'_>, episode: &mut Episode) {
+    fn keep_alerts_apart(&self, snapshot: &NodeSnapshot<'_>, episode: &mut Episode) {
         let origin = episode.id.origin;
         let suffix = format!("-{}", origin.short());
         let alert = &episode.alert;
@@ -294,10 +294,10 @@ impl Log {
                             || (other.kind == Kind::Posted) != (episode.kind == Kind::Posted)
                             || is_host_alert(other) != is_host_alert(episode))
                 };
-                let is_impostor = is_host_alert(episode) && speaks_for_another(moment, episode);
+                let is_impostor = is_host_alert(episode) && speaks_for_another(snapshot, episode);
                 is_impostor
                     || alert.id.contains('-')
-                    || self.episodes_of(&alert.id).any(|held| differs(&held.value))
+                    || self.episodes_of(&alert.id).any(|item| differs(&item.value))
             }
         };
         if needs_suffix {
@@ -329,7 +329,7 @@ impl Log {
         let old = self
             .finished
             .get(&(new.origin, new.run))
-            .map(|held| &held.value);
+            .map(|item| &item.value);
         let mut merged = new.clone();
         if let Some(old) = old {
             merged.numbers.extend(old.numbers.iter().cloned());
@@ -358,7 +358,7 @@ impl Log {
 
     fn merge_entry(
         &mut self,
-        moment: &Moment<'_>,
+        snapshot: &NodeSnapshot<'_>,
         trust: &Trust<'_>,
         new: &Entry,
         rejected: &mut Rejected,
@@ -385,11 +385,11 @@ impl Log {
         let is_believed = trust.sends_to.contains(&new.receiver);
         let old = self
             .entry(&new.receiver, &new.alert)
-            .map(|held| &held.value);
+            .map(|item| &item.value);
         let merged = match old {
             // Nodes expire an entry at different times, and would otherwise pass it back and forth.
-            None if new.firing.is_none() && moment.wall.since(new.time) >= RETENTION => None,
-            None if self.is_outdated(moment.wall, &new) => None,
+            None if new.firing.is_none() && snapshot.wall.since(new.time) >= RETENTION => None,
+            None if self.is_outdated(snapshot.wall, &new) => None,
             _ if !is_believed => Entry::merge_unverified(old, &new),
             Some(old) => Some(old.merged_with(&new)),
             None => Some(new.clone()),
@@ -422,9 +422,9 @@ impl Log {
         if let Some(firing) = missing.filter(|_| is_believed) {
             let mut episode = copy_of(firing);
             episode.via.clone_from(&merged.via);
-            self.merge_episode(moment, trust, episode, rejected);
+            self.merge_episode(snapshot, trust, episode, rejected);
         }
-        self.put_entry(moment.now, merged, is_copy.then_some(trust.stream));
+        self.put_entry(snapshot.now, merged, is_copy.then_some(trust.stream));
     }
 
     /// Returns whether an entry is from before the resolution of its episode, which has been
@@ -452,11 +452,11 @@ fn is_valid(episode: &Episode) -> bool {
 }
 
 /// Returns whether the alert is about a member other than its origin and that one's predecessors.
-fn speaks_for_another(moment: &Moment<'_>, episode: &Episode) -> bool {
+fn speaks_for_another(snapshot: &NodeSnapshot<'_>, episode: &Episode) -> bool {
     let name = episode.alert.node.as_str();
-    let origin = moment.table.node(&episode.id.origin);
+    let origin = snapshot.table.node(&episode.id.origin);
     origin.is_some_and(|origin| origin.record.name.as_str() != name)
-        && moment
+        && snapshot
             .members()
             .any(|node| node.record.name.as_str() == name)
 }

@@ -53,12 +53,12 @@ pub(crate) struct Log {
     me: NodeId,
     run: StartId,
     next_number: u32,
-    episodes: BTreeMap<EpisodeId, Held<Episode>>,
+    episodes: BTreeMap<EpisodeId, LogItem<Episode>>,
     /// The episodes of each alert.
     by_alert: BTreeMap<String, Vec<EpisodeId>>,
-    finished: BTreeMap<(NodeId, StartId), Held<Finished>>,
+    finished: BTreeMap<(NodeId, StartId), LogItem<Finished>>,
     /// By receiver and alert.
-    entries: BTreeMap<String, BTreeMap<String, Held<Entry>>>,
+    entries: BTreeMap<String, BTreeMap<String, LogItem<Entry>>>,
     /// All records by the serial number of their last change.
     order: BTreeMap<u64, Key>,
     serial: u64,
@@ -71,7 +71,7 @@ pub(crate) struct Log {
 
 /// A record, and what this node knows about its last change.
 #[derive(Debug)]
-pub(crate) struct Held<T> {
+pub(crate) struct LogItem<T> {
     pub(crate) value: T,
     pub(crate) changed: Instant,
     serial: u64,
@@ -80,7 +80,7 @@ pub(crate) struct Held<T> {
     bytes: usize,
 }
 
-impl<T> Held<T> {
+impl<T> LogItem<T> {
     fn change(&self) -> (u64, Option<Stream>) {
         (self.serial, self.source)
     }
@@ -194,21 +194,21 @@ impl Log {
     }
 
     pub(crate) fn episode(&self, id: &EpisodeId) -> Option<&Episode> {
-        self.episodes.get(id).map(|held| &held.value)
+        self.episodes.get(id).map(|item| &item.value)
     }
 
     pub(crate) fn episodes(&self) -> impl Iterator<Item = &Episode> {
-        self.episodes.values().map(|held| &held.value)
+        self.episodes.values().map(|item| &item.value)
     }
 
-    pub(crate) fn episodes_of(&self, alert: &str) -> impl Iterator<Item = &Held<Episode>> {
+    pub(crate) fn episodes_of(&self, alert: &str) -> impl Iterator<Item = &LogItem<Episode>> {
         let ids = self.by_alert.get(alert).into_iter().flatten();
         ids.map(|id| &self.episodes[id])
     }
 
     pub(crate) fn episodes_from(&self, origin: NodeId) -> impl Iterator<Item = &Episode> {
         let first = *Finished::new(origin, StartId(0)).bounds().start();
-        let episodes = self.episodes.range(first..).map(|(_, held)| &held.value);
+        let episodes = self.episodes.range(first..).map(|(_, item)| &item.value);
         episodes.take_while(move |episode| episode.id.origin == origin)
     }
 
@@ -219,7 +219,7 @@ impl Log {
 
     pub(crate) fn is_finished(&self, id: &EpisodeId) -> bool {
         let finished = self.finished.get(&(id.origin, id.run));
-        finished.is_some_and(|held| held.value.numbers.contains(&id.number))
+        finished.is_some_and(|item| item.value.numbers.contains(&id.number))
     }
 
     /// Returns whether the log has anything from this origin.
@@ -227,19 +227,19 @@ impl Log {
         self.episodes_from(origin).next().is_some() || self.runs_of(origin).next().is_some()
     }
 
-    pub(crate) fn entry(&self, receiver: &str, alert: &str) -> Option<&Held<Entry>> {
+    pub(crate) fn entry(&self, receiver: &str, alert: &str) -> Option<&LogItem<Entry>> {
         self.entries.get(receiver)?.get(alert)
     }
 
     pub(crate) fn entries_of(&self, receiver: &str) -> impl Iterator<Item = &Entry> {
         let entries = self.entries.get(receiver).into_iter().flatten();
-        entries.map(|(_, held)| &held.value)
+        entries.map(|(_, item)| &item.value)
     }
 
     /// Returns the alerts that a receiver may count as firing.
     pub(crate) fn announced(&self, receiver: &str) -> impl Iterator<Item = &String> {
         let entries = self.entries.get(receiver).into_iter().flatten();
-        entries.filter_map(|(alert, held)| held.value.firing.as_ref().map(|_| alert))
+        entries.filter_map(|(alert, item)| item.value.firing.as_ref().map(|_| alert))
     }
 
     pub(crate) fn take_changed(&mut self) -> BTreeSet<String> {
@@ -305,8 +305,8 @@ impl Log {
         alert: &str,
         change: impl FnOnce(&mut Entry),
     ) {
-        let held = self.entry(receiver, alert);
-        let old = held.map_or_else(|| Entry::new(receiver, alert), |held| held.value.clone());
+        let item = self.entry(receiver, alert);
+        let old = item.map_or_else(|| Entry::new(receiver, alert), |item| item.value.clone());
         let mut entry = old.clone();
         change(&mut entry);
         if entry != old {
@@ -318,13 +318,13 @@ impl Log {
     pub(crate) fn finish(&mut self, now: Instant, id: EpisodeId) {
         let old = self.finished.remove(&(id.origin, id.run));
         let mut finished = match old {
-            Some(held) => self.release(None, held),
+            Some(item) => self.release(None, item),
             None => Finished::new(id.origin, id.run),
         };
         finished.numbers.insert(id.number..id.number + 1);
         let size = finished.size();
-        let held = self.hold(now, Key::Finished(id.origin, id.run), finished, size, None);
-        self.finished.insert((id.origin, id.run), held);
+        let item = self.new_item(now, Key::Finished(id.origin, id.run), finished, size, None);
+        self.finished.insert((id.origin, id.run), item);
         self.remove_episode(&id);
     }
 
@@ -389,10 +389,10 @@ impl Log {
         } = *subject;
         let entry = self
             .entry(receiver, subject.alert)
-            .filter(|Held { value, .. }| {
+            .filter(|LogItem { value, .. }| {
                 value.count() > subject.count && value.certainty != Certainty::Unverified
             });
-        let episode = self.episodes.get(&id).filter(|Held { value, .. }| {
+        let episode = self.episodes.get(&id).filter(|LogItem { value, .. }| {
             (subject.is_firing && !value.is_open()) || value.settled.contains(receiver)
         });
         let finished = self
@@ -401,9 +401,9 @@ impl Log {
             .filter(|_| self.is_finished(&id));
 
         let changes = [
-            entry.map(Held::change),
-            episode.map(Held::change),
-            finished.map(Held::change),
+            entry.map(LogItem::change),
+            episode.map(LogItem::change),
+            finished.map(LogItem::change),
         ];
         let unsent = changes.into_iter().flatten();
         let mut has_news = false;
@@ -447,8 +447,8 @@ impl Log {
         let removed: Vec<_> = removed
             .flat_map(|(_, entries)| entries.into_values())
             .collect();
-        for held in removed {
-            self.release(None, held);
+        for item in removed {
+            self.release(None, item);
             self.has_removals = true;
         }
     }
@@ -458,12 +458,12 @@ impl Log {
         let Some(entries) = self.entries.get_mut(receiver) else {
             return;
         };
-        let held = entries.remove(alert);
+        let item = entries.remove(alert);
         if entries.is_empty() {
             self.entries.remove(receiver);
         }
-        if let Some(held) = held {
-            self.release(None, held);
+        if let Some(item) = item {
+            self.release(None, item);
         }
     }
 
@@ -471,12 +471,12 @@ impl Log {
     pub(crate) fn expire(&mut self, now: Instant, is_listed: &dyn Fn(NodeId) -> bool) {
         let entries = self.entries.values().flat_map(BTreeMap::values);
         let mut past: Vec<_> = entries
-            .filter(|held| !self.by_alert.contains_key(&held.value.alert))
+            .filter(|item| !self.by_alert.contains_key(&item.value.alert))
             .collect();
-        past.sort_by_key(|held| (held.value.firing.is_none(), std::cmp::Reverse(held.serial)));
-        let expired = past.iter().enumerate().filter(|(rank, held)| {
-            let age = now - held.changed;
-            let is_needed = held.value.firing.is_some() || age < SHARING;
+        past.sort_by_key(|item| (item.value.firing.is_none(), std::cmp::Reverse(item.serial)));
+        let expired = past.iter().enumerate().filter(|(rank, item)| {
+            let age = now - item.changed;
+            let is_needed = item.value.firing.is_some() || age < SHARING;
             let limit = if is_needed {
                 NEEDED_ENTRIES_MAX
             } else {
@@ -484,13 +484,13 @@ impl Log {
             };
             *rank >= limit || age >= RETENTION
         });
-        let keys = expired.map(|(_, held)| (held.value.receiver.clone(), held.value.alert.clone()));
+        let keys = expired.map(|(_, item)| (item.value.receiver.clone(), item.value.alert.clone()));
         for (receiver, alert) in Vec::from_iter(keys) {
             self.remove_entry(&receiver, &alert);
         }
 
         let mut runs = Vec::from_iter(&self.finished);
-        runs.sort_by_key(|((origin, _), held)| (*origin, std::cmp::Reverse(held.serial)));
+        runs.sort_by_key(|((origin, _), item)| (*origin, std::cmp::Reverse(item.serial)));
         let mut expired = Vec::new();
         for of_origin in runs.chunk_by(|a, b| a.0.0 == b.0.0) {
             let ((origin, _), latest) = of_origin[0];
@@ -503,11 +503,11 @@ impl Log {
         }
     }
 
-    fn runs_of(&self, origin: NodeId) -> impl Iterator<Item = &Held<Finished>> {
+    fn runs_of(&self, origin: NodeId) -> impl Iterator<Item = &LogItem<Finished>> {
         let runs = self
             .finished
             .range((origin, StartId(0))..=(origin, StartId(u64::MAX)));
-        runs.map(|(_, held)| held)
+        runs.map(|(_, item)| item)
     }
 
     fn admits(&self, episode: &Episode) -> bool {
@@ -540,14 +540,14 @@ impl Log {
     fn copy_to(&self, key: &Key, changes: &mut Changes) -> usize {
         match key {
             Key::Episode(id) => {
-                let held = &self.episodes[id];
-                changes.episodes.push(held.value.clone());
-                held.bytes
+                let item = &self.episodes[id];
+                changes.episodes.push(item.value.clone());
+                item.bytes
             }
             Key::Finished(origin, run) => {
-                let held = &self.finished[&(*origin, *run)];
-                changes.finished.push(held.value.clone());
-                held.bytes
+                let item = &self.finished[&(*origin, *run)];
+                changes.finished.push(item.value.clone());
+                item.bytes
             }
             Key::Entry { receiver, alert } => {
                 let entry = &self.entries[receiver][alert].value;
@@ -568,17 +568,17 @@ impl Log {
 
         let size = episode.size();
         let share = Share::of(&episode, self.me);
-        let mut held = self.hold(now, Key::Episode(id), episode, 0, source);
-        held.bytes = size;
+        let mut item = self.new_item(now, Key::Episode(id), episode, 0, source);
+        item.bytes = size;
         self.budget.change(Some(share), 0, size);
-        self.episodes.insert(id, held);
+        self.episodes.insert(id, item);
     }
 
     fn remove_episode(&mut self, id: &EpisodeId) {
-        let Some(held) = self.episodes.remove(id) else {
+        let Some(item) = self.episodes.remove(id) else {
             return;
         };
-        let episode = self.release(Some(Share::of(&held.value, self.me)), held);
+        let episode = self.release(Some(Share::of(&item.value, self.me)), item);
         let alert = &episode.alert.id;
         let ids = self.by_alert.get_mut(alert).expect("it was indexed");
         ids.retain(|other| other != id);
@@ -609,11 +609,11 @@ impl Log {
             receiver: receiver.clone(),
             alert: alert.clone(),
         };
-        let held = self.hold(now, key, entry, size, source);
+        let item = self.new_item(now, key, entry, size, source);
         self.entries
             .entry(receiver)
             .or_default()
-            .insert(alert, held);
+            .insert(alert, item);
     }
 
     fn put_finished(&mut self, now: Instant, finished: Finished, source: Option<Stream>) {
@@ -625,29 +625,29 @@ impl Log {
         let (origin, run) = (finished.origin, finished.run);
         self.remove_finished(&(origin, run));
         let size = finished.size();
-        let held = self.hold(now, Key::Finished(origin, run), finished, size, source);
-        self.finished.insert((origin, run), held);
+        let item = self.new_item(now, Key::Finished(origin, run), finished, size, source);
+        self.finished.insert((origin, run), item);
     }
 
     fn remove_finished(&mut self, key: &(NodeId, StartId)) {
-        if let Some(held) = self.finished.remove(key) {
-            self.release(None, held);
+        if let Some(item) = self.finished.remove(key) {
+            self.release(None, item);
         }
     }
 
     /// Gives a new value the next serial number.
-    fn hold<T>(
+    fn new_item<T>(
         &mut self,
         now: Instant,
         key: Key,
         value: T,
         bytes: usize,
         source: Option<Stream>,
-    ) -> Held<T> {
+    ) -> LogItem<T> {
         self.serial += 1;
         self.order.insert(self.serial, key);
         self.budget.change(None, 0, bytes);
-        Held {
+        LogItem {
             value,
             changed: now,
             serial: self.serial,
@@ -656,10 +656,10 @@ impl Log {
         }
     }
 
-    fn release<T>(&mut self, share: Option<Share>, held: Held<T>) -> T {
-        self.order.remove(&held.serial);
-        self.budget.change(share, held.bytes, 0);
-        held.value
+    fn release<T>(&mut self, share: Option<Share>, item: LogItem<T>) -> T {
+        self.order.remove(&item.serial);
+        self.budget.change(share, item.bytes, 0);
+        item.value
     }
 }
 

@@ -1,7 +1,7 @@
 use super::merge::Rejected;
 use super::*;
 use crate::episode::{End, Kind};
-use crate::moment::Moment;
+use crate::moment::NodeSnapshot;
 use peermon_api::{Alert, AlertState};
 use peermon_model::{Snapshot, Timestamp};
 
@@ -27,11 +27,11 @@ pub(crate) fn episode(origin: u8, number: u32) -> Episode {
         alert: Arc::new(alert),
         rule: String::new(),
         kind: Kind::Own,
-        subject: None,
+        member: None,
 
         fired: NOW,
         is_observed: true,
-        witnesses: Vec::new(),
+        unreachable_peers: Vec::new(),
         end: None,
         settled: BTreeSet::new(),
         via: Vec::new(),
@@ -68,7 +68,7 @@ fn copy(from: &Log, to: &mut Log, is_sender: bool, revoked: &[u8]) -> Rejected {
         keeps_episodes: true,
         revoked: &revoked.iter().map(|node| NodeId([*node; 32])).collect(),
     };
-    let moment = Moment {
+    let snapshot = NodeSnapshot {
         now: Instant::ZERO,
         wall: NOW,
         name: "n",
@@ -79,7 +79,7 @@ fn copy(from: &Log, to: &mut Log, is_sender: bool, revoked: &[u8]) -> Rejected {
     };
     let json = serde_json::to_vec(&from.delta(0, None, usize::MAX).changes).expect("it encodes");
     to.merge(
-        &moment,
+        &snapshot,
         &trust,
         &serde_json::from_slice(&json).expect("it decodes"),
     )

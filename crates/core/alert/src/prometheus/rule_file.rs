@@ -86,7 +86,7 @@ struct Rule {
     record: Option<Text>,
     expr: Option<Text>,
     #[serde(rename = "for")]
-    hold: Option<Text>,
+    for_duration: Option<Text>,
     keep_firing_for: Option<Text>,
     labels: Option<Templates>,
     annotations: Option<Templates>,
@@ -169,7 +169,8 @@ impl RuleFile {
         let annotations = || written.annotations.iter().flatten();
         let mut rule = AlertRule {
             when: expr.value.trim().into(),
-            hold: seconds(written.hold.as_ref(), &format!("{context}, `for`"))?.unwrap_or_default(),
+            for_duration: seconds(written.for_duration.as_ref(), &format!("{context}, `for`"))?
+                .unwrap_or_default(),
             keep_firing_for: seconds(
                 written.keep_firing_for.as_ref(),
                 &format!("{context}, `keep_firing_for`"),
@@ -233,7 +234,7 @@ fn check_query(expr: &Text, context: &str) -> Result<(), Problem> {
 }
 
 fn check_recording(rule: &AlertRule, name: &Text, context: &str) -> Result<(), Problem> {
-    let has_timers = !rule.hold.get().is_zero() || !rule.keep_firing_for.get().is_zero();
+    let has_timers = !rule.for_duration.get().is_zero() || !rule.keep_firing_for.get().is_zero();
     let problem = if has_timers || !rule.annotations.is_empty() {
         "a recording rule cannot have `for`, `keep_firing_for` or `annotations`"
     } else if name.value.contains(['{', '}']) {

@@ -39,7 +39,7 @@ groups:
 
     let alert = &rules[0].rule;
     assert_eq!(alert.when, "up == 0");
-    assert_eq!(alert.hold.get(), Duration::from_mins(90));
+    assert_eq!(alert.for_duration.get(), Duration::from_mins(90));
     assert_eq!(alert.keep_firing_for.get(), Duration::from_mins(5));
     assert_eq!(alert.interval, Some(Duration::from_secs(90).into()));
     let values: Vec<_> = alert.labels.values().collect();

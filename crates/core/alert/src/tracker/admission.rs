@@ -2,7 +2,7 @@
 
 use super::lookup::Lookup;
 use super::{Results, Tracked, Tracker};
-use crate::circumstances::Circumstances;
+use crate::circumstances::EvalContext;
 use crate::describe::{self, Cause, Transition};
 use crate::fairness::{Claim, interleave};
 use crate::rule::Scope;
@@ -41,16 +41,16 @@ impl Tracker {
     /// that still have a result come first.
     pub(super) fn admit(
         &mut self,
-        circumstances: &Circumstances<'_>,
+        eval: &EvalContext<'_>,
         results: &Results<'_>,
         changes: &mut Vec<Transition>,
     ) {
         let when = &results.when;
-        // An alert that waits for its `clear` has only a subject.
+        // An alert that waits for its `clear` has only a operand.
         let waiting = results
-            .subject
+            .operand
             .iter()
-            .filter(|_| circumstances.rule.clear().is_some())
+            .filter(|_| eval.rule.clear().is_some())
             .flat_map(Lookup::iter);
         let waiting =
             waiting.filter(|(labels, element)| element.was_firing && when.get(labels).is_none());
@@ -60,11 +60,11 @@ impl Tracker {
                 .filter(|(labels, _)| !self.alerts.contains_key(labels)),
         );
         let mut refused = BTreeSet::new();
-        let size = |labels: &LabelSet| describe::memory_bytes(circumstances.rule, labels);
+        let size = |labels: &LabelSet| describe::memory_bytes(eval.rule, labels);
         let added: usize = new.iter().map(|(labels, _)| size(labels)).sum();
         if !new.is_empty()
             && (self.alerts.len() + new.len() > ALERTS_MAX
-                || self.memory_bytes(circumstances.rule) + added > self.bytes_max())
+                || self.memory_bytes(eval.rule) + added > self.bytes_max())
         {
             let old = self.alerts.iter().map(|(labels, tracked)| {
                 let priority = match when.get(labels) {
@@ -100,8 +100,8 @@ impl Tracker {
                     // The results of queries have no producer either.
                     None => {
                         bytes > bytes_max
-                            && circumstances.rule.scope() != Scope::Members
-                            && labels.get(INSTANCE) != Some(circumstances.moment.name)
+                            && eval.rule.scope() != Scope::Members
+                            && labels.get(INSTANCE) != Some(eval.snapshot.name)
                     }
                 };
                 refused.extend(is_refused.then(|| labels.clone()));

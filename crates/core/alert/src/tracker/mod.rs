@@ -5,16 +5,16 @@ mod lookup;
 mod trends;
 mod verdict;
 
-use crate::circumstances::Circumstances;
+use crate::circumstances::EvalContext;
 use crate::clock::ClockStep;
 use crate::describe::{self, Cause, Transition};
 use crate::episode::alert_size;
 use crate::gaps::Gap;
-use crate::moment::Moment;
+use crate::moment::NodeSnapshot;
 use crate::observation::{Element, Observation};
 use crate::rule::{CompiledRule, Scope};
 use crate::state::{Lifecycle, Reading};
-use crate::targets::Coverage;
+use crate::targets::GroupFilter;
 use lookup::Lookup;
 use peermon_api::{Alert, AlertState};
 use peermon_model::memory::Reservation;
@@ -52,7 +52,7 @@ pub(crate) struct Firing<'a> {
     /// The member that it is about.
     pub(crate) member: Option<NodeId>,
     /// For how long it has been active, if the last evaluation has confirmed it.
-    pub(crate) holds_for: Option<Duration>,
+    pub(crate) active_for: Option<Duration>,
     /// Whether the last evaluation had its data.
     pub(crate) is_observed: bool,
     /// Whether another node can take it over.
@@ -64,9 +64,11 @@ struct Tracked {
     /// The owner of the series, or `None` for the host.
     producer: Option<peermon_model::Principal>,
     /// Whether the rule's action may not be taken, because a listener caused the alert.
-    is_from_listener: bool,
-    /// The labels of the alert's series in the rule's subject.
-    subject: Option<LabelSet>,
+    #[serde(rename = "is_from_listener")]
+    is_untrusted: bool,
+    /// The labels of the alert's series in the rule's operand.
+    #[serde(rename = "subject")]
+    operand: Option<LabelSet>,
     /// The member that the alert is about.
     #[serde(default)]
     member: Option<NodeId>,
@@ -138,9 +140,9 @@ impl SavedAlert {
 /// The results of one evaluation.
 struct Results<'a> {
     when: Lookup<'a>,
-    subject: Option<Lookup<'a>>,
+    operand: Option<Lookup<'a>>,
     clear: Lookup<'a>,
-    clear_subject: Option<Lookup<'a>>,
+    clear_operand: Option<Lookup<'a>>,
     lacks_input: bool,
     time: Timestamp,
     gaps: &'a [Gap],
@@ -201,7 +203,7 @@ impl Tracker {
         let current = self
             .alerts
             .values()
-            .filter(|tracked| matches!(tracked.reading(), None | Some(Reading::Bad)));
+            .filter(|tracked| matches!(tracked.reading(), None | Some(Reading::Matched)));
         current.filter_map(|tracked| tracked.element.as_ref())
     }
 
@@ -214,7 +216,7 @@ impl Tracker {
                     .as_ref()
                     .filter(|alert| alert.state.is_firing())?,
                 member: tracked.member,
-                holds_for: tracked.active_since().map(|since| now.since(since)),
+                active_for: tracked.active_since().map(|since| now.since(since)),
                 can_move: tracked.can_move,
                 is_observed: tracked.is_observed(),
             })
@@ -231,7 +233,7 @@ impl Tracker {
     pub(crate) fn actionable_alerts(&self) -> impl Iterator<Item = &Arc<Alert>> {
         self.alerts
             .values()
-            .filter(|tracked| !tracked.is_from_listener)
+            .filter(|tracked| !tracked.is_untrusted)
             .filter_map(|tracked| tracked.alert.as_ref())
     }
 
@@ -247,9 +249,9 @@ impl Tracker {
     }
 
     /// Forgets the alerts of some targets that were held, and whose state a replay can compute.
-    pub(crate) fn forget_held(&mut self, rule: &CompiledRule, targets: &Coverage) {
+    pub(crate) fn forget_held(&mut self, rule: &CompiledRule, groups: &GroupFilter) {
         self.alerts.retain(|labels, tracked| {
-            !(tracked.can_move && tracked.held_since.is_some() && targets.includes(rule, labels))
+            !(tracked.can_move && tracked.held_since.is_some() && groups.includes(rule, labels))
         });
     }
 
@@ -257,7 +259,7 @@ impl Tracker {
         self.dropped
     }
 
-    /// Returns whether the next observation should have the subject, even if there is no alert.
+    /// Returns whether the next observation should have the operand, even if there is no alert.
     pub(crate) fn is_trend_due(&self, now: Timestamp) -> bool {
         self.trends.is_due(now)
     }
@@ -265,36 +267,36 @@ impl Tracker {
     /// Applies an evaluation, and returns the alerts that fired, began to flap or were resolved.
     pub(crate) fn apply(
         &mut self,
-        circumstances: &Circumstances<'_>,
+        eval: &EvalContext<'_>,
         observation: &Observation,
     ) -> Vec<Transition> {
-        let results = Results::new(circumstances, observation);
+        let results = Results::new(eval, observation);
         let now = observation.time;
-        let has_all = matches!(circumstances.coverage, Coverage::Except(_))
-            || circumstances.rule.scope() == Scope::Cluster;
-        if let Some(subject) = results.subject.as_ref().filter(|_| has_all) {
-            self.trends.record(now, subject);
+        let has_all = matches!(eval.group_filter, GroupFilter::Except(_))
+            || eval.rule.scope() == Scope::Cluster;
+        if let Some(operand) = results.operand.as_ref().filter(|_| has_all) {
+            self.trends.record(now, operand);
         }
 
         let mut changes = Vec::new();
-        self.admit(circumstances, &results, &mut changes);
+        self.admit(eval, &results, &mut changes);
         let postponed = BTreeSet::from_iter(
             observation
                 .postponed
                 .iter()
-                .map(|element| describe::series_identity(circumstances, &element.labels)),
+                .map(|element| describe::series_identity(eval, &element.labels)),
         );
-        self.update_all(circumstances, now, &mut changes, |labels, tracked| {
+        self.update_all(eval, now, &mut changes, |labels, tracked| {
             if !postponed.is_empty() && postponed.contains(&describe::series_of(labels)) {
                 return None;
             }
-            let mut verdict = tracked.judge(circumstances, labels, &results)?;
-            if tracked.awaits_data(circumstances, &verdict) {
+            let mut verdict = tracked.judge(eval, labels, &results)?;
+            if tracked.awaits_data(eval, &verdict) {
                 return None;
             }
             if let Some(time) = tracked.restored.take() {
                 // `keep_firing_for` includes the wait for data.
-                if matches!(verdict.reading, Reading::Good | Reading::Unknown) {
+                if matches!(verdict.reading, Reading::Cleared | Reading::SeriesEnded) {
                     tracked.lifecycle.recover_at(time);
                 }
                 tracked.resumed = tracked.lifecycle.is_firing().then_some(now);
@@ -305,7 +307,7 @@ impl Tracker {
             }
             Some(verdict)
         });
-        let bytes = self.memory_bytes(circumstances.rule);
+        let bytes = self.memory_bytes(eval.rule);
         if let Some(memory) = &mut self.memory {
             memory.set(bytes);
         }
@@ -313,29 +315,26 @@ impl Tracker {
     }
 
     /// Lets time pass between evaluations, and returns the same as [`Tracker::apply`].
-    pub(crate) fn advance(&mut self, circumstances: &Circumstances<'_>) -> Vec<Transition> {
+    pub(crate) fn advance(&mut self, eval: &EvalContext<'_>) -> Vec<Transition> {
         let mut changes = Vec::new();
-        self.update_all(
-            circumstances,
-            circumstances.moment.wall,
-            &mut changes,
-            |_, tracked| tracked.last.filter(|_| tracked.held_since.is_none()),
-        );
+        self.update_all(eval, eval.snapshot.wall, &mut changes, |_, tracked| {
+            tracked.last.filter(|_| tracked.held_since.is_none())
+        });
         changes
     }
 
     fn update_all(
         &mut self,
-        circumstances: &Circumstances<'_>,
+        eval: &EvalContext<'_>,
         now: Timestamp,
         changes: &mut Vec<Transition>,
         judge: impl Fn(&LabelSet, &mut Tracked) -> Option<Verdict>,
     ) {
         self.alerts.retain(|labels, tracked| {
-            if circumstances.coverage.includes(circumstances.rule, labels)
+            if eval.group_filter.includes(eval.rule, labels)
                 && let Some(verdict) = judge(labels, tracked)
             {
-                changes.extend(tracked.update(circumstances, labels, now, verdict, &self.trends));
+                changes.extend(tracked.update(eval, labels, now, verdict, &self.trends));
             }
             let is_idle = tracked.lifecycle.is_idle();
             self.removed
@@ -361,10 +360,10 @@ impl Tracker {
     }
 
     /// Forgets the alerts of some targets without ending them.
-    pub(crate) fn release(&mut self, rule: &CompiledRule, targets: &Coverage) {
+    pub(crate) fn release(&mut self, rule: &CompiledRule, groups: &GroupFilter) {
         let released = self
             .alerts
-            .extract_if(.., |labels, _| targets.includes(rule, labels));
+            .extract_if(.., |labels, _| groups.includes(rule, labels));
         self.removed.extend(
             released
                 .filter(|(_, tracked)| !tracked.can_move)
@@ -373,13 +372,13 @@ impl Tracker {
     }
 
     /// Notes that the query for some targets has failed, which leaves their alerts to other nodes.
-    pub(crate) fn handle_failure(&mut self, circumstances: &Circumstances<'_>) {
+    pub(crate) fn handle_failure(&mut self, eval: &EvalContext<'_>) {
         for (_, tracked) in self
             .alerts
             .iter_mut()
-            .filter(|(labels, _)| circumstances.coverage.includes(circumstances.rule, labels))
+            .filter(|(labels, _)| eval.group_filter.includes(eval.rule, labels))
         {
-            tracked.held_since.get_or_insert(circumstances.moment.wall);
+            tracked.held_since.get_or_insert(eval.snapshot.wall);
         }
     }
 
@@ -413,7 +412,7 @@ impl Tracker {
     ) -> Vec<(Arc<Alert>, u32)> {
         let action = &rule.rule().action;
         let start = |tracked: &mut Tracked| {
-            let may_act = !tracked.is_from_listener && tracked.restored.is_none();
+            let may_act = !tracked.is_untrusted && tracked.restored.is_none();
             let alert = tracked
                 .alert
                 .clone()
@@ -450,7 +449,7 @@ impl Tracker {
             tracked.is_outdated = true;
             tracked.last = None;
             if has_new_query {
-                tracked.subject = None;
+                tracked.operand = None;
             }
         }
         if has_new_query {
@@ -480,13 +479,13 @@ impl Tracker {
     /// old name.
     pub(crate) fn rename(
         &mut self,
-        moment: &Moment<'_>,
+        snapshot: &NodeSnapshot<'_>,
         rule: &CompiledRule,
         old: &str,
     ) -> Vec<Transition> {
         let relabel = |labels: &LabelSet| -> LabelSet {
             let pairs = labels.iter().map(|(name, value)| match name {
-                INSTANCE => (name, moment.name),
+                INSTANCE => (name, snapshot.name),
                 _ => (name, value),
             });
             pairs.collect()
@@ -496,7 +495,7 @@ impl Tracker {
 
         let is_selected = rule
             .selectors()
-            .any(|one| one.matches_label(INSTANCE, moment.name));
+            .any(|one| one.matches_label(INSTANCE, snapshot.name));
 
         let mut closed = Vec::new();
         for (labels, mut tracked) in renamed {
@@ -506,15 +505,15 @@ impl Tracker {
                 closed.extend(describe::close(alert, Cause::NodeRenamed));
                 let alert = Arc::make_mut(alert);
                 alert.id = describe::id(rule, &labels);
-                alert.node = moment.name.into();
+                alert.node = snapshot.name.into();
                 for name in [INSTANCE, "node"] {
                     if let Some(value) = alert.labels.get_mut(name).filter(|value| *value == old) {
-                        *value = moment.name.into();
+                        *value = snapshot.name.into();
                     }
                 }
             }
-            tracked.subject = tracked.subject.as_ref().map(relabel);
-            tracked.restored = Some(moment.wall);
+            tracked.operand = tracked.operand.as_ref().map(relabel);
+            tracked.restored = Some(snapshot.wall);
             tracked.polled = None;
             tracked.last = None;
             tracked.is_outdated = true;
@@ -590,26 +589,24 @@ impl Tracker {
 }
 
 impl<'a> Results<'a> {
-    fn new(circumstances: &Circumstances<'_>, observation: &'a Observation) -> Results<'a> {
+    fn new(eval: &EvalContext<'_>, observation: &'a Observation) -> Results<'a> {
         let covered = |elements: &'a [Element]| {
-            elements.iter().filter(|element| {
-                circumstances
-                    .coverage
-                    .includes(circumstances.rule, &element.labels)
-            })
+            elements
+                .iter()
+                .filter(|element| eval.group_filter.includes(eval.rule, &element.labels))
         };
         let lookup = |elements: &'a [Element]| {
             Lookup::new(covered(elements), |element| {
-                describe::series_identity(circumstances, &element.labels)
+                describe::series_identity(eval, &element.labels)
             })
         };
         Results {
-            when: Lookup::new(covered(&observation.when.holds), |element| {
-                describe::identity(circumstances, element)
+            when: Lookup::new(covered(&observation.when.matches), |element| {
+                describe::identity(eval, element)
             }),
-            subject: observation.when.subject.as_deref().map(lookup),
-            clear: lookup(&observation.clear.holds),
-            clear_subject: observation.clear.subject.as_deref().map(lookup),
+            operand: observation.when.operand.as_deref().map(lookup),
+            clear: lookup(&observation.clear.matches),
+            clear_operand: observation.clear.operand.as_deref().map(lookup),
             lacks_input: observation.lacks_input,
             time: observation.time,
             gaps: &observation.gaps,

@@ -1,4 +1,4 @@
-//! The recent values of a rule's subject, which an alert shows as evidence.
+//! The recent values of a rule's operand, which an alert shows as evidence.
 
 use super::lookup::Lookup;
 use peermon_model::{LabelSet, Timestamp};
@@ -23,12 +23,12 @@ impl Trends {
     }
 
     /// Adds a point if one is due, and forgets the series that have ended.
-    pub(super) fn record(&mut self, now: Timestamp, subject: &Lookup<'_>) {
+    pub(super) fn record(&mut self, now: Timestamp, operand: &Lookup<'_>) {
         if !self.is_due(now) {
             return;
         }
         let mut previous = std::mem::take(&mut self.values);
-        for (labels, element) in subject.iter().take(SERIES_MAX) {
+        for (labels, element) in operand.iter().take(SERIES_MAX) {
             let mut values = previous.remove(labels).unwrap_or_default();
             if values.len() == POINTS_MAX {
                 values.remove(0);

@@ -3,7 +3,7 @@
 use super::lookup::Lookup;
 use super::trends::Trends;
 use super::{Results, Tracked, Verdict};
-use crate::circumstances::Circumstances;
+use crate::circumstances::EvalContext;
 use crate::describe::{self, Cause, HELD_BECAUSE, Occurrence, Transition};
 use crate::gaps::{self, Gap, GapCause, HOLD_MAX};
 use crate::observation::Element;
@@ -23,11 +23,11 @@ const RESTORE_GRACE_POLLED: Duration = Duration::from_secs(5);
 /// How long it waits for its node to appear in the table.
 const RESTORE_GRACE_MEMBER: Duration = Duration::from_hours(24);
 /// How long it waits if missing data looks the same as a recovery.
-const RESTORE_GRACE_WITHOUT_SUBJECT: Duration = Duration::from_mins(1);
+const RESTORE_GRACE_WITHOUT_OPERAND: Duration = Duration::from_mins(1);
 
 /// Keeps a firing alert firing, and restarts a pending one.
 const UNDECIDED: Verdict = Verdict {
-    reading: Reading::Between,
+    reading: Reading::Undecided,
     value: None,
     cause: None,
 };
@@ -41,7 +41,7 @@ impl Tracked {
         // A change of the rule clears the last verdict until the next evaluation.
         self.restored.is_none()
             && self.held_since.is_none()
-            && (self.can_move || self.reading() != Some(Reading::Unknown))
+            && (self.can_move || self.reading() != Some(Reading::SeriesEnded))
     }
 
     /// Returns since when the alert has been active, if the last evaluation has confirmed that.
@@ -52,19 +52,19 @@ impl Tracked {
         // What was restored may be from an earlier episode, whose end was not saved.
         let since = self
             .lifecycle
-            .holds_since()
-            .filter(|_| self.reading() == Some(Reading::Bad))?;
+            .matches_since()
+            .filter(|_| self.reading() == Some(Reading::Matched))?;
         Some(since.max(self.resumed.unwrap_or(since)))
     }
 
     /// Decides what an evaluation means for the alert. `None` leaves the alert and its timers as they are.
     pub(super) fn judge(
         &mut self,
-        circumstances: &Circumstances<'_>,
+        eval: &EvalContext<'_>,
         labels: &LabelSet,
         results: &Results<'_>,
     ) -> Option<Verdict> {
-        if is_about_unreachable_member(circumstances, labels) {
+        if is_about_unreachable_member(eval, labels) {
             return Some(UNDECIDED);
         }
 
@@ -72,15 +72,15 @@ impl Tracked {
         self.old_gaps
             .retain(|name| gaps.iter().any(|gap| gap.name == *name));
         // Old values confirm nothing, because another side of a partition may have seen the target recover.
-        let is_stale = gaps.iter().any(|gap| gap.is_only_input);
+        let is_stale = gaps.iter().any(|gap| gap.has_only_stale_samples);
         match results.when.get(labels) {
             Some(element) if !is_stale => {
                 self.is_unpolled = false;
-                self.judge_match(circumstances, labels, element, results, &gaps)
+                self.judge_match(eval, labels, element, results, &gaps)
             }
             _ => {
                 self.is_unpolled = gaps.iter().any(|gap| gap.cause == GapCause::Unpolled);
-                self.judge_no_match(circumstances, labels, results, gaps)
+                self.judge_no_match(eval, labels, results, gaps)
             }
         }
     }
@@ -88,16 +88,16 @@ impl Tracked {
     /// Judges an evaluation in which `when` has returned the alert's series.
     fn judge_match(
         &mut self,
-        circumstances: &Circumstances<'_>,
+        eval: &EvalContext<'_>,
         labels: &LabelSet,
         element: &Element,
         results: &Results<'_>,
         gaps: &[&Gap],
     ) -> Option<Verdict> {
         let has_fired = self.lifecycle.is_firing() || element.was_firing;
-        if !has_fired && can_missing_data_match(circumstances, gaps) {
+        if !has_fired && can_missing_data_match(eval, gaps) {
             tracing::debug!(
-                rule = circumstances.rule.name(),
+                rule = eval.rule.name(),
                 ?labels,
                 ?gaps,
                 "missing data could explain a result, so it starts no alert"
@@ -111,9 +111,9 @@ impl Tracked {
                 .map(|gap| gap.name.clone())
                 .collect();
         }
-        self.note_result(circumstances, labels, element, results);
+        self.note_result(eval, labels, element, results);
         Some(Verdict {
-            reading: Reading::Bad,
+            reading: Reading::Matched,
             value: Some(element.value),
             cause: None,
         })
@@ -122,27 +122,27 @@ impl Tracked {
     /// Judges an evaluation in which `when` has not returned the alert's series, or only from stale samples.
     fn judge_no_match(
         &mut self,
-        circumstances: &Circumstances<'_>,
+        eval: &EvalContext<'_>,
         labels: &LabelSet,
         results: &Results<'_>,
         mut gaps: Vec<&Gap>,
     ) -> Option<Verdict> {
-        let rule = circumstances.rule;
-        if circumstances.is_incomplete {
+        let rule = eval.rule;
+        if eval.is_incomplete {
             return Some(UNDECIDED);
         }
-        if may_lack_any_series(circumstances) && self.lifecycle.is_firing() {
+        if may_lack_any_series(eval) && self.lifecycle.is_firing() {
             return Some(UNDECIDED);
         }
 
-        let series = self.subject.as_ref().unwrap_or(labels);
-        let subject = results.subject.as_ref().and_then(|all| all.get(series));
+        let series = self.operand.as_ref().unwrap_or(labels);
+        let operand = results.operand.as_ref().and_then(|all| all.get(series));
         if let Some(element) =
-            subject.filter(|element| element.was_firing && self.element.is_none())
+            operand.filter(|element| element.was_firing && self.element.is_none())
         {
-            self.note_result(circumstances, labels, element, results);
+            self.note_result(eval, labels, element, results);
         }
-        let reading = self.read_absence(rule, labels, subject, results);
+        let reading = self.read_absence(rule, labels, operand, results);
 
         // If `absent` returns nothing, the series is back, whatever else is missing.
         if rule.when().query.is_absence() && results.when.get(labels).is_none() {
@@ -169,13 +169,13 @@ impl Tracked {
         }
         let cause = if gaps.is_empty() {
             self.end_hold();
-            self.cause_of_end(circumstances, reading, subject)
+            self.cause_of_end(eval, reading, operand)
         } else {
             Some(Cause::MissingNode)
         };
         Some(Verdict {
             reading,
-            value: subject.map(|element| element.value),
+            value: operand.map(|element| element.value),
             cause,
         })
     }
@@ -186,7 +186,7 @@ impl Tracked {
         if self.old_gaps.contains(&gap.name) {
             return false;
         }
-        if self.lifecycle.is_firing() || gap.is_only_input {
+        if self.lifecycle.is_firing() || gap.has_only_stale_samples {
             return true;
         }
         // The alert is pending. As in Prometheus, `for` starts again if the host is down.
@@ -208,17 +208,17 @@ impl Tracked {
     /// Says why the alert would end, unless the reason is a recovery.
     fn cause_of_end(
         &self,
-        circumstances: &Circumstances<'_>,
+        eval: &EvalContext<'_>,
         reading: Reading,
-        subject: Option<&Element>,
+        operand: Option<&Element>,
     ) -> Option<Cause> {
         match reading {
-            Reading::Bad | Reading::Between => None,
-            Reading::Good if subject.is_some() => None,
-            _ if circumstances.was_incomplete => Some(Cause::Limit),
-            Reading::Unknown => Some(Cause::MissingData),
-            Reading::Good if self.is_outdated => Some(Cause::RuleChanged),
-            Reading::Good => None,
+            Reading::Matched | Reading::Undecided => None,
+            Reading::Cleared if operand.is_some() => None,
+            _ if eval.was_incomplete => Some(Cause::Limit),
+            Reading::SeriesEnded => Some(Cause::MissingData),
+            Reading::Cleared if self.is_outdated => Some(Cause::RuleChanged),
+            Reading::Cleared => None,
         }
     }
 
@@ -244,21 +244,21 @@ impl Tracked {
     /// Remembers the alert's result, and where it came from.
     fn note_result(
         &mut self,
-        circumstances: &Circumstances<'_>,
+        eval: &EvalContext<'_>,
         labels: &LabelSet,
         element: &Element,
         results: &Results<'_>,
     ) {
         let instance = labels.get(INSTANCE).unwrap_or_default();
-        self.member = circumstances.member(instance).map(|node| node.record.id);
+        self.member = eval.member(instance).map(|node| node.record.id);
         self.producer.clone_from(&element.producer);
-        self.can_move = circumstances.placement.can_move(
-            circumstances.rule,
-            instance == circumstances.moment.name,
+        self.can_move = eval.placement.can_move(
+            eval.rule,
+            instance == eval.snapshot.name,
             element.producer.as_ref(),
         );
-        self.is_outdated |= self.is_from_listener != element.is_from_listener;
-        self.is_from_listener = element.is_from_listener;
+        self.is_outdated |= self.is_untrusted != element.is_untrusted;
+        self.is_untrusted = element.is_untrusted;
         if self.element.as_ref().is_none_or(|old| {
             old.value.to_bits() != element.value.to_bits() || old.texts != element.texts
         }) {
@@ -270,13 +270,13 @@ impl Tracked {
         }
         self.end_hold();
 
-        if let Some(subject) = &results.subject
+        if let Some(operand) = &results.operand
             && self
-                .subject
+                .operand
                 .as_ref()
-                .is_none_or(|known| subject.get(known).is_none())
+                .is_none_or(|known| operand.get(known).is_none())
         {
-            self.subject = subject.related(labels).cloned();
+            self.operand = operand.related(labels).cloned();
         }
     }
 
@@ -285,51 +285,51 @@ impl Tracked {
         &self,
         rule: &CompiledRule,
         labels: &LabelSet,
-        subject: Option<&Element>,
+        operand: Option<&Element>,
         results: &Results<'_>,
     ) -> Reading {
         // A sample of NaN is a failed measurement, whereas `errors / requests` is NaN when idle.
         let is_measured = rule
             .when()
-            .subject
+            .operand
             .as_ref()
             .is_some_and(|s| s.as_selector().is_some());
         // Rules from Prometheus's files behave as they do there.
         if is_measured
             && rule.rule().group.is_none()
-            && subject.is_some_and(|element| element.value.is_nan())
+            && operand.is_some_and(|element| element.value.is_nan())
         {
-            return Reading::Between;
+            return Reading::Undecided;
         }
 
-        let is_missing = match results.subject {
-            Some(_) => self.subject.is_some() && subject.is_none(),
+        let is_missing = match results.operand {
+            Some(_) => self.operand.is_some() && operand.is_none(),
             None => results.lacks_input && rule.when().query.is_conditional(),
         };
         let has_series = |all: &Lookup<'_>| all.related(labels).is_some();
         match rule.clear() {
-            Some(_) if has_series(&results.clear) => Reading::Good,
-            _ if is_missing => Reading::Unknown,
-            None => Reading::Good,
-            Some(_) if results.clear_subject.as_ref().is_none_or(has_series) => Reading::Between,
-            Some(_) => Reading::Unknown,
+            Some(_) if has_series(&results.clear) => Reading::Cleared,
+            _ if is_missing => Reading::SeriesEnded,
+            None => Reading::Cleared,
+            Some(_) if results.clear_operand.as_ref().is_none_or(has_series) => Reading::Undecided,
+            Some(_) => Reading::SeriesEnded,
         }
     }
 
     /// Returns whether the alert was restored while its condition held, and its data may still arrive.
-    pub(super) fn awaits_data(&self, circumstances: &Circumstances<'_>, verdict: &Verdict) -> bool {
-        let grace = match (verdict.reading, circumstances.rule.scope()) {
-            (Reading::Unknown, Scope::Members) => RESTORE_GRACE_MEMBER,
-            (Reading::Unknown, _) => RESTORE_GRACE + circumstances.rule.window(),
-            (Reading::Good, _) if circumstances.rule.when().query.is_absence() => return false,
-            (Reading::Good | Reading::Between, _) if verdict.value.is_none() => {
-                RESTORE_GRACE_WITHOUT_SUBJECT
+    pub(super) fn awaits_data(&self, eval: &EvalContext<'_>, verdict: &Verdict) -> bool {
+        let grace = match (verdict.reading, eval.rule.scope()) {
+            (Reading::SeriesEnded, Scope::Members) => RESTORE_GRACE_MEMBER,
+            (Reading::SeriesEnded, _) => RESTORE_GRACE + eval.rule.window(),
+            (Reading::Cleared, _) if eval.rule.when().query.is_absence() => return false,
+            (Reading::Cleared | Reading::Undecided, _) if verdict.value.is_none() => {
+                RESTORE_GRACE_WITHOUT_OPERAND
             }
             _ => return false,
         };
-        let now = circumstances.moment.wall;
-        let grace_polled = RESTORE_GRACE_POLLED + circumstances.rule.window();
-        self.lifecycle.holds_since().is_some()
+        let now = eval.snapshot.wall;
+        let grace_polled = RESTORE_GRACE_POLLED + eval.rule.window();
+        self.lifecycle.matches_since().is_some()
             && self.restored.is_some_and(|time| now < time + grace)
             && self.polled.is_none_or(|time| now < time + grace_polled)
     }
@@ -337,27 +337,27 @@ impl Tracked {
     /// Applies a verdict. Returns the alert if the change is worth recording.
     pub(super) fn update(
         &mut self,
-        circumstances: &Circumstances<'_>,
+        eval: &EvalContext<'_>,
         labels: &LabelSet,
         now: Timestamp,
         verdict: Verdict,
         trends: &Trends,
     ) -> Option<Transition> {
         let before = self.alert.as_ref().map(|alert| alert.state);
-        let held_since = self.lifecycle.holds_since();
-        if verdict.reading == Reading::Bad && self.lifecycle.state().is_none() {
-            self.backdate(circumstances, labels);
+        let matches_since = self.lifecycle.matches_since();
+        if verdict.reading == Reading::Matched && self.lifecycle.state().is_none() {
+            self.backdate(eval, labels);
         }
         self.last = Some(verdict);
         self.lifecycle
-            .update(now, verdict.reading, circumstances.rule.rule());
+            .update(now, verdict.reading, eval.rule.rule());
         self.is_saved &=
-            before == self.lifecycle.state() && held_since == self.lifecycle.holds_since();
+            before == self.lifecycle.state() && matches_since == self.lifecycle.matches_since();
 
         let Some(state) = self.lifecycle.state() else {
             return self.resolve(now, verdict, trends);
         };
-        self.describe(circumstances, labels, now, state, trends);
+        self.describe(eval, labels, now, state, trends);
         self.alert
             .clone()
             .filter(|_| state.is_firing() && before != Some(state))
@@ -365,14 +365,13 @@ impl Tracked {
     }
 
     /// Lets `for` count from when the member went, if that was before this node started.
-    fn backdate(&mut self, circumstances: &Circumstances<'_>, labels: &LabelSet) {
-        let node = circumstances.uptime.and_then(|uptime| {
-            let node = circumstances.member(labels.get(INSTANCE)?)?;
+    fn backdate(&mut self, eval: &EvalContext<'_>, labels: &LabelSet) {
+        let node = eval.uptime.and_then(|uptime| {
+            let node = eval.member(labels.get(INSTANCE)?)?;
             (!node.state.is_live() && node.in_state > uptime).then_some(node)
         });
         if let Some(node) = node {
-            self.lifecycle
-                .begin_at(circumstances.moment.wall - node.in_state);
+            self.lifecycle.begin_at(eval.snapshot.wall - node.in_state);
         }
     }
 
@@ -387,7 +386,7 @@ impl Tracked {
         resolved.state = AlertState::Resolved;
         if let Some(value) = verdict.value {
             resolved.value = Some(value).filter(|value| value.is_finite());
-            resolved.evidence.trend = trends.get(self.subject.as_ref(), now, value);
+            resolved.evidence.trend = trends.get(self.operand.as_ref(), now, value);
         }
         Some(alert.into())
     }
@@ -395,23 +394,21 @@ impl Tracked {
     /// Brings the alert's state, value and texts up to date.
     fn describe(
         &mut self,
-        circumstances: &Circumstances<'_>,
+        eval: &EvalContext<'_>,
         labels: &LabelSet,
         now: Timestamp,
         state: AlertState,
         trends: &Trends,
     ) {
-        let is_remediating = !self.is_from_listener
-            && self
-                .lifecycle
-                .is_remediating(&circumstances.rule.rule().action);
+        let is_remediating =
+            !self.is_untrusted && self.lifecycle.is_remediating(&eval.rule.rule().action);
         let suppressed = is_remediating.then(|| "action in progress".to_string());
         let has_state = self
             .alert
             .as_ref()
             .is_some_and(|alert| alert.state == state && alert.suppressed == suppressed);
-        let has_new_rule = self.is_outdated && self.reading() == Some(Reading::Bad);
-        if has_state && !has_new_rule && (!self.has_new_value || circumstances.is_past) {
+        let has_new_rule = self.is_outdated && self.reading() == Some(Reading::Matched);
+        if has_state && !has_new_rule && (!self.has_new_value || eval.is_past) {
             return;
         }
         self.is_saved &= has_state && !has_new_rule;
@@ -422,13 +419,13 @@ impl Tracked {
             let occurrence = Occurrence {
                 labels,
                 element,
-                trend: trends.get(self.subject.as_ref(), now, element.value),
-                is_withheld: self.is_from_listener,
+                trend: trends.get(self.operand.as_ref(), now, element.value),
+                is_withheld: self.is_untrusted,
             };
             self.alert = Some(Arc::new(Alert {
                 since: self.lifecycle.since(),
                 producer: self.producer.clone(),
-                ..describe::alert(circumstances, occurrence)
+                ..describe::alert(eval, occurrence)
             }));
         }
         if let Some(alert) = self.alert.as_mut().map(Arc::make_mut) {
@@ -439,27 +436,27 @@ impl Tracked {
 }
 
 /// Returns whether an alert from the cluster table, such as `node-down`, may only show that this node is cut off.
-fn is_about_unreachable_member(circumstances: &Circumstances<'_>, labels: &LabelSet) -> bool {
-    let unreachable = circumstances.isolated_from;
-    if circumstances.rule.scope() != Scope::Members || unreachable.is_empty() {
+fn is_about_unreachable_member(eval: &EvalContext<'_>, labels: &LabelSet) -> bool {
+    let unreachable = eval.isolated_from;
+    if eval.rule.scope() != Scope::Members || unreachable.is_empty() {
         return false;
     }
-    if !circumstances.rule.is_per_instance() {
+    if !eval.rule.is_per_instance() {
         return true;
     }
     unreachable.contains(labels.get(INSTANCE).unwrap_or_default())
 }
 
 /// Returns true in safe mode, in which a node cannot tell which series it lacks. Its cluster table is still complete.
-fn may_lack_any_series(circumstances: &Circumstances<'_>) -> bool {
-    circumstances.rule.scope() != Scope::Members && circumstances.moment.is_in_safe_mode()
+fn may_lack_any_series(eval: &EvalContext<'_>) -> bool {
+    eval.rule.scope() != Scope::Members && eval.snapshot.is_in_safe_mode()
 }
 
 /// Returns whether the rule may have matched only because data is missing, as `sum(x) < 10` can.
-fn can_missing_data_match(circumstances: &Circumstances<'_>, gaps: &[&Gap]) -> bool {
-    let rule = circumstances.rule;
+fn can_missing_data_match(eval: &EvalContext<'_>, gaps: &[&Gap]) -> bool {
+    let rule = eval.rule;
     if gaps.iter().any(|gap| gap.can_explain(rule)) {
         return true;
     }
-    may_lack_any_series(circumstances) && rule.when().query.can_follow_from(Missing::Series)
+    may_lack_any_series(eval) && rule.when().query.can_follow_from(Missing::Series)
 }

@@ -54,7 +54,7 @@ fn episode_between_two_results_is_not_lost() {
     let request = node.next_query();
     let times = request.past.expect("the missed evaluations").times();
     let mut result = RuleResult::default();
-    result.past[0].holds.push(ResultSeries {
+    result.past.when.matches.push(ResultSeries {
         labels: [].into(),
         unit: Unit::None,
         points: times.take(3).map(|time| (time, 1.0)).collect(),

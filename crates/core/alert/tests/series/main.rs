@@ -8,7 +8,7 @@ mod takeover;
 mod windows;
 
 use peermon_alert::{
-    AlertRule, Alerter, Element, EvaluateRule, Inputs, Moment, Output, Placement, Policy,
+    AlertRule, Alerter, Element, EvaluateRule, Inputs, NodeSnapshot, Output, Placement, Policy,
     Recording, RuleResult, Save, SavedState, StartId, WindowsRead, default_rules,
 };
 use peermon_api::Alert;
@@ -220,15 +220,15 @@ fn one_result() -> RuleResult {
     result
         .present
         .when
-        .holds
+        .matches
         .push(Element::new(Default::default(), Unit::None, 1.0));
     result
 }
 
-fn moment(table: &Snapshot, seconds: u64) -> Moment<'_> {
+fn moment(table: &Snapshot, seconds: u64) -> NodeSnapshot<'_> {
     static PROBLEMS: LazyLock<BTreeMap<String, String>> =
         LazyLock::new(|| [("alerts.receiver.ops".into(), "timed out".into())].into());
-    Moment {
+    NodeSnapshot {
         now: Instant::ZERO + Duration::from_secs(seconds),
         wall: Timestamp::from_seconds(1.8e9) + Duration::from_secs(seconds),
         name: "n1",

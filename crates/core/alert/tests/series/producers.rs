@@ -60,7 +60,7 @@ fn recorded_result_says_whether_a_listener_has_changed_it() {
         node.push(STATSD, "errors{job=statsd}", 50.0);
 
         let elements = recording(node.run(20)).expect("the rule records").elements;
-        let marks = elements.iter().map(|element| element.is_from_listener);
+        let marks = elements.iter().map(|element| element.is_untrusted);
         assert_eq!(Vec::from_iter(marks), expected, "{when}");
     }
 }

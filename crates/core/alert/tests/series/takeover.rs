@@ -153,7 +153,7 @@ fn fires_after_takeover(timers: &str, results: &str) -> bool {
         }
     };
     let mut result = RuleResult::default();
-    result.past[0].holds.push(series(&[], "#F"));
+    result.past.when.matches.push(series(&[], "#F"));
     result.past_alerts.push(series(
         &[
             ("alertname", "a"),
@@ -226,9 +226,9 @@ fn alert_on_the_last_sample_of_another_poller_starts_before_the_takeover() {
     result
         .present
         .when
-        .holds
+        .matches
         .push(Element::new(labels.into(), Unit::None, 9.0));
-    result.past[0].holds.push(ResultSeries {
+    result.past.when.matches.push(ResultSeries {
         labels: labels
             .map(|(name, value)| (name.to_string(), value.to_string()))
             .into(),

@@ -64,7 +64,7 @@ pub(crate) async fn follow_recorded(
     let request = EvaluateRule::present(rule, instances, now());
     let shared = Shared::default();
     let mut queries = Queries::new(cx, &request, &shared, None);
-    let results = queries.condition(rule.when(), None, false).await?.holds;
+    let results = queries.condition(rule.when(), None, false).await?.matches;
     let times = parse(&format!("timestamp({})", written_by(rule)?.to_promql()))?;
     Ok([results, queries.evaluate(&times, None, None).await?].map(elements))
 }
@@ -139,7 +139,7 @@ impl<'a> Queries<'a> {
                 }
             }));
         }
-        tracing::debug!(rule = rule.name(), instances = ?request.instances, request.is_takeover, results = result.present.when.holds.len(), ?result.unanswered, result.lacks_past, "evaluated a rule by queries");
+        tracing::debug!(rule = rule.name(), instances = ?request.instances, request.is_takeover, results = result.present.when.matches.len(), ?result.unanswered, result.lacks_past, "evaluated a rule by queries");
         Ok(result)
     }
 
@@ -150,10 +150,12 @@ impl<'a> Queries<'a> {
             return;
         }
         if let Some(instances) = self.instances.as_mut().filter(|_| rule.clear().is_none()) {
-            let elements = result.present.when.holds.iter().chain(&result.previous);
+            let elements = result.present.when.matches.iter().chain(&result.previous);
             let present = elements.map(|element| element.labels.get(INSTANCE));
-            let recent = result.past[0]
-                .holds
+            let recent = result
+                .past
+                .when
+                .matches
                 .iter()
                 .map(|series| series.labels.get(INSTANCE).map(String::as_str));
             let active = BTreeSet::from_iter(
@@ -196,7 +198,7 @@ impl<'a> Queries<'a> {
         };
         result.previous = elements(self.written(Some(taken)).await?);
         if recent.is_some() {
-            result.past[0] = self.condition(rule.when(), *recent, false).await?;
+            result.past.when = self.condition(rule.when(), *recent, false).await?;
         }
         if past.is_some() && rule.clear().is_some() {
             result.past_alerts = self.written(*past).await?;
@@ -209,11 +211,11 @@ impl<'a> Queries<'a> {
         if past.is_none() {
             return Ok(());
         }
-        result.past[0] = self
+        result.past.when = self
             .condition(rule.when(), *past, rule.clear().is_some())
             .await?;
         if let Some(clear) = rule.clear() {
-            result.past[1] = self.condition(clear, *past, false).await?;
+            result.past.clear = self.condition(clear, *past, false).await?;
         }
         Ok(())
     }
@@ -245,25 +247,25 @@ impl<'a> Queries<'a> {
         &mut self,
         condition: &Condition,
         steps: Option<Steps>,
-        needs_subject: bool,
+        needs_operand: bool,
     ) -> Result<Ranges, Error> {
         let rule = &self.request.rule;
-        let holds = self.evaluate(&condition.query, steps, self.samples).await?;
-        // The subject would read long windows a second time, and Prometheus's rules do without one.
+        let matches = self.evaluate(&condition.query, steps, self.samples).await?;
+        // The operand would read long windows a second time, and Prometheus's rules do without one.
         let is_too_costly =
             self.request.is_long() && self.samples.is_none() && rule.rule().group.is_some();
-        let needs_subject = (needs_subject || (steps.is_none() && !holds.is_empty()))
+        let needs_operand = (needs_operand || (steps.is_none() && !matches.is_empty()))
             && !rule.is_recording()
             && !is_too_costly;
-        let subject = match condition.subject.as_ref().filter(|_| needs_subject) {
-            Some(subject) => match self.evaluate(subject, steps, self.samples).await {
+        let operand = match condition.operand.as_ref().filter(|_| needs_operand) {
+            Some(operand) => match self.evaluate(operand, steps, self.samples).await {
                 // The rule still works without it, as in Prometheus.
                 Err(Error::TooMany(_)) => None,
                 series => Some(series?),
             },
             None => None,
         };
-        Ok(Ranges { holds, subject })
+        Ok(Ranges { matches, operand })
     }
 
     async fn inputs(&mut self, steps: Steps, result: &RuleResult) -> Result<Inputs, Error> {
@@ -471,7 +473,10 @@ pub(crate) async fn copied_nodes(
 
 /// Returns the labels that tell which results a missing series can affect, as a list for PromQL's `by`.
 fn input_labels(rule: &CompiledRule, outcome: &Outcome) -> String {
-    let elements = outcome.holds.iter().chain(outcome.subject.iter().flatten());
+    let elements = outcome
+        .matches
+        .iter()
+        .chain(outcome.operand.iter().flatten());
     let mut names = BTreeSet::from_iter(
         elements.flat_map(|element| element.labels.iter().map(|(name, _)| name)),
     );
@@ -505,10 +510,10 @@ fn written_by(rule: &CompiledRule) -> Result<Selector, Error> {
     Selector::from_matchers(matchers).map_err(|error| Error::BadRequest(error.to_string()))
 }
 
-fn outcome(Ranges { holds, subject }: Ranges) -> Outcome {
+fn outcome(Ranges { matches, operand }: Ranges) -> Outcome {
     Outcome {
-        holds: elements(holds),
-        subject: subject.map(elements),
+        matches: elements(matches),
+        operand: operand.map(elements),
     }
 }
 

@@ -118,7 +118,7 @@ pub(super) fn run(
             .into_iter()
             .chain(args.annotation)
             .collect(),
-        hold: args.hold.unwrap_or(base.hold),
+        for_duration: args.hold.unwrap_or(base.for_duration),
         clear: args.clear.or(base.clear),
         severity: args.severity.unwrap_or(base.severity),
         labels: base.labels.into_iter().chain(args.label).collect(),

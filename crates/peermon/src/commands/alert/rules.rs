@@ -99,7 +99,8 @@ pub(super) fn run(
                 None => severity_cell(rule.severity),
             },
             Cell::optional(
-                Some(rule.hold.get().as_secs_f64()).filter(|hold| *hold > 0.0),
+                Some(rule.for_duration.get().as_secs_f64())
+                    .filter(|for_duration| *for_duration > 0.0),
                 seconds,
             ),
             Cell::new(one_line(&rule.when)),

@@ -120,7 +120,7 @@ fn in_cluster(rule: &str, inject: impl AsyncFnOnce(&Sim) + Send) {
         assert_eq!(sim.list(OWNER).await.alerts, []);
 
         inject(&sim).await;
-        pass(definition.hold.get().as_secs() + 60).await;
+        pass(definition.for_duration.get().as_secs() + 60).await;
         let told = sim.told_firing();
         assert_eq!(
             told.iter().filter(|key| key.starts_with(rule)).count(),

@@ -11,7 +11,7 @@ const RULE: &str = "probe-failing";
 async fn set_rule(sim: &Sim) {
     sim.remove_all_rules().await;
     let mut rule = default_rules()[RULE].clone();
-    rule.hold = Duration::from_secs(30).into();
+    rule.for_duration = Duration::from_secs(30).into();
     sim.apply(json!({"rules": {RULE: rule}})).await;
 }
 

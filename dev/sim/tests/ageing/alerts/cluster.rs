@@ -6,8 +6,8 @@
 use super::super::fleet::Member;
 use super::super::{DAY, EPOCH};
 use peermon_alert::{
-    Alerter, Moment, Notification, NotifiedAlert, Output, Policy, Save, SavedState, SendOutcome,
-    StartId,
+    Alerter, NodeSnapshot, Notification, NotifiedAlert, Output, Policy, Save, SavedState,
+    SendOutcome, StartId,
 };
 use peermon_model::{
     Instant, NodeEntry, NodeId, Point, Record, Series, Snapshot, Timestamp, Vitals,
@@ -267,7 +267,11 @@ impl Cluster {
         }
     }
 
-    fn with<T>(&mut self, index: usize, call: impl FnOnce(&mut Alerter, &Moment<'_>) -> T) -> T {
+    fn with<T>(
+        &mut self,
+        index: usize,
+        call: impl FnOnce(&mut Alerter, &NodeSnapshot<'_>) -> T,
+    ) -> T {
         let host = &mut self.hosts[index];
         self.table.me = host.id;
         call(&mut host.alerter, &moment(&self.table, &host.name))
@@ -292,8 +296,8 @@ impl Traffic {
     }
 }
 
-fn moment<'a>(table: &'a Snapshot, name: &'a str) -> Moment<'a> {
-    Moment {
+fn moment<'a>(table: &'a Snapshot, name: &'a str) -> NodeSnapshot<'a> {
+    NodeSnapshot {
         now: table.taken,
         wall: wall(table),
         name,

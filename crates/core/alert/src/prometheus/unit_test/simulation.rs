@@ -1,6 +1,6 @@
 //! Evaluates rules at a fixed interval over series in memory.
 
-use crate::circumstances::{Circumstances, MemberIndex};
+use crate::circumstances::{EvalContext, MemberIndex};
 use crate::expansion::{Expanded, Expansion};
 use crate::observation::{Element, Observation, elements};
 use crate::output::{ALERTS, alert_series};
@@ -161,20 +161,16 @@ impl SimulatedRule {
             true => self.recorded_series(observation),
             false => {
                 let table = Snapshot::empty(NodeId([0; 32]));
-                let moment = replay::moment(&table, observation.time);
+                let snapshot = replay::snapshot(&table, observation.time);
                 let members = MemberIndex::default();
-                let circumstances = Circumstances::new(&moment, &self.rule, &members, context);
-                let results = &mut observation.when.holds.iter().cloned();
-                if let Some(expansion) = Expansion::new(
-                    &circumstances,
-                    &self.rule,
-                    &self.tracker,
-                    observation.time,
-                    results,
-                ) {
+                let eval = EvalContext::new(&snapshot, &self.rule, &members, context);
+                let results = &mut observation.when.matches.iter().cloned();
+                if let Some(expansion) =
+                    Expansion::new(&eval, &self.rule, &self.tracker, observation.time, results)
+                {
                     expand(expansion, storage).attach(&mut observation);
                 }
-                self.tracker.apply(&circumstances, &observation);
+                self.tracker.apply(&eval, &observation);
                 self.alert_series()
             }
         };
@@ -199,7 +195,7 @@ impl SimulatedRule {
         let mut samples = Vec::new();
         for Element {
             mut labels, value, ..
-        } in observation.when.holds
+        } in observation.when.matches
         {
             labels.extend(&self.rule.rule().labels);
             labels.insert(NAME_LABEL, self.name());
