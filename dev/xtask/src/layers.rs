@@ -13,6 +13,10 @@ enum Layer {
     Query,
     /// Endpoints that frontends and several features share.
     Endpoints,
+    /// The three parts of alerting, which `core/alert` joins.
+    AlertTemplates,
+    AlertRules,
+    AlertDelivery,
     Core,
     Node,
     /// Clocks, randomness and threads.
@@ -41,6 +45,9 @@ const DIRECTORIES: &[(&str, Layer)] = &[
     ("crates/base/relabel", Layer::Endpoints),
     ("crates/base/targets", Layer::Endpoints),
     ("crates/base", Layer::Base),
+    ("crates/core/alert-template", Layer::AlertTemplates),
+    ("crates/core/alert-rules", Layer::AlertRules),
+    ("crates/core/alert-delivery", Layer::AlertDelivery),
     ("crates/core", Layer::Core),
     ("crates/node", Layer::Node),
     ("crates/adapters/platform", Layer::Platform),

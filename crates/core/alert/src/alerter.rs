@@ -1,25 +1,32 @@
 //! The alerting state machine of one node.
 
-use crate::active::ActiveRule;
-use crate::attempt::{AttemptId, SendOutcome};
-use crate::circumstances::Placement;
-use crate::clock::{AgreedClock, ClockStep};
-use crate::config::Policy;
-use crate::delivery::{Delivery, PostError, PostedAlert, ReceiverStatus, View};
 use crate::drain::Drain;
-use crate::episode::StartId;
-use crate::expansion::{Expanded, Expansion};
-use crate::fairness::{Claim, interleave};
-use crate::live::Window;
-use crate::messages::{ClaimAlerts, ClaimReply, SyncLog};
-use crate::moment::{FIRST_CONTACT_WAIT, FULL_TABLE_WAIT, NodeSnapshot};
-use crate::protocol::{FillWindows, Output, WindowsRead};
-use crate::query::{EvaluateRule, RuleResult};
-use crate::routing::{Router, receiver_of};
-use crate::rule::{CompiledRule, Scope};
-use crate::rules::Rules;
 use crate::saved::{NodeState, Save, SavedState, Stored};
-use crate::summary::{DrainState, Summary, clock_offset, clock_skew, reference_clock};
+use peermon_alert_delivery::attempt::{AttemptId, SendOutcome};
+use peermon_alert_delivery::delivery::Delivery;
+use peermon_alert_delivery::episodes::posted::{PostError, PostedAlert};
+use peermon_alert_delivery::protocol::messages::{ClaimAlerts, ClaimReply, SyncLog};
+use peermon_alert_delivery::protocol::output::Output;
+use peermon_alert_delivery::routing::{Router, receiver_of};
+use peermon_alert_delivery::sending::notifier::ReceiverStatus;
+use peermon_alert_delivery::settings::policy::Policy;
+use peermon_alert_delivery::view::View;
+use peermon_alert_rules::cluster::clock::{AgreedClock, ClockStep};
+use peermon_alert_rules::cluster::snapshot::{FIRST_CONTACT_WAIT, FULL_TABLE_WAIT, NodeSnapshot};
+use peermon_alert_rules::cluster::summary::{
+    DrainState, Summary, clock_offset, clock_skew, reference_clock,
+};
+use peermon_alert_rules::definition::compiled::{CompiledRule, Scope};
+use peermon_alert_rules::evaluation::buffer::Window;
+use peermon_alert_rules::evaluation::context::Placement;
+use peermon_alert_rules::query::episode_id::StartId;
+use peermon_alert_rules::query::{EvaluateRule, RuleResult};
+use peermon_alert_rules::scheduling::active::ActiveRule;
+use peermon_alert_rules::scheduling::output::{FillWindows, WindowsRead};
+use peermon_alert_rules::scheduling::rules::Rules;
+use peermon_alert_rules::support::fairness::{Claim, interleave};
+use peermon_alert_rules::tracking::expansion::{Expanded, Expansion};
+use peermon_alert_template::Context;
 use peermon_api::query::WindowSeries;
 use peermon_api::{Alert, AlertList, AlertSeverity, AlertState};
 use peermon_model::memory::Ledger;
@@ -152,7 +159,13 @@ impl Alerter {
             // The file must not bring back the alerts of a rule that is removed and added again.
             self.stored.bytes = None;
         }
-        self.rules.set_site(&policy);
+        let external_labels = policy.site_labels.external_labels.clone();
+        let context = Context::of_site(policy.local_zone.clone(), external_labels);
+        self.rules.set_site(
+            context,
+            policy.host_targets.clone(),
+            policy.rule_times.clone(),
+        );
         let router = Router::new(&policy.routing, &policy.receivers);
         self.delivery.handle_policy(old, &policy, &router);
         self.view_inputs.router = router;
@@ -569,7 +582,7 @@ impl Alerter {
         self.rules
             .close_departed(&|member, name| view.departure(member, name));
         let effects = self.rules.step(snapshot, view.uptime);
-        outputs.extend(effects.outputs);
+        outputs.extend(effects.outputs.into_iter().map(Output::from));
         let mut changes = effects.changes;
 
         let resolved = changes

@@ -3,9 +3,9 @@
 //! A fault often appears on many nodes at once. Each therefore gossips a request first, and drains
 //! only if it ranks within the limit among the nodes that are drained or have asked to be.
 
-use crate::config::Policy;
-use crate::moment::{NodeSnapshot, is_live};
-use crate::summary::{DrainState, Summary};
+use peermon_alert_delivery::settings::policy::Policy;
+use peermon_alert_rules::cluster::snapshot::{NodeSnapshot, is_live};
+use peermon_alert_rules::cluster::summary::{DrainState, Summary};
 use peermon_api::Alert;
 use peermon_model::Instant;
 use serde::{Deserialize, Serialize};

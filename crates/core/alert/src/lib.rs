@@ -4,95 +4,57 @@
 //! them. For each receiver, three nodes fetch the episodes and share a log of what was sent. See
 //! `docs/internals/alert-state.md` for the protocol.
 //!
-//! This crate does no I/O. The daemon and the simulator carry out each [`Output`].
+//! This crate joins three others, and exports what the daemon needs of them:
+//!
+//! - [`peermon_alert_template`] expands Go templates.
+//! - [`peermon_alert_rules`] evaluates rules, as Prometheus does.
+//! - [`peermon_alert_delivery`] routes and sends alerts, as Alertmanager does.
+//!
+//! None of them does I/O. The daemon and the simulator carry out each [`Output`].
 
-mod active;
 mod alerter;
-mod attempt;
-mod checkpoint;
-mod circumstances;
-mod clock;
-mod config;
-mod delivery;
-mod dependence;
-mod describe;
 mod drain;
-mod episode;
-mod episode_log;
-mod expansion;
-mod fairness;
-mod gaps;
-mod live;
-mod members;
-mod messages;
-mod moment;
-mod observation;
-mod output;
-mod probes;
-pub mod prometheus;
-mod protocol;
-mod query;
-mod reason;
-mod recurrence;
-pub mod replay;
-pub mod routing;
-mod rule;
-mod rule_error;
-mod rules;
 mod saved;
-mod sharing;
-mod state;
-mod summary;
-mod targets;
-pub mod template;
-mod tracker;
-mod zone;
 
-pub use active::ActiveRule;
 pub use alerter::Alerter;
-pub use attempt::{AttemptId, SEND_TIMEOUT, SendOutcome};
-pub use circumstances::Placement;
-pub use config::{AlertAction, AlertRule, Policy, Seconds, Silence, default_rules};
-pub use delivery::{PostError, PostedAlert, ReceiverStatus};
-pub use describe::CLOSED_BECAUSE;
-pub use episode::{StartId, UNREACHABLE};
-pub use expansion::{Expanded, Expansion};
-pub use gaps::{Gap, Inputs};
-pub use live::Window;
-pub use members::MEMBER_METRICS;
-pub use messages::{ClaimAlerts, ClaimReply, SyncLog};
-pub use moment::NodeSnapshot;
-pub use observation::{Condition, Element, Observation, Outcome};
-pub use output::ALERTS;
-pub use probes::{PROBE_FAILING, own_failures};
-pub use protocol::{
-    DropReason, FillWindows, Note, Notification, NotifiedAlert, Output, Recording, WindowsRead,
+pub use peermon_alert_delivery::attempt::{AttemptId, SEND_TIMEOUT, SendOutcome};
+pub use peermon_alert_delivery::episodes::posted::{PostError, PostedAlert};
+pub use peermon_alert_delivery::log::episode::UNREACHABLE;
+pub use peermon_alert_delivery::protocol::messages::{ClaimAlerts, ClaimReply, SyncLog};
+pub use peermon_alert_delivery::protocol::output::{
+    DropReason, Note, Notification, NotifiedAlert, Output,
 };
-pub use query::{EvaluateRule, RuleResult, Steps};
-pub use reason::Reason;
-pub use recurrence::{ParseTimeOfDayError, Recurrence, TimeOfDay, Weekday, ZoneOffset};
-pub use routing::Routing;
-pub use rule::{CompiledRule, SHORT_READ_MAX, Scope};
-pub use rule_error::{NameError, RuleError, RuleMistake, check_name};
-pub use rules::ISOLATED;
+pub use peermon_alert_delivery::routing;
+pub use peermon_alert_delivery::routing::Routing;
+pub use peermon_alert_delivery::sending::notifier::ReceiverStatus;
+pub use peermon_alert_delivery::settings::policy::Policy;
+pub use peermon_alert_delivery::settings::silence::Silence;
+pub use peermon_alert_delivery::settings::silence::recurrence::{
+    ParseTimeOfDayError, Recurrence, TimeOfDay, Weekday,
+};
+pub use peermon_alert_rules::cluster::members::MEMBER_METRICS;
+pub use peermon_alert_rules::cluster::probes::{PROBE_FAILING, own_failures};
+pub use peermon_alert_rules::cluster::snapshot::NodeSnapshot;
+pub use peermon_alert_rules::definition::compiled::series_group::GroupFilter;
+pub use peermon_alert_rules::definition::compiled::{
+    CompiledRule, Condition, SHORT_READ_MAX, Scope,
+};
+pub use peermon_alert_rules::definition::config::{AlertAction, AlertRule, Seconds, default_rules};
+pub use peermon_alert_rules::definition::error::{NameError, RuleError, RuleMistake, check_name};
+pub use peermon_alert_rules::evaluation::buffer::Window;
+pub use peermon_alert_rules::evaluation::context::Placement;
+pub use peermon_alert_rules::evaluation::gap::Gap;
+pub use peermon_alert_rules::evaluation::observation::{Element, Observation, Outcome};
+pub use peermon_alert_rules::query::episode_id::StartId;
+pub use peermon_alert_rules::query::gap_search::Inputs;
+pub use peermon_alert_rules::query::{EvaluateRule, RuleResult, Steps};
+pub use peermon_alert_rules::scheduling::active::ActiveRule;
+pub use peermon_alert_rules::scheduling::output::{FillWindows, WindowsRead};
+pub use peermon_alert_rules::scheduling::rules::ISOLATED;
+pub use peermon_alert_rules::tracking::describe::CLOSED_BECAUSE;
+pub use peermon_alert_rules::tracking::expansion::{Expanded, Expansion};
+pub use peermon_alert_rules::tracking::recording::{ALERTS, Recording};
+pub use peermon_alert_rules::{prometheus, replay};
+pub use peermon_alert_template as template;
+pub use peermon_alert_template::{Reason, ZoneOffset};
 pub use saved::{Save, SavedState};
-
-pub use targets::GroupFilter;
-
-/// How far ahead of this node's clock another node's times may be. It allows for a wrong time zone.
-const CLOCK_LEAD_MAX: std::time::Duration = std::time::Duration::from_hours(24);
-
-/// Returns about how many bytes of data a value holds.
-fn encoded_size(value: &impl serde::Serialize) -> usize {
-    postcard::to_stdvec(value).map_or(usize::MAX, |bytes| bytes.len())
-}
-
-/// Hashes strings with FNV-1a, which gives the same result in every build.
-fn stable_hash<T: AsRef<str>>(parts: impl IntoIterator<Item = T>) -> u64 {
-    parts.into_iter().fold(0xcbf2_9ce4_8422_2325, |hash, part| {
-        let bytes = part.as_ref().bytes().chain([0xff]);
-        bytes.fold(hash, |hash, byte| {
-            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-        })
-    })
-}

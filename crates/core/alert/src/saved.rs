@@ -1,9 +1,10 @@
 //! What an alerter keeps across restarts.
 
-use crate::delivery::SavedLease;
 use crate::drain::Drain;
-use crate::episode_log::Changes;
-use crate::tracker::SavedAlert;
+use peermon_alert_delivery::log::Changes;
+use peermon_alert_delivery::sending::leases::SavedLease;
+use peermon_alert_rules::cluster::clock::Offsets;
+use peermon_alert_rules::tracking::tracker::SavedAlert;
 use peermon_model::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -11,7 +12,7 @@ use std::collections::BTreeMap;
 /// A file may have this much more than twice the size of the state before it is written anew.
 const SLACK_BYTES: usize = 32 << 10;
 
-/// The state of an [`Alerter`](crate::Alerter), or a change of it.
+/// The state of an [`Alerter`](crate::alerter::Alerter), or a change of it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SavedState {
@@ -32,7 +33,7 @@ pub(crate) struct NodeState {
     pub(crate) name: String,
     /// The time on which the nodes agreed.
     pub(crate) agreed_time: Option<Timestamp>,
-    pub(crate) clock_offsets: crate::clock::Offsets,
+    pub(crate) clock_offsets: Offsets,
     /// The time by which the node's rules ran.
     pub(crate) time: Timestamp,
     pub(crate) drain: Drain,

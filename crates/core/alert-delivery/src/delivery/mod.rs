@@ -1,0 +1,632 @@
+//! Runs the stages of delivery in order, at each step of a node.
+
+mod listing;
+
+use crate::attempt::{AttemptId, SendOutcome};
+use crate::episodes::closing::{Closer, Evidence};
+use crate::episodes::opening::Opener;
+use crate::episodes::posted::{PostError, Posted, PostedAlert};
+use crate::episodes::retention;
+use crate::log::episode::{EndReason, Kind};
+use crate::log::{Changes, Delta, Log, MessageSubject, Stream};
+use crate::protocol::messages::{ClaimAlerts, ClaimReply, SyncLog};
+use crate::protocol::output::{Note, Output};
+use crate::replication::roles::{self, Roles};
+use crate::replication::sync::{Links, Own, PAGE_BYTES};
+use crate::routing::{Router, receiver_of};
+use crate::sending::leases::{Leases, SavedLease};
+use crate::sending::notifier::{Notifier, ReceiverStatus, Shared};
+use crate::settings::inhibitions::Inhibitions;
+use crate::settings::policy::Policy;
+use crate::view::View;
+use peermon_alert_rules::cluster::snapshot::NodeSnapshot;
+use peermon_alert_rules::definition::compiled::Scope;
+use peermon_alert_rules::definition::compiled::series_group::SeriesGroup;
+use peermon_alert_rules::query::episode_id::StartId;
+use peermon_alert_rules::query::{EvaluateRule, RuleResult};
+use peermon_alert_rules::scheduling::active::{ActiveRule, MissedEpisode, Round};
+use peermon_alert_rules::scheduling::rules::Rules;
+use peermon_alert_rules::tracking::describe::Transition;
+use peermon_api::AlertList;
+use peermon_model::memory::Ledger;
+use peermon_model::pull::Progress;
+use peermon_model::{Instant, NodeEntry, NodeId, Principal};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The time between reviews of all episodes. Between them, only those that change are looked at.
+const ROUND: Duration = Duration::from_millis(900);
+/// The time between removals of old records, and the number of changes that brings one forward.
+const EXPIRY_INTERVAL: Duration = Duration::from_mins(1);
+const EXPIRY_CHANGES: u64 = 8_192;
+
+/// One node's part in the delivery of alerts.
+#[derive(Debug)]
+pub struct Delivery {
+    log: Log,
+    opener: Opener,
+    posted: Posted,
+    closer: Closer,
+    inhibitions: Inhibitions,
+    roles: Roles,
+    links: Links,
+    leases: Leases,
+    /// By the name of the destination, which the log and the roles call its receiver.
+    notifiers: BTreeMap<String, Notifier>,
+    next_round: Instant,
+    /// When old records were last removed, and the log's serial number then.
+    expired: (Instant, u64),
+    /// When this node last had a use for the episodes of others.
+    kept_at: Instant,
+    started: Instant,
+}
+
+impl Delivery {
+    pub fn new(
+        snapshot: &NodeSnapshot<'_>,
+        run: StartId,
+        log: Changes,
+        leases: Vec<SavedLease>,
+        ledger: &Ledger,
+    ) -> Delivery {
+        let (now, me) = (snapshot.now, snapshot.table.me);
+        let mut log = Log::new(now, me, run, log, ledger);
+        Delivery {
+            leases: Leases::new(now, me, leases, &mut log),
+            log,
+            opener: Opener::default(),
+            posted: Posted::default(),
+            closer: Closer::default(),
+            inhibitions: Inhibitions::default(),
+            roles: Roles::new(me),
+            links: Links::new(run),
+            notifiers: BTreeMap::new(),
+            next_round: now,
+            expired: (now, 0),
+            kept_at: now,
+            started: now,
+        }
+    }
+
+    pub fn roles(&self) -> &Roles {
+        &self.roles
+    }
+
+    /// Returns the log, to save it.
+    pub fn log(&mut self) -> &mut Log {
+        &mut self.log
+    }
+
+    pub fn take_unsaved_leases(&mut self, is_complete: bool) -> Vec<SavedLease> {
+        self.leases.take_unsaved(is_complete)
+    }
+
+    pub fn take_rejected(&mut self) -> usize {
+        self.links.take_rejected()
+    }
+
+    pub fn handle_policy(&mut self, old: &Policy, new: &Policy, router: &Router) {
+        if old.rules != new.rules {
+            let remaining = BTreeSet::from_iter(new.alert_names());
+            let removed = old.alert_names().filter(|name| !remaining.contains(name));
+            self.closer.handle_removed_rules(removed.cloned().collect());
+        }
+        let removed = self
+            .notifiers
+            .extract_if(.., |name, _| !router.destinations().contains_key(name));
+        for (name, notifier) in removed {
+            notifier.close(&mut self.leases);
+            self.log.retain_receivers(|receiver| receiver != name);
+        }
+        for name in router.destinations().keys() {
+            self.notifiers
+                .entry(name.clone())
+                .or_insert_with(|| Notifier::new(name));
+        }
+        self.next_round = Instant::ZERO;
+    }
+
+    /// Takes the result of a query for episodes without an evaluator. Returns the targets that this node is to take.
+    pub fn handle_evaluation(
+        &mut self,
+        round: &Round<'_>,
+        request: &EvaluateRule,
+        result: Option<RuleResult>,
+    ) -> BTreeSet<SeriesGroup> {
+        self.closer
+            .orphans
+            .handle_result(round, &self.log, &self.links, request, result)
+    }
+
+    pub fn handle_receiver_change(&mut self, receiver: &str) {
+        self.notifiers_of(receiver)
+            .for_each(Notifier::handle_new_settings);
+    }
+
+    pub fn handle_posted(
+        &mut self,
+        snapshot: &NodeSnapshot<'_>,
+        sender: &Principal,
+        alert: PostedAlert,
+    ) -> Result<(), PostError> {
+        self.posted
+            .add((snapshot.now, snapshot.wall), sender, alert)
+    }
+
+    pub fn handle_revoked(
+        &mut self,
+        now: Instant,
+        revoked: &BTreeSet<NodeId>,
+        outputs: &mut Vec<Output>,
+    ) {
+        self.discard_floods(revoked, outputs);
+        self.log.withdraw(now, revoked);
+        self.links.restart();
+        self.next_round = Instant::ZERO;
+    }
+
+    /// Has all messages planned again before the next is sent, because the majority refutes some.
+    pub fn handle_rejoin(&mut self) {
+        self.next_round = Instant::ZERO;
+    }
+
+    pub fn assign(
+        &mut self,
+        snapshot: &NodeSnapshot<'_>,
+        eligible: BTreeMap<String, Vec<&NodeEntry>>,
+    ) {
+        self.roles.assign(snapshot, eligible);
+    }
+
+    /// Takes the alerts that this node's rules have just resolved, and follows those that fire. Returns
+    /// the resolved ones that have not ended, because another node may still have them.
+    pub fn follow_rules(
+        &mut self,
+        view: &View<'_>,
+        rules: &Rules,
+        resolved: impl Iterator<Item = Transition>,
+        missed: &[MissedEpisode],
+        outputs: &mut Vec<Output>,
+    ) -> BTreeSet<String> {
+        self.log.update_budget();
+        if view.revoked.contains(&view.me()) {
+            self.opener.close_all(view, &mut self.log);
+            return BTreeSet::new();
+        }
+        let stores_alert_log = self.roles.stores_alert_log();
+        let unreachable = self.opener.follow_links(view, &self.links);
+        let is_resolved = |change: &Transition| !change.alert.state.is_firing();
+        let ends = std::mem::take(&mut self.posted.stated_ends);
+        let released = self.opener.end(view, resolved, &ends, &mut self.log);
+        for episode in missed {
+            self.opener.add_missed(view, episode, &mut self.log);
+        }
+        self.opener.end(
+            view,
+            unreachable
+                .iter()
+                .cloned()
+                .map(Transition::from)
+                .filter(is_resolved),
+            &ends,
+            &mut self.log,
+        );
+        outputs.extend(
+            unreachable
+                .into_iter()
+                .filter(|_| stores_alert_log)
+                .map(Output::Record),
+        );
+
+        let mut posted = self.posted.take_changes(view.now());
+        // A sender repeats the end of an alert for a while.
+        posted.retain(|alert| {
+            let mut episodes = self.log.episodes_of(&alert.id);
+            alert.state.is_firing() || episodes.any(|held| held.value.is_open())
+        });
+        let ended = posted
+            .iter()
+            .cloned()
+            .map(Transition::from)
+            .filter(is_resolved);
+        self.opener.end(view, ended, &ends, &mut self.log);
+        outputs.extend(posted.into_iter().map(Output::Record));
+
+        self.opener
+            .follow_rules(view, rules, &self.posted, stores_alert_log, &mut self.log);
+        released
+    }
+
+    /// Advances everything else. Until it `is_ready`, the node sends no message.
+    pub fn step(
+        &mut self,
+        view: &View<'_>,
+        rules: &Rules,
+        is_ready: bool,
+        outputs: &mut Vec<Output>,
+    ) {
+        let now = view.now();
+        let is_round = now >= self.next_round;
+        if is_round {
+            self.next_round = now + ROUND;
+            self.review(view, rules, outputs);
+        }
+        self.leases.expire(view, &mut self.log);
+
+        let mut changed = self.log.take_changed();
+        let mut plans_all = is_round;
+        if is_round || !changed.is_empty() {
+            let inhibitions = view.inhibitions(&self.log);
+            plans_all |= inhibitions != self.inhibitions;
+            self.inhibitions = inhibitions;
+        }
+        let mut shared = Shared {
+            log: &mut self.log,
+            leases: &mut self.leases,
+            links: &mut self.links,
+            roles: &self.roles,
+            inhibitions: &self.inhibitions,
+            outputs,
+        };
+        for (name, notifier) in &mut self.notifiers {
+            let position = self.roles.position(name).filter(|_| is_ready);
+            notifier.plan(view, position, &changed, plans_all, &mut shared);
+            let senders = if position.is_some() {
+                self.roles.acting_senders(name)
+            } else {
+                &[]
+            };
+            notifier.step(view, senders, &mut shared);
+        }
+
+        if is_round {
+            changed.extend(self.log.alerts().cloned());
+        }
+        self.finish_settled(view, &changed);
+        self.start_exchanges(view, outputs);
+    }
+
+    /// Returns the digest of this node's episodes, which is 0 if it has none, and whether any is open
+    /// that other nodes cannot tell from the table.
+    pub fn summary(&self, me: NodeId) -> (u32, bool) {
+        let mut own = self.log.episodes_from(me).peekable();
+        let digest = match own.peek() {
+            Some(_) => (self.log.run().0 as u32)
+                .wrapping_add(self.opener.changes())
+                .max(1),
+            None => 0,
+        };
+        (
+            digest,
+            own.any(|episode| episode.is_open() && episode.kind != Kind::Member),
+        )
+    }
+
+    pub fn handle_sync(
+        &mut self,
+        view: &View<'_>,
+        rules: &Rules,
+        peer: NodeId,
+        request: &SyncLog,
+    ) -> SyncLog {
+        self.receive(view, peer, request);
+        let own = Own {
+            log: &self.log,
+            roles: &self.roles,
+            attempts: self.leases.in_progress(),
+            table: view.snapshot.table,
+        };
+        let mut reply = self.links.reply(view.now(), peer, own);
+        if request.wants_pending {
+            let rules = rules
+                .iter()
+                .filter(|active| active.rule().scope() != Scope::Members);
+            reply.add_pending(rules.flat_map(ActiveRule::alerts));
+        }
+        reply
+    }
+
+    pub fn handle_sync_reply(
+        &mut self,
+        view: &View<'_>,
+        peer: NodeId,
+        reply: Option<&SyncLog>,
+    ) -> Option<Output> {
+        let progress = match reply {
+            Some(reply) if self.receive(view, peer, reply) => Progress::Complete,
+            Some(_) => Progress::Partial,
+            None => Progress::Failed,
+        };
+        let own = Own {
+            log: &self.log,
+            roles: &self.roles,
+            attempts: self.leases.in_progress(),
+            table: view.snapshot.table,
+        };
+        self.links.finish(view, peer, progress, own)
+    }
+
+    pub fn handle_claim(
+        &mut self,
+        view: &View<'_>,
+        peer: NodeId,
+        claim: &ClaimAlerts,
+    ) -> ClaimReply {
+        let receiver = &claim.intent.receiver;
+        let Some(notifier) = self.notifiers.get_mut(receiver) else {
+            return ClaimReply::default();
+        };
+        // Any other node gets the same answer, because it may be right about who the senders are.
+        let is_believed =
+            self.roles.sends_to(peer).contains(receiver) && !view.revoked.contains(&peer);
+        let mut refused = notifier.handle_claim(view.me(), peer, claim, is_believed);
+
+        let leased = self.leases.leased(receiver, Some(peer));
+        let stream = Stream {
+            node: peer,
+            token: claim.cursor.token,
+        };
+        let position = claim.cursor.position(self.log.run());
+        let mut news = Delta::default();
+        for claimed in &claim.intent.alerts {
+            let subject = MessageSubject {
+                receiver,
+                alert: &claimed.alert,
+                episode: claimed.episode,
+                is_firing: claimed.is_firing,
+                count: claimed.count,
+            };
+            if self
+                .log
+                .find_news(stream, position, &subject, &mut news, PAGE_BYTES)
+                || leased.contains(subject.alert)
+            {
+                refused.insert(claimed.alert.clone());
+            }
+        }
+
+        let reply = ClaimReply {
+            refused,
+            news: news.changes,
+        };
+        if is_believed {
+            self.leases.grant(view.now(), peer, claim, &reply);
+        }
+        reply
+    }
+
+    pub fn handle_claim_reply(
+        &mut self,
+        view: &View<'_>,
+        peer: NodeId,
+        attempt: AttemptId,
+        reply: Option<&ClaimReply>,
+    ) {
+        if let Some(reply) = reply {
+            self.links
+                .receive_news(view, &self.roles, &mut self.log, peer, &reply.news);
+        }
+        for notifier in self.notifiers.values_mut() {
+            notifier.handle_claim_reply(view.now(), peer, attempt, reply);
+        }
+    }
+
+    pub fn handle_sent(
+        &mut self,
+        view: &View<'_>,
+        attempt: AttemptId,
+        outcome: SendOutcome,
+        outputs: &mut Vec<Output>,
+    ) {
+        let mut shared = Shared {
+            log: &mut self.log,
+            leases: &mut self.leases,
+            links: &mut self.links,
+            roles: &self.roles,
+            inhibitions: &self.inhibitions,
+            outputs,
+        };
+        if let Some(notifier) = self.notifiers.values_mut().find(|n| n.has_attempt(attempt)) {
+            notifier.handle_sent(view, attempt, outcome, &mut shared);
+        }
+    }
+
+    pub fn handle_probe(&mut self, now: Instant, receiver: &str, outcome: SendOutcome) {
+        for notifier in self.notifiers_of(receiver) {
+            notifier.handle_probe(now, outcome);
+        }
+    }
+
+    /// Starts what brings [`Delivery::list`] up to date. `is_new_list` also asks for pending alerts.
+    pub fn refresh(&mut self, view: &View<'_>, is_new_list: bool) -> Vec<Output> {
+        self.roles.start_reading(view.now());
+        if is_new_list {
+            self.links.refresh(view, &self.roles);
+        }
+        let mut outputs = Vec::new();
+        self.start_exchanges(view, &mut outputs);
+        outputs
+    }
+
+    pub fn is_refreshing(&self) -> bool {
+        self.links.is_busy()
+    }
+
+    pub fn list(&self, view: &View<'_>, rules: &Rules, is_local: bool) -> AlertList {
+        listing::list(self, view, rules, is_local)
+    }
+
+    /// Returns the state of the receivers to which this node sends.
+    pub fn receivers(&self, now: Instant) -> BTreeMap<String, ReceiverStatus> {
+        let notifiers = self
+            .notifiers
+            .iter()
+            .filter(|(name, _)| self.roles.position(name).is_some());
+        let mut statuses = BTreeMap::<String, ReceiverStatus>::new();
+        for (name, notifier) in notifiers {
+            let status = statuses.entry(receiver_of(name).into()).or_default();
+            status.add(notifier.status(now));
+        }
+        statuses
+    }
+
+    /// Describes the alerts that have no room in the log.
+    pub fn exceeded_limits(&self, view: &View<'_>) -> Vec<String> {
+        let own = self.opener.refused().describe();
+        let peers = self.links.incomplete().filter_map(|id| view.node(id));
+        let peers = peers.map(|node| format!("some alerts from {}", node.record.name));
+        let all = own.chain(peers.filter(|_| self.roles.stores_alert_log()));
+        all.map(|alerts| format!("{alerts} are not sent, because the memory for alerts is full"))
+            .collect()
+    }
+
+    fn notifiers_of(&mut self, receiver: &str) -> impl Iterator<Item = &mut Notifier> {
+        let all = self.notifiers.iter_mut();
+        all.filter_map(move |(name, notifier)| (receiver_of(name) == receiver).then_some(notifier))
+    }
+
+    fn receive(&mut self, view: &View<'_>, peer: NodeId, message: &SyncLog) -> bool {
+        let is_complete = self
+            .links
+            .receive(view, &self.roles, &mut self.log, peer, message);
+        if is_complete {
+            self.leases.release(
+                view.now(),
+                peer,
+                message.run,
+                &message.attempts,
+                &mut self.log,
+            );
+        }
+        is_complete
+    }
+
+    fn start_exchanges(&mut self, view: &View<'_>, outputs: &mut Vec<Output>) {
+        let own = Own {
+            log: &self.log,
+            roles: &self.roles,
+            attempts: self.leases.in_progress(),
+            table: view.snapshot.table,
+        };
+        self.links.step(view, own, outputs);
+    }
+
+    fn finish_settled(&mut self, view: &View<'_>, alerts: &BTreeSet<String>) {
+        for id in retention::settled(view, alerts.iter(), &self.log) {
+            self.log.finish(view.now(), id);
+        }
+    }
+
+    /// Does what depends on time, on the table or on the settings, and not on a change of the log.
+    fn review(&mut self, view: &View<'_>, rules: &Rules, outputs: &mut Vec<Output>) {
+        let now = view.now();
+        self.roles.expire(now);
+        self.links.expire(view, &self.roles);
+        self.links.offer_unfetched(view, &self.roles);
+        self.roles
+            .follow_links(|node| self.links.unreachable_for(view, node).is_some());
+        self.links.follow_reinstalled(view, &self.roles, &self.log);
+        self.opener.review(view, &mut self.log, outputs);
+        // Equal halves would refute each other, so the one with the receivers counts as the majority.
+        if view.minority_since.is_some()
+            && view.snapshot.is_half()
+            && self
+                .notifiers
+                .values()
+                .any(|notifier| notifier.is_receiver_down(view))
+        {
+            self.opener.drop_unreachable_peers(view, &mut self.log);
+        }
+        // A node that has not heard of a revocation yet may have sent more.
+        self.discard_floods(view.revoked, outputs);
+        self.close_unobserved(view, rules, outputs);
+        if retention::enforce_limits(view, &mut self.log, outputs) {
+            self.opener.note_change();
+        }
+
+        if self.roles.keeps_episodes() {
+            self.kept_at = now;
+        }
+        let (time, serial) = self.expired;
+        if now - time >= EXPIRY_INTERVAL || self.log.serial() - serial >= EXPIRY_CHANGES {
+            self.expired = (now, self.log.serial());
+            self.log.expire(now, &|id| view.node(id).is_some());
+            self.drop_handed_over(view);
+        }
+    }
+
+    fn discard_floods(&mut self, revoked: &BTreeSet<NodeId>, outputs: &mut Vec<Output>) {
+        if let Some((alert, count)) = self.log.discard_floods(revoked) {
+            let reason = format!("its node was revoked; {count} such alerts end without a message");
+            outputs.push(Output::Note(alert, Note::Closed(reason)));
+        }
+    }
+
+    fn close_unobserved(&mut self, view: &View<'_>, rules: &Rules, outputs: &mut Vec<Output>) {
+        let from_table = rules
+            .iter()
+            .filter(|active| active.rule().scope() == Scope::Members);
+        let table_alerts = from_table.flat_map(|active| active.tracker().observed_alerts());
+        let table_alerts = table_alerts.chain(self.opener.unreachable());
+        let alerts = rules.iter().flat_map(ActiveRule::alerts);
+        let firing = alerts.filter(|alert| alert.state.is_firing());
+        let evidence = Evidence {
+            stores_alert_log: self.roles.stores_alert_log(),
+            own_firing: &firing.map(|alert| alert.id.as_str()).collect(),
+            view,
+            log: &self.log,
+            rules,
+            links: &self.links,
+            table_alerts: &table_alerts.map(|alert| alert.id.as_str()).collect(),
+        };
+        for (id, end) in self
+            .closer
+            .judge(&evidence, self.roles.keeps_episodes(), outputs)
+        {
+            let is_own = id.origin == view.me();
+            if is_own {
+                self.opener.note_change();
+            }
+            self.log.update_episode(view.now(), &id, |episode| {
+                // Each node's own evaluation records the end of what follows from the table.
+                if episode.kind != Kind::Member && (is_own || self.roles.stores_alert_log()) {
+                    let reason = end
+                        .reason
+                        .as_ref()
+                        .map_or("a later evaluation does not have it", EndReason::text);
+                    outputs.push(Output::Note(
+                        Arc::clone(&episode.alert),
+                        Note::Closed(reason.into()),
+                    ));
+                }
+                episode.end = Some(end);
+            });
+        }
+    }
+
+    /// Removes the records that this node needed for a role that it no longer has.
+    fn drop_handed_over(&mut self, view: &View<'_>) {
+        let now = view.now();
+        let own = Own {
+            log: &self.log,
+            roles: &self.roles,
+            attempts: self.leases.in_progress(),
+            table: view.snapshot.table,
+        };
+        let is_due = now - self.started >= roles::HANDOVER && self.log.has_foreign_records();
+        if !is_due || !self.links.has_handed_over(view.me(), own) {
+            return;
+        }
+
+        let recent = self.roles.sends_to(view.me());
+        self.log.retain_receivers(|name| {
+            let has_no_sender =
+                self.notifiers.contains_key(name) && self.roles.senders(name).is_empty();
+            recent.contains(name) || has_no_sender
+        });
+        if now - self.kept_at >= roles::HANDOVER {
+            self.log.remove_foreign_episodes();
+        }
+    }
+}

@@ -1,0 +1,412 @@
+//! Ends the episodes whose origins cannot.
+//!
+//! That takes another node's reading, or a statement: that a node was removed, renamed or
+//! reinstalled, or that a rule was removed. Not knowing a node closes nothing for a week.
+
+use super::orphans::Orphans;
+use super::posted::POSTED_LIFETIME;
+use crate::log::episode::{End, EndReason, Episode, Kind, UNREACHABLE};
+use crate::log::{Log, RETENTION};
+use crate::protocol::output::Output;
+use crate::replication::sync::Links;
+use crate::view::View;
+use peermon_alert_rules::cluster::snapshot::{FULL_TABLE_WAIT, is_live};
+use peermon_alert_rules::definition::compiled::{CompiledRule, Scope};
+use peermon_alert_rules::query::episode_id::EpisodeId;
+use peermon_alert_rules::scheduling::active::ActiveRule;
+use peermon_alert_rules::scheduling::rules::Rules;
+use peermon_alert_rules::tracking::describe::Cause;
+use peermon_model::{Instant, MemberState, NodeEntry, NodeId, Timestamp};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Time for a node that has lost its state to collect its own metrics, and to evaluate them.
+const FIRST_READING: Duration = Duration::from_secs(30);
+/// Time for this node's table to agree with those of the others.
+const TABLE_LAG: Duration = Duration::from_secs(3);
+/// Time for a new rule to reach this node.
+const SETTINGS_LAG: Duration = Duration::from_secs(45);
+/// How long a minority waits before it closes an alert that counts members.
+const MINORITY_WAIT: Duration = Duration::from_mins(15);
+
+#[derive(Debug, Default)]
+pub(crate) struct Closer {
+    unobserved: BTreeMap<EpisodeId, Absence>,
+    /// The names of the alerts whose rules this node has seen being removed.
+    removed_rules: BTreeSet<String>,
+    pub(crate) orphans: Orphans,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Absence {
+    /// Since when the origin has had no reading.
+    since: Instant,
+
+    /// Since when the table has lacked the origin or the subject.
+    unlisted_since: Option<Instant>,
+}
+
+/// What a node can judge an episode by.
+pub(crate) struct Evidence<'a, 'v> {
+    pub(crate) view: &'a View<'v>,
+    pub(crate) log: &'a Log,
+    pub(crate) rules: &'a Rules,
+    pub(crate) links: &'a Links,
+    /// The IDs of the pending and firing alerts that follow from this node's table.
+    pub(crate) table_alerts: &'a BTreeSet<&'a str>,
+    /// Whether this node is a sender or keeper.
+    pub(crate) stores_alert_log: bool,
+    /// The IDs of the alerts that fire on this node, whose rules will end them.
+    pub(crate) own_firing: &'a BTreeSet<&'a str>,
+}
+
+/// When an episode ended, and why unless it recovered.
+type Verdict = (Timestamp, Option<Cause>);
+
+impl Closer {
+    /// Notes which names of alerts have just lost their last rule.
+    pub(crate) fn handle_removed_rules(&mut self, names: BTreeSet<String>) {
+        self.removed_rules = names;
+    }
+
+    /// Returns the ends of the episodes that can be closed now. Those of other nodes are judged only
+    /// if this node follows them.
+    pub(crate) fn judge(
+        &mut self,
+        evidence: &Evidence<'_, '_>,
+        follows_others: bool,
+        outputs: &mut Vec<Output>,
+    ) -> Vec<(EpisodeId, End)> {
+        let view = evidence.view;
+        let now = view.now();
+        let previous = std::mem::take(&mut self.unobserved);
+        let mut ends = Vec::new();
+        let mut orphans = Vec::new();
+        for episode in evidence.log.episodes().filter(|episode| episode.is_open()) {
+            if evidence.is_observed(episode) || !(follows_others || episode.id.origin == view.me())
+            {
+                continue;
+            }
+            let old = previous.get(&episode.id);
+            let absence = Absence {
+                since: old.map_or(now, |old| old.since),
+                unlisted_since: (!view.is_listed(episode))
+                    .then(|| old.and_then(|old| old.unlisted_since).unwrap_or(now)),
+            };
+            self.unobserved.insert(episode.id, absence);
+
+            if let Some((time, cause)) = self.verdict(evidence, episode, absence) {
+                let reason = cause.map(EndReason::Known);
+                let unmuted = view
+                    .muting(episode)
+                    .is_none()
+                    .then(|| time.since(episode.fired));
+                let end = end_of(view, episode, reason, unmuted);
+                ends.push((
+                    episode.id,
+                    End {
+                        time: time.max(episode.fired),
+                        stated: None,
+                        ..end
+                    },
+                ));
+            } else if evidence.is_orphan(episode) {
+                orphans.extend(evidence.rule_of(episode).map(|rule| (episode, rule)));
+            }
+        }
+        self.orphans.follow(
+            &evidence.rules.round(&view.snapshot, view.uptime),
+            &orphans,
+            outputs,
+        );
+        ends
+    }
+
+    fn verdict(
+        &self,
+        evidence: &Evidence<'_, '_>,
+        episode: &Episode,
+        absence: Absence,
+    ) -> Option<Verdict> {
+        let view = evidence.view;
+        let now = view.now();
+        let is_rule_removed = !evidence.has_rule(episode)
+            && (self.removed_rules.contains(&episode.alert.name)
+                || now - absence.since >= SETTINGS_LAG);
+        // A query decides the alerts of a revoked node that another one may continue.
+        let can_continue = matches!(episode.kind, Kind::Target | Kind::Cluster)
+            && evidence.rule_of(episode).is_some();
+        if view.revoked.contains(&episode.id.origin) && !can_continue {
+            return Some((view.snapshot.wall, Some(Cause::NodeRevoked)));
+        } else if is_rule_removed {
+            return Some((view.snapshot.wall, Some(Cause::RuleRemoved)));
+        } else if absence
+            .unlisted_since
+            .is_some_and(|since| now - since >= RETENTION)
+        {
+            return Some((view.snapshot.wall, Some(Cause::NodeUnlisted)));
+        }
+
+        match episode.kind {
+            Kind::Own => {
+                let cause = evidence.judge_own(episode, absence);
+                // Several nodes can each poll a target that never moves.
+                let is_about_origin = episode
+                    .member
+                    .is_some_and(|sighting| sighting.node == episode.id.origin);
+                let recovery = evidence
+                    .recovery(episode)
+                    .filter(|_| episode.id.origin == view.me() || !is_about_origin);
+                recovery.or(cause.map(|cause| (view.snapshot.wall, Some(cause))))
+            }
+            Kind::Posted => evidence.recovery(episode).or_else(|| {
+                let has_expired = now - absence.since >= POSTED_LIFETIME;
+                has_expired.then_some((view.snapshot.wall, Some(Cause::MissingData)))
+            }),
+            Kind::Member => evidence.judge_member(episode, absence),
+            Kind::Target | Kind::Cluster if evidence.rule_of(episode).is_none() => {
+                (now - absence.since >= SETTINGS_LAG)
+                    .then_some((view.snapshot.wall, Some(Cause::RuleChanged)))
+            }
+            Kind::Target | Kind::Cluster => evidence
+                .recovery(episode)
+                .or_else(|| evidence.announced_end(episode))
+                .or_else(|| {
+                    self.orphans
+                        .end(&episode.id)
+                        .filter(|_| evidence.is_orphan(episode))
+                }),
+        }
+    }
+}
+
+impl Evidence<'_, '_> {
+    fn is_observed(&self, episode: &Episode) -> bool {
+        let origin = episode.id.origin;
+        let is_reachable =
+            episode.kind == Kind::Own || self.links.unreachable_for(self.view, origin).is_none();
+        episode.is_observed && self.view.is_up(origin) && is_reachable
+    }
+
+    fn is_observed_elsewhere(&self, episode: &Episode) -> bool {
+        self.others(episode)
+            .any(|other| other.is_open() && self.is_observed(other))
+    }
+
+    /// Returns whether it is for this node to decide an unobserved episode by a query.
+    fn is_orphan(&self, episode: &Episode) -> bool {
+        matches!(episode.kind, Kind::Target | Kind::Cluster)
+            && self.stores_alert_log
+            && self.view.uptime >= FULL_TABLE_WAIT
+            && !self.is_observed_elsewhere(episode)
+            && !self.own_firing.contains(episode.alert.id.as_str())
+    }
+
+    fn rule_of(&self, episode: &Episode) -> Option<&Arc<CompiledRule>> {
+        let mut rules = self.rules.iter().map(ActiveRule::rule);
+        rules.find(|rule| {
+            rule.name() == episode.rule && rule.scope() != Scope::Members && !rule.is_recording()
+        })
+    }
+
+    /// Returns the other episodes of the same alert.
+    fn others(&self, episode: &Episode) -> impl Iterator<Item = &Episode> {
+        let all = self
+            .log
+            .episodes_of(&episode.alert.id)
+            .map(|held| &held.value);
+        all.filter(|other| other.id != episode.id)
+    }
+
+    /// Returns whether a rule can still raise the alert, even one that this node cannot compile.
+    fn has_rule(&self, episode: &Episode) -> bool {
+        let name = &episode.alert.name;
+        name == UNREACHABLE
+            || episode.kind == Kind::Posted
+            || self.rules.named(name).next().is_some()
+            || self.view.policy.alert_names().any(|n| n == name)
+    }
+
+    fn judge_own(&self, episode: &Episode, absence: Absence) -> Option<Cause> {
+        let view = self.view;
+        let origin = episode.id.origin;
+        let alert = &episode.alert;
+        let is_about_origin = episode
+            .member
+            .is_some_and(|sighting| sighting.node == origin);
+        if origin == view.me() {
+            // The rule has lost its alert, as it does with the state file.
+            let is_renamed = is_about_origin && alert.node != view.snapshot.name;
+            let has_waited = self.has_had_time(episode, Some(origin), view.now() - absence.since);
+            return is_renamed
+                .then_some(Cause::NodeRenamed)
+                .or(has_waited.then_some(Cause::MissingData));
+        } else if view.is_up(origin) {
+            return None;
+        }
+
+        match self.departure(episode, origin) {
+            Some(Cause::NodeRenamed) if !is_about_origin => {}
+            Some(cause) => return Some(cause),
+            None => {}
+        }
+        // A new installation must have had the time to raise the alert again.
+        let elapsed = view.now() - absence.since;
+        let successor = view
+            .member_named(&alert.node)
+            .filter(|node| is_about_origin && is_live(node));
+        let is_replaced = match successor {
+            Some(node) => {
+                self.links.is_current(view, node)
+                    && self.has_had_time(
+                        episode,
+                        Some(node.record.id),
+                        elapsed.min(self.rules.time_live(view.now(), node)),
+                    )
+            }
+            None => {
+                !is_about_origin
+                    && view.policy.replaced.contains(&origin)
+                    && self.has_had_time(episode, None, elapsed)
+            }
+        };
+        is_replaced.then_some(Cause::NodeReinstalled)
+    }
+
+    fn judge_member(&self, episode: &Episode, absence: Absence) -> Option<Verdict> {
+        let view = self.view;
+        let now = view.snapshot.wall;
+        if let Some(cause) = episode
+            .member
+            .and_then(|sighting| self.departure(episode, sighting.node))
+        {
+            return Some((now, Some(cause)));
+        }
+
+        let mut rules = self
+            .rules
+            .named(&episode.alert.name)
+            .filter(|r| r.rule().scope() == Scope::Members);
+        let has_reading = view.now() - absence.since >= TABLE_LAG
+            && self.has_rule(episode)
+            && rules.all(|rule| rule.has_run() && rule.error().is_none());
+        if !has_reading || self.table_alerts.contains(episode.alert.id.as_str()) {
+            return None;
+        }
+        let Some(sighting) = episode.member else {
+            return self.sees_cluster().then_some((now, None));
+        };
+
+        // A node that has missed a member's stop lists it as down, which is no news.
+        let node = view.member_named(&episode.alert.node)?;
+        let incarnation = node.record.incarnation.0;
+        let is_news = match node.state {
+            MemberState::Alive => node.in_state >= TABLE_LAG,
+            MemberState::Left => incarnation >= sighting.incarnation,
+            MemberState::Suspect => false,
+            MemberState::Down | MemberState::Stale | MemberState::Off => {
+                sighting.incarnation != 0 && incarnation > sighting.incarnation
+            }
+        };
+        is_news.then(|| (now - node.in_state.min(view.uptime), None))
+    }
+
+    /// Returns the end that another node has read, unless some node still has the alert.
+    fn recovery(&self, episode: &Episode) -> Option<Verdict> {
+        if self.is_observed_elsewhere(episode) {
+            return None;
+        }
+        let same = self
+            .others(episode)
+            .filter(|other| episode.is_ended_by(other));
+        let ends = same.filter_map(|other| other.end.as_ref());
+        ends.filter(|end| end.time > episode.fired)
+            .find_map(|end| match end.reason {
+                None => Some((end.time, None)),
+                Some(EndReason::Known(cause @ (Cause::MissingData | Cause::MissingNode))) => {
+                    Some((end.time, Some(cause)))
+                }
+                Some(_) => None,
+            })
+    }
+
+    /// Returns the end that a receiver has been told of, from an episode that has since left the log.
+    fn announced_end(&self, episode: &Episode) -> Option<Verdict> {
+        let receivers = self.view.router.destinations().keys();
+        let entries = receivers.filter_map(|receiver| self.log.entry(receiver, &episode.alert.id));
+        let resolved = entries
+            .map(|held| &held.value)
+            .filter(|entry| entry.firing.is_none());
+        let end = resolved
+            .filter_map(|entry| entry.end_after(episode.fired))
+            .min()?;
+        self.is_orphan(episode).then_some((end, None))
+    }
+
+    /// Like [`View::departure`], except for a name that this node may have from an older record.
+    fn departure(&self, episode: &Episode, member: NodeId) -> Option<Cause> {
+        let seen = episode.member.filter(|sighting| sighting.node == member);
+        let is_newer = |node: &NodeEntry| {
+            seen.is_some_and(|seen| node.record.incarnation.0 > seen.incarnation)
+        };
+        let cause = self.view.departure(member, &episode.alert.node)?;
+        (cause != Cause::NodeRenamed || self.view.node(member).is_some_and(is_newer))
+            .then_some(cause)
+    }
+
+    /// Returns whether this node's view can stand for the whole cluster's.
+    fn sees_cluster(&self) -> bool {
+        let view = self.view;
+        let is_minority = view
+            .minority_since
+            .is_some_and(|since| view.now() - since < MINORITY_WAIT);
+        !is_minority && !view.snapshot.table.nodes.iter().any(|node| node.awaited)
+    }
+
+    fn may_be_pending(&self, node: NodeId, id: &str) -> bool {
+        if node == self.view.me() {
+            return self
+                .rules
+                .iter()
+                .flat_map(ActiveRule::alerts)
+                .any(|alert| alert.id == id);
+        }
+        self.links
+            .pending_of(node)
+            .is_none_or(|alerts| alerts.iter().any(|alert| alert.id == id))
+    }
+
+    /// Returns whether a `node` that started without its state `elapsed` ago would have raised the alert.
+    fn has_had_time(&self, episode: &Episode, node: Option<NodeId>, elapsed: Duration) -> bool {
+        let may_be_pending = node.is_none_or(|node| self.may_be_pending(node, &episode.alert.id));
+        let rules = self.rules.named(&episode.alert.name).map(ActiveRule::rule);
+        let delay = rules
+            .map(|rule| {
+                rule.window()
+                    .saturating_add(rule.rule().for_duration.get() * u32::from(may_be_pending))
+            })
+            .max();
+        elapsed.saturating_sub(FIRST_READING) > delay.unwrap_or_default()
+    }
+}
+
+/// Returns an end at the present time. The episode is owed to the receivers for whose group wait it
+/// was `unmuted`, as Alertmanager sends no alert that ends within that wait.
+pub(crate) fn end_of(
+    view: &View<'_>,
+    episode: &Episode,
+    reason: Option<EndReason>,
+    unmuted: Option<Duration>,
+) -> End {
+    let receivers = view.router.destinations().iter().filter(|(_, to)| {
+        let route = view.route(to, &episode.alert);
+        route.is_some_and(|route| unmuted >= Some(route.group_wait))
+    });
+    End {
+        time: view.snapshot.wall.max(episode.alert.since),
+        stated: None,
+        reason,
+        owed: receivers.map(|(name, _)| name.clone()).collect(),
+    }
+}

@@ -1,0 +1,16 @@
+//! Opens and ends episodes.
+//!
+//! It takes the alerts of this node's rules, and writes their episodes to the log.
+//!
+//! | Module | Decides |
+//! | --- | --- |
+//! | `opening` | When this node's episodes begin and end |
+//! | `posted` | Which alerts of other programs fire |
+//! | `closing`, `orphans` | When an episode ends whose origin cannot say so |
+//! | `retention` | When an episode leaves the log |
+
+pub(crate) mod closing;
+pub(crate) mod opening;
+mod orphans;
+pub mod posted;
+pub(crate) mod retention;

@@ -1,0 +1,640 @@
+//! Keeps this node's episodes in step with the alerts of its rules. Only a reading opens one.
+//!
+//! A node in a minority cannot tell a fault of others from its own isolation. An episode that this
+//! could explain therefore names some lost members, its *witnesses*, whose return can refute it.
+//!
+//! # Invariants
+//!
+//! - Losing sight of an alert's data is no recovery. If another node can observe the alert, its
+//!   episode stays open.
+//! - All nodes see the same table, so only senders and keepers open the episodes that follow from
+//!   it.
+
+use super::closing::end_of;
+use super::posted::Posted;
+use crate::log::Log;
+use crate::log::episode::{EndReason, Episode, Kind, Sighting, UNREACHABLE};
+use crate::protocol::output::{Note, Output};
+use crate::replication::sync::Links;
+use crate::view::View;
+use peermon_alert_rules::cluster::clock::{TOLERANCE, distance};
+use peermon_alert_rules::cluster::snapshot::SAME_CAUSE;
+use peermon_alert_rules::definition::compiled::{CompiledRule, Scope};
+use peermon_alert_rules::query::episode_id::EpisodeId;
+use peermon_alert_rules::scheduling::active::MissedEpisode;
+use peermon_alert_rules::scheduling::rules::Rules;
+use peermon_alert_rules::support::fairness::Excess;
+use peermon_alert_rules::support::hash::stable_hash;
+use peermon_alert_rules::tracking::describe::{CLOSED_BECAUSE, Cause, HELD_BECAUSE, Transition};
+use peermon_alert_rules::tracking::tracker::Firing;
+use peermon_api::{Alert, AlertSeverity, AlertState};
+use peermon_model::{Instant, NodeId, Timestamp};
+use peermon_promql::Missing;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Time for this node's table and readings to follow the end of a partition.
+const SETTLE: Duration = Duration::from_secs(20);
+/// The same for a target, which must be polled again. That takes a minute with Prometheus's default interval.
+const TARGET_SETTLE: Duration = Duration::from_secs(70);
+
+/// The longest time until the senders get the new value of a firing alert, as in Prometheus.
+const RESEND_DELAY: Duration = Duration::from_mins(1);
+
+#[derive(Debug, Default)]
+pub(crate) struct Opener {
+    /// By the ID of the alert.
+    open: BTreeMap<String, Open>,
+    /// The alerts whose episodes another node has ended, and when.
+    ended_elsewhere: BTreeMap<String, Instant>,
+    /// The alerts about the nodes that cannot be asked for theirs.
+    unreachable: BTreeMap<NodeId, Arc<Alert>>,
+    /// The alerts that had no room at the last step.
+    refused: Excess,
+    /// Counts the changes that other nodes must fetch.
+    changes: u32,
+    pass: u64,
+    /// When new values were last written. All go together, because each time changes the node's record.
+    resent: Instant,
+}
+
+/// What this node remembers about one of its open episodes.
+#[derive(Debug)]
+struct Open {
+    id: EpisodeId,
+    /// The rule's alert from which the episode was last written.
+    source: Option<Arc<Alert>>,
+    /// Whether that was in a minority, so that its value may lack data and is replaced at the first chance.
+    is_from_minority: bool,
+    opened: Instant,
+    muting: Option<String>,
+    /// Since when it has not been muted, and the longest earlier time for which it was not.
+    unmuted_since: Option<Instant>,
+    unmuted_before: Duration,
+    /// Since when its witnesses have been out of date.
+    doubted_since: Option<Instant>,
+    /// The last pass in which its alert fired.
+    pass: u64,
+}
+
+/// A firing alert, and what its rule says about who can observe it.
+struct Candidate<'a> {
+    firing: Firing<'a>,
+    rule: Option<&'a CompiledRule>,
+    is_posted: bool,
+}
+
+impl Opener {
+    /// Returns a number that changes with this node's episodes.
+    pub(crate) fn changes(&self) -> u32 {
+        self.changes
+    }
+
+    pub(crate) fn note_change(&mut self) {
+        self.changes = self.changes.wrapping_add(1);
+    }
+
+    pub(crate) fn refused(&self) -> &Excess {
+        &self.refused
+    }
+
+    pub(crate) fn unreachable(&self) -> impl Iterator<Item = &Arc<Alert>> {
+        self.unreachable.values()
+    }
+
+    /// Ends the episodes of alerts that a rule has resolved or closed. Returns the alerts whose episodes
+    /// stay open, because this node has only lost sight of them.
+    pub(crate) fn end(
+        &mut self,
+        view: &View<'_>,
+        changes: impl Iterator<Item = Transition>,
+        stated_ends: &BTreeMap<String, Timestamp>,
+        log: &mut Log,
+    ) -> BTreeSet<String> {
+        let mut released = BTreeSet::new();
+        for Transition { alert, cause } in changes {
+            let Some(open) = self
+                .open
+                .remove(&alert.id)
+                .or_else(|| self.adopt(view, &alert, log))
+            else {
+                continue;
+            };
+            // A posted alert can bring a reason of its own.
+            let reason = cause.map(EndReason::Known).or_else(|| {
+                alert
+                    .annotations
+                    .get(CLOSED_BECAUSE)
+                    .cloned()
+                    .map(EndReason::from)
+            });
+            let is_statement = cause.is_some_and(|cause| cause != Cause::MissingData);
+            tracing::debug!(episode = ?open.id, labels = ?alert.labels, ?cause, "the alert of an episode has ended");
+            let unmuted = open.unmuted(view.now());
+            self.update(view, log, open.id, |episode| {
+                if !is_statement && has_lost_sight(view, episode) {
+                    episode.is_observed = false;
+                    released.insert(alert.id.clone());
+                } else if episode.is_open() {
+                    let last = Arc::make_mut(&mut episode.alert);
+                    last.annotations.remove(HELD_BECAUSE);
+                    if reason.is_none() && episode.kind != Kind::Posted {
+                        last.annotations.clone_from(&alert.annotations);
+                        last.message.clone_from(&alert.message);
+                    }
+                    let mut end = end_of(view, episode, reason, unmuted);
+                    end.stated = stated_ends.get(&alert.id).copied();
+                    episode.end = Some(end);
+                }
+            });
+        }
+        released
+    }
+
+    /// Adds an episode that has already ended.
+    pub(crate) fn add_missed(&mut self, view: &View<'_>, missed: &MissedEpisode, log: &mut Log) {
+        let firing = Firing {
+            alert: &missed.alert,
+            member: None,
+            active_for: Some(view.snapshot.wall.since(missed.alert.since)),
+            is_observed: true,
+            can_move: true,
+        };
+        let candidate = Candidate {
+            firing,
+            rule: Some(&missed.rule),
+            is_posted: false,
+        };
+        let Some(open) = self.begin(view, &candidate, true, log) else {
+            return;
+        };
+        let unmuted = open.unmuted_since.map(|_| missed.ended.since(missed.fired));
+        self.update(view, log, open.id, |episode| {
+            episode.fired = missed.fired;
+            let mut end = end_of(view, episode, None, unmuted);
+            end.time = missed.ended;
+            episode.end = Some(end);
+        });
+    }
+
+    /// Raises and resolves [`UNREACHABLE`]. Returns the alerts that have changed.
+    pub(crate) fn follow_links(&mut self, view: &View<'_>, links: &Links) -> Vec<Arc<Alert>> {
+        let mut previous = std::mem::take(&mut self.unreachable);
+        let mut changes = Vec::new();
+        for (node, duration) in links.unreachable(view) {
+            let alert = previous.remove(&node.record.id).unwrap_or_else(|| {
+                let alert = Arc::new(unreachable_alert(view, node.record.name.as_str(), duration));
+                changes.push(Arc::clone(&alert));
+                alert
+            });
+            self.unreachable.insert(node.record.id, alert);
+        }
+        for mut alert in previous.into_values() {
+            Arc::make_mut(&mut alert).state = AlertState::Resolved;
+            changes.push(alert);
+        }
+        changes
+    }
+
+    /// Opens and updates the episodes of the alerts that fire. All nodes see the same table, so only
+    /// senders and keepers open those that follow from it.
+    pub(crate) fn follow_rules(
+        &mut self,
+        view: &View<'_>,
+        rules: &Rules,
+        posted: &Posted,
+        stores_alert_log: bool,
+        log: &mut Log,
+    ) {
+        self.pass += 1;
+        let reminders = view
+            .router
+            .routes()
+            .iter()
+            .map(|route| route.repeat_interval / 2);
+        if view.now() - self.resent >= reminders.fold(RESEND_DELAY, Duration::min) {
+            self.resent = view.now();
+        }
+        self.refused = Excess::default();
+        for active in rules.iter() {
+            let rule = active.rule();
+            for firing in active.tracker().firing(view.snapshot.wall) {
+                let may_open = stores_alert_log || rule.scope() != Scope::Members;
+                self.follow(
+                    view,
+                    &Candidate {
+                        firing,
+                        rule: Some(rule),
+                        is_posted: false,
+                    },
+                    may_open,
+                    log,
+                );
+            }
+        }
+        for (node, alert) in self.unreachable.clone() {
+            let firing = Firing {
+                alert: &alert,
+                member: Some(node),
+                active_for: Some(view.snapshot.wall.since(alert.since)),
+                is_observed: true,
+                can_move: false,
+            };
+            let candidate = Candidate {
+                firing,
+                rule: None,
+                is_posted: false,
+            };
+            self.follow(view, &candidate, stores_alert_log, log);
+        }
+        for alert in posted.firing() {
+            let firing = Firing {
+                alert,
+                member: None,
+                active_for: Some(view.snapshot.wall.since(alert.since)),
+                is_observed: true,
+                can_move: false,
+            };
+            let candidate = Candidate {
+                firing,
+                rule: None,
+                is_posted: true,
+            };
+            self.follow(view, &candidate, true, log);
+        }
+    }
+
+    /// Does what can wait for a second: follows silences, and gives up the episodes that no rule has.
+    pub(crate) fn review(&mut self, view: &View<'_>, log: &mut Log, outputs: &mut Vec<Output>) {
+        let now = view.now();
+        self.ended_elsewhere
+            .retain(|_, time| now - *time < 2 * SETTLE);
+        self.open.retain(|_, open| open.pass == self.pass);
+        for open in self.open.values_mut() {
+            if let Some(episode) = log.episode(&open.id) {
+                open.follow_muting(view, episode, outputs);
+            }
+        }
+
+        let abandoned = log.episodes_from(view.me()).filter(|episode| {
+            let followed = self.open.get(&episode.alert.id);
+            episode.is_open()
+                && episode.is_observed
+                && followed.is_none_or(|open| open.id != episode.id)
+        });
+        for id in Vec::from_iter(abandoned.map(|episode| episode.id)) {
+            tracing::debug!(episode = ?id, "no rule of this node has an open episode, which becomes an orphan");
+            self.update(view, log, id, |episode| {
+                episode.is_observed = false;
+                if episode.kind == Kind::Target {
+                    outputs.push(Output::Note(Arc::clone(&episode.alert), Note::Unobserved));
+                }
+            });
+        }
+    }
+
+    /// Lets the open episodes about members stand, whoever returns.
+    pub(crate) fn drop_unreachable_peers(&mut self, view: &View<'_>, log: &mut Log) {
+        let open = log
+            .episodes_from(view.me())
+            .filter(|episode| episode.is_open() && episode.kind == Kind::Member);
+        for id in Vec::from_iter(open.map(|episode| episode.id)) {
+            self.update(view, log, id, |episode| episode.unreachable_peers.clear());
+        }
+    }
+
+    /// Ends all episodes of a node that has been revoked.
+    pub(crate) fn close_all(&mut self, view: &View<'_>, log: &mut Log) {
+        self.open.clear();
+        let open = log
+            .episodes_from(view.me())
+            .filter(|episode| episode.is_open());
+        for id in Vec::from_iter(open.map(|episode| episode.id)) {
+            self.update(view, log, id, |episode| {
+                let reason = Some(EndReason::Known(Cause::NodeRevoked));
+                episode.end = Some(end_of(view, episode, reason, None));
+            });
+        }
+    }
+
+    fn follow(
+        &mut self,
+        view: &View<'_>,
+        candidate: &Candidate<'_>,
+        may_open: bool,
+        log: &mut Log,
+    ) {
+        let alert = candidate.firing.alert;
+        if !self.open.contains_key(&alert.id) {
+            let Some(open) = self
+                .adopt(view, alert, log)
+                .or_else(|| self.begin(view, candidate, may_open, log))
+            else {
+                return;
+            };
+            self.open.insert(alert.id.clone(), open);
+        }
+
+        let open = self.open.get_mut(&alert.id).expect("it was just found");
+        open.pass = self.pass;
+        let Some(episode) = log.episode(&open.id).filter(|episode| episode.is_open()) else {
+            // That node may know better, and this node's readings may be about to agree.
+            self.open.remove(&alert.id);
+            self.ended_elsewhere.insert(alert.id.clone(), view.now());
+            return;
+        };
+        if let Some(revised) = open.revise(view, candidate, episode, self.resent == view.now()) {
+            self.update(view, log, revised.id, |episode| *episode = revised);
+        }
+    }
+
+    /// Continues an episode from before a restart, or from before its target moved away and back.
+    fn adopt(&self, view: &View<'_>, alert: &Alert, log: &Log) -> Option<Open> {
+        let mut episodes = log.episodes_of(&alert.id).map(|held| &held.value);
+        let episode =
+            episodes.find(|episode| episode.id.origin == view.me() && episode.is_open())?;
+        let mut open = Open::new(view, episode);
+        open.muting = view.muting(episode);
+        if open.muting.is_none() {
+            open.unmuted_before = Duration::MAX;
+        }
+        Some(open)
+    }
+
+    fn begin(
+        &mut self,
+        view: &View<'_>,
+        candidate: &Candidate<'_>,
+        may_open: bool,
+        log: &mut Log,
+    ) -> Option<Open> {
+        let Firing {
+            alert,
+            member,
+            active_for,
+            ..
+        } = candidate.firing;
+        let since_end = self
+            .ended_elsewhere
+            .get(&alert.id)
+            .map(|time| view.now() - *time);
+        let active_for =
+            active_for.filter(|_| may_open && since_end.is_none_or(|time| time >= SETTLE))?;
+        let active_for = active_for.min(since_end.unwrap_or(active_for));
+        let start = view.snapshot.wall - active_for;
+        let mut alert = candidate.outgoing(view);
+        if distance(start, alert.since) >= TOLERANCE {
+            Arc::make_mut(&mut alert).since = start;
+        }
+
+        let mut episode = Episode {
+            id: log.next_id(),
+            version: 1,
+            alert,
+            rule: String::new(),
+            kind: Kind::Own,
+            member: None,
+
+            fired: view.snapshot.wall,
+            is_observed: true,
+            unreachable_peers: Vec::new(),
+            end: None,
+            settled: [].into(),
+            via: Vec::new(),
+        };
+        candidate.describe(view, &mut episode);
+        if candidate.could_fire_from_partition(view, &episode) {
+            episode.unreachable_peers = view.unreachable_peers(member);
+        }
+        tracing::debug!(episode = ?episode.id, labels = ?episode.alert.labels, kind = ?episode.kind, unreachable_peers = episode.unreachable_peers.len(), "opening an episode");
+        let mut open = Open::new(view, &episode);
+        open.source = Some(Arc::clone(candidate.firing.alert));
+        if !log.open(view.now(), episode) {
+            self.refused.add(candidate.firing.alert);
+            return None;
+        }
+        self.note_change();
+        Some(open)
+    }
+
+    fn update(
+        &mut self,
+        view: &View<'_>,
+        log: &mut Log,
+        id: EpisodeId,
+        change: impl FnOnce(&mut Episode),
+    ) {
+        let Some(old) = log.episode(&id) else {
+            return;
+        };
+        let mut episode = old.clone();
+        change(&mut episode);
+        debug_assert_eq!(id.origin, view.me(), "only its origin revises an episode");
+        if episode != *old {
+            episode.version += 1;
+            log.update_episode(view.now(), &id, |stored| *stored = episode);
+            self.note_change();
+        }
+    }
+}
+
+impl Open {
+    fn new(view: &View<'_>, episode: &Episode) -> Open {
+        Open {
+            id: episode.id,
+
+            source: None,
+            is_from_minority: view.minority_since.is_some(),
+            opened: view.now(),
+            muting: None,
+            unmuted_since: view.muting(episode).is_none().then(|| view.now()),
+            unmuted_before: Duration::ZERO,
+            doubted_since: None,
+            pass: 0,
+        }
+    }
+
+    /// Returns the longest time for which it has not been muted, unless it always has been.
+    fn unmuted(&self, now: Instant) -> Option<Duration> {
+        let before = Some(self.unmuted_before).filter(|time| !time.is_zero());
+        before.max(self.unmuted_since.map(|since| now - since))
+    }
+
+    fn follow_muting(&mut self, view: &View<'_>, episode: &Episode, outputs: &mut Vec<Output>) {
+        let muting = view.muting(episode);
+        if muting == self.muting && muting.is_none() == self.unmuted_since.is_some() {
+            return;
+        }
+        self.unmuted_before = self.unmuted(view.now()).unwrap_or_default();
+        self.unmuted_since = muting.is_none().then(|| view.now());
+        if muting != self.muting {
+            let note = muting.clone().map_or(Note::Unmuted, Note::Muted);
+            outputs.push(Output::Note(Arc::clone(&episode.alert), note));
+        }
+        self.muting = muting;
+    }
+
+    /// Returns the episode as it should be now, if that may differ.
+    fn revise(
+        &mut self,
+        view: &View<'_>,
+        candidate: &Candidate<'_>,
+        episode: &Episode,
+        resends: bool,
+    ) -> Option<Episode> {
+        let Firing {
+            alert, is_observed, ..
+        } = candidate.firing;
+        let unreachable_peers = self.review_unreachable_peers(view, candidate, episode);
+        let resends = resends || (self.is_from_minority && view.minority_since.is_none());
+        let is_new = self.source.as_ref().is_none_or(|source| {
+            !Arc::ptr_eq(source, alert) && (resends || !differs_only_in_value(source, alert))
+        });
+        // Nobody else can observe such an alert, so it makes no difference to others.
+        let is_observed = is_observed || episode.kind == Kind::Own;
+        // A source can be made movable, and a member can be reinstalled.
+        let may_differ = match episode.kind {
+            Kind::Own => candidate.firing.can_move,
+            Kind::Target => !candidate.firing.can_move,
+            Kind::Member => episode.member.map(|s| s.node) != candidate.firing.member,
+            Kind::Cluster | Kind::Posted => false,
+        };
+        if !is_new
+            && !may_differ
+            && is_observed == episode.is_observed
+            && unreachable_peers.is_none()
+        {
+            return None;
+        }
+
+        let mut revised = Episode {
+            alert: candidate.outgoing(view),
+            is_observed,
+            unreachable_peers: unreachable_peers
+                .unwrap_or_else(|| episode.unreachable_peers.clone()),
+            ..episode.clone()
+        };
+        if alert.since != episode.alert.since {
+            Arc::make_mut(&mut revised.alert).since = episode.alert.since;
+        }
+        if may_differ {
+            candidate.describe(view, &mut revised);
+        }
+        self.source = Some(Arc::clone(alert));
+        self.is_from_minority = view.minority_since.is_some();
+        Some(revised)
+    }
+
+    /// Returns new witnesses if this node has lost the majority just after opening the episode, or
+    /// if the alert has outlasted a partition.
+    fn review_unreachable_peers(
+        &mut self,
+        view: &View<'_>,
+        candidate: &Candidate<'_>,
+        episode: &Episode,
+    ) -> Option<Vec<Sighting>> {
+        let now = view.now();
+        let is_due = if episode.unreachable_peers.is_empty() {
+            let is_recent = |since| since - self.opened < SAME_CAUSE && since >= self.opened;
+            // A node that starts is in a minority for a moment, which says nothing about earlier readings.
+            view.minority_since.is_some_and(is_recent)
+                && view.snapshot.wall.since(episode.fired) < (2 * SAME_CAUSE).min(view.uptime)
+                && candidate.could_fire_from_partition(view, episode)
+        } else {
+            let is_outdated = candidate.firing.active_for.is_some()
+                && (view.minority_since.is_none() || episode.is_refuted(view.snapshot.table));
+            let wait = match episode.kind {
+                Kind::Target | Kind::Own => TARGET_SETTLE,
+                _ => SETTLE,
+            };
+            self.doubted_since = is_outdated.then(|| self.doubted_since.unwrap_or(now));
+            self.doubted_since
+                .take_if(|since| now - *since >= wait)
+                .is_some()
+        };
+        is_due.then(|| view.unreachable_peers(candidate.firing.member))
+    }
+}
+
+impl Candidate<'_> {
+    /// Returns the alert as receivers see it. The sender of a posted one has added its own labels.
+    fn outgoing(&self, view: &View<'_>) -> Arc<Alert> {
+        match self.is_posted {
+            true => Arc::clone(self.firing.alert),
+            false => view.outgoing(self.firing.alert),
+        }
+    }
+
+    /// Sets what tells other nodes how to follow the episode.
+    fn describe(&self, view: &View<'_>, episode: &mut Episode) {
+        let can_move = self.firing.can_move;
+        episode.rule = self
+            .rule
+            .filter(|_| can_move)
+            .map(|rule| rule.name().into())
+            .unwrap_or_default();
+        episode.kind = match self.rule.map_or(Scope::Members, CompiledRule::scope) {
+            _ if self.is_posted => Kind::Posted,
+            Scope::Members => Kind::Member,
+            Scope::Cluster => Kind::Cluster,
+            Scope::Local if can_move => Kind::Target,
+            Scope::Local => Kind::Own,
+        };
+        let member = self.firing.member.and_then(|id| view.node(id));
+        episode.member = member.map(Sighting::of);
+    }
+
+    /// Returns whether the alert would also fire if this node were merely cut off.
+    fn could_fire_from_partition(&self, view: &View<'_>, episode: &Episode) -> bool {
+        match episode.kind {
+            Kind::Member => true,
+            Kind::Cluster => self.rule.is_some_and(|rule| {
+                rule.reads_reachability() || rule.when().query.can_follow_from(Missing::Series)
+            }),
+            Kind::Target | Kind::Own => {
+                episode.alert.node != view.snapshot.name
+                    && self.rule.is_some_and(CompiledRule::reads_reachability)
+            }
+            Kind::Posted => false,
+        }
+    }
+}
+
+/// Returns whether an alert has left this node's results only because its member is missing from the table.
+fn has_lost_sight(view: &View<'_>, episode: &Episode) -> bool {
+    episode.kind == Kind::Member
+        && episode.member.is_some()
+        && view.member_named(&episode.alert.node).is_none()
+}
+
+/// Returns whether the other nodes can wait for the difference between two versions of an alert.
+fn differs_only_in_value(old: &Alert, new: &Alert) -> bool {
+    old.state == new.state
+        && old.suppressed == new.suppressed
+        && old.labels == new.labels
+        && old.annotations.keys().eq(new.annotations.keys())
+}
+
+fn unreachable_alert(view: &View<'_>, node: &str, duration: Duration) -> Alert {
+    let labels = [
+        ("alertname", UNREACHABLE),
+        ("instance", node),
+        ("node", node),
+        ("severity", "critical"),
+    ];
+    Alert {
+        id: format!("{:016x}", stable_hash([UNREACHABLE, node])),
+        name: UNREACHABLE.into(),
+        node: node.into(),
+        state: AlertState::Firing,
+        severity: AlertSeverity::Critical,
+        labels: labels
+            .map(|(name, value)| (name.to_string(), value.to_string()))
+            .into(),
+        since: view.snapshot.wall - duration,
+        message: format!("{node} has alerts, but does not accept peer connections"),
+        advice: "Run `peermon alert list` on it, and allow TCP on the gossip port.".into(),
+        ..Alert::default()
+    }
+}

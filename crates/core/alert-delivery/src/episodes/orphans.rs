@@ -1,0 +1,222 @@
+//! Evaluates the rules of open episodes that have lost their evaluator.
+//!
+//! The state of an alert follows from its rule and the samples, so a sender need not find out which node
+//! has taken over. It runs the query itself, until that ends the episode or another node reports the alert.
+
+use crate::log::Log;
+use crate::log::episode::Episode;
+use crate::protocol::output::Output;
+use crate::replication::sync::Links;
+use peermon_alert_rules::cluster::snapshot::is_live;
+use peermon_alert_rules::definition::compiled::series_group::SeriesGroup;
+use peermon_alert_rules::definition::compiled::{CompiledRule, Scope};
+use peermon_alert_rules::evaluation::context::EvalContext;
+use peermon_alert_rules::evaluation::gap::{self, GapCause, HOLD_MAX, LOOKBACK};
+use peermon_alert_rules::query::episode_id::EpisodeId;
+use peermon_alert_rules::query::{EvaluateRule, RuleResult, Steps};
+use peermon_alert_rules::scheduling::active::Round;
+use peermon_alert_rules::tracking::describe::Cause;
+use peermon_alert_rules::tracking::tracker::Tracker;
+use peermon_model::names::NO_INSTANCE;
+use peermon_model::{Instant, LabelSet, Timestamp};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The episodes that no node reports, but that any can decide.
+#[derive(Debug, Default)]
+pub(crate) struct Orphans {
+    all: BTreeMap<EpisodeId, Orphan>,
+    /// The names of the rules whose queries are in progress.
+    busy: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+struct Orphan {
+    since: Instant,
+    /// Whether a query has found it firing, which shows that its window can be read.
+    was_found: bool,
+    /// The last scheduled evaluation that needs no query.
+    tick: Timestamp,
+    /// Since when a gap has held it open, and which.
+    held: Option<(Instant, String)>,
+    end: Option<(Timestamp, Option<Cause>)>,
+}
+
+impl Orphans {
+    /// Takes the present orphans with their rules, and starts the queries that are due.
+    pub(crate) fn follow(
+        &mut self,
+        round: &Round<'_>,
+        episodes: &[(&Episode, &Arc<CompiledRule>)],
+        outputs: &mut Vec<Output>,
+    ) {
+        let mut previous = std::mem::take(&mut self.all);
+        let mut requests = BTreeMap::new();
+        for (episode, rule) in episodes {
+            let tick = round.tick(rule);
+            let mut orphan = previous.remove(&episode.id).unwrap_or(Orphan {
+                since: round.snapshot.now,
+                was_found: false,
+                tick,
+                held: None,
+                end: None,
+            });
+            if orphan.tick != tick && !self.busy.contains(rule.name()) {
+                orphan.tick = tick;
+                let request = requests
+                    .entry(rule.name())
+                    .or_insert_with(|| request(round, rule, tick));
+                request.episodes.push(episode.id);
+                if let Some(instances) = &mut request.instances {
+                    let node = &episode.alert.node;
+                    instances.insert(if node.is_empty() { NO_INSTANCE } else { node }.into());
+                }
+            }
+            self.all.insert(episode.id, orphan);
+        }
+        for (name, request) in requests {
+            self.busy.insert(name.into());
+            outputs.push(Output::Evaluate(Box::new(request)));
+        }
+    }
+
+    /// Returns when an episode has ended, and why unless it recovered.
+    pub(crate) fn end(&self, id: &EpisodeId) -> Option<(Timestamp, Option<Cause>)> {
+        self.all.get(id)?.end
+    }
+
+    /// Returns why an episode is held open.
+    pub(crate) fn held_because(&self, id: &EpisodeId) -> Option<&String> {
+        self.all.get(id)?.held.as_ref().map(|(_, reason)| reason)
+    }
+
+    /// Takes the result of a query, which is `None` on failure. Returns the targets whose alerts go on firing
+    /// without an evaluator, as when a window outlasts a removed target.
+    pub(crate) fn handle_result(
+        &mut self,
+        round: &Round<'_>,
+        log: &Log,
+        links: &Links,
+        request: &EvaluateRule,
+        result: Option<RuleResult>,
+    ) -> BTreeSet<SeriesGroup> {
+        let rule = &*request.rule;
+        self.busy.remove(rule.name());
+        let mut unclaimed = BTreeSet::new();
+        let Some(mut result) = result.filter(|_| !round.snapshot.is_in_safe_mode()) else {
+            return unclaimed;
+        };
+        let eval = EvalContext {
+            is_past: true,
+            ..round.eval_context(rule)
+        };
+        result.complete(&eval, request);
+        let firing = still_firing(&eval, request, &result);
+        let with_data = result.present.when.operand.as_ref().map(|operand| {
+            BTreeSet::from_iter(
+                operand
+                    .iter()
+                    .map(|element| rule.series_group_of(&element.labels)),
+            )
+        });
+
+        let now = round.snapshot.now;
+
+        for episode in request.episodes.iter().filter_map(|id| log.episode(id)) {
+            let Some(orphan) = self.all.get_mut(&episode.id) else {
+                continue;
+            };
+            let held_since = orphan.held.take().map_or(now, |(since, _)| since);
+            let labels = LabelSet::from(episode.alert.rule_labels());
+            // The log can add a suffix to an ID.
+            if firing.contains(episode.alert.id.split('-').next().unwrap_or_default()) {
+                if orphan.was_found
+                    && rule.scope() == Scope::Local
+                    && result.present.gaps.is_empty()
+                {
+                    tracing::debug!(episode = ?episode.id, ?labels, "an orphan still fires without an evaluator, so this node takes its target");
+                    unclaimed.insert(rule.series_group_of(&labels));
+                }
+                orphan.was_found = true;
+                continue;
+            }
+
+            let gaps = Vec::from_iter(
+                result
+                    .present
+                    .gaps
+                    .iter()
+                    .filter(|gap| gap.affects(&labels)),
+            );
+            let lacks_data = with_data
+                .as_ref()
+                .is_some_and(|targets| !targets.contains(&rule.series_group_of(&labels)));
+            // Without the past, the window has to fill again and `keep_firing_for` to run.
+            let wait = match (lacks_data && !orphan.was_found, result.lacks_past) {
+                (_, true) => rule.rule().keep_firing_for.get(),
+                (true, _) => rule.window().min(LOOKBACK),
+                _ => Default::default(),
+            };
+            // A node that runs behind a blocked port still evaluates its targets, and may have the alert as firing.
+            let is_blocked = |name: &str| {
+                let node = eval.member(name);
+                node.is_some_and(|node| is_live(node) && links.is_failing(node.record.id))
+            };
+            if gaps.iter().any(|gap| {
+                is_blocked(&gap.name)
+                    || gap.cause == GapCause::Unpolled
+                    || now - held_since < HOLD_MAX
+            }) {
+                if held_since == now {
+                    tracing::debug!(episode = ?episode.id, ?labels, ?gaps, "holding an orphan, because its data is missing");
+                }
+                orphan.held = Some((
+                    held_since,
+                    gap::describe(gaps.iter().map(|gap| gap.name.as_str())),
+                ));
+            } else if now - orphan.since >= wait {
+                let cause = gaps
+                    .first()
+                    .map(|_| Cause::MissingNode)
+                    .or(lacks_data.then_some(Cause::MissingData));
+                tracing::debug!(episode = ?episode.id, ?labels, ?cause, ?gaps, "ending an orphan, because a query no longer returns it");
+                orphan.end = Some((request.time, cause));
+            }
+        }
+        unclaimed
+    }
+}
+
+fn request(round: &Round<'_>, rule: &Arc<CompiledRule>, time: Timestamp) -> EvaluateRule {
+    let keep = Some(rule.rule().keep_firing_for.get()).filter(|keep| !keep.is_zero());
+    EvaluateRule {
+        reach: round.dependence(rule).reach + keep.unwrap_or_default(),
+        reads_records: round.dependence(rule).reads_records(),
+        past: keep.and_then(|keep| Steps::between(rule, time - keep - 2 * rule.interval(), time)),
+        has_unpolled: !round.placement.unpolled.is_empty(),
+        ..EvaluateRule::present(rule, BTreeSet::new(), time)
+    }
+}
+
+/// Returns the IDs of the alerts that fire now, provided that they had fired before.
+fn still_firing(
+    eval: &EvalContext<'_>,
+    request: &EvaluateRule,
+    result: &RuleResult,
+) -> BTreeSet<String> {
+    let mut tracker = Tracker::default();
+    let past = result.past_at(eval.rule, request.past.into_iter().flat_map(Steps::times));
+    for (index, mut observation) in past.chain([result.present.clone()]).enumerate() {
+        observation
+            .when
+            .matches
+            .iter_mut()
+            .for_each(|element| element.was_firing = true);
+        observation
+            .elements_mut()
+            .for_each(|element| element.was_firing |= index == 0);
+        observation.gaps.clear();
+        tracker.apply(eval, &observation);
+    }
+    tracker.alerts().map(|alert| alert.id.clone()).collect()
+}

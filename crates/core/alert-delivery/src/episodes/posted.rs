@@ -1,0 +1,157 @@
+//! The alerts that a Prometheus or another program sends through Alertmanager's API.
+//!
+//! The sender repeats them, so they are not saved. If it sends to several nodes, each opens an episode
+//! of the same alert, and these count as one event.
+
+use peermon_alert_rules::definition::severity::severity;
+use peermon_alert_rules::support::hash::stable_hash;
+use peermon_alert_rules::support::size::alert_size;
+use peermon_api::{Alert, AlertState};
+use peermon_model::names::INSTANCE;
+use peermon_model::{Instant, Labels, Principal, Timestamp};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long an alert without an end fires, which is Alertmanager's `resolve_timeout`. It is also how
+/// long an episode outlasts the node that it was sent to.
+pub(crate) const POSTED_LIFETIME: Duration = Duration::from_mins(5);
+/// The size of one alert, and that of all on one node.
+const ALERT_BYTES_MAX: usize = 64 << 10;
+const TOTAL_BYTES_MAX: usize = 8 << 20;
+/// Bounds the size of the one-line text.
+const MESSAGE_BYTES_MAX: usize = 400;
+
+/// An alert as its sender describes it.
+#[derive(Clone, Debug, Default)]
+pub struct PostedAlert {
+    /// The labels, which identify it.
+    pub labels: Labels,
+    /// The annotations.
+    pub annotations: Labels,
+    /// When it began to fire. The default is when it is first sent.
+    pub start: Option<Timestamp>,
+    /// When it ends unless it is sent again. The default is in five minutes.
+    pub end: Option<Timestamp>,
+    /// The address of a page about it.
+    pub link: Option<String>,
+}
+
+/// Why an alert is not accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PostError {
+    /// It has no label with a value.
+    #[error("an alert needs at least one label")]
+    NoLabels,
+    /// Its end is before its start.
+    #[error("endsAt is before startsAt")]
+    EndBeforeStart,
+    /// It is too large.
+    #[error("an alert is larger than {ALERT_BYTES_MAX} bytes; shorten its annotations")]
+    TooLarge,
+    /// The node holds too many.
+    #[error("the alerts that were sent to this node fill its {TOTAL_BYTES_MAX} bytes; send fewer")]
+    Full,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Posted {
+    /// Each alert and its end, by its ID.
+    alerts: BTreeMap<String, (Arc<Alert>, Instant)>,
+    bytes: usize,
+    /// The alerts that have begun since the last call to [`Posted::take_changes`].
+    begun: Vec<Arc<Alert>>,
+    /// The ends in the past that senders have given since then, by the ID of the alert.
+    pub(crate) stated_ends: BTreeMap<String, Timestamp>,
+}
+
+impl Posted {
+    /// Adds, renews or ends an alert. `wall` is the time on this node's own clock.
+    pub(crate) fn add(
+        &mut self,
+        (now, wall): (Instant, Timestamp),
+        sender: &Principal,
+        mut posted: PostedAlert,
+    ) -> Result<(), PostError> {
+        posted.labels.retain(|_, value| !value.is_empty());
+        if posted.labels.is_empty() {
+            return Err(PostError::NoLabels);
+        } else if posted
+            .start
+            .zip(posted.end)
+            .is_some_and(|(start, end)| end < start)
+        {
+            return Err(PostError::EndBeforeStart);
+        }
+        let lifetime = posted.end.map_or(POSTED_LIFETIME, |end| end.since(wall));
+        let past_end = posted.end.filter(|_| lifetime.is_zero());
+        let mut alert = describe(posted, sender, wall);
+
+        let old = self.alerts.get(&alert.id).map(|(old, _)| old);
+        let bytes = self.bytes + alert_size(&alert) - old.map_or(0, |old| alert_size(old));
+        if alert_size(&alert) > ALERT_BYTES_MAX {
+            return Err(PostError::TooLarge);
+        } else if bytes > TOTAL_BYTES_MAX && !lifetime.is_zero() {
+            return Err(PostError::Full);
+        }
+
+        alert.since = old.map_or(alert.since, |old| old.since);
+        // An unchanged alert keeps its address, by which the opener knows that there is no news.
+        let unchanged = old.filter(|old| ***old == alert).cloned();
+        let alert = unchanged.unwrap_or_else(|| Arc::new(alert));
+        if old.is_none() && !lifetime.is_zero() {
+            self.begun.push(Arc::clone(&alert));
+        }
+        self.bytes = bytes;
+        self.stated_ends
+            .extend(past_end.map(|end| (alert.id.clone(), end)));
+        self.alerts
+            .insert(alert.id.clone(), (alert, now + lifetime));
+        Ok(())
+    }
+
+    /// Returns the alerts that have begun or ended since the last call.
+    pub(crate) fn take_changes(&mut self, now: Instant) -> Vec<Arc<Alert>> {
+        let mut changes = std::mem::take(&mut self.begun);
+        for (_, (mut alert, _)) in self.alerts.extract_if(.., |_, (_, end)| *end <= now) {
+            self.bytes -= alert_size(&alert);
+            Arc::make_mut(&mut alert).state = AlertState::Resolved;
+            changes.push(alert);
+        }
+        changes
+    }
+
+    pub(crate) fn firing(&self) -> impl Iterator<Item = &Arc<Alert>> {
+        self.alerts.values().map(|(alert, _)| alert)
+    }
+}
+
+fn describe(posted: PostedAlert, sender: &Principal, wall: Timestamp) -> Alert {
+    let PostedAlert {
+        labels,
+        annotations,
+        ..
+    } = posted;
+    let label = |name: &str| labels.get(name).cloned().unwrap_or_default();
+    let identity = labels.iter().flat_map(|(name, value)| [name, value]);
+    let message = annotations
+        .get("summary")
+        .cloned()
+        .unwrap_or_else(|| label("alertname"));
+    let message = &message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)];
+    Alert {
+        id: format!("{:016x}", stable_hash(identity)),
+        name: label("alertname"),
+        node: label(INSTANCE),
+        state: AlertState::Firing,
+        severity: severity(&label("severity")),
+        producer: Some(sender.clone()),
+        since: posted.start.unwrap_or(wall).clamp(Timestamp(0), wall),
+        message: message.trim().replace(char::is_control, " "),
+        advice: annotations.get("description").cloned().unwrap_or_default(),
+        link: posted.link,
+        annotations,
+        labels,
+        ..Alert::default()
+    }
+}

@@ -1,0 +1,117 @@
+//! When an episode that has ended leaves the log.
+//!
+//! The log is the only record of what is owed, but a receiver that stays down must not fill it.
+//!
+//! # Invariants
+//!
+//! - An episode leaves once every receiver that takes its alert has settled it.
+//! - One that is still owed is dropped only for its age or for room, and with that reason.
+
+use crate::log::episode::Episode;
+use crate::log::{Log, LogItem, RETENTION};
+use crate::protocol::output::{DropReason, Note, Output};
+use crate::routing::receiver_of;
+use crate::view::View;
+use peermon_alert_rules::query::episode_id::EpisodeId;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Time for a new receiver to reach this node. After that, an unknown one has been removed.
+const UNKNOWN_RECEIVER_WAIT: Duration = Duration::from_mins(10);
+/// The episodes of one alert that can wait for a receiver.
+const ENDED_PER_ALERT_MAX: usize = 100;
+/// An episode that has waited for less than this is about to be delivered, and keeps its room.
+const DELIVERY: Duration = Duration::from_mins(1);
+
+/// Returns the episodes of these alerts that every receiver has settled.
+pub(crate) fn settled<'a>(
+    view: &View<'_>,
+    alerts: impl Iterator<Item = &'a String>,
+    log: &Log,
+) -> Vec<EpisodeId> {
+    let episodes = alerts.flat_map(|alert| log.episodes_of(alert));
+    let settled = episodes.filter(|item| is_settled(view, item));
+    settled.map(|item| item.value.id).collect()
+}
+
+/// Drops the episodes that have been owed for too long, or whose room newer ones need. Returns
+/// whether there were any.
+pub(crate) fn enforce_limits(view: &View<'_>, log: &mut Log, outputs: &mut Vec<Output>) -> bool {
+    let now = view.now();
+    let mut dropped = Vec::new();
+    let mut waiting = Vec::new();
+    for alert in log.alerts() {
+        let mut ended = Vec::from_iter(log.episodes_of(alert).filter(|item| !item.value.is_open()));
+        ended.sort_by_key(|item| std::cmp::Reverse(item.value.alert.since));
+        let mut own = 0;
+        for LogItem { value, changed, .. } in ended {
+            let is_own = value.id.origin == view.me();
+            own += usize::from(is_own);
+            if now - *changed >= RETENTION {
+                dropped.push((value.id, DropReason::Expired));
+            } else if is_own && own > ENDED_PER_ALERT_MAX {
+                dropped.push((value.id, DropReason::Superseded));
+            } else if is_own && now - *changed >= DELIVERY {
+                waiting.push((value.alert.since, value.id));
+            }
+        }
+    }
+
+    let serial = log.serial();
+    for (id, reason) in dropped {
+        drop_episode(view, id, reason, log, outputs);
+    }
+    waiting.sort_unstable();
+    for (_, id) in waiting {
+        if log
+            .episode(&id)
+            .is_some_and(|episode| log.is_crowding(episode))
+        {
+            drop_episode(view, id, DropReason::MemoryFull, log, outputs);
+        }
+    }
+    log.serial() != serial
+}
+
+/// A receiver that takes the alert must settle it even if it is not owed, because it may have been
+/// announced with others of its group.
+fn is_settled(view: &View<'_>, item: &LogItem<Episode>) -> bool {
+    let episode = &item.value;
+    let Some(end) = &episode.end else {
+        return false;
+    };
+    let receivers = view.router.destinations();
+    let accepting = receivers
+        .iter()
+        .filter(|(_, to)| view.route(to, &episode.alert).is_some());
+    let may_be_new = view.now() - item.changed < UNKNOWN_RECEIVER_WAIT;
+    let owed = end
+        .owed
+        .iter()
+        .filter(|name| may_be_new || receivers.contains_key(*name));
+    let mut needed = accepting.map(|(name, _)| name).chain(owed);
+    needed.all(|name| episode.settled.contains(name))
+}
+
+fn drop_episode(
+    view: &View<'_>,
+    id: EpisodeId,
+    reason: DropReason,
+    log: &mut Log,
+    outputs: &mut Vec<Output>,
+) {
+    let episode = log.episode(&id).expect("it was just found");
+    for receiver in episode
+        .end
+        .iter()
+        .flat_map(|end| end.owed.difference(&episode.settled))
+    {
+        tracing::debug!(episode = ?id, receiver, ?reason, "dropping an episode that is still owed");
+        let note = Note::Dropped {
+            receiver: receiver_of(receiver).into(),
+            reason,
+        };
+        outputs.push(Output::Note(Arc::clone(&episode.alert), note));
+    }
+    log.finish(view.now(), id);
+}

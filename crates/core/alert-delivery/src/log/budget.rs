@@ -1,0 +1,130 @@
+//! The memory of the log, and each origin's and producer's share of it.
+
+use super::episode::Episode;
+use peermon_model::memory::{Ledger, Pool, Reservation};
+use peermon_model::{NodeId, Principal};
+use std::collections::BTreeMap;
+
+/// A record takes about this many times its encoded size in memory.
+const MEMORY_FACTOR: usize = 2;
+/// When the log is nearly full, only those who hold less than this fraction of it can add to it.
+const SMALL_SHARE: usize = 16;
+
+/// Who an episode is charged to.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Share {
+    /// A producer on this node, or `None` for the host.
+    Own(Option<Principal>),
+    /// Another node's host.
+    PeerHost(NodeId),
+    /// All producers on another node, which could invent any number of them.
+    Peer(NodeId),
+}
+
+impl Share {
+    pub(super) fn of(episode: &Episode, me: NodeId) -> Share {
+        match (episode.id.origin, &episode.alert.producer) {
+            (origin, producer) if origin == me => Share::Own(producer.clone()),
+            (origin, None) => Share::PeerHost(origin),
+            (origin, Some(_)) => Share::Peer(origin),
+        }
+    }
+}
+
+/// Sizes are encoded bytes.
+#[derive(Debug)]
+pub(super) struct Budget {
+    memory: Reservation,
+    limit: usize,
+    total: usize,
+    /// The part of the total that episodes take, and its shares.
+    episodes: usize,
+    shares: BTreeMap<Share, usize>,
+}
+
+impl Budget {
+    pub(super) fn new(ledger: &Ledger) -> Budget {
+        let mut budget = Budget {
+            memory: ledger.reservation(Pool::Episodes, Principal::Daemon),
+            limit: 0,
+            total: 0,
+            episodes: 0,
+            shares: BTreeMap::new(),
+        };
+        budget.update();
+        budget
+    }
+
+    /// Reports the use to the ledger, and takes the limit from it.
+    pub(super) fn update(&mut self) {
+        self.memory.set(self.total * MEMORY_FACTOR);
+        self.limit = self.memory.limit() / MEMORY_FACTOR;
+    }
+
+    pub(super) fn total(&self) -> usize {
+        self.total
+    }
+
+    /// Replaces a record of `removed` bytes by one of `added` bytes. Only episodes have a share.
+    pub(super) fn change(&mut self, share: Option<Share>, removed: usize, added: usize) {
+        self.total = self.total + added - removed;
+        if let Some(share) = share {
+            self.episodes = self.episodes + added - removed;
+            match self.held_by(&share) + added - removed {
+                0 => self.shares.remove(&share),
+                item => self.shares.insert(share, item),
+            };
+        }
+    }
+
+    /// Returns whether a record that has no share fits.
+    pub(super) fn has_room(&self, bytes: usize) -> bool {
+        self.total + bytes <= self.limit
+    }
+
+    /// Like [`Budget::has_room`] for the records that any node can send, which may fill half of the log.
+    pub(super) fn has_spare_room(&self, bytes: usize) -> bool {
+        self.has_room(self.total + bytes)
+    }
+
+    /// Returns whether a share can grow. That of this host always can. Another node gets at most half
+    /// of the room for episodes.
+    pub(super) fn admits(&self, share: &Share, bytes: usize) -> bool {
+        let is_small = self.held_by(share) + bytes <= self.soft_limit() / SMALL_SHARE;
+        let of_peer = match *share {
+            Share::Own(_) => 0,
+            Share::PeerHost(node) | Share::Peer(node) => {
+                self.held_by(&Share::PeerHost(node)) + self.held_by(&Share::Peer(node)) + bytes
+            }
+        };
+        *share == Share::Own(None)
+            || (self.episodes + bytes <= self.soft_limit() && of_peer <= self.soft_limit() / 2)
+            || (is_small && self.has_room(bytes))
+            || (self.held_by(share) + bytes) * MEMORY_FACTOR
+                <= self.memory.guaranteed_part(self.shares.len())
+    }
+
+    /// Returns whether a share should give up its oldest episodes, to leave room for new ones.
+    pub(super) fn is_crowding(&self, share: &Share) -> bool {
+        let soft_limit = self.soft_limit();
+        self.episodes > soft_limit - soft_limit / SMALL_SHARE
+            && self.held_by(share) > soft_limit / SMALL_SHARE
+    }
+
+    pub(super) fn note_refusal(&self, share: &Share) {
+        let principal = match share {
+            Share::Own(producer) => producer.clone().unwrap_or(Principal::Host),
+            Share::PeerHost(_) | Share::Peer(_) => Principal::Daemon,
+        };
+        self.memory.note_refusal(&principal);
+    }
+
+    /// Leaves a third of the limit for entries and small shares.
+    fn soft_limit(&self) -> usize {
+        self.limit / 3 * 2
+    }
+
+    fn held_by(&self, share: &Share) -> usize {
+        self.shares.get(share).copied().unwrap_or(0)
+    }
+}

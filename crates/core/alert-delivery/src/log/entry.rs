@@ -1,0 +1,396 @@
+//! What one receiver was last told about one alert.
+//!
+//! Senders write without a quorum, so copies can conflict. A version vector orders them, because
+//! clocks can be wrong.
+//!
+//! # Invariants
+//!
+//! - Unless an entry is confirmed, the receiver is told the alert's present state again.
+//! - A node that is not a sender can cause a message, but cannot prevent one.
+//! - An entry keeps its own copy of the announced episode, so the alert can always be resolved.
+
+use super::episode::{Episode, Kind};
+use crate::attempt::SEND_TIMEOUT;
+use peermon_alert_rules::cluster::clock::distance;
+use peermon_alert_rules::query::episode_id::StartId;
+use peermon_alert_rules::support::size::encoded_size;
+use peermon_api::{Alert, AlertEvidence};
+use peermon_model::{NodeId, Timestamp};
+use serde::{Deserialize, Serialize, Serializer};
+use std::sync::Arc;
+
+/// The writers that an entry remembers.
+pub(super) const SEEN_MAX: usize = 8;
+/// The delivered episodes that an entry remembers.
+pub(super) const PAST_MAX: usize = 8;
+/// The annotations that an entry keeps for the resolution.
+const ANNOTATIONS_BYTES_MAX: usize = 1_024;
+
+/// A register that any sender can write. A version vector tells which of two copies is later, so
+/// merging does not depend on clocks unless two senders wrote without knowing of each other.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    pub(crate) receiver: String,
+    pub(crate) alert: String,
+    pub(super) version: Version,
+    /// The latest version of each other writer that this one replaces.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) seen: Vec<Version>,
+    /// The number of messages about the alert so far, and the ID of the last.
+    pub(crate) sequence: u32,
+    pub(crate) message: u64,
+    /// When it was written, and whether another node had confirmed that clock.
+    pub(crate) time: Timestamp,
+    pub(crate) is_time_confirmed: bool,
+    /// The last message about the alert, if its route has a group interval.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) flush: Option<Flush>,
+    /// The episode that the receiver may count as firing. The copy outlasts the episode, so that the
+    /// alert can always be resolved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(serialize_with = "serialize_shortened")]
+    pub(crate) firing: Option<Episode>,
+    /// How often `firing` has passed to another node's record of the same event.
+    #[serde(default)]
+    pub(super) handovers: u32,
+    pub(crate) certainty: Certainty,
+    /// The start and end of the latest episodes whose ends were delivered.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) past: Vec<(Timestamp, Timestamp)>,
+    /// The nodes that this copy came through.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) via: Vec<NodeId>,
+}
+
+/// A message about a group. From these, every sender can tell when the next one is due.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Flush {
+    pub(crate) group: u64,
+    /// When the attempt began.
+    pub(crate) time: Timestamp,
+    /// Whether it listed all firing alerts of the group, and so served as their reminder.
+    pub(crate) is_complete: bool,
+}
+
+/// One write. Its count exceeds those of all writes that the writer knew.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Version {
+    pub(super) count: u64,
+    writer: StartId,
+}
+
+/// Unless it is confirmed, the receiver is told the alert's present state again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Certainty {
+    /// It came from a node that is not known to be a sender.
+    Unverified,
+    #[default]
+    Confirmed,
+    /// A message may or may not have arrived.
+    #[serde(other)]
+    InDoubt,
+}
+
+impl Entry {
+    pub(crate) fn new(receiver: &str, alert: &str) -> Entry {
+        Entry {
+            receiver: receiver.into(),
+            alert: alert.into(),
+            ..Entry::default()
+        }
+    }
+
+    /// Returns a number that grows with each write.
+    pub(crate) fn count(&self) -> u64 {
+        let counts = self.seen.iter().map(|version| version.count);
+        counts.fold(self.version.count, u64::max)
+    }
+
+    /// Begins a version that replaces all that this entry knows of.
+    pub(crate) fn advance(&mut self, writer: StartId, time: Timestamp, is_time_confirmed: bool) {
+        let count = self.count().saturating_add(1);
+        let previous = std::mem::replace(&mut self.version, Version { count, writer });
+        self.add_seen(&[previous]);
+        self.time = time;
+        self.is_time_confirmed = is_time_confirmed;
+        self.handovers = 0;
+        self.via.clear();
+    }
+
+    /// Notes that a message may have arrived. It was either about `firing`, or a resolution.
+    pub(crate) fn doubt(&mut self, firing: Option<&Episode>) {
+        self.firing = self.firing.take().or_else(|| firing.map(copy_of));
+        if self.firing.is_some() {
+            self.certainty = Certainty::InDoubt;
+        }
+    }
+
+    /// Notes that the receiver was told that `episode` fires.
+    pub(crate) fn set_firing(&mut self, episode: &Episode) {
+        self.firing = Some(copy_of(episode));
+        self.certainty = Certainty::Confirmed;
+    }
+
+    /// Notes that the receiver was told of the end of an episode.
+    pub(crate) fn set_resolved(&mut self, start: Timestamp, end: Timestamp) {
+        self.firing = None;
+        self.certainty = Certainty::Confirmed;
+        self.add_past(&[(start, end)]);
+    }
+
+    /// Lets `successor` stand for the episode that the receiver was told of.
+    pub(crate) fn hand_over(&mut self, successor: &Episode) {
+        if let Some(firing) = &mut self.firing {
+            *firing = Episode {
+                alert: Arc::clone(&firing.alert),
+                ..copy_of(successor)
+            };
+            self.handovers = self.handovers.saturating_add(1);
+        }
+    }
+
+    /// Returns whether the end of `episode`, or of another node's record of it, was delivered.
+    pub(crate) fn has_resolved(&self, episode: &Episode) -> bool {
+        let since = episode.alert.since;
+        let until = episode.end.as_ref().map(|end| end.time);
+        self.past.iter().any(|(start, end)| {
+            // An origin can give an end in the future, which must not cover later episodes.
+            let overlaps = since < self.time.min(*end) && until.is_none_or(|until| *start < until);
+            // A wrong clock can make two episodes of one node overlap.
+            let is_same = *start == since && until.is_some_and(|until| until <= *end);
+            is_same || (overlaps && episode.kind != Kind::Own)
+        })
+    }
+
+    /// Returns the first end after `time` that the receiver has been told of.
+    pub(crate) fn end_after(&self, time: Timestamp) -> Option<Timestamp> {
+        self.past
+            .iter()
+            .map(|(_, end)| *end)
+            .filter(|end| self.time.min(*end) > time)
+            .min()
+    }
+
+    /// Returns the union of two copies.
+    pub(super) fn merged_with(&self, other: &Entry) -> Entry {
+        let is_same = self.version == other.version;
+        if !is_same && self.follows(other) {
+            return self.clone();
+        } else if !is_same && other.follows(self) {
+            return other.clone();
+        }
+
+        let order = |entry: &Entry| {
+            let doubt = (entry.certainty, entry.firing.is_some(), entry.handovers);
+            (entry.time, entry.version, doubt)
+        };
+        let (earlier, later) = if order(other) > order(self) {
+            (self, other)
+        } else {
+            (other, self)
+        };
+        let mut merged = later.clone();
+        merged.add_seen(&earlier.seen);
+        merged.add_seen(&[earlier.version]);
+        merged.add_past(&earlier.past);
+        merged.sequence = merged.sequence.max(earlier.sequence);
+        if !is_same && later.contradicts(earlier) {
+            merged.doubt(earlier.firing.as_ref());
+        }
+        merged
+    }
+
+    /// Returns what becomes of `own` on the word of a node that is not a sender, if anything does.
+    /// That can cause a message, but cannot prevent one.
+    pub(super) fn merge_unverified(own: Option<&Entry>, other: &Entry) -> Option<Entry> {
+        /// More writes than any sender makes while it is cut off, short of a lie.
+        const LEAD_MAX: u64 = 1 << 16;
+
+        let blank = Entry::new(&other.receiver, &other.alert);
+        let own = own.unwrap_or(&blank);
+        if other.count() > own.count().saturating_add(LEAD_MAX) {
+            return None;
+        }
+        let merged = own.merged_with(other);
+        let is_news = merged.firing.is_some() != own.firing.is_some()
+            || (merged.certainty == Certainty::InDoubt && own.certainty != Certainty::InDoubt);
+        is_news.then(|| Entry {
+            certainty: match merged.certainty {
+                Certainty::InDoubt => Certainty::InDoubt,
+                _ => Certainty::Unverified,
+            },
+            firing: own
+                .firing
+                .clone()
+                .or(merged.firing.as_ref().map(hearsay_of)),
+            past: own.past.clone(),
+            flush: own.flush,
+            sequence: own.sequence,
+            ..merged
+        })
+    }
+
+    /// Returns what remains of an entry that came through a revoked node: the receiver may be
+    /// waiting for a resolution.
+    pub(super) fn withdrawn(&self) -> Option<Entry> {
+        let mut entry = Entry::new(&self.receiver, &self.alert);
+        entry.doubt(Some(self.firing.as_ref()?));
+        Some(entry)
+    }
+
+    /// Returns whether this entry was written with knowledge of `other`.
+    fn follows(&self, other: &Entry) -> bool {
+        let Version { count, writer } = other.version;
+        let mut known = self.seen.iter().chain([&self.version]);
+        let is_older_than_all =
+            self.seen.len() >= SEEN_MAX && self.seen.iter().all(|seen| count < seen.count);
+        count == 0 || is_older_than_all || known.any(|v| v.writer == writer && v.count >= count)
+    }
+
+    /// Returns whether it matters which of two independent writes came last, and that is unknown.
+    fn contradicts(&self, other: &Entry) -> bool {
+        let is_order_known = self.is_time_confirmed
+            && other.is_time_confirmed
+            && distance(self.time, other.time) > SEND_TIMEOUT;
+        let agrees = self.firing.is_some() == other.firing.is_some()
+            && other.certainty != Certainty::InDoubt;
+        !is_order_known && !agrees
+    }
+
+    fn add_seen(&mut self, versions: &[Version]) {
+        let own = self.version;
+        let is_news = |v: &&Version| v.count > 0 && (v.writer != own.writer || v.count > own.count);
+        let mut seen: Vec<_> = self
+            .seen
+            .iter()
+            .chain(versions)
+            .filter(is_news)
+            .copied()
+            .collect();
+        seen.sort_by_key(|version| (version.writer, std::cmp::Reverse(version.count)));
+        seen.dedup_by_key(|version| version.writer);
+        seen.sort_by_key(|version| std::cmp::Reverse(*version));
+        seen.truncate(SEEN_MAX);
+        self.seen = seen;
+    }
+
+    fn add_past(&mut self, periods: &[(Timestamp, Timestamp)]) {
+        self.past.extend(periods);
+        self.past.sort_unstable();
+        self.past.dedup();
+        self.past.drain(..self.past.len().saturating_sub(PAST_MAX));
+    }
+}
+
+/// Returns the part of an episode that an entry keeps.
+pub(super) fn copy_of(episode: &Episode) -> Episode {
+    Episode {
+        version: 0,
+        end: None,
+        settled: [].into(),
+        via: Vec::new(),
+        ..episode.clone()
+    }
+}
+
+/// Returns what is kept of an episode that a third node reports. See [`Episode::is_hearsay`].
+pub(super) fn hearsay_of(episode: &Episode) -> Episode {
+    Episode {
+        is_observed: false,
+        ..copy_of(episode)
+    }
+}
+
+/// Returns an alert without what only describes the time at which it fired.
+pub(crate) fn without_evidence(alert: &Alert) -> Alert {
+    Alert {
+        advice: String::new(),
+        value: None,
+        evidence: AlertEvidence {
+            metric: alert.evidence.metric.clone(),
+            ..AlertEvidence::default()
+        },
+        ..alert.clone()
+    }
+}
+
+/// In memory, an entry shares the alert of its episode.
+fn serialize_shortened<S: Serializer>(firing: &Option<Episode>, to: S) -> Result<S::Ok, S::Error> {
+    let shortened = firing.as_ref().map(|episode| {
+        let mut alert = without_evidence(&episode.alert);
+        if encoded_size(&alert.annotations) > ANNOTATIONS_BYTES_MAX {
+            alert.annotations.clear();
+        }
+        Episode {
+            alert: Arc::new(alert),
+            ..episode.clone()
+        }
+    });
+    shortened.serialize(to)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::tests::{NOW, episode};
+    use std::time::Duration;
+
+    fn write(entry: &Entry, writer: u64, seconds: u64, is_firing: bool) -> Entry {
+        let mut entry = entry.clone();
+        entry.advance(StartId(writer), NOW + Duration::from_secs(seconds), true);
+        match is_firing {
+            true => entry.set_firing(&episode(1, 1)),
+            false => entry.set_resolved(NOW, NOW),
+        }
+        entry
+    }
+
+    /// Checks whether the alert counts as firing, and whether that is certain, in either order.
+    fn check(a: &Entry, b: &Entry, expected: (bool, Certainty)) {
+        let merged = a.merged_with(b);
+        assert_eq!(merged, b.merged_with(a));
+        assert_eq!(merged, merged.merged_with(a).merged_with(b));
+        assert_eq!((merged.firing.is_some(), merged.certainty), expected);
+    }
+
+    #[test]
+    fn later_write_wins_whatever_the_clocks_say() {
+        let fired = write(&Entry::default(), 1, 3_600, true);
+        let mut resolved = write(&fired, 2, 0, false);
+        check(&fired, &resolved, (false, Certainty::Confirmed));
+
+        for writer in 3..30 {
+            resolved = write(&resolved, writer, 0, false);
+        }
+        check(&fired, &resolved, (false, Certainty::Confirmed));
+    }
+
+    #[test]
+    fn independent_writes_are_ordered_only_by_confirmed_clocks() {
+        let mut fired = write(&Entry::default(), 1, 0, true);
+        let resolved = |seconds| write(&Entry::default(), 2, seconds, false);
+        check(&fired, &resolved(60), (false, Certainty::Confirmed));
+        check(&fired, &resolved(5), (true, Certainty::InDoubt));
+
+        fired.is_time_confirmed = false;
+        check(&fired, &resolved(60), (true, Certainty::InDoubt));
+    }
+
+    #[test]
+    fn node_that_is_not_a_sender_can_only_raise_a_doubt() {
+        let fired = write(&Entry::default(), 1, 0, true);
+        let resolved = write(&fired, 1, 60, false);
+        for (own, other) in [(None, &fired), (Some(&fired), &resolved)] {
+            let merged = Entry::merge_unverified(own, other).expect("it is news");
+            assert_eq!(merged.certainty, Certainty::Unverified);
+            assert!(merged.firing.is_some() && merged.past.is_empty());
+            check(
+                &merged,
+                other,
+                (other.firing.is_some(), Certainty::Confirmed),
+            );
+        }
+        assert_eq!(Entry::merge_unverified(Some(&resolved), &fired), None);
+    }
+}

@@ -1,0 +1,230 @@
+//! An episode: one alert from the time that it fires until it ends.
+
+use peermon_alert_rules::query::episode_id::EpisodeId;
+use peermon_alert_rules::support::size::{alert_size, text_size};
+use peermon_alert_rules::tracking::describe::Cause;
+use peermon_api::Alert;
+use peermon_model::{Incarnation, NodeEntry, NodeId, Snapshot, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The name of the alert that stands for those that a node cannot report.
+pub const UNREACHABLE: &str = "alerts-unreachable";
+/// Two evaluators differ by less than this about when something happened.
+const SAME_TIME: Duration = Duration::from_secs(3);
+/// The size of an episode as JSON without its alert.
+pub(crate) const EPISODE_BASE_BYTES: usize = 384;
+/// The size of a node's ID as JSON.
+const NODE_BYTES: usize = 96;
+
+/// Which nodes can tell whether an alert still fires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Kind {
+    /// Whichever node polls its target, or else any by a query.
+    Target,
+    /// Any node, from its cluster table.
+    Member,
+    /// The owner and the standby of the rules that span nodes, or else any by a query.
+    Cluster,
+    /// Any node that its sender posts it to.
+    Posted,
+    /// Only the origin.
+    #[serde(other)]
+    Own,
+}
+
+/// One node's record of an alert that fired. Several nodes can each have one of the same event.
+///
+/// The origin writes the fields up to `unreachable_peers`, and counts its changes in `version`. The origin or
+/// a sender sets `end`. Senders add to `settled`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Episode {
+    pub(crate) id: EpisodeId,
+    /// It is 0 in a copy that any version from the origin replaces.
+    pub(crate) version: u64,
+    /// The alert as it fires. Its `since` is the start, by the agreed clock.
+    pub(crate) alert: Arc<Alert>,
+    /// The name of its rule, if another node can evaluate that in the origin's place.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) rule: String,
+    pub(crate) kind: Kind,
+    /// The member that the alert is about.
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "subject")]
+    pub(crate) member: Option<Sighting>,
+    /// When `for` had passed.
+    pub(crate) fired: Timestamp,
+    /// Whether the origin has a current reading.
+    pub(crate) is_observed: bool,
+    /// Some of the members that the origin had lost, if it was in a minority and the alert may rest
+    /// on their silence.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", rename = "witnesses")]
+    pub(crate) unreachable_peers: Vec<Sighting>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) end: Option<End>,
+    /// The receivers that have been told of the end, or need not be.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) settled: BTreeSet<String>,
+    /// The nodes other than the origin that this copy came through.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) via: Vec<NodeId>,
+}
+
+/// How an episode ended.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct End {
+    pub(crate) time: Timestamp,
+    /// The earlier end that the sender of a posted alert has given. Only receivers use it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) stated: Option<Timestamp>,
+    /// Why it was closed, unless it recovered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) reason: Option<EndReason>,
+    /// The receivers for whose group wait it fired without being muted.
+    pub(crate) owed: BTreeSet<String>,
+}
+
+/// Why an episode was closed. It is encoded and ordered as its text, so that a node can show and
+/// merge a cause that it does not know.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub(crate) enum EndReason {
+    Known(Cause),
+    /// From a newer version, or from the sender of a posted alert.
+    Other(String),
+}
+
+impl EndReason {
+    pub(crate) fn text(&self) -> &str {
+        match self {
+            EndReason::Known(cause) => cause.reason(),
+            EndReason::Other(text) => text,
+        }
+    }
+}
+
+impl From<String> for EndReason {
+    fn from(text: String) -> EndReason {
+        let known = Cause::ALL.into_iter().find(|cause| cause.reason() == text);
+        known.map_or(EndReason::Other(text), EndReason::Known)
+    }
+}
+
+impl From<EndReason> for String {
+    fn from(reason: EndReason) -> String {
+        reason.text().into()
+    }
+}
+
+impl Ord for EndReason {
+    fn cmp(&self, other: &EndReason) -> Ordering {
+        self.text().cmp(other.text())
+    }
+}
+
+impl PartialOrd for EndReason {
+    fn partial_cmp(&self, other: &EndReason) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+/// A member, and the run of it that was last heard of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Sighting {
+    pub(crate) node: NodeId,
+    pub(crate) incarnation: u32,
+}
+
+impl Sighting {
+    pub(crate) fn of(node: &NodeEntry) -> Sighting {
+        Sighting {
+            node: node.record.id,
+            incarnation: node.record.incarnation.0,
+        }
+    }
+
+    /// Returns whether `node` is that member, and has been running ever since `time`.
+    fn has_kept_running(self, node: &NodeEntry, time: Timestamp) -> bool {
+        let Incarnation(present) = node.record.incarnation;
+        // Of a member that is known only from the roster, the incarnation tells when it started.
+        let is_same_run = match self.incarnation {
+            0 => f64::from(present) < time.as_seconds(),
+            seen => seen == present,
+        };
+        node.state.is_live() && is_same_run
+    }
+}
+
+impl Episode {
+    pub(crate) fn is_open(&self) -> bool {
+        self.end.is_none()
+    }
+
+    /// Returns whether it may rest on the word of a node that is neither its origin nor a sender.
+    pub(crate) fn is_hearsay(&self) -> bool {
+        self.version == 0 && !self.is_observed
+    }
+
+    /// Returns whether a witness is back without having restarted. The origin was then cut off, and
+    /// the record of the other side stands.
+    pub(crate) fn is_refuted(&self, table: &Snapshot) -> bool {
+        self.unreachable_peers.iter().any(|witness| {
+            let node = table.node(&witness.node);
+            node.is_some_and(|node| witness.has_kept_running(node, self.alert.since))
+        })
+    }
+
+    /// Returns whether `other`, of the same alert, is another record of the same event. Within one run,
+    /// a node makes only one.
+    pub(crate) fn is_same_event(&self, other: &Episode) -> bool {
+        let starts_within = |a: &Episode, b: &Episode| {
+            b.end
+                .as_ref()
+                .is_none_or(|end| a.alert.since <= end.time + SAME_TIME)
+        };
+        (self.id.origin, self.id.run) != (other.id.origin, other.id.run)
+            && starts_within(self, other)
+            && starts_within(other, self)
+    }
+
+    /// Returns whether the end of `other` shows that this episode is over. What a minority saw does not.
+    pub(crate) fn is_ended_by(&self, other: &Episode) -> bool {
+        self.is_same_event(other) && other.unreachable_peers.is_empty()
+    }
+
+    /// Returns the union of two copies.
+    pub(crate) fn merged_with(&self, other: &Episode) -> Episode {
+        let newer = if other.version > self.version {
+            other
+        } else {
+            self
+        };
+        let mut end = self.end.iter().chain(&other.end).min().cloned();
+        if let Some(end) = &mut end {
+            for known in self.end.iter().chain(&other.end) {
+                end.owed.extend(known.owed.iter().cloned());
+            }
+        }
+        Episode {
+            end,
+            settled: &self.settled | &other.settled,
+            via: self.via.clone(),
+            ..newer.clone()
+        }
+    }
+
+    /// Returns about how many bytes it takes as JSON.
+    pub(crate) fn size(&self) -> usize {
+        let owed = self.end.iter().flat_map(|end| &end.owed);
+        let reason = self.end.iter().flat_map(|end| &end.reason);
+        EPISODE_BASE_BYTES
+            + self.rule.len()
+            + alert_size(&self.alert)
+            + text_size(self.settled.iter().chain(owed))
+            + text_size(reason.map(EndReason::text))
+            + NODE_BYTES * (self.unreachable_peers.len() + self.via.len())
+    }
+}

@@ -1,0 +1,488 @@
+//! What a node takes from a peer, and what it withdraws when that peer is revoked.
+//!
+//! A node is believed about its own episodes. Only a sender is believed about those of others, and
+//! about what a receiver was told. Each recipient adds the peer to a record's `via`, so a node can
+//! name false relays but cannot omit itself, and no signatures are needed.
+
+use super::budget::Share;
+use super::entry::{PAST_MAX, SEEN_MAX, copy_of, hearsay_of};
+use super::episode::{End, EndReason, Episode, Kind};
+use super::finished::Finished;
+use super::{Certainty, Changes, ENTRY_BASE_BYTES, Entry, Log, RETENTION, RUNS_MAX, Stream};
+use peermon_alert_rules::cluster::snapshot::{NodeSnapshot, is_live};
+use peermon_alert_rules::tracking::describe::Cause;
+use peermon_api::Alert;
+use peermon_model::{Instant, NodeId, Timestamp};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The size of one episode or entry. Templates expand to much less, unless labels are huge.
+const RECORD_BYTES_MAX: usize = 256 << 10;
+/// An ID has 16 bytes, and can get a suffix.
+const ID_BYTES_MAX: usize = 64;
+/// The relays that a record names.
+const VIA_MAX: usize = 16;
+/// A node that returns with an entry older than this may have missed its resolution.
+const STALE_ENTRY: Duration = Duration::from_hours(1);
+/// The alerts of a revoked node whose ends receivers are told. More are probably forged.
+const REVOKED_ALERTS_MAX: usize = 100;
+/// The end of the year 9999, which is the last time that receivers can be told.
+const TIME_MAX: Timestamp = Timestamp(253_402_300_799_000_000);
+
+/// How far a peer is believed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Trust<'a> {
+    pub(crate) stream: Stream,
+    /// The receivers to which it sends or has recently sent.
+    pub(crate) sends_to: &'a BTreeSet<String>,
+    /// The receivers whose entries this node keeps.
+    pub(crate) receivers: &'a BTreeSet<String>,
+    /// Whether this node keeps the episodes of others.
+    pub(crate) keeps_episodes: bool,
+    pub(crate) revoked: &'a BTreeSet<NodeId>,
+}
+
+impl Trust<'_> {
+    fn is_sender(&self) -> bool {
+        !self.sends_to.is_empty()
+    }
+
+    /// Adds the peer to the relays of a record, and returns whether none of them is revoked.
+    fn add_relay(&self, via: &mut Vec<NodeId>) -> bool {
+        let is_clean = !has_any(via, self.revoked);
+        add_relays(via, &[self.stream.node]);
+        is_clean
+    }
+}
+
+/// The records that were not stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Rejected {
+    pub(crate) invalid: usize,
+    pub(crate) over_limit: usize,
+}
+
+impl Log {
+    pub(crate) fn merge(
+        &mut self,
+        snapshot: &NodeSnapshot<'_>,
+        trust: &Trust<'_>,
+        changes: &Changes,
+    ) -> Rejected {
+        let mut rejected = Rejected::default();
+        if trust.revoked.contains(&trust.stream.node) {
+            return rejected;
+        }
+        for finished in &changes.finished {
+            self.merge_finished(snapshot.now, trust, finished, &mut rejected);
+        }
+        for episode in &changes.episodes {
+            if !is_valid(episode) {
+                rejected.invalid += 1;
+            } else if let Some(episode) = self.believe(snapshot, trust, episode) {
+                self.merge_episode(snapshot, trust, episode, &mut rejected);
+            }
+        }
+        for entry in changes
+            .entries
+            .iter()
+            .filter(|e| trust.receivers.contains(&e.receiver))
+        {
+            self.merge_entry(snapshot, trust, entry, &mut rejected);
+        }
+        rejected
+    }
+
+    /// Removes what came through revoked nodes. The origins then send their episodes again, and
+    /// receivers are told the present state of the alerts concerned.
+    pub(crate) fn withdraw(&mut self, now: Instant, revoked: &BTreeSet<NodeId>) {
+        let me = self.me;
+        let is_tainted = |origin: NodeId, via: &[NodeId]| origin != me && has_any(via, revoked);
+        let episodes = self.episodes().filter(|e| is_tainted(e.id.origin, &e.via));
+        let episodes = Vec::from_iter(episodes.map(|episode| episode.id));
+        let finished = self.finished.iter();
+        let finished = finished.filter(|((origin, _), item)| is_tainted(*origin, &item.value.via));
+        let finished = Vec::from_iter(finished.map(|(key, _)| *key));
+        let entries = self.entries.values().flat_map(|entries| entries.values());
+        let entries = entries.filter(|item| has_any(&item.value.via, revoked));
+        let entries = Vec::from_iter(entries.map(|item| item.value.clone()));
+        self.has_removals |= !(episodes.is_empty() && finished.is_empty() && entries.is_empty());
+
+        for key in &finished {
+            self.remove_finished(key);
+        }
+        for entry in entries {
+            self.remove_entry(&entry.receiver, &entry.alert);
+            if let Some(entry) = entry.withdrawn() {
+                self.put_entry(now, entry, None);
+            }
+        }
+        for id in episodes {
+            let item = &self.episodes[&id].value;
+            let end = item.is_hearsay().then(|| End {
+                time: item.fired,
+                stated: None,
+                reason: Some(EndReason::Known(Cause::NodeRevoked)),
+                owed: BTreeSet::new(),
+            });
+            let episode = Episode {
+                end,
+                ..copy_of(item)
+            };
+            self.remove_episode(&id);
+            // An announced episode must stay, so that it is closed if its origin does not return.
+            let mut entries = self
+                .entries
+                .values()
+                .filter_map(|e| e.get(&episode.alert.id));
+            if entries.any(|item| item.value.firing.as_ref().is_some_and(|f| f.id == id)) {
+                self.put_episode(now, episode, None);
+            }
+        }
+    }
+
+    /// Removes all but [`REVOKED_ALERTS_MAX`] alerts of each revoked node, so that they cause no more
+    /// messages. Returns one of them, and the number of episodes.
+    pub(crate) fn discard_floods(
+        &mut self,
+        revoked: &BTreeSet<NodeId>,
+    ) -> Option<(Arc<Alert>, usize)> {
+        let me = self.me;
+        let author = |episode: &Episode, via: &[NodeId]| {
+            let relays = via.iter().filter(|_| episode.is_hearsay());
+            let mut nodes = relays.chain([&episode.id.origin]).copied();
+            nodes.find(|node| *node != me && revoked.contains(node))
+        };
+        let mut counts = BTreeMap::<NodeId, usize>::new();
+        let mut is_excess = |node: NodeId| {
+            let count = counts.entry(node).or_default();
+            *count += 1;
+            *count > REVOKED_ALERTS_MAX
+        };
+
+        let episodes = self
+            .episodes()
+            .filter(|episode| author(episode, &episode.via).is_some_and(&mut is_excess));
+        let episodes = Vec::from_iter(episodes.map(|episode| episode.id));
+        let first = episodes
+            .first()
+            .map(|id| Arc::clone(&self.episodes[id].value.alert));
+        for id in &episodes {
+            self.remove_episode(id);
+        }
+
+        let mut entries = Vec::new();
+        for entry in self
+            .entries
+            .values()
+            .flat_map(BTreeMap::values)
+            .map(|item| &item.value)
+        {
+            if let Some(firing) = &entry.firing
+                && let Some(node) = author(firing, &entry.via)
+                && self.episode(&firing.id).is_none()
+                && is_excess(node)
+            {
+                entries.push((entry.receiver.clone(), entry.alert.clone()));
+            }
+        }
+        self.has_removals |= !(episodes.is_empty() && entries.is_empty());
+        for (receiver, alert) in entries {
+            self.remove_entry(&receiver, &alert);
+        }
+        first.map(|alert| (alert, episodes.len()))
+    }
+
+    /// Returns as much of a peer's episode as that peer is believed about.
+    fn believe(
+        &self,
+        snapshot: &NodeSnapshot<'_>,
+        trust: &Trust<'_>,
+        episode: &Episode,
+    ) -> Option<Episode> {
+        let origin = episode.id.origin;
+        if origin != self.me && !trust.keeps_episodes {
+            return None;
+        }
+        let mut episode = episode.clone();
+        if origin == trust.stream.node {
+            episode.via.clear();
+            return Some(episode);
+        }
+
+        // The origin must be able to replace any version.
+        episode.version = episode.version.min(u32::MAX.into());
+        if !trust.is_sender() {
+            // Any node may say which alerts another had when it went down.
+            let is_gone = snapshot
+                .table
+                .node(&origin)
+                .is_some_and(|node| !is_live(node));
+            if !is_gone || !episode.is_open() || self.episode(&episode.id).is_some() {
+                return None;
+            }
+            episode = Some(hearsay_of(&episode))
+                .filter(|copy| self.budget.has_spare_room(copy.size()))?;
+        }
+        trust.add_relay(&mut episode.via).then_some(episode)
+    }
+
+    fn merge_episode(
+        &mut self,
+        snapshot: &NodeSnapshot<'_>,
+        trust: &Trust<'_>,
+        mut new: Episode,
+        rejected: &mut Rejected,
+    ) {
+        if self.is_finished(&new.id) {
+            return;
+        }
+        let from = trust.stream;
+        self.keep_alerts_apart(snapshot, &mut new);
+        let Some(old) = self.episode(&new.id) else {
+            if new.id.origin == self.me && new.id.run == self.run {
+                rejected.invalid += 1;
+            } else if self.admits(&new) {
+                self.put_episode(snapshot.now, new, Some(from));
+            } else {
+                rejected.over_limit += 1;
+            }
+            return;
+        };
+
+        let mut merged = old.merged_with(&new);
+        if merged == *old {
+            return;
+        }
+        // An end and its settlements must always fit, because they lead to freeing the episode.
+        let growth = merged.size().saturating_sub(old.size());
+        let is_ending = (trust.is_sender() && merged.version == old.version)
+            || (old.is_open() && !merged.is_open() && growth <= old.size());
+        if growth > 0 && !is_ending && !self.budget.admits(&Share::of(&merged, self.me), growth) {
+            rejected.over_limit += 1;
+            return;
+        }
+        let old_relays = std::mem::replace(&mut merged.via, new.via.clone());
+        let is_copy = merged == new;
+        if !is_copy {
+            add_relays(&mut merged.via, &old_relays);
+        }
+        self.put_episode(snapshot.now, merged, is_copy.then_some(from));
+    }
+
+    /// Gives the alert another ID if it could pass for a different one. A node chooses the IDs of its
+    /// alerts, and could otherwise hide or resolve those of another.
+    fn keep_alerts_apart(&self, snapshot: &NodeSnapshot<'_>, episode: &mut Episode) {
+        let origin = episode.id.origin;
+        let suffix = format!("-{}", origin.short());
+        let alert = &episode.alert;
+        if origin == self.me || alert.id.ends_with(&suffix) {
+            return;
+        }
+
+        let is_host_alert = |e: &Episode| e.kind == Kind::Own && e.alert.producer.is_none();
+        let needs_suffix = match self.episode(&episode.id) {
+            // A new version is checked again if it has become another alert.
+            Some(old) if old.alert.id.ends_with(&suffix) => true,
+            Some(old) if old.alert.id == alert.id && old.alert.node == alert.node => false,
+            _ => {
+                let differs = |other: &Episode| {
+                    other.id.origin != origin
+                        && (other.alert.name != alert.name
+                            || other.alert.node != alert.node
+                            || (other.kind == Kind::Posted) != (episode.kind == Kind::Posted)
+                            || is_host_alert(other) != is_host_alert(episode))
+                };
+                let is_impostor = is_host_alert(episode) && speaks_for_another(snapshot, episode);
+                is_impostor
+                    || alert.id.contains('-')
+                    || self.episodes_of(&alert.id).any(|item| differs(&item.value))
+            }
+        };
+        if needs_suffix {
+            Arc::make_mut(&mut episode.alert).id += &suffix;
+        }
+    }
+
+    fn merge_finished(
+        &mut self,
+        now: Instant,
+        trust: &Trust<'_>,
+        new: &Finished,
+        rejected: &mut Rejected,
+    ) {
+        let mut new = new.clone();
+        let is_believed = if new.origin == trust.stream.node {
+            new.via.clear();
+            true
+        } else {
+            trust.is_sender() && trust.add_relay(&mut new.via)
+        };
+        if !is_believed || (new.origin != self.me && !trust.keeps_episodes) {
+            return;
+        }
+        if new.origin == self.me && new.run == self.run {
+            new.numbers.remove(self.next_number..u32::MAX);
+        }
+
+        let old = self
+            .finished
+            .get(&(new.origin, new.run))
+            .map(|item| &item.value);
+        let mut merged = new.clone();
+        if let Some(old) = old {
+            merged.numbers.extend(old.numbers.iter().cloned());
+            if merged.numbers == old.numbers {
+                return;
+            }
+        }
+        let growth = merged.size().saturating_sub(old.map_or(0, Finished::size));
+        // A small record must always fit, because it is what frees the episodes.
+        let fits = growth == 0
+            || merged.size() < ENTRY_BASE_BYTES
+            || self.budget.has_spare_room(growth)
+            || (trust.is_sender() && self.budget.has_room(growth));
+        let has_too_many_runs = old.is_none() && self.runs_of(new.origin).count() >= 2 * RUNS_MAX;
+        if !fits || has_too_many_runs || merged.size() > RECORD_BYTES_MAX {
+            rejected.over_limit += 1;
+            return;
+        }
+
+        let is_copy = merged.numbers == new.numbers;
+        if let Some(old) = old.filter(|_| !is_copy) {
+            add_relays(&mut merged.via, &old.via);
+        }
+        self.put_finished(now, merged, is_copy.then_some(trust.stream));
+    }
+
+    fn merge_entry(
+        &mut self,
+        snapshot: &NodeSnapshot<'_>,
+        trust: &Trust<'_>,
+        new: &Entry,
+        rejected: &mut Rejected,
+    ) {
+        let is_valid = new.alert.len() <= ID_BYTES_MAX
+            && new.seen.len() <= SEEN_MAX
+            && new.past.len() <= PAST_MAX
+            && new
+                .firing
+                .as_ref()
+                .is_none_or(|f| is_valid(f) && f.alert.id == new.alert);
+        if !is_valid {
+            rejected.invalid += 1;
+            return;
+        }
+        let mut new = new.clone();
+        if !trust.add_relay(&mut new.via) {
+            let Some(doubt) = new.withdrawn() else {
+                return;
+            };
+            new = doubt;
+        }
+
+        let is_believed = trust.sends_to.contains(&new.receiver);
+        let old = self
+            .entry(&new.receiver, &new.alert)
+            .map(|item| &item.value);
+        let merged = match old {
+            // Nodes expire an entry at different times, and would otherwise pass it back and forth.
+            None if new.firing.is_none() && snapshot.wall.since(new.time) >= RETENTION => None,
+            None if self.is_outdated(snapshot.wall, &new) => None,
+            _ if !is_believed => Entry::merge_unverified(old, &new),
+            Some(old) => Some(old.merged_with(&new)),
+            None => Some(new.clone()),
+        };
+        let Some(mut merged) = merged.filter(|merged| old.is_none_or(|old| !is_same(old, merged)))
+        else {
+            return;
+        };
+        let size = ENTRY_BASE_BYTES + merged.firing.as_ref().map_or(0, Episode::size);
+        let is_growing = merged.firing.is_some() || old.is_none();
+        let is_admitted = match is_believed {
+            true => self.budget.has_room(size),
+            false => self.budget.has_spare_room(size),
+        };
+        if is_growing && !is_admitted {
+            rejected.over_limit += 1;
+            return;
+        }
+
+        let is_copy = is_same(&merged, &new);
+        merged.via.clone_from(&new.via);
+        if let Some(old) = old.filter(|_| !is_copy) {
+            add_relays(&mut merged.via, &old.via);
+        }
+        // Without its episode, nothing would close the alert if the origin does not return.
+        let missing = merged
+            .firing
+            .as_ref()
+            .filter(|f| self.episode(&f.id).is_none());
+        if let Some(firing) = missing.filter(|_| is_believed) {
+            let mut episode = copy_of(firing);
+            episode.via.clone_from(&merged.via);
+            self.merge_episode(snapshot, trust, episode, rejected);
+        }
+        self.put_entry(snapshot.now, merged, is_copy.then_some(trust.stream));
+    }
+
+    /// Returns whether an entry is from before the resolution of its episode, which has been
+    /// forgotten since.
+    pub(crate) fn is_outdated(&self, now: Timestamp, entry: &Entry) -> bool {
+        entry.certainty != Certainty::InDoubt
+            && now.since(entry.time) >= STALE_ENTRY
+            && entry
+                .firing
+                .as_ref()
+                .is_some_and(|firing| self.is_finished(&firing.id))
+    }
+}
+
+fn is_valid(episode: &Episode) -> bool {
+    let times = [episode.alert.since, episode.fired];
+    let mut times = times
+        .into_iter()
+        .chain(episode.end.as_ref().map(|end| end.time));
+    episode.alert.id.len() <= ID_BYTES_MAX
+        && episode.alert.state.is_firing()
+        && episode.id.number < u32::MAX
+        && episode.size() <= RECORD_BYTES_MAX
+        && times.all(|time| (Timestamp(0)..TIME_MAX).contains(&time))
+}
+
+/// Returns whether the alert is about a member other than its origin and that one's predecessors.
+fn speaks_for_another(snapshot: &NodeSnapshot<'_>, episode: &Episode) -> bool {
+    let name = episode.alert.node.as_str();
+    let origin = snapshot.table.node(&episode.id.origin);
+    origin.is_some_and(|origin| origin.record.name.as_str() != name)
+        && snapshot
+            .members()
+            .any(|node| node.record.name.as_str() == name)
+}
+
+/// Compares two entries without their relays, and without the details that a peer leaves out.
+fn is_same(a: &Entry, b: &Entry) -> bool {
+    let summary = |entry: &Entry| {
+        let firing = entry.firing.as_ref().map(|episode| episode.id);
+        (
+            entry.version,
+            entry.certainty,
+            firing,
+            entry.sequence,
+            entry.handovers,
+        )
+    };
+    summary(a) == summary(b) && a.seen == b.seen && a.past == b.past
+}
+
+fn has_any(nodes: &[NodeId], set: &BTreeSet<NodeId>) -> bool {
+    nodes.iter().any(|node| set.contains(node))
+}
+
+/// Adds relays to a record. The first are dropped if there are too many.
+fn add_relays(via: &mut Vec<NodeId>, added: &[NodeId]) {
+    via.retain(|node| !added.contains(node));
+    via.extend(added);
+    via.drain(..via.len().saturating_sub(VIA_MAX));
+}

@@ -1,0 +1,676 @@
+//! The alert log: episodes, what each receiver was told, and which episodes are finished.
+//!
+//! Every record has a merge that does not depend on order, so copies on different nodes converge.
+//! Each change gets the next serial number of this run. A peer, and likewise the disk, names the last
+//! number that it has, and gets only the records that have changed since.
+//!
+//! The log is not in the cluster settings, because plain members cannot sign those. It merges records
+//! instead of ordering them, so that both sides of a partition can write.
+//!
+//! # Invariants
+//!
+//! - A record can arrive late or twice without harm, so a failed exchange is simply repeated.
+//! - Serial numbers are local. They say what to send, and never which version of a record wins.
+//! - A record from a peer names the nodes that passed it on, so that revoking one withdraws it.
+//! - Memory is limited for each origin and producer, so that none can displace all others.
+
+mod budget;
+mod entry;
+pub mod episode;
+mod finished;
+mod merge;
+
+pub(crate) use entry::{Certainty, Entry, Flush, without_evidence};
+pub(crate) use merge::Trust;
+
+use budget::{Budget, Share};
+use episode::{EPISODE_BASE_BYTES, Episode};
+use finished::Finished;
+use peermon_alert_rules::query::episode_id::{EpisodeId, StartId};
+use peermon_alert_rules::support::size::alert_size;
+use peermon_model::memory::Ledger;
+use peermon_model::{Instant, NodeId};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a running node keeps the entry of an alert that has ended, and what it knows of a node
+/// that is no longer listed.
+pub(crate) const RETENTION: Duration = Duration::from_hours(7 * 24);
+/// The entries of alerts that have ended. Losing one can at worst repeat a message.
+const PAST_ENTRIES_MAX: usize = 4_096;
+/// The same for entries that still await a resolution, or that other senders may still lack.
+const NEEDED_ENTRIES_MAX: usize = 32_768;
+/// Time for an entry to reach the other senders. Until then, they count the alert as firing.
+const SHARING: Duration = Duration::from_secs(45);
+/// The runs of one origin whose finished episodes are remembered.
+const RUNS_MAX: usize = 16;
+/// The size of an entry without its episode.
+const ENTRY_BASE_BYTES: usize = 400;
+
+/// One node's copy of the log.
+#[derive(Debug)]
+pub struct Log {
+    me: NodeId,
+    run: StartId,
+    next_number: u32,
+    episodes: BTreeMap<EpisodeId, LogItem<Episode>>,
+    /// The episodes of each alert.
+    by_alert: BTreeMap<String, Vec<EpisodeId>>,
+    finished: BTreeMap<(NodeId, StartId), LogItem<Finished>>,
+    /// By receiver and alert.
+    entries: BTreeMap<String, BTreeMap<String, LogItem<Entry>>>,
+    /// All records by the serial number of their last change.
+    order: BTreeMap<u64, Key>,
+    serial: u64,
+    /// The alerts whose records have changed since [`Log::take_changed`].
+    changed: BTreeSet<String>,
+    /// Whether a record has been removed that a replay of the changes would bring back.
+    has_removals: bool,
+    budget: Budget,
+}
+
+/// A record, and what this node knows about its last change.
+#[derive(Debug)]
+pub(crate) struct LogItem<T> {
+    pub(crate) value: T,
+    pub(crate) changed: Instant,
+    serial: u64,
+    /// The peer that sent exactly this value, and need not get it back.
+    source: Option<Stream>,
+    bytes: usize,
+}
+
+impl<T> LogItem<T> {
+    fn change(&self) -> (u64, Option<Stream>) {
+        (self.serial, self.source)
+    }
+}
+
+/// A peer, and the token that it changes whenever it needs all records again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Stream {
+    pub(crate) node: NodeId,
+    pub(crate) token: u64,
+}
+
+#[derive(Clone, Debug)]
+enum Key {
+    Episode(EpisodeId),
+    Finished(NodeId, StartId),
+    Entry { receiver: String, alert: String },
+}
+
+/// Records on their way to a peer or to the disk.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Changes {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    episodes: Vec<Episode>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    entries: Vec<Entry>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    finished: Vec<Finished>,
+}
+
+impl Changes {
+    pub fn is_empty(&self) -> bool {
+        self.episodes.is_empty() && self.entries.is_empty() && self.finished.is_empty()
+    }
+
+    pub fn extend(&mut self, later: Changes) {
+        self.episodes.extend(later.episodes);
+        self.entries.extend(later.entries);
+        self.finished.extend(later.finished);
+    }
+}
+
+/// Some of the changes after a serial number.
+#[derive(Debug, Default)]
+pub struct Delta {
+    pub changes: Changes,
+    /// The serial number up to which they are complete.
+    pub upto: u64,
+    pub bytes: usize,
+}
+
+/// Which records a peer gets. It always gets those of its own episodes.
+#[derive(Clone, Copy)]
+pub struct Audience<'a> {
+    pub(crate) stream: Stream,
+    /// Whether it gets this node's episodes, and which third nodes' it gets.
+    pub(crate) gets_own: bool,
+    pub(crate) gets_relayed: &'a dyn Fn(NodeId) -> bool,
+    /// The receivers whose entries it gets.
+    pub(crate) receivers: &'a BTreeSet<String>,
+}
+
+impl Log {
+    /// Creates the log from all changes that were saved, oldest first.
+    pub(crate) fn new(
+        now: Instant,
+        me: NodeId,
+        run: StartId,
+        saved: Changes,
+        ledger: &Ledger,
+    ) -> Log {
+        let mut log = Log {
+            me,
+            run,
+            next_number: 0,
+            episodes: BTreeMap::new(),
+            by_alert: BTreeMap::new(),
+            finished: BTreeMap::new(),
+            entries: BTreeMap::new(),
+            order: BTreeMap::new(),
+            serial: 0,
+            changed: BTreeSet::new(),
+            has_removals: false,
+            budget: Budget::new(ledger),
+        };
+        for episode in saved.episodes {
+            log.put_episode(now, episode, None);
+        }
+        for entry in saved.entries {
+            log.put_entry(now, entry, None);
+        }
+        for finished in saved.finished {
+            log.put_finished(now, finished, None);
+        }
+        log
+    }
+
+    pub(crate) fn run(&self) -> StartId {
+        self.run
+    }
+
+    /// Returns the serial number of the last change.
+    pub(crate) fn serial(&self) -> u64 {
+        self.serial
+    }
+
+    /// Returns about how many bytes the records take as JSON.
+    pub fn bytes(&self) -> usize {
+        self.budget.total()
+    }
+
+    pub(crate) fn episode(&self, id: &EpisodeId) -> Option<&Episode> {
+        self.episodes.get(id).map(|item| &item.value)
+    }
+
+    pub(crate) fn episodes(&self) -> impl Iterator<Item = &Episode> {
+        self.episodes.values().map(|item| &item.value)
+    }
+
+    pub(crate) fn episodes_of(&self, alert: &str) -> impl Iterator<Item = &LogItem<Episode>> {
+        let ids = self.by_alert.get(alert).into_iter().flatten();
+        ids.map(|id| &self.episodes[id])
+    }
+
+    pub(crate) fn episodes_from(&self, origin: NodeId) -> impl Iterator<Item = &Episode> {
+        let first = *Finished::new(origin, StartId(0)).bounds().start();
+        let episodes = self.episodes.range(first..).map(|(_, item)| &item.value);
+        episodes.take_while(move |episode| episode.id.origin == origin)
+    }
+
+    /// Returns the alerts that have episodes.
+    pub(crate) fn alerts(&self) -> impl Iterator<Item = &String> {
+        self.by_alert.keys()
+    }
+
+    pub(crate) fn is_finished(&self, id: &EpisodeId) -> bool {
+        let finished = self.finished.get(&(id.origin, id.run));
+        finished.is_some_and(|item| item.value.numbers.contains(&id.number))
+    }
+
+    /// Returns whether the log has anything from this origin.
+    pub(crate) fn knows_of(&self, origin: NodeId) -> bool {
+        self.episodes_from(origin).next().is_some() || self.runs_of(origin).next().is_some()
+    }
+
+    pub(crate) fn entry(&self, receiver: &str, alert: &str) -> Option<&LogItem<Entry>> {
+        self.entries.get(receiver)?.get(alert)
+    }
+
+    pub(crate) fn entries_of(&self, receiver: &str) -> impl Iterator<Item = &Entry> {
+        let entries = self.entries.get(receiver).into_iter().flatten();
+        entries.map(|(_, item)| &item.value)
+    }
+
+    /// Returns the alerts that a receiver may count as firing.
+    pub(crate) fn announced(&self, receiver: &str) -> impl Iterator<Item = &String> {
+        let entries = self.entries.get(receiver).into_iter().flatten();
+        entries.filter_map(|(alert, item)| item.value.firing.as_ref().map(|_| alert))
+    }
+
+    pub(crate) fn take_changed(&mut self) -> BTreeSet<String> {
+        std::mem::take(&mut self.changed)
+    }
+
+    pub fn take_has_removals(&mut self) -> bool {
+        std::mem::take(&mut self.has_removals)
+    }
+
+    /// Returns the ID for the next episode of this node.
+    pub(crate) fn next_id(&self) -> EpisodeId {
+        EpisodeId {
+            origin: self.me,
+            run: self.run,
+            number: self.next_number,
+        }
+    }
+
+    /// Adds the episode with [`Log::next_id`]. Returns false if its producer has no room for it.
+    pub(crate) fn open(&mut self, now: Instant, episode: Episode) -> bool {
+        let is_admitted = self.admits(&episode);
+        if is_admitted {
+            self.next_number += 1;
+            self.put_episode(now, episode, None);
+        }
+        is_admitted
+    }
+
+    /// Changes an episode, unless it is finished. Returns whether that made a difference.
+    pub(crate) fn update_episode(
+        &mut self,
+        now: Instant,
+        id: &EpisodeId,
+        change: impl FnOnce(&mut Episode),
+    ) -> bool {
+        let Some(old) = self.episode(id) else {
+            return false;
+        };
+        let mut episode = old.clone();
+        change(&mut episode);
+        debug_assert_eq!(episode.id, old.id, "an episode keeps its ID");
+        debug_assert!(
+            old.is_open() || !episode.is_open(),
+            "an episode that has ended stays ended"
+        );
+        debug_assert!(
+            episode.settled.is_superset(&old.settled),
+            "a settled episode is not owed again"
+        );
+        let has_changed = episode != *old;
+        if has_changed {
+            self.put_episode(now, episode, None);
+        }
+        has_changed
+    }
+
+    /// Changes or creates an entry.
+    pub(crate) fn update_entry(
+        &mut self,
+        now: Instant,
+        receiver: &str,
+        alert: &str,
+        change: impl FnOnce(&mut Entry),
+    ) {
+        let item = self.entry(receiver, alert);
+        let old = item.map_or_else(|| Entry::new(receiver, alert), |item| item.value.clone());
+        let mut entry = old.clone();
+        change(&mut entry);
+        if entry != old {
+            self.put_entry(now, entry, None);
+        }
+    }
+
+    /// Replaces an episode by its number.
+    pub(crate) fn finish(&mut self, now: Instant, id: EpisodeId) {
+        let old = self.finished.remove(&(id.origin, id.run));
+        let mut finished = match old {
+            Some(item) => self.release(None, item),
+            None => Finished::new(id.origin, id.run),
+        };
+        finished.numbers.insert(id.number..id.number + 1);
+        let size = finished.size();
+        let item = self.new_item(now, Key::Finished(id.origin, id.run), finished, size, None);
+        self.finished.insert((id.origin, id.run), item);
+        self.remove_episode(&id);
+    }
+
+    /// Returns whether the episode's producer should give up its oldest episodes.
+    pub(crate) fn is_crowding(&self, episode: &Episode) -> bool {
+        self.budget.is_crowding(&Share::of(episode, self.me))
+    }
+
+    /// Reports the use of memory to the ledger, and follows its limit.
+    pub(crate) fn update_budget(&mut self) {
+        self.budget.update();
+    }
+
+    /// Returns the first serial number after `after` whose record the audience gets.
+    pub(crate) fn next_change(&self, after: u64, audience: &Audience<'_>) -> Option<u64> {
+        let mut later = self.order.range((Bound::Excluded(after), Bound::Unbounded));
+        let first = later.find(|(_, key)| self.is_for(key, audience));
+        first.map(|(serial, _)| *serial)
+    }
+
+    /// Returns the changes after a serial number, until they reach `bytes_max`. Without an audience,
+    /// none is left out.
+    pub fn delta(&self, after: u64, audience: Option<&Audience<'_>>, bytes_max: usize) -> Delta {
+        let mut delta = Delta {
+            changes: Changes::default(),
+            upto: self.serial,
+            bytes: 0,
+        };
+        for (serial, key) in self.order.range((Bound::Excluded(after), Bound::Unbounded)) {
+            if audience.is_some_and(|audience| !self.is_for(key, audience)) {
+                continue;
+            }
+            if delta.bytes >= bytes_max {
+                delta.upto = serial - 1;
+                break;
+            }
+            delta.bytes += self.copy_to(key, &mut delta.changes);
+        }
+        delta
+    }
+
+    /// Returns whether this log has something that `peer` must know before it sends a message about
+    /// an episode, and adds that to `news` while it is below `bytes_max`. The peer has the changes up
+    /// to `position`.
+    pub(crate) fn find_news(
+        &self,
+        peer: Stream,
+        position: u64,
+        subject: &MessageSubject<'_>,
+        news: &mut Delta,
+        bytes_max: usize,
+    ) -> bool {
+        let MessageSubject {
+            receiver,
+            episode: id,
+            ..
+        } = *subject;
+        let entry = self
+            .entry(receiver, subject.alert)
+            .filter(|LogItem { value, .. }| {
+                value.count() > subject.count && value.certainty != Certainty::Unverified
+            });
+        let episode = self.episodes.get(&id).filter(|LogItem { value, .. }| {
+            (subject.is_firing && !value.is_open()) || value.settled.contains(receiver)
+        });
+        let finished = self
+            .finished
+            .get(&(id.origin, id.run))
+            .filter(|_| self.is_finished(&id));
+
+        let changes = [
+            entry.map(LogItem::change),
+            episode.map(LogItem::change),
+            finished.map(LogItem::change),
+        ];
+        let unsent = changes.into_iter().flatten();
+        let mut has_news = false;
+        for (serial, _) in
+            unsent.filter(|(serial, source)| *serial > position && *source != Some(peer))
+        {
+            has_news = true;
+            // Many episodes share one record of those that are finished.
+            if news.bytes < bytes_max && std::mem::replace(&mut news.upto, serial) != serial {
+                news.bytes += self.copy_to(&self.order[&serial], &mut news.changes);
+            }
+        }
+        has_news
+    }
+
+    /// Returns whether the log has episodes of other nodes, or entries.
+    pub(crate) fn has_foreign_records(&self) -> bool {
+        let ends = [
+            self.episodes.first_key_value(),
+            self.episodes.last_key_value(),
+        ];
+        !self.entries.is_empty()
+            || ends
+                .into_iter()
+                .flatten()
+                .any(|(id, _)| id.origin != self.me)
+    }
+
+    /// Removes the episodes of other nodes.
+    pub(crate) fn remove_foreign_episodes(&mut self) {
+        let foreign = self.episodes.keys().filter(|id| id.origin != self.me);
+        for id in Vec::from_iter(foreign.copied()) {
+            self.remove_episode(&id);
+            self.has_removals = true;
+        }
+    }
+
+    /// Removes the entries of the receivers for which `keep` is false.
+    pub(crate) fn retain_receivers(&mut self, keep: impl Fn(&str) -> bool) {
+        let removed = self.entries.extract_if(.., |receiver, _| !keep(receiver));
+        let removed: Vec<_> = removed
+            .flat_map(|(_, entries)| entries.into_values())
+            .collect();
+        for item in removed {
+            self.release(None, item);
+            self.has_removals = true;
+        }
+    }
+
+    /// Removes an entry. If a restart brings it back, it is removed again for the same reason.
+    pub(crate) fn remove_entry(&mut self, receiver: &str, alert: &str) {
+        let Some(entries) = self.entries.get_mut(receiver) else {
+            return;
+        };
+        let item = entries.remove(alert);
+        if entries.is_empty() {
+            self.entries.remove(receiver);
+        }
+        if let Some(item) = item {
+            self.release(None, item);
+        }
+    }
+
+    /// Removes the oldest records of the past. It visits all entries, so call it rarely.
+    pub(crate) fn expire(&mut self, now: Instant, is_listed: &dyn Fn(NodeId) -> bool) {
+        let entries = self.entries.values().flat_map(BTreeMap::values);
+        let mut past: Vec<_> = entries
+            .filter(|item| !self.by_alert.contains_key(&item.value.alert))
+            .collect();
+        past.sort_by_key(|item| (item.value.firing.is_none(), std::cmp::Reverse(item.serial)));
+        let expired = past.iter().enumerate().filter(|(rank, item)| {
+            let age = now - item.changed;
+            let is_needed = item.value.firing.is_some() || age < SHARING;
+            let limit = if is_needed {
+                NEEDED_ENTRIES_MAX
+            } else {
+                PAST_ENTRIES_MAX
+            };
+            *rank >= limit || age >= RETENTION
+        });
+        let keys = expired.map(|(_, item)| (item.value.receiver.clone(), item.value.alert.clone()));
+        for (receiver, alert) in Vec::from_iter(keys) {
+            self.remove_entry(&receiver, &alert);
+        }
+
+        let mut runs = Vec::from_iter(&self.finished);
+        runs.sort_by_key(|((origin, _), item)| (*origin, std::cmp::Reverse(item.serial)));
+        let mut expired = Vec::new();
+        for of_origin in runs.chunk_by(|a, b| a.0.0 == b.0.0) {
+            let ((origin, _), latest) = of_origin[0];
+            let is_gone = now - latest.changed >= RETENTION && !is_listed(*origin);
+            let kept = if is_gone { 0 } else { RUNS_MAX };
+            expired.extend(of_origin.iter().skip(kept).map(|(key, _)| **key));
+        }
+        for key in expired {
+            self.remove_finished(&key);
+        }
+    }
+
+    fn runs_of(&self, origin: NodeId) -> impl Iterator<Item = &LogItem<Finished>> {
+        let runs = self
+            .finished
+            .range((origin, StartId(0))..=(origin, StartId(u64::MAX)));
+        runs.map(|(_, item)| item)
+    }
+
+    fn admits(&self, episode: &Episode) -> bool {
+        let share = Share::of(episode, self.me);
+        let is_admitted = self.budget.admits(&share, episode.size());
+        if !is_admitted {
+            self.budget.note_refusal(&share);
+        }
+        is_admitted
+    }
+
+    fn is_for(&self, key: &Key, audience: &Audience<'_>) -> bool {
+        let gets = |origin: NodeId| match origin {
+            _ if origin == audience.stream.node => true,
+            _ if origin == self.me => audience.gets_own,
+            _ => (audience.gets_relayed)(origin),
+        };
+        let source = match key {
+            Key::Episode(id) if gets(id.origin) => self.episodes[id].source,
+            Key::Finished(origin, run) if gets(*origin) => self.finished[&(*origin, *run)].source,
+            Key::Entry { receiver, alert } if audience.receivers.contains(receiver) => {
+                self.entries[receiver][alert].source
+            }
+            _ => return false,
+        };
+        source != Some(audience.stream)
+    }
+
+    /// Adds a record to `changes`, and returns its encoded size.
+    fn copy_to(&self, key: &Key, changes: &mut Changes) -> usize {
+        match key {
+            Key::Episode(id) => {
+                let item = &self.episodes[id];
+                changes.episodes.push(item.value.clone());
+                item.bytes
+            }
+            Key::Finished(origin, run) => {
+                let item = &self.finished[&(*origin, *run)];
+                changes.finished.push(item.value.clone());
+                item.bytes
+            }
+            Key::Entry { receiver, alert } => {
+                let entry = &self.entries[receiver][alert].value;
+                changes.entries.push(entry.clone());
+                ENTRY_BASE_BYTES + entry.firing.as_ref().map_or(0, Episode::size)
+            }
+        }
+    }
+
+    fn put_episode(&mut self, now: Instant, episode: Episode, source: Option<Stream>) {
+        let id = episode.id;
+        self.remove_episode(&id);
+        self.changed.insert(episode.alert.id.clone());
+        self.by_alert
+            .entry(episode.alert.id.clone())
+            .or_default()
+            .push(id);
+
+        let size = episode.size();
+        let share = Share::of(&episode, self.me);
+        let mut item = self.new_item(now, Key::Episode(id), episode, 0, source);
+        item.bytes = size;
+        self.budget.change(Some(share), 0, size);
+        self.episodes.insert(id, item);
+    }
+
+    fn remove_episode(&mut self, id: &EpisodeId) {
+        let Some(item) = self.episodes.remove(id) else {
+            return;
+        };
+        let episode = self.release(Some(Share::of(&item.value, self.me)), item);
+        let alert = &episode.alert.id;
+        let ids = self.by_alert.get_mut(alert).expect("it was indexed");
+        ids.retain(|other| other != id);
+        if ids.is_empty() {
+            self.by_alert.remove(alert);
+        }
+        self.changed.insert(alert.clone());
+    }
+
+    fn put_entry(&mut self, now: Instant, mut entry: Entry, source: Option<Stream>) {
+        let mut size = ENTRY_BASE_BYTES;
+        if let Some(firing) = &mut entry.firing {
+            let is_same = |episode: &&Episode| {
+                let [own, other] = [&firing.alert, &episode.alert];
+                own.since == other.since && own.labels == other.labels && own.id == other.id
+            };
+            match self.episode(&firing.id).filter(is_same) {
+                Some(episode) => firing.alert = Arc::clone(&episode.alert),
+                None => size += alert_size(&firing.alert),
+            }
+            size += EPISODE_BASE_BYTES / 2;
+        }
+
+        let (receiver, alert) = (entry.receiver.clone(), entry.alert.clone());
+        self.remove_entry(&receiver, &alert);
+        self.changed.insert(alert.clone());
+        let key = Key::Entry {
+            receiver: receiver.clone(),
+            alert: alert.clone(),
+        };
+        let item = self.new_item(now, key, entry, size, source);
+        self.entries
+            .entry(receiver)
+            .or_default()
+            .insert(alert, item);
+    }
+
+    fn put_finished(&mut self, now: Instant, finished: Finished, source: Option<Stream>) {
+        let ids = self.episodes.range(finished.bounds()).map(|(id, _)| *id);
+        for id in Vec::from_iter(ids.filter(|id| finished.numbers.contains(&id.number))) {
+            self.remove_episode(&id);
+        }
+
+        let (origin, run) = (finished.origin, finished.run);
+        self.remove_finished(&(origin, run));
+        let size = finished.size();
+        let item = self.new_item(now, Key::Finished(origin, run), finished, size, source);
+        self.finished.insert((origin, run), item);
+    }
+
+    fn remove_finished(&mut self, key: &(NodeId, StartId)) {
+        if let Some(item) = self.finished.remove(key) {
+            self.release(None, item);
+        }
+    }
+
+    /// Gives a new value the next serial number.
+    fn new_item<T>(
+        &mut self,
+        now: Instant,
+        key: Key,
+        value: T,
+        bytes: usize,
+        source: Option<Stream>,
+    ) -> LogItem<T> {
+        self.serial += 1;
+        self.order.insert(self.serial, key);
+        self.budget.change(None, 0, bytes);
+        LogItem {
+            value,
+            changed: now,
+            serial: self.serial,
+            source,
+            bytes,
+        }
+    }
+
+    fn release<T>(&mut self, share: Option<Share>, item: LogItem<T>) -> T {
+        self.order.remove(&item.serial);
+        self.budget.change(share, item.bytes, 0);
+        item.value
+    }
+}
+
+/// What a peer is about to tell a receiver.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MessageSubject<'a> {
+    pub(crate) receiver: &'a str,
+    pub(crate) alert: &'a str,
+    pub(crate) episode: EpisodeId,
+    pub(crate) is_firing: bool,
+    /// [`Entry::count`] of the peer's entry.
+    pub(crate) count: u64,
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,122 @@
+//! The messages with which nodes copy the alert log, and agree on who sends a notification.
+
+use crate::attempt::AttemptId;
+use crate::log::Changes;
+use peermon_alert_rules::query::episode_id::{EpisodeId, StartId};
+use peermon_api::{Alert, Call, Route};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// One side of an exchange of changes to the alert log.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SyncLog {
+    pub(crate) run: StartId,
+    pub(crate) want: Want,
+    /// Missing until the author knows what the other wants.
+    pub(crate) page: Option<Page>,
+    pub(crate) attempts: InProgress,
+    /// Asks for the other's pending alerts, which are not in the log.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) wants_pending: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) pending: Option<Vec<Arc<Alert>>>,
+}
+
+impl Call for SyncLog {
+    type Response = SyncLog;
+    const ROUTE: Route = Route::peer("alerts/peer/sync");
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Want {
+    pub(crate) cursor: Cursor,
+    /// Whether it wants all episodes, and not only its own.
+    pub(crate) episodes: bool,
+    /// The receivers whose entries it wants.
+    pub(crate) receivers: BTreeSet<String>,
+}
+
+/// How much of a peer's log a node has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Cursor {
+    /// Changes whenever the node starts from the beginning, so that late pages do not count.
+    pub(crate) token: u64,
+    pub(crate) run: StartId,
+    pub(crate) serial: u64,
+}
+
+impl Cursor {
+    /// Returns the serial number up to which the node has the changes of this run.
+    pub(crate) fn position(self, run: StartId) -> u64 {
+        if self.run == run { self.serial } else { 0 }
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Page {
+    /// The token of the [`Want`] that it answers.
+    pub(crate) token: u64,
+    pub(crate) after: u64,
+    pub(crate) upto: u64,
+    pub(crate) is_last: bool,
+    #[serde(default, skip_serializing_if = "Changes::is_empty")]
+    pub(crate) changes: Changes,
+}
+
+/// Announces a message to another sender, which names the alerts that must be left out.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ClaimAlerts {
+    pub(crate) run: StartId,
+    pub(crate) attempt: AttemptId,
+    /// How much of the other's log the caller has.
+    pub(crate) cursor: Cursor,
+    /// The seconds for which others have kept the caller from sending. The longer wait goes first.
+    pub(crate) waited: u32,
+    pub(crate) intent: Arc<Intent>,
+}
+
+impl ClaimAlerts {
+    /// Returns the attempt that it announces.
+    pub fn attempt(&self) -> AttemptId {
+        self.attempt
+    }
+}
+
+impl Call for ClaimAlerts {
+    type Response = ClaimReply;
+    const ROUTE: Route = Route::peer("alerts/peer/claim");
+}
+
+/// The response to [`ClaimAlerts`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ClaimReply {
+    /// The IDs of the alerts that another node is sending, or about which the caller lacks news.
+    pub(crate) refused: BTreeSet<String>,
+    /// Some of that news, which could otherwise wait behind many other changes.
+    #[serde(default, skip_serializing_if = "Changes::is_empty")]
+    pub(crate) news: Changes,
+}
+
+/// What a message is about.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Intent {
+    pub(crate) receiver: String,
+    pub(crate) alerts: Vec<Claimed>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Claimed {
+    pub(crate) alert: String,
+    pub(crate) episode: EpisodeId,
+    pub(crate) is_firing: bool,
+    /// The count of the sender's entry.
+    pub(crate) count: u64,
+}
+
+/// The attempts of one node. All others below `next` have ended.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct InProgress {
+    pub(crate) open: BTreeSet<AttemptId>,
+    pub(crate) next: u64,
+}

@@ -1,0 +1,160 @@
+//! The work that an alerter asks its caller to do, and its results.
+
+use super::messages::{ClaimAlerts, SyncLog};
+use crate::attempt::AttemptId;
+use peermon_alert_rules::definition::config::AlertAction;
+use peermon_alert_rules::query::EvaluateRule;
+use peermon_alert_rules::scheduling::output::{FillWindows, RuleOutput};
+use peermon_alert_rules::tracking::expansion::Expansion;
+use peermon_alert_rules::tracking::recording::Recording;
+use peermon_alert_template::Reason;
+use peermon_api::Alert;
+use peermon_model::{Extension, Labels, NodeId, Timestamp};
+use peermon_targets::ListHeld;
+use std::sync::Arc;
+
+/// Work for the caller of `Alerter`. Every request must get a result.
+#[derive(Clone, Debug)]
+pub enum Output {
+    /// Set or remove an extension of the node's record.
+    Advertise(Extension, Option<Vec<u8>>),
+    /// Send the request to a node, then call `handle_sync_reply`.
+    Sync(NodeId, Box<SyncLog>),
+    /// Send the request to a node, then call `handle_claim_reply`.
+    Claim(NodeId, Arc<ClaimAlerts>),
+    /// Deliver a message within [`SEND_TIMEOUT`](crate::attempt::SEND_TIMEOUT), then call `handle_sent`.
+    Send(AttemptId, Notification),
+    /// Find out whether a receiver can be reached, without sending it a message. Then call
+    /// `handle_probe`.
+    Probe(String),
+    /// Record in history that an alert fired, began to flap or was resolved.
+    Record(Arc<Alert>),
+    /// Record in history something else that happened to an alert.
+    Note(Arc<Alert>, Note),
+    /// Run an action's command. The number counts attempts from 1.
+    Run(AlertAction, Arc<Alert>, u32),
+    /// Read windows from the store. Call `handle_window` for their series, and then
+    /// `handle_windows_filled`, even after a failure.
+    FillWindows(FillWindows),
+    /// Evaluate a rule over the whole cluster, then call `handle_evaluation`.
+    Evaluate(Box<EvaluateRule>),
+    /// Expand templates on another thread, then call `handle_expanded`, even after a failure.
+    Expand(Box<Expansion>),
+    /// Send the request to a node, then call `handle_held`.
+    ListHeld(NodeId, ListHeld),
+    /// Publish the series of a rule on the bus, and end those that it no longer has.
+    Publish(Recording),
+}
+
+impl From<RuleOutput> for Output {
+    fn from(output: RuleOutput) -> Output {
+        match output {
+            RuleOutput::FillWindows(request) => Output::FillWindows(request),
+            RuleOutput::Evaluate(request) => Output::Evaluate(request),
+            RuleOutput::Expand(expansion) => Output::Expand(expansion),
+            RuleOutput::ListHeld(node, request) => Output::ListHeld(node, request),
+            RuleOutput::Publish(recording) => Output::Publish(recording),
+        }
+    }
+}
+
+/// An event in the course of an alert, other than a change of its state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Note {
+    /// It is not sent, for this reason.
+    Muted(String),
+    /// It can be sent again.
+    Unmuted,
+    /// This node no longer has its data, and leaves it to the others.
+    Unobserved,
+    /// This node ended an episode for which the evaluating node has no reading, for this reason.
+    Closed(String),
+    /// An episode that was owed to a receiver will not be sent to it.
+    Dropped {
+        /// The name of the receiver.
+        receiver: String,
+        /// Why not.
+        reason: DropReason,
+    },
+}
+
+/// Why an episode is not sent to a receiver that it was owed to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DropReason {
+    /// The end of a partition has refuted it.
+    Refuted,
+    /// Its origin was revoked.
+    Revoked,
+    /// A silence has begun since.
+    Silenced,
+    /// Another alert or a time interval muted it until its end.
+    Muted,
+    /// The receiver refuses it, and takes other alerts.
+    Refused,
+    /// It was owed for too long.
+    Expired,
+    /// Its alert has too many later episodes.
+    Superseded,
+    /// Newer episodes need its memory.
+    MemoryFull,
+}
+
+impl DropReason {
+    /// Returns the text that follows "because".
+    pub fn describe(self) -> &'static str {
+        match self {
+            DropReason::Refuted => "only a part of the cluster that was cut off saw it",
+            DropReason::Revoked => "its node was revoked",
+            DropReason::Silenced => "a silence covers it",
+            DropReason::Muted => "it was inhibited or muted by a time interval until it ended",
+            DropReason::Refused => "the receiver refuses it",
+            DropReason::Expired => "it was owed for a week",
+            DropReason::Superseded => "too many later episodes of the alert are owed",
+            DropReason::MemoryFull => "the memory for alerts is full",
+        }
+    }
+
+    /// Returns whether the receiver should have had the episode.
+    pub fn is_loss(self) -> bool {
+        !matches!(
+            self,
+            DropReason::Refuted | DropReason::Revoked | DropReason::Silenced | DropReason::Muted
+        )
+    }
+}
+
+/// One message to a receiver, about one group.
+#[derive(Clone, Debug, Default)]
+pub struct Notification {
+    /// The same for every attempt to deliver these changes, whichever node makes it. No other
+    /// message ever has it.
+    pub id: String,
+    /// The name of the receiver.
+    pub receiver: String,
+    /// Why it is sent.
+    pub reason: Reason,
+    /// The labels by which the alerts were grouped.
+    pub group: Labels,
+    /// Identifies the route and the group, as in Alertmanager.
+    pub group_key: String,
+    /// The templates of the route's labels.
+    pub route_labels: Labels,
+    /// The alerts that are news, or are due to be repeated. One that has had several episodes since
+    /// the last message appears once for each.
+    pub alerts: Vec<NotifiedAlert>,
+    /// The other firing alerts of the group, as far as they fit.
+    pub unchanged: Vec<NotifiedAlert>,
+    /// The number of the group's firing alerts that it does not list.
+    pub unlisted: usize,
+}
+
+/// One episode in a message.
+#[derive(Clone, Debug)]
+pub struct NotifiedAlert {
+    /// The alert, whose `since` is the start.
+    pub alert: Arc<Alert>,
+    /// The end, if the alert is resolved.
+    pub end: Option<Timestamp>,
+    /// Counts what the receiver has been told about this alert, from 1.
+    pub sequence: u32,
+}

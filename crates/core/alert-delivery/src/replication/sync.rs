@@ -1,0 +1,674 @@
+//! Copies the log between nodes, in pages of changes.
+//!
+//! A node that keeps episodes starts an exchange when an origin's gossiped digest changes, and when it
+//! has changes that a peer lacks. Request and response have the same form: each says what its author
+//! wants and how far it has got, and carries the next page of what the other wants.
+//!
+//! # Invariants
+//!
+//! - A cluster that has never had an alert opens no connections to exchange logs.
+//! - Only a sender passes on the episodes of another node that is up.
+//! - Records that did not fit are requested again, and their peer counts as incomplete until then.
+
+use super::roles::{Roles, Terms};
+use crate::log::episode::Kind;
+use crate::log::{Audience, Changes, Log, Stream, Trust};
+use crate::protocol::messages::{Cursor, InProgress, Page, SyncLog, Want};
+use crate::protocol::output::Output;
+use crate::view::View;
+use peermon_alert_rules::cluster::snapshot::is_live;
+use peermon_alert_rules::cluster::summary::Summary;
+use peermon_alert_rules::query::episode_id::StartId;
+use peermon_alert_rules::support::size::alert_size;
+use peermon_api::{Alert, AlertState};
+use peermon_model::pull::{PULLS_MAX, Progress, Pull};
+use peermon_model::{Instant, NodeEntry, NodeId, Snapshot};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A request and a response of this size take 3 s at 250 kbit/s, which is within the time limit.
+pub(crate) const PAGE_BYTES: usize = 40 << 10;
+/// The pending alerts in one response.
+const PENDING_BYTES_MAX: usize = 256 << 10;
+/// The nodes that one list asks for their pending alerts, so that it never contacts all.
+const PENDING_NODES_MAX: usize = 32;
+/// How long a list may reuse them, and how long they are kept.
+const PENDING_REUSE: Duration = Duration::from_secs(1);
+const PENDING_RETENTION: Duration = Duration::from_mins(1);
+/// A copy this recent is trusted over the digest, which may still be on its way.
+const RECENT: Duration = Duration::from_secs(3);
+/// How long a message waits for the rest of an origin's changes.
+const CATCH_UP_MAX: Duration = Duration::from_secs(15);
+/// How long requests must fail before a peer counts as unreachable.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(30);
+/// The time after which records that did not fit are requested again.
+const REFETCH: Duration = Duration::from_secs(30);
+/// How long the position in an unused peer's log is remembered.
+const IDLE_MAX: Duration = Duration::from_mins(10);
+/// More than a cluster can have.
+const RECEIVERS_MAX: usize = 1_024;
+
+impl SyncLog {
+    /// Adds as many pending alerts as fit.
+    pub(crate) fn add_pending<'a>(&mut self, alerts: impl Iterator<Item = &'a Arc<Alert>>) {
+        self.pending = Some(pending_within_limit(alerts));
+    }
+}
+
+/// The exchanges with all peers.
+#[derive(Debug)]
+pub(crate) struct Links {
+    links: BTreeMap<NodeId, Link>,
+    next_token: u64,
+    /// See [`Links::has_followed`].
+    followed: BTreeSet<NodeId>,
+    /// Records of peers that were invalid or exceeded a limit, since [`Links::take_rejected`].
+    rejected: usize,
+    /// When this node last reached nobody. Failures until then say nothing about its peers.
+    cut_off_at: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+struct Link {
+    pull: Pull<Digest>,
+    /// The terms, and the generation of the roles from which they are.
+    terms: (u64, Terms),
+    cursor: Cursor,
+    /// The token that the peer has been told.
+    told_token: u64,
+    peer_want: Option<Want>,
+    /// The serial number up to which this node's log has nothing more for the peer.
+    skipped: u64,
+    /// The peer's advertised state when the request in progress began.
+    requested: Option<Advertised>,
+    /// The same for the last request that returned all its changes, and when that was.
+    synced: Option<Advertised>,
+    synced_at: Option<Instant>,
+    behind_since: Option<Instant>,
+    /// The digest of this node's episodes at the last exchange, and since when that has been out of date.
+    fetched: Option<u32>,
+    unfetched_since: Option<Instant>,
+    /// Whether an exchange is needed although no digest has changed.
+    is_prompted: bool,
+    wants_pending: bool,
+    pending: Option<(Instant, Vec<Arc<Alert>>)>,
+    /// When to ask again for the records that did not fit.
+    refetch_at: Option<Instant>,
+    used_at: Instant,
+}
+
+/// What gossip says about a peer's log.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Advertised {
+    incarnation: u32,
+    digest: Option<u32>,
+}
+
+/// The peer's state, and this node's token.
+type Digest = (Advertised, u64);
+
+impl Advertised {
+    fn of(node: &NodeEntry) -> Advertised {
+        Advertised {
+            incarnation: node.record.incarnation.0,
+            digest: Summary::of(node).map(|summary| summary.digest),
+        }
+    }
+
+    fn has_episodes(self) -> bool {
+        self.digest.is_some_and(|digest| digest != 0)
+    }
+}
+
+/// What a node needs to write its side of an exchange.
+#[derive(Clone, Copy)]
+pub(crate) struct Own<'a> {
+    pub(crate) log: &'a Log,
+    pub(crate) roles: &'a Roles,
+    pub(crate) attempts: &'a InProgress,
+    pub(crate) table: &'a Snapshot,
+}
+
+impl Own<'_> {
+    /// Calls `function` with the records that a peer gets. Only a sender is believed about a node that
+    /// is up, so others do not pass on its episodes.
+    fn with_audience<T>(
+        &self,
+        peer: NodeId,
+        want: &Want,
+        function: impl FnOnce(&Audience<'_>) -> T,
+    ) -> T {
+        let is_sender = self.roles.has_sent();
+        let relays = want.episodes && (is_sender || self.roles.stores_alert_log());
+        function(&Audience {
+            stream: Stream {
+                node: peer,
+                token: want.cursor.token,
+            },
+            gets_own: want.episodes,
+            gets_relayed: &|origin| {
+                relays && (is_sender || !self.table.node(&origin).is_some_and(is_live))
+            },
+            receivers: &want.receivers,
+        })
+    }
+}
+
+impl Links {
+    pub(crate) fn new(run: StartId) -> Links {
+        Links {
+            links: BTreeMap::new(),
+            next_token: run.0,
+            followed: BTreeSet::new(),
+            rejected: 0,
+            cut_off_at: None,
+        }
+    }
+
+    pub(crate) fn take_rejected(&mut self) -> usize {
+        std::mem::take(&mut self.rejected)
+    }
+
+    /// Starts the exchanges that are due, those with other senders first.
+    pub(crate) fn step(&mut self, view: &View<'_>, own: Own<'_>, outputs: &mut Vec<Output>) {
+        let now = view.now();
+        if !own.roles.keeps_episodes() {
+            self.followed.clear();
+        }
+        let holders = own.roles.holders();
+        let mut due = Vec::new();
+        for node in self.peers(view, own, &holders) {
+            let id = node.record.id;
+            let link = self.link(now, id, own.roles);
+            let advertised = Advertised::of(node);
+            link.behind_since =
+                (link.synced != Some(advertised)).then(|| link.behind_since.unwrap_or(now));
+            if link.is_due(now, id, advertised, own) {
+                due.push((!holders.contains(&id), link.synced_at, id, advertised));
+            }
+        }
+
+        due.sort_by_key(|(is_origin, synced_at, id, _)| (*is_origin, *synced_at, *id));
+        let busy = self.links.values().filter(|link| link.pull.is_pulling());
+        let mut room = PULLS_MAX.saturating_sub(busy.count());
+        for (is_origin, _, id, advertised) in due {
+            if room == 0 && is_origin {
+                break;
+            }
+            room = room.saturating_sub(1);
+            outputs.push(self.link(now, id, own.roles).start(id, advertised, own));
+        }
+    }
+
+    /// Takes a peer's side of an exchange. Returns whether all its changes have now arrived.
+    pub(crate) fn receive(
+        &mut self,
+        view: &View<'_>,
+        roles: &Roles,
+        log: &mut Log,
+        peer: NodeId,
+        message: &SyncLog,
+    ) -> bool {
+        let now = view.now();
+        let link = self.link(now, peer, roles);
+        link.fetched = own_digest(view);
+        link.unfetched_since = None;
+        let token = message.want.cursor.token;
+        if link
+            .peer_want
+            .as_ref()
+            .is_none_or(|old| old.cursor.token != token)
+        {
+            link.skipped = 0;
+        }
+        let receivers = message.want.receivers.iter().take(RECEIVERS_MAX);
+        link.peer_want = Some(Want {
+            receivers: receivers
+                .filter(|name| name.len() <= 256)
+                .cloned()
+                .collect(),
+            ..message.want
+        });
+        if let Some(pending) = message.pending.as_ref().filter(|_| link.wants_pending) {
+            link.wants_pending = false;
+            link.pending = Some((now, pending_within_limit(pending.iter())));
+        }
+        let Some(page) = &message.page else {
+            return false;
+        };
+
+        let rejected = link.merge(view, log, peer, &page.changes);
+        let position = link.cursor.position(message.run);
+        let is_next = page.token == link.cursor.token && page.after <= position;
+        if is_next {
+            link.cursor.run = message.run;
+            link.cursor.serial = position.max(page.upto);
+        }
+        if is_next && page.is_last {
+            link.synced_at = Some(now);
+            self.followed.insert(peer);
+        }
+        self.rejected += rejected;
+        is_next && page.is_last
+    }
+
+    /// Takes records that a peer has sent outside its pages.
+    pub(crate) fn receive_news(
+        &mut self,
+        view: &View<'_>,
+        roles: &Roles,
+        log: &mut Log,
+        peer: NodeId,
+        news: &Changes,
+    ) {
+        self.rejected += self
+            .link(view.now(), peer, roles)
+            .merge(view, log, peer, news);
+    }
+
+    /// Returns whether this node has had all episodes of an origin, and has followed them since. An
+    /// older copy may be of an episode that has long ended.
+    pub(crate) fn has_followed(&self, origin: NodeId) -> bool {
+        self.followed.contains(&origin)
+    }
+
+    /// Returns the response to a peer's request.
+    pub(crate) fn reply(&mut self, now: Instant, peer: NodeId, own: Own<'_>) -> SyncLog {
+        self.link(now, peer, own.roles).message(peer, own)
+    }
+
+    /// Ends this node's request. Returns the next one if more pages remain.
+    pub(crate) fn finish(
+        &mut self,
+        view: &View<'_>,
+        peer: NodeId,
+        progress: Progress,
+        own: Own<'_>,
+    ) -> Option<Output> {
+        let now = view.now();
+        let link = self.links.get_mut(&peer)?;
+        let requested = link.requested.take()?;
+        link.pull.finish(now, progress);
+        if progress == Progress::Complete {
+            link.synced = Some(requested);
+            link.behind_since = None;
+        }
+
+        let advertised = Advertised::of(view.node(peer).filter(|node| is_live(node))?);
+        let has_more = progress == Progress::Partial || link.has_unsent(peer, own);
+        (has_more && link.pull.may_start(now)).then(|| link.start(peer, advertised, own))
+    }
+
+    /// Has a peer told of the end of an attempt, even if the log has not changed.
+    pub(crate) fn prompt(&mut self, peer: NodeId) {
+        if let Some(link) = self.links.get_mut(&peer) {
+            link.is_prompted = true;
+        }
+    }
+
+    /// Calls the senders and keepers that have not fetched this node's changes. That delivers them if only incoming
+    /// connections are blocked, and otherwise shows that those nodes are unreachable.
+    pub(crate) fn offer_unfetched(&mut self, view: &View<'_>, roles: &Roles) {
+        let now = view.now();
+        let digest = own_digest(view);
+        for holder in roles.holders().into_iter().filter(|id| *id != view.me()) {
+            if self.links.get(&holder).and_then(|link| link.fetched) != digest {
+                let link = self.link(now, holder, roles);
+                let since = *link.unfetched_since.get_or_insert(now);
+                link.is_prompted |= now - since >= CATCH_UP_MAX;
+            }
+        }
+    }
+
+    /// Asks for what a list of alerts needs, and no digest announces.
+    pub(crate) fn refresh(&mut self, view: &View<'_>, roles: &Roles) {
+        let now = view.now();
+        let others = view
+            .snapshot
+            .members()
+            .filter(|n| is_live(n) && n.record.id != view.me());
+        let asked_at = |id: NodeId| Some(self.links.get(&id)?.pending.as_ref()?.0);
+        let mut nodes: Vec<_> = others
+            .filter(|node| Summary::of(node).is_some_and(|summary| summary.pending))
+            .map(|node| (asked_at(node.record.id), node.record.id))
+            .filter(|(time, _)| time.is_none_or(|time| now - time >= PENDING_REUSE))
+            .collect();
+        nodes.sort_unstable();
+        for (_, id) in nodes.into_iter().take(PENDING_NODES_MAX) {
+            self.link(now, id, roles).wants_pending = true;
+        }
+
+        if !roles.stores_alert_log() {
+            for holder in roles.holders() {
+                self.prompt(holder);
+            }
+        }
+    }
+
+    /// Starts again with all peers, because records have been withdrawn.
+    pub(crate) fn restart(&mut self) {
+        for link in self.links.values_mut() {
+            link.refetch_at = Some(Instant::ZERO);
+        }
+    }
+
+    pub(crate) fn expire(&mut self, view: &View<'_>, roles: &Roles) {
+        let holders = roles.holders();
+        let now = view.now();
+        if self.reaches_nobody(view) {
+            self.cut_off_at = Some(now);
+        }
+        self.followed.retain(|id| view.node(*id).is_some());
+        self.links.retain(|id, link| {
+            link.pending
+                .take_if(|(time, _)| now - *time >= PENDING_RETENTION);
+            // A failure says nothing about the present unless requests have continued.
+            let is_unused = !view.is_up(*id) || now - link.used_at >= RECENT;
+            if is_unused && !link.pull.is_pulling() && link.pull.failing_since().is_some() {
+                link.pull = Pull::default();
+            }
+            link.pull.is_pulling() || holders.contains(id) || now - link.used_at < IDLE_MAX
+        });
+    }
+
+    /// Returns how much of a peer's log this node has.
+    pub(crate) fn cursor(&self, peer: NodeId) -> Cursor {
+        self.links
+            .get(&peer)
+            .map(|link| link.cursor)
+            .unwrap_or_default()
+    }
+
+    /// Returns whether this node has the present episodes of a node that is up.
+    pub(crate) fn is_current(&self, view: &View<'_>, node: &NodeEntry) -> bool {
+        let advertised = Advertised::of(node);
+        let link = self.links.get(&node.record.id);
+        node.record.id == view.me()
+            || (advertised.digest == Some(0) && link.is_none_or(|l| l.behind_since.is_none()))
+            || link.is_some_and(|link| {
+                let is_recent = link
+                    .synced_at
+                    .is_some_and(|time| view.now() - time < RECENT);
+                link.synced == Some(advertised) || is_recent
+            })
+    }
+
+    /// Returns whether changes of an origin are on their way, which may end its episodes.
+    pub(crate) fn is_catching_up(&self, view: &View<'_>, origin: NodeId) -> bool {
+        let Some(node) = view.node(origin).filter(|node| is_live(node)) else {
+            return false;
+        };
+        let is_arriving = |link: &Link| {
+            let is_recent = |since| view.now() - since < CATCH_UP_MAX;
+            link.pull.failing_since().is_none() && link.behind_since.is_none_or(is_recent)
+        };
+        !self.is_current(view, node) && self.links.get(&origin).is_none_or(is_arriving)
+    }
+
+    /// Returns whether the last request to a node has failed.
+    pub(crate) fn is_failing(&self, node: NodeId) -> bool {
+        self.links
+            .get(&node)
+            .is_some_and(|link| link.pull.failing_since().is_some())
+    }
+
+    /// Returns for how long requests to a node have failed, if it counts as unreachable.
+    pub(crate) fn unreachable_for(&self, view: &View<'_>, node: NodeId) -> Option<Duration> {
+        let since = self.links.get(&node)?.pull.failing_since()?;
+        Some(view.now() - since).filter(|time| *time >= UNREACHABLE_AFTER)
+    }
+
+    /// Returns the nodes that have episodes but cannot be asked for them, and for how long. A node that
+    /// reaches nobody names itself instead.
+    pub(crate) fn unreachable<'a>(&self, view: &View<'a>) -> Vec<(&'a NodeEntry, Duration)> {
+        let nodes = self.links.keys().filter_map(|id| {
+            let duration = self.unreachable_for(view, *id)?;
+            let node = view.node(*id).filter(|node| is_live(node))?;
+            let is_missed = Advertised::of(node).has_episodes() && !self.is_current(view, node);
+            is_missed.then_some((node, duration))
+        });
+        let nodes = Vec::from_iter(nodes);
+        match nodes.iter().map(|(_, duration)| *duration).max() {
+            Some(duration) if self.reaches_nobody(view) => {
+                Vec::from_iter(view.node(view.me()).map(|me| (me, duration)))
+            }
+            _ if self
+                .cut_off_at
+                .is_some_and(|time| view.now() - time < UNREACHABLE_AFTER) =>
+            {
+                Vec::new()
+            }
+            _ => nodes,
+        }
+    }
+
+    /// Returns whether requests to several nodes fail, and no exchange has succeeded meanwhile.
+    fn reaches_nobody(&self, view: &View<'_>) -> bool {
+        let failing = self
+            .links
+            .values()
+            .filter(|link| link.pull.failing_since().is_some());
+        failing.count() > 1
+            && self
+                .links
+                .values()
+                .filter_map(|link| link.synced_at)
+                .all(|time| view.now() - time >= UNREACHABLE_AFTER)
+    }
+
+    /// Returns whether a node that has not failed before is still to answer.
+    pub(crate) fn is_busy(&self) -> bool {
+        let mut pulls = self.links.values().map(|link| &link.pull);
+        pulls.any(|pull| pull.is_pulling() && pull.failing_since().is_none())
+    }
+
+    /// Returns the nodes some of whose records did not fit.
+    pub(crate) fn incomplete(&self) -> impl Iterator<Item = NodeId> {
+        let links = self.links.iter();
+        links.filter_map(|(id, link)| {
+            link.refetch_at
+                .filter(|at| *at > Instant::ZERO)
+                .map(|_| *id)
+        })
+    }
+
+    /// Returns the pending alerts of a node that has been asked for them.
+    pub(crate) fn pending_of(&self, node: NodeId) -> Option<&[Arc<Alert>]> {
+        Some(&self.links.get(&node)?.pending.as_ref()?.1)
+    }
+
+    /// Asks reinstalled machines for their pending alerts, while their former episodes wait for those.
+    pub(crate) fn follow_reinstalled(&mut self, view: &View<'_>, roles: &Roles, log: &Log) {
+        let left = log.episodes().filter(|episode| {
+            episode.is_open()
+                && episode.kind == Kind::Own
+                && episode
+                    .member
+                    .is_some_and(|sighting| sighting.node == episode.id.origin)
+                && !view.is_up(episode.id.origin)
+        });
+        for node in left.filter_map(|episode| view.member_named(&episode.alert.node)) {
+            if is_live(node) && node.record.id != view.me() {
+                self.link(view.now(), node.record.id, roles).wants_pending = true;
+            }
+        }
+    }
+
+    pub(crate) fn pending(&self) -> impl Iterator<Item = (NodeId, &Arc<Alert>)> {
+        self.links.iter().flat_map(|(id, link)| {
+            let alerts = link.pending.iter().flat_map(|(_, alerts)| alerts);
+            alerts.map(|alert| (*id, alert))
+        })
+    }
+
+    /// Returns whether all senders and keepers have what this node has for them.
+    pub(crate) fn has_handed_over(&mut self, me: NodeId, own: Own<'_>) -> bool {
+        let mut others = own.roles.holders().into_iter().filter(|id| *id != me);
+        others.all(|id| {
+            let link = self.links.get_mut(&id);
+            link.is_some_and(|link| link.synced.is_some() && !link.has_unsent(id, own))
+        })
+    }
+
+    /// Returns the nodes with which this node keeps in step.
+    fn peers<'a>(
+        &self,
+        view: &View<'a>,
+        own: Own<'_>,
+        holders: &BTreeSet<NodeId>,
+    ) -> Vec<&'a NodeEntry> {
+        let has_episodes = |id: NodeId| own.log.episodes_from(id).next().is_some();
+        let mut peers: Vec<_> = if own.roles.keeps_episodes() {
+            // A cluster that has never had an alert opens no connections for them.
+            let is_active = own.log.bytes() > 0
+                || view
+                    .snapshot
+                    .members()
+                    .any(|node| Advertised::of(node).has_episodes());
+            let is_wanted = |node: &&NodeEntry| {
+                let id = node.record.id;
+                (holders.contains(&id) && is_active)
+                    || Advertised::of(node).has_episodes()
+                    || has_episodes(id)
+                    || self.links.get(&id).is_some_and(|link| link.wants_pending)
+            };
+            view.snapshot.members().filter(is_wanted).collect()
+        } else {
+            // A sender that this node did not believe must repeat what it has said.
+            let is_waiting = |id: &NodeId| {
+                let link = self.links.get(id).filter(|_| has_episodes(view.me()));
+                link.is_some_and(|link| {
+                    link.terms.0 != own.roles.generation() || link.told_token != link.cursor.token
+                })
+            };
+            // A former sender must still release the lease of its last attempt.
+            let is_prompted = |id: &NodeId| self.links.get(id).is_some_and(|link| link.is_prompted);
+            let holders = holders
+                .iter()
+                .filter(|id| own.log.has_foreign_records() || is_waiting(id) || is_prompted(id));
+            holders.filter_map(|id| view.node(*id)).collect()
+        };
+        peers.retain(|node| is_live(node) && node.record.id != view.me());
+        peers
+    }
+
+    /// Returns the link to a peer, with the present terms.
+    fn link(&mut self, now: Instant, peer: NodeId, roles: &Roles) -> &mut Link {
+        let link = self.links.entry(peer).or_default();
+        link.used_at = now;
+        let mut needs_all = link.terms.0 == 0 || link.refetch_at.take_if(|at| now >= *at).is_some();
+        if link.terms.0 != roles.generation() {
+            let terms = roles.terms(peer);
+            needs_all |= terms.exceeds(&link.terms.1);
+            link.terms = (roles.generation(), terms);
+        }
+        if needs_all {
+            self.next_token = self.next_token.wrapping_add(1);
+            link.cursor = Cursor {
+                token: self.next_token,
+                ..Cursor::default()
+            };
+            link.synced = None;
+        }
+        link
+    }
+}
+
+impl Link {
+    /// Returns the number of records that were not stored.
+    fn merge(&mut self, view: &View<'_>, log: &mut Log, peer: NodeId, changes: &Changes) -> usize {
+        let terms = &self.terms.1;
+        let trust = Trust {
+            stream: Stream {
+                node: peer,
+                token: self.peer_want.as_ref().map_or(0, |want| want.cursor.token),
+            },
+            sends_to: &terms.peer_sends_to,
+            receivers: &terms.receivers,
+            keeps_episodes: terms.keeps_episodes,
+            revoked: view.revoked,
+        };
+        let rejected = log.merge(&view.snapshot, &trust, changes);
+        if rejected.over_limit > 0 {
+            self.refetch_at.get_or_insert(view.now() + REFETCH);
+        }
+        rejected.invalid + rejected.over_limit
+    }
+
+    fn is_due(&mut self, now: Instant, peer: NodeId, advertised: Advertised, own: Own<'_>) -> bool {
+        let has_news = self.is_prompted || self.wants_pending || self.has_unsent(peer, own);
+        self.pull.is_due(now, &(advertised, self.cursor.token))
+            || (has_news && self.pull.may_start(now))
+    }
+
+    fn start(&mut self, peer: NodeId, advertised: Advertised, own: Own<'_>) -> Output {
+        self.pull.start((advertised, self.cursor.token));
+        self.requested = Some(advertised);
+        let request = SyncLog {
+            wants_pending: self.wants_pending,
+            ..self.message(peer, own)
+        };
+        self.is_prompted &= !request.page.as_ref().is_some_and(|page| page.is_last);
+        Output::Sync(peer, Box::new(request))
+    }
+
+    fn message(&mut self, peer: NodeId, own: Own<'_>) -> SyncLog {
+        self.told_token = self.cursor.token;
+        let page = self.peer_want.as_ref().map(|want| {
+            let after = want.cursor.position(own.log.run());
+            let start = after.max(self.skipped);
+            let delta = own.with_audience(peer, want, |audience| {
+                own.log.delta(start, Some(audience), PAGE_BYTES)
+            });
+            Page {
+                token: want.cursor.token,
+                after,
+                upto: delta.upto,
+                is_last: delta.upto == own.log.serial(),
+                changes: delta.changes,
+            }
+        });
+        SyncLog {
+            run: own.log.run(),
+            want: Want {
+                cursor: self.cursor,
+                episodes: self.terms.1.keeps_episodes,
+                receivers: self.terms.1.receivers.clone(),
+            },
+            page,
+            attempts: own.attempts.clone(),
+            wants_pending: false,
+            pending: None,
+        }
+    }
+
+    fn has_unsent(&mut self, peer: NodeId, own: Own<'_>) -> bool {
+        let Some(want) = &self.peer_want else {
+            return false;
+        };
+        let after = want.cursor.position(own.log.run()).max(self.skipped);
+        if after >= own.log.serial() {
+            return false;
+        }
+        let next = own.with_audience(peer, want, |audience| own.log.next_change(after, audience));
+        self.skipped = next.map_or(own.log.serial(), |serial| serial - 1);
+        next.is_some()
+    }
+}
+
+/// Returns the digest that this node gossips, if it has episodes.
+fn own_digest(view: &View<'_>) -> Option<u32> {
+    let digest = Summary::of(view.node(view.me())?)?.digest;
+    (digest != 0).then_some(digest)
+}
+
+fn pending_within_limit<'a>(alerts: impl Iterator<Item = &'a Arc<Alert>>) -> Vec<Arc<Alert>> {
+    let mut bytes = 0;
+    let pending = alerts.filter(|alert| alert.state == AlertState::Pending);
+    let within_limit = pending.take_while(|alert| {
+        bytes += alert_size(alert);
+        bytes <= PENDING_BYTES_MAX
+    });
+    within_limit.cloned().collect()
+}

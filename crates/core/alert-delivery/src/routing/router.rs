@@ -1,0 +1,371 @@
+//! Matches alerts against all routes.
+
+use super::{ALL_LABELS, Route, Routing, RoutingConfig};
+use peermon_alert_rules::definition::config::Seconds;
+use peermon_alert_rules::support::hash::stable_hash;
+use peermon_api::{Alert, AlertSeverity};
+use peermon_model::names::Quoted;
+use peermon_model::{Labels, Matchers, Timestamp};
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+/// Alertmanager's defaults.
+const GROUP_WAIT: Duration = Duration::from_secs(30);
+const GROUP_INTERVAL: Duration = Duration::from_mins(5);
+const REPEAT_INTERVAL: Duration = Duration::from_hours(4);
+/// Separates the name of a receiver from the number of a destination.
+const SEPARATOR: char = '#';
+
+/// Times the end of an alert that no route takes to its receiver any more.
+static FORMER: LazyLock<ResolvedRoute> =
+    LazyLock::new(|| ResolvedRoute::own("", &Routing::default()));
+
+/// The route tree and the receivers' own routes, ready for matching.
+#[derive(Clone, Debug, Default)]
+pub struct Router {
+    /// The tree in depth-first order, and then the receivers' own routes.
+    routes: Vec<ResolvedRoute>,
+    tree_size: usize,
+    destinations: BTreeMap<String, Destination>,
+}
+
+/// A route with all that it inherits.
+#[derive(Clone, Debug)]
+pub struct ResolvedRoute {
+    /// The name in the tree, or that of the receiver whose own route it is.
+    pub receiver: String,
+    /// Its level in the tree, where the root has 0. `None` for a receiver's own route.
+    pub depth: Option<usize>,
+    /// The lowest severity that matches.
+    pub severity: AlertSeverity,
+    /// Its matchers, without those of its parents.
+    pub matchers: Matchers,
+    /// Whether the routes after it are matched too.
+    pub continues: bool,
+    /// The labels of a group, or only `...` for all.
+    pub group_by: Vec<String>,
+    /// The wait before the first message about a group.
+    pub group_wait: Duration,
+    /// The time between messages about a group that changes.
+    pub group_interval: Duration,
+    /// The time after which a group is sent again.
+    pub repeat_interval: Duration,
+    /// The time intervals in which it sends nothing.
+    pub mute_time_intervals: Vec<String>,
+    /// If there are any, the only time intervals in which it sends.
+    pub active_time_intervals: Vec<String>,
+    /// The labels of each route from the root down. They are shared, because thousands of routes can inherit them.
+    labels: Vec<Arc<Labels>>,
+    /// The matchers from the root down, as in Alertmanager's group keys.
+    key: String,
+    children: Vec<usize>,
+    /// The earlier routes to the same receiver that an alert can match as well.
+    repetition: usize,
+}
+
+/// A receiver as the delivery sees it, which tells it of each alert once.
+///
+/// With `continue`, an alert can reach a receiver by several routes, and is then sent in the group of
+/// each. Such routes have different destinations, named `NAME`, `NAME#2` and so on.
+#[derive(Clone, Debug)]
+pub struct Destination {
+    pub(crate) send_resolved: bool,
+    /// No alert matches more than one of them.
+    routes: Vec<usize>,
+}
+
+/// The most routes to each receiver that an alert can have matched so far.
+type Counts = BTreeMap<String, usize>;
+
+impl Router {
+    /// Combines a tree, which [`RoutingConfig::check`] accepts, with the routing of each receiver.
+    pub fn new(config: &RoutingConfig, receivers: &BTreeMap<String, Routing>) -> Router {
+        let mut router = Router::default();
+        if let Some(root) = &config.route {
+            router.add(root, None, &Counts::new());
+        }
+        router.tree_size = router.routes.len();
+        for (name, routing) in receivers {
+            router.add_destinations(name, routing);
+        }
+        router
+    }
+
+    /// Returns the tree in depth-first order, and then the receivers' own routes.
+    pub fn routes(&self) -> &[ResolvedRoute] {
+        &self.routes
+    }
+
+    /// Returns the positions in [`Router::routes`] of the routes that send an alert.
+    pub fn matches(&self, labels: &Labels, severity: AlertSeverity) -> Vec<usize> {
+        let mut found = Vec::new();
+        if self.tree_size > 0 {
+            self.match_tree(0, labels, &mut found);
+        }
+        let own = self.tree_size..self.routes.len();
+        found.extend(own.filter(|index| {
+            let route = &self.routes[*index];
+            severity >= route.severity && route.matchers.matches(labels)
+        }));
+        found
+    }
+
+    /// Returns the receivers to which the route at a position sends.
+    pub fn receivers_of(&self, route: usize) -> impl Iterator<Item = &str> {
+        let destinations = self.destinations.iter();
+        let reached = destinations.filter(move |(_, destination)| destination.has(route));
+        reached.map(|(name, _)| receiver_of(name))
+    }
+
+    /// Returns the number of separate logs that the receivers need.
+    pub fn destination_count(&self) -> usize {
+        self.destinations.len()
+    }
+
+    pub fn destinations(&self) -> &BTreeMap<String, Destination> {
+        &self.destinations
+    }
+
+    /// Appends a route and its descendants, and returns the counts after an alert has matched it.
+    fn add(&mut self, route: &Route, parent: Option<usize>, before: &Counts) -> Counts {
+        let index = self.routes.len();
+        let mut resolved = ResolvedRoute::in_tree(route, parent.map(|at| &self.routes[at]));
+        resolved.repetition = before.get(&resolved.receiver).copied().unwrap_or_default();
+        let mut most = before.clone();
+        most.insert(resolved.receiver.clone(), resolved.repetition + 1);
+        self.routes.push(resolved);
+
+        let mut continued = before.clone();
+        for child in &route.routes {
+            let position = self.routes.len();
+            self.routes[index].children.push(position);
+            let after = self.add(child, Some(index), &continued);
+            for (receiver, count) in &after {
+                let known = most.entry(receiver.clone()).or_default();
+                *known = (*known).max(*count);
+            }
+            if child.continues {
+                continued = after;
+            }
+        }
+        most
+    }
+
+    fn add_destinations(&mut self, name: &str, routing: &Routing) {
+        let mut routes = BTreeMap::from([(0, Vec::new())]);
+        match &routing.routed_as {
+            Some(routed_as) => {
+                let tree = self.routes[..self.tree_size].iter().enumerate();
+                for (index, route) in tree.filter(|(_, route)| route.receiver == *routed_as) {
+                    routes.entry(route.repetition).or_default().push(index);
+                }
+            }
+            None => {
+                routes.insert(0, vec![self.routes.len()]);
+                self.routes.push(ResolvedRoute::own(name, routing));
+            }
+        }
+        for (repetition, routes) in routes {
+            let name = match repetition {
+                0 => name.into(),
+                _ => format!("{name}{SEPARATOR}{}", repetition + 1),
+            };
+            let destination = Destination {
+                send_resolved: routing.send_resolved,
+                routes,
+            };
+            self.destinations.insert(name, destination);
+        }
+    }
+
+    /// Adds the deepest routes that match, and returns whether the route itself does.
+    fn match_tree(&self, index: usize, labels: &Labels, found: &mut Vec<usize>) -> bool {
+        let route = &self.routes[index];
+        if !route.matchers.matches(labels) {
+            return false;
+        }
+        let count = found.len();
+        for child in &route.children {
+            if self.match_tree(*child, labels, found) && !self.routes[*child].continues {
+                break;
+            }
+        }
+        if found.len() == count {
+            found.push(index);
+        }
+        true
+    }
+}
+
+impl Destination {
+    pub(crate) fn has(&self, route: usize) -> bool {
+        self.routes.binary_search(&route).is_ok()
+    }
+}
+
+/// Returns the receiver of the destination with this name.
+pub fn receiver_of(destination: &str) -> &str {
+    destination.split(SEPARATOR).next().unwrap_or_default()
+}
+
+impl ResolvedRoute {
+    /// Returns the route for the end of an alert that no route takes to its receiver any more.
+    pub(crate) fn former() -> &'static ResolvedRoute {
+        &FORMER
+    }
+
+    /// Returns the labels that the alerts of one group share.
+    pub fn group(&self, labels: &Labels) -> Labels {
+        let pairs = self.group_pairs(labels);
+        pairs
+            .map(|(name, value)| (name.clone(), value.clone()))
+            .collect()
+    }
+
+    /// Returns the templates of its own and inherited labels.
+    pub(crate) fn labels(&self) -> Labels {
+        self.labels
+            .iter()
+            .flat_map(|labels| Labels::clone(labels))
+            .collect()
+    }
+
+    /// Returns a hash of [`ResolvedRoute::group_key`].
+    pub(crate) fn group_id(&self, alert: &Alert) -> u64 {
+        let pairs = self.group_pairs(&alert.labels);
+        stable_hash(
+            pairs
+                .flat_map(|(name, value)| [name, value])
+                .chain([&self.key]),
+        )
+    }
+
+    /// Returns the key that Alertmanager gives the group, by which receivers identify incidents.
+    pub(crate) fn group_key(&self, alert: &Alert) -> String {
+        let pairs = self.group_pairs(&alert.labels);
+        let pairs = Vec::from_iter(pairs.map(|(name, value)| format!("{name}={}", Quoted(value))));
+        format!("{}:{{{}}}", self.key, pairs.join(", "))
+    }
+
+    /// Returns why its time intervals keep it from sending at `time`.
+    pub fn muting(&self, config: &RoutingConfig, time: Timestamp) -> Option<String> {
+        let contains = |name: &&String| {
+            let mut intervals = config.time_intervals.get(*name).into_iter().flatten();
+            intervals.any(|interval| interval.contains(time, &config.zones))
+        };
+        if let Some(name) = self.mute_time_intervals.iter().find(contains) {
+            return Some(format!("muted during {name}"));
+        }
+        let active = &self.active_time_intervals;
+        let is_active = active.is_empty() || active.iter().any(|name| contains(&name));
+        (!is_active).then(|| format!("muted outside {}", active.join(" and ")))
+    }
+
+    fn group_pairs<'a>(
+        &self,
+        labels: &'a Labels,
+    ) -> impl Iterator<Item = (&'a String, &'a String)> {
+        let is_used = |name: &String| {
+            self.group_by
+                .iter()
+                .any(|by| by == name || by == ALL_LABELS)
+        };
+        labels.iter().filter(move |(name, _)| is_used(name))
+    }
+
+    fn own(receiver: &str, routing: &Routing) -> ResolvedRoute {
+        ResolvedRoute {
+            receiver: receiver.into(),
+            depth: None,
+            severity: routing.severity,
+            matchers: routing.matchers.clone(),
+            continues: true,
+            group_by: routing.group_by.clone(),
+            group_wait: routing.group_wait.get(),
+            group_interval: routing.interval(),
+            repeat_interval: routing.repeat.get(),
+            mute_time_intervals: Vec::new(),
+            active_time_intervals: Vec::new(),
+            key: "{}".into(),
+            labels: Vec::new(),
+            children: Vec::new(),
+            repetition: 0,
+        }
+    }
+
+    fn in_tree(route: &Route, parent: Option<&ResolvedRoute>) -> ResolvedRoute {
+        let own = |seconds: Option<Seconds>| seconds.map(Seconds::get);
+        let receiver = route.receiver.as_ref().or(parent.map(|p| &p.receiver));
+        let group_by = route.group_by.as_ref().or(parent.map(|p| &p.group_by));
+        let group_wait = own(route.group_wait).or(parent.map(|p| p.group_wait));
+        let group_interval = own(route.group_interval).or(parent.map(|p| p.group_interval));
+        let repeat_interval = own(route.repeat_interval).or(parent.map(|p| p.repeat_interval));
+        let key = route.matchers.key();
+        ResolvedRoute {
+            receiver: receiver.cloned().unwrap_or_default(),
+            depth: Some(parent.and_then(|p| p.depth).map_or(0, |depth| depth + 1)),
+            severity: AlertSeverity::Info,
+            matchers: route.matchers.clone(),
+            continues: route.continues,
+            group_by: group_by.cloned().unwrap_or_default(),
+            group_wait: group_wait.unwrap_or(GROUP_WAIT),
+            group_interval: group_interval.unwrap_or(GROUP_INTERVAL),
+            repeat_interval: repeat_interval.unwrap_or(REPEAT_INTERVAL),
+            mute_time_intervals: route.mute_time_intervals.clone(),
+            active_time_intervals: route.active_time_intervals.clone(),
+            labels: parent
+                .iter()
+                .flat_map(|parent| parent.labels.clone())
+                .chain([route.labels.clone().into()])
+                .collect(),
+            key: parent.map_or(key.clone(), |parent| format!("{}/{key}", parent.key)),
+            children: Vec::new(),
+            repetition: 0,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn child_replaces_the_labels_and_grouping_that_it_sets() {
+        let child = json!({"group_by": [], "labels": {"b": "child"}});
+        let root =
+            json!({"group_by": ["a"], "labels": {"a": "root", "b": "root"}, "routes": [child]});
+        let config = serde_json::from_value(json!({"route": root})).expect("a configuration");
+        let child = &Router::new(&config, &[].into()).routes[1];
+        assert_eq!(json!(child.labels()), json!({"a": "root", "b": "child"}));
+        assert_eq!(
+            child.group(&[("a".into(), "1".into())].into()),
+            Labels::new()
+        );
+    }
+
+    #[test]
+    fn routes_that_one_alert_can_match_together_have_their_own_destinations() {
+        let config = json!({"receivers": ["ops"], "route": {"receiver": "ops", "routes": [
+            {"matchers": ["a=1"]},
+            {"matchers": ["b=1"], "continue": true, "group_by": ["b"]},
+            {"matchers": ["c=1"]},
+        ]}});
+        let config: RoutingConfig = serde_json::from_value(config).expect("a configuration");
+        let routing = Routing {
+            routed_as: Some("ops".into()),
+            ..Routing::default()
+        };
+        let router = Router::new(&config, &[("mail".into(), routing)].into());
+        let routes = |name: &str| router.destinations[name].routes.clone();
+        assert_eq!((routes("mail"), routes("mail#2")), (vec![0, 1, 2], vec![3]));
+
+        let alert = Alert {
+            labels: ["b", "c"].map(|name| (name.into(), "1".into())).into(),
+            ..Alert::default()
+        };
+        assert_eq!(router.matches(&alert.labels, alert.severity), [2, 3]);
+        assert_eq!(router.routes[2].group_key(&alert), r#"{}/{b="1"}:{b="1"}"#);
+    }
+}

@@ -1,0 +1,201 @@
+//! Turns the changes that are due into a message.
+
+use super::notice::Notice;
+use super::outbox::{Batch, Due, Outbox};
+use super::plan::Planner;
+use crate::log::{Flush, without_evidence};
+use crate::protocol::output::{Notification, NotifiedAlert};
+use crate::routing::{ResolvedRoute, receiver_of};
+use peermon_alert_rules::support::fairness::{Claim, interleave};
+use peermon_alert_rules::support::hash::stable_hash;
+use peermon_alert_rules::support::size::alert_size;
+use peermon_alert_rules::tracking::describe::mark_closed;
+use peermon_alert_template::Reason;
+use peermon_api::{Alert, AlertState};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// What the log and the pacing need to know about a message.
+#[derive(Debug, Default)]
+pub(crate) struct Sent {
+    /// Covers episodes, whose IDs are never reused, and the last message about each alert.
+    pub(crate) id: u64,
+    pub(crate) flush: Option<Flush>,
+    pub(crate) alerts: usize,
+    pub(crate) bytes: usize,
+    /// The unchanged alerts whose entries must show it: because it leaves others out, and so is no reminder of the
+    /// whole group, or because another side of a partition may have resolved them.
+    pub(crate) listed: Vec<String>,
+}
+
+/// Returns the message for a batch, unless it has only ends that the receiver does not want.
+pub(crate) fn compose(
+    planner: &Planner<'_, '_>,
+    batch: &Batch,
+    outbox: &Outbox,
+    bytes_max: usize,
+) -> Option<(Sent, Notification)> {
+    let first = &batch.alerts.first()?.1.first()?.episode.alert;
+    let route = planner.view.timing(planner.destination, first);
+    let (id, mut alerts) = changes(planner, route, batch, outbox);
+    if alerts.is_empty() {
+        return None;
+    }
+
+    let group = route.group_id(first);
+    let in_batch = BTreeSet::from_iter(batch.alerts.iter().map(|(alert, _)| alert));
+    let announced = planner
+        .groups()
+        .get(group)
+        .into_iter()
+        .flat_map(|group| &group.announced);
+    let others = announced.filter(|alert| !in_batch.contains(alert));
+    let others = Vec::from_iter(others.filter_map(|alert| planner.unchanged(alert)));
+
+    // After a refusal, the changes get through first.
+    let dues = in_batch.iter().filter_map(|alert| outbox.get(alert));
+    let room = dues
+        .map(|due| if due.is_shortened { 0 } else { due.batch_max })
+        .min()
+        .unwrap_or_default();
+    let mut bytes = alerts
+        .iter()
+        .map(|notified| alert_size(&notified.alert))
+        .sum();
+    let mut unchanged = Vec::new();
+    // Another node may already have sent the end of an alert whose evaluator is out of reach.
+    let is_certain = |notice: &&Notice| {
+        planner.is_observed(&notice.episode) && !planner.links.is_failing(notice.episode.id.origin)
+    };
+    let certain = others.iter().filter(is_certain);
+    for notice in certain.take(room.saturating_sub(alerts.len())) {
+        let alert = &notice.episode.alert;
+        if bytes + alert_size(alert) > bytes_max {
+            break;
+        }
+        bytes += alert_size(alert);
+        let entry = planner.log.entry(planner.receiver, &alert.id);
+        unchanged.push(notified(
+            notice,
+            false,
+            entry.map_or(0, |held| held.value.sequence),
+        ));
+    }
+
+    let unlisted = others.len() - unchanged.len();
+    let must_record =
+        planner.view.minority_since.is_some() || !others.iter().all(|notice| is_certain(&notice));
+    let recorded = unchanged.iter().filter(|_| must_record);
+    let sent = Sent {
+        id,
+        listed: recorded.map(|listed| listed.alert.id.clone()).collect(),
+        flush: Some(Flush {
+            group,
+            time: planner.view.snapshot.wall,
+            is_complete: unlisted == 0,
+        }),
+        alerts: alerts.len() + unchanged.len(),
+        bytes,
+    };
+    alerts.sort_by(|a, b| a.alert.node.cmp(&b.alert.node));
+    let notification = Notification {
+        id: format!("{id:016x}"),
+        receiver: receiver_of(planner.receiver).into(),
+        reason: reason(batch, &alerts, !others.is_empty()),
+        group: route.group(&first.labels),
+        group_key: route.group_key(first),
+        route_labels: route.labels(),
+        // A message for people describes only its first alerts.
+        alerts: interleave(alerts, |notified| Claim::from(&*notified.alert)),
+        unchanged,
+        unlisted,
+    };
+    Some((sent, notification))
+}
+
+/// `has_others` says that the receiver knows of firing alerts besides the batch.
+fn reason(batch: &Batch, changes: &[NotifiedAlert], has_others: bool) -> Reason {
+    let notices = || batch.alerts.iter().flat_map(|(_, notices)| notices);
+    let has_new = notices().any(|notice| notice.is_firing() && !notice.is_announced);
+    match has_new {
+        true if has_others || notices().any(|notice| notice.is_announced) => Reason::Added,
+        true => Reason::First,
+        false if changes.iter().all(|change| change.end.is_none()) => Reason::Repeat,
+        false if has_others || notices().any(Notice::is_firing) => Reason::SomeResolved,
+        false => Reason::AllResolved,
+    }
+}
+
+/// Returns the ID of the message, and the changes that the receiver wants.
+fn changes(
+    planner: &Planner<'_, '_>,
+    route: &ResolvedRoute,
+    batch: &Batch,
+    outbox: &Outbox,
+) -> (u64, Vec<NotifiedAlert>) {
+    let mut alerts = Vec::new();
+    let mut parts = BTreeSet::new();
+    for (alert, notices) in &batch.alerts {
+        let entry = planner
+            .log
+            .entry(planner.receiver, alert)
+            .map(|held| &held.value);
+        let (mut sequence, previous) =
+            entry.map_or((0, 0), |entry| (entry.sequence, entry.message));
+        let due = outbox.get(alert);
+        for notice in notices {
+            sequence = sequence.wrapping_add(1);
+            let was_missed = due.is_some_and(Due::was_missed) || has_outlasted(notice, route);
+            let status = notice.is_firing();
+            if status || planner.destination.send_resolved || (was_missed && !notice.is_announced) {
+                let id = notice.episode.id;
+                parts.insert(format!(
+                    "{} {} {} {status} {previous}",
+                    id.origin, id.run.0, id.number
+                ));
+                alerts.push(notified(
+                    notice,
+                    due.is_some_and(|due| due.is_shortened),
+                    sequence,
+                ));
+            }
+        }
+    }
+    let parts = parts.iter().map(String::as_str);
+    (stable_hash(parts.chain([planner.receiver])), alerts)
+}
+
+/// Returns whether an episode fired for so long that a message about it must have been due.
+fn has_outlasted(notice: &Notice, route: &ResolvedRoute) -> bool {
+    let wait = route.group_wait.max(route.group_interval);
+    notice.time().since(notice.episode.fired) > wait
+}
+
+/// Returns the alert as the receiver gets it.
+fn notified(notice: &Notice, is_shortened: bool, sequence: u32) -> NotifiedAlert {
+    let episode = &notice.episode;
+    let mut alert = Arc::clone(&episode.alert);
+    if is_shortened || (notice.is_announced && !notice.is_firing()) {
+        alert = Arc::new(without_evidence(&alert));
+    }
+    if is_shortened {
+        Arc::make_mut(&mut alert).annotations.clear();
+    }
+    if let Some(end) = &episode.end {
+        let alert: &mut Alert = Arc::make_mut(&mut alert);
+        alert.state = AlertState::Resolved;
+        alert.suppressed = None;
+        if let Some(reason) = &end.reason {
+            mark_closed(alert, reason.text());
+        }
+    }
+    NotifiedAlert {
+        alert,
+        end: episode.end.as_ref().map(|end| {
+            let is_possible =
+                |time: &peermon_model::Timestamp| (episode.alert.since..end.time).contains(time);
+            end.stated.filter(is_possible).unwrap_or(end.time)
+        }),
+        sequence,
+    }
+}

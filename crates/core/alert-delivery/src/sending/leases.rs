@@ -1,0 +1,232 @@
+//! The attempts to send that are in progress, on this node and on the other senders.
+//!
+//! Before each attempt, a sender claims its alerts from the others, which then leave them alone. If
+//! it does not report back, the message may or may not have arrived, and the log is in doubt.
+//!
+//! # Invariants
+//!
+//! - A peer's lease ends without doubt only after the results of its attempt are in the log.
+//! - A lease that expires, or whose holder fails or restarts, leaves its alerts in doubt.
+//! - One peer holds at most [`CLAIMED_MAX`] alerts.
+
+use crate::attempt::AttemptId;
+use crate::log::Log;
+use crate::protocol::messages::{ClaimAlerts, ClaimReply, InProgress, Intent};
+use crate::view::View;
+use peermon_alert_rules::query::episode_id::StartId;
+use peermon_model::{Instant, NodeId};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Outlasts the longest claim, the longest attempt and the report of its result.
+const LEASE: Duration = Duration::from_secs(25);
+/// The alerts in one message.
+pub(crate) const ALERTS_PER_MESSAGE_MAX: usize = 500;
+/// The alerts that one peer can have claimed at a time.
+const CLAIMED_MAX: usize = 32 * ALERTS_PER_MESSAGE_MAX;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct LeaseId {
+    holder: NodeId,
+    run: StartId,
+    attempt: AttemptId,
+}
+
+/// The beginning of a lease, or its end, in the state file.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SavedLease {
+    id: LeaseId,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    intent: Option<Arc<Intent>>,
+}
+
+impl SavedLease {
+    /// Returns about how many bytes it takes as JSON.
+    pub fn size(&self) -> usize {
+        200 * (1 + self.intent.as_ref().map_or(0, |intent| intent.alerts.len()))
+    }
+}
+
+#[derive(Debug)]
+struct Lease {
+    intent: Arc<Intent>,
+    until: Instant,
+    is_saved: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Leases {
+    me: NodeId,
+    run: StartId,
+    own: InProgress,
+    leases: BTreeMap<LeaseId, Lease>,
+    /// The leases that were saved, and have ended since.
+    ended: Vec<LeaseId>,
+}
+
+impl Leases {
+    /// Starts without leases. Those that were saved and did not end leave doubts in the log.
+    pub(crate) fn new(now: Instant, me: NodeId, saved: Vec<SavedLease>, log: &mut Log) -> Leases {
+        let last: BTreeMap<_, _> = saved.into_iter().map(|s| (s.id, s.intent)).collect();
+        for intent in last.into_values().flatten() {
+            intent.leave_doubts(now, log);
+        }
+        Leases {
+            me,
+            run: log.run(),
+            // The result of an attempt can outlive an alerter that is replaced after a panic.
+            own: InProgress {
+                open: BTreeSet::new(),
+                next: log.run().0 >> 32,
+            },
+            leases: BTreeMap::new(),
+            ended: Vec::new(),
+        }
+    }
+
+    pub(crate) fn in_progress(&self) -> &InProgress {
+        &self.own
+    }
+
+    /// Returns the alerts that other nodes are sending to a receiver.
+    pub(crate) fn leased(&self, receiver: &str, except: Option<NodeId>) -> BTreeSet<&str> {
+        let leases = self.leases.iter().filter(|(id, lease)| {
+            id.holder != self.me && Some(id.holder) != except && lease.intent.receiver == receiver
+        });
+        let alerts = leases.flat_map(|(_, lease)| &lease.intent.alerts);
+        alerts.map(|claimed| claimed.alert.as_str()).collect()
+    }
+
+    /// Begins an attempt of this node.
+    pub(crate) fn begin(&mut self, now: Instant, intent: Arc<Intent>) -> AttemptId {
+        let attempt = AttemptId(self.own.next);
+        self.own.next += 1;
+        self.own.open.insert(attempt);
+        self.insert(now, self.own_id(attempt), intent);
+        attempt
+    }
+
+    pub(crate) fn end(&mut self, attempt: AttemptId) {
+        self.own.open.remove(&attempt);
+        self.remove(self.own_id(attempt));
+    }
+
+    /// Gives a peer the alerts of its claim that were not refused.
+    pub(crate) fn grant(
+        &mut self,
+        now: Instant,
+        holder: NodeId,
+        claim: &ClaimAlerts,
+        reply: &ClaimReply,
+    ) {
+        let held = self.leases.iter().filter(|(id, _)| id.holder == holder);
+        let held: usize = held.map(|(_, lease)| lease.intent.alerts.len()).sum();
+        let alerts = claim.intent.alerts.iter();
+        let granted = alerts.filter(|c| c.alert.len() <= 64 && !reply.refused.contains(&c.alert));
+        let intent = Intent {
+            receiver: claim.intent.receiver.clone(),
+            alerts: granted
+                .take(CLAIMED_MAX.saturating_sub(held))
+                .cloned()
+                .collect(),
+        };
+        let id = LeaseId {
+            holder,
+            run: claim.run,
+            attempt: claim.attempt,
+        };
+        if !intent.alerts.is_empty() {
+            self.insert(now, id, Arc::new(intent));
+        }
+    }
+
+    /// Ends the leases that a peer no longer lists. Call it once its results are all in the log.
+    pub(crate) fn release(
+        &mut self,
+        now: Instant,
+        holder: NodeId,
+        run: StartId,
+        attempts: &InProgress,
+        log: &mut Log,
+    ) {
+        let of_holder = self.leases.keys().filter(|id| id.holder == holder);
+        for id in Vec::from_iter(of_holder.copied()) {
+            if id.run != run {
+                self.abandon(now, id, log);
+            } else if id.attempt.0 < attempts.next && !attempts.open.contains(&id.attempt) {
+                self.remove(id);
+            }
+        }
+    }
+
+    /// Ends the leases of peers that have failed or taken too long.
+    pub(crate) fn expire(&mut self, view: &View<'_>, log: &mut Log) {
+        let expired = self.leases.iter().filter(|(id, lease)| {
+            id.holder != self.me && (view.now() >= lease.until || !view.is_up(id.holder))
+        });
+        for id in Vec::from_iter(expired.map(|(id, _)| *id)) {
+            self.abandon(view.now(), id, log);
+        }
+    }
+
+    /// Returns what has changed since the last call, or else all leases.
+    pub(crate) fn take_unsaved(&mut self, is_complete: bool) -> Vec<SavedLease> {
+        let ended = self.ended.drain(..).filter(|_| !is_complete);
+        let mut saved = Vec::from_iter(ended.map(|id| SavedLease { id, intent: None }));
+        for (id, lease) in &mut self.leases {
+            if !std::mem::replace(&mut lease.is_saved, true) || is_complete {
+                saved.push(SavedLease {
+                    id: *id,
+                    intent: Some(Arc::clone(&lease.intent)),
+                });
+            }
+        }
+        saved
+    }
+
+    fn own_id(&self, attempt: AttemptId) -> LeaseId {
+        LeaseId {
+            holder: self.me,
+            run: self.run,
+            attempt,
+        }
+    }
+
+    fn insert(&mut self, now: Instant, id: LeaseId, intent: Arc<Intent>) {
+        let lease = Lease {
+            intent,
+            until: now + LEASE,
+            is_saved: false,
+        };
+        self.leases.insert(id, lease);
+    }
+
+    fn remove(&mut self, id: LeaseId) -> Option<Lease> {
+        let lease = self.leases.remove(&id)?;
+        self.ended.extend(lease.is_saved.then_some(id));
+        Some(lease)
+    }
+
+    fn abandon(&mut self, now: Instant, id: LeaseId, log: &mut Log) {
+        if let Some(lease) = self.remove(id) {
+            lease.intent.leave_doubts(now, log);
+        }
+    }
+}
+
+impl Intent {
+    /// Notes that the message may have arrived, unless the log has a later one.
+    fn leave_doubts(&self, now: Instant, log: &mut Log) {
+        for claimed in &self.alerts {
+            let episode = log.episode(&claimed.episode).filter(|_| claimed.is_firing);
+            let episode = episode.filter(|e| e.alert.id == claimed.alert).cloned();
+            log.update_entry(now, &self.receiver, &claimed.alert, |entry| {
+                if entry.count() <= claimed.count {
+                    entry.doubt(episode.as_ref());
+                }
+            });
+        }
+    }
+}

@@ -1,0 +1,19 @@
+//! Sends each receiver what it is owed.
+//!
+//! It takes the log, and returns messages. It writes the outcome of each attempt back to the log.
+//!
+//! | Module | Decides |
+//! | --- | --- |
+//! | `plan`, `notice` | What a receiver is owed about one alert |
+//! | `groups`, `outbox`, `pace` | When that is sent, and with which other alerts |
+//! | `compose` | What the message says |
+//! | `leases`, `notifier` | Which node sends it |
+
+mod compose;
+mod groups;
+pub mod leases;
+mod notice;
+pub mod notifier;
+mod outbox;
+mod pace;
+mod plan;

@@ -1,0 +1,625 @@
+//! Sends what one receiver is owed, if this node is one of its senders.
+//!
+//! The owner sends when a message is due, and each standby 5 s after the one before it. An attempt
+//! first claims its alerts from the other senders. One that does not answer is skipped: a duplicate
+//! is better than a loss.
+
+use super::compose::{Sent, compose};
+use super::leases::Leases;
+use super::notice::Notice;
+use super::outbox::{BLOCKED_MAX, Batch, Due, Openings, Outbox};
+use super::pace::{Pace, PathCheck};
+use super::plan::{Plan, Planner};
+use crate::attempt::{AttemptId, SendOutcome};
+use crate::log::episode::Kind;
+use crate::log::{Certainty, Entry, Log};
+use crate::protocol::messages::{ClaimAlerts, ClaimReply, Claimed, Intent};
+use crate::protocol::output::{DropReason, Note, Output};
+use crate::replication::roles::Roles;
+use crate::replication::sync::Links;
+use crate::routing::receiver_of;
+use crate::settings::inhibitions::Inhibitions;
+use crate::view::View;
+use peermon_model::{Instant, NodeId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The extra wait of each successive standby.
+const STANDBY_DELAY: Duration = Duration::from_secs(5);
+/// A claim that is older than this no longer holds, as after the process was suspended.
+const CLAIM_VALIDITY: Duration = Duration::from_secs(7);
+
+#[derive(Debug)]
+pub(crate) struct Notifier {
+    receiver: String,
+    is_sender: bool,
+    outbox: Outbox,
+    /// The alerts that have been muted, and have not been due since.
+    muted: BTreeSet<String>,
+    attempts: BTreeMap<AttemptId, Attempt>,
+    pace: Pace,
+    path: PathCheck,
+    stepped_at: Instant,
+}
+
+/// What all notifiers of a node work on.
+pub(crate) struct Shared<'a> {
+    pub(crate) log: &'a mut Log,
+    pub(crate) leases: &'a mut Leases,
+    pub(crate) links: &'a mut Links,
+    pub(crate) roles: &'a Roles,
+    pub(crate) inhibitions: &'a Inhibitions,
+    pub(crate) outputs: &'a mut Vec<Output>,
+}
+
+/// The state of one receiver on one of its senders.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ReceiverStatus {
+    /// The number of alerts about which a message is due.
+    pub owed: usize,
+    /// For how long the oldest of those messages has been due.
+    pub overdue: Duration,
+    /// Whether this node's last attempt failed, and a message is still due.
+    pub is_failing: bool,
+    /// The messages of the alerts that the receiver refuses even by themselves.
+    pub refused: Vec<String>,
+}
+
+#[derive(Debug)]
+struct Attempt {
+    batch: Batch,
+    started: Instant,
+    grantors: Vec<NodeId>,
+    /// The senders that have not answered the claim, or `None` once the message is on its way.
+    waiting: Option<BTreeSet<NodeId>>,
+    message: Sent,
+}
+
+impl ReceiverStatus {
+    /// Adds the state of another destination of the same receiver.
+    pub(crate) fn add(&mut self, other: ReceiverStatus) {
+        self.owed += other.owed;
+        self.overdue = self.overdue.max(other.overdue);
+        self.is_failing |= other.is_failing;
+        self.refused.extend(other.refused);
+    }
+}
+
+impl Notifier {
+    pub(crate) fn new(receiver: &str) -> Notifier {
+        Notifier {
+            receiver: receiver.into(),
+            is_sender: false,
+            outbox: Outbox::default(),
+            muted: BTreeSet::new(),
+            attempts: BTreeMap::new(),
+            pace: Pace::default(),
+            path: PathCheck::default(),
+            stepped_at: Instant::ZERO,
+        }
+    }
+
+    pub(crate) fn status(&self, now: Instant) -> ReceiverStatus {
+        let due = || self.outbox.iter().map(|(_, due)| due);
+        let refused = due().filter(|due| due.is_refused());
+        ReceiverStatus {
+            owed: due().count(),
+            // A change that replaces a due message waits for the group's next one, which is no fault.
+            overdue: due()
+                .filter(|due| due.is_ready(now))
+                .map(|due| due.overdue(now))
+                .max()
+                .unwrap_or_default(),
+            is_failing: self.pace.is_failing(),
+            refused: refused
+                .map(|due| due.notices[0].episode.alert.message.clone())
+                .collect(),
+        }
+    }
+
+    /// Returns whether the receiver is in reach, but takes no messages.
+    pub(crate) fn is_receiver_down(&self, view: &View<'_>) -> bool {
+        self.pace.is_failing() && self.path.is_open(view)
+    }
+
+    pub(crate) fn has_attempt(&self, attempt: AttemptId) -> bool {
+        self.attempts.contains_key(&attempt)
+    }
+
+    /// Forgets what it has learnt about the receiver, whose settings have changed.
+    pub(crate) fn handle_new_settings(&mut self) {
+        self.pace = Pace::default();
+        self.outbox.retry_all();
+    }
+
+    /// Ends all attempts, because the receiver has been removed.
+    pub(crate) fn close(self, leases: &mut Leases) {
+        self.attempts
+            .into_keys()
+            .for_each(|attempt| leases.end(attempt));
+    }
+
+    /// Brings the outbox up to date with the log: for the `changed` alerts, or else for all. `position` is
+    /// this node's among the senders.
+    pub(crate) fn plan(
+        &mut self,
+        view: &View<'_>,
+        position: Option<usize>,
+        changed: &BTreeSet<String>,
+        is_round: bool,
+        shared: &mut Shared<'_>,
+    ) {
+        let was_sender = std::mem::replace(&mut self.is_sender, position.is_some());
+        if !self.is_sender {
+            self.outbox = Outbox::default();
+            self.muted.clear();
+            return self.pace.handle_idle();
+        }
+
+        let mut alerts: BTreeSet<&String> = changed.iter().collect();
+        if is_round || !was_sender {
+            alerts.extend(shared.log.alerts());
+            alerts.extend(self.outbox.iter().map(|(alert, _)| alert));
+            alerts.extend(&self.muted);
+        }
+        if !was_sender {
+            alerts.extend(shared.log.announced(&self.receiver));
+        }
+        let planner = shared.planner(view, &self.receiver, &self.muted);
+        let plans = alerts.into_iter().map(|alert| (alert, planner.plan(alert)));
+        let has_effect = |(alert, plan): &(&String, Plan)| {
+            !plan.notices.is_empty()
+                || !plan.settled.is_empty()
+                || plan.is_entry_outdated
+                || plan.is_muted != self.muted.contains(*alert)
+                || self.outbox.get(alert).is_some()
+        };
+        let mut plans = Vec::from_iter(
+            plans
+                .filter(has_effect)
+                .map(|(alert, plan)| (alert.clone(), plan)),
+        );
+
+        for (alert, plan) in &mut plans {
+            self.outbox.update(
+                &planner,
+                alert,
+                std::mem::take(&mut plan.notices),
+                position > Some(0),
+            );
+        }
+
+        // An episode that needs no message may be in one that is on its way.
+        let leased = shared.leases.leased(&self.receiver, None);
+        let busy = busy(&self.attempts);
+        for (alert, plan) in plans {
+            if !leased.contains(alert.as_str()) && !busy.contains(alert.as_str()) {
+                self.carry_out(view.now(), &alert, &plan, shared.log, shared.outputs);
+            }
+            match self.outbox.get(&alert) {
+                // A message that is not due yet leaves the mark unchanged.
+                Some(due) if !due.is_ready(view.now()) => {}
+                None if plan.is_muted => drop(self.muted.insert(alert)),
+                _ => drop(self.muted.remove(&alert)),
+            }
+        }
+        if !self.outbox.iter().any(|(_, due)| due.is_ready(view.now())) {
+            self.pace.handle_idle();
+        }
+    }
+
+    /// Starts attempts, and sends the messages whose claims have been answered. `senders` is empty
+    /// unless this node is among them.
+    pub(crate) fn step(&mut self, view: &View<'_>, senders: &[NodeId], shared: &mut Shared<'_>) {
+        let now = view.now();
+        let elapsed = now - std::mem::replace(&mut self.stepped_at, now);
+        if let Some(position) = senders.iter().position(|id| *id == view.me()) {
+            let is_needed = || self.outbox.iter().any(|(_, due)| is_shared(view, due));
+            if self.path.poll_probe(view, is_needed) {
+                shared
+                    .outputs
+                    .push(Output::Probe(receiver_of(&self.receiver).into()));
+            }
+            for batch in self.take_batches(view, position, elapsed.min(STANDBY_DELAY), shared) {
+                self.claim(view, senders, batch, shared);
+            }
+        }
+
+        let is_answered = |attempt: &Attempt| {
+            let waiting = attempt.waiting.as_ref();
+            waiting.is_some_and(|waiting| {
+                waiting.is_empty() || now - attempt.started >= CLAIM_VALIDITY
+            })
+        };
+        let answered = self
+            .attempts
+            .iter()
+            .filter(|(_, attempt)| is_answered(attempt));
+        for id in Vec::from_iter(answered.map(|(id, _)| *id)) {
+            self.send(view, id, shared);
+        }
+    }
+
+    /// Returns the alerts of a peer's claim that this node is sending itself. It gives up those for
+    /// which it is still asking, if the peer goes first and is `believed`.
+    pub(crate) fn handle_claim(
+        &mut self,
+        me: NodeId,
+        peer: NodeId,
+        claim: &ClaimAlerts,
+        is_believed: bool,
+    ) -> BTreeSet<String> {
+        let claimed: BTreeSet<_> = claim
+            .intent
+            .alerts
+            .iter()
+            .map(|c| c.alert.as_str())
+            .collect();
+        let is_peer_ranked_first = peermon_model::rendezvous::rank("alerts", [me, peer])[0] == peer;
+        let mut refused = BTreeSet::new();
+        for attempt in self.attempts.values_mut() {
+            let is_peer_first = (claim.waited, is_peer_ranked_first) > (attempt.waited(), false);
+            let yields =
+                is_believed && is_peer_first && attempt.waiting.is_some() && !attempt.is_forced();
+            attempt.batch.alerts.retain(|(alert, _)| {
+                let is_claimed = claimed.contains(alert.as_str());
+                refused.extend((is_claimed && !yields).then(|| alert.clone()));
+                !(is_claimed && yields)
+            });
+        }
+        refused
+    }
+
+    pub(crate) fn handle_claim_reply(
+        &mut self,
+        now: Instant,
+        peer: NodeId,
+        id: AttemptId,
+        reply: Option<&ClaimReply>,
+    ) {
+        let Some(attempt) = self.attempts.get_mut(&id) else {
+            return;
+        };
+        let was_waiting = attempt
+            .waiting
+            .as_mut()
+            .is_some_and(|waiting| waiting.remove(&peer));
+        if let Some(reply) = reply.filter(|_| was_waiting && !attempt.is_forced()) {
+            let refused = attempt
+                .batch
+                .alerts
+                .extract_if(.., |(alert, _)| reply.refused.contains(alert));
+            for (alert, _) in refused {
+                self.outbox
+                    .handle_refused_claim(now, &alert, attempt.started);
+            }
+        }
+    }
+
+    pub(crate) fn handle_probe(&mut self, now: Instant, outcome: SendOutcome) {
+        self.path.handle_probe(now, outcome);
+    }
+
+    pub(crate) fn handle_sent(
+        &mut self,
+        view: &View<'_>,
+        id: AttemptId,
+        outcome: SendOutcome,
+        shared: &mut Shared<'_>,
+    ) {
+        let now = view.now();
+        let Some(attempt) = self.end_attempt(id, shared) else {
+            return;
+        };
+        let alerts = &attempt.batch.alerts;
+        for (alert, notices) in alerts {
+            match outcome {
+                SendOutcome::Accepted => {
+                    self.record_delivery(view, alert, notices, &attempt.message, shared.log);
+                }
+                SendOutcome::Unconfirmed => self.record_doubt(view, alert, &notices[0], shared.log),
+                _ => {}
+            }
+        }
+
+        let sent = &attempt.message;
+        for alert in sent
+            .listed
+            .iter()
+            .filter(|_| outcome == SendOutcome::Accepted)
+        {
+            self.record_delivery(view, alert, &[], sent, shared.log);
+        }
+        self.pace
+            .handle_outcome(now, outcome, (sent.alerts > 1).then_some(sent.bytes));
+        if view.minority_since.is_some()
+            && matches!(outcome, SendOutcome::Unreachable | SendOutcome::Unconfirmed)
+        {
+            self.path.handle_unreachable(now);
+        }
+
+        let ids = Vec::from_iter(alerts.iter().map(|(alert, _)| alert.as_str()));
+        for alert in self.outbox.handle_outcome(now, &ids, sent.alerts, outcome) {
+            let due = self.outbox.remove(alert).expect("it was refused");
+            self.record_delivery(view, alert, &due.notices[..1], &attempt.message, shared.log);
+            let note = self.dropped(DropReason::Refused);
+            shared.outputs.push(Output::Note(
+                Arc::clone(&due.notices[0].episode.alert),
+                note,
+            ));
+        }
+    }
+
+    fn carry_out(
+        &self,
+        now: Instant,
+        alert: &str,
+        plan: &Plan,
+        log: &mut Log,
+        outputs: &mut Vec<Output>,
+    ) {
+        if let Some(successor) = plan.successor.and_then(|id| log.episode(&id)).cloned() {
+            log.update_entry(now, &self.receiver, alert, |entry| {
+                entry.hand_over(&successor);
+            });
+        }
+        for (id, reason) in &plan.settled {
+            log.update_episode(now, id, |episode| {
+                episode.settled.insert(self.receiver.clone());
+                let note = reason.map(|reason| self.dropped(reason));
+                outputs.extend(note.map(|note| Output::Note(Arc::clone(&episode.alert), note)));
+            });
+        }
+        if plan.is_entry_outdated {
+            log.remove_entry(&self.receiver, alert);
+        }
+    }
+
+    fn take_batches(
+        &mut self,
+        view: &View<'_>,
+        position: usize,
+        elapsed: Duration,
+        shared: &Shared<'_>,
+    ) -> Vec<Batch> {
+        let now = view.now();
+        let (messages, retries) = self.pace.openings(now, self.attempts.len());
+        if messages == 0 || self.outbox.is_empty() {
+            return Vec::new();
+        }
+        let busy = busy(&self.attempts);
+        let leased = shared.leases.leased(&self.receiver, None);
+        let is_path_open = self.path.is_open(view);
+        self.outbox.take_batches(&Openings {
+            now,
+            delay: STANDBY_DELAY * position as u32,
+            elapsed,
+            messages,
+            retries,
+            bytes_max: self.pace.bytes_max(now),
+            is_held: &|alert, due| {
+                busy.contains(alert) || must_wait(view, shared.links, is_path_open, due)
+            },
+            is_leased: &|alert| leased.contains(alert),
+        })
+    }
+
+    fn claim(
+        &mut self,
+        view: &View<'_>,
+        senders: &[NodeId],
+        batch: Batch,
+        shared: &mut Shared<'_>,
+    ) {
+        let alerts = batch.alerts.iter().map(|(alert, notices)| Claimed {
+            alert: alert.clone(),
+            episode: notices[0]
+                .settles
+                .first()
+                .copied()
+                .unwrap_or(notices[0].episode.id),
+            is_firing: notices[0].is_firing(),
+            count: shared
+                .log
+                .entry(&self.receiver, alert)
+                .map_or(0, |held| held.value.count()),
+        });
+        let intent = Arc::new(Intent {
+            receiver: self.receiver.clone(),
+            alerts: alerts.collect(),
+        });
+        let id = shared.leases.begin(view.now(), Arc::clone(&intent));
+
+        let grantors = Vec::from_iter(senders.iter().copied().filter(|id| *id != view.me()));
+        let attempt = Attempt {
+            batch,
+            started: view.now(),
+            waiting: Some(grantors.iter().copied().collect()),
+            grantors,
+            message: Sent::default(),
+        };
+        for peer in &attempt.grantors {
+            let claim = ClaimAlerts {
+                run: shared.log.run(),
+                attempt: id,
+                cursor: shared.links.cursor(*peer),
+                waited: attempt.waited(),
+                intent: Arc::clone(&intent),
+            };
+            shared.outputs.push(Output::Claim(*peer, Arc::new(claim)));
+        }
+        self.attempts.insert(id, attempt);
+    }
+
+    /// Sends what is still due of an attempt.
+    fn send(&mut self, view: &View<'_>, id: AttemptId, shared: &mut Shared<'_>) {
+        let now = view.now();
+        let is_path_open = self.path.is_open(view);
+        let attempt = self.attempts.get_mut(&id).expect("it is in progress");
+        let is_valid = now - attempt.started < CLAIM_VALIDITY;
+        attempt.batch.alerts.retain_mut(|(alert, notices)| {
+            let due = self.outbox.get(alert).filter(|due| {
+                due.notices[0].is_firing() == notices[0].is_firing()
+                    && !must_wait(view, shared.links, is_path_open, due)
+            });
+            let current = due.map_or(&[][..], |due| &due.notices);
+            *notices = current.iter().take(notices.len()).cloned().collect();
+            is_valid && !notices.is_empty()
+        });
+        if attempt.batch.alerts.is_empty() {
+            self.end_attempt(id, shared);
+            return;
+        }
+
+        let planner = shared.planner(view, &self.receiver, &self.muted);
+        let composed = compose(
+            &planner,
+            &attempt.batch,
+            &self.outbox,
+            self.pace.bytes_max(now),
+        );
+        let Some((message, notification)) = composed else {
+            return self.finish_without_message(view, id, shared);
+        };
+        attempt.waiting = None;
+        attempt.message = message;
+        for (alert, _) in &attempt.batch.alerts {
+            self.outbox.handle_attempt(now, alert);
+        }
+        shared.outputs.push(Output::Send(id, notification));
+    }
+
+    /// Records the ends of alerts for a receiver that does not want to hear of them.
+    fn finish_without_message(&mut self, view: &View<'_>, id: AttemptId, shared: &mut Shared<'_>) {
+        let attempt = self.end_attempt(id, shared).expect("it is in progress");
+        for (alert, notices) in &attempt.batch.alerts {
+            self.record_delivery(view, alert, notices, &attempt.message, shared.log);
+            self.outbox.remove(alert);
+        }
+    }
+
+    fn end_attempt(&mut self, id: AttemptId, shared: &mut Shared<'_>) -> Option<Attempt> {
+        let attempt = self.attempts.remove(&id)?;
+        shared.leases.end(id);
+        for peer in &attempt.grantors {
+            shared.links.prompt(*peer);
+        }
+        Some(attempt)
+    }
+
+    fn record_delivery(
+        &self,
+        view: &View<'_>,
+        alert: &str,
+        notices: &[Notice],
+        message: &Sent,
+        log: &mut Log,
+    ) {
+        let run = log.run();
+        log.update_entry(view.now(), &self.receiver, alert, |entry| {
+            entry.advance(run, view.snapshot.wall, view.is_time_confirmed);
+            entry.message = message.id;
+            entry.flush = message.flush.or(entry.flush);
+            for Notice { episode, .. } in notices {
+                entry.sequence = entry.sequence.wrapping_add(1);
+                match &episode.end {
+                    Some(end) => entry.set_resolved(episode.alert.since, end.time),
+                    None => entry.set_firing(episode),
+                }
+            }
+        });
+        for id in notices.iter().flat_map(|notice| &notice.settles) {
+            log.update_episode(view.now(), id, |episode| {
+                episode.settled.insert(self.receiver.clone());
+            });
+        }
+    }
+
+    fn record_doubt(&self, view: &View<'_>, alert: &str, notice: &Notice, log: &mut Log) {
+        // Another sender may have been luckier. The receiver then knows, whatever became of this one.
+        let is_known = |entry: &Entry| {
+            let announced = entry.firing.as_ref().map(|episode| episode.id);
+            entry.certainty == Certainty::Confirmed && announced == Some(notice.episode.id)
+        };
+        let entry = log.entry(&self.receiver, alert);
+        if notice.is_firing() && entry.is_some_and(|held| is_known(&held.value)) {
+            return;
+        }
+
+        let run = log.run();
+        log.update_entry(view.now(), &self.receiver, alert, |entry| {
+            if notice.is_firing() {
+                entry.set_firing(&notice.episode);
+            }
+            if entry.firing.is_some() {
+                entry.advance(run, view.snapshot.wall, view.is_time_confirmed);
+                entry.doubt(None);
+            }
+        });
+    }
+
+    fn dropped(&self, reason: DropReason) -> Note {
+        tracing::debug!(
+            receiver = self.receiver,
+            ?reason,
+            "dropping an episode without a message"
+        );
+        Note::Dropped {
+            receiver: receiver_of(&self.receiver).into(),
+            reason,
+        }
+    }
+}
+
+impl Shared<'_> {
+    fn planner<'a, 'v>(
+        &'a self,
+        view: &'a View<'v>,
+        receiver: &'a str,
+        muted: &'a BTreeSet<String>,
+    ) -> Planner<'a, 'v> {
+        Planner {
+            view,
+            log: self.log,
+            links: self.links,
+            receiver,
+            destination: &view.router.destinations()[receiver],
+            inhibitions: self.inhibitions,
+            muted,
+            is_stand_in: self.roles.is_stand_in(receiver),
+            groups: Default::default(),
+        }
+    }
+}
+
+impl Attempt {
+    fn waited(&self) -> u32 {
+        self.batch.blocked_for.as_secs() as u32
+    }
+
+    /// Returns whether it goes ahead whatever the other senders answer.
+    fn is_forced(&self) -> bool {
+        self.batch.blocked_for >= BLOCKED_MAX
+    }
+}
+
+/// Returns the alerts that are in an attempt.
+fn busy(attempts: &BTreeMap<AttemptId, Attempt>) -> BTreeSet<&str> {
+    let alerts = attempts.values().flat_map(|attempt| &attempt.batch.alerts);
+    alerts.map(|(alert, _)| alert.as_str()).collect()
+}
+
+/// Returns whether a message may turn out to be outdated in a moment.
+fn must_wait(view: &View<'_>, links: &Links, is_path_open: bool, due: &Due) -> bool {
+    let first = &due.notices[0];
+    (!is_path_open && is_shared(view, due))
+        || (first.is_firing() && links.is_catching_up(view, first.episode.id.origin))
+}
+
+/// Returns whether the nodes on the other side of a partition could know better, or could have
+/// sent the message already.
+fn is_shared(view: &View<'_>, due: &Due) -> bool {
+    let mut episodes = due.notices.iter().map(|notice| &notice.episode);
+    episodes.any(|episode| episode.kind != Kind::Own || !view.is_up(episode.id.origin))
+}

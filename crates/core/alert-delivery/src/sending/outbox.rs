@@ -1,0 +1,376 @@
+//! The messages that are due for one receiver: when each may be tried, and with which others.
+//!
+//! The log says what is owed. The outbox only orders and delays it, and so need not be saved.
+//!
+//! # Invariants
+//!
+//! - An alert has at most one next message.
+//! - Origins, producers and groups take turns, so neither a flood nor a failing message blocks the
+//!   others.
+//! - Other senders can keep this node from an alert only for a limited time.
+//! - Refusals drop only an episode that has ended, and only if the receiver accepts other messages.
+
+use super::groups::Change;
+use super::leases::ALERTS_PER_MESSAGE_MAX;
+use super::notice::Notice;
+use super::plan::Planner;
+use crate::attempt::SendOutcome;
+use peermon_alert_rules::support::fairness::{Claim, interleave};
+use peermon_alert_rules::support::size::alert_size;
+use peermon_model::{Instant, NodeId, Principal};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The wait after another sender has refused a claim.
+const CLAIM_RETRY: Duration = Duration::from_secs(1);
+/// Other senders can keep a node from an alert for this long. It then sends without their consent.
+/// Two honest ones that each need a whole attempt to fail take less.
+pub(crate) const BLOCKED_MAX: Duration = Duration::from_secs(36);
+/// The waits before an alert that the receiver has refused by itself is offered again.
+const REFUSED_RETRY: Duration = Duration::from_secs(15);
+const REFUSED_RETRY_MAX: Duration = Duration::from_mins(5);
+/// The refusals after which an episode that has ended is dropped.
+const REFUSALS_MAX: u32 = 5;
+
+#[derive(Debug, Default)]
+pub(crate) struct Outbox {
+    due: BTreeMap<String, Due>,
+    /// When each origin, and each of its producers, last had a turn.
+    served: BTreeMap<NodeId, u64>,
+    served_producers: BTreeMap<(NodeId, Option<Principal>), u64>,
+    turns: u64,
+    /// Counts the accepted messages.
+    accepted: u64,
+}
+
+/// The next message about one alert.
+#[derive(Debug)]
+pub(crate) struct Due {
+    pub(crate) notices: Vec<Notice>,
+    group: u64,
+    /// When this node learnt that it needs this message.
+    seen: Instant,
+    /// Since when the receiver has been owed an earlier message about the alert.
+    owed_since: Option<Instant>,
+    ready_at: Instant,
+    retry_at: Instant,
+    attempted: Option<Instant>,
+    blocked_for: Duration,
+    /// The number of alerts that may share its message.
+    pub(crate) batch_max: usize,
+    /// [`Outbox::accepted`] at its last failure.
+    accepted_at_failure: Option<u64>,
+    /// How often it has been refused by itself, and [`Outbox::accepted`] the first time.
+    refusals: Option<(u32, u64)>,
+    /// Whether it is sent without its details, because it was too large.
+    pub(crate) is_shortened: bool,
+}
+
+/// The alerts of one message.
+#[derive(Debug)]
+pub(crate) struct Batch {
+    /// Each alert's ID, and those of its notices that fit.
+    pub(crate) alerts: Vec<(String, Vec<Notice>)>,
+    /// The longest time for which other senders have kept this node from one of them.
+    pub(crate) blocked_for: Duration,
+}
+
+/// Which messages may be tried now.
+pub(crate) struct Openings<'a> {
+    pub(crate) now: Instant,
+    /// The extra wait of a standby.
+    pub(crate) delay: Duration,
+    /// The time since the last call.
+    pub(crate) elapsed: Duration,
+    /// The number of messages, and of those among them that have been tried before.
+    pub(crate) messages: usize,
+    pub(crate) retries: usize,
+    pub(crate) bytes_max: usize,
+    /// Whether an alert must wait for this node, and whether it must for another.
+    pub(crate) is_held: &'a dyn Fn(&str, &Due) -> bool,
+    pub(crate) is_leased: &'a dyn Fn(&str) -> bool,
+}
+
+impl Outbox {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.due.is_empty()
+    }
+
+    pub(crate) fn get(&self, alert: &str) -> Option<&Due> {
+        self.due.get(alert)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&String, &Due)> {
+        self.due.iter()
+    }
+
+    /// Replaces the next message about an alert. It keeps its place if it says the same.
+    pub(crate) fn update(
+        &mut self,
+        planner: &Planner<'_, '_>,
+        alert: &str,
+        notices: Vec<Notice>,
+        is_standby: bool,
+    ) {
+        let Some(first) = notices.first() else {
+            self.due.remove(alert);
+            return;
+        };
+        let (view, now) = (planner.view, planner.view.now());
+        let is_firing = first.is_firing();
+        let route = view.timing(planner.destination, &first.episode.alert);
+        let group = route.group_id(&first.episode.alert);
+        let entry = planner.log.entry(planner.receiver, alert);
+        // Only the owner can know why an alert from before this node's start has not been sent.
+        let may_have_been_muted =
+            is_standby && view.snapshot.wall.since(first.time()) > view.uptime;
+        let ready_at = |seen: Instant| {
+            let change = Change {
+                notice: first,
+                route,
+                seen: view.snapshot.wall - (now - seen),
+                was_muted: may_have_been_muted || planner.muted.contains(alert),
+                last_own: entry.and_then(|held| Some(held.value.flush?.time)),
+            };
+            seen + change.wait(planner.groups())
+        };
+
+        let old = self.due.get_mut(alert);
+        let owed_since = old.as_ref().and_then(|old| old.owed_since(now));
+        if let Some(old) = old.filter(|old| old.notices[0].is_firing() == is_firing) {
+            if now < old.ready_at {
+                old.ready_at = ready_at(old.seen).max(now);
+            }
+            old.group = group;
+            old.notices = notices;
+            return;
+        }
+
+        let due = Due {
+            ready_at: ready_at(now),
+            notices,
+            group,
+            seen: now,
+            owed_since,
+            retry_at: Instant::ZERO,
+            attempted: None,
+            blocked_for: Duration::ZERO,
+            batch_max: ALERTS_PER_MESSAGE_MAX,
+            accepted_at_failure: None,
+            refusals: None,
+            is_shortened: false,
+        };
+        self.due.insert(alert.into(), due);
+    }
+
+    /// Returns the next messages. Origins, their producers and their groups take turns, so that
+    /// neither a flood of alerts nor a message that fails keeps the others waiting.
+    pub(crate) fn take_batches(&mut self, openings: &Openings<'_>) -> Vec<Batch> {
+        let now = openings.now;
+        let mut groups = BTreeMap::<_, Vec<(&String, &Due)>>::new();
+        for (alert, due) in &mut self.due {
+            if now < due.retry_at || (openings.is_held)(alert, due) {
+                continue;
+            }
+            if (openings.is_leased)(alert) && due.blocked_for < BLOCKED_MAX {
+                if now >= due.ready_at + openings.delay {
+                    due.blocked_for += openings.elapsed;
+                }
+                continue;
+            }
+            groups
+                .entry((due.group, due.batch_max))
+                .or_default()
+                .push((alert, due));
+        }
+
+        let is_ready = |due: &Due| now >= due.ready_at + openings.delay;
+        let mut groups = Vec::from_iter(groups.into_values());
+        for group in &mut groups {
+            group.sort_by_key(|(_, due)| (!is_ready(due), due.attempted));
+            *group = interleave(std::mem::take(group), |(_, due)| {
+                Claim::from(&*due.notices[0].episode.alert)
+            });
+        }
+
+        let mut batches = Vec::new();
+        let mut retries = 0;
+        while batches.len() < openings.messages {
+            let may_start = |due: &Due| {
+                is_ready(due) && (due.attempted.is_none() || retries < openings.retries)
+            };
+            let leaders = groups.iter().enumerate().filter_map(|(index, group)| {
+                let (_, due) = group.iter().find(|(_, due)| may_start(due))?;
+                let share = due.share();
+                let served = (self.served.get(&share.0), self.served_producers.get(&share));
+                Some((served, due.attempted, due.ready_at, index, *due))
+            });
+            let Some((.., index, leader)) = leaders.min_by_key(|(a, b, c, d, _)| (*a, *b, *c, *d))
+            else {
+                break;
+            };
+
+            retries += usize::from(leader.attempted.is_some());
+            self.turns += 1;
+            self.served.insert(leader.share().0, self.turns);
+            self.served_producers.insert(leader.share(), self.turns);
+            batches.push(fill(&mut groups[index], openings.bytes_max));
+        }
+
+        if self.due.is_empty() {
+            self.served.clear();
+            self.served_producers.clear();
+        }
+        batches
+    }
+
+    /// Notes that another sender has refused the claim to an alert.
+    pub(crate) fn handle_refused_claim(&mut self, now: Instant, alert: &str, claimed_at: Instant) {
+        if let Some(due) = self.due.get_mut(alert) {
+            due.retry_at = now + CLAIM_RETRY;
+            due.blocked_for += due.retry_at - claimed_at;
+        }
+    }
+
+    pub(crate) fn handle_attempt(&mut self, now: Instant, alert: &str) {
+        if let Some(due) = self.due.get_mut(alert) {
+            due.attempted = Some(now);
+            due.blocked_for = Duration::ZERO;
+        }
+    }
+
+    /// Takes the result of a message. Returns the alerts that are to be given up.
+    pub(crate) fn handle_outcome<'a>(
+        &mut self,
+        now: Instant,
+        alerts: &[&'a str],
+        notices: usize,
+        outcome: SendOutcome,
+    ) -> Vec<&'a str> {
+        if outcome == SendOutcome::Accepted {
+            self.handle_accepted(alerts);
+            return Vec::new();
+        }
+
+        let accepted = self.accepted;
+        let half = notices.div_ceil(2);
+        let mut hopeless = Vec::new();
+        for alert in alerts {
+            let Some(due) = self.due.get_mut(*alert) else {
+                continue;
+            };
+            let have_others_passed = due
+                .accepted_at_failure
+                .is_some_and(|count| count < accepted);
+            match outcome {
+                SendOutcome::TooLarge if notices > 1 => {}
+                SendOutcome::Refused if notices > 1 => due.batch_max = half,
+                SendOutcome::TooLarge | SendOutcome::Refused if !due.is_shortened => {
+                    due.is_shortened = true;
+                }
+                SendOutcome::TooLarge | SendOutcome::Refused => {
+                    hopeless.extend(due.handle_refusal(now, accepted).then_some(*alert));
+                }
+                // If other messages get through, this one may have an alert that breaks the receiver.
+                SendOutcome::Failed | SendOutcome::Unconfirmed => {
+                    if have_others_passed {
+                        due.batch_max = half;
+                    }
+                    due.accepted_at_failure = Some(accepted);
+                }
+                SendOutcome::TryLater(_) | SendOutcome::Unreachable | SendOutcome::Accepted => {}
+            }
+        }
+        hopeless
+    }
+
+    /// Forgets what the receiver has refused, because it has changed.
+    pub(crate) fn retry_all(&mut self) {
+        for due in self.due.values_mut() {
+            due.retry_at = Instant::ZERO;
+            due.batch_max = ALERTS_PER_MESSAGE_MAX;
+            due.refusals = None;
+            due.is_shortened = false;
+        }
+    }
+
+    pub(crate) fn remove(&mut self, alert: &str) -> Option<Due> {
+        self.due.remove(alert)
+    }
+
+    fn handle_accepted(&mut self, alerts: &[&str]) {
+        self.accepted += 1;
+        let delivered = alerts.iter().filter_map(|alert| self.due.remove(*alert));
+        if delivered.filter(Due::is_refused).count() > 0 {
+            self.retry_all();
+        }
+    }
+}
+
+impl Due {
+    /// Returns for how long the message has been due.
+    pub(crate) fn overdue(&self, now: Instant) -> Duration {
+        self.owed_since(now)
+            .map_or(Duration::ZERO, |since| now - since)
+    }
+
+    pub(crate) fn is_ready(&self, now: Instant) -> bool {
+        now >= self.ready_at
+    }
+
+    /// Returns whether an earlier message about the alert was due, and was not delivered.
+    pub(crate) fn was_missed(&self) -> bool {
+        self.owed_since.is_some()
+    }
+
+    fn owed_since(&self, now: Instant) -> Option<Instant> {
+        self.owed_since
+            .or(self.is_ready(now).then_some(self.ready_at))
+    }
+
+    /// Returns whether the receiver has refused this alert by itself.
+    pub(crate) fn is_refused(&self) -> bool {
+        self.refusals.is_some()
+    }
+
+    fn share(&self) -> (NodeId, Option<Principal>) {
+        let episode = &self.notices[0].episode;
+        (episode.id.origin, episode.alert.producer.clone())
+    }
+
+    /// Returns whether to give up. A receiver that accepts nothing is at fault itself, and an alert
+    /// that fires remains worth another attempt.
+    fn handle_refusal(&mut self, now: Instant, accepted: u64) -> bool {
+        let (count, accepted_before) = self.refusals.get_or_insert((0, accepted));
+        let wait = REFUSED_RETRY.saturating_mul(2_u32.saturating_pow(*count));
+        *count += 1;
+        self.retry_at = now + wait.min(REFUSED_RETRY_MAX);
+        self.batch_max = 1;
+        *count >= REFUSALS_MAX && accepted > *accepted_before && !self.notices[0].is_firing()
+    }
+}
+
+/// Takes as many notices from the front of a group as fit in one message, and at least one.
+fn fill(group: &mut Vec<(&String, &Due)>, bytes_max: usize) -> Batch {
+    let mut batch = Batch {
+        alerts: Vec::new(),
+        blocked_for: Duration::ZERO,
+    };
+    let mut count = 0;
+    let mut bytes = 0;
+    for (alert, due) in group.iter() {
+        let fitting = due.notices.iter().take_while(|notice| {
+            count += 1;
+            bytes += alert_size(&notice.episode.alert);
+            count == 1 || (count <= due.batch_max && bytes <= bytes_max)
+        });
+        let notices = Vec::from_iter(fitting.cloned());
+        if notices.is_empty() {
+            break;
+        }
+        batch.alerts.push(((*alert).clone(), notices));
+        batch.blocked_for = batch.blocked_for.max(due.blocked_for);
+    }
+    group.drain(..batch.alerts.len());
+    batch
+}

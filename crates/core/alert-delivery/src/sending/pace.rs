@@ -1,0 +1,187 @@
+//! How fast, and in what size, one receiver takes messages from this node.
+
+use crate::attempt::SendOutcome;
+use crate::view::View;
+use peermon_model::Instant;
+use std::ops::Range;
+use std::time::Duration;
+
+/// Concurrent messages to one receiver.
+const MESSAGES_MAX: usize = 16;
+/// The alerts of one message as JSON. A webhook's body then stays below the 1 MiB that common
+/// proxies accept.
+const MESSAGE_BYTES_MAX: usize = 512 << 10;
+/// How long a lower limit is remembered.
+const LIMIT_MEMORY: Duration = Duration::from_mins(10);
+const BACKOFF_MAX: Duration = Duration::from_secs(15);
+
+/// The time between probes, and how long the result of one holds.
+const PROBE_INTERVAL: Duration = Duration::from_secs(4);
+const PROBE_VALIDITY: Duration = Duration::from_secs(8);
+/// The same after an error. The receiver must not come back between the probe and the message.
+const ERROR_VALIDITY: Duration = Duration::from_millis(1_500);
+/// How long a node probes after it has lost the majority, even if it has nothing to send yet.
+const PROBING: Duration = Duration::from_mins(1);
+/// Time for gossip to find the others after a partition. Its attempts to reconnect begin
+/// [`RECONNECT_MIN`] apart, and that doubles every minute.
+const REJOIN: Duration = Duration::from_secs(10);
+const RECONNECT_MIN: Duration = Duration::from_secs(2);
+const RECONNECT_MAX: Duration = Duration::from_mins(1);
+
+#[derive(Debug, Default)]
+pub(crate) struct Pace {
+    failures: u32,
+    retry_at: Instant,
+    /// How many fewer messages than [`MESSAGES_MAX`] it takes at once. As in TCP, the number halves
+    /// when the receiver is overloaded, and grows by one with each success.
+    restraint: usize,
+    /// A limit below [`MESSAGE_BYTES_MAX`], and when it was learnt.
+    bytes_max: Option<(usize, Instant)>,
+}
+
+impl Pace {
+    pub(crate) fn is_failing(&self) -> bool {
+        self.failures > 0
+    }
+
+    /// Returns how many messages may start beside those in progress, and how many of them may be
+    /// retries. One at a time is enough to find out that a receiver is back.
+    pub(crate) fn openings(&self, now: Instant, in_progress: usize) -> (usize, usize) {
+        let messages = (MESSAGES_MAX - self.restraint).saturating_sub(in_progress);
+        match self.failures {
+            _ if now < self.retry_at => (0, 0),
+            0 => (messages, messages),
+            _ => (
+                messages.min(2_usize.saturating_sub(in_progress)),
+                usize::from(in_progress == 0),
+            ),
+        }
+    }
+
+    pub(crate) fn bytes_max(&self, now: Instant) -> usize {
+        let learnt = self
+            .bytes_max
+            .filter(|(_, time)| now - *time < LIMIT_MEMORY);
+        learnt.map_or(MESSAGE_BYTES_MAX, |(bytes, _)| bytes)
+    }
+
+    /// Notes that there is nothing to send yet. A wait that the receiver asked for still holds.
+    pub(crate) fn handle_idle(&mut self) {
+        self.failures = 0;
+    }
+
+    /// Takes the result of a message. `bytes` is its size if it could have been smaller.
+    pub(crate) fn handle_outcome(
+        &mut self,
+        now: Instant,
+        outcome: SendOutcome,
+        bytes: Option<usize>,
+    ) {
+        match outcome {
+            SendOutcome::Accepted => self.restraint = self.restraint.saturating_sub(1),
+            SendOutcome::TryLater(_) => self.restraint += (MESSAGES_MAX - self.restraint) / 2,
+            _ => {}
+        }
+
+        match outcome {
+            SendOutcome::Accepted | SendOutcome::Refused => self.failures = 0,
+            SendOutcome::TooLarge => {
+                self.failures = 0;
+                if let Some(bytes) = bytes {
+                    let smaller = if bytes > 32 << 10 {
+                        bytes / 4
+                    } else {
+                        bytes / 2
+                    };
+                    self.bytes_max = Some((smaller.min(self.bytes_max(now)), now));
+                }
+            }
+            SendOutcome::TryLater(Some(wait)) => {
+                self.failures = self.failures.max(1);
+                self.retry_at = self.retry_at.max(now + wait);
+            }
+            // Concurrent messages that fail together count once.
+            _ if now < self.retry_at => self.failures = self.failures.max(1),
+            _ => {
+                let backoff = Duration::from_secs(2_u64.saturating_pow(self.failures));
+                self.retry_at = now + backoff.min(BACKOFF_MAX);
+                self.failures += 1;
+            }
+        }
+    }
+}
+
+/// Keeps a node in a minority from sending what it has concluded from silence, just as the network
+/// returns and before gossip has found the others.
+///
+/// The node sends such a message only while probes show that it reaches the receiver. If it has
+/// failed to, it then waits for as long as gossip needs to heal.
+#[derive(Debug, Default)]
+pub(crate) struct PathCheck {
+    is_probing: bool,
+    next_probe: Instant,
+    /// When messages may be sent.
+    open: Range<Instant>,
+    unreachable_since: Option<Instant>,
+    /// Whether the last probe was answered with an error.
+    has_error: bool,
+}
+
+impl PathCheck {
+    /// Returns whether this node may send what the other side of a partition would know about.
+    pub(crate) fn is_open(&self, view: &View<'_>) -> bool {
+        view.minority_since.is_none() || self.open.contains(&view.now())
+    }
+
+    /// Returns whether to start a probe. `is_needed` says whether a message depends on it.
+    pub(crate) fn poll_probe(&mut self, view: &View<'_>, is_needed: impl FnOnce() -> bool) -> bool {
+        let now = view.now();
+        let Some(since) = view.minority_since else {
+            *self = PathCheck {
+                is_probing: self.is_probing,
+                ..PathCheck::default()
+            };
+            return false;
+        };
+        let is_due = !self.is_probing
+            && now >= self.next_probe
+            && (now - since < PROBING || self.unreachable_since.is_some() || is_needed());
+        if is_due {
+            self.is_probing = true;
+            self.next_probe = now + PROBE_INTERVAL;
+        }
+        is_due
+    }
+
+    pub(crate) fn handle_probe(&mut self, now: Instant, outcome: SendOutcome) {
+        self.is_probing = false;
+        if outcome == SendOutcome::Unreachable {
+            return self.handle_unreachable(now);
+        }
+
+        // A server may answer all probes with errors, and still take messages. If it stops doing so,
+        // it was down, perhaps for the same reason as the network.
+        let had_error = std::mem::replace(&mut self.has_error, outcome != SendOutcome::Accepted);
+        let outage = self.unreachable_since.take().map(|since| now - since);
+        if outage.is_some() || (had_error && !self.has_error) {
+            let minutes = outage.unwrap_or_default().as_secs() / 60;
+            let reconnect = RECONNECT_MIN.saturating_mul(2_u32.saturating_pow(minutes as u32));
+            self.open.start = self
+                .open
+                .start
+                .max(now + REJOIN + reconnect.min(RECONNECT_MAX));
+        }
+        self.open.end = now
+            + if self.has_error {
+                ERROR_VALIDITY
+            } else {
+                PROBE_VALIDITY
+            };
+    }
+
+    /// Notes that a probe or a message got no answer.
+    pub(crate) fn handle_unreachable(&mut self, now: Instant) {
+        self.open.end = now;
+        self.unreachable_since.get_or_insert(now);
+    }
+}

@@ -1,0 +1,506 @@
+//! What one receiver is owed about one alert.
+//!
+//! A plan is derived from the log and changes nothing, so any sender can continue another's work.
+//!
+//! # Invariants
+//!
+//! - The ends of episodes go first, so that the last message tells the present state.
+//! - The records that several nodes have of one event give one message.
+//! - A repetition keeps the start of the first message, by which receivers tell episodes apart.
+
+use super::groups::Groups;
+use super::notice::Notice;
+use crate::log::episode::{End, EndReason, Episode, Kind};
+use crate::log::{Certainty, Entry, Log, LogItem};
+use crate::protocol::output::DropReason;
+use crate::replication::sync::Links;
+use crate::routing::{Destination, ResolvedRoute};
+use crate::settings::inhibitions::Inhibitions;
+use crate::view::View;
+use peermon_alert_rules::query::episode_id::EpisodeId;
+use peermon_alert_rules::tracking::describe::{Cause, HELD_BECAUSE};
+use peermon_model::Timestamp;
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a minority's episode waits after its end for the other witnesses to return.
+const WITNESS_WAIT: Duration = Duration::from_secs(15);
+/// How long an episode that has ended waits for other nodes' records of it to end too. After that,
+/// one of those takes its place.
+const HANDOVER_WAIT: Duration = Duration::from_secs(20);
+/// How long after its start a node may still be learning what it has missed.
+const CATCHING_UP: Duration = Duration::from_mins(5);
+
+/// The next steps for one alert.
+#[derive(Debug, Default)]
+pub(crate) struct Plan {
+    /// The next message: one firing episode, or all that have ended.
+    pub(crate) notices: Vec<Notice>,
+    /// The episodes that need no message, each with the reason if one was owed.
+    pub(crate) settled: Vec<(EpisodeId, Option<DropReason>)>,
+    /// The episode that takes the place of the one that was announced.
+    pub(crate) successor: Option<EpisodeId>,
+    /// Whether the entry is from before a resolution that the other senders have forgotten.
+    pub(crate) is_entry_outdated: bool,
+    /// Whether the alert would be announced if it were not muted.
+    pub(crate) is_muted: bool,
+}
+
+/// One receiver's part of the log.
+pub(crate) struct Planner<'a, 'v> {
+    pub(crate) view: &'a View<'v>,
+    pub(crate) log: &'a Log,
+    pub(crate) links: &'a Links,
+    pub(crate) receiver: &'a str,
+    pub(crate) destination: &'a Destination,
+    pub(crate) inhibitions: &'a Inhibitions,
+    /// The alerts that have been muted, and have not been due since.
+    pub(crate) muted: &'a BTreeSet<String>,
+    /// Whether this node stands in for unreachable senders. Its copies of other nodes' episodes are then out of date.
+    pub(crate) is_stand_in: bool,
+    pub(crate) groups: OnceCell<Groups>,
+}
+
+/// The records about one alert.
+struct Records<'a> {
+    entry: Option<&'a LogItem<Entry>>,
+    /// The episode that the receiver may count as firing.
+    announced: Option<&'a Episode>,
+    /// The open episodes, without those that the end of a partition has refuted.
+    open: Vec<&'a Episode>,
+    /// The episodes whose end this receiver has not settled: the announced one, then by their ends.
+    ended: Vec<&'a LogItem<Episode>>,
+}
+
+impl<'a> Planner<'a, '_> {
+    /// The ends of episodes go first, so that the last message tells the present state.
+    pub(crate) fn plan(&self, alert: &str) -> Plan {
+        let records = self.records(alert);
+        let mut plan = Plan::default();
+        self.plan_ends(&records, &mut plan);
+        if plan.notices.is_empty() {
+            self.plan_present(&records, &mut plan);
+        }
+
+        // An end that falls in a muted time is reported after it.
+        let now = self.view.snapshot.wall;
+        plan.notices
+            .retain(|notice| !self.is_route_muted(&notice.episode, now));
+        plan.is_muted = match records.open.first() {
+            Some(_) => {
+                records.announced.is_none()
+                    && records
+                        .open
+                        .iter()
+                        .all(|episode| self.is_held_back(episode))
+            }
+            None => !records.ended.is_empty() && self.muted.contains(alert),
+        };
+
+        // The members report everything but the end of a revoked node's own alerts.
+        let me = self.view.me();
+        if self.view.revoked.contains(&me) {
+            plan.notices.retain(|notice| {
+                let is_own = notice.episode.id.origin == me && notice.episode.kind == Kind::Own;
+                is_own && notice.is_announced && !notice.is_firing()
+            });
+        }
+        plan
+    }
+
+    pub(crate) fn groups(&self) -> &Groups {
+        let build = || {
+            Groups::new(
+                self.view,
+                self.destination,
+                self.log.entries_of(self.receiver),
+            )
+        };
+        self.groups.get_or_init(build)
+    }
+
+    /// Returns an alert that the receiver counts as firing, unless it has ended or is muted.
+    pub(crate) fn unchanged(&self, alert: &str) -> Option<Notice> {
+        let records = self.records(alert);
+        let open = records
+            .open
+            .iter()
+            .filter(|episode| self.may_announce(&records, episode));
+        let episode = open.min_by_key(|episode| !self.is_observed(episode))?;
+        Some(Notice {
+            episode: with_start_of(episode, records.announced),
+            is_announced: true,
+            settles: Vec::new(),
+        })
+    }
+
+    fn route(&self, episode: &Episode) -> Option<&ResolvedRoute> {
+        self.view.route(self.destination, &episode.alert)
+    }
+
+    fn is_route_muted(&self, episode: &Episode, time: Timestamp) -> bool {
+        let config = &self.view.policy.routing;
+        self.route(episode)
+            .is_some_and(|route| route.muting(config, time).is_some())
+    }
+
+    fn is_inhibited(&self, episode: &Episode) -> bool {
+        self.inhibitions
+            .source_of(self.view.policy, &episode.alert)
+            .is_some()
+    }
+
+    /// Returns whether it is muted in a way that its origin does not account for. That
+    /// includes a silence, after which it waits for the group's next message.
+    fn is_held_back(&self, episode: &Episode) -> bool {
+        self.route(episode).is_some_and(|_| {
+            self.is_inhibited(episode)
+                || self.is_route_muted(episode, self.view.snapshot.wall)
+                || self.view.silence_of(episode).is_some()
+        })
+    }
+
+    /// Returns whether an episode that has ended never had the chance of a message.
+    fn was_muted(&self, episode: &Episode) -> bool {
+        let end = episode.end.as_ref().map_or(episode.fired, |end| end.time);
+        self.muted.contains(&episode.alert.id)
+            || self.is_inhibited(episode)
+            || (self.is_route_muted(episode, episode.fired) && self.is_route_muted(episode, end))
+    }
+
+    fn records(&self, alert: &str) -> Records<'a> {
+        let counts = |episode: &Episode| !self.is_stand_in || episode.id.origin == self.view.me();
+        let entry = self.log.entry(self.receiver, alert);
+        let entry = entry.filter(|item| item.value.firing.as_ref().is_none_or(counts));
+        let announced = entry.and_then(|item| item.value.firing.as_ref());
+        let (open, mut ended): (Vec<_>, Vec<_>) = self
+            .log
+            .episodes_of(alert)
+            .filter(|item| counts(&item.value))
+            .partition(|item| item.value.is_open());
+        ended.retain(|item| !item.value.settled.contains(self.receiver));
+        ended.sort_by_key(|LogItem { value, .. }| {
+            let is_announced = announced.is_some_and(|a| a.id == value.id);
+            (
+                !is_announced,
+                value.end.as_ref().map(|end| end.time),
+                value.id,
+            )
+        });
+        let open = open.into_iter().map(|item| &item.value);
+        Records {
+            entry,
+            announced,
+            open: open.filter(|episode| !self.is_refuted(episode)).collect(),
+            ended,
+        }
+    }
+
+    fn plan_ends(&self, records: &Records<'a>, plan: &mut Plan) {
+        let mut remaining = records.ended.clone();
+        while !remaining.is_empty() {
+            let item = remaining.remove(0);
+            let episode = &item.value;
+            let announced = records.announced.filter(|a| a.id == episode.id);
+            let age = self.view.now() - item.changed;
+
+            if announced.is_none() && !episode.unreachable_peers.is_empty() {
+                if self.is_refuted(episode) {
+                    let is_told = records.announced.is_some()
+                        || records
+                            .entry
+                            .is_some_and(|item| item.value.has_resolved(episode));
+                    let is_dropped = self.is_owed(episode) && !is_told;
+                    plan.settled
+                        .push((episode.id, is_dropped.then_some(DropReason::Refuted)));
+                    continue;
+                } else if age < WITNESS_WAIT {
+                    continue;
+                }
+            }
+            if let Some(successor) = records.open.iter().find(|o| episode.is_same_event(o)) {
+                let is_told = records.is_confirmed()
+                    && (announced.is_some() || records.is_announced_open(self.log));
+                if is_told && age >= HANDOVER_WAIT && plan.notices.is_empty() {
+                    plan.settled.push((episode.id, None));
+                    plan.successor = plan.successor.or(announced.map(|_| successor.id));
+                }
+                continue;
+            }
+
+            let copies = self.take_copies(episode, &mut remaining);
+            if let Some(announced) = announced {
+                plan.notices.push(self.resolution(announced, &copies));
+            } else if let Err(reason) = self.check_owed(records, &copies) {
+                plan.settled
+                    .extend(copies.iter().map(|copy| (copy.id, reason)));
+            } else {
+                plan.notices.push(Notice {
+                    is_announced: false,
+                    ..self.resolution(episode, &copies)
+                });
+            }
+        }
+    }
+
+    /// Returns `episode` and each other node's first record of the same event.
+    fn take_copies(
+        &self,
+        episode: &'a Episode,
+        remaining: &mut Vec<&'a LogItem<Episode>>,
+    ) -> Vec<&'a Episode> {
+        let mut copies = vec![episode];
+        remaining.retain(|LogItem { value, .. }| {
+            let is_copy = episode.is_same_event(value)
+                && !self.is_refuted(value)
+                && copies.iter().all(|copy| copy.id.origin != value.id.origin);
+            copies.extend(is_copy.then_some(value));
+            !is_copy
+        });
+        copies
+    }
+
+    /// Fails if an event that the receiver has not heard of needs no message, with the reason if it
+    /// once did.
+    fn check_owed(
+        &self,
+        records: &Records<'a>,
+        copies: &[&Episode],
+    ) -> Result<(), Option<DropReason>> {
+        let is_resolved = records
+            .entry
+            .is_some_and(|item| item.value.has_resolved(copies[0]));
+        if is_resolved || !copies.iter().any(|copy| self.is_owed(copy)) {
+            Err(None)
+        } else if copies
+            .iter()
+            .all(|copy| self.view.revoked.contains(&copy.id.origin))
+        {
+            Err(Some(DropReason::Revoked))
+        } else if copies
+            .iter()
+            .all(|copy| self.view.silence_of(copy).is_some())
+        {
+            Err(Some(DropReason::Silenced))
+        } else if copies.iter().all(|copy| self.was_muted(copy)) {
+            Err(Some(DropReason::Muted))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Resolves an event under the labels and the start of `known`, at the last end of its copies.
+    fn resolution(&self, known: &Episode, copies: &[&Episode]) -> Notice {
+        let ends = copies.iter().filter_map(|copy| copy.end.as_ref());
+        let mut end = ends.max_by_key(|end| end.time).cloned();
+        if let Some(end) = end
+            .as_mut()
+            .filter(|_| copies.iter().all(|c| self.is_refuted(c)))
+        {
+            end.reason.get_or_insert(EndReason::Known(Cause::CutOff));
+        }
+        // The message has the last value, as Alertmanager's does.
+        let mut alert = Arc::clone(&known.alert);
+        let last = copies
+            .iter()
+            .rfind(|copy| copy.is_observed)
+            .unwrap_or(&copies[0]);
+        let resolved = Arc::make_mut(&mut alert);
+        resolved.annotations.clone_from(&last.alert.annotations);
+        resolved.annotations.remove(HELD_BECAUSE);
+        resolved.message.clone_from(&last.alert.message);
+        Notice {
+            episode: Episode {
+                end,
+                alert,
+                ..known.clone()
+            },
+            is_announced: true,
+            settles: copies.iter().map(|copy| copy.id).collect(),
+        }
+    }
+
+    fn plan_present(&self, records: &Records<'a>, plan: &mut Plan) {
+        let announced_id = records.announced.map(|announced| announced.id);
+        let candidates = records
+            .open
+            .iter()
+            .filter(|e| self.may_announce(records, e));
+        let candidate = candidates.min_by_key(|episode| {
+            let is_announced = Some(episode.id) == announced_id;
+            (
+                !self.is_observed(episode),
+                !is_announced,
+                episode.alert.since,
+                episode.id,
+            )
+        });
+        let current = records.announced.filter(|announced| {
+            let episode = self.log.episode(&announced.id);
+            // The majority's record replaces one with a false start.
+            let is_replaced = |episode: &Episode| candidate.is_some() && self.is_refuted(episode);
+            episode.is_some_and(|episode| {
+                episode.alert.id == announced.alert.id
+                    && !episode.settled.contains(self.receiver)
+                    && !is_replaced(episode)
+            })
+        });
+
+        match (candidate, current) {
+            (Some(episode), Some(_))
+                if records.is_confirmed() && !self.is_reminder_due(records, episode) => {}
+            (Some(episode), _) => plan.notices.push(Notice {
+                episode: with_start_of(episode, current),
+                is_announced: current.is_some(),
+                settles: Vec::new(),
+            }),
+            (None, None) if records.open.is_empty() => self.plan_without_episode(records, plan),
+            (None, _) => {}
+        }
+    }
+
+    /// Resolves an alert whose episode was settled by a node that did not know of its announcement.
+    fn plan_without_episode(&self, records: &Records<'a>, plan: &mut Plan) {
+        let (Some(entry), Some(announced)) = (records.entry, records.announced) else {
+            return;
+        };
+        let item = self.log.episode(&announced.id);
+        let now = self.view.snapshot.wall;
+        if self.view.uptime < CATCHING_UP && self.log.is_outdated(now, &entry.value) {
+            plan.is_entry_outdated = true;
+        } else if item.is_some() || self.log.is_finished(&announced.id) {
+            let end = item.and_then(|episode| episode.end.clone()).unwrap_or(End {
+                time: now,
+                stated: None,
+                reason: None,
+                owed: [].into(),
+            });
+            plan.notices.push(Notice {
+                episode: Episode {
+                    end: Some(end),
+                    ..announced.clone()
+                },
+                is_announced: true,
+                settles: Vec::new(),
+            });
+        }
+    }
+
+    fn may_announce(&self, records: &Records<'a>, episode: &Episode) -> bool {
+        // Any node can see a member's state, and another's old record may be of an event that is over.
+        let is_outdated = || {
+            let is_resolved = records
+                .entry
+                .is_some_and(|item| item.value.has_resolved(episode));
+            match self.is_observed(episode) {
+                true => {
+                    is_resolved
+                        && matches!(episode.kind, Kind::Target | Kind::Cluster)
+                        && records.announced.is_none()
+                        && self.was_just_resolved(records)
+                }
+                false => {
+                    is_resolved || episode.kind == Kind::Member || records.has_recovered(episode)
+                }
+            }
+        };
+        let origin = episode.id.origin;
+        self.route(episode).is_some()
+            && (self.view.is_up(origin) || self.links.has_followed(origin))
+            && self.view.is_listed(episode)
+            && !is_outdated()
+            && self.view.muting(episode).is_none()
+            && !self.is_inhibited(episode)
+    }
+
+    fn is_reminder_due(&self, records: &Records<'a>, episode: &Episode) -> bool {
+        let Some(LogItem {
+            value: entry,
+            changed,
+            ..
+        }) = records.entry
+        else {
+            return false;
+        };
+        let now = self.view.snapshot.wall;
+        let route = self.view.timing(self.destination, &episode.alert);
+        let known_for = self.view.now() - *changed;
+        let was_overdue = (now - known_for).since(entry.time) >= route.repeat_interval;
+        let is_time_wrong = entry.time > now
+            || (was_overdue && self.view.is_time_confirmed && !entry.is_time_confirmed);
+        let age = if is_time_wrong {
+            known_for
+        } else {
+            now.since(entry.time)
+        };
+        let was_listed = || {
+            let group = self.groups().get(route.group_id(&episode.alert));
+            let listed = group
+                .and_then(|group| group.last_complete)
+                .filter(|time| *time <= now);
+            listed.is_some_and(|time| now.since(time) < route.repeat_interval)
+        };
+        age >= route.repeat_interval && self.is_observed(episode) && !was_listed()
+    }
+
+    /// Returns whether a resolution is so recent that another evaluator may be about to agree with it.
+    fn was_just_resolved(&self, records: &Records<'a>) -> bool {
+        records
+            .entry
+            .is_some_and(|item| self.view.now() - item.changed < HANDOVER_WAIT)
+    }
+
+    pub(crate) fn is_observed(&self, episode: &Episode) -> bool {
+        let origin = episode.id.origin;
+        episode.is_observed
+            && self.view.is_up(origin)
+            && self.links.unreachable_for(self.view, origin).is_none()
+    }
+
+    fn is_owed(&self, episode: &Episode) -> bool {
+        let end = episode.end.as_ref();
+        end.is_some_and(|end| end.owed.contains(self.receiver)) && self.route(episode).is_some()
+    }
+
+    fn is_refuted(&self, episode: &Episode) -> bool {
+        episode.is_refuted(self.view.snapshot.table)
+    }
+}
+
+impl Records<'_> {
+    /// Returns whether the receiver certainly counts the alert as firing.
+    fn is_confirmed(&self) -> bool {
+        let certainty = self.entry.map(|item| item.value.certainty);
+        self.announced.is_some() && certainty == Some(Certainty::Confirmed)
+    }
+
+    /// Returns whether another evaluator has seen the end of an episode, which is then about to be closed.
+    fn has_recovered(&self, episode: &Episode) -> bool {
+        let others = self
+            .ended
+            .iter()
+            .map(|item| &item.value)
+            .filter(|other| episode.is_ended_by(other));
+        others
+            .filter_map(|other| other.end.as_ref())
+            .any(|end| end.reason.is_none() && end.time > episode.fired)
+    }
+
+    fn is_announced_open(&self, log: &Log) -> bool {
+        let episode = self
+            .announced
+            .and_then(|announced| log.episode(&announced.id));
+        episode.is_some_and(Episode::is_open)
+    }
+}
+
+/// Receivers tell episodes apart by their starts, so a repetition keeps that of the first message.
+fn with_start_of(episode: &Episode, announced: Option<&Episode>) -> Episode {
+    let mut episode = episode.clone();
+    if let Some(announced) = announced.filter(|a| a.alert.since != episode.alert.since) {
+        Arc::make_mut(&mut episode.alert).since = announced.alert.since;
+    }
+    episode
+}

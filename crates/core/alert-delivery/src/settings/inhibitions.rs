@@ -1,0 +1,79 @@
+//! Finds the firing alerts that keep other alerts from being sent.
+
+use super::policy::Policy;
+use peermon_alert_rules::definition::config::DEFAULT_RULES;
+use peermon_api::Alert;
+use std::collections::BTreeMap;
+
+/// The names of the alerts that inhibit, by their rule's position, the values of its equal labels, and
+/// their reach.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Inhibitions(BTreeMap<(usize, Vec<String>, Reach), Sources>);
+
+/// Which alerts an alert can inhibit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Reach {
+    All,
+    /// A site wrote `severity=critical` without peermon's default rules in mind. Unless they are named,
+    /// they therefore inhibit only [native](Policy::is_native) alerts.
+    Native,
+}
+
+#[derive(Debug, PartialEq)]
+struct Sources {
+    any: String,
+    /// One that does not match the target too.
+    one_sided: Option<String>,
+}
+
+impl Inhibitions {
+    pub(crate) fn new<'a>(policy: &Policy, firing: impl Iterator<Item = &'a Alert>) -> Self {
+        let mut found = BTreeMap::new();
+        for alert in firing {
+            let is_default = DEFAULT_RULES.contains_key(&alert.name) && policy.is_native(alert);
+            let all = policy.routing.inhibit_rules.iter().enumerate();
+            for (index, rule) in all.filter(|(_, rule)| rule.source_matchers.matches(&alert.labels))
+            {
+                let reach = if is_default && !rule.names_source() {
+                    Reach::Native
+                } else {
+                    Reach::All
+                };
+                let sources = found
+                    .entry((index, rule.values(alert), reach))
+                    .or_insert_with(|| Sources {
+                        any: alert.name.clone(),
+                        one_sided: None,
+                    });
+                if sources.one_sided.is_none() && !rule.target_matchers.matches(&alert.labels) {
+                    sources.one_sided = Some(alert.name.clone());
+                }
+            }
+        }
+        Inhibitions(found)
+    }
+
+    /// Returns the name of an alert that inhibits this one. Alerts that match both sides of a rule do
+    /// not inhibit each other, or themselves.
+    pub(crate) fn source_of(&self, policy: &Policy, alert: &Alert) -> Option<&str> {
+        let all = policy
+            .routing
+            .inhibit_rules
+            .iter()
+            .enumerate()
+            .take_while(|_| !self.0.is_empty());
+        let mut applying = all.filter(|(_, rule)| rule.target_matchers.matches(&alert.labels));
+        applying.find_map(|(index, rule)| {
+            let native = policy.is_native(alert).then_some(Reach::Native);
+            let reaches = std::iter::once(Reach::All).chain(native);
+            let mut found =
+                reaches.filter_map(|reach| self.0.get(&(index, rule.values(alert), reach)));
+            found.find_map(
+                |sources| match rule.source_matchers.matches(&alert.labels) {
+                    true => sources.one_sided.as_deref(),
+                    false => Some(sources.any.as_str()),
+                },
+            )
+        })
+    }
+}

@@ -1,0 +1,232 @@
+//! What a node knows at one step, for the decisions about episodes.
+
+use crate::log::Log;
+use crate::log::episode::{Episode, Kind, Sighting};
+use crate::routing::{Destination, ResolvedRoute, Router};
+use crate::settings::inhibitions::Inhibitions;
+use crate::settings::policy::Policy;
+use crate::settings::silence::{Silence, TargetHost};
+use peermon_alert_rules::cluster::clock::SilenceTime;
+use peermon_alert_rules::cluster::members::is_lost;
+use peermon_alert_rules::cluster::snapshot::{NodeSnapshot, is_live};
+use peermon_alert_rules::tracking::describe::Cause;
+use peermon_api::Alert;
+use peermon_model::{Instant, NodeEntry, NodeId, PolledTarget, PolledTargets};
+use std::cell::{OnceCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The lost members that an episode names. One that returns is enough.
+const UNREACHABLE_PEERS_MAX: usize = 5;
+
+pub struct View<'a> {
+    pub snapshot: NodeSnapshot<'a>,
+    pub is_time_confirmed: bool,
+    pub silence_time: SilenceTime,
+    pub uptime: Duration,
+    pub policy: &'a Policy,
+    pub router: &'a Router,
+    pub targets: &'a PolledTargets,
+    pub revoked: &'a BTreeSet<NodeId>,
+    /// Since when this node has seen no more members up than it has lost.
+    pub minority_since: Option<Instant>,
+
+    pub by_name: OnceCell<BTreeMap<&'a str, &'a NodeEntry>>,
+    pub routed: RefCell<Routed>,
+}
+
+/// The routes of the alerts that have been matched, by their addresses. Holding an alert keeps its
+/// address from being used again.
+pub(crate) type Routed = BTreeMap<*const Alert, (Arc<Alert>, Vec<usize>)>;
+
+impl<'a> View<'a> {
+    pub(crate) fn now(&self) -> Instant {
+        self.snapshot.now
+    }
+
+    pub fn me(&self) -> NodeId {
+        self.snapshot.table.me
+    }
+
+    pub fn node(&self, id: NodeId) -> Option<&'a NodeEntry> {
+        self.snapshot.table.node(&id)
+    }
+
+    pub(crate) fn member_named(&self, name: &str) -> Option<&'a NodeEntry> {
+        let by_name = self.by_name.get_or_init(|| self.snapshot.members_by_name());
+        by_name.get(name).copied()
+    }
+
+    pub(crate) fn is_up(&self, id: NodeId) -> bool {
+        id == self.me() || self.node(id).is_some_and(is_live)
+    }
+
+    /// Returns whether the table has the episode's origin, and the member that it is about. Without
+    /// them, it is unknown whether a silence applies, or whether the episode is from long ago.
+    pub(crate) fn is_listed(&self, episode: &Episode) -> bool {
+        let is_listed = |id: NodeId| id == self.me() || self.node(id).is_some();
+        let member = episode.member.filter(|_| episode.kind == Kind::Member);
+        is_listed(episode.id.origin) && member.is_none_or(|sighting| is_listed(sighting.node))
+    }
+
+    /// Returns a rule's alert as silences and receivers see it, with external labels and relabelled.
+    pub(crate) fn outgoing(&self, alert: &Arc<Alert>) -> Arc<Alert> {
+        let site = &self.policy.site_labels;
+        if site.is_empty() {
+            return Arc::clone(alert);
+        }
+        let mut outgoing = Alert::clone(alert);
+        if let Err(dropped) = site.relabel_alert(&mut outgoing.labels) {
+            let number = dropped.index + 1;
+            outgoing.suppressed =
+                Some(format!("dropped by rule {number} of alert_relabel_configs"));
+        }
+        let names = alert.labels.keys().chain(outgoing.labels.keys());
+        let changed = names.filter(|name| alert.labels.get(*name) != outgoing.labels.get(*name));
+        let before = |name: &String| {
+            (
+                name.clone(),
+                alert.labels.get(name).cloned().unwrap_or_default(),
+            )
+        };
+        outgoing.relabelled = changed.map(before).collect();
+        Arc::new(outgoing)
+    }
+
+    /// Returns the route by which an alert reaches a destination.
+    pub(crate) fn route(&self, to: &Destination, alert: &Arc<Alert>) -> Option<&'a ResolvedRoute> {
+        let mut routed = self.routed.borrow_mut();
+        let (_, routes) = routed.entry(Arc::as_ptr(alert)).or_insert_with(|| {
+            let routes = self.router.matches(&alert.labels, alert.severity);
+            (Arc::clone(alert), routes)
+        });
+        let index = routes.iter().find(|index| to.has(**index))?;
+        Some(&self.router.routes()[*index])
+    }
+
+    /// Like [`View::route`], for an alert that the destination may have got by a former route.
+    pub(crate) fn timing(&self, to: &Destination, alert: &Arc<Alert>) -> &'a ResolvedRoute {
+        self.route(to, alert).unwrap_or(ResolvedRoute::former())
+    }
+
+    /// Returns which alerts inhibit others. One that only a lost node can end does not, or it could
+    /// hide the loss itself.
+    pub(crate) fn inhibitions(&self, log: &Log) -> Inhibitions {
+        let rules = &self.policy.routing.inhibit_rules;
+        let sources = log
+            .episodes()
+            .take_while(|_| !rules.is_empty())
+            .filter(|episode| {
+                episode.is_open()
+                    && episode.alert.suppressed.is_none()
+                    && (episode.kind != Kind::Own || self.is_up(episode.id.origin))
+                    && !episode.is_refuted(self.snapshot.table)
+                    && !episode.is_hearsay()
+                    && !self.revoked.contains(&episode.id.origin)
+                    && rules
+                        .iter()
+                        .any(|rule| rule.source_matchers.matches(&episode.alert.labels))
+            });
+        Inhibitions::new(self.policy, sources.map(|episode| &*episode.alert))
+    }
+
+    /// Returns why an episode causes no message.
+    pub(crate) fn muting(&self, episode: &Episode) -> Option<String> {
+        episode
+            .alert
+            .suppressed
+            .clone()
+            .or_else(|| self.silence_of(episode).map(Silence::reason))
+    }
+
+    pub(crate) fn silence_of(&self, episode: &Episode) -> Option<&'a Silence> {
+        let origin = Some(episode.id.origin).filter(|_| episode.kind != Kind::Member);
+        self.silence(
+            &episode.alert,
+            origin,
+            episode.member.map(|sighting| sighting.node),
+        )
+    }
+
+    /// Returns the silence that covers an alert. `origin` raised it, unless it is from the table.
+    pub fn silence(
+        &self,
+        alert: &Alert,
+        origin: Option<NodeId>,
+        member: Option<NodeId>,
+    ) -> Option<&'a Silence> {
+        if self.policy.silences.is_empty() {
+            return None;
+        }
+        let named = self.member_named(&alert.node).map(|node| node.record.id);
+        let member = named.or(member);
+        let (table, time) = (self.snapshot.table, self.silence_time);
+        let mut silences = self.policy.silences.values();
+        let host = self.target_host(alert);
+        silences.find(|s| s.covers(alert, origin, member, host, table, time))
+    }
+
+    /// Returns the member that the target of an alert names, unless the alert can also be about another machine.
+    fn target_host(&self, alert: &Alert) -> Option<TargetHost<'a>> {
+        let targets = self.targets.of(&alert.node);
+        if targets.is_empty() {
+            // No job in the settings lists a target of a node's own configuration, or of another Prometheus.
+            let (name, port) = alert.node.rsplit_once(':')?;
+            let member = port.parse::<u16>().ok().and(self.member_named(name))?;
+            return Some(TargetHost {
+                member,
+                may_poll: false,
+            });
+        }
+
+        // Jobs can use one instance for different machines, and a rule can drop or replace labels.
+        let differences = |target: &PolledTarget| {
+            let labels = target.labels.iter();
+            labels
+                .filter(|(name, value)| alert.labels.get(*name).is_some_and(|own| own != value))
+                .count()
+        };
+        let fewest = targets.iter().map(differences).min()?;
+        let closest = || {
+            targets
+                .iter()
+                .filter(|target| differences(target) == fewest)
+        };
+        let id = closest().next()?.member?;
+        let host = TargetHost {
+            member: self.node(id)?,
+            may_poll: closest().all(|target| target.pollers.contains(&id)),
+        };
+        closest()
+            .all(|target| target.member == Some(id))
+            .then_some(host)
+    }
+
+    /// Returns the statement by which the member with this ID is no longer listed as `name`.
+    pub fn departure(&self, member: NodeId, name: &str) -> Option<Cause> {
+        match self.node(member) {
+            Some(node) => (node.record.name.as_str() != name).then_some(Cause::NodeRenamed),
+            None if self.revoked.contains(&member) => Some(Cause::NodeRevoked),
+            None if self.policy.removed.contains(&member) => Some(Cause::NodeForgotten),
+            // The new installation continues the alerts that have its name.
+            None => (self.policy.replaced.contains(&member) && self.member_named(name).is_none())
+                .then_some(Cause::NodeReinstalled),
+        }
+    }
+
+    /// Returns the members whose return would show that this node was cut off, if it is in a
+    /// minority. `member` comes first, and then those that were lost last.
+    pub(crate) fn unreachable_peers(&self, member: Option<NodeId>) -> Vec<Sighting> {
+        if self.minority_since.is_none() {
+            return Vec::new();
+        }
+        let nodes = self.snapshot.table.nodes.iter();
+        let mut lost: Vec<_> = nodes.filter(|node| is_lost(node)).collect();
+        lost.sort_by_key(|node| (Some(node.record.id) != member, node.in_state));
+        lost.into_iter()
+            .take(UNREACHABLE_PEERS_MAX)
+            .map(Sighting::of)
+            .collect()
+    }
+}

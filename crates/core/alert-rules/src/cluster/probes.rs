@@ -1,0 +1,152 @@
+//! Attributes a failing self-probe to its node or, if most running nodes fail it, to the cluster.
+//!
+//! Every node derives this from the findings in the cluster table, so it needs no query.
+
+use super::snapshot::{NodeSnapshot, is_live};
+use peermon_model::names::{JOB, NAME_LABEL, NODE_JOB};
+use peermon_model::{LabelSet, Metric, NodeEntry, Unit};
+use peermon_promql::{Error, Read, Sample, Storage, StoredSeries, Visitor};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+pub(crate) const PROBE_LABEL: &str = "probe";
+/// Time in which a starting node has the first result of each probe: 10 s to discover its targets, and
+/// 20 s for the longest timeout.
+const FIRST_RESULTS: Duration = Duration::from_secs(30);
+/// A sample that neither opens nor resolves an alert.
+const UNDECIDED: f64 = f64::NAN;
+
+/// The failures of self-probes, with one series for each fault.
+pub static PROBE_FAILING: Metric = Metric::gauge(
+    "peermon_probe_failing_nodes",
+    Unit::Count,
+    "1 while the node fails this probe. NaN if most running nodes do: rules then read their number from a series without an instance.",
+)
+.with_labels(&[PROBE_LABEL]);
+
+/// Returns this node's value of [`PROBE_FAILING`] for each probe that it fails.
+pub fn own_failures<'a>(snapshot: &NodeSnapshot<'a>) -> BTreeMap<&'a str, f64> {
+    let mut values = BTreeMap::new();
+    let Some(me) = snapshot.table.node(&snapshot.table.me) else {
+        return values;
+    };
+    for probe in failed_probes(me) {
+        let tally = Tally::of(snapshot, probe);
+        // A laptop on another network is not expected to reach the site's servers.
+        let is_away = snapshot.table.is_away();
+        values.insert(
+            probe,
+            if tally.is_shared() || is_away {
+                UNDECIDED
+            } else {
+                1.0
+            },
+        );
+    }
+    values
+}
+
+/// Returns what a probe has found on `node`, or without one, on the first running node that fails it.
+pub(crate) fn describe(
+    snapshot: &NodeSnapshot<'_>,
+    node: Option<&NodeEntry>,
+    probe: &str,
+) -> String {
+    let node = node.or_else(|| running(snapshot).find(|node| fails(node, probe)));
+    let findings = node.into_iter().flat_map(|node| node.record.findings());
+    let texts = findings
+        .filter(|finding| finding.probe == probe)
+        .map(|finding| finding.text);
+    Vec::from_iter(texts).join("; ")
+}
+
+/// Serves the series of [`PROBE_FAILING`] that are about the whole cluster.
+pub(crate) struct SharedFailures<'a> {
+    pub(crate) snapshot: &'a NodeSnapshot<'a>,
+    /// The probes that have an alert, which needs a 0 to resolve.
+    pub(crate) alerting: BTreeSet<&'a str>,
+}
+
+impl Storage for SharedFailures<'_> {
+    fn select(&self, read: &Read, visit: &mut Visitor<'_>) -> Result<(), Error> {
+        let mut probes = self.alerting.clone();
+        probes.extend(running(self.snapshot).flat_map(failed_probes));
+
+        for probe in probes {
+            let labels = LabelSet::from([
+                (NAME_LABEL, &*PROBE_FAILING.name),
+                (JOB, NODE_JOB),
+                (PROBE_LABEL, probe),
+            ]);
+            if read.selector.matches_labels(&labels) {
+                let value = Tally::of(self.snapshot, probe).shared_value();
+                let mut series = StoredSeries::new(
+                    labels,
+                    vec![Sample {
+                        time: read.end,
+                        value,
+                    }],
+                );
+                series.unit = PROBE_FAILING.unit;
+                visit(series)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The results of one probe. A node that has just started is neither failing nor passing.
+#[derive(Default)]
+struct Tally {
+    running: u32,
+    failing: u32,
+    passing: u32,
+}
+
+impl Tally {
+    fn of(snapshot: &NodeSnapshot<'_>, probe: &str) -> Tally {
+        let mut tally = Tally::default();
+        for node in running(snapshot) {
+            tally.running += 1;
+            if fails(node, probe) {
+                tally.failing += 1;
+            } else if node.in_state + (snapshot.now - snapshot.table.taken) >= FIRST_RESULTS {
+                tally.passing += 1;
+            }
+        }
+        tally
+    }
+
+    fn is_shared(&self) -> bool {
+        self.failing > 1 && 2 * self.failing > self.running
+    }
+
+    /// Only nodes that pass end a shared fault. Nodes that shut down or boot do not.
+    fn shared_value(&self) -> f64 {
+        if self.is_shared() {
+            self.failing.into()
+        } else if 2 * self.passing >= self.running.max(1) {
+            0.0
+        } else {
+            UNDECIDED
+        }
+    }
+}
+
+fn running<'a>(snapshot: &NodeSnapshot<'a>) -> impl Iterator<Item = &'a NodeEntry> + use<'a> {
+    snapshot.members().filter(|node| is_live(node))
+}
+
+/// A full disk also fails the probe `write`. That is left out, because `filesystem-full` reports the cause.
+fn failed_probes(node: &NodeEntry) -> impl Iterator<Item = &str> {
+    let failed = || {
+        let findings = node.record.findings().filter(|finding| !finding.is_slow);
+        findings.map(|finding| finding.probe)
+    };
+    let lacks_space = failed().any(|probe| probe == "space");
+    failed().filter(move |probe| !(lacks_space && *probe == "write"))
+}
+
+fn fails(node: &NodeEntry, probe: &str) -> bool {
+    failed_probes(node).any(|failed| failed == probe)
+}

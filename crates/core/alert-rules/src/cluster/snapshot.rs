@@ -1,0 +1,135 @@
+//! The time and the cluster table at one step.
+
+use super::members::is_lost;
+use peermon_api::hardware::FaultView;
+use peermon_model::{Instant, MemberState, NodeEntry, NodeId, Snapshot, Timestamp, Usage, duty};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The time that a node needs to hear from any peer, after it has started or resumed.
+pub const FIRST_CONTACT_WAIT: Duration = Duration::from_secs(3);
+/// The time that a starting node needs to learn the whole cluster table. Until then, counts of members are too low.
+pub const FULL_TABLE_WAIT: Duration = Duration::from_secs(10);
+/// Nodes that are lost within this time of each other were probably lost for the same reason.
+pub const SAME_CAUSE: Duration = Duration::from_secs(10);
+
+/// What a node knows at one point in time.
+#[derive(Clone, Copy, Debug)]
+pub struct NodeSnapshot<'a> {
+    /// The monotonic time.
+    pub now: Instant,
+    /// The wall-clock time.
+    pub wall: Timestamp,
+    /// The node's name.
+    pub name: &'a str,
+    /// The cluster table, without the former installations of reinstalled machines.
+    pub table: &'a Snapshot,
+    /// The node's top processes.
+    pub usage: Option<&'a Usage>,
+    /// The text of each problem in the node's status, by component.
+    pub problems: Option<&'a BTreeMap<String, String>>,
+    /// The node's hardware faults.
+    pub faults: &'a [FaultView],
+}
+
+impl<'a> NodeSnapshot<'a> {
+    /// Members that may still be booting are left out, because they are no reason for an alert yet.
+    pub fn members(&self) -> impl Iterator<Item = &'a NodeEntry> + Clone + use<'a> {
+        self.table
+            .nodes
+            .iter()
+            .filter(|node| !node.record.listen_only && !node.awaited)
+    }
+
+    /// Returns whether this node is in safe mode. It then cannot tell which series it lacks, so every result is incomplete.
+    pub fn is_in_safe_mode(&self) -> bool {
+        self.table
+            .node(&self.table.me)
+            .is_some_and(|me| me.record.is_in_safe_mode())
+    }
+
+    /// Chooses up to `count` of `nodes` for alerting work: the owner, and then its standbys.
+    pub fn assign<'n>(
+        &self,
+        count: usize,
+        nodes: impl IntoIterator<Item = &'n NodeEntry>,
+    ) -> Vec<NodeId> {
+        if self.table.is_away() {
+            return Vec::new();
+        }
+        let live = nodes
+            .into_iter()
+            .filter(|node| is_live(node) && !node.record.listen_only);
+        let chosen = duty::assign(duty::Duty::Alert, count, live, |node| {
+            duty::Candidate::of(node)
+        });
+        chosen.iter().map(|node| node.record.id).collect()
+    }
+
+    /// Returns one member per name. A reinstalled machine replaces its former identity.
+    pub fn members_by_name(&self) -> BTreeMap<&'a str, &'a NodeEntry> {
+        let mut by_name = BTreeMap::new();
+        for node in self.members() {
+            let chosen = by_name.entry(node.record.name.as_str()).or_insert(node);
+            if (!is_live(node), node.in_state) < (!is_live(chosen), chosen.in_state) {
+                *chosen = node;
+            }
+        }
+        by_name
+    }
+
+    /// Returns whether this node sees no more members up than it has lost. It may then be on the
+    /// smaller side of a partition.
+    pub fn is_minority(&self) -> bool {
+        let nodes = self
+            .table
+            .nodes
+            .iter()
+            .filter(|node| !node.record.listen_only);
+        let live = nodes.clone().filter(|node| is_live(node));
+        let lost = nodes.filter(|node| is_lost(node));
+        if lost.clone().count() < live.clone().count().max(1) {
+            return false;
+        }
+        // A former installation of a machine that is up does not count.
+        let names = BTreeSet::from_iter(live.map(|node| node.record.name.as_str()));
+        lost.filter(|node| !names.contains(node.record.name.as_str()))
+            .count()
+            >= names.len().max(1)
+    }
+
+    /// Returns whether this node is not alone, and sees as many members up as it has lost.
+    pub fn is_half(&self) -> bool {
+        let live = self.members().filter(|node| is_live(node)).count();
+        live > 1 && live == self.members().filter(|node| is_lost(node)).count()
+    }
+
+    /// Returns the names of the nodes that this node lost together, if it is now alone. Its own
+    /// network is then the likely cause. The loss of a single node, or only of ephemeral ones, does not count.
+    pub(crate) fn isolated_from(&self) -> BTreeSet<&'a str> {
+        let others = self.members().filter(|node| {
+            node.record.id != self.table.me && node.state != MemberState::Left && !node.record.left
+        });
+        if others.clone().any(|node| node.state == MemberState::Alive) {
+            return BTreeSet::new();
+        }
+
+        let latest = others
+            .clone()
+            .map(|node| node.in_state)
+            .min()
+            .unwrap_or_default();
+        let lost = others.filter(|node| node.in_state <= latest + SAME_CAUSE);
+        let has_failure = lost.clone().any(|node| !node.record.is_ephemeral());
+        let lost = BTreeSet::from_iter(lost.map(|node| node.record.name.as_str()));
+        if has_failure && lost.len() > 1 {
+            lost
+        } else {
+            BTreeSet::new()
+        }
+    }
+}
+
+pub fn is_live(node: &NodeEntry) -> bool {
+    node.state.is_live()
+}

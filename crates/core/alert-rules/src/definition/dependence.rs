@@ -1,0 +1,120 @@
+//! What follows for a rule from the recording rules that it reads.
+
+use super::compiled::CompiledRule;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Time for the results of a recording rule to appear on every node: each looks at its schedule about once a
+/// second, and may then have to run a query.
+const RECORDING_TIME: Duration = Duration::from_secs(2);
+
+/// A rule's place among the recording rules that it reads, directly or through others.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Dependence {
+    /// The longest window of them and of itself.
+    pub reach: Duration,
+    /// The length of their longest chain, without cycles.
+    depth: u32,
+}
+
+impl Dependence {
+    /// Returns that of a rule that reads no recording rule.
+    pub(crate) fn none(rule: &CompiledRule) -> Dependence {
+        Dependence {
+            reach: rule.window(),
+            depth: 0,
+        }
+    }
+
+    pub fn reads_records(self) -> bool {
+        self.depth > 0
+    }
+
+    /// Returns how long after its scheduled time a rule with this `interval` is evaluated. That has the effect of the
+    /// order of rules in a Prometheus group, wherever they run. It is less than the interval.
+    pub(crate) fn delay(self, interval: Duration) -> Duration {
+        RECORDING_TIME.min(interval / (self.depth + 1)) * self.depth
+    }
+}
+
+/// Returns the dependence of each rule, by name. It visits them in topological order (Kahn's algorithm).
+pub(crate) fn of_rules(rules: &[&CompiledRule]) -> BTreeMap<String, Dependence> {
+    let readers = Vec::from_iter(rules.iter().map(|rule| readers_of(rule, rules)));
+    let mut unvisited_inputs = BTreeMap::from_iter((0..rules.len()).map(|index| (index, 0)));
+    for reader in readers.iter().flatten() {
+        *unvisited_inputs.entry(*reader).or_default() += 1;
+    }
+
+    let mut all = Vec::from_iter(rules.iter().map(|rule| Dependence::none(rule)));
+    // The fewest are none, except in a cycle.
+    while let Some((&next, _)) = unvisited_inputs.iter().min_by_key(|(_, count)| **count) {
+        unvisited_inputs.remove(&next);
+        let input = all[next];
+        for &reader in &readers[next] {
+            all[reader].reach = all[reader].reach.max(input.reach);
+            if let Some(count) = unvisited_inputs.get_mut(&reader) {
+                *count -= 1;
+                all[reader].depth = all[reader].depth.max(input.depth + 1);
+            }
+        }
+    }
+    rules
+        .iter()
+        .map(|rule| rule.name().into())
+        .zip(all)
+        .collect()
+}
+
+/// Returns the positions of the other rules that select what `input` records.
+fn readers_of(input: &CompiledRule, rules: &[&CompiledRule]) -> Vec<usize> {
+    let Some(metric) = &input.rule().record else {
+        return Vec::new();
+    };
+    let reads = |rule: &CompiledRule| {
+        rule.name() != input.name() && rule.selectors().any(|one| one.matches_name(metric))
+    };
+    (0..rules.len())
+        .filter(|index| reads(rules[*index]))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::definition::config::AlertRule;
+
+    /// Each rule has its name, its query, and the expected depth and reach in seconds.
+    fn check(rules: &[(&str, &str, u32, u64)]) {
+        let compiled = Vec::from_iter(rules.iter().map(|&(name, when, ..)| {
+            let rule = AlertRule {
+                when: when.into(),
+                record: Some(name.into()),
+                ..AlertRule::default()
+            };
+            CompiledRule::new(name, &rule).expect("it is valid")
+        }));
+        let found = of_rules(&Vec::from_iter(&compiled));
+        for &(name, _, depth, reach) in rules {
+            assert_eq!(
+                (found[name].depth, found[name].reach.as_secs()),
+                (depth, reach),
+                "{name}"
+            );
+        }
+    }
+
+    #[test]
+    fn rule_comes_after_its_longest_chain() {
+        check(&[
+            ("a", "b + c", 2, 60),
+            ("b", "sum(c)", 1, 60),
+            ("c", "rate(x[1m])", 0, 60),
+            ("d", "x", 0, 0),
+        ]);
+    }
+
+    #[test]
+    fn cycle_is_cut() {
+        check(&[("a", "b", 0, 0), ("b", "a", 1, 0), ("c", "c or x", 0, 0)]);
+    }
+}

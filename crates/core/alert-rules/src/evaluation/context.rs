@@ -1,0 +1,130 @@
+//! What an evaluation of a rule knows besides its results.
+
+use crate::cluster::snapshot::{NodeSnapshot, is_live};
+use crate::definition::compiled::series_group::GroupFilter;
+use crate::definition::compiled::{CompiledRule, Scope};
+use peermon_alert_template as template;
+use peermon_model::{NodeEntry, Principal};
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+static ALL_TARGETS: GroupFilter = GroupFilter::ALL;
+static NO_NAMES: BTreeSet<&str> = BTreeSet::new();
+static NO_PLACEMENT: Placement = Placement {
+    movable_sources: BTreeSet::new(),
+    unpolled: BTreeSet::new(),
+    taken: BTreeSet::new(),
+    is_cut_off: false,
+};
+
+/// The circumstances of an evaluation.
+#[derive(Clone, Copy)]
+pub struct EvalContext<'a> {
+    pub snapshot: &'a NodeSnapshot<'a>,
+    pub rule: &'a CompiledRule,
+    pub members: &'a MemberIndex,
+    pub context: &'a template::Context,
+    pub placement: &'a Placement,
+    /// The members whose loss may only mean that this node is cut off.
+    pub isolated_from: &'a BTreeSet<&'a str>,
+    /// The targets that the evaluation is about. The alerts of others stay as they are.
+    pub group_filter: &'a GroupFilter,
+    /// Whether this evaluation, and the previous one, lacked series that did not fit in memory.
+    pub is_incomplete: bool,
+    pub was_incomplete: bool,
+    /// Whether a later evaluation follows at once, so that a new value needs no new texts.
+    pub is_past: bool,
+    /// This node's uptime, if a member that has been gone for longer has had its alert since then.
+    pub uptime: Option<Duration>,
+    /// When this node started.
+    pub started: peermon_model::Timestamp,
+}
+
+/// What the sources know about the placement of targets.
+#[derive(Clone, Debug, Default)]
+pub struct Placement {
+    /// The names of the sources whose targets can move between nodes.
+    pub movable_sources: BTreeSet<String>,
+    /// The instance and job of each target that exists, but that no running node may poll.
+    pub unpolled: BTreeSet<(String, String)>,
+    /// The same for the targets that have moved to this node. Their first samples can be an interval away.
+    pub taken: BTreeSet<(String, String)>,
+    /// Whether this node may have lost its network. Other nodes may then be polling the unpolled targets.
+    pub is_cut_off: bool,
+}
+
+/// The positions of the members in one table, in order of name. It is sorted when it is first needed.
+#[derive(Debug, Default)]
+pub struct MemberIndex(OnceCell<Vec<usize>>);
+
+impl<'a> EvalContext<'a> {
+    /// Returns the circumstances of a complete evaluation of all targets.
+    pub(crate) fn new(
+        snapshot: &'a NodeSnapshot<'a>,
+        rule: &'a CompiledRule,
+        members: &'a MemberIndex,
+        context: &'a template::Context,
+    ) -> EvalContext<'a> {
+        EvalContext {
+            snapshot,
+            rule,
+            members,
+            context,
+            placement: &NO_PLACEMENT,
+            isolated_from: &NO_NAMES,
+            group_filter: &ALL_TARGETS,
+            is_incomplete: false,
+            was_incomplete: false,
+            is_past: false,
+            uptime: None,
+            started: snapshot.wall,
+        }
+    }
+
+    /// Finds the member with a name. A reinstalled machine replaces its former identity.
+    pub fn member(&self, name: &str) -> Option<&'a NodeEntry> {
+        let table = self.snapshot.table;
+        if name == self.snapshot.name && !name.is_empty() {
+            return table.node(&table.me);
+        }
+
+        let nodes = &table.nodes;
+        let name_at = |index: &usize| nodes[*index].record.name.as_str();
+        let sorted = self.members.0.get_or_init(|| {
+            let mut sorted =
+                Vec::from_iter((0..nodes.len()).filter(|index| !nodes[*index].record.listen_only));
+            sorted.sort_by_key(|index| {
+                (
+                    name_at(index),
+                    !is_live(&nodes[*index]),
+                    nodes[*index].in_state,
+                )
+            });
+            sorted
+        });
+        let index = sorted.get(sorted.partition_point(|index| name_at(index) < name))?;
+        (name_at(index) == name).then(|| &nodes[*index])
+    }
+}
+
+impl Placement {
+    /// Returns whether another node can take over what `rule` makes of the series of `producer`.
+    /// `is_own` says that their instance is this node.
+    pub(crate) fn can_move(
+        &self,
+        rule: &CompiledRule,
+        is_own: bool,
+        producer: Option<&Principal>,
+    ) -> bool {
+        match (rule.scope(), producer) {
+            (Scope::Cluster, _) => true,
+            (Scope::Local, Some(Principal::Source(name))) => {
+                self.movable_sources.contains(&**name)
+                    && (!is_own || (rule.is_per_job() && !rule.has_action()))
+            }
+            (Scope::Local, Some(Principal::Rule(_) | Principal::UntrustedRule(_))) => !is_own,
+            _ => false,
+        }
+    }
+}

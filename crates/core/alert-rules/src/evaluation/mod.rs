@@ -1,0 +1,10 @@
+//! One evaluation of a rule.
+//!
+//! It takes a compiled rule and samples, and returns an [`Observation`](observation::Observation): the series that match, and
+//! the data that was missing.
+
+pub mod buffer;
+pub mod context;
+pub mod gap;
+pub mod observation;
+pub(crate) mod ranges;

@@ -1,0 +1,153 @@
+//! What a rule's queries return at one time.
+
+use super::gap::Gap;
+use crate::definition::compiled::{CompiledRule, Condition};
+use peermon_alert_template::TemplateError;
+use peermon_model::{LabelSet, Timestamp, Unit};
+use peermon_promql::{Budget, Error, Grid, Query, Storage};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+impl Condition {
+    /// Evaluates the query, and the operand if `needs_operand` is set or the query returns a series.
+    fn evaluate(
+        &self,
+        time: Timestamp,
+        storage: &dyn Storage,
+        budget: &dyn Budget,
+        needs_operand: bool,
+    ) -> Result<Outcome, Error> {
+        let matches = elements(&self.query, time, storage, budget)?;
+        let operand = self
+            .operand
+            .as_ref()
+            .filter(|_| needs_operand || !matches.is_empty())
+            .map(|operand| elements(operand, time, storage, budget))
+            .transpose()?;
+        Ok(Outcome { matches, operand })
+    }
+}
+
+/// The results of a rule's queries at one time.
+#[derive(Clone, Debug, Default)]
+pub struct Observation {
+    /// The time for which the queries ran.
+    pub time: Timestamp,
+    /// The result of `when`.
+    pub when: Outcome,
+    /// The result of `clear`. It may be empty while the rule has no alerts.
+    pub clear: Outcome,
+    /// The selected data that is missing.
+    pub gaps: Vec<Gap>,
+    /// Whether it is known that `when` selects no series at all.
+    pub lacks_input: bool,
+    /// The results of `when` that lack their texts, and so wait for the next evaluation.
+    pub postponed: Vec<Element>,
+}
+
+impl Observation {
+    /// Evaluates a rule over a storage for `when` and one for `clear`. `is_active` says that it has alerts.
+    pub(crate) fn of(
+        rule: &CompiledRule,
+        time: Timestamp,
+        [when, clear]: [&dyn Storage; 2],
+        budget: &dyn Budget,
+        is_active: bool,
+    ) -> Result<Observation, Error> {
+        let mut observation = Observation {
+            time,
+            ..Observation::default()
+        };
+        if rule.is_recording() {
+            observation.when.matches = elements(&rule.when().query, time, when, budget)?;
+        } else {
+            observation.when = rule.when().evaluate(time, when, budget, is_active)?;
+        }
+        observation.apply_limit(rule)?;
+        if let Some(condition) = rule.clear().filter(|_| is_active) {
+            observation.clear = condition.evaluate(time, clear, budget, true)?;
+        }
+        Ok(observation)
+    }
+
+    /// Discards the results and fails, if there are more than the rule's `limit`.
+    pub(crate) fn apply_limit(&mut self, rule: &CompiledRule) -> Result<(), Error> {
+        let count = self.when.matches.len();
+        let Some(limit) = rule.rule().limit.filter(|limit| count > limit.get()) else {
+            return Ok(());
+        };
+        self.when.matches.clear();
+        Err(Error::Evaluation(format!(
+            "{count} results exceed the limit of {limit}, so all are discarded; raise `limit`"
+        )))
+    }
+
+    /// Lists the results of `when` and of its operand.
+    pub fn elements_mut(&mut self) -> impl Iterator<Item = &mut Element> {
+        self.when
+            .matches
+            .iter_mut()
+            .chain(self.when.operand.iter_mut().flatten())
+    }
+}
+
+/// The result of a [`Condition`].
+#[derive(Clone, Debug, Default)]
+pub struct Outcome {
+    /// The series for which the condition holds.
+    pub matches: Vec<Element>,
+    /// The series of the operand, if it was evaluated.
+    pub operand: Option<Vec<Element>>,
+}
+
+/// One series of an instant vector.
+#[derive(Clone, Debug)]
+pub struct Element {
+    /// All labels.
+    pub labels: LabelSet,
+    /// The unit of the value.
+    pub unit: Unit,
+    /// The value in base units.
+    pub value: f64,
+    /// The producer whose share of limits the series takes, or `None` for the host.
+    pub(crate) producer: Option<peermon_model::Principal>,
+    /// Whether, without the samples of listeners and other nodes, the result would lack the series or
+    /// a recording rule would store another value.
+    pub is_untrusted: bool,
+    /// In a replay, whether its alert is known to have been firing at this time.
+    pub was_firing: bool,
+    pub(crate) texts: Option<Arc<Texts>>,
+}
+
+/// The result of each of a rule's [deferred templates](CompiledRule::deferred_templates).
+pub(crate) type Texts = BTreeMap<Arc<str>, Result<String, TemplateError>>;
+
+impl Element {
+    /// Creates an element that counts as the host's.
+    pub fn new(labels: LabelSet, unit: Unit, value: f64) -> Element {
+        Element {
+            labels,
+            unit,
+            value,
+            producer: None,
+            is_untrusted: false,
+            was_firing: false,
+            texts: None,
+        }
+    }
+}
+
+/// Evaluates an instant query.
+pub(crate) fn elements(
+    query: &Query,
+    time: Timestamp,
+    storage: &dyn Storage,
+    budget: &dyn Budget,
+) -> Result<Vec<Element>, Error> {
+    let answer = query.evaluate(Grid::instant(time.as_millis())?, storage, budget)?;
+    let elements = answer.value.into_series().into_iter().filter_map(|series| {
+        let value = series.samples.first()?.value;
+        Some(Element::new(series.labels, series.unit, value))
+    });
+    Ok(elements.collect())
+}

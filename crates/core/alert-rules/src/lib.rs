@@ -1,0 +1,27 @@
+//! Alert rules and their evaluation: the part of alerting that Prometheus does.
+//!
+//! It takes rules, samples and the cluster table. It returns the alerts that are pending or firing, and the series that rules
+//! record. It does no I/O: the caller carries out each [`RuleOutput`](scheduling::output::RuleOutput).
+//!
+//! The modules follow the path of an alert. Each uses only those above it.
+//!
+//! | Module | Purpose |
+//! | --- | --- |
+//! | [`cluster`] | What a node knows about the time and the other members |
+//! | [`definition`] | Checks a rule, and chooses where it is evaluated |
+//! | [`evaluation`] | Evaluates a rule at one time |
+//! | [`tracking`] | Turns those results into pending, firing and resolved alerts |
+//! | [`query`] | Evaluates a rule over other nodes' samples, and finds out what the result lacks |
+//! | [`scheduling`] | Decides which node evaluates which series, and when |
+//!
+//! [`replay`] and [`prometheus`] use the same code to preview and to test rules. See `docs/internals/alert-state.md`.
+
+pub mod cluster;
+pub mod definition;
+pub mod evaluation;
+pub mod prometheus;
+pub mod query;
+pub mod replay;
+pub mod scheduling;
+pub mod support;
+pub mod tracking;

@@ -1,0 +1,84 @@
+//! Gives each rule of a Prometheus file the unique name under which it is stored.
+
+use super::FileRule;
+use crate::definition::config::AlertRule;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Leaves room for a number within the 64 bytes of a stored name.
+const STEM_BYTES_MAX: usize = 58;
+
+/// Returns the name under which to store each rule, and sets `alert_name` where that differs.
+///
+/// A rule is identified by its group and its name, so it replaces the `stored` rule that has both.
+/// Any other rule gets its own name, with a number such as `.2` if that is taken. Stored rules of
+/// other groups keep their names, unless `prune` removes them. `taken` names are never used.
+pub fn assign_keys(
+    rules: &mut [FileRule],
+    stored: &BTreeMap<String, AlertRule>,
+    mut taken: BTreeSet<String>,
+    prune: bool,
+) -> Vec<String> {
+    let mut keys = vec![None; rules.len()];
+    // Unchanged rules go first, so that a new rule with the same name does not take their alerts.
+    for matches in [is_unchanged, has_same_labels, is_same_rule] {
+        for (new, key) in rules.iter().zip(&mut keys).filter(|(_, key)| key.is_none()) {
+            let old = stored
+                .iter()
+                .find(|(name, old)| matches(new, name, old) && !taken.contains(*name));
+            *key = old.map(|(name, _)| name.clone());
+            taken.extend(key.clone());
+        }
+    }
+
+    let mut assigned = Vec::new();
+    for (new, key) in rules.iter_mut().zip(keys) {
+        let key = key.unwrap_or_else(|| {
+            free_key(&new.name, |key| {
+                let is_replaced =
+                    |old: &AlertRule| prune || (old.group.is_none() && key == new.name);
+                !taken.contains(key) && stored.get(key).is_none_or(is_replaced)
+            })
+        });
+        if key != new.name && new.rule.record.is_none() {
+            new.rule.alert_name = Some(new.name.clone());
+        }
+        taken.insert(key.clone());
+        assigned.push(key);
+    }
+    assigned
+}
+
+fn is_same_rule(new: &FileRule, key: &str, old: &AlertRule) -> bool {
+    let name = old.record.as_deref().or(old.alert_name.as_deref());
+    name.unwrap_or(key) == new.name && old.group == new.rule.group
+}
+
+fn is_unchanged(new: &FileRule, key: &str, old: &AlertRule) -> bool {
+    has_same_labels(new, key, old) && old.when == new.rule.when
+}
+
+fn has_same_labels(new: &FileRule, key: &str, old: &AlertRule) -> bool {
+    is_same_rule(new, key, old) && old.labels == new.rule.labels
+}
+
+fn free_key(name: &str, is_free: impl Fn(&str) -> bool) -> String {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.:".contains(c);
+    let words: Vec<&str> = name
+        .split(|c| !is_allowed(c))
+        .filter(|word| !word.is_empty())
+        .collect();
+    let mut stem = if words.is_empty() {
+        "rule".into()
+    } else {
+        words.join("_")
+    };
+    stem.truncate(STEM_BYTES_MAX);
+
+    let mut key = stem.clone();
+    let mut number = 1;
+    while !is_free(&key) {
+        number += 1;
+        key = format!("{stem}.{number}");
+    }
+    key
+}

@@ -1,0 +1,732 @@
+//! One rule on one node: its samples, its alerts, and when it is evaluated.
+
+mod budget;
+mod own;
+mod pace;
+mod queried;
+
+use super::groups::{Progress, SeriesGroups};
+use super::output::{FillWindows, RuleOutput, WindowsRead};
+use super::sharing::Sharing;
+use crate::cluster::snapshot::{FIRST_CONTACT_WAIT, FULL_TABLE_WAIT, NodeSnapshot, is_live};
+use crate::definition::compiled::series_group::{GroupFilter, SeriesGroup};
+use crate::definition::compiled::{CompiledRule, Scope};
+use crate::definition::dependence::Dependence;
+use crate::evaluation::buffer::{Buffered, LiveSeries, Window};
+use crate::evaluation::context::{EvalContext, MemberIndex, Placement};
+use crate::evaluation::gap::Gap;
+use crate::evaluation::observation::Observation;
+use crate::query::round_down;
+use crate::tracking::describe::{self, Cause, Transition};
+use crate::tracking::expansion::Expanded;
+use crate::tracking::recording::{ALERTS, Recording, WrittenAlerts};
+use crate::tracking::tracker::Tracker;
+use pace::{BufferRetry, Pace};
+use peermon_alert_template as template;
+use peermon_api::Alert;
+use peermon_api::query::WindowSeries;
+use peermon_expr::nodeset::fold;
+use peermon_model::memory::{Ledger, Pool};
+use peermon_model::names::{IMPORT_SOURCE, JOB, SOURCE_UP};
+use peermon_model::{
+    HostTargets, Instant, LabelSet, NodeEntry, Point, Principal, Selector, Series, Timestamp,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The memory and the samples of one evaluation, which runs on the caller's thread.
+const EVALUATION_BYTES_MAX: usize = 32 << 20;
+const EVALUATION_SAMPLES_MAX: usize = 20_000_000;
+/// What evaluations need of the `Policy`.
+#[derive(Debug, Default)]
+pub(crate) struct Site {
+    pub(crate) context: template::Context,
+    pub(crate) host_targets: HostTargets,
+    pub(crate) rule_times: BTreeMap<String, Timestamp>,
+    /// By name, for the rules that read recording rules.
+    pub(crate) dependences: BTreeMap<String, Dependence>,
+}
+
+/// What all rules need to know in one step.
+pub struct Round<'a> {
+    pub snapshot: &'a NodeSnapshot<'a>,
+    pub(crate) members: MemberIndex,
+    pub(crate) site: Arc<Site>,
+    pub placement: Arc<Placement>,
+    pub(crate) uptime: Duration,
+    pub(crate) isolated_from: BTreeSet<&'a str>,
+    pub(crate) duty: Duty,
+    /// Whether the rules may begin to take over targets in this step.
+    pub(crate) may_take_over: bool,
+    /// Whether the table's times show what happened to members before this node started.
+    pub(crate) trusts_past: bool,
+    /// The metrics that this node's rules have last recorded from incomplete data, with what they lacked.
+    pub(crate) incomplete_records: Vec<(String, Arc<[Gap]>)>,
+}
+
+impl Round<'_> {
+    pub fn eval_context<'a>(&'a self, rule: &'a CompiledRule) -> EvalContext<'a> {
+        EvalContext {
+            placement: &self.placement,
+            isolated_from: &self.isolated_from,
+            started: self.snapshot.wall - self.uptime,
+            uptime: (self.trusts_past && rule.follows_member_state()).then_some(self.uptime),
+            ..EvalContext::new(self.snapshot, rule, &self.members, &self.site.context)
+        }
+    }
+
+    /// Returns what the recorded series lack that `rule` reads from this node's other rules.
+    fn gaps_in_records(&self, rule: &CompiledRule) -> Vec<Gap> {
+        let is_input = |metric: &String| {
+            rule.rule().record.as_ref() != Some(metric)
+                && rule
+                    .selectors()
+                    .any(|selector| selector.name() == Some(metric))
+        };
+        let inputs = self
+            .incomplete_records
+            .iter()
+            .filter(|(metric, _)| is_input(metric));
+        let gaps = BTreeSet::from_iter(inputs.flat_map(|(_, gaps)| gaps.iter()));
+        gaps.into_iter().cloned().collect()
+    }
+
+    pub fn dependence(&self, rule: &CompiledRule) -> Dependence {
+        self.site
+            .dependences
+            .get(rule.name())
+            .copied()
+            .unwrap_or_else(|| Dependence::none(rule))
+    }
+
+    /// Returns the time of the rule's last scheduled evaluation that is due. It is the same on every node.
+    pub fn tick(&self, rule: &CompiledRule) -> Timestamp {
+        let delay = self.dependence(rule).delay(rule.interval());
+        round_down(self.snapshot.wall - delay, rule.interval())
+    }
+
+    /// Returns whether it is too early for rules about all nodes. A node that rejoins a running cluster
+    /// need not wait, because the others hand it their duties at once.
+    fn is_warming_up(&self) -> bool {
+        let long_ago = (self.snapshot.wall - self.uptime - FULL_TABLE_WAIT).as_seconds();
+        let is_older = |node: &NodeEntry| {
+            node.record.id != self.snapshot.table.me
+                && is_live(node)
+                && f64::from(node.record.incarnation.0) < long_ago
+        };
+        self.uptime < FULL_TABLE_WAIT
+            && (self.uptime < FIRST_CONTACT_WAIT
+                || self.is_joining()
+                || !self.snapshot.members().any(is_older))
+    }
+
+    /// Returns whether this node has yet to hear from members that may be running.
+    fn is_joining(&self) -> bool {
+        self.uptime < FULL_TABLE_WAIT && self.snapshot.table.nodes.iter().any(|node| node.awaited)
+    }
+}
+
+/// A node's part in the rules that span nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Duty {
+    Owner,
+    Standby,
+    None,
+}
+
+/// What the rules have produced.
+#[derive(Debug, Default)]
+pub struct Effects {
+    pub outputs: Vec<RuleOutput>,
+    /// The alerts that fired, began to flap or were resolved.
+    pub changes: Vec<(Scope, Transition)>,
+    pub missed: Vec<MissedEpisode>,
+    pub(crate) has_begun_takeover: bool,
+    /// Whether a buffer lacks the latest samples on the bus.
+    pub(crate) needs_samples: bool,
+}
+
+/// An episode that began and ended while no node could evaluate its rule.
+#[derive(Debug)]
+pub struct MissedEpisode {
+    pub rule: Arc<CompiledRule>,
+    pub alert: Arc<Alert>,
+    pub fired: Timestamp,
+    pub ended: Timestamp,
+}
+
+impl Effects {
+    pub(crate) fn add_changes(&mut self, scope: Scope, changes: Vec<Transition>) {
+        self.changes
+            .extend(changes.into_iter().map(|change| (scope, change)));
+    }
+}
+
+/// A rule and its state on this node.
+#[derive(Debug)]
+pub struct ActiveRule {
+    ledger: Ledger,
+    rule: Arc<CompiledRule>,
+    /// Whether this is the [`CompiledRule::table_part`] of a local rule.
+    is_table_part: bool,
+    tracker: Tracker,
+    /// The samples of a local rule.
+    live: Option<LiveSeries>,
+    groups: SeriesGroups,
+    /// The node's part at the last step. Only an owner writes series, and every node owns its local rules.
+    duty: Duty,
+    written: WrittenAlerts,
+    /// Whether the last evaluation lacked series that did not fit in memory.
+    was_incomplete: bool,
+    /// [`LiveSeries::dropped`] when it last grew, and the time.
+    overflow: Option<(u64, Instant)>,
+    /// If the windows could not be read or kept: when they no longer reach into the time that they lack.
+    unread_until: Option<Instant>,
+    /// See [`EvaluateRule::nodes_without_gaps`].
+    nodes_without_gaps: BTreeSet<String>,
+    /// The last time for which a recording rule had no old values among its inputs.
+    last_current: Option<Timestamp>,
+    /// What the last result of a recording rule lacked, as its readers see it.
+    recorded_gaps: Arc<[Gap]>,
+    schedule: Schedule,
+    pace: Pace,
+    buffer_retry: BufferRetry,
+    /// The [`Round::tick`] until whose end the takeover of a rule that spans instances waits.
+    deferred: Option<Timestamp>,
+    /// What was wrong with the last evaluation over the node's own data, and with the last query.
+    error: Option<String>,
+    query_error: Option<QueryError>,
+    /// The alerts that the last evaluation left out, because the rule has too many.
+    excess: u64,
+}
+
+/// What was wrong with the last query of a rule.
+#[derive(Debug, thiserror::Error)]
+enum QueryError {
+    #[error("{0}")]
+    Failed(String),
+    /// The names of the running nodes whose series are missing.
+    #[error("the result lacks {}, which did not answer or has no history", fold(.0.iter().map(String::as_str)).text)]
+    Incomplete(BTreeSet<String>),
+}
+
+#[derive(Debug, Default)]
+struct Schedule {
+    phase: Phase,
+    due: Instant,
+    /// The earliest evaluation that new data can cause.
+    earliest: Instant,
+    has_new_data: bool,
+    /// The samples since the last evaluation, and how many count as new data: one for each series of other instances.
+    /// An evaluation reads all targets, so one for each scrape would make the cost quadratic in their number.
+    samples: usize,
+    samples_awaited: usize,
+    timers_due: Instant,
+    /// The time of the last evaluation.
+    last: Option<Timestamp>,
+    /// The [`Round::tick`] when that took place.
+    tick: Option<Timestamp>,
+    /// Whether an evaluation waits for [`RuleOutput::Expand`], and the result with which it is then repeated.
+    is_expanding: bool,
+    expanded: Option<Expanded>,
+}
+
+/// The state of the windows over the node's own series.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Phase {
+    New,
+    Reading,
+    #[default]
+    Ready,
+}
+
+impl ActiveRule {
+    pub(crate) fn new(rule: CompiledRule, is_table_part: bool, ledger: &Ledger) -> ActiveRule {
+        let live = (rule.scope() == Scope::Local).then(|| LiveSeries::new(&rule, ledger));
+        let memory = ledger.reservation(Pool::Alerts, Principal::Daemon);
+        let mut active = ActiveRule {
+            rule: Arc::new(rule),
+            is_table_part,
+            tracker: Tracker::new(memory),
+            ledger: ledger.clone(),
+            live,
+            groups: SeriesGroups::default(),
+            duty: Duty::None,
+            written: WrittenAlerts::default(),
+            was_incomplete: false,
+            overflow: None,
+            unread_until: None,
+            nodes_without_gaps: BTreeSet::new(),
+            last_current: None,
+            recorded_gaps: Arc::default(),
+            schedule: Schedule::default(),
+            pace: Pace::default(),
+            buffer_retry: BufferRetry::default(),
+            deferred: None,
+            error: None,
+            query_error: None,
+            excess: 0,
+        };
+        active.refill_windows();
+        active
+    }
+
+    /// Returns the rule.
+    pub fn rule(&self) -> &Arc<CompiledRule> {
+        &self.rule
+    }
+
+    /// Returns the pending, firing and flapping alerts.
+    pub fn alerts(&self) -> impl Iterator<Item = &Arc<Alert>> {
+        self.tracker.alerts()
+    }
+
+    /// Returns selectors for the samples that the rule needs from this node's bus.
+    pub fn selectors(&self) -> Vec<Selector> {
+        self.live
+            .as_ref()
+            .map_or_else(Vec::new, LiveSeries::selectors)
+    }
+
+    /// Returns why this node's last evaluation failed or was incomplete.
+    pub fn error(&self) -> Option<String> {
+        let of_query = || self.query_error.as_ref().map(ToString::to_string);
+        self.error.clone().or_else(of_query)
+    }
+
+    /// Returns the names of the running nodes whose series the last result lacked, if nothing else was wrong.
+    pub fn silent_nodes(&self) -> Option<&BTreeSet<String>> {
+        match (&self.error, &self.query_error) {
+            (None, Some(QueryError::Incomplete(nodes))) => Some(nodes),
+            _ => None,
+        }
+    }
+
+    /// Returns the time between the rule's evaluations, if it runs less often than it should because they are costly.
+    pub fn slowed_interval(&self) -> Option<Duration> {
+        self.pace.slowed()
+    }
+
+    /// Returns whether the rule's windows do not fit in memory, so that it is evaluated by queries.
+    pub fn is_from_store(&self) -> bool {
+        self.live
+            .as_ref()
+            .is_some_and(|live| live.buffered() != Buffered::All)
+    }
+
+    /// Returns how many alerts the last evaluation left out, because the rule has too many.
+    pub fn excess(&self) -> u64 {
+        self.excess
+    }
+
+    /// Counts the samples and alerts that were left out because the rule matches too many series.
+    pub fn dropped(&self) -> u64 {
+        self.live.as_ref().map_or(0, LiveSeries::dropped) + self.tracker.dropped()
+    }
+
+    /// Returns the name under which the alerts are saved. No rule has a `/` in its name.
+    pub fn key(&self) -> String {
+        match self.rule.scope() {
+            Scope::Local => self.rule.name().into(),
+            Scope::Members => format!("{}/members", self.rule.name()),
+            Scope::Cluster => format!("{}/cluster", self.rule.name()),
+        }
+    }
+
+    /// Returns the metric of a recording rule and what it lacks, if its last result on this node was incomplete.
+    pub(crate) fn incomplete_record(&self) -> Option<(String, Arc<[Gap]>)> {
+        if self.recorded_gaps.is_empty() || self.duty != Duty::Owner {
+            return None;
+        }
+        Some((
+            self.rule.rule().record.clone()?,
+            Arc::clone(&self.recorded_gaps),
+        ))
+    }
+
+    pub fn tracker(&self) -> &Tracker {
+        &self.tracker
+    }
+
+    pub fn parts(&mut self) -> (&CompiledRule, &mut Tracker) {
+        (&self.rule, &mut self.tracker)
+    }
+
+    pub(crate) fn close(&self, cause: Cause) -> Vec<Transition> {
+        let closed = self.alerts().filter_map(|a| describe::close(a, cause));
+        closed.collect()
+    }
+
+    pub(crate) fn set_node(&mut self, name: &str, labels: &LabelSet, targets: &HostTargets) {
+        if let Some(live) = &mut self.live {
+            let none = LabelSet::new();
+            let labels = if self.rule.ignores_daemons() {
+                &none
+            } else {
+                labels
+            };
+            live.set_node(name, labels, targets);
+        }
+    }
+
+    pub(crate) fn handle_table_change(&mut self) {
+        self.schedule.has_new_data |= self.rule.scope() == Scope::Members;
+    }
+
+    pub fn has_run(&self) -> bool {
+        self.schedule.last.is_some()
+    }
+
+    /// Takes over the alerts of the rule's previous version, and its windows if they still apply.
+    /// Returns the alerts that end.
+    pub(crate) fn inherit(&mut self, previous: ActiveRule) -> Vec<Transition> {
+        let old = previous.rule.rule();
+        let new = self.rule.rule();
+        if old == new {
+            *self = previous;
+            return Vec::new();
+        }
+        if new.record.is_some() {
+            return previous.close(Cause::RuleChanged);
+        }
+
+        self.written = previous.written;
+        self.tracker = previous.tracker;
+        self.tracker.handle_rule_change(old.when != new.when);
+        for (labels, _) in self.tracker.labels().filter(|(_, can_move)| *can_move) {
+            self.groups.take(self.rule.series_group_of(labels), true);
+        }
+        if old.when == new.when
+            && old.clear == new.clear
+            && previous.schedule.phase == Phase::Ready
+            && previous.unread_until.is_none()
+        {
+            self.live = previous.live;
+            self.was_incomplete = previous.was_incomplete;
+            self.overflow = previous.overflow;
+            self.schedule.phase = Phase::Ready;
+        }
+        Vec::new()
+    }
+
+    /// Returns whether the rule selects the series, or follows a target by it.
+    pub(crate) fn push(&mut self, point: &Point, placement: &Placement) -> bool {
+        let Some(live) = &mut self.live else {
+            return false;
+        };
+        let Series { key, producer, .. } = &*point.series;
+        let is_selected = live.push(point);
+        let is_poll = key.metric == SOURCE_UP
+            && (self.groups.is_live(point.series.id)
+                || self
+                    .rule
+                    .selectors_for(&key.target)
+                    .any(|selector| selector.matches_label(JOB, key.label(JOB))));
+        if !is_selected && !is_poll {
+            return false;
+        }
+
+        let is_own = key.target == live.node_name();
+        let can_move = || placement.can_move(&self.rule, is_own, producer.as_ref());
+        if self.groups.push(&self.rule, point, is_selected, can_move) && is_poll && !can_move() {
+            self.tracker.handle_poll(point);
+        }
+        // As in Prometheus, polled samples and the results of rules wait for the rule's interval.
+        let waits = self.rule.rule().interval.is_some()
+            && match producer {
+                Some(Principal::Source(_)) => !is_own,
+                Some(Principal::Rule(_) | Principal::UntrustedRule(_)) => key.metric != ALERTS,
+                _ => false,
+            };
+        if is_selected && !waits {
+            self.schedule.samples += 1;
+            self.schedule.has_new_data |= self.schedule.samples >= self.schedule.samples_awaited;
+        }
+        true
+    }
+
+    /// Returns whether it has got samples that should not wait for the next regular step.
+    pub(crate) fn has_news(&self) -> bool {
+        (self.schedule.has_new_data && !self.rule.is_recording()) || self.groups.has_changed()
+    }
+
+    /// Takes the targets that have moved to the node `name`, without waiting for their samples.
+    pub fn handle_placement(&mut self, name: &str, old: &Placement, new: &Placement) {
+        for pair @ (instance, job) in new.taken.symmetric_difference(&old.taken) {
+            let may_select = self
+                .rule
+                .selectors_for(instance)
+                .any(|selector| selector.matches_label(JOB, job));
+            if self.live.is_some() && instance != name && may_select {
+                self.groups.set_awaited(
+                    self.rule.series_group(instance, job),
+                    job,
+                    new.taken.contains(pair),
+                );
+            }
+        }
+    }
+
+    /// Takes targets that have alerts and no evaluator. Any node that begins to poll one replaces this one.
+    pub fn take_unclaimed(&mut self, groups: BTreeSet<SeriesGroup>) {
+        for group in groups {
+            if self.groups.get(&group).is_none() {
+                self.groups.take(group, true);
+            }
+        }
+    }
+
+    /// Computes afresh the state of the targets that can move, after a time in which this node could not follow them.
+    pub(crate) fn take_again(&mut self, now: Timestamp, effects: &mut Effects) {
+        let groups = self.groups.select(|progress| progress.can_move);
+        self.release(now, &groups, effects);
+        self.groups.forget_series();
+        self.groups.remove(&groups);
+        for group in groups {
+            self.groups.take(group, true);
+        }
+    }
+
+    pub fn handle_window(&mut self, window: &Window, series: &[&WindowSeries]) {
+        let Some(live) = &mut self.live else { return };
+        let mut wanted = Vec::new();
+        for &stored in series {
+            let key = &stored.series.key;
+            let group = self.rule.series_group(&key.target, key.label(JOB));
+            let progress = self.groups.get(&group);
+            if window.is_from_all_nodes {
+                wanted.extend(
+                    progress
+                        .is_some_and(Progress::needs_windows)
+                        .then_some(stored),
+                );
+            } else if key.target == live.node_name() {
+                wanted.extend(
+                    progress
+                        .is_none_or(|progress| !progress.can_move)
+                        .then_some(stored),
+                );
+            } else if progress.is_none() && !is_announced(stored.producer.as_ref()) {
+                self.groups.take(group, false);
+            }
+        }
+        live.restore(&self.rule, window, &wanted, |series| {
+            self.groups
+                .get(&series_group_of(&self.rule, series))?
+                .taken()
+        });
+    }
+
+    pub fn handle_expanded(&mut self, expanded: Expanded) {
+        self.schedule.is_expanding = false;
+        self.schedule.expanded = Some(expanded);
+    }
+
+    /// Returns whether the windows still lack samples that could not be read.
+    pub fn handle_windows_filled(&mut self, now: Instant, outcome: WindowsRead) -> bool {
+        if let Some(live) = self
+            .live
+            .as_mut()
+            .filter(|_| outcome == WindowsRead::NoStore)
+        {
+            live.handle_no_store();
+        }
+        if self.schedule.phase == Phase::Reading {
+            self.schedule.phase = Phase::Ready;
+            self.unread_until = Some(now + self.rule.window());
+        }
+        if outcome != WindowsRead::Failed {
+            self.unread_until = None;
+            self.schedule.has_new_data = true;
+        }
+        self.lacks_past(now)
+    }
+
+    fn lacks_past(&self, now: Instant) -> bool {
+        self.unread_until.is_some_and(|until| now < until)
+    }
+
+    pub fn refill_windows(&mut self) {
+        if self.live.is_some() && !self.rule.window().is_zero() {
+            self.schedule.phase = Phase::New;
+            self.schedule.due = Instant::ZERO;
+            self.groups.take_all();
+        }
+    }
+
+    /// Does what is due.
+    pub(crate) fn step(&mut self, round: &Round<'_>, sharing: &mut Sharing, effects: &mut Effects) {
+        let rule = Arc::clone(&self.rule);
+        let now = round.snapshot.wall;
+        if round.is_warming_up() && !rule.is_per_instance() {
+            return;
+        }
+        let eval = round.eval_context(&rule);
+        self.follow_duty(round, effects);
+        self.follow_buffer(round, effects);
+        self.review(&eval, sharing, effects);
+
+        match (self.schedule.phase, &self.live) {
+            (Phase::New, Some(live)) => {
+                self.schedule.phase = Phase::Reading;
+                effects.outputs.push(RuleOutput::FillWindows(FillWindows {
+                    rule: Arc::clone(&rule),
+                    windows: live.missing(now, false),
+                }));
+            }
+            (Phase::Ready, _)
+                if rule.scope() != Scope::Cluster
+                    && (!rule.is_recording() || self.duty == Duty::Owner) =>
+            {
+                self.evaluate_if_due(round, &eval, effects);
+            }
+            _ => {}
+        }
+
+        if self.groups.has_work() && !round.is_joining() {
+            self.query_if_due(round, &eval, effects);
+        }
+
+        if self.duty == Duty::Owner && !rule.is_recording() {
+            let group_filter = || GroupFilter::Except(self.groups.select(Progress::is_waiting));
+            effects.outputs.extend(
+                self.written
+                    .poll(&rule, now, self.tracker.recorded_alerts(), group_filter)
+                    .map(RuleOutput::Publish),
+            );
+        }
+    }
+
+    /// Moves the targets whose windows do not fit in memory to queries, and back.
+    fn follow_buffer(&mut self, round: &Round<'_>, effects: &mut Effects) {
+        let Some(live) = &mut self.live else { return };
+        if live.buffered() != Buffered::All && self.buffer_retry.poll(round.snapshot.now) {
+            live.buffer_all();
+        }
+        let buffered = live.buffered();
+        if !self.groups.set_buffered(buffered) {
+            return;
+        }
+        let rule = self.rule.name();
+        if buffered == Buffered::All {
+            tracing::debug!(rule, "trying again to keep the windows of a rule in memory");
+            effects.needs_samples = true;
+            self.refill_windows();
+        } else {
+            tracing::info!(
+                rule,
+                ?buffered,
+                "the windows of a rule do not fit in memory, so it reads them from history"
+            );
+        }
+    }
+
+    fn follow_duty(&mut self, round: &Round<'_>, effects: &mut Effects) {
+        let duty = match (self.rule.scope(), round.duty) {
+            (Scope::Local, _) => Duty::Owner,
+            _ if round.is_joining() => Duty::None,
+            (_, Duty::Standby) if self.rule.is_recording() => Duty::None,
+            (_, duty) => duty,
+        };
+        let before = std::mem::replace(&mut self.duty, duty);
+        if before == Duty::Owner && duty != before {
+            self.written = WrittenAlerts::default();
+            effects
+                .outputs
+                .push(RuleOutput::Publish(Recording::handover(
+                    &self.rule,
+                    round.snapshot.wall,
+                    GroupFilter::ALL,
+                )));
+        }
+        match (self.rule.scope(), duty) {
+            (Scope::Cluster, Duty::None) => self.groups.leave(&SeriesGroup::default()),
+            (Scope::Cluster, _) if duty != before && before != Duty::Owner => {
+                // A standby, or an owner that was one and has no alerts, has nothing to write before its next evaluation.
+                let tick = round.tick(&self.rule);
+                let progress = self.groups.get(&SeriesGroup::default());
+                let is_current = progress
+                    .is_some_and(|progress| progress.evaluated >= tick && !progress.is_taking());
+                let can_wait = duty == Duty::Standby || (is_current && !self.tracker.is_active());
+                self.deferred = can_wait.then_some(tick);
+                self.groups.take(SeriesGroup::default(), true);
+            }
+            _ => {}
+        }
+    }
+
+    fn review(&mut self, eval: &EvalContext<'_>, sharing: &mut Sharing, effects: &mut Effects) {
+        let review = self.groups.review(eval, sharing);
+        self.release(eval.snapshot.wall, &review.released, effects);
+        if let Some(live) = self.live.as_mut().filter(|_| !review.outdated.is_empty()) {
+            live.retain(|series| {
+                self.groups.is_live(series.id)
+                    || !review
+                        .outdated
+                        .contains(&series_group_of(&self.rule, series))
+            });
+        }
+        let has_remark = self.query_error.is_some() || self.pace.slowed().is_some();
+        if has_remark && self.groups.select(|progress| progress.by_query).is_empty() {
+            self.query_error = None;
+            self.pace = Pace::default();
+        }
+    }
+
+    /// Forgets targets without ending their alerts or series.
+    fn release(&mut self, now: Timestamp, groups: &BTreeSet<SeriesGroup>, effects: &mut Effects) {
+        if groups.is_empty() {
+            return;
+        }
+        if let Some(live) = &mut self.live {
+            live.retain(|series| !groups.contains(&series_group_of(&self.rule, series)));
+        }
+        let group_filter = GroupFilter::Only(groups.clone());
+        self.tracker.release(&self.rule, &group_filter);
+        self.written.take_previous(&self.rule, &group_filter);
+        self.excess = 0;
+        effects
+            .outputs
+            .push(RuleOutput::Publish(Recording::handover(
+                &self.rule,
+                now,
+                group_filter,
+            )));
+    }
+
+    fn apply(&mut self, eval: &EvalContext<'_>, observation: &Observation) -> Vec<Transition> {
+        let dropped = self.tracker.dropped();
+        let changes = self.tracker.apply(eval, observation);
+        self.excess = self.tracker.dropped() - dropped;
+        changes
+    }
+
+    fn recording(&mut self, eval: &EvalContext<'_>, observation: Observation) -> Recording {
+        self.recorded_gaps = observation
+            .gaps
+            .iter()
+            .filter_map(Gap::for_readers)
+            .collect();
+        let mut elements = observation.when.matches;
+        elements.retain(|element| eval.group_filter.includes(&self.rule, &element.labels));
+        Recording {
+            elements,
+            previous: self.written.take_previous(&self.rule, eval.group_filter),
+            ..Recording::new(&self.rule, observation.time, eval.group_filter.clone())
+        }
+    }
+}
+
+/// Returns whether the producer will publish again if its target is still this node's.
+fn is_announced(producer: Option<&Principal>) -> bool {
+    match producer {
+        Some(Principal::Source(name)) => **name != *IMPORT_SOURCE,
+        Some(Principal::Rule(_) | Principal::UntrustedRule(_)) => true,
+        _ => false,
+    }
+}
+
+fn series_group_of(rule: &CompiledRule, series: &Series) -> SeriesGroup {
+    rule.series_group(&series.key.target, series.key.label(JOB))
+}

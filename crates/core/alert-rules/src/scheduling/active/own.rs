@@ -1,0 +1,346 @@
+//! Evaluates a rule over the node's own samples, or over the cluster table.
+
+use super::budget::RuleBudget;
+use super::{ActiveRule, EVALUATION_SAMPLES_MAX, Effects, Round, series_group_of};
+use crate::cluster::members::MemberSeries;
+use crate::cluster::probes::{PROBE_LABEL, SharedFailures};
+use crate::cluster::snapshot::NodeSnapshot;
+use crate::definition::compiled::series_group::GroupFilter;
+use crate::definition::compiled::{IDLE_INTERVAL_MAX, Scope};
+use crate::evaluation::buffer::LiveSeries;
+use crate::evaluation::context::EvalContext;
+use crate::evaluation::gap::Gap;
+use crate::evaluation::observation::Observation;
+use crate::scheduling::groups::Progress;
+use crate::scheduling::output::RuleOutput;
+use crate::tracking::expansion::Expansion;
+use peermon_model::names::{INSTANCE, NO_INSTANCE};
+use peermon_model::{Instant, Timestamp};
+use peermon_promql::Error;
+use std::time::Duration;
+
+/// A refused series is refused again with its next sample, which normally comes within this time.
+const OVERFLOW_LINGER: Duration = Duration::from_mins(2);
+
+const INCOMPLETE: &str = "it selects more series than fit in its memory, so its result is \
+                          incomplete and resolves no alerts; select fewer series";
+
+/// The time between updates of the alerts' timers, which bounds their cost while samples arrive fast.
+const TIMER_INTERVAL: Duration = Duration::from_millis(500);
+/// The least time between evaluations without new data, which only windows and `time()` need. A longer
+/// window changes more slowly.
+const IDLE_INTERVAL_MIN: Duration = Duration::from_secs(3);
+/// A rule pauses for this long per [`SAMPLES_PER_PAUSE`] that it read, which bounds its CPU use.
+const PAUSE: Duration = Duration::from_millis(100);
+const SAMPLES_PER_PAUSE: usize = 200_000;
+/// The same for results that had no room as alerts, which are sorted again each time.
+const EXCESS_PER_PAUSE: usize = 250;
+
+/// The work that a rule has in one step.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Due {
+    /// Evaluate the rule for this time.
+    Evaluation(Timestamp),
+    /// Only advance `for` and `keep_firing_for`, with the last results.
+    Timers,
+}
+
+impl ActiveRule {
+    /// Evaluates the rule over the node's own samples or the table, or else advances its timers.
+    pub(super) fn evaluate_if_due(
+        &mut self,
+        round: &Round<'_>,
+        eval: &EvalContext<'_>,
+        effects: &mut Effects,
+    ) {
+        let Some(due) = self.due(round) else {
+            return;
+        };
+        let rule = eval.rule;
+        self.schedule.timers_due = round.snapshot.now + TIMER_INTERVAL;
+
+        // While queries fail, the node's own instance stays, because its alerts must not depend on a disk.
+        let mut queried = self.groups.select(|progress| progress.by_query);
+        if self.query_error.is_some() {
+            queried.retain(|group| group.instance != round.snapshot.name);
+        }
+        let eval = EvalContext {
+            group_filter: &GroupFilter::Except(queried),
+            ..*eval
+        };
+        let Due::Evaluation(time) = due else {
+            return effects.add_changes(rule.scope(), self.tracker.advance(&eval));
+        };
+
+        // The queries of templates run once in an interval, however often samples arrive.
+        let query_pause = if self.schedule.expanded.is_some() {
+            rule.interval()
+        } else {
+            Duration::ZERO
+        };
+        let pause = self.evaluate(round, &eval, time, effects);
+        if !self.schedule.is_expanding {
+            self.schedule_next(round, time, pause, query_pause);
+            self.forget_idle_groups();
+        }
+    }
+
+    fn due(&self, round: &Round<'_>) -> Option<Due> {
+        let NodeSnapshot { now, wall, .. } = *round.snapshot;
+        let schedule = &self.schedule;
+        let tick = round.tick(&self.rule);
+        if schedule.is_expanding {
+            return None;
+        }
+        let has_news = schedule.has_new_data && !self.rule.is_recording();
+        if has_news && now >= schedule.earliest {
+            return Some(Due::Evaluation(wall));
+        }
+        if now >= schedule.due && !self.has_ticks() {
+            return Some(Due::Evaluation(wall));
+        }
+        if now >= schedule.due && schedule.tick != Some(tick) {
+            // The first evaluation is for the present, and none is for a time before the previous one.
+            let is_in_order = schedule.last.is_some_and(|last| last < tick);
+            return Some(Due::Evaluation(if is_in_order { tick } else { wall }));
+        }
+        if now >= schedule.timers_due && self.may_advance_timers(tick) {
+            return Some(Due::Timers);
+        }
+        None
+    }
+
+    /// Returns whether the rule is evaluated at multiples of its interval, as in Prometheus.
+    fn has_ticks(&self) -> bool {
+        let has_interval = self.rule.scope() == Scope::Local && self.rule.rule().interval.is_some();
+        has_interval || self.rule.is_recording()
+    }
+
+    /// Returns whether the last results still stand, so that an alert may fire or end without another evaluation.
+    fn may_advance_timers(&self, tick: Timestamp) -> bool {
+        if self.tracker.is_empty() || self.error.is_some() {
+            return false;
+        }
+        // As in Prometheus, nothing changes between two scheduled evaluations.
+        if self.has_ticks() && self.schedule.last == Some(tick) {
+            return false;
+        }
+        // A sample that has not been evaluated may be a recovery.
+        !(1..self.schedule.samples_awaited).contains(&self.schedule.samples)
+    }
+
+    /// Plans the evaluation after the one for `time`. `pause` bounds the rule's CPU use, and `query_pause` the queries of
+    /// its templates.
+    fn schedule_next(
+        &mut self,
+        round: &Round<'_>,
+        time: Timestamp,
+        pause: Duration,
+        query_pause: Duration,
+    ) {
+        let rule = &self.rule;
+        let now = round.snapshot.now;
+        self.schedule.samples = 0;
+        self.schedule.samples_awaited = self.groups.series_besides(round.snapshot.name);
+        let mut idle = (rule.window() / 60).clamp(IDLE_INTERVAL_MIN, IDLE_INTERVAL_MAX);
+        if self.schedule.samples_awaited > 0 {
+            idle = idle.min(rule.interval());
+        }
+        self.schedule.last = Some(time);
+        self.schedule.tick = Some(round.tick(rule));
+        self.schedule.has_new_data = false;
+        self.schedule.earliest = now + pause.max(rule.data_pause()).max(query_pause);
+        self.schedule.due = now
+            + if self.has_ticks() {
+                pause
+            } else {
+                pause.max(idle).max(query_pause)
+            };
+    }
+
+    /// Returns the pause that the work has earned. An error is neither a fault nor a recovery, so it
+    /// leaves the alerts as they are.
+    fn evaluate(
+        &mut self,
+        round: &Round<'_>,
+        eval: &EvalContext<'_>,
+        time: Timestamp,
+        effects: &mut Effects,
+    ) -> Duration {
+        let rule = eval.rule;
+        let budget = RuleBudget::new(&self.ledger);
+        let buffered = self.live.as_ref().map(LiveSeries::buffered);
+        let mut result = match &mut self.live {
+            Some(live) => live.observe(
+                rule,
+                time,
+                &budget,
+                self.tracker.is_active(),
+                !rule.is_recording() && self.tracker.is_trend_due(time),
+            ),
+            None => self.observe_members(round, time, &budget),
+        };
+        // The ledger has just taken memory away. Queries take over in the next step.
+        if self.live.as_ref().map(LiveSeries::buffered) != buffered {
+            return Duration::ZERO;
+        }
+        let has_overflowed = self.has_overflowed(round.snapshot.now);
+        self.error = has_overflowed.then(|| INCOMPLETE.into());
+        let is_incomplete = has_overflowed || self.stands_in_for_store(round);
+
+        let lacks_past = self.lacks_past(round.snapshot.now);
+        if let Ok(observation) = &mut result {
+            observation.gaps = round.gaps_in_records(rule);
+            observation
+                .gaps
+                .extend(lacks_past.then(|| Gap::in_windows(round.snapshot.name, NO_INSTANCE)));
+            observation.gaps.extend(self.gaps_of_unread_groups());
+        }
+        let expanded = self.schedule.expanded.take();
+        match result {
+            Err(error) => self.error = Some(error.to_string()),
+            Ok(_) if is_incomplete && rule.is_recording() => {}
+            Ok(observation) if rule.is_recording() => {
+                let mut recording = self.recording(eval, observation);
+                if lacks_past {
+                    recording.missing = Some([round.snapshot.name.into()].into());
+                }
+                effects.outputs.push(RuleOutput::Publish(recording));
+            }
+            // The series that fit must still alert, so that a flood cannot hide a fault.
+            Ok(mut observation) => {
+                let matches = &mut observation.when.matches;
+                if let Some(expanded) = expanded {
+                    observation.postponed = matches
+                        .extract_if(.., |element| expanded.is_older_than(element))
+                        .collect();
+                    expanded.attach(&mut observation);
+                } else if let Some(expansion) = Expansion::new(
+                    eval,
+                    &self.rule,
+                    &self.tracker,
+                    time,
+                    &mut matches.iter().cloned(),
+                ) {
+                    self.schedule.is_expanding = true;
+                    effects
+                        .outputs
+                        .push(RuleOutput::Expand(Box::new(expansion)));
+                    return Duration::ZERO;
+                }
+
+                let was_incomplete = std::mem::replace(&mut self.was_incomplete, is_incomplete);
+                let changes = self.apply(
+                    &EvalContext {
+                        is_incomplete,
+                        was_incomplete,
+                        ..*eval
+                    },
+                    &observation,
+                );
+                effects.add_changes(rule.scope(), changes);
+            }
+        }
+        let samples = EVALUATION_SAMPLES_MAX - budget.samples_left();
+        PAUSE * (samples / SAMPLES_PER_PAUSE + self.excess as usize / EXCESS_PER_PAUSE) as u32
+    }
+
+    /// Returns whether queries fail, so that the buffer must do for series of this node that it does not have.
+    fn stands_in_for_store(&self, round: &Round<'_>) -> bool {
+        self.query_error.is_some() && {
+            let groups = self.groups.select(|progress| progress.is_from_store);
+            groups
+                .iter()
+                .any(|group| group.instance == round.snapshot.name)
+        }
+    }
+
+    /// Returns a gap for each target that is evaluated from this node's samples, although its past could not be read.
+    fn gaps_of_unread_groups(&self) -> Vec<Gap> {
+        if !self
+            .live
+            .as_ref()
+            .is_some_and(LiveSeries::has_stored_windows)
+        {
+            return Vec::new();
+        }
+        let unread = self
+            .groups
+            .select(|progress| progress.is_taking() && !progress.by_query);
+        unread
+            .iter()
+            .map(|group| Gap::in_windows(&group.instance, &group.instance))
+            .collect()
+    }
+
+    fn forget_idle_groups(&mut self) {
+        let mut idle = self.groups.select(Progress::is_idle);
+        if idle.is_empty() {
+            return;
+        }
+        let with_samples = self
+            .live
+            .iter()
+            .flat_map(LiveSeries::series)
+            .map(|series| series_group_of(&self.rule, series));
+        for group in with_samples.chain(
+            self.tracker
+                .labels()
+                .map(|(labels, _)| self.rule.series_group_of(labels)),
+        ) {
+            idle.remove(&group);
+        }
+        self.groups.remove(&idle);
+    }
+
+    /// Returns whether series have recently been left out for lack of memory.
+    fn has_overflowed(&mut self, now: Instant) -> bool {
+        let dropped = self.live.as_ref().map_or(0, LiveSeries::dropped);
+        if dropped > self.overflow.map_or(0, |(known, _)| known) {
+            self.overflow = Some((dropped, now));
+            self.unread_until = Some(now + self.rule.window()).filter(|until| *until > now);
+        }
+        self.overflow
+            .is_some_and(|(_, time)| now - time < OVERFLOW_LINGER)
+    }
+
+    fn observe_members(
+        &self,
+        round: &Round<'_>,
+        time: Timestamp,
+        budget: &RuleBudget,
+    ) -> Result<Observation, Error> {
+        let snapshot = round.snapshot;
+        let is_active = self.tracker.is_active();
+        if self.rule.is_about_probes() {
+            let alerting = self
+                .tracker
+                .labels()
+                .filter_map(|(labels, _)| labels.get(PROBE_LABEL))
+                .collect();
+            let storage = SharedFailures { snapshot, alerting };
+            return Observation::of(&self.rule, time, [&storage; 2], budget, is_active);
+        }
+
+        let by_name = snapshot.members_by_name();
+        let is_lost = |name: &str| by_name.get(name).is_some_and(|node| !node.state.is_live());
+        let mut nodes: Vec<_> = by_name.values().copied().collect();
+        if self.is_table_part && !is_active {
+            nodes.retain(|node| is_lost(node.record.name.as_str()));
+        }
+        let storage = MemberSeries {
+            nodes,
+            host_targets: round.site.host_targets.clone(),
+            elapsed: snapshot.now - snapshot.table.taken,
+        };
+
+        let mut observation = Observation::of(&self.rule, time, [&storage; 2], budget, is_active)?;
+        if self.is_table_part {
+            observation
+                .when
+                .matches
+                .retain(|element| element.labels.get(INSTANCE).is_some_and(is_lost));
+        }
+        Ok(observation)
+    }
+}

@@ -1,0 +1,580 @@
+//! The targets for which this node evaluates one rule.
+//!
+//! A node takes a target when it is assigned it or gets its first series, whether it has started, joined or replaced another
+//! node. It then reads the past once, and evaluates the rule by queries until its own samples give the same result.
+//!
+//! This *takeover* asks the previous evaluator for no state, because that node may be dead. The state of
+//! an alert follows from its rule and the samples, and history already replicates the samples.
+//!
+//! # Invariants
+//!
+//! - An alert's ID does not depend on its evaluator, so the next one continues the same alert.
+//! - A node that loses a target forgets its alerts, and does not end them.
+//! - A target is evaluated by queries for as long as another node records series that the rule selects, or its
+//!   windows do not fit in memory.
+//!
+//! `docs/internals/alert-state.md` lists the steps.
+
+use super::sharing::{Overlap, Sharing};
+use crate::definition::compiled::series_group::SeriesGroup;
+use crate::definition::compiled::{CompiledRule, QUERY_INTERVAL, Scope};
+use crate::evaluation::buffer::Buffered;
+use crate::evaluation::context::EvalContext;
+use crate::evaluation::gap::HOLD_MAX;
+use crate::query::{EvaluateRule, Steps};
+use peermon_model::names::JOB;
+use peermon_model::{Point, Principal, SeriesId, Timestamp};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+#[derive(Debug, Default)]
+pub(crate) struct SeriesGroups {
+    all: BTreeMap<SeriesGroup, Progress>,
+    /// Those that this node polls while only another has selected series. That may be their former poller.
+    left_to_others: BTreeSet<SeriesGroup>,
+    /// The jobs of each target that have moved to this node, and have not been polled yet.
+    awaited: BTreeMap<SeriesGroup, BTreeSet<String>>,
+    /// The series on the bus that the rule selects, or that tell of a poll.
+    live: BTreeSet<SeriesId>,
+    /// [`Sharing::version`] at the last review, or `None` after a change of the targets.
+    reviewed: Option<u64>,
+    is_querying: bool,
+    /// Whether any target needs a query, now or later.
+    has_work: bool,
+    buffered: Buffered,
+}
+
+/// How far the rule has got with one target.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    /// The number of selected series on the bus, and the jobs that this node records.
+    series: usize,
+    jobs: BTreeSet<String>,
+    pub(crate) producer: Option<Principal>,
+    pub(crate) can_move: bool,
+    /// Whether other nodes record selected series too, and whether that is certain.
+    is_shared: bool,
+    is_certain: bool,
+    /// Whether it has had a selected series that is neither the host's nor the daemon's.
+    has_other_producer: bool,
+    /// Whether its windows are not in the buffer, and since when none of its selected series has been on the bus.
+    pub(crate) is_from_store: bool,
+    empty_since: Option<Timestamp>,
+    /// Whether queries evaluate it, and not the node's own samples.
+    pub(crate) by_query: bool,
+    /// The time of the last result that a query has given, and the scheduled time that was due at the last query.
+    pub(crate) evaluated: Timestamp,
+    asked: Option<Timestamp>,
+    is_in_query: bool,
+    takeover: Option<Takeover>,
+    /// What has happened since the last review.
+    is_new: bool,
+    has_left: bool,
+}
+
+/// A read of the past that is still to succeed.
+#[derive(Clone, Copy, Debug)]
+struct Takeover {
+    since: Timestamp,
+    retry_at: Option<Timestamp>,
+}
+
+/// The queries that a rule may make in one step.
+#[derive(Clone, Copy)]
+pub(crate) struct Turn {
+    /// The time of the last scheduled evaluation that is due.
+    pub(crate) tick: Timestamp,
+    pub(crate) takeover: TakeoverTurn,
+    /// Whether scheduled evaluations are skipped.
+    pub(crate) is_resting: bool,
+}
+
+/// When a takeover may begin.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TakeoverTurn {
+    Later,
+    Now,
+    /// Now, in place of the scheduled evaluation.
+    AsScheduled,
+}
+
+/// The result of [`SeriesGroups::review`].
+#[derive(Default)]
+pub(crate) struct Review {
+    /// The targets that are now another node's.
+    pub(crate) released: BTreeSet<SeriesGroup>,
+    /// Those of which only the live series may stay in the buffer, because the others would get gaps.
+    pub(crate) outdated: BTreeSet<SeriesGroup>,
+}
+
+impl SeriesGroups {
+    /// Notes a sample or end marker of a selected series, or else of the `source.up` of a target that may
+    /// have some. Returns whether the series begins or ends with it.
+    pub(crate) fn push(
+        &mut self,
+        rule: &CompiledRule,
+        point: &Point,
+        is_selected: bool,
+        can_move: impl FnOnce() -> bool,
+    ) -> bool {
+        let series = &point.series;
+        if !point.is_end() && !self.live.insert(series.id) {
+            return false;
+        }
+        let has_ended = point.is_end() && self.live.remove(&series.id);
+        let job = series.key.label(JOB);
+        let can_move = can_move();
+        let group = rule.series_group(&series.key.target, job);
+        self.left_to_others.remove(&group);
+        self.stop_awaiting(&group, job);
+        let progress = self.all.entry(group).or_default();
+        progress.series = progress.series + usize::from(is_selected && !point.is_end())
+            - usize::from(is_selected && has_ended);
+        progress.has_other_producer |= is_selected && !series.is_built_in();
+
+        // A series with its own timestamps always ends with this marker.
+        if point.is_moved() && can_move && !series.has_own_time {
+            progress.has_left = true;
+            progress.is_new |= is_selected;
+            progress.jobs.remove(job);
+        } else if !has_ended {
+            progress.has_left = false;
+            progress.is_new |= progress.jobs.insert(job.into());
+            progress.can_move |= can_move;
+            progress.producer = series.producer.as_ref().map(Principal::owner);
+        }
+        self.reviewed = None;
+        true
+    }
+
+    /// Takes a target, or takes it again, without a sample of it.
+    pub(crate) fn take(&mut self, group: SeriesGroup, can_move: bool) {
+        let progress = self.all.entry(group).or_default();
+        progress.is_new = true;
+        progress.can_move |= can_move;
+        self.reviewed = None;
+    }
+
+    /// Takes a target whose `job` is about to be polled, or gives it up if that has not happened.
+    pub(crate) fn set_awaited(&mut self, group: SeriesGroup, job: &str, is_awaited: bool) {
+        if is_awaited {
+            let progress = self.all.entry(group.clone()).or_default();
+            if progress.jobs.insert(job.into()) {
+                progress.has_left = false;
+                self.awaited
+                    .entry(group.clone())
+                    .or_default()
+                    .insert(job.into());
+                self.take(group, true);
+            }
+        } else if self.stop_awaiting(&group, job) {
+            self.left_to_others.remove(&group);
+            if let Some(progress) = self.all.get_mut(&group) {
+                progress.jobs.remove(job);
+            }
+            self.leave(&group);
+        }
+    }
+
+    /// Returns whether the job was awaited.
+    fn stop_awaiting(&mut self, group: &SeriesGroup, job: &str) -> bool {
+        let Some(jobs) = self.awaited.get_mut(group) else {
+            return false;
+        };
+        let was_awaited = jobs.remove(job);
+        if jobs.is_empty() {
+            self.awaited.remove(group);
+        }
+        was_awaited
+    }
+
+    /// Follows which series the rule keeps in memory. Returns whether that is a change.
+    pub(crate) fn set_buffered(&mut self, buffered: Buffered) -> bool {
+        let has_changed = std::mem::replace(&mut self.buffered, buffered) != buffered;
+        if has_changed {
+            self.reviewed = None;
+        }
+        has_changed
+    }
+
+    /// Has the past of all targets read again.
+    pub(crate) fn take_all(&mut self) {
+        self.all
+            .values_mut()
+            .for_each(|progress| progress.is_new = true);
+        self.reviewed = None;
+    }
+
+    pub(crate) fn leave(&mut self, group: &SeriesGroup) {
+        if let Some(progress) = self.all.get_mut(group) {
+            progress.has_left = true;
+            self.reviewed = None;
+        }
+    }
+
+    /// Counts each series as new at its next sample.
+    pub(crate) fn forget_series(&mut self) {
+        self.live.clear();
+        self.left_to_others.clear();
+        self.all
+            .values_mut()
+            .for_each(|progress| progress.series = 0);
+    }
+
+    pub(crate) fn get(&self, group: &SeriesGroup) -> Option<&Progress> {
+        self.all.get(group)
+    }
+
+    /// Returns whether targets or series have come or gone since the last review.
+    pub(crate) fn has_changed(&self) -> bool {
+        self.reviewed.is_none()
+    }
+
+    /// Returns whether [`SeriesGroups::poll_query`] can have a result.
+    pub(crate) fn has_work(&self) -> bool {
+        self.has_work
+    }
+
+    /// Counts the selected series on the bus whose instance is not `name`.
+    pub(crate) fn series_besides(&self, name: &str) -> usize {
+        let others = self.all.iter().filter(|(group, _)| group.instance != name);
+        others.map(|(_, progress)| progress.series).sum()
+    }
+
+    pub(crate) fn is_live(&self, series: SeriesId) -> bool {
+        self.live.contains(&series)
+    }
+
+    pub(crate) fn select(&self, is_wanted: impl Fn(&Progress) -> bool) -> BTreeSet<SeriesGroup> {
+        let wanted = self.all.iter().filter(|(_, progress)| is_wanted(progress));
+        wanted.map(|(group, _)| group.clone()).collect()
+    }
+
+    pub(crate) fn remove(&mut self, groups: &BTreeSet<SeriesGroup>) {
+        self.all.retain(|group, _| !groups.contains(group));
+    }
+
+    /// Follows what has happened to the series here and on other nodes.
+    pub(crate) fn review(&mut self, eval: &EvalContext<'_>, sharing: &mut Sharing) -> Review {
+        let mut review = Review::default();
+        if self.reviewed == Some(sharing.version()) {
+            return review;
+        }
+
+        let is_free =
+            |group: &SeriesGroup| sharing.overlap(eval, group, false) == Overlap::Exclusive;
+        for group in Vec::from_iter(self.left_to_others.extract_if(.., is_free)) {
+            self.take(group, true);
+        }
+        self.reviewed = Some(sharing.version());
+
+        for (group, progress) in &mut self.all {
+            let is_local = eval.rule.scope() == Scope::Local;
+            let was_shared = progress.is_shared;
+            let overlap = match is_local {
+                true => sharing.overlap(eval, group, progress.can_move && progress.series > 0),
+                false => Overlap::Shared,
+            };
+            let is_own = group.instance == eval.snapshot.name && !progress.can_move;
+            progress.follow_buffer(eval, self.buffered, is_own);
+            progress.update(eval, overlap, is_own);
+
+            let has_left = std::mem::take(&mut progress.has_left);
+            if progress.series == 0
+                && !self.awaited.contains_key(group)
+                && (has_left || (progress.is_shared && is_local && !is_own))
+            {
+                tracing::debug!(
+                    rule = eval.rule.name(),
+                    ?group,
+                    has_left,
+                    ?overlap,
+                    "releasing a target to another evaluator"
+                );
+                review.released.insert(group.clone());
+                let is_polled = !has_left && progress.can_move && !progress.jobs.is_empty();
+                self.left_to_others.extend(is_polled.then(|| group.clone()));
+            } else if progress.by_query
+                && !is_own
+                && (has_left || (progress.is_shared && !was_shared))
+            {
+                review.outdated.insert(group.clone());
+            }
+        }
+        self.remove(&review.released);
+        self.has_work = true;
+        review
+    }
+
+    /// Returns the next query, if one is due. Takeovers go first.
+    pub(crate) fn poll_query(
+        &mut self,
+        eval: &EvalContext<'_>,
+        rule: &Arc<CompiledRule>,
+        turn: Turn,
+    ) -> Option<EvaluateRule> {
+        let tick = turn.tick;
+        self.has_work = self.has_work
+            && self
+                .all
+                .values()
+                .any(|progress| progress.by_query || progress.takeover.is_some());
+        if self.is_querying || !self.has_work {
+            return None;
+        }
+
+        let now = eval.snapshot.wall.whole_millis();
+
+        let is_takeover = self
+            .all
+            .values()
+            .any(|progress| progress.is_takeover_due(now));
+        let must_wait = if is_takeover {
+            turn.takeover == TakeoverTurn::Later
+        } else {
+            turn.is_resting
+        };
+        if must_wait {
+            return None;
+        }
+        let is_due = |progress: &Progress| match is_takeover {
+            true => progress.is_takeover_due(now),
+            false => {
+                progress.by_query
+                    && !progress.is_waiting()
+                    && progress
+                        .asked
+                        .map_or(progress.is_certain, |asked| asked != tick)
+            }
+        };
+        let mut due = Vec::from_iter(self.all.iter_mut().filter(|(_, progress)| is_due(progress)));
+        if is_takeover {
+            due.truncate(EvaluateRule::INSTANCES_NAMED_MAX);
+        }
+        let evaluated = due
+            .iter()
+            .map(|(_, progress)| {
+                if progress.by_query {
+                    progress.evaluated
+                } else {
+                    now
+                }
+            })
+            .min()?;
+        let is_scheduled = if is_takeover {
+            turn.takeover == TakeoverTurn::AsScheduled && evaluated < tick
+        } else {
+            due.iter()
+                .all(|(_, progress)| progress.asked.is_some() && progress.evaluated < tick)
+        };
+        let time = if is_scheduled { tick } else { now };
+        for (_, progress) in &mut due {
+            progress.is_in_query = true;
+            progress.asked = Some(tick);
+        }
+        self.is_querying = true;
+
+        Some(request(
+            eval,
+            rule,
+            &due,
+            is_takeover,
+            evaluated.max(now - HOLD_MAX)..time,
+        ))
+    }
+
+    /// Ends the query. `is_settled` says for which targets the node's own samples can take over.
+    pub(crate) fn finish_query(
+        &mut self,
+        request: &EvaluateRule,
+        now: Timestamp,
+        completeness: Completeness,
+        is_settled: impl Fn(&SeriesGroup, &Progress) -> bool,
+    ) {
+        let rule = &request.rule;
+        let useful_for = rule
+            .memory()
+            .unwrap_or_default()
+            .saturating_add(rule.window() + 2 * rule.interval());
+        self.is_querying = false;
+        for (group, progress) in self
+            .all
+            .iter_mut()
+            .filter(|(_, progress)| progress.is_in_query)
+        {
+            progress.is_in_query = false;
+            progress.is_from_store &= progress.may_have_samples(rule, now);
+            progress.by_query &= progress.is_shared
+                || progress.is_from_store
+                || !progress.is_certain
+                || self.awaited.contains_key(group)
+                || !is_settled(group, progress);
+            if completeness != Completeness::Failed {
+                progress.evaluated = request.time;
+            }
+            if request.is_takeover
+                && let Some(Takeover { since, .. }) = progress.takeover.take()
+                && completeness != Completeness::Complete
+                && now.since(since) < useful_for
+            {
+                tracing::debug!(
+                    rule = rule.name(),
+                    ?group,
+                    ?completeness,
+                    "a takeover lacks data, and will be repeated"
+                );
+                // Each wait doubles the time since the takeover.
+                let retry_at = Some(now + now.since(since).max(QUERY_INTERVAL));
+                progress.takeover = Some(Takeover { since, retry_at });
+            }
+        }
+    }
+}
+
+/// Returns the request that evaluates the `due` targets for the end of `period`, and for the times within it that they have missed.
+fn request(
+    eval: &EvalContext<'_>,
+    rule: &Arc<CompiledRule>,
+    due: &[(&SeriesGroup, &mut Progress)],
+    is_takeover: bool,
+    period: Range<Timestamp>,
+) -> EvaluateRule {
+    let all = || due.iter().map(|(_, progress)| progress);
+    let instances = due.iter().map(|(group, _)| group.instance.clone());
+    let steps = |earlier: Duration| {
+        Steps::between(rule, period.start - earlier, period.end).filter(|_| !rule.is_recording())
+    };
+    let mut request = EvaluateRule {
+        is_takeover,
+        is_from_store: all().any(|progress| progress.is_from_store),
+        past: steps(Duration::ZERO),
+        has_unpolled: !eval.placement.unpolled.is_empty(),
+        ..EvaluateRule::present(rule, instances.collect(), period.end)
+    };
+    if !is_takeover {
+        request.is_settling = !request.is_from_store
+            && all().any(|progress| !progress.is_shared && progress.can_move);
+        return request;
+    }
+
+    // Two more intervals reach the evaluation at which the oldest timer began. They also give an alert on another
+    // poller's last sample its real start, without which it would look like a new episode.
+    let with_margin = |timer: Duration| steps(timer.saturating_add(2 * rule.interval()));
+    let keep = rule.rule().keep_firing_for.get();
+    request.recent = if keep.is_zero() {
+        request.past
+    } else {
+        with_margin(keep)
+    };
+    if rule.memory().is_some() || all().any(|progress| progress.by_query && progress.can_move) {
+        request.past = with_margin(rule.memory().unwrap_or_default());
+    }
+    let waiting = all().filter(|progress| progress.is_waiting());
+    request.taken = waiting
+        .filter_map(|progress| progress.taken())
+        .fold(period.end, Timestamp::min);
+    tracing::debug!(rule = rule.name(), instances = ?request.instances, past = ?request.past, "taking over targets, by reading their past");
+    request
+}
+
+/// How much a query has read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Completeness {
+    Complete,
+    Partial,
+    Failed,
+}
+
+impl Progress {
+    pub(crate) fn is_in_query(&self) -> bool {
+        self.is_in_query
+    }
+
+    /// Returns when it came to this node, if it can move and its past is still being read.
+    pub(crate) fn taken(&self) -> Option<Timestamp> {
+        Some(self.takeover.filter(|_| self.can_move)?.since)
+    }
+
+    /// Returns whether its past is still to be read in full.
+    pub(crate) fn is_taking(&self) -> bool {
+        self.takeover.is_some()
+    }
+
+    pub(crate) fn has_series(&self) -> bool {
+        self.series > 0
+    }
+
+    /// Returns whether the query in progress is to fill its windows.
+    pub(crate) fn needs_windows(&self) -> bool {
+        self.is_in_query && !self.is_shared && !self.is_from_store
+    }
+
+    /// Returns whether the first attempt to read its past is still to end.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.takeover
+            .is_some_and(|takeover| takeover.retry_at.is_none())
+    }
+
+    /// Returns whether only old samples and alerts can be left of it.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.series == 0 && !self.by_query && self.takeover.is_none()
+    }
+
+    fn is_takeover_due(&self, now: Timestamp) -> bool {
+        let is_due = |takeover: Takeover| {
+            takeover
+                .retry_at
+                .is_none_or(|time| !(takeover.since..time).contains(&now))
+        };
+        self.takeover.is_some_and(is_due) && (self.series > 0 || self.is_certain)
+    }
+
+    /// Returns whether its windows can still have samples.
+    fn may_have_samples(&self, rule: &CompiledRule, now: Timestamp) -> bool {
+        self.empty_since
+            .is_none_or(|time| now.since(time) <= rule.window())
+    }
+
+    fn follow_buffer(&mut self, eval: &EvalContext<'_>, buffered: Buffered, is_own: bool) {
+        let now = eval.snapshot.wall;
+        self.empty_since = (self.series == 0).then(|| self.empty_since.unwrap_or(now));
+        let is_buffered = match buffered {
+            Buffered::All => true,
+            Buffered::BuiltIn => is_own && !self.has_other_producer,
+            Buffered::Nothing => false,
+        };
+        self.is_from_store = !is_buffered && self.may_have_samples(eval.rule, now);
+    }
+
+    /// `is_own` says that no other node can have evaluated it.
+    fn update(&mut self, eval: &EvalContext<'_>, overlap: Overlap, is_own: bool) {
+        let now = eval.snapshot.wall.whole_millis();
+        let was_by_query = self.by_query;
+        let is_new =
+            std::mem::take(&mut self.is_new) || (self.is_shared && overlap == Overlap::Exclusive);
+        self.is_certain = overlap != Overlap::Unknown;
+        if self.is_certain {
+            self.is_shared = overlap == Overlap::Shared;
+        }
+        if is_new && !is_own {
+            self.takeover = Some(Takeover {
+                since: now,
+                retry_at: None,
+            });
+            self.is_in_query = false;
+        }
+
+        let needs_nothing = match is_own {
+            true => self.is_certain && self.asked.is_none(),
+            false => eval.rule.is_threshold() && self.series > 0,
+        };
+        self.by_query =
+            self.is_shared || self.is_from_store || ((self.by_query || is_new) && !needs_nothing);
+        if self.by_query && !was_by_query {
+            self.evaluated = now;
+            self.asked = None;
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! The work that the rules ask their caller to do.
+
+use crate::definition::compiled::CompiledRule;
+use crate::evaluation::buffer::Window;
+use crate::query::EvaluateRule;
+use crate::tracking::expansion::Expansion;
+use crate::tracking::recording::Recording;
+use peermon_model::NodeId;
+use peermon_targets::ListHeld;
+use std::sync::Arc;
+
+/// Work that the rules ask their caller to do.
+#[derive(Clone, Debug)]
+pub enum RuleOutput {
+    /// Read the past of a rule's windows from this node's store.
+    FillWindows(FillWindows),
+    /// Evaluate a rule over the whole cluster.
+    Evaluate(Box<EvaluateRule>),
+    /// Expand templates that run queries.
+    Expand(Box<Expansion>),
+    /// Ask a node which jobs it records of some instances.
+    ListHeld(NodeId, ListHeld),
+    /// Publish the series of a rule on the bus.
+    Publish(Recording),
+}
+
+/// The stored samples that a rule needs before its first evaluation.
+#[derive(Clone, Debug)]
+pub struct FillWindows {
+    /// The rule.
+    pub rule: Arc<CompiledRule>,
+    /// Its windows.
+    pub windows: Vec<Window>,
+}
+
+/// How an attempt at [`FillWindows`] has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WindowsRead {
+    /// The rule has all that the store has.
+    Complete,
+    /// The store did not answer.
+    Failed,
+    /// This node keeps no history.
+    NoStore,
+}

@@ -1,0 +1,195 @@
+//! Decides for which targets a node's own samples are all that a rule would read.
+//!
+//! A target is *shared* if another node is recording series of it that the rule may select. The rule then
+//! runs as a query. Gossip says which nodes may have such series. Each is asked for its jobs and metric
+//! names, and again only when they change.
+
+use super::output::RuleOutput;
+use crate::cluster::snapshot::{NodeSnapshot, is_live};
+use crate::definition::compiled::series_group::SeriesGroup;
+use crate::evaluation::context::EvalContext;
+use peermon_model::names::NODE_JOB;
+use peermon_model::{Instant, NodeId, Selector};
+use peermon_targets::{HeldJob, Holdings, ListHeld, Summary};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The least time between two requests to one node, whose targets change one by one in a failover.
+const REQUEST_PAUSE: Duration = Duration::from_secs(2);
+
+/// Whether another node records series of a target that a rule may select.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Overlap {
+    Shared,
+    Exclusive,
+    /// A node that may have such series has not answered.
+    Unknown,
+}
+
+/// What the other running nodes are recording.
+#[derive(Debug, Default)]
+pub struct Sharing {
+    holders: BTreeMap<NodeId, Holder>,
+    version: u64,
+}
+
+#[derive(Debug, Default)]
+struct Holder {
+    instances: Summary,
+    version: u32,
+    answer: Option<Answer>,
+    has_failed: bool,
+    /// The instances that rules have asked about since its holdings last changed.
+    wanted: BTreeSet<String>,
+    /// The version that a request in progress is for.
+    asking: Option<u32>,
+    next_request: Instant,
+}
+
+#[derive(Debug)]
+struct Answer {
+    version: u32,
+    instances: BTreeSet<String>,
+    jobs: Vec<HeldJob>,
+}
+
+impl Sharing {
+    /// Returns a number that changes whenever a result of [`Sharing::overlap`] may.
+    pub(crate) fn version(&self) -> u64 {
+        self.version
+    }
+
+    pub(crate) fn handle_member_change(&mut self) {
+        self.version += 1;
+    }
+
+    pub(crate) fn handle_table_change(&mut self, snapshot: &NodeSnapshot<'_>) {
+        let mut previous = std::mem::take(&mut self.holders);
+        for node in snapshot
+            .members()
+            .filter(|node| is_live(node) && node.record.id != snapshot.table.me)
+        {
+            let Some(holdings) = Holdings::of(node) else {
+                continue;
+            };
+            let mut holder = previous.remove(&node.record.id).unwrap_or_default();
+            if (holder.instances, holder.version) != (holdings.current, holdings.version) {
+                holder.instances = holdings.current;
+                holder.version = holdings.version;
+                holder.wanted.clear();
+                self.version += 1;
+            }
+            self.holders.insert(node.record.id, holder);
+        }
+        self.version += previous.len() as u64;
+    }
+
+    /// Returns whether a target is shared. `is_assigned` says
+    /// that this node is the one that is meant to record the series that it has.
+    pub(crate) fn overlap(
+        &mut self,
+        eval: &EvalContext<'_>,
+        group: &SeriesGroup,
+        is_assigned: bool,
+    ) -> Overlap {
+        let rule = eval.rule;
+        let is_own = group.instance == eval.snapshot.name;
+        let is_host = group.job.as_deref() == Some(NODE_JOB);
+        // A member has series of its own, and labels that only queries attach to the others.
+        if let Some(member) = eval.member(&group.instance).filter(|_| !is_own)
+            && ((!rule.is_per_series() && (is_host || group.job.is_none()))
+                || !member.record.target_labels().is_empty())
+        {
+            return Overlap::Shared;
+        }
+        let selectors = Vec::from_iter(rule.selectors_for(&group.instance));
+        if selectors.is_empty()
+            || (is_own && is_host && rule.is_per_series())
+            || (is_assigned && rule.is_threshold())
+        {
+            return Overlap::Exclusive;
+        }
+
+        let mut overlap = Overlap::Exclusive;
+        for holder in self.holders.values_mut() {
+            match holder.overlap(group, &selectors) {
+                Overlap::Shared => return Overlap::Shared,
+                Overlap::Unknown if !holder.has_failed => overlap = Overlap::Unknown,
+                // A node's alerts about itself must not depend on another, and one job has one poller.
+                Overlap::Unknown if !is_own && group.job.is_none() => return Overlap::Shared,
+                Overlap::Unknown | Overlap::Exclusive => {}
+            }
+        }
+        overlap
+    }
+
+    /// Asks the nodes whose answers are missing or out of date.
+    pub(crate) fn poll(&mut self, now: Instant, outputs: &mut Vec<RuleOutput>) {
+        for (id, holder) in &mut self.holders {
+            let is_answered = holder.answer.as_ref().is_some_and(|answer| {
+                answer.version == holder.version && holder.wanted.is_subset(&answer.instances)
+            });
+            if holder.asking.is_none()
+                && !is_answered
+                && !holder.wanted.is_empty()
+                && now >= holder.next_request
+            {
+                holder.asking = Some(holder.version);
+                holder.next_request = now + REQUEST_PAUSE;
+                let instances = holder.wanted.clone();
+                outputs.push(RuleOutput::ListHeld(*id, ListHeld { instances }));
+            }
+        }
+    }
+
+    /// Takes the result of [`RuleOutput::ListHeld`].
+    pub fn handle_held(
+        &mut self,
+        from: NodeId,
+        request: ListHeld,
+        result: Result<Vec<HeldJob>, peermon_api::Error>,
+    ) {
+        let Some(holder) = self.holders.get_mut(&from) else {
+            return;
+        };
+        self.version += u64::from(result.is_ok() || !holder.has_failed);
+        holder.has_failed = result.is_err();
+        if let (Some(version), Ok(jobs)) = (holder.asking.take(), result) {
+            holder.answer = Some(Answer {
+                version,
+                instances: request.instances,
+                jobs,
+            });
+        }
+    }
+}
+
+impl Holder {
+    /// Returns whether it records a selected series of the target.
+    fn overlap(&mut self, group: &SeriesGroup, selectors: &[&Selector]) -> Overlap {
+        let instance = &group.instance;
+        if !self.instances.may_contain(instance) {
+            return Overlap::Exclusive;
+        }
+        if !self.wanted.contains(instance) {
+            self.wanted.insert(instance.clone());
+        }
+
+        let answer = self.answer.as_ref().filter(|answer| {
+            answer.instances.contains(instance)
+                && (answer.version == self.version || self.has_failed)
+        });
+        let Some(answer) = answer else {
+            return Overlap::Unknown;
+        };
+        let has_series = answer.jobs.iter().any(|held| {
+            held.instances.contains(instance)
+                && group.job.as_ref().is_none_or(|job| *job == held.job)
+                && selectors.iter().any(|selector| held.may_match(selector))
+        });
+        match has_series {
+            true => Overlap::Shared,
+            false => Overlap::Exclusive,
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! Expands the templates of a rule that call `query` or `now`, before an evaluation is applied.
+//!
+//! Such a template is *deferred*. An attempt to expand it shows which queries it needs. The caller runs
+//! those, and it is tried again, once for each level of queries that depend on others.
+
+use super::describe::{self, ANNOTATION_BYTES_MAX, Expander, LABEL_BYTES};
+use super::tracker::Tracker;
+use crate::definition::compiled::{self, CompiledRule};
+use crate::evaluation::context::EvalContext;
+use crate::evaluation::observation::{Element, Observation, Texts};
+use peermon_alert_template::{Queries, Samples, TemplateError};
+use peermon_model::{LabelSet, Timestamp};
+use peermon_promql::Query;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The memory of the alerts of one evaluation, and that of their queries with the results.
+const ALERTS_BYTES_MAX: usize = 16 << 20;
+const RESULTS_BYTES_MAX: usize = 16 << 20;
+/// The different queries of one evaluation: two for each of a thousand alerts.
+const QUERIES_MAX: usize = 2_000;
+/// The levels of queries that depend on the results of others.
+const LEVELS_MAX: usize = 5;
+/// The alerts share this multiple of a template's usual limits. One gets enough for a loop over 10,000 series.
+const SCALE_TOTAL: usize = 512;
+const SCALE_MAX: usize = 32;
+
+/// The deferred templates of one evaluation.
+#[derive(Clone, Debug)]
+pub struct Expansion {
+    /// The rule.
+    pub rule: Arc<CompiledRule>,
+    /// The time for which the queries are to run.
+    pub time: Timestamp,
+    waiting: Vec<Waiting>,
+    expanded: Expanded,
+    /// By the text of the query.
+    answers: BTreeMap<String, Answer>,
+    bytes: usize,
+    level: usize,
+}
+
+/// The result of an [`Expansion`]: the texts of each series.
+#[derive(Clone, Debug, Default)]
+pub struct Expanded(BTreeMap<LabelSet, Arc<Texts>>);
+
+#[derive(Clone, Debug)]
+struct Waiting {
+    series: LabelSet,
+    expander: Expander,
+    /// The texts of the last evaluation.
+    previous: Option<Arc<Texts>>,
+}
+
+#[derive(Clone, Debug)]
+struct Answer {
+    samples: Result<Samples, TemplateError>,
+    /// The names of the running nodes that it lacks.
+    unanswered: Vec<String>,
+}
+
+impl Expansion {
+    /// Prepares the templates for some results, unless there is nothing to do.
+    pub(crate) fn new(
+        eval: &EvalContext<'_>,
+        rule: &Arc<CompiledRule>,
+        tracker: &Tracker,
+        time: Timestamp,
+        results: &mut dyn Iterator<Item = Element>,
+    ) -> Option<Expansion> {
+        rule.deferred_templates().first()?;
+        let identify = |element: &Element| describe::series_identity(eval, &element.labels);
+        let previous = BTreeMap::from_iter(
+            tracker
+                .last_results()
+                .map(|element| (identify(element), &element.texts)),
+        );
+
+        let mut expanded = Expanded::default();
+        let mut waiting = Vec::new();
+        let mut bytes = 0;
+        for element in results.filter(|element| eval.group_filter.includes(rule, &element.labels)) {
+            if expanded
+                .0
+                .insert(element.labels.clone(), Arc::default())
+                .is_some()
+            {
+                continue;
+            }
+            bytes += describe::memory_bytes(rule, &element.labels);
+            if bytes <= ALERTS_BYTES_MAX {
+                let identity = identify(&element);
+                waiting.push(Waiting {
+                    expander: Expander::new(eval, &identity, &element),
+                    previous: previous.get(&identity).and_then(|texts| (*texts).clone()),
+                    series: element.labels,
+                });
+            }
+        }
+        (!waiting.is_empty()).then(|| Expansion {
+            rule: Arc::clone(rule),
+            time,
+            waiting,
+            expanded,
+            answers: BTreeMap::new(),
+            bytes: 0,
+            level: 0,
+        })
+    }
+
+    /// Expands what it can, which may take seconds. Returns the queries that the rest needs, each with its
+    /// text for [`Expansion::handle_result`] or [`Expansion::handle_failure`]. If there are none, it has finished.
+    pub fn poll_queries(&mut self) -> Vec<(String, Query)> {
+        let mut wanted = BTreeMap::new();
+        let mut waiting = std::mem::take(&mut self.waiting);
+        waiting.retain_mut(|alert| !self.attempt(alert, &mut wanted));
+        self.waiting = waiting;
+        self.level += 1;
+        wanted.into_iter().collect()
+    }
+
+    /// Takes the result of a query, and the names of the running nodes that it lacks.
+    pub fn handle_result(&mut self, query: String, series: Vec<Element>, unanswered: Vec<String>) {
+        let sizes = series
+            .iter()
+            .map(|one| LABEL_BYTES * (one.labels.len() + 2) + one.labels.memory_bytes());
+        let bytes = self.bytes + sizes.sum::<usize>();
+        if bytes > RESULTS_BYTES_MAX {
+            return self.handle_failure(query, &"it returns too many series; aggregate them");
+        }
+        self.bytes = bytes;
+        let samples = Ok(Samples::new(
+            series
+                .into_iter()
+                .map(|one| (one.labels.to_map(), one.value)),
+        ));
+        self.answers.insert(
+            query,
+            Answer {
+                samples,
+                unanswered,
+            },
+        );
+    }
+
+    /// Takes the error of a query.
+    pub fn handle_failure(&mut self, query: String, error: &dyn std::fmt::Display) {
+        let samples = Err(TemplateError::Query(error.to_string()));
+        self.answers.insert(
+            query,
+            Answer {
+                samples,
+                unanswered: Vec::new(),
+            },
+        );
+    }
+
+    /// Returns the texts.
+    pub fn finish(self) -> Expanded {
+        self.expanded
+    }
+
+    /// Returns whether all templates of the alert have their queries.
+    fn attempt(&mut self, alert: &mut Waiting, wanted: &mut BTreeMap<String, Query>) -> bool {
+        let rule = Arc::clone(&self.rule);
+        let time = self.time;
+        let scale = (SCALE_TOTAL / self.expanded.0.len()).clamp(1, SCALE_MAX);
+        let mut is_complete = true;
+        for template in rule.deferred_templates() {
+            let mut unanswered = BTreeSet::new();
+            let answer = &mut |query: &str| {
+                if let Some(answer) = self.answers.get(query) {
+                    unanswered.extend(answer.unanswered.iter().cloned());
+                    return Some(answer.samples.clone());
+                }
+                let refusal = self.ask(query, wanted).err();
+                is_complete &= refusal.is_some();
+                refusal.map(Err)
+            };
+            let mut result = alert.expander.run_deferred(
+                &rule,
+                template,
+                Queries {
+                    time,
+                    answer,
+                    scale,
+                },
+            );
+            result = result.map(|text| describe::truncate(&text, ANNOTATION_BYTES_MAX).into());
+
+            // Another label would make another alert, which a fault of monitoring must not do.
+            if rule
+                .rule()
+                .labels
+                .values()
+                .any(|label| **label == **template)
+            {
+                if let Some(previous) = alert
+                    .previous
+                    .as_ref()
+                    .and_then(|texts| texts.get(template))
+                    && (matches!(result, Err(TemplateError::Query(_)))
+                        || (previous.is_ok() && !unanswered.is_empty()))
+                {
+                    result = previous.clone();
+                }
+            } else if !unanswered.is_empty() {
+                let nodes = peermon_expr::nodeset::fold(unanswered.iter().map(String::as_str)).text;
+                result =
+                    result.map(|text| format!("{text} (without {nodes}, which did not answer)"));
+            }
+            Arc::make_mut(alert.expander.texts.get_or_insert_default())
+                .insert(Arc::clone(template), result);
+        }
+        if is_complete {
+            self.expanded.0.insert(
+                alert.series.clone(),
+                alert.expander.texts.take().unwrap_or_default(),
+            );
+        }
+        is_complete
+    }
+
+    fn ask(
+        &mut self,
+        text: &str,
+        wanted: &mut BTreeMap<String, Query>,
+    ) -> Result<(), TemplateError> {
+        if wanted.contains_key(text) {
+            return Ok(());
+        }
+        // A parsed query is many times as large as its text.
+        self.bytes += 32 * text.len();
+        if self.level >= LEVELS_MAX
+            || self.answers.len() + wanted.len() >= QUERIES_MAX
+            || self.bytes > RESULTS_BYTES_MAX
+        {
+            return Err(TemplateError::Query(
+                "the rule's templates need too many queries".into(),
+            ));
+        }
+        let query = compiled::parse(text, self.rule.ignores_daemons())
+            .map_err(|error| TemplateError::Query(error.to_string()))?;
+        wanted.insert(text.into(), query);
+        Ok(())
+    }
+}
+
+impl Expanded {
+    /// Gives the results of an evaluation their texts.
+    pub(crate) fn attach(&self, observation: &mut Observation) {
+        for element in observation.elements_mut() {
+            element.texts = self.0.get(&element.labels).cloned();
+        }
+    }
+
+    /// Returns whether a result has appeared since the templates were expanded. After a failure, none has.
+    pub(crate) fn is_older_than(&self, element: &Element) -> bool {
+        !self.0.is_empty() && !self.0.contains_key(&element.labels)
+    }
+}

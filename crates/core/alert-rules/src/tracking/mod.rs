@@ -1,0 +1,9 @@
+//! The state of each alert.
+//!
+//! It takes one observation after another. It returns the alerts that fired or were resolved, with their labels and texts.
+
+pub mod describe;
+pub mod expansion;
+pub(crate) mod lifecycle;
+pub mod recording;
+pub mod tracker;

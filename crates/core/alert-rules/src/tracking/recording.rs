@@ -1,0 +1,166 @@
+//! The series that a rule writes: its results, or `ALERTS`.
+
+use crate::definition::compiled::series_group::GroupFilter;
+use crate::definition::compiled::{CompiledRule, RECORD_INTERVAL, Scope};
+use crate::evaluation::observation::Element;
+use peermon_api::{Alert, AlertState};
+use peermon_model::{Timestamp, Unit};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The metric that has a series for each pending or firing alert, as in Prometheus.
+pub const ALERTS: &str = "ALERTS";
+/// Its label that is `pending` or `firing`.
+pub(crate) const ALERT_STATE: &str = "alertstate";
+
+/// The result of a recording rule, or the `ALERTS` of another rule.
+#[derive(Clone, Debug)]
+pub struct Recording {
+    /// The rule.
+    pub rule: Arc<CompiledRule>,
+    /// The time of the samples.
+    pub time: Timestamp,
+    /// The time until the next result.
+    pub interval: Duration,
+    /// The series.
+    pub elements: Vec<Element>,
+    /// The targets that they are about. The rule's other series stay as they are.
+    pub group_filter: GroupFilter,
+    /// Whether another node continues the series of those targets.
+    pub is_handover: bool,
+    /// The series that another node had written. Those that are not among `elements` must end.
+    pub previous: Vec<Element>,
+    /// The names of the nodes and targets whose data the result lacks. `None` if it needed no
+    /// query, whose last result then still stands.
+    pub missing: Option<BTreeSet<String>>,
+}
+
+impl Recording {
+    /// Returns a recording without series, which ends those of `group_filter`.
+    pub(crate) fn new(
+        rule: &Arc<CompiledRule>,
+        time: Timestamp,
+        group_filter: GroupFilter,
+    ) -> Recording {
+        let interval = match rule.rule().interval {
+            _ if rule.is_recording() => rule.interval(),
+            Some(interval) => interval.get().min(RECORD_INTERVAL),
+            None => RECORD_INTERVAL,
+        };
+        Recording {
+            rule: Arc::clone(rule),
+            time,
+            interval,
+            elements: Vec::new(),
+            group_filter,
+            is_handover: false,
+            previous: Vec::new(),
+            missing: None,
+        }
+    }
+
+    /// Returns a recording that leaves the series of `group_filter` to another node.
+    pub(crate) fn handover(
+        rule: &Arc<CompiledRule>,
+        time: Timestamp,
+        group_filter: GroupFilter,
+    ) -> Recording {
+        Recording {
+            // Every node has the results of a rule over the table, so the next one continues them at once.
+            is_handover: rule.scope() != Scope::Members,
+            missing: Some(BTreeSet::new()),
+            ..Recording::new(rule, time, group_filter)
+        }
+    }
+}
+
+/// What a rule has written to [`ALERTS`].
+#[derive(Debug, Default)]
+pub(crate) struct WrittenAlerts {
+    /// The IDs of the alerts, and whether each is firing.
+    states: Vec<(String, bool)>,
+    time: Timestamp,
+    /// What the previous evaluator has left, after a takeover.
+    pub(crate) previous: Option<Vec<Element>>,
+}
+
+impl WrittenAlerts {
+    /// Removes what the previous evaluator has left of some targets. Only a result for its own target can
+    /// show that a series has ended.
+    pub(crate) fn take_previous(
+        &mut self,
+        rule: &CompiledRule,
+        group_filter: &GroupFilter,
+    ) -> Vec<Element> {
+        let Some(previous) = &mut self.previous else {
+            return Vec::new();
+        };
+        previous
+            .extract_if(.., |element| group_filter.includes(rule, &element.labels))
+            .collect()
+    }
+
+    /// Returns a recording when the alerts have changed, and regularly while there are any.
+    pub(crate) fn poll<'a>(
+        &mut self,
+        rule: &Arc<CompiledRule>,
+        now: Timestamp,
+        alerts: impl Iterator<Item = &'a Arc<Alert>> + Clone,
+        group_filter: impl FnOnce() -> GroupFilter,
+    ) -> Option<Recording> {
+        if self.states.is_empty() && self.previous.is_none() && alerts.clone().next().is_none() {
+            return None;
+        }
+        let mut recording = Recording::new(rule, now, GroupFilter::ALL);
+        let states = alerts
+            .clone()
+            .map(|alert| (&alert.id, alert.state.is_firing()));
+        let is_same = states
+            .clone()
+            .eq(self.states.iter().map(|(id, is_firing)| (id, *is_firing)));
+        let is_recent = (self.time..self.time + recording.interval).contains(&now);
+        if is_same && is_recent && self.previous.is_none() {
+            return None;
+        }
+
+        self.states = states
+            .map(|(id, is_firing)| (id.clone(), is_firing))
+            .collect();
+        self.time = now;
+        recording.group_filter = group_filter();
+        recording.previous = self.take_previous(rule, &recording.group_filter);
+        self.previous = None;
+        // The past can make a pending alert fire, but cannot change one that does.
+        recording.elements = alerts
+            .map(|alert| (alert.state.is_firing(), alert_series(alert)))
+            .filter(|(is_firing, element)| {
+                *is_firing || recording.group_filter.includes(rule, &element.labels)
+            })
+            .map(|(_, element)| element)
+            .collect();
+        Some(recording)
+    }
+}
+
+/// Returns an alert's series in [`ALERTS`], without the name.
+pub(crate) fn alert_series(alert: &Alert) -> Element {
+    let state = if alert.state == AlertState::Pending {
+        "pending"
+    } else {
+        "firing"
+    };
+    let labels = alert
+        .labels
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_str()));
+    Element {
+        // An alert can have any cause, so it must not start the action of another rule.
+        is_untrusted: true,
+        ..Element::new(
+            labels.chain([(ALERT_STATE, state)]).collect(),
+            Unit::None,
+            1.0,
+        )
+    }
+}

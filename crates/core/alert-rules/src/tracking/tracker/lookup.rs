@@ -1,0 +1,55 @@
+//! Finds the series of a result that belongs to an alert.
+
+use crate::evaluation::observation::Element;
+use peermon_model::LabelSet;
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+/// The comparisons that one result allows for series whose labels differ from their alert's.
+const COMPARISONS_MAX: usize = 200_000;
+
+/// The series of one result, by the labels that identify an alert.
+pub(super) struct Lookup<'a> {
+    elements: BTreeMap<LabelSet, &'a Element>,
+    comparisons_left: Cell<usize>,
+}
+
+impl<'a> Lookup<'a> {
+    pub(super) fn new(
+        elements: impl Iterator<Item = &'a Element>,
+        identify: impl Fn(&Element) -> LabelSet,
+    ) -> Self {
+        Lookup {
+            elements: elements.map(|e| (identify(e), e)).collect(),
+            comparisons_left: Cell::new(COMPARISONS_MAX),
+        }
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&LabelSet, &'a Element)> {
+        self.elements
+            .iter()
+            .map(|(labels, element)| (labels, *element))
+    }
+
+    pub(super) fn get(&self, labels: &LabelSet) -> Option<&'a Element> {
+        self.elements.get(labels).copied()
+    }
+
+    /// Returns the labels of the same series, or else of one that has only some of these labels or
+    /// has them all. A comparison with `on` or `group_left` changes the labels in those ways.
+    pub(super) fn related(&self, labels: &LabelSet) -> Option<&LabelSet> {
+        if let Some((same, _)) = self.elements.get_key_value(labels) {
+            return Some(same);
+        }
+        let left = self.comparisons_left.get();
+        self.comparisons_left
+            .set(left.saturating_sub(self.elements.len()));
+        let mut candidates = self.elements.keys().take(left);
+        candidates.find(|other| includes(labels, other) || includes(other, labels))
+    }
+}
+
+fn includes(all: &LabelSet, some: &LabelSet) -> bool {
+    some.iter()
+        .all(|(name, value)| all.get(name) == Some(value))
+}

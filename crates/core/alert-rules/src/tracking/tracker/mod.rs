@@ -1,0 +1,611 @@
+//! The alerts of one rule, and how the results of its queries change them.
+
+mod admission;
+mod lookup;
+mod trends;
+mod verdict;
+
+use super::describe::{self, Cause, Transition};
+use super::lifecycle::{Lifecycle, Reading};
+use crate::cluster::clock::ClockStep;
+use crate::cluster::snapshot::NodeSnapshot;
+use crate::definition::compiled::series_group::GroupFilter;
+use crate::definition::compiled::{CompiledRule, Scope};
+use crate::evaluation::context::EvalContext;
+use crate::evaluation::gap::Gap;
+use crate::evaluation::observation::{Element, Observation};
+use crate::support::size::alert_size;
+use lookup::Lookup;
+use peermon_api::{Alert, AlertState};
+use peermon_model::memory::Reservation;
+use peermon_model::names::{INSTANCE, NO_INSTANCE};
+use peermon_model::{LabelSet, NodeId, Point, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use trends::Trends;
+
+/// The size of a saved alert without its texts, and that of typical texts.
+const SAVED_BASE_BYTES: usize = 400;
+const TYPICAL_ALERT_BYTES: usize = 800;
+
+/// The alerts of one rule, by the labels of their series.
+#[derive(Debug, Default)]
+pub struct Tracker {
+    alerts: BTreeMap<LabelSet, Tracked>,
+    trends: Trends,
+    /// The alerts that were refused or closed because of a limit.
+    dropped: u64,
+    /// The memory of the alerts, unless the tracker only exists during one call.
+    memory: Option<Reservation>,
+    /// The limit of the tracker that will take its alerts.
+    bytes_max: Option<usize>,
+    /// The alerts that have been removed since the last save.
+    removed: Vec<LabelSet>,
+}
+
+/// An alert that fires.
+#[derive(Clone, Copy)]
+pub struct Firing<'a> {
+    pub alert: &'a Arc<Alert>,
+    /// The member that it is about.
+    pub member: Option<NodeId>,
+    /// For how long it has been active, if the last evaluation has confirmed it.
+    pub active_for: Option<Duration>,
+    /// Whether the last evaluation had its data.
+    pub is_observed: bool,
+    /// Whether another node can take it over.
+    pub can_move: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Tracked {
+    /// The owner of the series, or `None` for the host.
+    producer: Option<peermon_model::Principal>,
+    /// Whether the rule's action may not be taken, because a listener caused the alert.
+    #[serde(rename = "is_from_listener")]
+    is_untrusted: bool,
+    /// The labels of the alert's series in the rule's operand.
+    #[serde(rename = "subject")]
+    operand: Option<LabelSet>,
+    /// The member that the alert is about.
+    #[serde(default)]
+    member: Option<NodeId>,
+    lifecycle: Lifecycle,
+    alert: Option<Arc<Alert>>,
+    #[serde(skip)]
+    last: Option<Verdict>,
+    /// When the alert was restored, if no data has arrived since.
+    #[serde(skip)]
+    restored: Option<Timestamp>,
+    /// When its target was first polled after that.
+    #[serde(skip)]
+    polled: Option<Timestamp>,
+    /// When its data first returned after that, if the alert was firing then.
+    #[serde(skip)]
+    resumed: Option<Timestamp>,
+    /// Whether another node can take it over. It is then computed from history, and is not saved.
+    #[serde(skip)]
+    can_move: bool,
+    /// The last result of the query for it, and whether `alert` has another value.
+    #[serde(skip)]
+    element: Option<Element>,
+    #[serde(skip)]
+    has_new_value: bool,
+    /// The names of the gaps that are older than the alert, and so do not hold it open.
+    #[serde(skip)]
+    old_gaps: BTreeSet<String>,
+    /// Since when a gap or a failed query has kept the alert from being judged.
+    #[serde(skip)]
+    held_since: Option<Timestamp>,
+    /// Whether it is held because nobody polls its targets.
+    #[serde(skip)]
+    is_unpolled: bool,
+    /// Whether `alert` describes an earlier version of the rule.
+    #[serde(skip)]
+    is_outdated: bool,
+    #[serde(skip)]
+    is_saved: bool,
+}
+
+/// What one evaluation says about one alert.
+#[derive(Clone, Copy, Debug)]
+struct Verdict {
+    reading: Reading,
+    value: Option<f64>,
+    /// Why the alert would end without a recovery.
+    cause: Option<Cause>,
+}
+
+/// The state of one alert across a restart, or its removal.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SavedAlert {
+    labels: LabelSet,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    tracked: Option<Tracked>,
+}
+
+impl SavedAlert {
+    /// Returns about how many bytes it takes as JSON.
+    pub fn size(&self) -> usize {
+        let alert = self
+            .tracked
+            .as_ref()
+            .and_then(|tracked| tracked.alert.as_deref());
+        SAVED_BASE_BYTES + alert.map_or(0, alert_size)
+    }
+}
+
+/// The results of one evaluation.
+struct Results<'a> {
+    when: Lookup<'a>,
+    operand: Option<Lookup<'a>>,
+    clear: Lookup<'a>,
+    clear_operand: Option<Lookup<'a>>,
+    lacks_input: bool,
+    time: Timestamp,
+    gaps: &'a [Gap],
+}
+
+impl Tracker {
+    /// Creates a tracker whose alerts are charged to `memory`.
+    pub(crate) fn new(memory: Reservation) -> Tracker {
+        Tracker {
+            memory: Some(memory),
+            ..Tracker::default()
+        }
+    }
+
+    /// Returns an empty tracker with the same limit, for [`Tracker::merge`].
+    pub(crate) fn for_replay(&self) -> Tracker {
+        Tracker {
+            bytes_max: Some(self.bytes_max()),
+            ..Tracker::default()
+        }
+    }
+
+    /// Estimates the memory of the alerts, in bytes.
+    pub(crate) fn memory_bytes(&self, rule: &CompiledRule) -> usize {
+        self.alerts
+            .keys()
+            .map(|labels| describe::memory_bytes(rule, labels))
+            .sum()
+    }
+
+    /// Returns the pending, firing and flapping alerts.
+    pub fn alerts(&self) -> impl Iterator<Item = &Arc<Alert>> + Clone {
+        self.alerts
+            .values()
+            .filter_map(|tracked| tracked.alert.as_ref())
+    }
+
+    /// Returns those of them that belong in `ALERTS`.
+    pub(crate) fn recorded_alerts(&self) -> impl Iterator<Item = &Arc<Alert>> + Clone {
+        let is_known = |tracked: &&Tracked| {
+            !tracked.is_unpolled && (tracked.restored.is_none() || tracked.lifecycle.is_firing())
+        };
+        self.alerts
+            .values()
+            .filter(is_known)
+            .filter_map(|tracked| tracked.alert.as_ref())
+    }
+
+    /// Returns all alerts, each with the labels of its series.
+    pub(crate) fn by_series(&self) -> impl Iterator<Item = (&LabelSet, &Arc<Alert>)> {
+        self.alerts
+            .iter()
+            .filter_map(|(labels, tracked)| Some((labels, tracked.alert.as_ref()?)))
+    }
+
+    /// Returns the results of the last evaluation.
+    pub(crate) fn last_results(&self) -> impl Iterator<Item = &Element> {
+        let current = self
+            .alerts
+            .values()
+            .filter(|tracked| matches!(tracked.reading(), None | Some(Reading::Matched)));
+        current.filter_map(|tracked| tracked.element.as_ref())
+    }
+
+    /// Returns the firing and flapping alerts.
+    pub fn firing(&self, now: Timestamp) -> impl Iterator<Item = Firing<'_>> {
+        self.alerts.values().filter_map(move |tracked| {
+            Some(Firing {
+                alert: tracked
+                    .alert
+                    .as_ref()
+                    .filter(|alert| alert.state.is_firing())?,
+                member: tracked.member,
+                active_for: tracked.active_since().map(|since| now.since(since)),
+                can_move: tracked.can_move,
+                is_observed: tracked.is_observed(),
+            })
+        })
+    }
+
+    /// Returns the alerts whose data the last evaluation had.
+    pub fn observed_alerts(&self) -> impl Iterator<Item = &Arc<Alert>> {
+        let observed = self.alerts.values().filter(|tracked| tracked.is_observed());
+        observed.filter_map(|tracked| tracked.alert.as_ref())
+    }
+
+    /// Returns the alerts for which the rule's action may be taken.
+    pub fn actionable_alerts(&self) -> impl Iterator<Item = &Arc<Alert>> {
+        self.alerts
+            .values()
+            .filter(|tracked| !tracked.is_untrusted)
+            .filter_map(|tracked| tracked.alert.as_ref())
+    }
+
+    pub fn is_active(&self) -> bool {
+        self.alerts().next().is_some()
+    }
+
+    /// Returns whether a gap or a failed query has kept an alert from being judged.
+    pub(crate) fn has_held_alerts(&self) -> bool {
+        self.alerts
+            .values()
+            .any(|tracked| tracked.held_since.is_some())
+    }
+
+    /// Forgets the alerts of some targets that were held, and whose state a replay can compute.
+    pub(crate) fn forget_held(&mut self, rule: &CompiledRule, groups: &GroupFilter) {
+        self.alerts.retain(|labels, tracked| {
+            !(tracked.can_move && tracked.held_since.is_some() && groups.includes(rule, labels))
+        });
+    }
+
+    pub(crate) fn dropped(&self) -> u64 {
+        self.dropped
+    }
+
+    /// Returns whether the next observation should have the operand, even if there is no alert.
+    pub(crate) fn is_trend_due(&self, now: Timestamp) -> bool {
+        self.trends.is_due(now)
+    }
+
+    /// Applies an evaluation, and returns the alerts that fired, began to flap or were resolved.
+    pub fn apply(&mut self, eval: &EvalContext<'_>, observation: &Observation) -> Vec<Transition> {
+        let results = Results::new(eval, observation);
+        let now = observation.time;
+        let has_all = matches!(eval.group_filter, GroupFilter::Except(_))
+            || eval.rule.scope() == Scope::Cluster;
+        if let Some(operand) = results.operand.as_ref().filter(|_| has_all) {
+            self.trends.record(now, operand);
+        }
+
+        let mut changes = Vec::new();
+        self.admit(eval, &results, &mut changes);
+        let postponed = BTreeSet::from_iter(
+            observation
+                .postponed
+                .iter()
+                .map(|element| describe::series_identity(eval, &element.labels)),
+        );
+        self.update_all(eval, now, &mut changes, |labels, tracked| {
+            if !postponed.is_empty() && postponed.contains(&describe::series_of(labels)) {
+                return None;
+            }
+            let mut verdict = tracked.judge(eval, labels, &results)?;
+            if tracked.awaits_data(eval, &verdict) {
+                return None;
+            }
+            if let Some(time) = tracked.restored.take() {
+                // `keep_firing_for` includes the wait for data.
+                if matches!(verdict.reading, Reading::Cleared | Reading::SeriesEnded) {
+                    tracked.lifecycle.recover_at(time);
+                }
+                tracked.resumed = tracked.lifecycle.is_firing().then_some(now);
+            }
+            // The first reason for the loss of the data remains the reason.
+            if let (Some(Cause::MissingData), Some(last)) = (verdict.cause, tracked.last) {
+                verdict.cause = last.cause.or(verdict.cause);
+            }
+            Some(verdict)
+        });
+        let bytes = self.memory_bytes(eval.rule);
+        if let Some(memory) = &mut self.memory {
+            memory.set(bytes);
+        }
+        changes
+    }
+
+    /// Lets time pass between evaluations, and returns the same as [`Tracker::apply`].
+    pub(crate) fn advance(&mut self, eval: &EvalContext<'_>) -> Vec<Transition> {
+        let mut changes = Vec::new();
+        self.update_all(eval, eval.snapshot.wall, &mut changes, |_, tracked| {
+            tracked.last.filter(|_| tracked.held_since.is_none())
+        });
+        changes
+    }
+
+    fn update_all(
+        &mut self,
+        eval: &EvalContext<'_>,
+        now: Timestamp,
+        changes: &mut Vec<Transition>,
+        judge: impl Fn(&LabelSet, &mut Tracked) -> Option<Verdict>,
+    ) {
+        self.alerts.retain(|labels, tracked| {
+            if eval.group_filter.includes(eval.rule, labels)
+                && let Some(verdict) = judge(labels, tracked)
+            {
+                changes.extend(tracked.update(eval, labels, now, verdict, &self.trends));
+            }
+            let is_idle = tracked.lifecycle.is_idle();
+            self.removed
+                .extend((is_idle && !tracked.can_move).then(|| labels.clone()));
+            !is_idle
+        });
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.alerts.is_empty()
+    }
+
+    /// Lists the labels of the alerts, and whether each can move.
+    pub(crate) fn labels(&self) -> impl Iterator<Item = (&LabelSet, bool)> {
+        self.alerts
+            .iter()
+            .map(|(labels, tracked)| (labels, tracked.can_move))
+    }
+
+    /// Forgets the alerts of a replay whose labels `keep` rejects.
+    pub(crate) fn retain(&mut self, keep: impl Fn(&LabelSet) -> bool) {
+        self.alerts.retain(|labels, _| keep(labels));
+    }
+
+    /// Forgets the alerts of some targets without ending them.
+    pub(crate) fn release(&mut self, rule: &CompiledRule, groups: &GroupFilter) {
+        let released = self
+            .alerts
+            .extract_if(.., |labels, _| groups.includes(rule, labels));
+        self.removed.extend(
+            released
+                .filter(|(_, tracked)| !tracked.can_move)
+                .map(|(labels, _)| labels),
+        );
+    }
+
+    /// Notes that the query for some targets has failed, which leaves their alerts to other nodes.
+    pub(crate) fn handle_failure(&mut self, eval: &EvalContext<'_>) {
+        for (_, tracked) in self
+            .alerts
+            .iter_mut()
+            .filter(|(labels, _)| eval.group_filter.includes(eval.rule, labels))
+        {
+            tracked.held_since.get_or_insert(eval.snapshot.wall);
+        }
+    }
+
+    /// Takes the alerts of a replay, unless this node's have come further. Returns those that now fire.
+    pub(crate) fn merge(&mut self, replayed: Tracker) -> Vec<Transition> {
+        let mut fired = Vec::new();
+        for (labels, new) in replayed
+            .alerts
+            .into_iter()
+            .filter(|(_, new)| new.alert.is_some())
+        {
+            let own = self.alerts.entry(labels).or_default();
+            let is_ahead = new.lifecycle.is_firing()
+                || own.alert.is_none()
+                || new.lifecycle.since() < own.lifecycle.since();
+            if is_ahead && !own.lifecycle.is_firing() {
+                let firing = new.alert.clone().filter(|alert| alert.state.is_firing());
+                fired.extend(firing.map(Transition::from));
+                *own = Tracked { last: None, ..new };
+            }
+        }
+        fired
+    }
+
+    /// Returns the alerts whose command should run now, with the number of the attempt.
+    pub fn start_attempts(
+        &mut self,
+        rule: &CompiledRule,
+        now: Timestamp,
+        is_allowed: &dyn Fn(&Alert) -> bool,
+    ) -> Vec<(Arc<Alert>, u32)> {
+        let action = &rule.rule().action;
+        let start = |tracked: &mut Tracked| {
+            let may_act = !tracked.is_untrusted && tracked.restored.is_none();
+            let alert = tracked
+                .alert
+                .clone()
+                .filter(|alert| may_act && is_allowed(alert))?;
+            let attempt = tracked.lifecycle.start_attempt(now, action)?;
+            tracked.is_saved = false;
+            Some((alert, attempt))
+        };
+        match action.run {
+            Some(_) => self.alerts.values_mut().filter_map(start).collect(),
+            None => Vec::new(),
+        }
+    }
+
+    /// Takes the first sample or the end of the `source.up` of a target that cannot move. Its alerts wait
+    /// while the source restarts, but not after its next poll.
+    pub(crate) fn handle_poll(&mut self, up: &Point) {
+        for (labels, tracked) in &mut self.alerts {
+            if labels.get(INSTANCE).unwrap_or(NO_INSTANCE) != up.series.key.target
+                || tracked.producer != up.series.producer
+            {
+                continue;
+            }
+            tracked.polled = (!up.is_moved()).then_some(up.time);
+            if up.is_moved() {
+                tracked.restored = Some(up.time);
+            }
+        }
+    }
+
+    /// Prepares the alerts for a new version of their rule.
+    pub(crate) fn handle_rule_change(&mut self, has_new_query: bool) {
+        for tracked in self.alerts.values_mut() {
+            tracked.is_outdated = true;
+            tracked.last = None;
+            if has_new_query {
+                tracked.operand = None;
+            }
+        }
+        if has_new_query {
+            self.trends = Trends::default();
+        }
+    }
+
+    /// Keeps the timers running across a jump of the wall clock.
+    pub(crate) fn handle_clock_step(&mut self, step: ClockStep) {
+        for tracked in self.alerts.values_mut() {
+            tracked.lifecycle.handle_clock_step(step);
+            tracked.is_saved = false;
+
+            let times = tracked
+                .restored
+                .iter_mut()
+                .chain(&mut tracked.resumed)
+                .chain(&mut tracked.polled);
+            for time in times.chain(&mut tracked.held_since) {
+                step.apply(time);
+            }
+        }
+    }
+
+    /// Continues the alerts about the instance `old` under this node's present name, with their
+    /// timers and attempts, if the rule selects that name. Returns the ends of the alerts under the
+    /// old name.
+    pub(crate) fn rename(
+        &mut self,
+        snapshot: &NodeSnapshot<'_>,
+        rule: &CompiledRule,
+        old: &str,
+    ) -> Vec<Transition> {
+        let relabel = |labels: &LabelSet| -> LabelSet {
+            let pairs = labels.iter().map(|(name, value)| match name {
+                INSTANCE => (name, snapshot.name),
+                _ => (name, value),
+            });
+            pairs.collect()
+        };
+        let is_old = |labels: &LabelSet, _: &mut Tracked| labels.get(INSTANCE) == Some(old);
+        let renamed: Vec<_> = self.alerts.extract_if(.., is_old).collect();
+
+        let is_selected = rule
+            .selectors()
+            .any(|one| one.matches_label(INSTANCE, snapshot.name));
+
+        let mut closed = Vec::new();
+        for (labels, mut tracked) in renamed {
+            self.removed.push(labels.clone());
+            let labels = relabel(&labels);
+            if let Some(alert) = &mut tracked.alert {
+                closed.extend(describe::close(alert, Cause::NodeRenamed));
+                let alert = Arc::make_mut(alert);
+                alert.id = describe::id(rule, &labels);
+                alert.node = snapshot.name.into();
+                for name in [INSTANCE, "node"] {
+                    if let Some(value) = alert.labels.get_mut(name).filter(|value| *value == old) {
+                        *value = snapshot.name.into();
+                    }
+                }
+            }
+            tracked.operand = tracked.operand.as_ref().map(relabel);
+            tracked.restored = Some(snapshot.wall);
+            tracked.polled = None;
+            tracked.last = None;
+            tracked.is_outdated = true;
+            tracked.is_saved = false;
+            if is_selected {
+                self.alerts.insert(labels, tracked);
+            }
+        }
+        closed
+    }
+
+    /// Ends the alerts about members for whose ID and name `cause` gives a cause, and returns them.
+    pub(crate) fn close_departed(
+        &mut self,
+        cause: &dyn Fn(NodeId, &str) -> Option<Cause>,
+    ) -> Vec<Transition> {
+        let mut closed = Vec::new();
+        self.alerts.retain(|labels, tracked| {
+            let (Some(alert), Some(member)) = (&tracked.alert, tracked.member) else {
+                return true;
+            };
+            let cause = cause(member, &alert.node);
+            closed.extend(cause.and_then(|cause| describe::close(alert, cause)));
+            self.removed.extend(cause.map(|_| labels.clone()));
+            cause.is_none()
+        });
+        closed
+    }
+
+    /// Returns what has changed since the last call, or else all alerts.
+    pub fn take_unsaved(&mut self, is_complete: bool) -> Vec<SavedAlert> {
+        let removed = self.removed.drain(..).filter(|_| !is_complete);
+        let mut saved = Vec::from_iter(removed.map(|labels| SavedAlert {
+            labels,
+            tracked: None,
+        }));
+        for (labels, tracked) in &mut self.alerts {
+            if !tracked.can_move && (!std::mem::replace(&mut tracked.is_saved, true) || is_complete)
+            {
+                saved.push(SavedAlert {
+                    labels: labels.clone(),
+                    tracked: Some(tracked.clone()),
+                });
+            }
+        }
+        saved
+    }
+
+    /// Returns about how many bytes all alerts take when they are saved.
+    pub fn saved_size(&self) -> usize {
+        SAVED_BASE_BYTES * self.alerts.len() + TYPICAL_ALERT_BYTES * self.alerts().count()
+    }
+
+    /// Takes all changes that were saved, oldest first. Unless `keeps_pending` is set, pending alerts
+    /// start again.
+    pub fn restore(&mut self, now: Timestamp, saved: Vec<SavedAlert>, keeps_pending: bool) {
+        let is_kept = |tracked: &Tracked| {
+            keeps_pending || tracked.lifecycle.state() != Some(AlertState::Pending)
+        };
+        for SavedAlert { labels, tracked } in saved {
+            let Some(tracked) = tracked.filter(is_kept) else {
+                self.alerts.remove(&labels);
+                continue;
+            };
+            let tracked = Tracked {
+                restored: Some(now),
+                last: None,
+                ..tracked
+            };
+            self.alerts.insert(labels, tracked);
+        }
+    }
+}
+
+impl<'a> Results<'a> {
+    fn new(eval: &EvalContext<'_>, observation: &'a Observation) -> Results<'a> {
+        let covered = |elements: &'a [Element]| {
+            elements
+                .iter()
+                .filter(|element| eval.group_filter.includes(eval.rule, &element.labels))
+        };
+        let lookup = |elements: &'a [Element]| {
+            Lookup::new(covered(elements), |element| {
+                describe::series_identity(eval, &element.labels)
+            })
+        };
+        Results {
+            when: Lookup::new(covered(&observation.when.matches), |element| {
+                describe::identity(eval, element)
+            }),
+            operand: observation.when.operand.as_deref().map(lookup),
+            clear: lookup(&observation.clear.matches),
+            clear_operand: observation.clear.operand.as_deref().map(lookup),
+            lacks_input: observation.lacks_input,
+            time: observation.time,
+            gaps: &observation.gaps,
+        }
+    }
+}

@@ -1,0 +1,462 @@
+//! What one evaluation means for one alert.
+
+use super::lookup::Lookup;
+use super::trends::Trends;
+use super::{Results, Tracked, Verdict};
+use crate::definition::compiled::{CompiledRule, Scope};
+use crate::evaluation::context::EvalContext;
+use crate::evaluation::gap::{self, Gap, GapCause, HOLD_MAX};
+use crate::evaluation::observation::Element;
+use crate::tracking::describe::{self, Cause, HELD_BECAUSE, Occurrence, Transition};
+use crate::tracking::lifecycle::Reading;
+use peermon_api::{Alert, AlertState};
+use peermon_model::names::INSTANCE;
+use peermon_model::{LabelSet, Timestamp};
+use peermon_promql::Missing;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The least time that a restored alert waits for its data to return.
+const RESTORE_GRACE: Duration = Duration::from_mins(5);
+/// How long it waits after the first poll of its target, besides the rule's window.
+const RESTORE_GRACE_POLLED: Duration = Duration::from_secs(5);
+/// How long it waits for its node to appear in the table.
+const RESTORE_GRACE_MEMBER: Duration = Duration::from_hours(24);
+/// How long it waits if missing data looks the same as a recovery.
+const RESTORE_GRACE_WITHOUT_OPERAND: Duration = Duration::from_mins(1);
+
+/// Keeps a firing alert firing, and restarts a pending one.
+const UNDECIDED: Verdict = Verdict {
+    reading: Reading::Undecided,
+    value: None,
+    cause: None,
+};
+
+impl Tracked {
+    pub(super) fn reading(&self) -> Option<Reading> {
+        self.last.map(|verdict| verdict.reading)
+    }
+
+    pub(super) fn is_observed(&self) -> bool {
+        // A change of the rule clears the last verdict until the next evaluation.
+        self.restored.is_none()
+            && self.held_since.is_none()
+            && (self.can_move || self.reading() != Some(Reading::SeriesEnded))
+    }
+
+    /// Returns since when the alert has been active, if the last evaluation has confirmed that.
+    pub(super) fn active_since(&self) -> Option<Timestamp> {
+        if self.can_move {
+            return self.is_observed().then(|| self.lifecycle.since());
+        }
+        // What was restored may be from an earlier episode, whose end was not saved.
+        let since = self
+            .lifecycle
+            .matches_since()
+            .filter(|_| self.reading() == Some(Reading::Matched))?;
+        Some(since.max(self.resumed.unwrap_or(since)))
+    }
+
+    /// Decides what an evaluation means for the alert. `None` leaves the alert and its timers as they are.
+    pub(super) fn judge(
+        &mut self,
+        eval: &EvalContext<'_>,
+        labels: &LabelSet,
+        results: &Results<'_>,
+    ) -> Option<Verdict> {
+        if is_about_unreachable_member(eval, labels) {
+            return Some(UNDECIDED);
+        }
+
+        let gaps = Vec::from_iter(results.gaps.iter().filter(|gap| gap.affects(labels)));
+        self.old_gaps
+            .retain(|name| gaps.iter().any(|gap| gap.name == *name));
+        // Old values confirm nothing, because another side of a partition may have seen the target recover.
+        let is_stale = gaps.iter().any(|gap| gap.has_only_stale_samples);
+        match results.when.get(labels) {
+            Some(element) if !is_stale => {
+                self.is_unpolled = false;
+                self.judge_match(eval, labels, element, results, &gaps)
+            }
+            _ => {
+                self.is_unpolled = gaps.iter().any(|gap| gap.cause == GapCause::Unpolled);
+                self.judge_no_match(eval, labels, results, gaps)
+            }
+        }
+    }
+
+    /// Judges an evaluation in which `when` has returned the alert's series.
+    fn judge_match(
+        &mut self,
+        eval: &EvalContext<'_>,
+        labels: &LabelSet,
+        element: &Element,
+        results: &Results<'_>,
+        gaps: &[&Gap],
+    ) -> Option<Verdict> {
+        let has_fired = self.lifecycle.is_firing() || element.was_firing;
+        if !has_fired && can_missing_data_match(eval, gaps) {
+            tracing::debug!(
+                rule = eval.rule.name(),
+                ?labels,
+                ?gaps,
+                "missing data could explain a result, so it starts no alert"
+            );
+            return None;
+        }
+        if !has_fired && self.lifecycle.state().is_none() {
+            self.old_gaps = gaps
+                .iter()
+                .filter(|gap| gap.cause != GapCause::Unpolled && !gap.has_last_values)
+                .map(|gap| gap.name.clone())
+                .collect();
+        }
+        self.note_result(eval, labels, element, results);
+        Some(Verdict {
+            reading: Reading::Matched,
+            value: Some(element.value),
+            cause: None,
+        })
+    }
+
+    /// Judges an evaluation in which `when` has not returned the alert's series, or only from stale samples.
+    fn judge_no_match(
+        &mut self,
+        eval: &EvalContext<'_>,
+        labels: &LabelSet,
+        results: &Results<'_>,
+        mut gaps: Vec<&Gap>,
+    ) -> Option<Verdict> {
+        let rule = eval.rule;
+        if eval.is_incomplete {
+            return Some(UNDECIDED);
+        }
+        if may_lack_any_series(eval) && self.lifecycle.is_firing() {
+            return Some(UNDECIDED);
+        }
+
+        let series = self.operand.as_ref().unwrap_or(labels);
+        let operand = results.operand.as_ref().and_then(|all| all.get(series));
+        if let Some(element) =
+            operand.filter(|element| element.was_firing && self.element.is_none())
+        {
+            self.note_result(eval, labels, element, results);
+        }
+        let reading = self.read_absence(rule, labels, operand, results);
+
+        // If `absent` returns nothing, the series is back, whatever else is missing.
+        if rule.when().query.is_absence() && results.when.get(labels).is_none() {
+            gaps.clear();
+        }
+        gaps.retain(|gap| self.is_held_by(gap));
+        if gaps.iter().any(|gap| self.may_wait_for(gap, results.time)) {
+            if self.held_since.is_none() {
+                tracing::debug!(
+                    rule = rule.name(),
+                    ?labels,
+                    ?gaps,
+                    "holding an alert, because its data is missing"
+                );
+            }
+            self.hold(
+                results.time,
+                gap::describe(gaps.iter().map(|gap| gap.name.as_str())),
+            );
+            return None;
+        }
+        if self.held_since.is_some() {
+            tracing::debug!(rule = rule.name(), ?labels, ?reading, remaining = ?gaps, "no longer holding an alert");
+        }
+        let cause = if gaps.is_empty() {
+            self.end_hold();
+            self.cause_of_end(eval, reading, operand)
+        } else {
+            Some(Cause::MissingNode)
+        };
+        Some(Verdict {
+            reading,
+            value: operand.map(|element| element.value),
+            cause,
+        })
+    }
+
+    /// Returns whether the alert should stay as it is, because `gap` may be why its series has left the result.
+    fn is_held_by(&self, gap: &Gap) -> bool {
+        // This data was already missing when the alert began, so the alert does not depend on it.
+        if self.old_gaps.contains(&gap.name) {
+            return false;
+        }
+        if self.lifecycle.is_firing() || gap.has_only_stale_samples {
+            return true;
+        }
+        // The alert is pending. As in Prometheus, `for` starts again if the host is down.
+        if gap.cause == GapCause::Down {
+            return false;
+        }
+        // `for` also starts again if the query has seen the last samples, and they did not match.
+        !gap.has_last_values
+    }
+
+    /// Returns false once `gap` has held the alert for too long. A target that no node polls holds it for any time.
+    fn may_wait_for(&self, gap: &Gap, now: Timestamp) -> bool {
+        gap.cause == GapCause::Unpolled
+            || self
+                .held_since
+                .is_none_or(|since| now.since(since) < HOLD_MAX)
+    }
+
+    /// Says why the alert would end, unless the reason is a recovery.
+    fn cause_of_end(
+        &self,
+        eval: &EvalContext<'_>,
+        reading: Reading,
+        operand: Option<&Element>,
+    ) -> Option<Cause> {
+        match reading {
+            Reading::Matched | Reading::Undecided => None,
+            Reading::Cleared if operand.is_some() => None,
+            _ if eval.was_incomplete => Some(Cause::Limit),
+            Reading::SeriesEnded => Some(Cause::MissingData),
+            Reading::Cleared if self.is_outdated => Some(Cause::RuleChanged),
+            Reading::Cleared => None,
+        }
+    }
+
+    fn hold(&mut self, now: Timestamp, reason: String) {
+        self.held_since.get_or_insert(now);
+        if let Some(alert) = self
+            .alert
+            .as_mut()
+            .filter(|alert| alert.annotations.get(HELD_BECAUSE) != Some(&reason))
+        {
+            Arc::make_mut(alert)
+                .annotations
+                .insert(HELD_BECAUSE.into(), reason);
+        }
+    }
+
+    fn end_hold(&mut self) {
+        if let (Some(_), Some(alert)) = (self.held_since.take(), &mut self.alert) {
+            Arc::make_mut(alert).annotations.remove(HELD_BECAUSE);
+        }
+    }
+
+    /// Remembers the alert's result, and where it came from.
+    fn note_result(
+        &mut self,
+        eval: &EvalContext<'_>,
+        labels: &LabelSet,
+        element: &Element,
+        results: &Results<'_>,
+    ) {
+        let instance = labels.get(INSTANCE).unwrap_or_default();
+        self.member = eval.member(instance).map(|node| node.record.id);
+        self.producer.clone_from(&element.producer);
+        self.can_move = eval.placement.can_move(
+            eval.rule,
+            instance == eval.snapshot.name,
+            element.producer.as_ref(),
+        );
+        self.is_outdated |= self.is_untrusted != element.is_untrusted;
+        self.is_untrusted = element.is_untrusted;
+        if self.element.as_ref().is_none_or(|old| {
+            old.value.to_bits() != element.value.to_bits() || old.texts != element.texts
+        }) {
+            self.element = Some(element.clone());
+            self.has_new_value = true;
+        }
+        if element.was_firing {
+            self.lifecycle.resume(results.time);
+        }
+        self.end_hold();
+
+        if let Some(operand) = &results.operand
+            && self
+                .operand
+                .as_ref()
+                .is_none_or(|known| operand.get(known).is_none())
+        {
+            self.operand = operand.related(labels).cloned();
+        }
+    }
+
+    /// Decides what it means that `when` did not return the alert's series.
+    fn read_absence(
+        &self,
+        rule: &CompiledRule,
+        labels: &LabelSet,
+        operand: Option<&Element>,
+        results: &Results<'_>,
+    ) -> Reading {
+        // A sample of NaN is a failed measurement, whereas `errors / requests` is NaN when idle.
+        let is_measured = rule
+            .when()
+            .operand
+            .as_ref()
+            .is_some_and(|s| s.as_selector().is_some());
+        // Rules from Prometheus's files behave as they do there.
+        if is_measured
+            && rule.rule().group.is_none()
+            && operand.is_some_and(|element| element.value.is_nan())
+        {
+            return Reading::Undecided;
+        }
+
+        let is_missing = match results.operand {
+            Some(_) => self.operand.is_some() && operand.is_none(),
+            None => results.lacks_input && rule.when().query.is_conditional(),
+        };
+        let has_series = |all: &Lookup<'_>| all.related(labels).is_some();
+        match rule.clear() {
+            Some(_) if has_series(&results.clear) => Reading::Cleared,
+            _ if is_missing => Reading::SeriesEnded,
+            None => Reading::Cleared,
+            Some(_) if results.clear_operand.as_ref().is_none_or(has_series) => Reading::Undecided,
+            Some(_) => Reading::SeriesEnded,
+        }
+    }
+
+    /// Returns whether the alert was restored while its condition held, and its data may still arrive.
+    pub(super) fn awaits_data(&self, eval: &EvalContext<'_>, verdict: &Verdict) -> bool {
+        let grace = match (verdict.reading, eval.rule.scope()) {
+            (Reading::SeriesEnded, Scope::Members) => RESTORE_GRACE_MEMBER,
+            (Reading::SeriesEnded, _) => RESTORE_GRACE + eval.rule.window(),
+            (Reading::Cleared, _) if eval.rule.when().query.is_absence() => return false,
+            (Reading::Cleared | Reading::Undecided, _) if verdict.value.is_none() => {
+                RESTORE_GRACE_WITHOUT_OPERAND
+            }
+            _ => return false,
+        };
+        let now = eval.snapshot.wall;
+        let grace_polled = RESTORE_GRACE_POLLED + eval.rule.window();
+        self.lifecycle.matches_since().is_some()
+            && self.restored.is_some_and(|time| now < time + grace)
+            && self.polled.is_none_or(|time| now < time + grace_polled)
+    }
+
+    /// Applies a verdict. Returns the alert if the change is worth recording.
+    pub(super) fn update(
+        &mut self,
+        eval: &EvalContext<'_>,
+        labels: &LabelSet,
+        now: Timestamp,
+        verdict: Verdict,
+        trends: &Trends,
+    ) -> Option<Transition> {
+        let before = self.alert.as_ref().map(|alert| alert.state);
+        let matches_since = self.lifecycle.matches_since();
+        if verdict.reading == Reading::Matched && self.lifecycle.state().is_none() {
+            self.backdate(eval, labels);
+        }
+        self.last = Some(verdict);
+        self.lifecycle
+            .update(now, verdict.reading, eval.rule.rule());
+        self.is_saved &=
+            before == self.lifecycle.state() && matches_since == self.lifecycle.matches_since();
+
+        let Some(state) = self.lifecycle.state() else {
+            return self.resolve(now, verdict, trends);
+        };
+        self.describe(eval, labels, now, state, trends);
+        self.alert
+            .clone()
+            .filter(|_| state.is_firing() && before != Some(state))
+            .map(Transition::from)
+    }
+
+    /// Lets `for` count from when the member went, if that was before this node started.
+    fn backdate(&mut self, eval: &EvalContext<'_>, labels: &LabelSet) {
+        let node = eval.uptime.and_then(|uptime| {
+            let node = eval.member(labels.get(INSTANCE)?)?;
+            (!node.state.is_live() && node.in_state > uptime).then_some(node)
+        });
+        if let Some(node) = node {
+            self.lifecycle.begin_at(eval.snapshot.wall - node.in_state);
+        }
+    }
+
+    /// Removes the alert, and returns its end if it was firing.
+    fn resolve(&mut self, now: Timestamp, verdict: Verdict, trends: &Trends) -> Option<Transition> {
+        self.end_hold();
+        let mut alert = self.alert.take().filter(|alert| alert.state.is_firing())?;
+        if let Some(cause) = verdict.cause {
+            return describe::close(&alert, cause);
+        }
+        let resolved = Arc::make_mut(&mut alert);
+        resolved.state = AlertState::Resolved;
+        if let Some(value) = verdict.value {
+            resolved.value = Some(value).filter(|value| value.is_finite());
+            resolved.evidence.trend = trends.get(self.operand.as_ref(), now, value);
+        }
+        Some(alert.into())
+    }
+
+    /// Brings the alert's state, value and texts up to date.
+    fn describe(
+        &mut self,
+        eval: &EvalContext<'_>,
+        labels: &LabelSet,
+        now: Timestamp,
+        state: AlertState,
+        trends: &Trends,
+    ) {
+        let is_remediating =
+            !self.is_untrusted && self.lifecycle.is_remediating(&eval.rule.rule().action);
+        let suppressed = is_remediating.then(|| "action in progress".to_string());
+        let has_state = self
+            .alert
+            .as_ref()
+            .is_some_and(|alert| alert.state == state && alert.suppressed == suppressed);
+        let has_new_rule = self.is_outdated && self.reading() == Some(Reading::Matched);
+        if has_state && !has_new_rule && (!self.has_new_value || eval.is_past) {
+            return;
+        }
+        self.is_saved &= has_state && !has_new_rule;
+        self.is_outdated &= !has_new_rule;
+        self.has_new_value = false;
+
+        if let Some(element) = &self.element {
+            let occurrence = Occurrence {
+                labels,
+                element,
+                trend: trends.get(self.operand.as_ref(), now, element.value),
+                is_withheld: self.is_untrusted,
+            };
+            self.alert = Some(Arc::new(Alert {
+                since: self.lifecycle.since(),
+                producer: self.producer.clone(),
+                ..describe::alert(eval, occurrence)
+            }));
+        }
+        if let Some(alert) = self.alert.as_mut().map(Arc::make_mut) {
+            alert.state = state;
+            alert.suppressed = suppressed;
+        }
+    }
+}
+
+/// Returns whether an alert from the cluster table, such as `node-down`, may only show that this node is cut off.
+fn is_about_unreachable_member(eval: &EvalContext<'_>, labels: &LabelSet) -> bool {
+    let unreachable = eval.isolated_from;
+    if eval.rule.scope() != Scope::Members || unreachable.is_empty() {
+        return false;
+    }
+    if !eval.rule.is_per_instance() {
+        return true;
+    }
+    unreachable.contains(labels.get(INSTANCE).unwrap_or_default())
+}
+
+/// Returns true in safe mode, in which a node cannot tell which series it lacks. Its cluster table is still complete.
+fn may_lack_any_series(eval: &EvalContext<'_>) -> bool {
+    eval.rule.scope() != Scope::Members && eval.snapshot.is_in_safe_mode()
+}
+
+/// Returns whether the rule may have matched only because data is missing, as `sum(x) < 10` can.
+fn can_missing_data_match(eval: &EvalContext<'_>, gaps: &[&Gap]) -> bool {
+    let rule = eval.rule;
+    if gaps.iter().any(|gap| gap.can_explain(rule)) {
+        return true;
+    }
+    may_lack_any_series(eval) && rule.when().query.can_follow_from(Missing::Series)
+}

@@ -1,0 +1,406 @@
+//! Alertmanager's notification templates.
+
+use crate::functions::store;
+use crate::go_time::{Location, Time};
+use crate::interpreter;
+use crate::methods;
+use crate::parse::{BODY, Definitions, parse};
+use crate::reason::Reason;
+use crate::run::{
+    Budget, Dialect, EXAMPLE, Findings, Outcome, Run, STEP_WORK, TemplateError, invalid, mismatch,
+};
+use crate::value::{Entries, Json, ListKind, MapKind, StructKind, TEXT, Value, text};
+use crate::zone::Zone;
+use data_encoding::{BASE64URL, HEXLOWER_PERMISSIVE};
+use peermon_model::{Labels, Timestamp};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The names that Alertmanager's receivers use by default, which a site can define again.
+const DEFAULTS: &str = include_str!("defaults.tmpl");
+
+/// The longest chain of route labels that refer to each other, and the length of each result.
+const ROUTE_LABEL_DEPTH_MAX: usize = 8;
+const ROUTE_LABEL_BYTES_MAX: usize = 16 << 10;
+
+const DIALECT: Dialect = Dialect {
+    variables: &[],
+    hint: "a message has .Alerts and .CommonLabels",
+    functions: &[
+        "append",
+        "base64decode",
+        "base64encode",
+        "date",
+        "dict",
+        "join",
+        "list",
+        "mustToDate",
+        "now",
+        "routeLabels",
+        "safeUrl",
+        "since",
+        "stringSlice",
+        "title",
+        "toDate",
+        "toJson",
+        "trimSpace",
+        "tz",
+        "urlUnescape",
+    ],
+    call,
+    template_bytes_max: 256 << 10,
+    // They loop over the labels of up to a thousand alerts.
+    budget: Budget {
+        output_bytes: 4 << 20,
+        work: 256 << 20,
+        memory: 16 << 20,
+    },
+};
+
+/// The templates that the fields of a message can include.
+#[derive(Clone, Debug)]
+pub struct Templates {
+    defaults: Definitions,
+    /// Those of the files.
+    custom: Definitions,
+    findings: Findings,
+    locations: Vec<Arc<Location>>,
+}
+
+/// How the values in a result are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Markup {
+    /// As they are.
+    Text,
+    /// Escaped, unless they pass through `safeHtml`.
+    Html,
+}
+
+/// What a template or a webhook gets of a message, with the names of Alertmanager's `Data`.
+#[derive(Clone, Debug, Default)]
+pub struct Data {
+    /// The name by which routes know the receiver.
+    pub receiver: String,
+    /// Whether any alert of the group fires.
+    pub is_firing: bool,
+    /// The alerts.
+    pub alerts: Vec<AlertData>,
+    /// Why it is sent.
+    pub reason: Reason,
+    /// The labels by which they were grouped.
+    pub group_labels: Labels,
+    /// The labels that all of them have.
+    pub common_labels: Labels,
+    /// The annotations that all of them have.
+    pub common_annotations: Labels,
+    /// See [`Templates::add_route_labels`].
+    pub route_labels: Labels,
+    /// The address of the web UI.
+    pub external_url: String,
+    /// peermon's own description of the alerts, which templates read as `.Text`.
+    pub text: String,
+    /// The current time.
+    pub time: Timestamp,
+}
+
+/// One alert of [`Data`].
+#[derive(Clone, Debug, Default)]
+pub struct AlertData {
+    /// The labels.
+    pub labels: Labels,
+    /// The annotations.
+    pub annotations: Labels,
+    /// The start.
+    pub start: Timestamp,
+    /// The end, unless it fires.
+    pub end: Option<Timestamp>,
+    /// The address of a page about it.
+    pub generator_url: String,
+    /// Its ID.
+    pub fingerprint: String,
+}
+
+impl Templates {
+    /// Returns the default templates. `zones` are those that templates can convert times to.
+    pub fn new(zones: BTreeMap<String, Zone>) -> Templates {
+        let locations = zones
+            .into_iter()
+            .map(|(name, zone)| Arc::new(Location { name, zone }));
+        Templates {
+            defaults: parse(DEFAULTS, &DIALECT).expect("the default templates are valid"),
+            custom: Definitions::new(),
+            findings: Findings::default(),
+            locations: locations.collect(),
+        }
+    }
+
+    /// Adds the definitions of a file, which replace those with the same names.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`TemplateError::TooLong`] or [`TemplateError::Syntax`].
+    pub fn add_file(&mut self, text: &str) -> Result<(), TemplateError> {
+        let own = parse(text, &DIALECT)?;
+        self.findings = self.inspect(&own)?;
+        self.custom
+            .extend(own.into_iter().filter(|(name, _)| name != BODY));
+        Ok(())
+    }
+
+    /// Returns whether a file defines the template with this name.
+    pub fn is_custom(&self, name: &str) -> bool {
+        self.custom.contains_key(name)
+    }
+
+    /// Returns a name that a file includes and none defines.
+    pub fn undefined(&self) -> Option<&str> {
+        let mut included = self.findings.included.iter().map(String::as_str);
+        included.find(|name| !self.is_custom(name) && !self.defaults.contains_key(*name))
+    }
+
+    /// Returns the names of the time zones that the files convert times to.
+    pub fn used_zones(&self) -> &BTreeSet<String> {
+        &self.findings.zones
+    }
+
+    /// Checks all branches of a field, and of the templates that it includes.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first mistake.
+    pub fn check(&self, text: &str) -> Result<(), TemplateError> {
+        self.inspect(&parse(text, &DIALECT)?)?
+            .mistake
+            .map_or(Ok(()), Err)
+    }
+
+    /// Checks the default templates of an integration such as `slack`, which files may have replaced.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first mistake.
+    pub fn check_defaults(&self, integration: &str) -> Result<(), TemplateError> {
+        let mut names = self
+            .defaults
+            .keys()
+            .filter(|name| name.split('.').next() == Some(integration));
+        names.try_for_each(|name| {
+            let data = if name.ends_with(".instances") {
+                ".Alerts"
+            } else {
+                "."
+            };
+            self.check(&format!("{{{{ template {name:?} {data} }}}}"))
+        })
+    }
+
+    /// Expands a field of a message.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the template is invalid, exceeds a limit, or passes a function what it does not accept.
+    pub fn expand(&self, text: &str, data: &Data, markup: Markup) -> Result<String, TemplateError> {
+        if !text.contains("{{") {
+            return Ok(text.into());
+        }
+        let run = Run {
+            budget: DIALECT.budget,
+            is_html: markup == Markup::Html,
+            now: data.time,
+            route_labels: Some(&data.route_labels),
+            locations: &self.locations,
+            ..Run::default()
+        };
+        interpreter::expand(
+            &DIALECT,
+            &[&parse(text, &DIALECT)?, &self.custom, &self.defaults],
+            run,
+            &data.to_value(),
+        )
+    }
+
+    /// Expands the labels of a route, which can refer to each other. An error takes the place of a value.
+    pub fn add_route_labels(&self, templates: &Labels, data: &mut Data) {
+        for _ in 0..ROUTE_LABEL_DEPTH_MAX {
+            let mut labels = templates.clone();
+            for text in labels.values_mut() {
+                let expanded = self
+                    .expand(text, data, Markup::Text)
+                    .unwrap_or_else(|error| format!("<error expanding template: {error}>"));
+                *text = expanded[..expanded.floor_char_boundary(ROUTE_LABEL_BYTES_MAX)].into();
+            }
+            if std::mem::replace(&mut data.route_labels, labels) == data.route_labels {
+                break;
+            }
+        }
+    }
+
+    fn inspect(&self, own: &Definitions) -> Outcome<Findings> {
+        interpreter::check(
+            &DIALECT,
+            &[own, &self.custom, &self.defaults],
+            self.findings.clone(),
+            &Data::example().to_value(),
+        )
+    }
+}
+
+impl Data {
+    /// Returns data in which no list or map is empty.
+    fn example() -> Data {
+        let labels = |name: &str| Labels::from([(name.into(), EXAMPLE.into())]);
+        let alert = |end| AlertData {
+            labels: labels("job"),
+            annotations: labels("summary"),
+            end,
+            ..AlertData::default()
+        };
+        Data {
+            alerts: vec![alert(None), alert(Some(Timestamp(0)))],
+            group_labels: labels("alertname"),
+            common_labels: labels("job"),
+            common_annotations: labels("summary"),
+            ..Data::default()
+        }
+    }
+
+    fn to_value(&self) -> Value {
+        let alerts = self.alerts.iter().map(AlertData::to_value);
+        let fields = [
+            ("Receiver", text(&self.receiver)),
+            ("Status", status(self.is_firing)),
+            ("Alerts", Value::List(ListKind::Alerts, alerts.collect())),
+            ("NotificationReason", text(self.reason.describe())),
+            ("GroupLabels", pairs(&self.group_labels)),
+            ("CommonLabels", pairs(&self.common_labels)),
+            ("CommonAnnotations", pairs(&self.common_annotations)),
+            ("RouteLabels", pairs(&self.route_labels)),
+            ("ExternalURL", text(&self.external_url)),
+            (TEXT, text(&self.text)),
+        ];
+        Value::Struct(StructKind::Message, fields.into())
+    }
+}
+
+impl AlertData {
+    fn to_value(&self) -> Value {
+        let fields = [
+            ("Status", status(self.end.is_none())),
+            ("Labels", pairs(&self.labels)),
+            ("Annotations", pairs(&self.annotations)),
+            ("StartsAt", Value::Time(Time::of(Some(self.start)))),
+            ("EndsAt", Value::Time(Time::of(self.end))),
+            ("GeneratorURL", text(&self.generator_url)),
+            ("Fingerprint", text(&self.fingerprint)),
+        ];
+        Value::Struct(StructKind::Alert, fields.into())
+    }
+}
+
+fn status(is_firing: bool) -> Value {
+    text(if is_firing { "firing" } else { "resolved" })
+}
+
+fn pairs(labels: &Labels) -> Value {
+    Value::labels(MapKind::Pairs, labels)
+}
+
+fn call(run: &mut Run<'_>, name: &str, arguments: &[Value]) -> Outcome {
+    use Value::{List, Text};
+    Ok(match (name, arguments) {
+        ("list" | "stringSlice", _) => {
+            store(run, arguments)?;
+            let kind = if name == "list" {
+                ListKind::Any
+            } else {
+                ListKind::Texts
+            };
+            List(kind, arguments.into())
+        }
+        ("append", [List(_, items), added @ ..]) => {
+            run.spend(2 * STEP_WORK * items.len())?;
+            store(run, added)?;
+            List(ListKind::Any, items.iter().chain(added).cloned().collect())
+        }
+        ("dict", _) => {
+            store(run, arguments)?;
+            let entries = arguments.chunks(2).map(|pair| match pair {
+                [Text(key), value] => Ok((Arc::clone(key), value.clone())),
+                _ => Err(TemplateError::Type(
+                    "`dict` needs pairs of a text and a value".into(),
+                )),
+            });
+            Value::Map(
+                MapKind::Any,
+                Arc::new(entries.collect::<Outcome<Entries>>()?),
+            )
+        }
+        ("join", [Text(separator), List(_, items)]) => methods::join(run, items, separator)?,
+        ("now", []) => methods::select(run, &Value::Time(Time::of(Some(run.now))), "Local", &[])?,
+        ("since", [Value::Time(start)]) => {
+            methods::duration(Time::of(Some(run.now)).nanoseconds() - start.nanoseconds())
+        }
+        ("date", [Text(layout), Value::Time(time)]) => text(time.format(layout)),
+        ("tz", [Text(zone), Value::Time(time)]) => {
+            let time = run
+                .location(zone)
+                .and_then(|location| Time::new(time.nanoseconds(), location));
+            Value::Time(time.ok_or_else(|| invalid("needs the name of a time zone in quotes"))?)
+        }
+        ("toDate" | "mustToDate", [Text(layout), Text(input)]) => {
+            run.spend(STEP_WORK * layout.len())?;
+            let time =
+                Time::parse(layout, input).or_else(|| (name == "toDate").then(|| Time::of(None)));
+            Value::Time(time.ok_or_else(|| invalid(format!("cannot parse \"{input:.40}\"")))?)
+        }
+        ("base64encode", [Text(input)]) => text(BASE64URL.encode(input.as_bytes())),
+        ("base64decode", [Text(input)]) => decoded(BASE64URL.decode(input.as_bytes()).ok())?,
+        ("urlUnescape", [Text(input)]) => decoded(unescape(input))?,
+        ("safeUrl", [Text(input) | Value::Url(input)]) => Value::Url(Arc::clone(input)),
+        ("title", [Text(input)]) => text(title(input)),
+        ("toJson", [value]) => text(run.render(&Json(value))?),
+        ("routeLabels", [Text(_)]) if run.is_check() => text(EXAMPLE),
+        ("routeLabels", [Text(name)]) => text(
+            run.route_labels
+                .and_then(|labels| labels.get(&**name))
+                .map_or("", String::as_str),
+        ),
+        ("trimSpace", [Text(input)]) => text(input.trim()),
+        _ => return Err(mismatch(name, arguments)),
+    })
+}
+
+fn decoded(bytes: Option<Vec<u8>>) -> Outcome {
+    let bytes = bytes.ok_or_else(|| invalid("got an invalid encoding"))?;
+    Ok(text(String::from_utf8_lossy(&bytes)))
+}
+
+fn unescape(query: &str) -> Option<Vec<u8>> {
+    let query = query.replace('+', " ");
+    let mut parts = query.split('%').map(str::as_bytes);
+    let mut bytes = parts.next()?.to_vec();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2)?;
+        bytes.extend(HEXLOWER_PERMISSIVE.decode(digits).ok()?);
+        bytes.extend(rest);
+    }
+    Some(bytes)
+}
+
+/// Capitalises each word, which goes on after a single apostrophe, full stop or colon.
+fn title(text: &str) -> String {
+    let mut result = String::new();
+    let mut is_in_word = false;
+    let mut follows_mark = false;
+    for character in text.chars() {
+        match is_in_word {
+            true => result.extend(character.to_lowercase()),
+            false => result.extend(character.to_uppercase()),
+        }
+        let is_mark = "'’.:".contains(character);
+        is_in_word &= character.is_numeric() || character == '_' || (is_mark && !follows_mark);
+        is_in_word |= character.is_lowercase() || character.is_uppercase();
+        follows_mark = is_mark;
+    }
+    result
+}

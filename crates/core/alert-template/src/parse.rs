@@ -1,0 +1,46 @@
+//! Parses a template with `gotmpl`.
+
+use crate::run::{Dialect, Outcome, TemplateError};
+use gotmpl::parse::{ListNode, Node, Parser};
+use std::collections::BTreeMap;
+
+/// The name of the template's body, which differs from any name that it would define.
+pub(super) const BODY: &str = "\0";
+/// Follows the template. `gotmpl` accepts a missing `{{end}}`, which leaves this text in a block.
+const END: char = '\0';
+
+/// Templates by name.
+pub(super) type Definitions = BTreeMap<String, ListNode>;
+
+/// Returns the templates that a text defines, and its own under the name [`BODY`].
+pub(super) fn parse(text: &str, dialect: &Dialect) -> Outcome<Definitions> {
+    if text.len() > dialect.template_bytes_max {
+        return Err(TemplateError::TooLong(dialect.template_bytes_max));
+    }
+
+    let source = format!("{text}{END}");
+    let parsed = Parser::new(&source, "{{", "}}").and_then(Parser::parse);
+    let (mut body, definitions) = parsed.map_err(|error| match error {
+        gotmpl::TemplateError::Parse { line, message, .. }
+        | gotmpl::TemplateError::Lex { line, message, .. } => {
+            TemplateError::Syntax { line, message }
+        }
+        error => TemplateError::Execution(error.to_string()),
+    })?;
+
+    let rest = match body.nodes.last_mut() {
+        Some(Node::Text(last)) if last.text.ends_with(END) => &mut last.text,
+        _ => {
+            return Err(TemplateError::Syntax {
+                line: text.lines().count(),
+                message: "each `if`, `range`, `with` and `define` needs one {{ end }}".into(),
+            });
+        }
+    };
+    *rest = rest.trim_end_matches(END).into();
+
+    let named = definitions
+        .into_iter()
+        .map(|one| (one.name.to_string(), one.body));
+    Ok(named.chain([(BODY.into(), body)]).collect())
+}

@@ -1,0 +1,176 @@
+//! What the functions of one expansion can read, and what they may spend.
+
+use crate::go_time::Location;
+use crate::value::Value;
+use peermon_model::Timestamp;
+use std::collections::BTreeSet;
+use std::fmt::{self, Write};
+use std::sync::Arc;
+
+/// The work of handling any value.
+pub(super) const STEP_WORK: usize = 100;
+/// The value of every label during a check. It is also a number.
+pub(super) const EXAMPLE: &str = "1";
+
+/// Why a template is invalid or cannot be expanded.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum TemplateError {
+    /// The template is too long.
+    #[error("the template is longer than {0} bytes; shorten it")]
+    TooLong(usize),
+    /// The syntax is invalid. The line counts from 1.
+    #[error("line {line} of the template: {message}")]
+    Syntax {
+        /// The line of the mistake.
+        line: usize,
+        /// What is wrong.
+        message: String,
+    },
+    /// A field or method does not exist, or a function cannot take its arguments, whatever the data.
+    #[error("{0}")]
+    Type(String),
+    /// A query has no result.
+    #[error("`query` failed: {0}")]
+    Query(String),
+    /// The template includes one that is not defined.
+    #[error("the template {0:?} is not defined; check its name, and the files under `templates`")]
+    Undefined(String),
+    /// The expansion is too long, or takes too much work.
+    #[error("the template does too much work or writes too much")]
+    Limit,
+    /// A function or an operation failed.
+    #[error("{0}")]
+    Execution(String),
+}
+
+pub(super) type Outcome<T = Value> = Result<T, TemplateError>;
+
+pub(super) fn invalid(problem: impl fmt::Display) -> TemplateError {
+    TemplateError::Execution(problem.to_string())
+}
+
+/// Returns the error of a function or method that has no form with these arguments.
+pub(super) fn mismatch(name: &str, arguments: &[Value]) -> TemplateError {
+    let types = Vec::from_iter(arguments.iter().take(5).map(Value::describe));
+    TemplateError::Type(match types.is_empty() {
+        true => format!("`{name}` needs arguments"),
+        false => format!("`{name}` cannot take {}", types.join(" and ")),
+    })
+}
+
+/// A kind of template.
+pub(super) struct Dialect {
+    /// Its variables, each with the field of the data that it stands for.
+    pub(super) variables: &'static [(&'static str, &'static str)],
+    /// The advice after an unknown variable.
+    pub(super) hint: &'static str,
+    /// The names of the functions that only it has, and their implementation.
+    pub(super) functions: &'static [&'static str],
+    pub(super) call: fn(&mut Run<'_>, &str, &[Value]) -> Outcome,
+    pub(super) template_bytes_max: usize,
+    pub(super) budget: Budget,
+}
+
+/// What an expansion has left.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Budget {
+    pub(super) output_bytes: usize,
+    /// Counted in bytes handled.
+    pub(super) work: usize,
+    /// The size of new values. It is never returned, because a variable may keep a value.
+    pub(super) memory: usize,
+}
+
+/// The purpose of a run. A check takes every branch, and each loop once.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Mode {
+    #[default]
+    Expand,
+    /// Checks the functions and variables of one definition, without data.
+    CheckNames,
+    /// Checks fields, methods and arguments with example data, also in the templates that are included.
+    CheckTypes,
+}
+
+/// What checks have found out about templates.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Findings {
+    /// The names of the templates that are included.
+    pub(super) included: BTreeSet<String>,
+    pub(super) zones: BTreeSet<String>,
+    /// The variables that get a second value, which can have another type.
+    pub(super) reassigned: BTreeSet<String>,
+    /// Whether `query` or `now` is called.
+    pub(super) is_deferred: bool,
+    /// The first operation that fails whenever it is reached.
+    pub(super) mistake: Option<TemplateError>,
+}
+
+/// The state of one expansion or check.
+#[derive(Default)]
+pub(super) struct Run<'a> {
+    pub(super) mode: Mode,
+    pub(super) budget: Budget,
+    pub(super) findings: Findings,
+    /// Whether values are escaped as they are printed.
+    pub(super) is_html: bool,
+    pub(super) now: Timestamp,
+    pub(super) locations: &'a [Arc<Location>],
+    pub(super) external_url: &'a str,
+    pub(super) route_labels: Option<&'a peermon_model::Labels>,
+    pub(super) query: Option<&'a mut Lookup<'a>>,
+}
+
+/// Returns the result of a query.
+type Lookup<'a> = dyn FnMut(&str) -> Outcome + 'a;
+
+impl Run<'_> {
+    pub(super) fn is_check(&self) -> bool {
+        self.mode != Mode::Expand
+    }
+
+    pub(super) fn spend(&mut self, work: usize) -> Outcome<()> {
+        take(&mut self.budget.work, work)
+    }
+
+    pub(super) fn allocate(&mut self, bytes: usize) -> Outcome<()> {
+        take(&mut self.budget.memory, bytes)
+    }
+
+    /// Formats a value, unless the text would not fit in the memory that is left.
+    pub(super) fn render(&mut self, value: &dyn fmt::Display) -> Outcome<String> {
+        let mut output = Limited(String::new(), self.budget.memory);
+        write!(output, "{value}").map_err(|_| TemplateError::Limit)?;
+        self.allocate(output.0.len())?;
+        Ok(output.0)
+    }
+
+    /// Looks up a time zone. A check notes its name instead.
+    pub(super) fn location(&mut self, name: &str) -> Option<Arc<Location>> {
+        if self.is_check() {
+            self.findings.zones.insert(name.into());
+            return Some(Location::utc());
+        }
+        self.locations
+            .iter()
+            .find(|location| location.name == name)
+            .cloned()
+    }
+}
+
+pub(super) fn take(left: &mut usize, amount: usize) -> Outcome<()> {
+    *left = left.checked_sub(amount).ok_or(TemplateError::Limit)?;
+    Ok(())
+}
+
+/// A text, and the most bytes that it may have.
+struct Limited(String, usize);
+
+impl Write for Limited {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        if self.0.len() + text.len() > self.1 {
+            return Err(fmt::Error);
+        }
+        self.0.write_str(text)
+    }
+}
