@@ -16,7 +16,7 @@ mod replication;
 pub mod sizing;
 mod store;
 
-pub use reading::scope::warnings;
+pub use reading::context::scope::warnings;
 
 use config::Config;
 use peermon_model::names::{self, JOB, NAME_LABEL, NODE_JOB, PUSHED_BY};

@@ -1,7 +1,8 @@
 //! Reads the facts and series with which `peermon_compare` finds the nodes that differ.
 
-use crate::reading::scope::{duration, time_range};
-use crate::reading::{Queries, promql};
+use crate::reading::Queries;
+use crate::reading::context::scope::{duration, time_range};
+use crate::reading::request::promql;
 use futures_util::{StreamExt, stream};
 use peermon_api::compare::{Compare, Comparison, JobExtent, LocateJob};
 use peermon_api::history::UnansweredNode;
@@ -142,8 +143,8 @@ fn choose_nodes(
 
     names.retain(|name| !entries.contains_key(name.as_str()));
     let strangers = names.into_iter().take(WARNINGS_MAX);
-    let strangers =
-        strangers.map(|name| crate::reading::scope::unanswered(&name, "not a member".into()));
+    let strangers = strangers
+        .map(|name| crate::reading::context::scope::unanswered(&name, "not a member".into()));
     let nodes = entries.into_iter().map(|(name, entry)| Node {
         name: name.into(),
         facts: entry.record.facts.clone(),

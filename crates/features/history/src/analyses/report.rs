@@ -2,9 +2,9 @@
 
 use crate::api::{GpuUserTotals, NodeUtilisation, UsageReport, UsageReportQuery, UserTotals};
 use crate::reading::Queries;
-use crate::reading::scope::{Scope, time_range};
-use crate::reading::select::{Selected, select};
-use crate::reading::window::{SECONDS_MAX, Window};
+use crate::reading::context::scope::{Scope, time_range};
+use crate::reading::request::select::{Selected, select};
+use crate::reading::types::window::{SECONDS_MAX, Window};
 use crate::recording::recorder::{
     HEARTBEAT, MEMORY_TOTAL, TICK, USER_CPUS, USER_LABEL, USER_MEMORY,
 };

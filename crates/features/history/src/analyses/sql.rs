@@ -1,12 +1,13 @@
 //! Connects the SQL engine to the cluster's stores.
 
 use crate::api::{SqlQuery, SqlResponse};
-use crate::reading::events::{self, EVENTS_MAX};
-use crate::reading::probes::{PROBE_TIMEOUT, Probes};
-use crate::reading::scope::{Scope, duration};
-use crate::reading::select::Scan;
-use crate::reading::window::{SECONDS_MAX, Window};
-use crate::reading::{Queries, incomplete, promql};
+use crate::reading::Queries;
+use crate::reading::context::probes::{Probes, QUICK_PROBE_TIMEOUT};
+use crate::reading::context::scope::{Scope, duration};
+use crate::reading::request::events::{self, EVENTS_MAX};
+use crate::reading::request::select::Scan;
+use crate::reading::request::{incomplete, promql};
+use crate::reading::types::window::{SECONDS_MAX, Window};
 use crate::store::worker::READ_TIMEOUT;
 use crate::timestamp;
 use parking_lot::Mutex;
@@ -65,7 +66,7 @@ impl Engine {
             .begin(&caller, query.nodes.as_deref(), query.source)
             .await?;
         // A statement makes several reads, and an unresponsive peer must not use up its time.
-        let probe_timeout = (timeout / 4).clamp(PROBE_TIMEOUT, READ_TIMEOUT / 2);
+        let probe_timeout = (timeout / 4).clamp(QUICK_PROBE_TIMEOUT, READ_TIMEOUT / 2);
         scope.probes = Some(Probes::new(probe_timeout));
         let all = NodesQuery {
             all: true,

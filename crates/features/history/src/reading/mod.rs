@@ -1,51 +1,36 @@
 //! The read path: finds the data of a query in the cluster. `docs/internals/queries.md` describes how.
+//!
+//! A query passes these stages in order, and its result returns through them:
+//!
+//! 1. [`request`] parses the request, on the *asking node* that received it.
+//! 2. [`assign`] chooses one node, the *evaluator*, for each instance.
+//! 3. [`evaluate`] sends the evaluators their assignments, and runs each assignment there.
+//! 4. [`fetch`] reads what other stores have of the evaluator's instances.
+//! 5. [`merge`] turns all recordings of a series into one series.
+//!
+//! A stage imports only later stages, the shared state in [`context`], and [`types`].
+//! `docs/reference/glossary.md` defines the terms.
 
-mod absence;
-mod archive;
-mod budget;
-mod catalogues;
-mod chart;
-pub(crate) mod choice;
-mod copies;
-mod distribute;
-mod evaluator;
-pub(crate) mod events;
-mod extremes;
-mod former;
-mod holders;
-mod imported;
-pub(crate) mod incomplete;
-mod inputs;
-mod labels;
-mod local;
-mod lost;
-mod need;
-mod outcome;
-mod overlaps;
-pub(crate) mod peer;
-mod portions;
-pub(crate) mod probes;
-pub(crate) mod processes;
-pub(crate) mod promql;
-mod read;
-mod rest;
-mod runs;
-pub(crate) mod scope;
-pub(crate) mod select;
-mod series;
-mod shared;
-mod silent;
-mod task;
-pub(crate) mod window;
+mod assign;
+pub(crate) mod context;
+mod evaluate;
+mod fetch;
+mod merge;
+pub(crate) mod request;
+pub(crate) mod types;
 
 use crate::recording::holdings::Held;
 use crate::recording::recorder::PresentSince;
 use crate::store::worker::Worker;
-use evaluator::Evaluator;
+use assign::absence;
+use context::evaluator::Evaluator;
+use context::scope::Scope;
+use evaluate::former;
+use fetch::peer;
 use peermon_api::history::HistorySource;
 use peermon_api::{Caller, Error};
 use peermon_runtime::{Context, Slots};
-use scope::Scope;
+use request::{events, holders, processes, promql, select};
 
 /// Queries in progress, and those of one caller. Most of them wait for other nodes.
 const QUERIES_MAX: usize = 32;

@@ -1,4 +1,5 @@
 //! The local store and its thread.
 
+pub(crate) mod event_size;
 mod problems;
 pub(crate) mod worker;

@@ -2,6 +2,7 @@
 
 use crate::config::Config;
 use crate::seconds;
+use crate::store::event_size::event_bytes;
 use crate::store::problems;
 use parking_lot::Mutex;
 use peermon_api::{Error, JournalEvent};
@@ -184,10 +185,7 @@ impl Worker {
             return;
         }
         let weight = 1 + data.points.len() + records * RECORD_WEIGHT;
-        let events = data
-            .events
-            .iter()
-            .map(|event| crate::reading::events::event_bytes("", event));
+        let events = data.events.iter().map(|event| event_bytes("", event));
         let bytes = queue.memory.bytes() + (weight * size_of::<Point>()).max(events.sum());
         queue.weight += weight;
         queue.appends.push(data);

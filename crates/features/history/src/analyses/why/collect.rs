@@ -7,11 +7,12 @@ use crate::analyses::why::{Capacity, RECENT, consumers, outage};
 use crate::api::{
     Explanation, Period, REPORTED_BY, ResourceReport, StoredProcessesQuery, WhyQuery,
 };
-use crate::reading::probes::{PROBE_TIMEOUT, Probes};
-use crate::reading::scope::Scope;
-use crate::reading::select::{Selected, select};
-use crate::reading::window::{SECONDS_MAX, Window};
-use crate::reading::{Queries, events, processes};
+use crate::reading::Queries;
+use crate::reading::context::probes::{Probes, QUICK_PROBE_TIMEOUT};
+use crate::reading::context::scope::Scope;
+use crate::reading::request::select::{Selected, select};
+use crate::reading::request::{events, processes};
+use crate::reading::types::window::{SECONDS_MAX, Window};
 use crate::recording::recorder::{HEARTBEAT, MEMORY_TOTAL};
 use crate::store::worker::READ_TIMEOUT;
 use crate::{bucket_time, host_selector, seconds, timestamp, timestamps};
@@ -94,7 +95,7 @@ async fn examine(
     let mut scope = scope.only(&name).unwrap_or(scope);
     scope.stored_only = true;
 
-    scope.probes = Some(Probes::new(PROBE_TIMEOUT));
+    scope.probes = Some(Probes::new(QUICK_PROBE_TIMEOUT));
     let (found, question) = explain(&scope, &name, member.clone(), query.at).await?;
     let is_unanswered = found.unanswered.iter().any(|entry| entry.node == name);
     if found.resources.is_empty() && is_unanswered && !scope.live.is_empty() {

@@ -1,0 +1,384 @@
+//! Finds out what is known about members that are not running.
+//!
+//! The end of a copy is not the end of its node. A time is known only if a copy covers it, or if a running node has
+//! seen that the member was gone. Any other time is unknown: the member was neither down nor idle.
+//!
+//! That running node is the *witness*. A member that is stopped or off stays gone through a reboot of the witness.
+
+use super::catalogues::Places;
+use crate::host_selector;
+use crate::reading::context::evaluator::Evaluator;
+use crate::reading::context::probes::HOLDER_PROBE_TIMEOUT;
+use crate::reading::context::scope::Scope;
+use crate::reading::types::downtime::{Absence, Absences, gone};
+use crate::reading::types::time::MINUTE;
+use crate::recording::recorder::HEARTBEAT;
+use crate::replication::ring;
+use futures_util::StreamExt;
+use peermon_api::history::UnansweredNode;
+use peermon_api::{Call, Error, Route};
+use peermon_model::duty::REBOOT_MAX;
+use peermon_model::names::UP_INTERVAL;
+use peermon_model::{NodeEntry, NodeId, Snapshot, Timestamp};
+use peermon_page_log::{Coverage, without};
+use peermon_promql::Millis;
+use peermon_runtime::now;
+use peermon_storage::{RangeQuery, SeriesFilter, Store};
+
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+
+/// A witness saves for how long a member has been gone after a minute, and then whenever that has doubled. After two
+/// crashes, it can have watched for this many times as long as it has counted.
+const UNDERCOUNT_MAX: Millis = 3;
+
+/// Asks a node what it knows about the members with these names.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ListAbsences {
+    names: BTreeSet<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Evidence {
+    copy: Coverage,
+    /// For how long the node has seen that the member is gone.
+    gone_for: Duration,
+    /// The periods before its own last outage in which it also saw that.
+    #[serde(default)]
+    watched: Coverage,
+}
+
+impl Call for ListAbsences {
+    type Response = BTreeMap<String, Evidence>;
+    const ROUTE: Route = Route::peer("history/absences").timeout(HOLDER_PROBE_TIMEOUT);
+}
+
+pub(crate) async fn serve_node(
+    evaluator: Evaluator,
+    _: NodeId,
+    request: ListAbsences,
+) -> Result<BTreeMap<String, Evidence>, Error> {
+    let table = evaluator.cx.host.table();
+    let nodes = gone(&table, &request.names).into_iter();
+    let members = Vec::from_iter(nodes.map(|(name, node)| {
+        let watch = Watch::if_interrupted(&evaluator, &table, node);
+        (name, gone_for(&evaluator, &table, node), watch)
+    }));
+
+    let describe = move |store: &mut Store| {
+        let starts = members.iter().filter_map(|(name, _, watch)| {
+            let watch = watch.as_ref()?;
+            Some(watch.earliest_start(&store.coverage(name)))
+        });
+        let running = match starts.min() {
+            // A crash loses the last heartbeats, so the run before a reboot can end before the start.
+            Some(start) => running_periods(store, Timestamp::from_millis(start) - REBOOT_MAX)?,
+            None => Coverage::default(),
+        };
+
+        let mut all = BTreeMap::new();
+        for (name, gone_for, watch) in members {
+            let copy = store.coverage(&name);
+            let watched = watch.map(|watch| watch.periods(&copy, &running.periods));
+            tracing::debug!(member = name, ?gone_for, ?watched, "describing an absence");
+            let evidence = Evidence {
+                copy,
+                gone_for,
+                watched: Coverage {
+                    first: None,
+                    periods: watched.unwrap_or_default(),
+                },
+            };
+            all.insert(name, evidence);
+        }
+        Ok(all)
+    };
+    evaluator.worker.run(describe).await
+}
+
+/// What a witness remembers of a member that was already gone when the witness last started or woke up.
+struct Watch {
+    now: Millis,
+    /// For how long it has counted the member as gone. That leaves out its own outages.
+    counted: Millis,
+}
+
+impl Watch {
+    /// Returns `None` if [`gone_for`] says all that this node knows.
+    fn if_interrupted(evaluator: &Evaluator, table: &Snapshot, node: &NodeEntry) -> Option<Watch> {
+        let counted = node.in_state + (evaluator.cx.host.now() - table.taken);
+        // That time is rounded down to the second.
+        let present_since = *evaluator.present_since.lock() + Duration::from_secs(1);
+        let is_interrupted = counted > now().since(present_since);
+        // An ephemeral node also runs on other networks, where it sees nothing.
+        let is_witness = !is_ephemeral(table) && (node.is_off() || node.record.left);
+        (is_interrupted && is_witness).then(|| Watch {
+            now: now().as_millis(),
+            counted: counted.as_millis() as Millis,
+        })
+    }
+
+    /// Returns the periods in which the member was gone, given the witness's `copy` of its log and when the witness was `running`.
+    fn periods(&self, copy: &Coverage, running: &[Range<Millis>]) -> Vec<Range<Millis>> {
+        // A copy that ends far earlier than the count explains was cut short, and the member ran on.
+        let earliest = self.earliest_start(copy);
+        let lengths = running
+            .iter()
+            .map(|period| (period.end - period.start.max(earliest)).max(0));
+        let is_whole = lengths.sum::<Millis>() <= UNDERCOUNT_MAX * (self.counted + MINUTE);
+        let start = match is_whole {
+            true => earliest,
+            false => self.now - self.counted,
+        };
+
+        let mut periods = running.to_vec();
+        periods.dedup_by(|next, previous| {
+            let is_reboot = next.start - previous.end <= REBOOT_MAX.as_millis() as Millis;
+            if is_reboot {
+                previous.end = next.end;
+            }
+            is_reboot
+        });
+        periods
+            .into_iter()
+            .map(|period| period.start.max(start)..period.end)
+            .filter(|period| !period.is_empty())
+            .collect()
+    }
+
+    /// Returns when the member went, if the `copy` is whole. Such a copy lacks at most the last few seconds.
+    fn earliest_start(&self, copy: &Coverage) -> Millis {
+        let counted_since = self.now - self.counted;
+        let last = copy.periods.last();
+        last.map_or(counted_since, |last| last.end.min(counted_since))
+    }
+}
+
+/// Returns the periods since `start` in which this node ran, from its heartbeats. The value of each is its time.
+fn running_periods(
+    store: &mut Store,
+    start: Timestamp,
+) -> Result<Coverage, peermon_storage::Error> {
+    let query = RangeQuery {
+        filter: SeriesFilter {
+            selectors: vec![host_selector(&HEARTBEAT.name)],
+            ..SeriesFilter::default()
+        },
+        range: start..now(),
+        step: Duration::from_mins(1),
+        totals: true,
+    };
+    let found = store.read(&query, usize::MAX)?;
+    let buckets = found.iter().flat_map(|data| &data.buckets);
+    let periods = buckets
+        .map(|bucket| bucket.min as Millis * 1000..(bucket.max as Millis + 1) * 1000)
+        .collect();
+    let mut running = Coverage::default();
+    running.merge(Coverage {
+        first: None,
+        periods,
+    });
+    Ok(running)
+}
+
+/// Finds what is known from the time `start` on about those of `entries` that are not running. It asks their
+/// holders and the `others`, unless they were gone by then.
+pub(super) async fn find(
+    scope: &Scope,
+    entries: &[UnansweredNode],
+    start: Millis,
+    mut others: BTreeSet<NodeId>,
+    places: &Places,
+) -> Absences {
+    let table = &scope.table;
+    let names = entries.iter().map(|entry| entry.node.clone()).collect();
+    let nodes = gone(table, &names).into_iter();
+    let mut all = BTreeMap::from_iter(nodes.map(|(name, node)| (name, Findings::new(scope, node))));
+
+    let recent = all.iter().filter(|(_, found)| found.since > start);
+    let (names, authors): (Vec<_>, Vec<_>) = recent
+        .map(|(name, found)| (name.clone(), found.node.record.id))
+        .unzip();
+    if !names.is_empty() {
+        let lacks_copies = |node: &NodeId| {
+            places
+                .catalogue(*node)
+                .is_some_and(|catalogue| !catalogue.authors().any(|id| authors.contains(id)))
+        };
+        let (witnesses, holders): (BTreeSet<_>, _) = ring::holders(table, &names)
+            .into_iter()
+            .partition(lacks_copies);
+        others.extend(holders);
+        others.insert(table.me);
+        let request = ListAbsences {
+            names: names.into_iter().collect(),
+        };
+        collect_evidence(scope, &request, &others, &mut all).await;
+
+        // A node without a copy can still have seen that the member was gone.
+        if all.values().any(|found| found.is_unknown_after(start)) {
+            collect_evidence(scope, &request, &(&witnesses - &others), &mut all).await;
+        }
+    }
+
+    let all = all.into_iter().map(|(name, found)| (name, found.absence()));
+    Absences::new(all.collect())
+}
+
+/// Applies [`Absences::explain`] to the entries of a read that needs nothing else of it.
+pub(crate) async fn explain_all(
+    scope: &Scope,
+    entries: &mut Vec<UnansweredNode>,
+    times: Range<Timestamp>,
+) {
+    let times = times.start.as_millis()..times.end.as_millis();
+    let absences = find(
+        scope,
+        entries,
+        times.start,
+        BTreeSet::new(),
+        &Places::default(),
+    )
+    .await;
+    entries.retain_mut(|entry| absences.explain(entry, &times));
+}
+
+/// The combined evidence about one member.
+struct Findings<'a> {
+    node: &'a NodeEntry,
+    /// Some node has seen since this time that it is gone.
+    since: Millis,
+    copy: Coverage,
+    watched: Coverage,
+}
+
+async fn collect_evidence(
+    scope: &Scope,
+    request: &ListAbsences,
+    nodes: &BTreeSet<NodeId>,
+    all: &mut BTreeMap<String, Findings<'_>>,
+) {
+    let mut answers = scope.fan_out(nodes.iter().copied().collect(), request);
+    while let Some((_, answer)) = answers.next().await {
+        for (name, evidence) in answer.into_iter().flatten() {
+            if let Some(found) = all.get_mut(&name) {
+                found.since = (now() - evidence.gone_for)
+                    .as_millis()
+                    .max(0)
+                    .min(found.since);
+                found.copy.merge(evidence.copy);
+                found.watched.merge(evidence.watched);
+            }
+        }
+    }
+}
+
+impl<'a> Findings<'a> {
+    fn new(scope: &Scope, node: &'a NodeEntry) -> Self {
+        Findings {
+            node,
+            since: (now() - gone_for(&scope.evaluator, &scope.table, node)).as_millis(),
+            copy: Coverage::default(),
+            watched: Coverage::default(),
+        }
+    }
+
+    fn is_unknown_after(&self, time: Millis) -> bool {
+        self.absence()
+            .unknown
+            .iter()
+            .any(|period| period.end > time)
+    }
+
+    fn absence(&self) -> Absence {
+        let Findings {
+            node,
+            since,
+            ref copy,
+            ..
+        } = *self;
+        let mut known = self.watched.clone();
+        // A whole copy ends within an interval of the announced stop. Gossip takes longer to find any other.
+        let delay = if node.record.left {
+            UP_INTERVAL
+        } else {
+            3 * (UP_INTERVAL + node.period)
+        };
+        let first_seen = known
+            .periods
+            .first()
+            .map_or(since, |period| period.start.min(since));
+        known.merge(copy.clone());
+        let mut unknown = without(0..since, &known.periods);
+        unknown.retain(|period| period.end - period.start > delay.as_millis() as Millis);
+        let since = unknown
+            .last()
+            .map_or(first_seen, |period| period.end.max(first_seen));
+        let last = copy.periods.last().map_or(0, |period| period.end);
+        Absence {
+            since: since.max(last.min(now().as_millis())),
+            first: copy.first,
+            unknown,
+            is_off: node.is_off() && !node.awaited,
+        }
+    }
+}
+
+/// Returns for how long this node has seen without a break that another is gone. An ephemeral node comes and goes by itself, so
+/// either of them may have run while the other was off.
+fn gone_for(evaluator: &Evaluator, table: &Snapshot, node: &NodeEntry) -> Duration {
+    let time = node.in_state + (evaluator.cx.host.now() - table.taken);
+    if node.is_off() || is_ephemeral(table) {
+        return time.min(now().since(*evaluator.present_since.lock()));
+    }
+    time
+}
+
+fn is_ephemeral(table: &Snapshot) -> bool {
+    table
+        .node(&table.me)
+        .is_some_and(|me| me.record.is_ephemeral())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn periods(minutes: &[[Millis; 2]]) -> Vec<Range<Millis>> {
+        let all = minutes.iter();
+        all.map(|[start, end]| start * MINUTE..end * MINUTE)
+            .collect()
+    }
+
+    /// The copy ends at minute 100, and the witness is asked at minute 200.
+    fn check(counted: Millis, running: &[[Millis; 2]], expected: &[[Millis; 2]]) {
+        let copy = Coverage {
+            first: Some(0),
+            periods: periods(&[[0, 100]]),
+        };
+        let watch = Watch {
+            now: 200 * MINUTE,
+            counted: counted * MINUTE,
+        };
+        assert_eq!(watch.periods(&copy, &periods(running)), periods(expected));
+    }
+
+    #[test]
+    fn absence_lasts_through_reboots_and_crashes_of_the_witness() {
+        check(90, &[[0, 120], [128, 150], [152, 200]], &[[100, 200]]);
+        // The witness crashed after 98 minutes, of which it had saved 64.
+        check(65, &[[0, 198], [199, 200]], &[[100, 200]]);
+    }
+
+    #[test]
+    fn long_absence_of_the_witness_is_not_watched() {
+        check(70, &[[0, 120], [150, 200]], &[[100, 120], [150, 200]]);
+    }
+
+    #[test]
+    fn copy_that_was_cut_short_does_not_date_the_stop() {
+        check(10, &[[0, 195], [196, 200]], &[[190, 200]]);
+    }
+}

@@ -1,0 +1,209 @@
+//! Finds the nodes that have the series of a query without asking them each time.
+
+use super::choice::Choice;
+use crate::reading::context::catalogue_cache::{Asker, Consulted};
+use crate::reading::context::scope::Scope;
+use crate::reading::merge::runs;
+use crate::reading::types::assignment::Holder;
+use crate::reading::types::limits::{DIRECT_NODES_MAX, SILENCE_MAX};
+use crate::reading::types::need::Need;
+use crate::reading::types::outcome::Origin;
+use crate::recording::holdings::Catalogue;
+use crate::replication::ring;
+use peermon_model::NodeId;
+use peermon_model::names::JOB;
+use peermon_runtime::is_live;
+use peermon_targets::{Holdings, Summary};
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::time::Instant;
+
+/// Where the series of a query are, apart from those that members have about themselves.
+#[derive(Default)]
+pub(super) struct Places {
+    /// The instances that only one node has recorded, by that node.
+    pub(super) sole: BTreeMap<NodeId, Vec<String>>,
+    /// The stores that have recorded each of the other instances within the times of the query.
+    pub(super) holders: BTreeMap<String, BTreeSet<Holder>>,
+    /// Those instances whose job has a selected metric.
+    pub(super) with_series: BTreeSet<String>,
+    /// The instances that each node must survey, or `None` for all.
+    pub(super) surveys: BTreeMap<NodeId, Option<Vec<String>>>,
+    /// The nodes whose catalogues have anything for the query.
+    pub(super) nodes: BTreeSet<NodeId>,
+    /// The named instances that catalogues list.
+    pub(super) listed: BTreeSet<String>,
+    consulted: Consulted,
+}
+
+/// An instance in one job of a catalogue.
+struct Listed<'a> {
+    instance: &'a String,
+    job: &'a str,
+    node: NodeId,
+    is_copy: bool,
+    /// Whether it has samples within the times of the query. Older ones matter only if they are rarely measured.
+    is_recent: bool,
+}
+
+impl Places {
+    /// Consults the running nodes' catalogues, and adds the nodes that do not answer to `failed`.
+    pub(super) async fn find(
+        scope: &Scope,
+        choice: &Choice,
+        needs: &[Need],
+        deadline: Instant,
+        failed: &mut BTreeMap<NodeId, String>,
+    ) -> Places {
+        let catalogues = &scope.evaluator.catalogues;
+        let holders = choice.holders(scope);
+        if holders.len() > DIRECT_NODES_MAX {
+            // Zones combine surveys, whereas each catalogue takes a connection.
+            return Places::new(
+                scope,
+                choice,
+                needs,
+                holders.into_iter().map(|node| (node, None)).collect(),
+            );
+        }
+
+        // Any node may have begun to record a series that gossip has not announced yet.
+        let mut nodes = BTreeSet::from_iter(ring::live_nodes(&scope.table));
+        if nodes.len() > DIRECT_NODES_MAX || (choice.is_about_hosts && !choice.has_others()) {
+            catalogues.retain_cached(&mut nodes);
+        }
+        nodes.extend(holders);
+        nodes.insert(scope.table.me);
+
+        let deadline = deadline.min(Instant::now() + SILENCE_MAX);
+        let asker = Asker {
+            cx: &scope.cx,
+            table: &scope.table,
+            held: &scope.evaluator.held,
+            probes: scope.probes.as_ref(),
+        };
+        let consulted = catalogues.consult(&asker, nodes, deadline, failed).await;
+        Places::new(scope, choice, needs, consulted)
+    }
+
+    /// Returns the catalogue of a node, if it has one and was consulted.
+    pub(super) fn catalogue(&self, node: NodeId) -> Option<&Catalogue> {
+        self.consulted.get(&node)?.as_deref()
+    }
+
+    fn new(scope: &Scope, choice: &Choice, needs: &[Need], consulted: Consulted) -> Places {
+        let mut places = Places::default();
+        let without_catalogue = consulted
+            .iter()
+            .filter(|(_, catalogue)| catalogue.is_none());
+        places
+            .surveys
+            .extend(without_catalogue.map(|(node, _)| (*node, None)));
+        let mut unlisted = Summary::default();
+        for node in &scope.table.nodes {
+            if !is_live(node) || places.surveys.contains_key(&node.record.id) {
+                unlisted.merge(&Holdings::since(node, choice.since));
+            }
+        }
+
+        let (mut all, jobs) = list(&consulted, choice, needs);
+        let named = all
+            .iter()
+            .map(|one| one.instance)
+            .filter(|name| choice.named.contains(*name));
+        places.listed.extend(named.cloned());
+        // A poller without the metric matters too, because its run ends the series of another.
+        all.retain(|one| jobs.contains(one.job) || unlisted.may_contain(one.instance));
+        all.sort_by_key(|one| one.instance);
+
+        for group in all.chunk_by(|a, b| a.instance == b.instance) {
+            let Listed { instance, node, .. } = group[0];
+            places.nodes.extend(group.iter().map(|one| one.node));
+
+            let is_sole = group.iter().all(|one| one.node == node && !one.is_copy);
+            if is_sole && choice.is_other(instance) && !unlisted.may_contain(instance) {
+                places.sole.entry(node).or_default().push(instance.clone());
+                continue;
+            }
+            // A survey of a target that has moved would cost as much as its read. For running members, one survey
+            // usually saves a read by each of them.
+            let is_member = choice.live.contains_key(instance);
+            let (known, doubtful): (Vec<_>, Vec<_>) =
+                group.iter().partition(|one| one.is_recent && !is_member);
+            for one in known {
+                let origin = if one.is_copy {
+                    Origin::Any
+                } else {
+                    Origin::Own
+                };
+                let holders = places.holders.entry(instance.clone()).or_default();
+                holders.insert(Holder {
+                    origin,
+                    node: one.node,
+                });
+                if jobs.contains(one.job) {
+                    places.with_series.insert(instance.clone());
+                }
+            }
+            for of_node in doubtful.chunk_by(|a, b| a.node == b.node) {
+                let names = places.surveys.entry(of_node[0].node).or_default();
+                names.get_or_insert_default().push(instance.clone());
+            }
+        }
+
+        Places {
+            consulted,
+            ..places
+        }
+    }
+}
+
+/// Lists the chosen instances that can have samples for the query, in order of their nodes, and
+/// the jobs in which any node has a matching metric.
+fn list<'a>(
+    consulted: &'a Consulted,
+    choice: &Choice,
+    needs: &[Need],
+) -> (Vec<Listed<'a>>, BTreeSet<&'a str>) {
+    let names = BTreeSet::from_iter(choice.chosen_members().chain(&choice.named));
+    let is_chosen = |name: &String| {
+        names.contains(name)
+            || (choice.is_other(name) && needs.iter().any(|need| need.selects_instance(name)))
+    };
+    let since = choice.since.as_millis() - runs::MARGIN;
+    let starts = needs.iter().map(|need| *need.times.start());
+    let start = starts.min().unwrap_or(since) - runs::MARGIN;
+
+    let mut all = Vec::new();
+    let mut matching = BTreeSet::new();
+    for (&node, catalogue) in consulted {
+        for (job, held, is_copy) in catalogue.iter().flat_map(|catalogue| catalogue.jobs()) {
+            let mut found: Vec<_> = match choice.is_open {
+                true => held
+                    .instances
+                    .iter()
+                    .filter(|(name, _)| is_chosen(name))
+                    .collect(),
+                false => names
+                    .iter()
+                    .filter_map(|name| held.instances.get_key_value(*name))
+                    .collect(),
+            };
+            found.retain(|(_, seen)| seen.until().is_none_or(|until| until.as_millis() >= since));
+
+            let mut selectors = needs.iter().flat_map(|need| &need.selectors);
+            if !found.is_empty()
+                && selectors.any(|one| one.matches_label(JOB, job) && held.has_metric(one))
+            {
+                matching.insert(job);
+            }
+            all.extend(found.into_iter().map(|(instance, seen)| Listed {
+                is_recent: seen.until().is_none_or(|until| until.as_millis() >= start),
+                instance,
+                job,
+                node,
+                is_copy,
+            }));
+        }
+    }
+    (all, matching)
+}

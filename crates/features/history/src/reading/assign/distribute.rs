@@ -1,0 +1,661 @@
+//! Gives each instance of a query exactly one evaluator, and combines the results.
+
+use super::absence;
+use super::catalogues::Places;
+use super::choice::Choice;
+use crate::reading::context::probes::{HOLDER_PROBE_TIMEOUT, Probes};
+use crate::reading::context::scope::{Scope, unanswered};
+use crate::reading::context::task::Task;
+use crate::reading::evaluate::local::SAFE_MODE;
+use crate::reading::fetch::archive;
+use crate::reading::types::assignment::{Assignment, Holder, Work};
+use crate::reading::types::budget::{api_error, before};
+use crate::reading::types::limits::DIRECT_NODES_MAX;
+use crate::reading::types::need::{self, Latest, Need};
+use crate::reading::types::node_labels::NodeLabels;
+use crate::reading::types::outcome::{Combination, Origin};
+use crate::reading::types::time::HOUR;
+use crate::replication::ring;
+use peermon_api::Error;
+use peermon_api::archive::ListArchivedTargets;
+use peermon_api::history::{HistorySource, UnansweredNode};
+use peermon_model::{MemberState, NodeId, Snapshot, Timestamp};
+use peermon_promql as promql;
+use peermon_runtime::is_live;
+use peermon_targets::{Holdings, Summary};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::ops::Range;
+use std::sync::Arc;
+use tokio::time::{Instant, timeout_at};
+
+/// Instances without an evaluator that this node evaluates together. It reads them in smaller portions if necessary.
+const BATCH_INSTANCES: usize = 1000;
+/// The time for which every node can be expected to keep its history, however many targets it polls.
+const RETENTION_MIN: promql::Millis = 6 * HOUR;
+/// The shares of the remaining time for a survey, and for an evaluation that has a fallback.
+const SURVEY_SHARE: f64 = 0.25;
+const EVALUATION_SHARE: f64 = 0.7;
+
+/// Does the work of `task` for the instances of `scope`.
+///
+/// [`Report::unanswered`](crate::reading::types::outcome::Report::unanswered) of the result names every node that
+/// the query needed and that did not answer.
+pub(crate) async fn distribute(
+    task: &Task,
+    scope: &Scope,
+    deadline: Instant,
+) -> Result<Combination, Error> {
+    let needs = task.work.needs().map_err(api_error)?;
+    let selectors = Vec::from_iter(needs.iter().flat_map(|need| need.selectors.clone()));
+    let mut distribution = Distribution {
+        choice: Choice::new(scope, &selectors, need::since(&needs)),
+        total: task.combination(deadline),
+        places: Places::default(),
+        holders: BTreeMap::new(),
+        with_series: BTreeSet::new(),
+        failed: scope.evaluator.silent.list(&scope.cx, &scope.table),
+        done: HashSet::new(),
+        task: task.clone(),
+        scope,
+        needs,
+        deadline,
+    };
+    if selectors.is_empty() {
+        return Ok(distribution.total);
+    }
+
+    scope.cx.count("query.reads", 1);
+    if task.source != HistorySource::Archive {
+        distribution.locate().await?;
+        let surveyed = distribution.survey_replicas(&BTreeSet::new()).await?;
+        distribution.evaluate_at_holders().await?;
+        distribution.survey_replicas(&surveyed).await?;
+        distribution.find_absences().await;
+    }
+    if distribution
+        .needs
+        .iter()
+        .any(|need| need.latest != Latest::Only)
+    {
+        distribution.evaluate_remaining().await?;
+    }
+    Ok(distribution.finish())
+}
+
+/// Groups the nodes of each other zone if there are many nodes. The first of a group combines it.
+pub(crate) fn group_by_zone(table: &Snapshot, nodes: &[NodeId]) -> Vec<Vec<NodeId>> {
+    let own_zone = table.node(&table.me).map(|node| &node.record.zone);
+    let mut groups = Vec::new();
+    let mut zones = BTreeMap::<_, Vec<_>>::new();
+    for id in nodes {
+        match table.node(id) {
+            Some(node) if nodes.len() > DIRECT_NODES_MAX && Some(&node.record.zone) != own_zone => {
+                zones.entry(&node.record.zone).or_default().push(node);
+            }
+            _ => groups.push(vec![*id]),
+        }
+    }
+
+    // Zones come first because they take longest.
+    let zones = zones.into_values().map(|mut members| {
+        // Each asking node has its own choice, whose connections then stay open.
+        let own = members.partition_point(|node| node.record.id < table.me) % members.len();
+        members.rotate_left(own);
+        members.sort_by_key(|node| node.state != MemberState::Alive);
+        members.iter().map(|node| node.record.id).collect()
+    });
+    zones.chain(groups).collect()
+}
+
+/// What a node has of the samples that a query needs. The best evaluator comes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Share {
+    /// It polled or imported the instance until the middle of the range or later.
+    FirstHalf,
+    /// It records the instance now.
+    Present,
+    Little,
+}
+
+/// The state of one query on the asking node.
+struct Distribution<'a> {
+    task: Task,
+    scope: &'a Scope,
+    needs: Vec<Need>,
+    deadline: Instant,
+    choice: Choice,
+    total: Combination,
+    places: Places,
+    /// The stores that catalogues and surveys found, by instance. A member's own store is not listed.
+    holders: BTreeMap<String, BTreeSet<Holder>>,
+    /// The instances for which one of those stores has matching series, and not only runs.
+    with_series: BTreeSet<String>,
+    /// The nodes that have failed, and are not asked again.
+    failed: BTreeMap<NodeId, String>,
+    /// The instances that are in `total`.
+    done: HashSet<String>,
+}
+
+impl Distribution<'_> {
+    /// Finds the running nodes that have series of other instances, by surveys where their catalogues do not decide it.
+    async fn locate(&mut self) -> Result<(), Error> {
+        self.task.catch_up().await;
+        let deadline = before(self.deadline, SURVEY_SHARE);
+        self.places = Places::find(
+            self.scope,
+            &self.choice,
+            &self.needs,
+            deadline,
+            &mut self.failed,
+        )
+        .await;
+        self.holders = std::mem::take(&mut self.places.holders);
+        self.with_series = std::mem::take(&mut self.places.with_series);
+        let surveys = std::mem::take(&mut self.places.surveys);
+        self.survey(surveys, Origin::Own).await
+    }
+
+    /// Finds the replicas of what missing nodes held of other instances. It skips the nodes in
+    /// `known`, and returns all that are missing.
+    async fn survey_replicas(
+        &mut self,
+        known: &BTreeSet<NodeId>,
+    ) -> Result<BTreeSet<NodeId>, Error> {
+        let table = &self.scope.table;
+        let missing = table.nodes.iter().filter(|node| {
+            let is_missing = !is_live(node) || self.failed.contains_key(&node.record.id);
+            is_missing && self.choice.may_hold(node)
+        });
+        let missing = Vec::from_iter(missing);
+        let ids = missing.iter().map(|node| node.record.id).collect();
+        let new = missing
+            .iter()
+            .filter(|node| !known.contains(&node.record.id));
+        let (authors, names): (Vec<_>, Vec<_>) = new
+            .map(|node| (node.record.id, node.record.name.to_string()))
+            .unzip();
+        if names.is_empty() || !self.choice.has_others() {
+            return Ok(ids);
+        }
+
+        let earlier = self.holders.clone();
+        let mut holders = ring::holders(table, &names);
+        // What a catalogue lists has been surveyed already.
+        holders.retain(|node| {
+            self.places
+                .catalogue(*node)
+                .is_none_or(|catalogue| authors.iter().any(|id| catalogue.has_unlisted_copy(*id)))
+        });
+        let only = (!self.choice.is_open).then(|| Vec::from_iter(self.choice.named.clone()));
+        let surveys = holders.into_iter().map(|node| (node, only.clone()));
+        self.survey(surveys.collect(), Origin::Any).await?;
+
+        // The holders also list their replicas of members and of running pollers.
+        let since = need::since(&self.needs);
+        let held = Vec::from_iter(missing.iter().map(|node| Holdings::since(node, since)));
+        let is_affected = |name: &String| held.iter().any(|held| held.may_contain(name));
+        self.holders
+            .retain(|name, _| self.choice.is_other(name) && is_affected(name));
+        for (name, holders) in earlier {
+            self.holders.entry(name).or_default().extend(holders);
+        }
+        Ok(ids)
+    }
+
+    /// Has each member evaluate its own instance, and each other instance evaluated by a node that
+    /// recorded it.
+    async fn evaluate_at_holders(&mut self) -> Result<(), Error> {
+        let mut assignments = BTreeMap::new();
+        let origin = Origin::Own;
+        for (node, mut names) in std::mem::take(&mut self.places.sole) {
+            // A node without a catalogue can have more than its holdings have said so far.
+            for name in names
+                .extract_if(.., |name| {
+                    self.failed.contains_key(&node) || self.holders.contains_key(name)
+                })
+                .collect::<Vec<_>>()
+            {
+                self.with_series.insert(name.clone());
+                self.holders
+                    .entry(name)
+                    .or_default()
+                    .insert(Holder { origin, node });
+            }
+            if !names.is_empty() {
+                let instances = Arc::new(names.into_iter().collect());
+                assignments.insert(
+                    node,
+                    Assignment {
+                        instances,
+                        is_recorder: true,
+                        ..Assignment::new(node)
+                    },
+                );
+            }
+        }
+        for (name, &node) in &self.choice.live {
+            let assignment = assignments.entry(node).or_insert(Assignment::new(node));
+            assignment.add(name, [Holder { origin, node }]);
+            assignment.add(name, self.holders_of(name));
+        }
+        assignments.retain(|node, _| !self.failed.contains_key(node));
+
+        for name in self
+            .holders
+            .keys()
+            .filter(|name| self.choice.is_other(name))
+        {
+            let holders = self.holders_of(name);
+            // Replicas are not streamed, so they gain nothing. What the other recorders have must
+            // be sent to the evaluator.
+            let recorders = holders.iter().filter(|holder| holder.origin == Origin::Own);
+            let best = recorders.min_by_key(|holder| self.share_of(holder.node, name));
+            if let Some(&Holder { node, .. }) = best {
+                let entry = assignments.entry(node);
+                entry.or_insert(Assignment::new(node)).add(name, holders);
+            }
+        }
+        self.evaluate(assignments).await
+    }
+
+    /// Finds out what is known about the missing nodes. Reading their copies then does not wait for the same holders.
+    async fn find_absences(&mut self) {
+        let missing = self.missing();
+        if missing.is_empty() {
+            return;
+        }
+        let mut scope = self.scope.clone();
+        self.task.probes = Some(
+            scope
+                .probes
+                .get_or_insert(Probes::new(HOLDER_PROBE_TIMEOUT))
+                .clone(),
+        );
+        let start = missing
+            .iter()
+            .map(|entry| self.times_of(&entry.node).start)
+            .min()
+            .unwrap_or(0);
+        let others = missing
+            .iter()
+            .flat_map(|entry| self.holders_of(&entry.node))
+            .map(|holder| holder.node)
+            .collect();
+        self.task.absences =
+            Arc::new(absence::find(&scope, &missing, start, others, &self.places).await);
+    }
+
+    /// Returns the times at which the log of a member that is not running matters. Its own series end with it, but the
+    /// last samples of its targets remain their values.
+    fn times_of(&self, name: &str) -> Range<promql::Millis> {
+        let is_poller = !self.last_targets(name).is_empty();
+        let starts = self.needs.iter().map(|need| {
+            if is_poller {
+                *need.times.start()
+            } else {
+                need.first
+            }
+        });
+        let ends = self
+            .needs
+            .iter()
+            .map(|need| need.times.end().saturating_add(1));
+        starts.min().unwrap_or(0)..ends.max().unwrap_or(0)
+    }
+
+    /// Returns the instances that a member was recording when it stopped, unless the query cannot select their series.
+    fn last_targets(&self, name: &str) -> Summary {
+        let mut targets = Summary::default();
+        for node in self
+            .scope
+            .table
+            .nodes
+            .iter()
+            .filter(|node| !self.choice.is_about_hosts && node.record.name.as_str() == name)
+        {
+            targets.merge(&Holdings::since(node, peermon_runtime::now()));
+        }
+        targets
+    }
+
+    /// Returns whether a missing node is worth a warning, and adds what is unknown of it. One that is off is, as long as its
+    /// last samples stand for targets that no other node has taken over.
+    fn explain(&self, entry: &mut UnansweredNode) -> bool {
+        let times = self.times_of(&entry.node);
+        let targets = self.last_targets(&entry.node);
+        let has_unpolled = self
+            .scope
+            .cx
+            .unpolled_targets
+            .borrow()
+            .iter()
+            .any(|(instance, _)| targets.may_contain(instance));
+        self.task.absences.explain(entry, &times)
+            || (has_unpolled && !self.task.absences.is_off_since(&entry.node, times.start))
+    }
+
+    /// Guesses how much of the query's samples of an instance a node has.
+    fn share_of(&self, node: NodeId, instance: &str) -> Share {
+        let Some(holdings) = self.scope.table.node(&node).and_then(Holdings::of) else {
+            return Share::Little;
+        };
+        let middle = |need: &Need| need.times.start().midpoint(*need.times.end());
+        let covers_half = |need: &Need| holdings.until.as_millis() >= middle(need);
+        if holdings.former.may_contain(instance) && self.needs.iter().all(covers_half) {
+            Share::FirstHalf
+        } else if holdings.current.may_contain(instance) {
+            Share::Present
+        } else {
+            Share::Little
+        }
+    }
+
+    /// Evaluates the instances that no node has answered for, from replicas and the external store.
+    async fn evaluate_remaining(&mut self) -> Result<(), Error> {
+        let mut remaining = self.archived_instances().await?;
+        let found = self
+            .with_series
+            .iter()
+            .filter(|name| self.choice.is_other(name));
+        let chosen = self.choice.chosen_members().chain(&self.choice.named);
+        remaining.extend(chosen.chain(found).cloned());
+        let has_archive = archive::is_used(&self.scope.cx, self.task.source);
+        remaining
+            .retain(|name| !self.done.contains(name) && (has_archive || !self.lacks_series(name)));
+
+        let remaining = Vec::from_iter(remaining);
+        let mut batches: Vec<_> = remaining.chunks(BATCH_INSTANCES).collect();
+        let deadline = before(self.deadline, EVALUATION_SHARE);
+        while let Some(batch) = batches.pop() {
+            let assignment = self.fallback(batch);
+            match self.task.evaluate_locally(assignment, deadline).await {
+                Ok(outcome) => self.total.add(outcome).await?,
+                Err(Error::TooMany(_)) if batch.len() > 1 => {
+                    batches.extend(batch.chunks(batch.len() / 2));
+                }
+                Err(error @ Error::Conflict(_)) => return Err(error),
+                Err(error) if self.task.source == HistorySource::Archive => return Err(error),
+                // Rules find their gaps from the nodes that are missing, and would take these targets for empty.
+                Err(error)
+                    if self.task.caller.client().is_none()
+                        && batch.iter().any(|name| self.choice.is_other(name)) =>
+                {
+                    return Err(error);
+                }
+                Err(error) => {
+                    for name in batch {
+                        let problem = format!("its copies could not be read: {error}");
+                        self.total.report.add_unanswered(unanswered(name, problem));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether an instance is known, and no node has a series of it for the query.
+    fn lacks_series(&self, name: &str) -> bool {
+        self.places.listed.contains(name)
+            && !self.with_series.contains(name)
+            && !self
+                .failed
+                .keys()
+                .any(|node| self.places.nodes.contains(node))
+    }
+
+    /// Returns false if a node's catalogue has nothing for the query, and the authors of all its copies answer themselves.
+    fn may_have_remaining(&self, node: NodeId) -> bool {
+        let is_missing = |author: &NodeId| {
+            self.places.catalogue(*author).is_none() || self.failed.contains_key(author)
+        };
+        self.places.nodes.contains(&node)
+            || self
+                .places
+                .catalogue(node)
+                .is_none_or(|catalogue| catalogue.authors().any(is_missing))
+    }
+
+    fn fallback(&self, instances: &[String]) -> Assignment {
+        let table = &self.scope.table;
+        let mut nodes = BTreeSet::new();
+        if self.task.source != HistorySource::Archive {
+            let mut recorded = instances.to_vec();
+            recorded.retain(|name| {
+                !self
+                    .task
+                    .absences
+                    .is_off_since(name, self.times_of(name).start)
+            });
+            recorded.retain(|name| !self.lacks_series(name));
+            nodes.extend(ring::holders(table, &recorded));
+            nodes.retain(|node| *node == table.me || self.may_have_remaining(*node));
+            let known = instances.iter().flat_map(|name| self.holders_of(name));
+            nodes.extend(known.map(|holder| holder.node));
+            nodes.retain(|node| !self.failed.contains_key(node));
+        }
+
+        let mut assignment = Assignment::new(table.me);
+        let origin = Origin::Any;
+        for name in instances {
+            assignment.add(name, nodes.iter().map(|&node| Holder { origin, node }));
+        }
+        assignment
+    }
+
+    /// Lists the instances in the external store that are not members, if the nodes may lack some.
+    async fn archived_instances(&mut self) -> Result<BTreeSet<String>, Error> {
+        let start = self
+            .needs
+            .iter()
+            .map(|need| *need.times.start())
+            .min()
+            .unwrap_or(0);
+        let end = self
+            .needs
+            .iter()
+            .map(|need| *need.times.end())
+            .max()
+            .unwrap_or(0);
+        let is_needed = match self.task.source {
+            _ if !self.choice.is_open || end < 0 => false,
+            source if !archive::is_used(&self.scope.cx, source) => false,
+            HistorySource::Archive => true,
+            _ => {
+                !self.failed.is_empty()
+                    || !self.scope.down.is_empty()
+                    || start < peermon_runtime::now().as_millis() - RETENTION_MIN
+                    || start < self.task.evaluator.store_start().await.of_all
+            }
+        };
+        if !is_needed {
+            return Ok(BTreeSet::new());
+        }
+
+        let labels = NodeLabels::new(&self.scope.table, |_| true);
+        let selectors = self.needs.iter().flat_map(|need| &need.selectors);
+        let selectors = selectors.map(|selector| labels.for_store(selector));
+        let request = ListArchivedTargets {
+            selectors: selectors.collect(),
+            from: need::since(&self.needs),
+            to: Timestamp::from_millis(end + 1),
+        };
+        let mut failures = Vec::new();
+        let listing = archive::call(&self.scope.cx, self.task.source, &request, &mut failures);
+        let answer = timeout_at(before(self.deadline, SURVEY_SHARE), listing)
+            .await
+            .ok();
+        let report = &mut self.total.report;
+        let mut names = match self.task.accept_archive_answer(answer, failures, report) {
+            Err(error @ Error::TooMany(_)) if self.task.source == HistorySource::Auto => {
+                report.add_unanswered(unanswered(archive::NAME, error.to_string()));
+                Vec::new()
+            }
+            found => found?,
+        };
+        names.retain(|name| self.choice.is_other(name));
+        names.retain(|name| self.needs.iter().any(|need| need.selects_instance(name)));
+        Ok(names.into_iter().collect())
+    }
+
+    /// Has each node survey some instances, or all.
+    async fn survey(
+        &mut self,
+        nodes: BTreeMap<NodeId, Option<Vec<String>>>,
+        origin: Origin,
+    ) -> Result<(), Error> {
+        let nodes = nodes
+            .into_iter()
+            .filter(|(node, _)| !self.failed.contains_key(node));
+        let surveys = nodes.map(|(node, survey_only)| {
+            (
+                node,
+                Assignment {
+                    survey: Some(origin),
+                    survey_only,
+                    ..Assignment::new(node)
+                },
+            )
+        });
+        let surveys = surveys.collect();
+        self.run(surveys, before(self.deadline, SURVEY_SHARE)).await
+    }
+
+    async fn evaluate(&mut self, assignments: BTreeMap<NodeId, Assignment>) -> Result<(), Error> {
+        for (node, assignment) in &assignments {
+            tracing::debug!(%node, instances = ?assignment.instances, assignment.is_recorder, holders = ?assignment.holders, "chose the evaluator for a part of a query");
+        }
+        let me = self.scope.table.me;
+        let is_local = !assignments.is_empty() && assignments.keys().all(|node| *node == me);
+        let share = if is_local { 1.0 } else { EVALUATION_SHARE };
+        let deadline = before(self.deadline, share);
+        let nodes: Vec<_> = assignments.keys().copied().collect();
+        self.run(assignments, deadline).await?;
+
+        // If no node finishes in time, not even this one, the query is too large.
+        let have_all_failed = nodes.iter().all(|node| self.failed.contains_key(node));
+        if nodes.contains(&me) && have_all_failed && Instant::now() >= deadline {
+            return Err(api_error(promql::Error::Timeout));
+        }
+        Ok(())
+    }
+
+    /// Runs assignments, and notes what became of them.
+    async fn run(
+        &mut self,
+        assignments: BTreeMap<NodeId, Assignment>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let nodes: Vec<_> = assignments.keys().copied().collect();
+        let groups = match *self.task.work {
+            Work::Parts(_) => group_by_zone(&self.scope.table, &nodes),
+            // Samples cannot be combined on the way.
+            Work::Samples(_) | Work::Inputs(_) => nodes.iter().map(|node| vec![*node]).collect(),
+        };
+        let groups = groups
+            .into_iter()
+            .map(|nodes| nodes.iter().map(|id| assignments[id].clone()).collect());
+        self.task
+            .run(groups.collect(), deadline, &mut self.total)
+            .await?;
+
+        self.failed.append(&mut self.total.report.failed);
+        for assignment in assignments.into_values() {
+            let names = Arc::unwrap_or_clone(assignment.instances).into_iter();
+            if self.failed.contains_key(&assignment.node) {
+                self.with_series
+                    .extend(names.filter(|name| self.choice.is_other(name)));
+            } else {
+                self.done.extend(names);
+            }
+        }
+        for (node, instances) in std::mem::take(&mut self.total.report.surveyed) {
+            for (name, finding) in instances {
+                self.with_series
+                    .extend(finding.has_series.then(|| name.clone()));
+                let found = finding
+                    .origins
+                    .iter()
+                    .map(|&origin| Holder { origin, node });
+                self.holders.entry(name).or_default().extend(found);
+            }
+        }
+        Ok(())
+    }
+
+    fn holders_of(&self, instance: &str) -> BTreeSet<Holder> {
+        let holders = self
+            .holders
+            .get(instance)
+            .filter(|_| self.with_series.contains(instance));
+        let holders = holders.into_iter().flatten();
+        let working = holders.filter(|holder| !self.failed.contains_key(&holder.node));
+        working.copied().collect()
+    }
+
+    /// Lists the nodes that the query needs, and that are not running or have failed.
+    fn missing(&self) -> Vec<UnansweredNode> {
+        let mut missing = Vec::new();
+        if self.task.source != HistorySource::Archive {
+            missing.clone_from(&self.choice.down);
+            let chosen: BTreeSet<_> = self.choice.live.values().collect();
+            for node in &self.scope.table.nodes {
+                // It cannot say of which targets it has a history.
+                if is_live(node)
+                    && node.record.is_in_safe_mode()
+                    && self.choice.has_others()
+                    && !self.needs.iter().all(Need::is_present)
+                {
+                    missing.push(unanswered(node.record.name.as_str(), SAFE_MODE.into()));
+                }
+                let id = &node.record.id;
+                let error = match self.failed.get(id) {
+                    Some(error) => error.clone(),
+                    None if !is_live(node) && !node.hidden => format!("state: {}", node.state),
+                    None => continue,
+                };
+                if chosen.contains(id)
+                    || self.places.nodes.contains(id)
+                    || self.choice.may_hold(node)
+                {
+                    missing.push(unanswered(node.record.name.as_str(), error));
+                }
+            }
+        }
+
+        missing
+    }
+
+    /// Completes the list of the nodes that did not answer.
+    fn finish(mut self) -> Combination {
+        for node in self.failed.keys() {
+            self.scope.evaluator.silent.watch(&self.scope.cx, *node);
+        }
+
+        let mut missing = self.missing();
+        missing.retain_mut(|entry| self.explain(entry));
+
+        // A name that only a matcher has is not a mistake if it has no series.
+        let report = &mut self.total.report;
+        for name in &self.scope.unknown {
+            let is_found = self.done.contains(name)
+                || self.with_series.contains(name)
+                || report.covered.contains_key(name);
+            if self.choice.named.contains(name) && !is_found {
+                missing.push(unanswered(name, "not a member".into()));
+            }
+        }
+
+        for entry in missing {
+            report.add_unanswered(entry);
+        }
+        for entry in &mut report.unanswered {
+            let holders = report.covered.remove(&entry.node).unwrap_or_default();
+            // The external store does not say what it lacks.
+            if holders.contains(archive::NAME) {
+                entry.unknown.clear();
+            }
+            entry.covered_by = holders.into_iter().collect();
+        }
+        self.total
+    }
+}

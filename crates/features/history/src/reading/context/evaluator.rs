@@ -1,0 +1,106 @@
+//! What all reads on one node share.
+
+use super::catalogue_cache::Catalogues;
+use super::shared::SharedResults;
+use super::silent::SilentPeers;
+use crate::recording::holdings::Held;
+use crate::recording::recorder::PresentSince;
+use crate::recording::renames::first_heartbeat;
+use crate::store::worker::Worker;
+use parking_lot::Mutex;
+use peermon_api::history::QUERY_TIMEOUT;
+use peermon_promql::Millis;
+use peermon_runtime::{Context, Slots, now};
+use peermon_storage::Store;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// Shorter than the limit of the endpoint, so that the caller gets the engine's explanation.
+pub(crate) const TIMEOUT_MAX: Duration = QUERY_TIMEOUT.saturating_sub(Duration::from_secs(2));
+/// Evaluations on this node, and those for one caller or peer. Each occupies a thread.
+const EVALUATIONS_MAX: usize = 11;
+const EVALUATIONS_PER_CALLER_MAX: usize = 3;
+/// The same for reads of samples. A SQL join has one open for each use of the table.
+const SCANS_MAX: usize = 16;
+const SCANS_PER_CALLER_MAX: usize = 6;
+/// Queries whose results this node combines for its zone, and those of one peer.
+const RELAYS_MAX: usize = 32;
+const RELAYS_PER_PEER_MAX: usize = 8;
+/// How long the start of the store is remembered, and how long finding it may take.
+const START_TTL: Duration = Duration::from_mins(1);
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What the evaluations on one node share.
+#[derive(Clone)]
+pub(crate) struct Evaluator {
+    pub(crate) cx: Context,
+    pub(crate) worker: Worker,
+    pub(crate) held: Held,
+    pub(crate) catalogues: Catalogues,
+    pub(crate) results: SharedResults,
+    pub(crate) silent: SilentPeers,
+    pub(crate) present_since: PresentSince,
+    pub(crate) evaluations: Slots,
+    pub(crate) scans: Slots,
+    pub(crate) relays: Slots,
+    /// Admits one query of each caller that is repeated for lack of memory.
+    pub(crate) retries: Slots,
+    /// When the start of the store was found, and that start.
+    start: Arc<Mutex<Option<(Instant, Start)>>>,
+}
+
+/// How far back this node's store reaches. Both times are the present if that is unknown.
+#[derive(Clone, Copy)]
+pub(crate) struct Start {
+    /// The time from which it has the host's own series.
+    pub(crate) of_host: Millis,
+    /// The time from which it has all series. At the size limit, large sources lose their past first.
+    pub(crate) of_all: Millis,
+}
+
+impl Evaluator {
+    pub(crate) fn new(
+        cx: &Context,
+        worker: &Worker,
+        held: &Held,
+        present_since: PresentSince,
+    ) -> Evaluator {
+        Evaluator {
+            cx: cx.clone(),
+            worker: worker.clone(),
+            evaluations: Slots::new(EVALUATIONS_MAX, EVALUATIONS_PER_CALLER_MAX),
+            held: held.clone(),
+            catalogues: Catalogues::default(),
+            results: SharedResults::default(),
+            silent: SilentPeers::default(),
+            present_since,
+            scans: Slots::new(SCANS_MAX, SCANS_PER_CALLER_MAX),
+            relays: Slots::new(RELAYS_MAX, RELAYS_PER_PEER_MAX),
+            retries: Slots::new(EVALUATIONS_MAX, 1),
+            start: Arc::default(),
+        }
+    }
+
+    pub(crate) async fn store_start(&self) -> Start {
+        let known = *self.start.lock();
+        if let Some((_, start)) = known.filter(|(found, _)| found.elapsed() < START_TTL) {
+            return start;
+        }
+
+        let read = |store: &mut Store| Ok((first_heartbeat(store)?, store.evicted_until()));
+        let Ok(Ok((first, evicted_until))) = timeout(START_TIMEOUT, self.worker.run(read)).await
+        else {
+            let present = now().as_millis();
+            return Start {
+                of_host: present,
+                of_all: present,
+            };
+        };
+        let of_host = first.unwrap_or_else(now).as_millis();
+        let of_all = of_host.max(evicted_until.unwrap_or(of_host));
+        let start = Start { of_host, of_all };
+        *self.start.lock() = Some((Instant::now(), start));
+        start
+    }
+}

@@ -1,0 +1,65 @@
+//! Checks once per query whether a peer responds.
+//!
+//! A failed peer counts as live until gossip declares it down. A query that consists of several
+//! reads would otherwise wait for it in each of them.
+
+use peermon_api::{Call, Error, Route};
+use peermon_model::NodeId;
+use peermon_runtime::Context;
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Mutex, OnceCell};
+
+/// Enough to connect to another continent, or to have a peer dial back.
+pub(crate) const QUICK_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time in which a holder of replicas must respond. Most have nothing that is needed.
+pub(crate) const HOLDER_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Shows that a node responds, without reading its store.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Ping {}
+
+impl Call for Ping {
+    type Response = ();
+    const ROUTE: Route = Route::peer("history/ping");
+}
+
+type Outcome = OnceCell<Result<(), Error>>;
+
+/// The peers that a query has probed. Clones share the results.
+#[derive(Clone)]
+pub(crate) struct Probes {
+    timeout: Duration,
+    outcomes: Arc<Mutex<HashMap<NodeId, Arc<Outcome>>>>,
+}
+
+impl Probes {
+    pub(crate) fn new(timeout: Duration) -> Probes {
+        Probes {
+            timeout,
+            outcomes: Arc::default(),
+        }
+    }
+
+    /// Fails if `peer` is unreachable. Only the first call for a peer sends a request.
+    pub(crate) async fn check(&self, cx: &Context, peer: NodeId) -> Result<(), Error> {
+        let outcome = Arc::clone(self.outcomes.lock().await.entry(peer).or_default());
+        outcome.get_or_init(|| self.probe(cx, peer)).await.clone()
+    }
+
+    async fn probe(&self, cx: &Context, peer: NodeId) -> Result<(), Error> {
+        // The task outlives the timeout, so that a slow connection is ready for the next query.
+        let cx = cx.clone();
+        let ping = peermon_platform::spawn(async move { cx.peer_call(peer, &Ping {}).await });
+        match tokio::time::timeout(self.timeout, ping).await {
+            Ok(Ok(Err(error @ Error::Unavailable(_)))) => Err(error),
+            Ok(_) => Ok(()),
+            Err(_) => Err(Error::Unavailable(format!(
+                "no response within {} s",
+                self.timeout.as_secs_f64()
+            ))),
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! The times and nodes that a query covers.
+
+use super::evaluator::Evaluator;
+use super::probes::Probes;
+use crate::reading::types::window::SECONDS_MAX;
+use futures_util::{Stream, StreamExt, stream};
+use peermon_api::history::{HistorySource, UnansweredNode};
+use peermon_api::{Call, Error};
+use peermon_expr::nodeset;
+use peermon_model::names::INSTANCE;
+use peermon_model::{NodeId, Principal, Selector, Snapshot, Timestamp};
+use peermon_runtime::{Context, NodeSelector, Reservation, Slot, is_live, now};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Nodes that are called at the same time. Each answer can be a megabyte.
+const CONCURRENT_CALLS_MAX: usize = 16;
+/// The memory of a selected name besides its text, and the copies that a query makes of it.
+const NAME_BYTES: usize = 48;
+const NAME_COPIES: usize = 6;
+/// Up to this many nodes that did not answer each get a warning of their own.
+const SEPARATE_WARNINGS_MAX: usize = 2;
+
+/// Resolves the `from`, `to` and `last` parameters.
+pub(crate) fn time_range(
+    from: Option<Timestamp>,
+    to: Option<Timestamp>,
+    last: Option<f64>,
+) -> Result<Range<Timestamp>, Error> {
+    let to = to.unwrap_or_else(now);
+    let from = match (from, last) {
+        (Some(_), Some(_)) => {
+            return Err(Error::BadRequest("give `from` or `last`, not both".into()));
+        }
+        (Some(from), None) => from,
+        (None, last) => to - duration("last", last.unwrap_or(3600.0))?,
+    };
+
+    let range = from.max(Timestamp(0))..to.min(crate::timestamp(SECONDS_MAX));
+    if range.is_empty() {
+        return Err(Error::BadRequest(
+            "the time range is empty; start it before its end, and check the day of each time"
+                .into(),
+        ));
+    }
+    Ok(range)
+}
+
+/// Validates a parameter that is a number of seconds.
+pub(crate) fn duration(name: &str, seconds: f64) -> Result<Duration, Error> {
+    if seconds > 0.0 && seconds <= SECONDS_MAX as f64 {
+        return Ok(Duration::from_secs_f64(seconds));
+    }
+    Err(Error::BadRequest(format!(
+        "`{name}` must be more than 0 s and at most 100 years"
+    )))
+}
+
+/// The targets of a query, and the stores to read.
+#[derive(Clone)]
+pub(crate) struct Scope {
+    pub(crate) cx: Context,
+    pub(crate) table: Arc<Snapshot>,
+    pub(crate) source: HistorySource,
+    /// The names of the targets, or `None` for all.
+    pub(crate) targets: Option<Vec<String>>,
+    /// Whether the caller has chosen nodes, whose own series no target's copy then hides.
+    pub(crate) has_nodes: bool,
+    /// The selected members that can be asked.
+    pub(crate) live: Vec<NodeId>,
+    /// The selected members that cannot.
+    pub(crate) down: Vec<UnansweredNode>,
+    /// Selected names that are not members: former nodes, polled devices or mistakes. Sorted.
+    pub(crate) unknown: Vec<String>,
+    /// If set, peers are probed before they are read.
+    pub(crate) probes: Option<Probes>,
+    /// Whether to ignore the latest values of nodes whose history is off.
+    pub(crate) stored_only: bool,
+    pub(crate) evaluator: Evaluator,
+    pub(crate) owner: Principal,
+    /// The caller's slot, and the memory of the names above.
+    _held: Arc<(Slot, Reservation)>,
+}
+
+impl Scope {
+    pub(crate) fn new(
+        evaluator: &Evaluator,
+        caller: &Principal,
+        slot: Slot,
+        nodes: Option<&str>,
+        source: HistorySource,
+    ) -> Result<Scope, Error> {
+        let cx = &evaluator.cx;
+        let table = cx.host.table();
+        let selector = nodes.map_or(Ok(NodeSelector::all()), str::parse)?;
+        let mut names = selector.names(&table);
+        if names.is_empty() && nodes.is_some() {
+            selector.require(&table)?;
+        }
+        let mut selected = selector.select(&table);
+        if nodes.is_none() {
+            // Listings hide nodes that have been down for long, but their history still matters.
+            let hidden = table
+                .nodes
+                .iter()
+                .filter(|node| node.hidden && !node.record.listen_only);
+            selected.extend(hidden.filter(|node| names.insert(node.record.name.to_string())));
+        }
+        let owner = caller.clone();
+        let mut memory = cx.memory.for_request(&owner);
+        let bytes: usize = names.iter().map(|name| name.len() + NAME_BYTES).sum();
+        memory.grow(bytes * NAME_COPIES)?;
+        let targets = nodes.map(|_| names.iter().cloned().collect());
+
+        let mut live = Vec::new();
+        let mut down = Vec::new();
+        for node in selected {
+            names.remove(node.record.name.as_str());
+            if is_live(node) {
+                live.push(node.record.id);
+            } else {
+                down.push(unanswered(
+                    node.record.name.as_str(),
+                    format!("state: {}", node.state),
+                ));
+            }
+        }
+        let unknown = names.into_iter().collect();
+        Ok(Scope {
+            cx: cx.clone(),
+            table,
+            source,
+            targets,
+            has_nodes: nodes.is_some(),
+            live,
+            down,
+            unknown,
+            probes: None,
+            stored_only: false,
+            evaluator: evaluator.clone(),
+            owner,
+            _held: Arc::new((slot, memory)),
+        })
+    }
+
+    /// Returns an empty reservation that counts against the caller.
+    pub(crate) fn reservation(&self) -> Reservation {
+        self.cx.memory.for_request(&self.owner)
+    }
+
+    /// Returns the part of this scope that concerns one target.
+    pub(crate) fn only(&self, target: &str) -> Option<Scope> {
+        let scope = self.intersect([target.to_string()].into());
+        let is_empty = scope.targets.as_ref().is_some_and(Vec::is_empty);
+        (!is_empty).then_some(scope)
+    }
+
+    /// Returns the part of this scope that the `instance` matchers of the selectors allow.
+    pub(crate) fn matching(&self, selectors: &[Selector]) -> Scope {
+        let lists = selectors.iter().map(|s| s.possible_values(INSTANCE));
+        match lists.collect::<Option<Vec<_>>>() {
+            Some(lists) => self.intersect(lists.into_iter().flatten().cloned().collect()),
+            // Any node may poll a target that matches a pattern.
+            None => self.clone(),
+        }
+    }
+
+    fn intersect(&self, mut names: BTreeSet<String>) -> Scope {
+        if let Some(targets) = &self.targets {
+            let common = targets.iter().filter(|name| names.contains(*name));
+            names = common.cloned().collect();
+        }
+
+        let mut scope = self.clone();
+        scope.targets = Some(names.iter().cloned().collect());
+        scope.live.retain(|id| names.contains(&self.name(*id)));
+        scope.down.retain(|down| names.contains(&down.node));
+        for id in &scope.live {
+            names.remove(&self.name(*id));
+        }
+        for down in &scope.down {
+            names.remove(&down.node);
+        }
+        scope.unknown = names.into_iter().collect();
+        scope
+    }
+
+    /// Fails if the scope has probes and they find that `id` is unreachable.
+    pub(crate) async fn probe(&self, id: NodeId) -> Result<(), Error> {
+        match &self.probes {
+            Some(probes) if id != self.table.me => probes.check(&self.cx, id).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Calls the `nodes` concurrently, except for those that fail [`Scope::probe`].
+    pub(crate) fn fan_out<R: Call>(
+        &self,
+        nodes: Vec<NodeId>,
+        request: &R,
+    ) -> impl Stream<Item = (NodeId, Result<R::Response, Error>)> {
+        let call = move |id| async move {
+            match self.probe(id).await {
+                Ok(()) => (id, self.cx.peer_call(id, request).await),
+                Err(error) => (id, Err(error)),
+            }
+        };
+        let answers = stream::iter(nodes).map(call);
+        answers.buffer_unordered(CONCURRENT_CALLS_MAX)
+    }
+
+    /// Returns the name of a member or of the local node.
+    pub(crate) fn name(&self, id: NodeId) -> String {
+        let node = self.table.node(&id);
+        node.map_or_else(|| self.cx.host.name(), |node| node.record.name.to_string())
+    }
+
+    /// Fails if the query selects no member. Call it if nothing was found.
+    pub(crate) fn require_member(&self) -> Result<(), Error> {
+        match self.unknown.first() {
+            Some(name) if self.live.is_empty() && self.down.is_empty() => Err(Error::NotFound(
+                format!("{name:?} is not a node and has no matching history; see `peermon nodes`"),
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Describes the nodes that did not answer. Those with the same consequence share a line, unless they are few.
+pub fn warnings(entries: &[UnansweredNode]) -> Vec<String> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for entry in entries {
+        let is_partial = entry.covered_by.is_empty() || !entry.unknown.is_empty();
+        let own_line = (entries.len() <= SEPARATE_WARNINGS_MAX).then_some(&entry.node);
+        groups
+            .entry((own_line, is_partial))
+            .or_default()
+            .push(entry);
+    }
+    groups.values().map(|group| warning(group)).collect()
+}
+
+fn warning(group: &[&UnansweredNode]) -> String {
+    let nodes = nodeset::fold(group.iter().map(|entry| entry.node.as_str())).text;
+    let errors = BTreeSet::from_iter(group.iter().map(|entry| entry.error.as_str()));
+    let more = if errors.len() > SEPARATE_WARNINGS_MAX {
+        "; ..."
+    } else {
+        ""
+    };
+    let errors = Vec::from_iter(errors.into_iter().take(SEPARATE_WARNINGS_MAX)).join("; ");
+
+    let consequence = match group {
+        _ if group
+            .iter()
+            .any(|one| !one.covered_by.is_empty() && !one.unknown.is_empty()) =>
+        {
+            "the result may be incomplete: the copies lack part of this period".into()
+        }
+        _ if group.iter().any(|one| one.covered_by.is_empty()) => {
+            "the result may be incomplete".into()
+        }
+        [one] => format!(
+            "the result has what {} had about it",
+            one.covered_by.join(", ")
+        ),
+        _ => "the result has what other nodes had about them".into(),
+    };
+    format!("{nodes} did not answer ({errors}{more}), so {consequence}")
+}
+
+pub(crate) fn unanswered(node: &str, error: String) -> UnansweredNode {
+    UnansweredNode {
+        node: node.into(),
+        error,
+        covered_by: Vec::new(),
+        unknown: Vec::new(),
+    }
+}
+
+/// Records that `holder` supplied data about `target`, if the target did not answer itself.
+pub(crate) fn mark_covered(unanswered: &mut [UnansweredNode], target: &str, holder: &str) {
+    if let Some(entry) = unanswered.iter_mut().find(|entry| entry.node == target)
+        && let Err(position) = entry
+            .covered_by
+            .binary_search_by(|name| name.as_str().cmp(holder))
+    {
+        entry.covered_by.insert(position, holder.into());
+    }
+}

@@ -1,0 +1,76 @@
+//! The state of a query that each node needs to carry out an assignment.
+
+use super::evaluator::Evaluator;
+use super::probes::Probes;
+use super::scope::Scope;
+use crate::reading::types::assignment::Work;
+use crate::reading::types::budget::QueryBudget;
+use crate::reading::types::downtime::Absences;
+use crate::reading::types::outcome::Combination;
+use peermon_api::Error;
+use peermon_api::history::HistorySource;
+use peermon_model::Principal;
+use peermon_storage::TieredSeries;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+/// The work of one query, and on whose behalf this node has it done.
+#[derive(Clone)]
+pub(crate) struct Task {
+    pub(crate) evaluator: Evaluator,
+    pub(crate) caller: Principal,
+    pub(crate) work: Arc<Work>,
+    pub(crate) source: HistorySource,
+    /// See [`Scope::has_nodes`].
+    pub(crate) has_nodes: bool,
+    /// If set, peers are probed before they are asked.
+    pub(crate) probes: Option<Probes>,
+    /// The members that are not running. Only the asking node evaluates them.
+    pub(crate) absences: Arc<Absences>,
+    /// Takes the series of [`Work::Samples`].
+    pub(crate) output: Option<mpsc::Sender<TieredSeries>>,
+}
+
+impl Task {
+    pub(crate) fn new(scope: &Scope, work: Work) -> Task {
+        Task {
+            evaluator: scope.evaluator.clone(),
+            caller: scope.owner.clone(),
+            work: Arc::new(work),
+            source: scope.source,
+            has_nodes: scope.has_nodes,
+            probes: scope.probes.clone(),
+            absences: Arc::default(),
+            output: None,
+        }
+    }
+
+    /// Lets the recorder and the holdings take what this thread has just published. A client has no such samples.
+    pub(crate) async fn catch_up(&self) {
+        if self.caller.client().is_none() {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Passes on a part of a series, once the consumer has taken the previous one.
+    pub(crate) async fn emit(&self, data: TieredSeries) -> Result<(), Error> {
+        let output = self.output.as_ref();
+        let output = output.ok_or_else(|| invalid("it has samples that were not asked for"))?;
+        let ended = |_| Error::Unavailable("the query has ended".into());
+        output.send(data).await.map_err(ended)
+    }
+
+    pub(crate) fn combination(&self, deadline: Instant) -> Combination {
+        Combination::new(self.work.parts(), self.budget(deadline))
+    }
+
+    pub(crate) fn budget(&self, deadline: Instant) -> QueryBudget {
+        QueryBudget::new(&self.evaluator.cx, &self.caller, deadline)
+    }
+}
+
+/// Returns the error for a peer's answer that breaks the protocol.
+pub(crate) fn invalid(problem: &str) -> Error {
+    Error::Unavailable(format!("invalid answer: {problem}"))
+}

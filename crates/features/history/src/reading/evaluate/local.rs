@@ -1,0 +1,924 @@
+//! Carries out an assignment on this node, over its store and what other stores add to it.
+
+use super::former;
+use crate::host_selector;
+use crate::reading::context::scope::unanswered;
+use crate::reading::context::shared::Turn;
+use crate::reading::context::task::Task;
+use crate::reading::fetch::copies::{Copies, Fetcher};
+use crate::reading::fetch::portions::{Overflow, Portion, Portions};
+use crate::reading::merge::lost::{self, Lost};
+use crate::reading::merge::runs::{self, Logged, Recorder, Recordings, polls_selectors};
+use crate::reading::merge::series::{merge, to_stored};
+use crate::reading::merge::{extremes, imported};
+use crate::reading::types::assignment::{Assignment, Work};
+use crate::reading::types::budget::{QueryBudget, before, engine_error};
+use crate::reading::types::downtime::Gaps;
+use crate::reading::types::need::{self, Latest, Need};
+use crate::reading::types::node_labels::NodeLabels;
+use crate::reading::types::outcome::{Origin, Outcome, Report, Survey};
+use crate::reading::types::time::{HOUR, MINUTE};
+use crate::reading::types::window::{SampleRead, Window, dividing_time, messages};
+use crate::recording::recorder::HEARTBEAT;
+use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT};
+use peermon_api::Error;
+use peermon_api::history::HistorySource;
+use peermon_model::{Point, Selector, SeriesKey, Timestamp};
+use peermon_platform::clock::instant;
+use peermon_promql::{self as promql, Budget, Detail, Millis, Partial, Read, Storage, Visitor};
+use peermon_runtime::{Reservation, now};
+use peermon_storage::{Damage, Listing, SeriesFilter, Store, TierCursor, TierQuery, TieredSeries};
+use peermon_timeseries::Bucket;
+use std::cell::RefCell;
+use std::collections::{BTreeSet, HashMap};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// The memory of a latest value and of its entry in an index.
+const POINT_BYTES: usize = 64;
+/// The share of the remaining time that one read of the other stores may take.
+const FETCH_SHARE: f64 = 0.5;
+/// The longest time between two checks of the budget while a read finds nothing.
+const READ_SLICE: Duration = Duration::from_millis(5);
+/// A longer read finds outages from the minutes of the heartbeats. It misses those within one minute.
+const EXACT_OUTAGES_SPAN_MAX: Millis = 3 * HOUR;
+/// A read of the external store that is no longer than this is always exact.
+const EXACT_ARCHIVE_SPAN_MAX: Millis = 72 * HOUR;
+pub(crate) const SAFE_MODE: &str = "it is in safe mode";
+const DAMAGED: &str = "a page of its history was damaged";
+
+impl Task {
+    pub(crate) async fn evaluate_locally(
+        &self,
+        assignment: Assignment,
+        deadline: Instant,
+    ) -> Result<Outcome, Error> {
+        // A scan waits for its consumer, so it must not take the turn of a query.
+        let slots = match *self.work {
+            Work::Parts(_) => &self.evaluator.evaluations,
+            Work::Samples(_) | Work::Inputs(_) => &self.evaluator.scans,
+        };
+        let gaps = self.find_gaps(&assignment).await;
+        let slot = slots.acquire(&self.caller).await;
+        let budget = self.budget(deadline);
+        self.evaluator.cx.count("query.assignments", 1);
+
+        // Subscribe before the recorder catches up, so that each sample is in the store or in `batches`.
+        let cx = &self.evaluator.cx;
+        let batches = is_shareable(self, &assignment).then(|| cx.bus.subscribe());
+        self.catch_up().await;
+        let waiting = match self
+            .evaluator
+            .results
+            .join(cx, &self.work, &assignment, batches, &budget)
+            .await?
+        {
+            Turn::Done(outcome) => return Ok(*outcome),
+            Turn::Evaluate(waiting) => waiting,
+        };
+
+        let task = self.clone();
+        let work = move |budget: &QueryBudget| {
+            let _slot = slot;
+            let mut storage = NodeStorage::new(&task, &assignment, budget);
+            storage.lost.gaps = gaps;
+            let outcome = Outcome {
+                partials: storage.work()?,
+                report: storage.finish()?,
+                budget: budget.clone(),
+            };
+            waiting.offer(&task.evaluator.cx, &outcome);
+            Ok(outcome)
+        };
+        budget.run(work).await
+    }
+
+    async fn find_gaps(&self, assignment: &Assignment) -> Gaps {
+        let mut needs = self.work.needs().unwrap_or_default();
+        needs.retain(|need| !need.is_present() && self.source != HistorySource::Archive);
+        if needs.is_empty() {
+            return Gaps::new();
+        }
+        let holders = assignment
+            .holders
+            .keys()
+            .map(|holder| holder.node)
+            .chain(assignment.is_recorder.then_some(assignment.node))
+            .collect();
+        former::find_gaps(
+            &self.evaluator.cx,
+            &assignment.instances,
+            span(&needs),
+            holders,
+        )
+        .await
+    }
+}
+
+/// Returns whether the work is an instant query of a daemon, and reads only this node's series.
+fn is_shareable(task: &Task, assignment: &Assignment) -> bool {
+    let is_instant = matches!(&*task.work, Work::Parts(parts) if parts.iter().all(|part| part.grid.step().is_none()));
+    let is_of_rule =
+        task.caller.client().is_none() && task.source == HistorySource::Auto && !task.has_nodes;
+    let is_local = assignment.is_recorder && assignment.holders.is_empty();
+    is_instant
+        && is_of_rule
+        && is_local
+        && assignment.survey.is_none()
+        && assignment.survey_only.is_none()
+        && task.evaluator.worker.is_restored()
+}
+
+/// The series of the instances of one assignment. It blocks while it waits for a store.
+struct NodeStorage<'a> {
+    task: &'a Task,
+    assignment: &'a Assignment,
+    budget: &'a QueryBudget,
+    wanted: Arc<Wanted>,
+    lost: Lost,
+    /// The damage of the store before the first read.
+    damage: Damage,
+    fetcher: RefCell<Fetcher<'a>>,
+    metrics: RefCell<BTreeSet<String>>,
+}
+
+/// The instances and the labels of their nodes.
+struct Wanted {
+    instances: Arc<BTreeSet<String>>,
+    labels: NodeLabels,
+}
+
+/// One series as every reader sees it.
+struct Found {
+    data: TieredSeries,
+    /// Whether only the member that it is about has recorded it, so that it stops whenever that member does.
+    stops_with_member: bool,
+}
+
+type Visit<'a, T> = dyn FnMut(T) -> Result<(), promql::Error> + 'a;
+
+impl<'a> NodeStorage<'a> {
+    fn new(task: &'a Task, assignment: &'a Assignment, budget: &'a QueryBudget) -> Self {
+        let instances = assignment.instances.clone();
+        let table = task.evaluator.cx.host.table();
+        let has_labels = !task.work.ignores_daemons();
+        let labels = NodeLabels::new(&table, |name| has_labels && instances.contains(name));
+        let labels = match task.has_nodes {
+            true => labels,
+            false => labels.with_host_targets(&task.evaluator.cx),
+        };
+        NodeStorage {
+            fetcher: RefCell::new(Fetcher::new(task, assignment.holders.clone())),
+            lost: Lost::new(table, &instances, Arc::clone(&task.absences), now()),
+            wanted: Arc::new(Wanted { instances, labels }),
+            damage: task.evaluator.worker.damage(),
+            metrics: RefCell::default(),
+            task,
+            assignment,
+            budget,
+        }
+    }
+
+    /// Evaluates the parts, or sends the samples.
+    fn work(&self) -> Result<Vec<Partial>, promql::Error> {
+        match &*self.task.work {
+            Work::Parts(parts) => parts
+                .iter()
+                .map(|part| part.evaluate(self, self.budget))
+                .collect(),
+            Work::Samples(read) => self.send_samples(read).map(|()| Vec::new()),
+            Work::Inputs(read) => {
+                self.visit(&Need::of_inputs(read), &mut |found| self.send(&found.data))?;
+                Ok(Vec::new())
+            }
+        }
+    }
+
+    /// Sends the series of a read. Samples that are too many for one step are read in several.
+    fn send_samples(&self, read: &SampleRead) -> Result<(), promql::Error> {
+        let whole = Need::of_samples(read, read.window.as_ref());
+        let mut windows = vec![(
+            read.window.clone(),
+            self.portions(&whole, &self.wanted.instances)?,
+        )];
+        while let Some((window, mut portions)) = windows.pop() {
+            let need = Need::of_samples(read, window.as_ref());
+            let result = self.visit_in_portions(&need, &mut portions, &mut |found| match &window {
+                Some(window) => self.send(&window.apply(found.data)),
+                None => self.send(&latest_sample(found.data)),
+            });
+
+            let raw = window.filter(|window| window.step.is_zero());
+            let time = raw
+                .as_ref()
+                .and_then(|raw| dividing_time(&raw.millis(), now().as_millis()));
+            match (result, raw.zip(time.map(Timestamp::from_millis))) {
+                (Err(promql::Error::Limit(_)), Some((Window { range, .. }, time))) => {
+                    windows.push((Some(Window::raw(time..range.end)), portions.clone()));
+                    windows.push((Some(Window::raw(range.start..time)), portions));
+                }
+                (result, _) => drop(result?),
+            }
+        }
+        Ok(())
+    }
+
+    fn send(&self, data: &TieredSeries) -> Result<(), promql::Error> {
+        messages(data).try_for_each(|message| self.budget.wait(self.task.emit(message)))
+    }
+
+    /// Makes the survey, if one was asked for, and returns the report.
+    fn finish(self) -> Result<Report, promql::Error> {
+        let needs = self.task.work.needs()?;
+        let survey = self.assignment.survey;
+        let found = survey.map(|origin| self.survey(&needs, origin));
+        let found = found.transpose()?.unwrap_or_default();
+
+        let is_damaged = self.is_damaged(&needs)?;
+
+        let evaluator = &self.task.evaluator;
+        let mut report = self.fetcher.into_inner().into_report();
+        report.metrics = self.metrics.into_inner();
+        let is_needed =
+            self.assignment.is_recorder || found.values().any(|finding| finding.has_series);
+        if is_needed && !evaluator.worker.is_enabled() {
+            report.without_history.insert(evaluator.cx.host.name());
+        }
+        if is_needed && !evaluator.worker.is_enabled() && !needs.iter().all(Need::is_present) {
+            let reason = if evaluator.cx.is_in_safe_mode {
+                SAFE_MODE
+            } else {
+                HISTORY_OFF
+            };
+            report.add_unanswered(unanswered(&evaluator.cx.host.name(), reason.into()));
+        }
+        if is_needed && is_damaged {
+            report.add_unanswered(unanswered(&evaluator.cx.host.name(), DAMAGED.into()));
+        }
+        let times = span(&needs);
+        for (name, gaps) in self.lost.gaps {
+            let mut entry = unanswered(&name, "it was re-imaged".into());
+            entry.unknown = gaps
+                .iter()
+                .map(|gap| {
+                    [gap.start.max(times.start), gap.end.min(times.end)].map(Timestamp::from_millis)
+                })
+                .collect();
+            report.add_unanswered(entry);
+        }
+        if !found.is_empty() {
+            report.surveyed.insert(self.assignment.node, found);
+        }
+        Ok(report)
+    }
+
+    /// Returns whether the store has lost a page that the reads may have needed.
+    fn is_damaged(&self, needs: &[Need]) -> Result<bool, promql::Error> {
+        // A page may have been lost or replaced between two reads.
+        let damage = self.task.evaluator.worker.damage();
+        if damage != self.damage || damage.missing == 0 {
+            return Ok(damage != self.damage);
+        }
+        let times = Vec::from_iter(needs.iter().map(|need| need.times.clone()));
+        let has_lost = move |store: &mut Store| Ok(times.iter().any(|one| store.has_lost(one)));
+        self.wait_for_store(self.task.evaluator.worker.run(has_lost))
+    }
+
+    /// Lists the instances that have series or runs for the reads, without reading samples.
+    fn survey(&self, needs: &[Need], origin: Origin) -> Result<Survey, promql::Error> {
+        let evaluator = &self.task.evaluator;
+        let labels = NodeLabels::new(&evaluator.cx.host.table(), |_| true);
+        let selectors = needs.iter().flat_map(|need| &need.selectors);
+        let selectors = Vec::from_iter(selectors.map(|selector| labels.for_store(selector)));
+        let since = need::since(needs);
+        let starts = needs
+            .iter()
+            .map(|need| Timestamp::from_millis(*need.times.start()));
+        let start = starts.min().unwrap_or(since);
+        let is_stored = needs.iter().any(|need| need.latest != Latest::Only);
+
+        let only = &self.assignment.survey_only;
+        let mut exposed = evaluator.held.exposed_instances(since);
+        exposed.retain(|name| {
+            only.as_ref()
+                .is_none_or(|only| only.binary_search(name).is_ok())
+        });
+        let mut parts = vec![(Origin::Own, only.clone())];
+        match exposed {
+            _ if origin == Origin::Any => parts.push((Origin::Any, only.clone())),
+            targets if targets.is_empty() => {}
+            targets => parts.push((Origin::Any, Some(targets))),
+        }
+        let mut survey = Survey::new();
+        for (origin, targets) in parts {
+            for has_series in [false, true] {
+                let filter = SeriesFilter {
+                    selectors: match has_series {
+                        true => selectors.clone(),
+                        false => polls_selectors(),
+                    },
+                    targets: targets.clone(),
+                    replicas: origin == Origin::Any,
+                };
+                let margin = if has_series { 0 } else { runs::MARGIN };
+                let start = Timestamp::from_millis(start.as_millis() - margin);
+                for name in self.instances(filter, is_stored.then_some(since.min(start)..start))? {
+                    let finding = survey.entry(name).or_default();
+                    finding.has_series |= has_series;
+                    finding.origins.insert(origin);
+                }
+            }
+        }
+        // The asker knows that a member has its own series.
+        let own_name = evaluator.cx.host.name();
+        survey.retain(|name, finding| *name != own_name || finding.origins.contains(&Origin::Any));
+        Ok(survey)
+    }
+
+    /// Lists the instances of the matching series in the store, or else on the bus. In the store,
+    /// a series must have samples after the `lookback`, or within it if it is rarely measured.
+    fn instances(
+        &self,
+        filter: SeriesFilter,
+        lookback: Option<Range<Timestamp>>,
+    ) -> Result<BTreeSet<String>, promql::Error> {
+        let evaluator = &self.task.evaluator;
+        let Some(lookback) = lookback.filter(|_| evaluator.worker.is_enabled()) else {
+            let points = evaluator.cx.bus.select(&filter.selectors).into_iter();
+            let own = points.filter(|_| !filter.replicas);
+            return Ok(own.map(|point| point.series.key.target.clone()).collect());
+        };
+
+        let mut found = BTreeSet::new();
+        let mut listing =
+            Listing::new(filter).since(lookback.end, lookback.end.since(lookback.start));
+        while !listing.is_done() {
+            let page;
+            (page, listing) =
+                self.wait_for_store(evaluator.worker.resume(listing, Store::list_series))?;
+            for name in page.into_iter().map(|(series, _)| series.key.target) {
+                let bytes = name.len() + POINT_BYTES;
+                self.budget
+                    .reserve(bytes * usize::from(found.insert(name)))?;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Waits for a job on the store's thread. Members take turns.
+    fn wait_for_store<T>(
+        &self,
+        job: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, promql::Error> {
+        let asker = self.task.caller.peer().unwrap_or(self.assignment.node);
+        let in_turn = async {
+            let _turn = self.task.evaluator.worker.turn(asker).await;
+            job.await
+        };
+        self.budget.wait(async {
+            let hung = |_| Error::Unavailable("the history store does not respond".into());
+            timeout(READ_TIMEOUT, in_turn).await.map_err(hung)?
+        })
+    }
+
+    fn reservation(&self) -> Reservation {
+        let owner = self.task.caller.clone();
+        self.task.evaluator.cx.memory.for_request(&owner)
+    }
+
+    /// Passes each matching series to `visit` once, with its runs chosen and its copies merged.
+    fn visit(&self, need: &Need, visit: &mut Visit<'_, Found>) -> Result<(), promql::Error> {
+        let mut portions = self.portions(need, &self.wanted.instances)?;
+        let uncertain = self.visit_in_portions(need, &mut portions, visit)?;
+        if uncertain.is_empty() {
+            return Ok(());
+        }
+
+        tracing::debug!(
+            series = uncertain.len(),
+            "reading samples, because rollups leave extremes in doubt"
+        );
+        let targets = BTreeSet::from_iter(uncertain.iter().map(|key| key.target.clone()));
+        let samples = Need {
+            hours_within: None,
+            ..need.clone()
+        };
+        let mut portions = self.portions(&samples, &targets)?;
+        self.visit_in_portions(&samples, &mut portions, &mut |found| {
+            if uncertain.contains(&found.data.series.key) {
+                visit(found)?;
+            }
+            Ok(())
+        })?;
+        Ok(())
+    }
+
+    /// Plans the read of those `instances` that `need` selects.
+    fn portions(
+        &self,
+        need: &Need,
+        instances: &BTreeSet<String>,
+    ) -> Result<Portions, promql::Error> {
+        let overflow = match self.archive_span(need)? {
+            0 => Overflow::Shard,
+            _ if !need.accepts_summaries => Overflow::Fail,
+            span if span > EXACT_ARCHIVE_SPAN_MAX => Overflow::Summarise,
+            _ => Overflow::Shard,
+        };
+        let selected = instances.iter().filter(|name| need.selects_instance(name));
+        let span = need.detailed_span() + 2 * runs::MARGIN;
+        Ok(Portions::new(selected.cloned().collect(), span, overflow))
+    }
+
+    /// Returns the length of the period that is read from the external store.
+    fn archive_span(&self, need: &Need) -> Result<Millis, promql::Error> {
+        let fetcher = self.fetcher.borrow();
+        let times = fetcher.archive_times(need, self.assignment.is_recorder);
+        let times = self.budget.wait(async { Ok(times.await) })?;
+        Ok((times.end - times.start).max(0))
+    }
+
+    /// Does the work of [`NodeStorage::visit`]. Returns the series that it has left out, because rollups do not
+    /// [settle their extremes](extremes::are_certain). If it reaches a limit, `portions` has what remains to be read.
+    fn visit_in_portions(
+        &self,
+        need: &Need,
+        portions: &mut Portions,
+        visit: &mut Visit<'_, Found>,
+    ) -> Result<BTreeSet<SeriesKey>, promql::Error> {
+        let mut uncertain = BTreeSet::new();
+        let reads_archive = self.archive_span(need)? > 0;
+        let has_copies = |name: &str| reads_archive || self.fetcher.borrow().has_holders_of(name);
+        while let Some(portion) = portions.take(has_copies) {
+            let query = self.tier_query(need, portion.instances.clone());
+            let is_wanted = |key: &SeriesKey| self.is_wanted(need, &portion, key);
+            match self.fetch(need, &query, &portion, &is_wanted) {
+                Ok(copies) => {
+                    portions.handle_fetched(&portion, copies.memory_bytes());
+                    let visited = self.visit_portion(need, &portion, query, copies, visit);
+                    uncertain.extend(visited.inspect_err(|_| portions.put_back(portion.clone()))?);
+                }
+                Err(promql::Error::Limit(_)) if portions.divide(portion.clone()) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(uncertain)
+    }
+
+    fn is_wanted(&self, need: &Need, portion: &Portion, key: &SeriesKey) -> bool {
+        portion.contains(key) && self.wanted.matches(&need.selectors, key)
+    }
+
+    /// Returns what to ask the stores for.
+    fn tier_query(&self, need: &Need, targets: Vec<String>) -> TierQuery {
+        let evaluator = &self.task.evaluator;
+        let selectors = need.selectors.iter();
+        let margin = match self.fetcher.borrow().has_holders() {
+            true => runs::MARGIN,
+            false => 0,
+        };
+        // Nodes without history give their latest samples the time at which the read ends.
+        let end = need
+            .times
+            .end()
+            .saturating_add(if evaluator.worker.is_enabled() {
+                margin
+            } else {
+                0
+            });
+        TierQuery {
+            filter: SeriesFilter {
+                selectors: selectors
+                    .map(|one| self.wanted.labels.for_store(one))
+                    .collect(),
+                targets: Some(targets),
+                replicas: false,
+            },
+            times: need.times.start() - margin..=end,
+            resolution: need.resolution,
+            lookback: need.lookback,
+        }
+    }
+
+    /// Reads a portion from the own store, and adds its `copies`. Returns the same as [`NodeStorage::visit_in_portions`].
+    fn visit_portion(
+        &self,
+        need: &Need,
+        portion: &Portion,
+        query: TierQuery,
+        mut copies: Copies<'_>,
+        visit: &mut Visit<'_, Found>,
+    ) -> Result<Vec<SeriesKey>, promql::Error> {
+        let evaluator = &self.task.evaluator;
+        let own_name = evaluator.cx.host.name();
+        let is_wanted = |key: &SeriesKey| self.is_wanted(need, portion, key);
+        let runs = copies.take_runs(now().as_millis().min(*query.times.end()));
+        let (mut copies, mut memory) = copies.into_parts();
+
+        let mut points = self.latest(need, &query);
+        points.retain(|point| portion.contains(&point.series.key));
+        memory
+            .grow(points.len() * POINT_BYTES)
+            .map_err(engine_error)?;
+        let mut latest: HashMap<_, _> = points.iter().map(|p| (&p.series.key, p)).collect();
+        let lost_up = self
+            .lost
+            .up_series()
+            .filter(|_| need.latest != Latest::Only);
+        let mut lost_up = Vec::from_iter(lost_up.filter(|series| is_wanted(&series.key)));
+        // The read may begin in an outage of this node.
+        let own_up = lost::up_series(&own_name);
+        let mut own_start = None;
+        if self.has_store(need) && !need.is_present() && is_wanted(&own_up.key) {
+            own_start = Some(
+                self.budget
+                    .wait(async { Ok(evaluator.store_start().await.of_host) })?,
+            );
+            lost_up.push(own_up);
+        }
+        let me = Recorder::Node(self.assignment.node);
+        let mut uncertain = Vec::new();
+        let mut emit = |key: &SeriesKey, own: Option<TieredSeries>, mut recordings: Recordings| {
+            let point = if latest.is_empty() {
+                None
+            } else {
+                latest.remove(key)
+            };
+            if own.is_none() && point.is_none() && recordings.is_empty() {
+                return Ok(());
+            }
+            let own = with_point(own, point);
+            if let Some(own) = own
+                .as_ref()
+                .filter(|own| own.series.is_built_in() && key.target == own_name)
+            {
+                keep_former_installations(&mut recordings, me, own);
+            }
+            lost_up.retain(|series| series.key != *key);
+            if let Some(period) = &need.hours_within
+                && !extremes::are_certain(
+                    &Vec::from_iter(own.iter().chain(recordings.values())),
+                    period,
+                )
+            {
+                uncertain.push(key.clone());
+                return Ok(());
+            }
+
+            let stops_with_member = (own.is_none() || key.target == own_name)
+                && recordings.keys().all(|one| self.lost.is_subject(one, key));
+            let Some(data) = self.combine(need, own, recordings, &runs.of(key), own_start) else {
+                return Ok(());
+            };
+            visit(Found {
+                data: TieredSeries {
+                    is_live: point.is_some(),
+                    ..data
+                },
+                stops_with_member,
+            })
+        };
+        if self.has_store(need) {
+            let selectors = need.selectors.clone();
+            let wanted = Arc::clone(&self.wanted);
+            let shard = portion.shard;
+            let cursor = TierCursor::new(query, move |key| {
+                shard.contains(key) && wanted.labels.matches_stored(&selectors, key)
+            });
+            self.scan(need, cursor, &mut |logged| {
+                let Logged {
+                    series,
+                    own,
+                    imports,
+                } = logged;
+                let mut others = copies.remove(&series.key).unwrap_or_default();
+                for (import, data) in imports {
+                    add_recording(&mut others, import, data);
+                }
+                emit(&series.key, own, others)
+            })?;
+        }
+        for (key, recordings) in copies {
+            emit(&key, None, recordings)?;
+        }
+        // The map has no fixed order, and the order of a sum affects its last digits.
+        for point in &points {
+            emit(&point.series.key, None, Recordings::new())?;
+        }
+
+        lost_up.into_iter().try_for_each(|series| {
+            let data = self
+                .lost
+                .complete(TieredSeries::new(series), &need.times, true, own_start);
+            if data.is_empty() {
+                return Ok(());
+            }
+            visit(Found {
+                data,
+                stops_with_member: true,
+            })
+        })?;
+        Ok(uncertain)
+    }
+
+    /// Returns the time before which a member's missing heartbeats are an outage. That is when this node last started,
+    /// or when another was lost. The copies of any other member may only be behind.
+    fn outages_until(&self, name: &str) -> Option<Millis> {
+        let evaluator = &self.task.evaluator;
+        match name == evaluator.cx.host.name() {
+            true => Some(evaluator.present_since.lock().as_millis()),
+            false => self.lost.since(name),
+        }
+    }
+
+    /// Returns whether an outage of its member can have ended a series within a read.
+    fn may_have_outage(&self, found: &Found, need: &Need) -> bool {
+        let series = &found.data.series;
+        // `ALERTS` is the checkpoint of rules, and has its own ends.
+        let can_end =
+            found.stops_with_member && !series.has_own_time && series.key.metric != "ALERTS";
+        can_end && self.outages_until(&series.key.target) > Some(*need.times.start())
+    }
+
+    /// Finds the outages that members have had within a read, from their heartbeats.
+    fn find_outages(&self, need: &Need) -> Result<Gaps, promql::Error> {
+        let is_long = need.times.end() - need.times.start() > EXACT_OUTAGES_SPAN_MAX;
+        let resolution = if is_long { MINUTE } else { 0 };
+        let heartbeats = Need {
+            selectors: vec![host_selector(&HEARTBEAT.name)],
+            resolution,
+            reduction: need::reduction_to_buckets(resolution),
+            latest: Latest::Never,
+            ..need.clone()
+        };
+
+        let mut all = Gaps::new();
+        self.visit(&heartbeats, &mut |found| {
+            let key = &found.data.series.key;
+            // An administrator can push a series with this name and other labels.
+            let until = self.outages_until(&key.target);
+            if let Some(until) = until.filter(|_| key.labels.is_empty()) {
+                let mut outages = lost::outages(&found.data, until);
+                outages.retain(|outage| outage.start < *need.times.end());
+                all.insert(key.target.clone(), outages);
+            }
+            Ok(())
+        })?;
+        tracing::debug!(outages = ?all, "read the outages of members");
+        Ok(all)
+    }
+
+    /// Returns the one series that readers see, unless the read has nothing of it.
+    fn combine(
+        &self,
+        need: &Need,
+        mut own: Option<TieredSeries>,
+        mut recordings: Recordings,
+        targets: &[&runs::Runs],
+        own_start: Option<Millis>,
+    ) -> Option<TieredSeries> {
+        let end = *need.times.end();
+        let imported = imported::take(&mut recordings)
+            .filter(|_| self.task.source != HistorySource::Collected);
+        // Most series have one recording, and so there are no runs to choose.
+        if let Some(own) = own.take_if(|_| !recordings.is_empty() || !targets.is_empty()) {
+            add_recording(&mut recordings, Recorder::Node(self.assignment.node), own);
+        }
+        let is_orphan = own.is_none() && self.lost.is_orphan(recordings.keys());
+        let lost_at = self.lost.recorder_lost_at(&recordings);
+        let mut data = match own {
+            Some(own) => own,
+            None if recordings.is_empty() => {
+                TieredSeries::new(Arc::clone(&imported.as_ref()?.series))
+            }
+            None => runs::combine(recordings, targets),
+        };
+        if need.latest != Latest::Only {
+            data = runs::end_abandoned_alerts(data, self.lost.now.min(end));
+            self.lost.end_partial_result(&mut data, lost_at);
+            data = self
+                .lost
+                .complete(up_to(data, end), &need.times, is_orphan, own_start);
+        }
+
+        let Some(imported) = imported else {
+            return Some(data).filter(|data| !data.is_empty());
+        };
+        let times = need.since().as_millis()..=*need.times.end();
+        Some(up_to(imported::combine(imported, data, &times), end)).filter(|data| !data.is_empty())
+    }
+
+    fn has_store(&self, need: &Need) -> bool {
+        self.assignment.is_recorder
+            && self.task.evaluator.worker.is_enabled()
+            && need.latest != Latest::Only
+    }
+
+    /// Reads the other stores. If they have polls of a target, it adds those of this node.
+    fn fetch<'w>(
+        &self,
+        need: &Need,
+        query: &TierQuery,
+        portion: &Portion,
+        is_wanted: &'w dyn Fn(&SeriesKey) -> bool,
+    ) -> Result<Copies<'w>, promql::Error> {
+        let mut copies = Copies::new(self.reservation(), is_wanted);
+        let deadline = before(self.budget.deadline(), FETCH_SHARE);
+        let mut fetcher = self.fetcher.borrow_mut();
+        self.budget.wait(fetcher.fetch(
+            need,
+            query,
+            portion,
+            self.assignment.is_recorder,
+            deadline,
+            &mut copies,
+        ))?;
+
+        let targets = copies.polled_instances();
+        if !targets.is_empty() && self.has_store(need) {
+            let mut query = query.clone();
+            query.filter.selectors = polls_selectors();
+            query.filter.targets = Some(targets);
+            let me = Recorder::Node(self.assignment.node);
+            self.scan(need, TierCursor::new(query, |_| true), &mut |logged| {
+                let added = logged.own.map(|own| copies.add_polls(me, own));
+                added.unwrap_or(Ok(())).map_err(engine_error)
+            })?;
+        }
+        Ok(copies)
+    }
+
+    /// Returns the values on the bus, if the read needs them.
+    fn latest(&self, need: &Need, query: &TierQuery) -> Vec<Point> {
+        let evaluator = &self.task.evaluator;
+        let is_needed = match need.latest {
+            Latest::Never => false,
+            Latest::WithoutStore => !evaluator.worker.is_enabled(),
+            Latest::Also | Latest::Only => true,
+        };
+        if !self.assignment.is_recorder || !is_needed {
+            return Vec::new();
+        }
+        let mut points = evaluator.cx.bus.select(&query.filter.selectors);
+        points.retain(|point| self.wanted.matches(&need.selectors, &point.series.key));
+        if need.latest == Latest::Only {
+            return points;
+        }
+
+        let end = Timestamp::from_millis(*need.times.end());
+        if need.is_present() && !evaluator.worker.is_enabled() {
+            // A sample that arrived after the query has replaced the one that it asks for.
+            points.iter_mut().for_each(|p| p.time = p.time.min(end));
+        }
+        points.retain(|point| point.time <= end);
+        points
+    }
+
+    /// Passes series of the own store to `visit`, one at a time.
+    fn scan(
+        &self,
+        need: &Need,
+        cursor: TierCursor,
+        visit: &mut Visit<'_, Logged>,
+    ) -> Result<(), promql::Error> {
+        let mut memory = self.reservation();
+        let worker = &self.task.evaluator.worker;
+        let cursor = cursor.with_hours_within(need.hours_within.clone());
+        let mut cursor = self.wait_for_store(worker.start_read(cursor))?;
+        while !cursor.is_done() {
+            self.budget.check()?;
+            let page = match cursor.read(instant() + READ_SLICE) {
+                Ok(page) => page,
+                Err(error) => self.wait_for_store(worker.handle_failed_read(error))?,
+            };
+            let bytes: usize = page.iter().map(TieredSeries::memory_bytes).sum();
+            // The reader's form of a series is a second copy.
+            let bytes = 2 * bytes + cursor.memory_bytes();
+            if bytes > memory.bytes() {
+                memory.resize(bytes).map_err(engine_error)?;
+            }
+            self.task
+                .evaluator
+                .cx
+                .count("query.series_read", page.len() as u64);
+            runs::by_series(page).try_for_each(&mut *visit)?;
+        }
+        Ok(())
+    }
+}
+
+impl Storage for NodeStorage<'_> {
+    fn select(&self, read: &Read, visit: &mut Visitor<'_>) -> Result<(), promql::Error> {
+        let mut need = Need::of_selector(read);
+        // The other sources leave out recordings that could seem to settle an extreme.
+        need.hours_within
+            .take_if(|_| self.task.source != HistorySource::Auto);
+        let mut is_found = false;
+        // Rules keep the last values across a restart, so that a reboot neither resolves an alert nor resets its `for`.
+        let shows_outages = read.detail == Detail::Latest && self.task.caller.client().is_some();
+        let mut outages: Option<Gaps> = None;
+        self.visit(&need, &mut |found| {
+            is_found = true;
+            let may_have_outage = shows_outages && self.may_have_outage(&found, &need);
+            let mut data = found.data;
+            let is_live = data.is_live;
+            if may_have_outage {
+                if outages.is_none() {
+                    outages = Some(self.find_outages(&need)?);
+                }
+                let name = &data.series.key.target;
+                if let Some(periods) = outages.as_ref().and_then(|all| all.get(name)) {
+                    data = lost::end_at_outages(data, periods);
+                }
+            }
+
+            let labels = self.wanted.labels.of_series(&data.series.key);
+            let mut series = to_stored(data, labels);
+            if let Some(last) = series
+                .samples
+                .last()
+                .filter(|_| is_live && need.is_present())
+            {
+                series.lookback = series.lookback.max(read.end - last.time + 1);
+            }
+            visit(series)
+        })?;
+
+        let name = read.selector.name().filter(|_| is_found);
+        self.metrics.borrow_mut().extend(name.map(String::from));
+        Ok(())
+    }
+}
+
+impl Wanted {
+    fn matches(&self, selectors: &[Selector], key: &SeriesKey) -> bool {
+        self.instances.contains(&key.target)
+            && selectors
+                .iter()
+                .any(|selector| self.labels.matches(selector, key))
+    }
+}
+
+/// Returns the times that the results of some reads describe.
+fn span(needs: &[Need]) -> Range<Millis> {
+    let starts = needs.iter().map(|need| need.first);
+    let ends = needs.iter().map(|need| need.times.end().saturating_add(1));
+    starts.min().unwrap_or(0)..ends.max().unwrap_or(0)
+}
+
+/// Removes what was read after `end` only to choose the runs.
+fn up_to(mut data: TieredSeries, end: promql::Millis) -> TieredSeries {
+    if data.samples.is_empty() {
+        let kept = data
+            .buckets()
+            .filter(|(width, bucket)| bucket.time - width <= end);
+        return TieredSeries::from_buckets(Arc::clone(&data.series), Vec::from_iter(kept));
+    }
+    data.samples
+        .truncate(data.samples.partition_point(|(time, _)| *time <= end));
+    data
+}
+
+/// Adds a recording, and completes it from the copy that is there.
+fn add_recording(recordings: &mut Recordings, recorder: Recorder, data: TieredSeries) {
+    let copy = recordings.remove(&recorder);
+    recordings.insert(recorder, copy.iter().fold(data, merge));
+}
+
+/// Removes what other nodes claim about the times of a host's `own` samples. Only a former
+/// installation of the machine or an imported server can have measured its series, and only before them.
+fn keep_former_installations(recordings: &mut Recordings, me: Recorder, own: &TieredSeries) {
+    let start = own
+        .buckets()
+        .next()
+        .map_or(Millis::MAX, |(_, first)| first.first_time);
+    recordings.retain(|recorder, data| {
+        if *recorder != Recorder::Unknown && *recorder != me {
+            data.rollups.retain(|(_, bucket)| bucket.time < start);
+            data.samples.retain(|(time, _)| *time < start);
+        }
+        !data.is_empty()
+    });
+}
+
+/// Adds a series' value on the bus to what the store has of it.
+fn with_point(stored: Option<TieredSeries>, point: Option<&Point>) -> Option<TieredSeries> {
+    let Some(point) = point else {
+        return stored;
+    };
+    let mut data = stored.unwrap_or_else(|| TieredSeries::new(Arc::clone(&point.series)));
+    let time: Millis = point.time.as_millis();
+    let last = data.buckets().next_back();
+    if last.is_none_or(|(_, last)| last.time < time) {
+        data.push(0, Bucket::sample(time, point.value));
+    }
+    Some(data)
+}
+
+/// Keeps the last sample. Two nodes can each have one while the poller changes.
+fn latest_sample(mut data: TieredSeries) -> TieredSeries {
+    data.samples.drain(..data.samples.len().saturating_sub(1));
+    data
+}

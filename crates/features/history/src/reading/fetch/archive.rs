@@ -1,0 +1,180 @@
+//! Reads the external store.
+
+use crate::reading::context::scope::unanswered;
+use crate::reading::merge::series::checked;
+use crate::recording::renames::Renames;
+use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive, Reduction, Shard};
+use peermon_api::history::{HistorySource, UnansweredNode};
+use peermon_api::{Call, Error};
+use peermon_model::names::INSTANCE;
+use peermon_model::{Extension, Kind, Selector, Series, SeriesId, SeriesKey, Timestamp};
+use peermon_runtime::Context;
+use peermon_storage::TieredSeries;
+use peermon_timeseries::Bucket;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The name of the external store in lists of nodes.
+pub(crate) const NAME: &str = "archive";
+
+/// Returns whether `source` requires the external store, or allows it and some node has one.
+pub(crate) fn is_used(cx: &Context, source: HistorySource) -> bool {
+    let table = cx.host.table();
+    let exists = table
+        .nodes
+        .iter()
+        .any(|node| node.record.extensions.contains_key(&Extension::ARCHIVE));
+    source == HistorySource::Archive || (source.has_archive() && exists)
+}
+
+/// Sends a request if `source` allows it. Unless the external store is the only source, a failure
+/// is added to `failures` and the result is empty. A request that is too large always fails.
+pub(crate) async fn call<T>(
+    cx: &Context,
+    source: HistorySource,
+    request: &impl Call<Response = Option<Vec<T>>>,
+    failures: &mut Vec<UnansweredNode>,
+) -> Result<Vec<T>, Error> {
+    if !is_used(cx, source) {
+        return Ok(Vec::new());
+    }
+
+    let response = cx.peer_call(cx.host.id(), request).await;
+    match (response, source) {
+        (Ok(Some(found)), _) => Ok(found),
+        (Ok(None), HistorySource::Archive) => Err(Error::NotFound(
+            "no live node has an external store; configure one, or use another source".into(),
+        )),
+        (Err(error), HistorySource::Archive) | (Err(error @ Error::TooMany(_)), _) => Err(error),
+        (Ok(None) | Err(Error::NotFound(_)), _) => Ok(Vec::new()),
+        (Err(error), _) => {
+            failures.push(unanswered(NAME, error.to_string()));
+            Ok(Vec::new())
+        }
+    }
+}
+
+/// Reads series, under the present names of their nodes. The result can have some that were not asked for.
+pub(crate) async fn samples(
+    cx: &Context,
+    source: HistorySource,
+    request: &ReadArchive,
+    failures: &mut Vec<UnansweredNode>,
+) -> Result<Vec<TieredSeries>, Error> {
+    let mut found = call(cx, source, request, failures).await?;
+    let renames = Renames::new(&cx.host.table());
+    if let Some(earlier) = under_former_names(request, &renames) {
+        found.retain(|series| !earlier.targets.contains(&series.key.target));
+        found.extend(call(cx, source, &earlier, failures).await?);
+    }
+
+    let converted = found
+        .into_iter()
+        .map(|series| convert(series, request.reduction));
+    if renames.is_empty() {
+        return Ok(converted.collect());
+    }
+    Ok(converted
+        .flat_map(|data| with_present_names(&data, &renames))
+        .collect())
+}
+
+/// Returns the request for what the selected nodes exported before they were renamed, if any was.
+fn under_former_names(request: &ReadArchive, renames: &Renames) -> Option<ReadArchive> {
+    let targets = renames.former_names(|name| {
+        let mut selectors = request.selectors.iter();
+        (request.targets.is_empty() || request.targets.contains(name))
+            && selectors.any(|selector| selector.matches_label(INSTANCE, name))
+    });
+    let any_instance = |one: &Selector| one.filtered(|matcher| matcher.label() != INSTANCE);
+    let selectors = request.selectors.iter().map(any_instance).collect();
+    (!targets.is_empty()).then_some(ReadArchive {
+        selectors,
+        targets,
+        // The shard of a series depends on its present name.
+        shard: Shard::ALL,
+        ..*request
+    })
+}
+
+/// Moves each sample to the series of the node that had its name at the time.
+fn with_present_names(data: &TieredSeries, renames: &Renames) -> Vec<TieredSeries> {
+    let key = &data.series.key;
+    let mut by_name = BTreeMap::new();
+    for (width, bucket) in data.buckets() {
+        let name = renames.present_name(&key.target, Timestamp::from_millis(bucket.time));
+        let renamed = by_name.entry(name).or_insert_with(|| {
+            let key = SeriesKey {
+                target: name.into(),
+                ..key.clone()
+            };
+            TieredSeries::new(Arc::new(Series {
+                key,
+                ..Series::clone(&data.series)
+            }))
+        });
+        renamed.push(width, bucket);
+    }
+    by_name.into_values().collect()
+}
+
+fn convert(archived: ArchivedSeries, reduction: Reduction) -> TieredSeries {
+    let mut data = TieredSeries::new(Arc::new(Series {
+        id: SeriesId(0),
+        key: archived.key,
+        unit: archived.unit,
+        kind: archived.kind,
+        has_own_time: false,
+        producer: None,
+    }));
+    let samples = archived.samples.into_iter();
+    data.samples = samples
+        .map(|(time, value)| (time.as_millis(), value))
+        .collect();
+
+    if let Reduction::Buckets(width) = reduction {
+        let width = width.as_millis() as i64;
+        let count_max = archived.buckets.iter().map(|bucket| bucket.count).max();
+        let interval = width as f64 / count_max.unwrap_or(1).max(1) as f64;
+        for summary in &archived.buckets {
+            data.push(width, bucket(summary, archived.kind, width, interval));
+        }
+    }
+    checked(data)
+}
+
+/// Converts the summary of a step. External stores do not return its first sample, so that is
+/// estimated from the extremes and from the `interval` of the series. Times are milliseconds.
+fn bucket(archived: &ArchivedBucket, kind: Kind, step: i64, interval: f64) -> Bucket {
+    let ArchivedBucket {
+        last,
+        min,
+        max,
+        sum,
+        count,
+        ..
+    } = *archived;
+    let time = archived.time.as_millis();
+    if count <= 1 {
+        return Bucket::sample(time, last);
+    }
+
+    let first = match kind {
+        _ if last >= max => min,
+        // It was reset within the step, after it had reached `max`.
+        Kind::Counter => max,
+        Kind::Gauge => last,
+    };
+    let span = ((count - 1) as f64 * interval) as i64;
+    Bucket {
+        first_time: time.saturating_sub(span.min(time.rem_euclid(step))),
+        time,
+        first,
+        last,
+        min,
+        max,
+        sum,
+        count,
+        reset_sum: if last < first { first } else { 0.0 },
+    }
+}

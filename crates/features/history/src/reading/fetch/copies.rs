@@ -1,0 +1,458 @@
+//! Fetches the series of an assignment that pollers, replicas and the external store hold.
+
+use super::archive;
+use super::portions::{self, Fetched, Portion};
+use super::read::{ReadTiers, Recording};
+use crate::reading::context::probes::{HOLDER_PROBE_TIMEOUT, Probes};
+use crate::reading::context::scope::unanswered;
+use crate::reading::context::task::Task;
+use crate::reading::merge::runs::{Recorder, Recordings, Runs, is_polls, polls_selectors};
+use crate::reading::merge::series::{checked, merge, transfer_width};
+use crate::reading::types::assignment::{Holder, Holders};
+use crate::reading::types::budget::api_error;
+use crate::reading::types::need::{Latest, Need, duration, reduction_to_buckets};
+use crate::reading::types::outcome::{Origin, Report};
+use crate::reading::types::time::MINUTE;
+use crate::replication::ring;
+use crate::store::worker::READ_TIMEOUT;
+use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
+use peermon_api::Error;
+use peermon_api::archive::{ReadArchive, Reduction};
+use peermon_api::history::{HistorySource, UnansweredNode};
+use peermon_api::select::SELECTORS_MAX;
+use peermon_model::names::{JOB, SOURCE_LABEL, SOURCE_UP, VIA_LABEL};
+use peermon_model::{LabelSet, Principal, SeriesKey, Snapshot, Timestamp};
+use peermon_promql::Millis;
+use peermon_runtime::Reservation;
+use peermon_storage::{TierQuery, TieredSeries};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use tokio::time::{Instant, timeout_at};
+
+/// Stores that are read at the same time.
+const CONCURRENT_READS_MAX: usize = 16;
+/// The summaries of each series that stand in for too many samples in the external store.
+const ARCHIVE_SUMMARIES: Millis = 1000;
+
+/// The series that were fetched for one read, with the copies of each recording merged.
+pub(crate) struct Copies<'a> {
+    series: BTreeMap<SeriesKey, Recordings>,
+    /// The recordings of `up`, by the instance and the other labels of the target.
+    polls: BTreeMap<String, BTreeMap<LabelSet, Recordings>>,
+    memory: Reservation,
+    /// The part of `memory` that is for series from the external store.
+    archived_bytes: usize,
+    is_wanted: &'a dyn Fn(&SeriesKey) -> bool,
+}
+
+/// The targets by instance, each with its other labels, and its runs if several nodes have polled it.
+pub(crate) struct TargetRuns(BTreeMap<String, Vec<(LabelSet, Option<Runs>)>>);
+
+impl TargetRuns {
+    /// Returns the runs of the targets that a series can be from.
+    ///
+    /// Relabelling can remove labels of the target from a series, so only the job must be the same.
+    pub(crate) fn of(&self, key: &SeriesKey) -> Vec<&Runs> {
+        let Some(targets) = self.0.get(&key.target) else {
+            return Vec::new();
+        };
+        let of_job = targets
+            .iter()
+            .filter(|(labels, _)| labels.get(JOB) == key.labels.get(JOB));
+        let mut of_job = Vec::from_iter(of_job);
+        let has_all =
+            |labels: &LabelSet| labels.iter().all(|(name, value)| key.label(name) == value);
+        let closest = of_job.iter().filter(|(labels, _)| has_all(labels));
+        if let Some(&closest) = closest.max_by_key(|(labels, _)| labels.len()) {
+            of_job.retain(|(labels, _)| labels.contains_key(VIA_LABEL));
+            of_job.insert(0, closest);
+        }
+        of_job
+            .iter()
+            .filter_map(|(_, runs)| runs.as_ref())
+            .collect()
+    }
+}
+
+impl<'a> Copies<'a> {
+    pub(crate) fn new(
+        memory: Reservation,
+        is_wanted: &'a dyn Fn(&SeriesKey) -> bool,
+    ) -> Copies<'a> {
+        Copies {
+            series: BTreeMap::new(),
+            polls: BTreeMap::new(),
+            memory,
+            archived_bytes: 0,
+            is_wanted,
+        }
+    }
+
+    /// Returns the series and their memory.
+    pub(crate) fn into_parts(self) -> (BTreeMap<SeriesKey, Recordings>, Reservation) {
+        (self.series, self.memory)
+    }
+
+    pub(crate) fn memory_bytes(&self) -> Fetched {
+        Fetched {
+            from_nodes: self.memory.bytes().saturating_sub(self.archived_bytes),
+            from_archive: self.archived_bytes,
+        }
+    }
+
+    /// Fails if fewer instances or series should be read at a time.
+    fn check_size(&self) -> Result<(), Error> {
+        let is_divisible = self.series.len() > 1 || self.polls.len() > 1;
+        if is_divisible && self.memory.bytes() > portions::BYTES_MAX {
+            return Err(Error::TooMany("the copies of one instance do not fit in memory; select fewer series or a shorter range".into()));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn polled_instances(&self) -> Vec<String> {
+        self.polls.keys().cloned().collect()
+    }
+
+    pub(crate) fn take_runs(&mut self, until: peermon_promql::Millis) -> TargetRuns {
+        let mut all = BTreeMap::new();
+        for (instance, targets) in std::mem::take(&mut self.polls) {
+            let targets = targets.into_iter();
+            let runs = targets.map(|(labels, up)| (labels, Runs::of_target(up, until)));
+            all.insert(instance, runs.collect());
+        }
+        TargetRuns(all)
+    }
+
+    /// Adds a recording of `up`.
+    pub(crate) fn add_polls(&mut self, recorder: Recorder, up: TieredSeries) -> Result<(), Error> {
+        let key = &up.series.key;
+        let mut labels = key.labels.clone();
+        if key.metric == SOURCE_UP {
+            labels.remove(SOURCE_LABEL);
+        }
+        let targets = self.polls.entry(key.target.clone()).or_default();
+        let recordings = targets.entry(labels).or_default();
+        insert(recordings, recorder, up, &mut self.memory)
+    }
+
+    /// Adds a recording, and returns its instance if the series was wanted.
+    fn add(&mut self, recorder: Recorder, data: TieredSeries) -> Result<Option<String>, Error> {
+        let series = Arc::clone(&data.series);
+        let key = &series.key;
+        if data.is_empty() {
+            return Ok(None);
+        }
+        if is_polls(key) && !matches!(recorder, Recorder::Import(_)) {
+            self.add_polls(recorder, data.clone())?;
+        }
+        if !(self.is_wanted)(key) {
+            return Ok(None);
+        }
+        let recordings = self.series.entry(key.clone()).or_default();
+        insert(recordings, recorder, data, &mut self.memory)?;
+        Ok(Some(key.target.clone()))
+    }
+}
+
+/// Adds a recording, or completes it from a further copy.
+fn insert(
+    recordings: &mut Recordings,
+    recorder: Recorder,
+    mut data: TieredSeries,
+    memory: &mut Reservation,
+) -> Result<(), Error> {
+    // The key is a second copy of the description.
+    let bytes = |data: &TieredSeries| data.memory_bytes() + data.series.memory_bytes();
+    if let Some(earlier) = recordings.remove(&recorder) {
+        memory.shrink(bytes(&earlier));
+        data = merge(earlier, &data);
+    }
+    memory.grow(bytes(&data))?;
+    recordings.insert(recorder, data);
+    Ok(())
+}
+
+/// Reads other stores for one evaluation. A store that has failed is not read again.
+pub(crate) struct Fetcher<'a> {
+    task: &'a Task,
+    holders: Holders,
+    probes: Probes,
+    report: Report,
+}
+
+impl<'a> Fetcher<'a> {
+    pub(crate) fn new(task: &'a Task, holders: Holders) -> Fetcher<'a> {
+        Fetcher {
+            task,
+            holders,
+            probes: task
+                .probes
+                .clone()
+                .unwrap_or(Probes::new(HOLDER_PROBE_TIMEOUT)),
+            report: Report::default(),
+        }
+    }
+
+    /// Returns whether other stores have series of the instances.
+    pub(crate) fn has_holders(&self) -> bool {
+        !self.holders.is_empty()
+    }
+
+    /// Returns the same for one instance.
+    pub(crate) fn has_holders_of(&self, instance: &str) -> bool {
+        self.holders.values().any(|names| names.contains(instance))
+    }
+
+    pub(crate) fn into_report(self) -> Report {
+        self.report
+    }
+
+    /// Adds the answers of the holders to `copies`, and then that of the external store.
+    pub(crate) async fn fetch(
+        &mut self,
+        need: &Need,
+        query: &TierQuery,
+        portion: &Portion,
+        is_holder: bool,
+        deadline: Instant,
+        copies: &mut Copies<'_>,
+    ) -> Result<(), Error> {
+        if !self.holders.is_empty() {
+            let mut request = ReadTiers {
+                query: query.clone(),
+                latest: need.latest,
+                shard: portion.shard,
+                hours_within: need.hours_within.clone(),
+            };
+            let selectors = &mut request.query.filter.selectors;
+            let polls = polls_selectors();
+            if need.latest != Latest::Only && selectors.len() + polls.len() <= SELECTORS_MAX {
+                selectors.extend(polls);
+            }
+            let holders = Vec::from_iter(self.holders.keys().copied());
+            let substitutes = self
+                .read_holders(holders, &request, deadline, copies)
+                .await?;
+            self.read_holders(substitutes, &request, deadline, copies)
+                .await?;
+        }
+
+        let times = self.archive_times(need, is_holder).await;
+        if times.is_empty() {
+            return Ok(());
+        }
+        let request = archive_request(need, query, portion, times);
+        let task = self.task;
+        let mut failures = Vec::new();
+        let read = archive::samples(&task.evaluator.cx, task.source, &request, &mut failures);
+        let answer = timeout_at(deadline, read).await.ok();
+
+        let bytes_before = copies.memory.bytes();
+        for data in task.accept_archive_answer(answer, failures, &mut self.report)? {
+            if let Some(instance) = copies.add(Recorder::Unknown, data)? {
+                let holders = self.report.covered.entry(instance).or_default();
+                holders.insert(archive::NAME.into());
+            }
+        }
+        copies.archived_bytes = copies.memory.bytes().saturating_sub(bytes_before);
+        Ok(())
+    }
+
+    /// Returns the period to read from the external store, which can be empty. If this node `is_holder` of the instances,
+    /// that is only the time before its own store.
+    pub(crate) async fn archive_times(&self, need: &Need, is_holder: bool) -> Range<Millis> {
+        let has_failed = self
+            .report
+            .unanswered
+            .iter()
+            .any(|entry| entry.node == archive::NAME);
+        if !archive::is_used(&self.task.evaluator.cx, self.task.source)
+            || has_failed
+            || need.latest == Latest::Only
+        {
+            return 0..0;
+        }
+        let mut end = need.times.end() + 1;
+        if is_holder && self.report.unanswered.is_empty() {
+            end = end.min(self.task.evaluator.store_start().await.of_all);
+        }
+        (*need.times.start()).max(0)..end
+    }
+
+    /// Reads some holders. Returns those that have replicas of the nodes that failed.
+    async fn read_holders(
+        &mut self,
+        holders: Vec<Holder>,
+        request: &ReadTiers,
+        deadline: Instant,
+        copies: &mut Copies<'_>,
+    ) -> Result<Vec<Holder>, Error> {
+        let copies = Mutex::new(copies);
+        let read = async |holder: Holder| {
+            let mut instances = BTreeSet::new();
+            let result = self.read(holder, request, deadline, &copies, &mut instances);
+            (holder, result.await, instances)
+        };
+        let answers = stream::iter(holders).map(read);
+        let answers = answers.buffer_unordered(CONCURRENT_READS_MAX);
+        let answers: Vec<_> = answers.collect().await;
+
+        let table = self.task.evaluator.cx.host.table();
+        let mut substitutes = BTreeSet::new();
+        for (holder, result, instances) in answers {
+            let name = match table.node(&holder.node) {
+                Some(node) => node.record.name.to_string(),
+                None => holder.node.short().to_string(),
+            };
+            match result {
+                Ok(()) => {}
+                Err(error @ Error::TooMany(_)) => return Err(error),
+                Err(error) => {
+                    let has_sent = !instances.is_empty()
+                        || self
+                            .report
+                            .covered
+                            .values()
+                            .any(|names| names.contains(&name));
+                    // No other store could send the rest in time either, and a window must not be cut short.
+                    if has_sent && Instant::now() >= deadline {
+                        return Err(api_error(peermon_promql::Error::Timeout));
+                    }
+                    substitutes.extend(self.replace(&table, holder, &name));
+                    // Most nodes that are asked for a replica have none.
+                    if holder.origin == Origin::Own || has_sent {
+                        let entry = unanswered(&name, error.to_string());
+                        self.report.add_unanswered(entry);
+                    }
+                }
+            }
+            for instance in instances {
+                let holders = self.report.covered.entry(instance).or_default();
+                holders.insert(name.clone());
+            }
+        }
+        substitutes.retain(|holder| self.holders.contains_key(holder));
+        Ok(substitutes.into_iter().collect())
+    }
+
+    /// Gives the instances of a holder that has failed to the nodes with its replicas, and returns those.
+    fn replace(&mut self, table: &Snapshot, failed: Holder, name: &str) -> Vec<Holder> {
+        let instances = self.holders.remove(&failed).unwrap_or_default();
+        if failed.origin == Origin::Any {
+            return Vec::new();
+        }
+        let nodes = ring::holders(table, &[name.into()]).into_iter();
+        let origin = Origin::Any;
+        let others = nodes.filter(|node| *node != failed.node);
+        let substitutes = Vec::from_iter(others.map(|node| Holder { origin, node }));
+        for holder in &substitutes {
+            let known = self.holders.entry(*holder).or_default();
+            known.extend(instances.iter().cloned());
+        }
+        substitutes
+    }
+
+    /// Reads one holder, and notes the `instances` that it had.
+    async fn read(
+        &self,
+        holder: Holder,
+        request: &ReadTiers,
+        deadline: Instant,
+        copies: &Mutex<&mut Copies<'_>>,
+        instances: &mut BTreeSet<String>,
+    ) -> Result<(), Error> {
+        let cx = &self.task.evaluator.cx;
+        let mut request = request.clone();
+        let filter = &mut request.query.filter;
+        filter.replicas = holder.origin == Origin::Any;
+        let targets = filter.targets.get_or_insert_default();
+        targets.retain(|name| self.holders[&holder].contains(name));
+        if targets.is_empty() {
+            return Ok(());
+        }
+
+        let next_deadline = || deadline.min(Instant::now() + READ_TIMEOUT);
+        let timed_out = |_| Error::Unavailable("timed out".into());
+
+        let opening = async {
+            if holder.origin == Origin::Any {
+                self.probes.check(cx, holder.node).await?;
+            }
+            cx.peer_subscribe(holder.node, &request).await
+        };
+        let opened = timeout_at(next_deadline(), opening).await;
+        let mut items = opened.map_err(timed_out)??;
+        loop {
+            let item = timeout_at(next_deadline(), items.next()).await;
+            match item.map_err(timed_out)? {
+                Some(recording) => {
+                    let Recording {
+                        recorder,
+                        is_result,
+                        mut data,
+                    } = recording?;
+                    if is_result {
+                        let series = Arc::make_mut(&mut data.series);
+                        series.producer =
+                            Some(Principal::UntrustedRule(series.key.metric.as_str().into()));
+                    }
+                    let mut copies = copies.lock();
+                    instances.extend(copies.add(recorder, checked(data))?);
+                    copies.check_size()?;
+                }
+                None => return Ok(()),
+            }
+        }
+    }
+}
+
+fn archive_request(
+    need: &Need,
+    query: &TierQuery,
+    portion: &Portion,
+    times: Range<Millis>,
+) -> ReadArchive {
+    let wide = transfer_width((times.end - times.start) / ARCHIVE_SUMMARIES).max(MINUTE);
+    let reduction = match need.reduction {
+        Reduction::Buckets(width) if width >= duration(wide) => need.reduction,
+        _ if portion.is_summarised => reduction_to_buckets(wide),
+        exact => exact,
+    };
+    ReadArchive {
+        selectors: query.filter.selectors.clone(),
+        targets: portion.instances.clone(),
+        from: Timestamp::from_millis(times.start),
+        to: Timestamp::from_millis(times.end),
+        reduction,
+        lookback: duration(need.lookback),
+        shard: portion.shard,
+    }
+}
+
+impl Task {
+    /// Returns what the external store has found. `answer` is `None` after a timeout. Unless the store is the only source,
+    /// its failures are added to `report`.
+    pub(crate) fn accept_archive_answer<T>(
+        &self,
+        answer: Option<Result<Vec<T>, Error>>,
+        mut failures: Vec<UnansweredNode>,
+        report: &mut Report,
+    ) -> Result<Vec<T>, Error> {
+        let found = match answer {
+            Some(found) => found?,
+            None if self.source == HistorySource::Archive => {
+                return Err(api_error(peermon_promql::Error::Timeout));
+            }
+            None => {
+                failures.push(unanswered(archive::NAME, "timed out".into()));
+                Vec::new()
+            }
+        };
+        for entry in failures {
+            report.add_unanswered(entry);
+        }
+        Ok(found)
+    }
+}

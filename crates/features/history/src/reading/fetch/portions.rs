@@ -1,0 +1,245 @@
+//! Divides a read into portions whose copies fit in memory.
+//!
+//! An evaluator streams its own store one series at a time, but must hold what the other stores have until it reaches
+//! that series. For a week of 300 targets, that would be 200 MB.
+
+use crate::reading::types::time::MINUTE;
+use peermon_api::archive::Shard;
+use peermon_model::SeriesKey;
+use peermon_promql::Millis;
+use std::collections::VecDeque;
+
+/// The copies of one portion, unless it has a single series. Portions are sized for half of this.
+pub(crate) const BYTES_MAX: usize = 8 << 20;
+/// What a portion should take from the external store, where each read has a high fixed cost. It refuses about twice this.
+const ARCHIVE_BYTES: usize = 10 << 20;
+/// About 100 million samples, which is as many as the external store can send within the time limit of a query.
+const ARCHIVE_TOTAL_BYTES_MAX: usize = 1600 << 20;
+/// The first portion has as many instances as give this much time together: 256 for a quarter of an hour.
+const FIRST_SPAN: Millis = 256 * 15 * MINUTE;
+/// The factor by which a portion that is too large shrinks, and the most by which the next one grows.
+const FACTOR: usize = 4;
+/// The shards of one instance. If even these do not fit, something else has taken the memory.
+const SHARDS_MAX: u64 = 1024;
+
+/// Some series of a read.
+#[derive(Clone, Debug)]
+pub(crate) struct Portion {
+    /// In ascending order.
+    pub(crate) instances: Vec<String>,
+    pub(crate) shard: Shard,
+    /// Whether the external store should send summaries in place of samples.
+    pub(crate) is_summarised: bool,
+    /// The number of those instances of which other stores have series.
+    copied: usize,
+}
+
+/// The memory of the copies of a portion, in bytes.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Fetched {
+    pub(crate) from_nodes: usize,
+    pub(crate) from_archive: usize,
+}
+
+/// What to do if the copies of a single instance do not fit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Overflow {
+    /// Read some of its series at a time.
+    Shard,
+    /// Read summaries from the external store. The same happens if all instances together have too many samples.
+    Summarise,
+    /// Fail, so that the caller reads a shorter period.
+    Fail,
+}
+
+/// What remains of a read.
+#[derive(Clone)]
+pub(crate) struct Portions {
+    instances: VecDeque<String>,
+    shards: Vec<Portion>,
+    /// The number of instances with copies that the next portion gets.
+    size: usize,
+    overflow: Overflow,
+    is_summarised: bool,
+}
+
+impl Portions {
+    /// Begins a read of the sorted `instances`, whose samples cover `span`.
+    pub(crate) fn new(instances: Vec<String>, span: Millis, overflow: Overflow) -> Portions {
+        Portions {
+            instances: instances.into(),
+            shards: Vec::new(),
+            size: (FIRST_SPAN / span.max(1)).max(1) as usize,
+            overflow,
+            is_summarised: false,
+        }
+    }
+
+    /// Takes the next portion. `has_copies` tells the instances of which other stores have series.
+    pub(crate) fn take(&mut self, has_copies: impl Fn(&str) -> bool) -> Option<Portion> {
+        if let Some(shard) = self.shards.pop() {
+            return Some(shard);
+        }
+        let mut portion = Portion {
+            instances: Vec::new(),
+            shard: Shard::ALL,
+            is_summarised: self.is_summarised,
+            copied: 0,
+        };
+        while portion.copied < self.size
+            && let Some(name) = self.instances.pop_front()
+        {
+            portion.copied += usize::from(has_copies(&name));
+            portion.instances.push(name);
+        }
+        (!portion.instances.is_empty()).then_some(portion)
+    }
+
+    /// Sizes the next portion by the memory that the copies of this one have taken.
+    pub(crate) fn handle_fetched(&mut self, portion: &Portion, bytes: Fetched) {
+        if portion.shard != Shard::ALL {
+            return;
+        }
+        let from_nodes = portion.copied * (BYTES_MAX / 2) / bytes.from_nodes.max(1);
+        let from_archive = portion.copied * ARCHIVE_BYTES / bytes.from_archive.max(1);
+        self.size = from_nodes.min(from_archive).clamp(1, FACTOR * self.size);
+
+        let remaining = bytes.from_archive / portion.instances.len() * self.instances.len();
+        if self.overflow == Overflow::Summarise && remaining > ARCHIVE_TOTAL_BYTES_MAX {
+            self.summarise();
+        }
+    }
+
+    /// Takes back a portion that was not read.
+    pub(crate) fn put_back(&mut self, portion: Portion) {
+        if portion.shard != Shard::ALL {
+            self.shards.push(portion);
+            return;
+        }
+        for name in portion.instances.into_iter().rev() {
+            self.instances.push_front(name);
+        }
+    }
+
+    /// Takes back a portion that is too large. Returns false if the next one will be no smaller.
+    pub(crate) fn divide(&mut self, portion: Portion) -> bool {
+        tracing::debug!(
+            portion.copied,
+            shards = portion.shard.count,
+            "the copies of a read do not fit in memory"
+        );
+        self.size = portion.copied.div_ceil(FACTOR).max(1);
+        let is_smaller = match (portion.copied, self.overflow) {
+            (2.., _) => true,
+            (1, Overflow::Summarise) => {
+                self.summarise();
+                true
+            }
+            (1, Overflow::Shard) if portion.shard.count < SHARDS_MAX => {
+                self.split_shards(portion);
+                return true;
+            }
+            _ => false,
+        };
+        self.put_back(portion);
+        is_smaller
+    }
+
+    fn summarise(&mut self) {
+        tracing::debug!("reading summaries, because the external store has too many samples");
+        self.is_summarised = true;
+        self.overflow = Overflow::Shard;
+    }
+
+    fn split_shards(&mut self, portion: Portion) {
+        let count = portion.shard.count;
+        // The shards that remain are of the same size, so they would not fit either.
+        self.shards.push(portion);
+        for large in std::mem::take(&mut self.shards) {
+            self.shards.extend((0..FACTOR as u64).map(|part| Portion {
+                shard: Shard {
+                    index: large.shard.index + part * count,
+                    count: count * FACTOR as u64,
+                },
+                ..large.clone()
+            }));
+        }
+    }
+}
+
+impl Portion {
+    pub(crate) fn contains(&self, key: &SeriesKey) -> bool {
+        self.instances.binary_search(&key.target).is_ok() && self.shard.contains(key)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_series_is_in_exactly_one_portion_that_fits() {
+        const SERIES_BYTES: usize = 640_000;
+        let sizes = [("a", 1), ("b", 200), ("c", 5), ("d", 9), ("own", 500)];
+        let mut keys = Vec::new();
+        for (name, count) in sizes {
+            keys.extend((0..count).map(|index| SeriesKey::new(name, format!("m{index}"))));
+        }
+
+        let mut portions = Portions::new(
+            sizes.map(|(name, _)| name.into()).into(),
+            MINUTE,
+            Overflow::Shard,
+        );
+        let mut read = Vec::new();
+        while let Some(portion) = portions.take(|name| name != "own") {
+            let series = keys.iter().filter(|key| portion.contains(key));
+            let bytes = SERIES_BYTES * series.clone().filter(|key| key.target != "own").count();
+            if bytes > BYTES_MAX {
+                assert!(portions.divide(portion));
+            } else {
+                read.extend(series.cloned());
+                portions.handle_fetched(
+                    &portion,
+                    Fetched {
+                        from_nodes: bytes,
+                        from_archive: 0,
+                    },
+                );
+            }
+        }
+        read.sort();
+        keys.sort();
+        assert_eq!(read, keys);
+    }
+
+    #[test]
+    fn summaries_are_read_only_if_allowed_and_needed() {
+        for (overflow, from_archive, expected) in [
+            (Overflow::Summarise, 1 << 20, false),
+            (Overflow::Summarise, 8 << 20, true),
+            (Overflow::Shard, 8 << 20, false),
+        ] {
+            let names = (0..800).map(|index| format!("{index:03}")).collect();
+            let mut portions = Portions::new(names, FIRST_SPAN, overflow);
+            let first = portions.take(|_| true).unwrap();
+            portions.handle_fetched(
+                &first,
+                Fetched {
+                    from_nodes: 0,
+                    from_archive,
+                },
+            );
+            assert_eq!(portions.take(|_| true).unwrap().is_summarised, expected);
+        }
+    }
+
+    #[test]
+    fn portion_that_cannot_be_divided_remains_to_be_read() {
+        let mut portions = Portions::new(vec!["a".into(), "b".into()], FIRST_SPAN, Overflow::Fail);
+        portions.take(|_| true);
+        let second = portions.take(|_| true).unwrap();
+        assert!(!portions.divide(second));
+        assert_eq!(portions.instances, ["b"]);
+    }
+}

@@ -1,0 +1,202 @@
+//! Serves the local store, with its rollups, to evaluations on other nodes and to [`ReadWindow`].
+
+use crate::reading::context::evaluator::Evaluator;
+use crate::reading::merge::imported;
+use crate::reading::merge::runs::{self, Recorder};
+use crate::reading::merge::series::{summarise, transfer_width};
+use crate::reading::types::need::Latest;
+use crate::store::worker::Worker;
+use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use peermon_api::archive::Shard;
+use peermon_api::query::{ReadWindow, WindowSeries};
+use peermon_api::{Error, Route, Stream, Subscribe};
+use peermon_model::{NodeId, Point, Principal};
+use peermon_promql::Millis;
+use peermon_runtime::Reservation;
+use peermon_runtime::{blocking, requester};
+use peermon_storage::{SeriesFilter, TierCursor, TierQuery, TieredSeries};
+use peermon_timeseries::Bucket;
+use serde::{Deserialize, Serialize};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+type Pages = Stream<Vec<TieredSeries>>;
+
+/// Reads series for an evaluation on another node, summarised as far as the resolution allows. A
+/// key can appear several times.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ReadTiers {
+    pub(crate) query: TierQuery,
+    pub(crate) latest: Latest,
+    /// The only series to read, besides those that tell of polls.
+    pub(crate) shard: Shard,
+    /// The period for which rollups of an hour are enough.
+    pub(crate) hours_within: Option<RangeInclusive<Millis>>,
+}
+
+/// One node's recording of a series, or a part of it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Recording {
+    pub(crate) recorder: Recorder,
+    /// Whether a rule has written it.
+    #[serde(default)]
+    pub(crate) is_result: bool,
+    pub(crate) data: TieredSeries,
+}
+
+impl Subscribe for ReadTiers {
+    type Item = Recording;
+    const ROUTE: Route = Route::peer_binary("history/tiers")
+        .costly()
+        .timeout(READ_TIMEOUT);
+}
+
+pub(crate) async fn serve_tiers(
+    evaluator: Evaluator,
+    from: NodeId,
+    ReadTiers {
+        query,
+        latest,
+        shard,
+        hours_within,
+    }: ReadTiers,
+) -> Result<Stream<Recording>, Error> {
+    let width = transfer_width(query.resolution);
+    let pages = if evaluator.worker.is_enabled() && latest != Latest::Only {
+        let cursor = TierCursor::new(query, move |key| shard.contains(key) || runs::is_polls(key));
+        store_pages(&evaluator, from, cursor.with_hours_within(hours_within))
+    } else if latest == Latest::Never {
+        stream::empty().boxed()
+    } else {
+        latest_page(&evaluator, query)
+    };
+    let me = evaluator.cx.host.id();
+    Ok(send(evaluator, from, pages, move |data| Recording {
+        recorder: match data.series.producer {
+            Some(Principal::Peer(author)) => Recorder::of(&data, author),
+            _ => Recorder::of(&data, me),
+        },
+        is_result: data.is_result,
+        data: summarise(data, width),
+    }))
+}
+
+pub(crate) async fn serve_window(
+    evaluator: Evaluator,
+    from: NodeId,
+    request: ReadWindow,
+) -> Result<Stream<WindowSeries>, Error> {
+    if !evaluator.worker.is_enabled() {
+        return Err(Error::NotFound(HISTORY_OFF.into()));
+    }
+    // Let the recorder queue what has just been published.
+    tokio::task::yield_now().await;
+    let query = TierQuery {
+        filter: SeriesFilter {
+            selectors: vec![request.selector],
+            ..SeriesFilter::default()
+        },
+        times: request.start..=request.end,
+        resolution: 0,
+        lookback: 0,
+    };
+    let times = query.times.clone();
+    let only = request.samples_only_of;
+    let pages =
+        store_pages(&evaluator, from, TierCursor::new(query, |_| true)).map_ok(move |page| {
+            let all = runs::by_series(page).filter_map(|mut logged| {
+                if only
+                    .as_ref()
+                    .is_some_and(|name| *name != logged.series.key.target)
+                {
+                    return Some(TieredSeries::new(logged.series));
+                }
+                let Some(imported) = imported::take(&mut logged.imports) else {
+                    return logged.own;
+                };
+                let own = logged
+                    .own
+                    .unwrap_or_else(|| TieredSeries::new(logged.series));
+                Some(imported::combine(imported, own, &times)).filter(|data| !data.is_empty())
+            });
+            all.collect()
+        });
+    Ok(send(evaluator, from, pages.boxed(), window_series))
+}
+
+pub(crate) fn window_series(data: TieredSeries) -> WindowSeries {
+    WindowSeries {
+        producer: data.series.producer.clone(),
+        series: data.series,
+        rollups: data.rollups,
+        samples: data.samples,
+    }
+}
+
+/// Takes the next page only when `peer` has received the previous one, which counts against it.
+fn send<T: Send + 'static>(
+    evaluator: Evaluator,
+    peer: NodeId,
+    pages: Pages,
+    convert: impl Fn(TieredSeries) -> T + Copy + Send + 'static,
+) -> Stream<T> {
+    let owner = requester(peer);
+    let items = pages.and_then(move |page| {
+        let mut memory = evaluator.cx.memory.for_request(&owner);
+        async move {
+            memory.grow(page.iter().map(TieredSeries::memory_bytes).sum())?;
+            let items = blocking(move || Vec::from_iter(page.into_iter().map(convert))).await?;
+            Ok(stream::iter(items).map(move |item| {
+                let _memory = &memory;
+                Ok(item)
+            }))
+        }
+    });
+    items.try_flatten().boxed()
+}
+
+fn store_pages(evaluator: &Evaluator, peer: NodeId, cursor: TierCursor) -> Pages {
+    let owner = requester(peer);
+    let memory = evaluator.cx.memory.for_request(&owner);
+    let worker = evaluator.worker.clone();
+    let pages = async move {
+        let turn = worker.turn(peer).await;
+        let cursor = worker.start_read(cursor).await?;
+        drop(turn);
+        let next = move |state| next_page(worker.clone(), peer, state);
+        Ok::<_, Error>(stream::try_unfold((cursor, memory), next))
+    };
+    let pages = stream::once(pages).try_flatten();
+    pages.boxed()
+}
+
+async fn next_page(
+    worker: Worker,
+    peer: NodeId,
+    (cursor, mut memory): (TierCursor, Reservation),
+) -> Result<Option<(Vec<TieredSeries>, (TierCursor, Reservation))>, Error> {
+    if cursor.is_done() {
+        return Ok(None);
+    }
+    let _turn = worker.turn(peer).await;
+    let (page, cursor) = worker.read_page(cursor).await?;
+    memory.resize(cursor.memory_bytes())?;
+    Ok(Some((page, (cursor, memory))))
+}
+
+fn latest_page(evaluator: &Evaluator, query: TierQuery) -> Pages {
+    let bus = Arc::clone(&evaluator.cx.bus);
+    let page = blocking(move || {
+        let mut points = bus.select(&query.filter.selectors);
+        points.retain(|point| query.filter.matches(&point.series.key));
+        Vec::from_iter(points.into_iter().map(from_point))
+    });
+    stream::once(page).boxed()
+}
+
+fn from_point(point: Point) -> TieredSeries {
+    let mut data = TieredSeries::new(point.series);
+    data.push(0, Bucket::sample(point.time.as_millis(), point.value));
+    data
+}

@@ -1,0 +1,904 @@
+//! Chooses one recording of a series for each time.
+//!
+//! A *run* is one node's recording of a target. Runs follow each other after a failover, and overlap
+//! in a partition. Their clocks and their times of polling differ, so mixing them would count samples
+//! twice and make a counter step back. The method resembles Thanos's deduplication, but it decides
+//! for a whole target, from its `up`, so that all series of a target change together.
+
+use super::clocks::{CLOCK_SPREAD, same_poll};
+use super::overlaps::unite;
+use crate::recording::holdings::is_result;
+use peermon_model::float::STALE;
+use peermon_model::names::{JOB, NAME_LABEL, NODE_JOB, SOURCE_UP, UP, VIA_LABEL};
+use peermon_model::{Kind, MatchOperator, NodeId, Selector, Series, SeriesKey};
+use peermon_page_log::ImportId;
+use peermon_promql::Millis;
+use peermon_storage::TieredSeries;
+use peermon_timeseries::Bucket;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The interval that is assumed if no recording has two samples.
+const INTERVAL_DEFAULT: Millis = 15_000;
+/// The store can move a sample by a few milliseconds, to keep it after the previous one.
+const TIME_TOLERANCE: Millis = 10;
+/// Queries warn about a node whose clock differs by more.
+const CLOCK_ERROR_MAX: Millis = 15_000;
+/// A read of several recordings begins this much earlier and ends this much later, so that the choice of
+/// runs does not depend on its range. No usable interval is longer.
+pub(crate) const MARGIN: Millis = peermon_promql::LOOKBACK;
+/// Evaluators write `ALERTS` at least every [`INTERVAL_DEFAULT`]. A failover adds the samples that were not
+/// saved, and the time to notice it.
+const ALERTS_PAUSE_MAX: Millis = 3 * INTERVAL_DEFAULT;
+
+/// Selects the series that have a sample for each poll of a target. That is `up`, unless the job has
+/// the name of the members' own, or the series are about another instance or job than their target.
+pub(crate) fn polls_selectors() -> Vec<Selector> {
+    let select = |(name, matcher)| {
+        Selector::from_matchers([(NAME_LABEL, MatchOperator::Equal, name), matcher])
+            .expect("built-in selectors are valid")
+    };
+    let all = [
+        (UP, (JOB, MatchOperator::NotEqual, NODE_JOB)),
+        (SOURCE_UP, (JOB, MatchOperator::Equal, NODE_JOB)),
+        (SOURCE_UP, (VIA_LABEL, MatchOperator::NotEqual, "")),
+    ];
+    all.map(select).into()
+}
+
+/// Returns whether one of [`polls_selectors`] matches.
+pub(crate) fn is_polls(key: &SeriesKey) -> bool {
+    let is_of_member = key.label(JOB) == NODE_JOB;
+    match key.metric.as_str() {
+        UP => !is_of_member,
+        SOURCE_UP => is_of_member || key.labels.contains_key(VIA_LABEL),
+        _ => false,
+    }
+}
+
+/// Who measured some samples.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) enum Recorder {
+    /// The copy does not say, as in the external store.
+    Unknown,
+    /// A member, or a former one.
+    Node(NodeId),
+    /// A server whose history was imported. See [`imported`](super::imported).
+    Import(ImportId),
+}
+
+impl Recorder {
+    /// Returns the recorder of a series that a store has read from the log of `author`.
+    pub(crate) fn of(data: &TieredSeries, author: NodeId) -> Recorder {
+        data.import.map_or(Recorder::Node(author), Recorder::Import)
+    }
+
+    pub(crate) fn node(&self) -> Option<&NodeId> {
+        match self {
+            Recorder::Node(id) => Some(id),
+            Recorder::Unknown | Recorder::Import(_) => None,
+        }
+    }
+}
+
+/// The recordings of one series.
+pub(crate) type Recordings = BTreeMap<Recorder, TieredSeries>;
+
+/// What one log has of a series.
+pub(crate) struct Logged {
+    pub(crate) series: Arc<Series>,
+    /// The recording of the log's author.
+    pub(crate) own: Option<TieredSeries>,
+    pub(crate) imports: Recordings,
+}
+
+/// Groups the results of a read of one log by their series.
+pub(crate) fn by_series(page: Vec<TieredSeries>) -> impl Iterator<Item = Logged> {
+    let mut page = page.into_iter().peekable();
+    std::iter::from_fn(move || {
+        let series = Arc::clone(&page.peek()?.series);
+        let mut own = None;
+        let mut imports = Recordings::new();
+        while let Some(data) =
+            page.next_if(|data| Arc::ptr_eq(&data.series, &series) || data.series.key == series.key)
+        {
+            match data.import {
+                Some(id) => imports.insert(Recorder::Import(id), data),
+                None => own.replace(data),
+            };
+        }
+        Some(Logged {
+            series,
+            own,
+            imports,
+        })
+    })
+}
+
+/// The recorder to read at each time.
+#[derive(Debug)]
+pub(crate) struct Runs {
+    /// In order of time, and without overlaps.
+    runs: Vec<Run>,
+    /// The times of each recorder's polls, ascending.
+    polls: BTreeMap<Recorder, Vec<Millis>>,
+    interval: Millis,
+}
+
+/// Consecutive polls of one recorder.
+#[derive(Clone, Copy, Debug)]
+struct Run {
+    recorder: Recorder,
+    first: Millis,
+    last: Millis,
+}
+
+/// What a poll found. Where recorders disagree, the first of these is believed: one that cannot
+/// reach a target says less than one that can.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Finding {
+    Success,
+    Failure,
+    End,
+}
+
+/// Polls of one recorder with the same finding and without a gap.
+struct Stretch {
+    recorder: Recorder,
+    finding: Finding,
+    start: Millis,
+    times: Vec<Millis>,
+    /// The time of the recorder's next poll.
+    next: Option<Millis>,
+    /// Whether it is the one poll with which a recorder begins. That is out of phase, so others go first.
+    is_first_poll: bool,
+}
+
+/// Returns the one series that queries see. There must be a recording.
+///
+/// It follows the runs of the `targets` whose polls measured it. There can be several, such as two
+/// gateways with the same series. Any other series, such as the result of a rule, has runs of its own.
+pub(crate) fn combine(mut recordings: Recordings, targets: &[&Runs]) -> TieredSeries {
+    for (index, target) in targets.iter().enumerate() {
+        let polled = target.take_polled(&mut recordings);
+        let Some(recorder) = polled.keys().next() else {
+            continue;
+        };
+        let mut parts = Recordings::from([(*recorder, target.select(&polled))]);
+        if !recordings.is_empty() {
+            let others = combine(recordings, &targets[index + 1..]);
+            parts.insert(Recorder::Unknown, others);
+        }
+        return combine(parts, &[]);
+    }
+
+    if recordings.len() > 1 {
+        return Runs::new(&recordings, |_| Finding::Success, Millis::MAX).select(&recordings);
+    }
+    let (_, only) = recordings.pop_first().expect("there is a recording");
+    only
+}
+
+/// Ends a series of `ALERTS` wherever no evaluator has continued it, up to `until`. One that fails
+/// writes no end marker.
+pub(crate) fn end_abandoned_alerts(data: TieredSeries, until: Millis) -> TieredSeries {
+    if data.series.key.metric != "ALERTS" || !is_result(&data.series) {
+        return data;
+    }
+    let mut ended = TieredSeries::new(Arc::clone(&data.series));
+    let mut buckets = data.buckets().peekable();
+    while let Some((width, bucket)) = buckets.next() {
+        ended.push(width, bucket);
+        let next = buckets.peek().map_or(until, |(_, next)| next.first_time);
+        if width == 0 && !bucket.is_end() && next - bucket.time > ALERTS_PAUSE_MAX {
+            ended.push(0, Bucket::sample(bucket.time + INTERVAL_DEFAULT, STALE));
+        }
+    }
+    ended
+}
+
+impl Runs {
+    /// Finds the runs of a target from the recordings of its `up`. Returns `None` if there is no
+    /// choice to make. The recordings have all polls up to `until`.
+    pub(crate) fn of_target(mut up: Recordings, until: Millis) -> Option<Runs> {
+        let finding = |bucket: &Bucket| match bucket.max > 0.0 {
+            true => Finding::Success,
+            false => Finding::Failure,
+        };
+        // The external store has the samples of all pollers mixed, and an import is no poller.
+        up.retain(|recorder, _| recorder.node().is_some());
+        (up.len() > 1).then(|| Runs::new(&up, finding, until))
+    }
+
+    fn new(recordings: &Recordings, finding: fn(&Bucket) -> Finding, until: Millis) -> Runs {
+        let interval = usual_interval(recordings);
+        let mut all = Vec::new();
+        for (recorder, data) in recordings {
+            all.extend(stretches(*recorder, data, interval, finding));
+        }
+        // The start of a longer stretch cannot decide, because it may be before the range of the read.
+        all.sort_by_key(|one| {
+            (
+                one.finding,
+                one.recorder == Recorder::Unknown,
+                one.is_first_poll.then_some(one.start),
+                one.recorder,
+            )
+        });
+
+        let mut chosen = Chosen {
+            until,
+            ..Chosen::default()
+        };
+        for stretch in &all {
+            chosen.fill_gaps(stretch, interval);
+        }
+        let times = |data: &TieredSeries| data.buckets().map(|(_, b)| b.time).collect();
+        let polls = recordings.iter().map(|(id, data)| (*id, times(data)));
+        let runs = chosen.into_runs(recordings);
+        tracing::trace!(
+            ?runs,
+            interval,
+            "chose among the pollers of a target, preferring successful polls"
+        );
+        Runs {
+            runs,
+            polls: polls.collect(),
+            interval,
+        }
+    }
+
+    /// Returns whether a recording has a value from a poll. A rule can write at such a time too.
+    fn has_polled(&self, recorder: &Recorder, data: &TieredSeries) -> bool {
+        let polls = self
+            .polls
+            .get(recorder)
+            .filter(|_| !is_result(&data.series));
+        polls.is_some_and(|polls| {
+            data.buckets()
+                .any(|(_, bucket)| !bucket.is_end() && is_poll(polls, bucket.time))
+        })
+    }
+
+    /// Removes and returns the samples that the polls of this target have measured.
+    fn take_polled(&self, recordings: &mut Recordings) -> Recordings {
+        let mut polled = Recordings::new();
+        if !recordings
+            .iter()
+            .any(|(recorder, data)| self.has_polled(recorder, data))
+        {
+            return polled;
+        }
+        for (recorder, polls) in &self.polls {
+            let Some(data) = recordings.remove(recorder) else {
+                continue;
+            };
+            let (own, others) = split_by_polls(data, polls);
+            polled.extend(own.map(|own| (*recorder, own)));
+            recordings.extend(others.map(|others| (*recorder, others)));
+        }
+        polled
+    }
+
+    /// Takes each run's samples from its recorder. The series ends where a run begins without it.
+    fn select(&self, recordings: &Recordings) -> TieredSeries {
+        let first = recordings.values().next().expect("there is a recording");
+        let all = recordings.iter();
+        let all = BTreeMap::from_iter(all.map(|(id, data)| (id, Vec::from_iter(data.buckets()))));
+        let mut result: Vec<(Millis, Bucket)> = Vec::new();
+        for (index, run) in self.runs.iter().enumerate() {
+            let recorded = all.get(&run.recorder).map_or(&[][..], Vec::as_slice);
+            let start = match index {
+                0 => 0,
+                _ => recorded.partition_point(|(_, b)| b.time < run.first),
+            };
+            let end = recorded.partition_point(|(_, b)| b.time <= run.last + TIME_TOLERANCE);
+            let end = if index + 1 == self.runs.len() && !self.is_cut_short(run) {
+                recorded.len()
+            } else {
+                end
+            };
+            let taken = &recorded[start.min(end)..end];
+
+            let is_lacking = taken.first().is_none_or(|(width, bucket)| {
+                bucket.time - run.first > (self.interval / 2).max(*width)
+            });
+            if is_lacking && result.last().is_some_and(|(_, last)| !last.is_end()) {
+                result.push((0, Bucket::sample(run.first, STALE)));
+            }
+            let repeated = count_repeated(&result, taken, first.series.kind);
+            result.extend(&taken[repeated..]);
+        }
+
+        // The external store has the samples of all pollers mixed.
+        let own = all.iter().filter(|(recorder, _)| recorder.node().is_some());
+        let others = own.flat_map(|(_, buckets)| buckets).copied();
+        unite(first.series.clone(), result, others, Some(self.interval))
+    }
+
+    /// Returns whether the recorder has later polls, which were not chosen.
+    fn is_cut_short(&self, run: &Run) -> bool {
+        let last = self.polls.get(&run.recorder).and_then(|polls| polls.last());
+        last.is_some_and(|last| *last > run.last)
+    }
+}
+
+fn is_poll(polls: &[Millis], time: Millis) -> bool {
+    let next = polls.partition_point(|poll| *poll < time - TIME_TOLERANCE);
+    polls
+        .get(next)
+        .is_some_and(|poll| *poll <= time + TIME_TOLERANCE)
+}
+
+/// Divides a recording into the samples that have the times of `polls`, and the others.
+///
+/// A sample between polls goes with its neighbours unless the next or the previous one is like it:
+/// the first can be the backdated baseline of a counter, and a crash can cut the last poll.
+fn split_by_polls(
+    data: TieredSeries,
+    polls: &[Millis],
+) -> (Option<TieredSeries>, Option<TieredSeries>) {
+    // Such times can equal those of polls by chance.
+    if data.series.has_own_time {
+        return (None, Some(data));
+    }
+
+    let values = data.buckets().filter(|(_, bucket)| !bucket.is_end());
+    let values = Vec::from_iter(values.map(|(width, b)| (b.time, width, is_poll(polls, b.time))));
+    if !values.is_empty() && values.iter().all(|(_, _, is_poll)| !is_poll) {
+        return (None, Some(data));
+    }
+
+    // The time of a rollup says little, because the series may have paused within it.
+    let stretches = values.chunk_by(|a, b| a.2 == b.2);
+    let is_foreign = |stretch: &&[(Millis, Millis, bool)]| {
+        !stretch[0].2 && stretch.iter().filter(|(_, width, _)| *width == 0).count() > 1
+    };
+    let foreign = stretches.filter(is_foreign).flatten();
+    let foreign = BTreeSet::from_iter(foreign.map(|(time, ..)| *time));
+    if foreign.is_empty() {
+        return (Some(data), None);
+    }
+
+    let mut own = TieredSeries::new(Arc::clone(&data.series));
+    let mut others = own.clone();
+    let mut is_own = true;
+    for (width, bucket) in data.buckets() {
+        if !bucket.is_end() {
+            is_own = !foreign.contains(&bucket.time);
+        }
+        if is_own { &mut own } else { &mut others }.push(width, bucket);
+    }
+    (Some(own), Some(others))
+}
+
+/// The polls that have been chosen so far.
+#[derive(Default)]
+struct Chosen {
+    polls: BTreeMap<Millis, Recorder>,
+    /// The periods that they cover, by their last time, and until when their recorder was silent then.
+    periods: BTreeMap<Millis, (Run, Finding, Millis)>,
+    /// The time up to which a missing poll was really missed.
+    until: Millis,
+}
+
+impl Chosen {
+    /// Chooses the polls of a stretch for whose times no other recorder has been chosen.
+    fn fill_gaps(&mut self, stretch: &Stretch, interval: Millis) {
+        let times = stretch.times.iter();
+        let is_free =
+            Vec::from_iter(times.map(|time| (*time, self.is_free(stretch, *time, interval))));
+        // A period must not enclose another, because they are searched in order.
+        let parts = is_free.chunk_by(|a, b| {
+            a.1 == b.1
+                && self
+                    .polls
+                    .range(a.0..)
+                    .next()
+                    .is_none_or(|(next, _)| *next >= b.0)
+        });
+        for part in Vec::from_iter(parts.filter(|part| part[0].1)) {
+            let is_start = part[0].0 == stretch.times[0];
+            let run = Run {
+                recorder: stretch.recorder,
+                first: if is_start { stretch.start } else { part[0].0 },
+                last: part[part.len() - 1].0,
+            };
+            let silent_until = stretch.next.unwrap_or(self.until);
+            self.periods
+                .insert(run.last, (run, stretch.finding, silent_until));
+            let polls = part.iter().map(|(time, _)| (*time, stretch.recorder));
+            self.polls.extend(polls);
+        }
+    }
+
+    fn is_free(&self, stretch: &Stretch, time: Millis, interval: Millis) -> bool {
+        // A worse finding counts only once the better one has missed a poll.
+        let wide = interval + interval / 2;
+        let near = self.periods.range(time - wide..).map(|(_, period)| period);
+        let mut near = near.take_while(|(run, ..)| run.first <= time + wide);
+        !near.any(|(run, finding, silent_until)| {
+            // A failure that began long before the other recorder did was not caused by a partition.
+            let lead = if stretch.start < run.first - wide {
+                interval / 2
+            } else {
+                wide
+            };
+            let (before, after) = match stretch.finding {
+                // The next recorder says at once that a series is gone.
+                Finding::End => (wide, 0),
+                same if same == *finding => (same_poll(interval), same_poll(interval)),
+                _ if *silent_until > run.last + wide => (lead, interval / 2),
+                _ => (lead, wide),
+            };
+            run.recorder != stretch.recorder
+                && (run.first - before..=run.last + after).contains(&time)
+        })
+    }
+
+    fn into_runs(self, recordings: &Recordings) -> Vec<Run> {
+        let mut runs: Vec<Run> = Vec::new();
+        for (time, recorder) in self.polls {
+            match runs.last_mut() {
+                Some(run) if run.recorder == recorder => run.last = time,
+                previous => {
+                    // A rollup is chosen by its last poll.
+                    let rollups = &recordings[&recorder].rollups;
+                    let index = rollups.binary_search_by_key(&time, |(_, one)| one.time);
+                    let start = index.map_or(time, |index| rollups[index].1.first_time);
+                    let first = previous.map_or(start, |run| start.max(run.last + 1));
+                    runs.push(Run {
+                        recorder,
+                        first,
+                        last: time,
+                    });
+                }
+            }
+        }
+        runs
+    }
+}
+
+fn stretches(
+    recorder: Recorder,
+    data: &TieredSeries,
+    interval: Millis,
+    finding: fn(&Bucket) -> Finding,
+) -> Vec<Stretch> {
+    let mut all: Vec<Stretch> = Vec::new();
+    let mut previous = 0;
+    for (width, bucket) in data.buckets() {
+        let finding = match bucket.is_end() {
+            true => Finding::End,
+            false => finding(&bucket),
+        };
+        // Another recorder may have stood in for even one poll.
+        let has_gap = bucket.first_time - previous > interval * 6 / 5;
+        match all.last_mut() {
+            Some(last)
+                if last.finding == finding
+                    && !has_gap
+                    && (!last.is_first_poll || bucket.time - last.start < same_poll(interval)) =>
+            {
+                last.times.push(bucket.time);
+            }
+            last => {
+                let is_first_poll =
+                    (has_gap || last.is_none()) && width == 0 && finding != Finding::End;
+                if let Some(last) = last {
+                    last.next = Some(bucket.first_time);
+                }
+                all.push(Stretch {
+                    recorder,
+                    finding,
+                    start: bucket.first_time,
+                    times: vec![bucket.time],
+                    next: None,
+                    is_first_poll,
+                });
+            }
+        }
+        previous = bucket.time;
+    }
+    all
+}
+
+/// Returns the interval at which the recorders have polled for most of the time.
+///
+/// Each change of poller adds a poll or a pause, so only intervals that repeat count, if there are any.
+fn usual_interval(recordings: &Recordings) -> Millis {
+    let mut all = Vec::new();
+    let mut regular = Vec::new();
+    for data in recordings.values() {
+        let samples = || data.buckets().filter(|(_, bucket)| !bucket.is_end());
+        let pairs = samples().zip(samples().skip(1));
+        let intervals =
+            Vec::from_iter(pairs.map(|((_, a), (_, b))| (b.first_time - a.time).max(1)));
+        let repeated = intervals
+            .windows(2)
+            .filter(|pair| (pair[1] - pair[0]).abs() <= pair[0] / 20);
+        regular.extend(repeated.map(|pair| pair[0]));
+        all.extend(intervals);
+        all.extend(data.rollups.iter().filter_map(|(_, one)| one.interval()));
+    }
+
+    regular.sort_unstable();
+    let mut remaining = regular.iter().sum::<Millis>() / 2;
+    for interval in regular {
+        remaining -= interval;
+        if remaining < 0 {
+            return interval;
+        }
+    }
+    all.sort_unstable();
+    all.get(all.len().saturating_sub(1) / 2)
+        .copied()
+        .unwrap_or(INTERVAL_DEFAULT)
+}
+
+/// Counts the first samples of the `next` run that repeat the end of the `previous` ones.
+///
+/// If the next recorder's clock is ahead, it has stamped older readings with later times. A rising
+/// series then returns to a value that it had just before, whereas a reset takes it further down.
+fn count_repeated(previous: &[(Millis, Bucket)], next: &[(Millis, Bucket)], kind: Kind) -> usize {
+    // A gauge can do the same by itself.
+    let error_max = if kind == Kind::Counter {
+        CLOCK_ERROR_MAX
+    } else {
+        CLOCK_SPREAD
+    };
+    let Some((_, last)) = previous.last() else {
+        return 0;
+    };
+    let recent = previous.partition_point(|(_, b)| b.time <= last.time - error_max);
+    let recent = &previous[recent.saturating_sub(1)..];
+    if !recent.is_sorted_by(|(_, a), (_, b)| a.last <= b.first) {
+        return 0;
+    }
+    let passed = recent[0].1.first..last.last;
+    let is_repeat = |(_, bucket): &&(Millis, Bucket)| {
+        // A step from one constant to the next, as of `up`, is not a rise.
+        bucket.time - last.time <= error_max
+            && passed.contains(&bucket.last)
+            && bucket.last > passed.start
+    };
+    let count = next.iter().take_while(is_repeat).count();
+    // A gauge that has passed its peak returns to those values too, but then falls.
+    let following = &next[..next.len().min(count + 1)];
+    let is_rising = following.is_sorted_by(|(_, a), (_, b)| a.last <= b.first || b.is_end());
+    if is_rising { count } else { 0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::series::summarise;
+    use super::super::testing::{format, parse};
+    use super::*;
+    use crate::reading::types::time::{HOUR, MINUTE};
+
+    /// Parses one recording for each text.
+    fn recordings(texts: &[&str]) -> Recordings {
+        let texts = texts.iter().zip(0..).filter(|(text, _)| !text.is_empty());
+        let recorder = |number| Recorder::Node(NodeId([number; 32]));
+        texts
+            .map(|(text, number)| (recorder(number), parse(text)))
+            .collect()
+    }
+
+    #[track_caller]
+    fn check(up: &[&str], series: &[&str], expected: &str) {
+        let runs = Runs::of_target(recordings(up), Millis::MAX);
+        let found = combine(recordings(series), &Vec::from_iter(&runs));
+        assert_eq!(format(&found), expected);
+    }
+
+    /// A node that polls every 15 s in these ranges of polls, and whether it reaches the target.
+    type Poller = &'static [(std::ops::Range<Millis>, bool)];
+
+    /// Returns `up` and a counter as a read sees them, if each poller's recording has the given width.
+    /// All polls are `shift` intervals later, and the counter is zero at the poll `reset`.
+    fn read_polled(
+        pollers: [(Poller, Millis); 2],
+        (shift, reset): (Millis, Millis),
+    ) -> [TieredSeries; 2] {
+        let mut all = [Recordings::new(), Recordings::new()];
+        for (number, (poller, width)) in (0..).zip(pollers) {
+            let (mut up, mut counter) = (parse(""), parse(""));
+            let series = Arc::make_mut(&mut up.series);
+            (series.key.metric, series.kind) = ("up".into(), Kind::Gauge);
+            for (polls, is_up) in poller {
+                for poll in polls.clone() {
+                    let time = 15_000 * (poll + shift) + 300 * Millis::from(number);
+                    let value = if poll < reset {
+                        10_000 + poll
+                    } else {
+                        poll - reset
+                    };
+                    up.samples.push((time, f64::from(*is_up)));
+                    if *is_up || poll == polls.start {
+                        counter
+                            .samples
+                            .push((time, if *is_up { value as f64 } else { STALE }));
+                    }
+                }
+            }
+            for (recordings, data) in all.iter_mut().zip([up, counter]) {
+                recordings.insert(Recorder::Node(NodeId([number; 32])), summarise(data, width));
+            }
+        }
+        let runs = Runs::of_target(all[0].clone(), Millis::MAX);
+        all.map(|recordings| combine(recordings, &Vec::from_iter(&runs)))
+    }
+
+    /// Returns the polls, the successful ones, the samples of the counter, and its increase.
+    fn totals(read: [TieredSeries; 2]) -> (u64, f64, u64, f64) {
+        let [up, counter] = read.map(|data| {
+            let values = data
+                .buckets()
+                .map(|(_, one)| one)
+                .filter(|one| !one.is_end());
+            let values = Vec::from_iter(values);
+            assert!(values.is_sorted_by(|a, b| a.time < b.first_time), "overlap");
+            let mut total = values[0];
+            values[1..].iter().for_each(|one| total.merge(one));
+            total
+        });
+        (
+            up.count,
+            up.sum,
+            counter.count,
+            counter.last - counter.first + counter.reset_sum,
+        )
+    }
+
+    #[test]
+    fn rollups_of_several_pollers_agree_with_their_samples() {
+        let cases: [(&str, Poller, Poller); 8] = [
+            (
+                "restart",
+                &[(700..801, true), (802..1000, true)],
+                &[(801..802, true)],
+            ),
+            (
+                "reboot",
+                &[(700..801, true), (803..1000, true)],
+                &[(801..803, true)],
+            ),
+            (
+                "outage",
+                &[(700..801, true), (901..1000, true)],
+                &[(801..901, true)],
+            ),
+            ("handover", &[(700..802, true)], &[(801..1000, true)]),
+            ("overlap", &[(700..902, true)], &[(801..1000, true)]),
+            ("partition", &[(700..1000, true)], &[(801..902, true)]),
+            ("long partition", &[(700..1000, true)], &[(711..982, true)]),
+            (
+                "unplugged",
+                &[(700..801, true), (801..901, false), (901..1000, true)],
+                &[(801..903, true)],
+            ),
+        ];
+        let widths = [0, MINUTE, HOUR];
+        let widths = widths.map(|a| widths.map(|b| (a, b))).concat();
+        let timings =
+            [0, 1, 158, 159].map(|shift| [790, 802, 850, Millis::MAX].map(|reset| (shift, reset)));
+        for (name, one, other) in cases {
+            for timing in timings.concat() {
+                for (a, b) in [(one, other), (other, one)] {
+                    let expected = totals(read_polled([(a, 0), (b, 0)], timing));
+                    for widths in &widths {
+                        let found = totals(read_polled([(a, widths.0), (b, widths.1)], timing));
+                        assert_eq!(found, expected, "{name}, {a:?}, {widths:?}, {timing:?}");
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn frequent_samples_do_not_join_the_rollup_before_them() {
+        let mut series = recordings(&[
+            "0=1 15=1 30=1 45=1",
+            "47=1 48=1 49=1 50=1 51=1 66=1 81=1 96=1",
+        ]);
+        let old = series.values_mut().next().expect("a recording");
+        *old = summarise(old.clone(), MINUTE);
+        assert_eq!(
+            format(&combine(series, &[])),
+            "45=1 50=1 51=1 66=1 81=1 96=1"
+        );
+    }
+
+    #[test]
+    fn pollers_that_overlap_are_not_interleaved() {
+        let up = ["0=1 10=1 20=1 30=1", "13=1 23=1 33=1 43=1"];
+        check(&up, &up, "0=1 10=1 20=1 30=1 43=1");
+        check(&[], &up, "0=1 10=1 20=1 30=1 43=1");
+    }
+
+    #[test]
+    fn former_poller_resumes_after_its_gap() {
+        let up = ["0=1 10=1 50=1 60=1", "22=1 32=1 42=1 52=1"];
+        check(&up, &up, "0=1 10=1 22=1 32=1 42=1 52=1 60=1");
+    }
+
+    #[test]
+    fn alert_that_no_evaluator_continues_ends() {
+        let mut data = parse("0=1 15=1 55=1 200=1");
+        let series = Arc::make_mut(&mut data.series);
+        series.key = SeriesKey::new("web", "ALERTS");
+        series.producer = Some(peermon_model::Principal::Rule("down".into()));
+        let read = |until| format(&end_abandoned_alerts(data.clone(), until));
+        assert_eq!(read(240_000), "0=1 15=1 55=1 70=x 200=1");
+        assert_eq!(read(250_000), "0=1 15=1 55=1 70=x 200=1 215=x");
+    }
+
+    #[test]
+    fn choice_does_not_depend_on_where_the_read_begins() {
+        let long = ["21=1 31=1 41=1 51=1", "0=1 10=1 20=1 30=1 40=1 50=1"];
+        check(&long, &long, "0=1 10=1 20=1 31=1 41=1 51=1");
+        let short = ["31=1 41=1 51=1", "40=1 50=1"];
+        check(&short, &short, "31=1 41=1 51=1");
+    }
+
+    #[test]
+    fn restart_loop_does_not_change_the_interval() {
+        let up = [
+            "0=1 60=1 120=1 180=1 191=1 201=1 211=1 221=1",
+            "190=1 200=1 210=1 220=1",
+        ];
+        assert_eq!(usual_interval(&recordings(&up)), 60_000);
+    }
+
+    #[test]
+    fn first_poll_of_a_stand_in_does_not_hide_a_regular_one() {
+        let up = ["0=1 60=1 120=1 160=1", "180=1 240=1"];
+        check(&up, &up, "0=1 60=1 120=1 160=1 180=1 240=1");
+    }
+
+    #[test]
+    fn series_that_begins_as_it_moves_keeps_its_first_sample() {
+        check(&[], &["1=1 2=1 17=1 32=1", "0=1"], "0=1 17=1 32=1");
+    }
+
+    #[test]
+    fn gauge_may_fall_as_the_poller_changes() {
+        let mut series = recordings(&["0=165 15=180 30=195", "45=190"]);
+        for data in series.values_mut() {
+            Arc::make_mut(&mut data.series).kind = Kind::Gauge;
+        }
+        assert_eq!(format(&combine(series, &[])), "0=165 15=180 30=195 45=190");
+    }
+
+    #[test]
+    fn brief_stand_in_does_not_change_the_choice_for_earlier_times() {
+        let series = [
+            "0=1 30=1 60=1 90=x 220=1 221=1 230=1",
+            "61=1 90=1 120=1 150=1 180=1 210=1 240=1",
+        ];
+        check(
+            &[],
+            &series,
+            "0=1 30=1 60=1 90=1 120=1 150=1 180=1 210=1 220=1 221=1 230=1 240=1",
+        );
+    }
+
+    #[test]
+    fn result_of_a_rule_does_not_follow_the_polls_that_it_coincides_with() {
+        let runs = Runs::of_target(recordings(&["0=1 10=1", "20=1 30=1"]), Millis::MAX);
+        let mut series = recordings(&["10=7"]);
+        for data in series.values_mut() {
+            Arc::make_mut(&mut data.series).producer =
+                Some(peermon_model::Principal::Rule("sum".into()));
+        }
+        assert_eq!(format(&combine(series, &Vec::from_iter(&runs))), "10=7");
+    }
+
+    #[test]
+    fn repeated_poll_of_a_dead_target_does_not_hide_the_regular_one() {
+        let up = ["22=0 30=0 40=0", "0=0 10=0 20=0"];
+        check(&up, &up, "0=0 10=0 20=0 30=0 40=0");
+    }
+
+    #[test]
+    fn stand_in_for_one_poll_is_read() {
+        let up = ["0=1 10=1 20=1 40=1 50=1", "30=1"];
+        check(&up, &up, "0=1 10=1 20=1 30=1 40=1 50=1");
+    }
+
+    #[test]
+    fn long_failure_lasts_until_the_next_poller_succeeds() {
+        let up = ["0=0 10=0 20=0", "30=1 40=1"];
+        check(&up, &up, "0=0 10=0 20=0 30=1 40=1");
+    }
+
+    #[test]
+    fn result_of_a_rule_can_end_before_the_next_run_begins() {
+        check(
+            &["0=1 10=1", "20=1 30=1"],
+            &["2=7 12=7", "15=x"],
+            "2=7 12=7 15=x",
+        );
+    }
+
+    #[test]
+    fn poller_that_reaches_the_target_is_believed() {
+        let up = ["0=1 10=1 20=0 30=0 40=0 50=0 60=0", "24=1 34=1 44=0 54=0"];
+        check(&up, &up, "0=1 10=1 24=1 34=1 44=0 50=0 60=0");
+        check(
+            &up,
+            &["0=5 10=6 20=x", "24=7 34=8 44=x"],
+            "0=5 10=6 24=7 34=8 44=x",
+        );
+    }
+
+    #[test]
+    fn failure_counts_from_the_first_poll_that_a_stopped_poller_missed() {
+        let up = ["0=1 10=1", "11=0 21=0 31=0"];
+        check(&up, &["0=7 10=7", ""], "0=7 10=7 21=x");
+    }
+
+    #[test]
+    fn series_that_the_next_run_lacks_ends() {
+        let up = ["0=1 10=1", "25=1 35=1"];
+        check(&up, &["0=7 10=7", ""], "0=7 10=7 25=x");
+        check(&up, &["0=7 10=7", "35=7"], "0=7 10=7 25=x 35=7");
+        check(&up, &["", "25=7 35=7"], "25=7 35=7");
+    }
+
+    #[test]
+    fn removed_target_has_a_gap_until_it_is_added_again() {
+        let up = ["0=1 10=1 12=x", "100=1 110=1"];
+        check(&up, &up, "0=1 10=1 12=x 100=1 110=1");
+    }
+
+    #[test]
+    fn series_with_other_times_keeps_its_samples() {
+        let up = ["0=1 10=1", "25=1 35=1"];
+        check(&up, &["2=7 17=7", "32=8"], "2=7 17=7 32=8");
+        check(&[], &["2=7 17=7", "20=x"], "2=7 17=7 20=x");
+    }
+
+    #[test]
+    fn series_with_own_times_outlasts_its_target_even_if_they_equal_the_polls() {
+        let runs = Runs::of_target(recordings(&["0=1 10=1", "25=x"]), Millis::MAX);
+        let mut series = recordings(&["0=7 10=7"]);
+        for data in series.values_mut() {
+            Arc::make_mut(&mut data.series).has_own_time = true;
+        }
+        let found = combine(series, &Vec::from_iter(&runs));
+        assert_eq!(format(&found), "0=7 10=7");
+    }
+
+    #[test]
+    fn series_of_two_targets_outlasts_either() {
+        // The first target moves and is then removed. The second takes its series over.
+        let up = ["0=1 10=1", "22=1 32=1 35=x"];
+        let series = ["0=5 10=5 16=5 26=5 36=5 46=5", "22=5 32=5 35=x"];
+        check(&up, &series, "0=5 10=5 22=5 32=5 46=5");
+
+        // The other way round, the second target ends first.
+        let up = ["40=1 50=1", "62=1 72=1"];
+        let series = ["3=5 13=5 18=x 40=5 50=5", ""];
+        check(&up, &series, "3=5 13=5 18=x 40=5 50=5 62=x");
+    }
+
+    #[test]
+    fn clock_that_is_ahead_causes_no_reset_but_a_real_one_stays() {
+        let up = ["0=1 2=1 4=1 6=1 8=1", "6=1 8=1 10=1 12=1 14=1"];
+        let old = "0=100 2=102 4=104 6=106 8=108";
+        check(
+            &up,
+            &[old, "6=101 8=103 10=105 12=107 14=109"],
+            &format!("{old} 14=109"),
+        );
+        check(&up, &[old, "10=1 12=3"], &format!("{old} 10=1 12=3"));
+        check(
+            &up,
+            &[old, "10=107 12=105"],
+            &format!("{old} 10=107 12=105"),
+        );
+    }
+}

@@ -1,0 +1,135 @@
+//! The `chart` option of a query: the choice of its steps, and the summaries of a plain selector.
+//!
+//! PromQL cannot express these summaries. A bare selector repeats a value across a gap, functions
+//! drop the names that a wildcard matches, and only the stores know which series are counters.
+
+use super::select::{Selected, select};
+use crate::reading::Queries;
+use crate::reading::context::probes::{Probes, QUICK_PROBE_TIMEOUT};
+use crate::reading::context::scope::{Scope, duration, time_range};
+use crate::reading::types::window::Window;
+use crate::{ceil_seconds, timestamp};
+use peermon_api::chart::automatic_step;
+use peermon_api::query::{ChartValues, Evaluate, ResultSeries};
+use peermon_api::{Caller, Error};
+use peermon_model::{Kind, LabelSet, Selector, Unit, labels_bytes};
+use peermon_promql::{Query, STEPS_MAX, series_labels};
+use peermon_storage::SeriesData;
+use peermon_timeseries::Bucket;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const DEFAULT_POINTS: u32 = 1000;
+/// An automatic step keeps all nodes together below this, so that they fit in memory.
+const AUTOMATIC_POINTS_MAX: usize = 200_000;
+/// The longest range that counts as a poll for new values.
+const POLL_SPAN_MAX: Duration = Duration::from_mins(2);
+
+/// Chooses the range and the step. An automatic step waits for the caller's turn.
+pub(super) async fn window(
+    queries: &Queries,
+    caller: &Caller,
+    request: &Evaluate,
+    query: &Query,
+) -> Result<Window, Error> {
+    let range = time_range(request.from, request.to, request.last)?;
+    if request.chart == Some(ChartValues::Raw) {
+        if request.step.is_some() || query.as_selector().is_none() {
+            let message = "only a plain selector without a step has raw samples; omit `raw`";
+            return Err(Error::BadRequest(message.into()));
+        }
+        return Ok(Window::raw(range));
+    }
+
+    let step = if let Some(step) = request.step {
+        if duration("step", step)?.subsec_nanos() != 0 || step < 1.0 {
+            let message = "`step` must be a whole number of seconds";
+            return Err(Error::BadRequest(message.into()));
+        }
+        step as i64
+    } else {
+        let nodes = request.nodes.as_deref();
+        let scope = queries.begin(caller, nodes, request.source).await?;
+        let wanted = request.points.unwrap_or(DEFAULT_POINTS) as usize;
+        let points = wanted.min(AUTOMATIC_POINTS_MAX / expected_series(query, &scope));
+        let span = range.end.since(range.start).as_secs();
+        // Rounding the start down adds a step.
+        automatic_step(span, points.min(STEPS_MAX - 1)) as i64
+    };
+    Ok(Window {
+        range: timestamp(ceil_seconds(range.start) / step * step)..range.end,
+        step: Duration::from_secs(step as u64),
+        totals: false,
+    })
+}
+
+/// Estimates the series of the result, if each node has one. Returns at least 1.
+fn expected_series(query: &Query, scope: &Scope) -> usize {
+    if !query.is_per_instance() {
+        return 1;
+    }
+    let scope = scope.matching(&Vec::from_iter(query.selectors().into_iter().cloned()));
+    (scope.live.len() + scope.down.len()).max(1)
+}
+
+/// Has the nodes summarise a plain selector, from rollups where the step allows.
+pub(super) async fn read(
+    scope: &mut Scope,
+    request: &Evaluate,
+    selectors: Vec<Selector>,
+    window: Window,
+) -> Result<Selected, Error> {
+    // A client that polls, such as `history --follow`, asks again for what a skipped peer has.
+    let has_fixed_step = request.step.is_some() || window.step.is_zero();
+    let is_recent = |from| window.range.end.since(from) <= POLL_SPAN_MAX;
+    if has_fixed_step && request.to.is_none() && request.from.is_some_and(is_recent) {
+        scope.probes = Some(Probes::new(QUICK_PROBE_TIMEOUT));
+    }
+
+    let found = select(scope, selectors, Some(window)).await?;
+    if found.series.is_empty() {
+        scope.require_member()?;
+    }
+    Ok(found)
+}
+
+/// Converts the buckets of a series, which has one for each `step` seconds with samples.
+pub(super) fn series(data: &SeriesData, step: i64, has_bands: bool) -> ResultSeries {
+    let mut series = ResultSeries {
+        labels: series_labels(&data.series.key, &LabelSet::new()).to_map(),
+        unit: data.series.unit,
+        points: Vec::new(),
+        kind: Some(data.series.kind),
+        bands: Vec::new(),
+    };
+    // Of the node's labels, only `job` has been added.
+    series.omit_node_labels("", &BTreeMap::new());
+    if step == 0 {
+        series.points = data.measurements().collect();
+        return series;
+    }
+
+    series.unit = match (data.series.kind, series.unit) {
+        (Kind::Counter, Unit::Bytes) => Unit::BytesPerSecond,
+        (Kind::Counter, Unit::Seconds) => Unit::Ratio,
+        (Kind::Counter, _) => Unit::PerSecond,
+        (_, unit) => unit,
+    };
+    let index = |bucket: &Bucket| bucket.time / (step * 1000);
+    for buckets in data.buckets.chunk_by(|a, b| index(a) == index(b)) {
+        let mut total = buckets[0];
+        buckets[1..].iter().for_each(|bucket| total.merge(bucket));
+        let start = timestamp(index(&total) * step);
+        series.points.push((start, total.mean()));
+        if has_bands {
+            series.bands.push((total.min, total.max));
+        }
+    }
+    series
+}
+
+/// Returns the memory of a series.
+pub(super) fn bytes(series: &ResultSeries) -> usize {
+    let pairs = series.points.capacity() + series.bands.capacity();
+    labels_bytes(&series.labels) + pairs * size_of::<(f64, f64)>()
+}

@@ -1,0 +1,378 @@
+//! Lists series, labels and metrics from the stores of the nodes, without reading samples.
+
+use crate::reading::Queries;
+use crate::reading::assign::absence;
+use crate::reading::assign::choice::Choice;
+use crate::reading::context::evaluator::Evaluator;
+use crate::reading::context::probes::{HOLDER_PROBE_TIMEOUT, Probes};
+use crate::reading::context::scope::{Scope, unanswered, warnings};
+use crate::reading::types::budget::api_error;
+use crate::reading::types::node_labels::NodeLabels;
+use crate::replication::ring;
+use crate::store::worker::READ_TIMEOUT;
+use futures_util::StreamExt;
+use peermon_api::history::{HistorySource, UnansweredNode};
+use peermon_api::query::{LabelList, LabelListing, ListLabels, MetricMetadata};
+use peermon_api::select::{check_selectors, deserialize_selectors};
+use peermon_api::{Call, Caller, Error, Route};
+use peermon_model::names::NAME_LABEL;
+use peermon_model::{LabelSet, NodeId, Selector, Series, Timestamp};
+use peermon_promql::Query;
+use peermon_runtime::is_live;
+use peermon_runtime::{Context, Reservation, blocking, requester};
+use peermon_storage::{self as storage, Listing, SeriesFilter, Store};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// The entries of a list. That many series fill most of a message between nodes.
+const ENTRIES_MAX: usize = 50_000;
+/// The memory of an entry besides its text.
+const ENTRY_BYTES: usize = 160;
+
+/// Asks a node for its share of a [`ListLabels`].
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ListNode {
+    list: LabelListing,
+    label: String,
+    #[serde(deserialize_with = "deserialize_selectors")]
+    selectors: Vec<Selector>,
+    from: Timestamp,
+    /// The node returns the first entries, and one more if there is one.
+    limit: usize,
+    /// Whether to include its replicas.
+    replicas: bool,
+}
+
+impl Call for ListNode {
+    type Response = Vec<(Entry, Option<MetricMetadata>)>;
+    const ROUTE: Route = Route::peer_binary("history/labels")
+        .costly()
+        .timeout(READ_TIMEOUT);
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Entry {
+    /// The name or value of a label, or the name of a metric.
+    Text(String),
+    Series(LabelSet),
+}
+
+pub(super) async fn serve(
+    queries: Queries,
+    caller: Caller,
+    request: ListLabels,
+) -> Result<LabelList, Error> {
+    let mut scope = queries.begin(&caller, None, HistorySource::Auto).await?;
+    scope.probes = Some(Probes::new(HOLDER_PROBE_TIMEOUT));
+    let mut request = blocking(move || ListNode::new(request)).await??;
+    let table = &scope.table;
+    let choice = Choice::new(&scope, &request.selectors, request.from);
+    let mut entries = Entries::new(request.limit, scope.reservation());
+
+    let mut nodes = choice.holders(&scope);
+    nodes.extend(choice.live.values());
+    let failed = ask(&scope, Vec::from_iter(nodes), &request, &mut entries).await?;
+
+    let mut missing = choice.down.clone();
+    let holders = table
+        .nodes
+        .iter()
+        .filter(|node| !is_live(node) && !node.hidden);
+    for node in holders.filter(|node| choice.may_hold(node)) {
+        let name = node.record.name.as_str();
+        if missing.iter().all(|entry| entry.node != name) {
+            missing.push(unanswered(name, format!("state: {}", node.state)));
+        }
+    }
+    for (id, error) in &failed {
+        let name = scope.name(*id);
+        if choice.live.contains_key(&name) || table.node(id).is_some_and(|n| choice.may_hold(n)) {
+            missing.push(unanswered(&name, error.to_string()));
+        }
+    }
+    let names = missing.iter().map(|entry| &entry.node).chain(&choice.named);
+    let names: Vec<_> = names.cloned().collect();
+    if !names.is_empty() {
+        let mut holders = ring::holders(table, &names);
+        holders.retain(|id| !failed.contains_key(id));
+        request.replicas = true;
+        ask(&scope, holders, &request, &mut entries).await?;
+    }
+
+    absence::explain_all(&scope, &mut missing, request.from..peermon_runtime::now()).await;
+    missing.sort_by(|a, b| a.node.cmp(&b.node));
+    blocking(move || entries.into_list(&missing)).await
+}
+
+/// Adds the answers of `nodes` to `entries`, and returns the errors of those that failed.
+async fn ask(
+    scope: &Scope,
+    nodes: Vec<NodeId>,
+    request: &ListNode,
+    entries: &mut Entries,
+) -> Result<BTreeMap<NodeId, Error>, Error> {
+    let mut failed = BTreeMap::new();
+    let mut answers = std::pin::pin!(scope.fan_out(nodes, request));
+    while let Some((id, answer)) = answers.next().await {
+        match answer {
+            Ok(found) => {
+                for (entry, metadata) in found {
+                    entries.insert(entry, metadata);
+                }
+                entries.reserve()?;
+            }
+            Err(error @ Error::TooMany(_)) => return Err(error),
+            Err(error) => {
+                failed.insert(id, error);
+            }
+        }
+    }
+    Ok(failed)
+}
+
+impl ListNode {
+    fn new(request: ListLabels) -> Result<ListNode, Error> {
+        let mut selectors = Vec::new();
+        for text in &request.selector {
+            let query = Query::parse_argument(text).map_err(api_error)?;
+            selectors.push(query.as_selector().cloned().ok_or_else(|| {
+                Error::BadRequest(format!(
+                    "`{text}` is not a selector; give a name and labels, such as up{{job=\"node\"}}"
+                ))
+            })?);
+            check_selectors(&selectors)?;
+        }
+
+        let problem = match request.list {
+            LabelListing::Series if selectors.is_empty() => {
+                "give a selector for the series to list"
+            }
+            LabelListing::Values if request.label.is_empty() => "give the label to list",
+            _ if request
+                .from
+                .zip(request.to)
+                .is_some_and(|(from, to)| to < from) =>
+            {
+                "the range ends before it starts"
+            }
+            _ => "",
+        };
+        if !problem.is_empty() {
+            return Err(Error::BadRequest(problem.into()));
+        }
+
+        if selectors.is_empty() {
+            selectors.push(Selector::all());
+        }
+        // As in Prometheus, zero means no limit.
+        let limit = request.limit.filter(|limit| *limit > 0);
+        Ok(ListNode {
+            list: request.list,
+            label: request.label,
+            selectors,
+            from: request.from.unwrap_or_default(),
+            limit: limit.map_or(ENTRIES_MAX, |limit| ENTRIES_MAX.min(limit as usize)),
+            replicas: false,
+        })
+    }
+}
+
+pub(super) async fn serve_node(
+    evaluator: Evaluator,
+    from: NodeId,
+    request: ListNode,
+) -> Result<Vec<(Entry, Option<MetricMetadata>)>, Error> {
+    let Evaluator { cx, worker, .. } = &evaluator;
+    let _slot = evaluator.evaluations.acquire(&requester(from)).await;
+    let mut lister = Lister::new(cx, from, request);
+
+    if !worker.is_enabled() || lister.request.list == LabelListing::Metadata {
+        let cx = cx.clone();
+        lister = blocking(move || lister.with_latest(&cx)).await?;
+        lister.entries.reserve()?;
+    }
+    let exposed = evaluator.held.exposed_instances(lister.request.from);
+    let copies = (!lister.request.replicas && !exposed.is_empty()).then(|| SeriesFilter {
+        targets: Some(exposed),
+        replicas: true,
+        ..lister.filter.clone()
+    });
+    for filter in [lister.filter.clone()].into_iter().chain(copies) {
+        lister.listing = Listing::new(filter).since(lister.request.from, Duration::ZERO);
+        while worker.is_enabled() && !lister.listing.is_done() {
+            let _turn = worker.turn(from).await;
+            ((), lister) = worker.resume(lister, Lister::advance).await?;
+            lister.entries.reserve()?;
+        }
+    }
+    Ok(lister.entries.all.into_iter().collect())
+}
+
+/// A listing in progress on one node.
+struct Lister {
+    request: ListNode,
+    labels: NodeLabels,
+    filter: SeriesFilter,
+    listing: Listing,
+    entries: Entries,
+}
+
+impl Lister {
+    fn new(cx: &Context, peer: NodeId, request: ListNode) -> Lister {
+        let labels = NodeLabels::new(&cx.host.table(), |_| true).with_host_targets(cx);
+        let selectors = request.selectors.iter().map(|one| labels.for_store(one));
+        let filter = SeriesFilter {
+            selectors: selectors.collect(),
+            targets: None,
+            replicas: request.replicas,
+        };
+        let memory = cx.memory.for_request(&requester(peer));
+        Lister {
+            listing: Listing::new(filter.clone()),
+            entries: Entries::new(request.limit.min(ENTRIES_MAX), memory),
+            request,
+            labels,
+            filter,
+        }
+    }
+
+    /// Adds the series on the bus, which also has their descriptions.
+    fn with_latest(mut self, cx: &Context) -> Lister {
+        for point in cx.bus.select(&self.filter.selectors) {
+            let help = cx.bus.help(point.series.id).unwrap_or_default();
+            self.add(&point.series, &help);
+        }
+        self
+    }
+
+    /// Reads one slice of the store, with the cheapest listing that can answer the request.
+    fn advance(
+        store: &Store,
+        lister: &mut Lister,
+        deadline: Instant,
+    ) -> Result<(), storage::Error> {
+        let ListNode { list, label, .. } = &lister.request;
+        let listing = &mut lister.listing;
+        let is_decided_by_store = lister.filter.selectors == lister.request.selectors;
+        let needs_only_metrics = *list == LabelListing::Metadata
+            || (*list == LabelListing::Values && label == NAME_LABEL);
+        let found = if is_decided_by_store && needs_only_metrics {
+            store.list_metrics(listing, deadline)?
+        } else {
+            let found = store.list_series(listing, deadline)?.into_iter();
+            found.map(|(series, _)| series).collect()
+        };
+        for series in found {
+            lister.add(&series, "");
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, series: &Series, help: &str) {
+        let key = &series.key;
+        if !self
+            .request
+            .selectors
+            .iter()
+            .any(|selector| self.labels.matches(selector, key))
+        {
+            return;
+        }
+        let labels = self.labels.of_series(key);
+        match self.request.list {
+            LabelListing::Names => {
+                for name in labels.keys() {
+                    self.entries.insert(Entry::Text(name.into()), None);
+                }
+            }
+            LabelListing::Values => {
+                if let Some(value) = labels.get(&self.request.label) {
+                    self.entries.insert(Entry::Text(value.into()), None);
+                }
+            }
+            LabelListing::Series => self.entries.insert(Entry::Series(labels), None),
+            LabelListing::Metadata => {
+                let metadata = MetricMetadata {
+                    metric: key.metric.clone(),
+                    unit: series.unit,
+                    kind: series.kind,
+                    help: help.into(),
+                };
+                let name = Entry::Text(key.metric.clone());
+                self.entries.insert(name, Some(metadata));
+            }
+        }
+    }
+}
+
+/// The first `limit` entries of a list, and one more, which shows that it is incomplete.
+struct Entries {
+    all: BTreeMap<Entry, Option<MetricMetadata>>,
+    limit: usize,
+    bytes: usize,
+    memory: Reservation,
+}
+
+impl Entries {
+    fn new(limit: usize, memory: Reservation) -> Entries {
+        Entries {
+            all: BTreeMap::new(),
+            limit,
+            bytes: 0,
+            memory,
+        }
+    }
+
+    /// Adds an entry. Of several for one metric, the first with a description is kept.
+    fn insert(&mut self, entry: Entry, metadata: Option<MetricMetadata>) {
+        let has_help = |one: &Option<MetricMetadata>| one.iter().any(|m| !m.help.is_empty());
+        match self.all.get(&entry) {
+            Some(known) if has_help(known) || !has_help(&metadata) => return,
+            Some(known) => self.bytes -= entry_bytes(&entry, known.as_ref()),
+            None => {}
+        }
+        self.bytes += entry_bytes(&entry, metadata.as_ref());
+        self.all.insert(entry, metadata);
+
+        if self.all.len() > self.limit + 1
+            && let Some((entry, metadata)) = self.all.pop_last()
+        {
+            self.bytes -= entry_bytes(&entry, metadata.as_ref());
+        }
+    }
+
+    /// Accounts for what has been inserted.
+    fn reserve(&mut self) -> Result<(), Error> {
+        Ok(self.memory.resize(self.bytes)?)
+    }
+
+    fn into_list(self, missing: &[UnansweredNode]) -> LabelList {
+        let mut list = LabelList {
+            warnings: warnings(missing),
+            ..LabelList::default()
+        };
+        if self.all.len() > self.limit {
+            list.warnings.push(format!(
+                "the list was truncated at the limit of {}; use a narrower selector",
+                self.limit
+            ));
+        }
+        for entry in self.all.into_iter().take(self.limit) {
+            match entry {
+                (_, Some(metadata)) => list.metadata.push(metadata),
+                (Entry::Text(text), None) => list.values.push(text),
+                (Entry::Series(labels), None) => list.series.push(labels.to_map()),
+            }
+        }
+        list
+    }
+}
+
+fn entry_bytes(entry: &Entry, metadata: Option<&MetricMetadata>) -> usize {
+    let text = match entry {
+        Entry::Text(text) => text.len(),
+        Entry::Series(labels) => labels.memory_bytes(),
+    };
+    ENTRY_BYTES + text + metadata.map_or(0, |one| one.metric.len() + one.help.len())
+}

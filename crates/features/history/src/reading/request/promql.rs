@@ -1,0 +1,465 @@
+//! Evaluates PromQL on the nodes that have the data. `docs/internals/queries.md` describes how.
+
+use super::incomplete::{self, Check};
+use super::rest::Rest;
+use super::{chart, inputs, labels};
+use crate::reading::Queries;
+use crate::reading::assign::choice::Choice;
+use crate::reading::assign::distribute::{distribute, group_by_zone};
+use crate::reading::context::evaluator::TIMEOUT_MAX;
+use crate::reading::context::scope::{Scope, duration, warnings};
+use crate::reading::context::task::Task;
+use crate::reading::evaluate::dispatch;
+use crate::reading::fetch::read;
+use crate::reading::types::assignment::Work;
+use crate::reading::types::budget::{QueryBudget, api_error, engine_error};
+use crate::reading::types::node_labels::NodeLabels;
+use crate::reading::types::outcome::{Combination, INLINE_BYTES_MAX, Report};
+use crate::reading::types::window::Window;
+use peermon_api::prometheus::{self, EvaluateAsPrometheus};
+use peermon_api::query::{
+    ChartValues, Evaluate, Evaluation, Explain, ExplainedPart, Explanation, IncompleteRecord,
+    ResultSeries, ResultType,
+};
+use peermon_api::{Caller, Error, codec};
+use peermon_model::{Selector, Timestamp, labels_bytes};
+use peermon_promql::{
+    self as promql, Answer, Budget, Combine, Detail, Grid, Millis, Part, Plan, Query, Read, Value,
+};
+use peermon_runtime::{Context, Encoded, Reservation, blocking, now};
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// A longer query is parsed on a blocking thread.
+const INLINE_QUERY_BYTES_MAX: usize = 512;
+/// The metric names on the bus among which a misspelt one is looked for.
+const KNOWN_NAMES_MAX: usize = 10_000;
+
+pub(crate) fn register(queries: &Queries) {
+    let router = &queries.cx.router;
+    router.call_encoded(queries, serve);
+    router.call_encoded(queries, serve_as_prometheus);
+    router.call(queries, explain);
+    router.call(queries, labels::serve);
+    router.peer_call(&queries.evaluator, labels::serve_node);
+    router.peer_subscribe(&queries.evaluator, dispatch::serve);
+    router.peer_subscribe(&queries.evaluator, read::serve_tiers);
+    router.peer_subscribe(&queries.evaluator, read::serve_window);
+    router.peer_subscribe(queries, inputs::serve);
+}
+
+/// Evaluates a query over the cluster, after waiting for the caller's turn.
+///
+/// # Errors
+///
+/// Returns `BadRequest` for an invalid query or range, `Conflict` if it does not suit the data,
+/// `TooMany` if it exceeds a limit, and `Unavailable` if it runs out of time.
+pub(crate) async fn evaluate(
+    queries: Queries,
+    caller: Caller,
+    request: Evaluate,
+) -> Result<Evaluation, Error> {
+    run(&queries, &caller, &request, UNCHANGED).await
+}
+
+async fn serve(queries: Queries, caller: Caller, request: Evaluate) -> Result<Encoded, Error> {
+    run(&queries, &caller, &request, |evaluation, mut memory| {
+        let bytes = codec::to_json_within(&evaluation, Some(&mut memory))?;
+        Ok(Encoded {
+            bytes,
+            memory: Some(memory),
+        })
+    })
+    .await
+}
+
+async fn serve_as_prometheus(
+    queries: Queries,
+    caller: Caller,
+    EvaluateAsPrometheus(request): EvaluateAsPrometheus,
+) -> Result<Encoded, Error> {
+    run(&queries, &caller, &request, |evaluation, mut memory| {
+        let bytes = prometheus::encode(&evaluation, Some(&mut memory))?;
+        Ok(Encoded {
+            bytes,
+            memory: Some(memory),
+        })
+    })
+    .await
+}
+
+/// The last step of a query.
+type Output<T> = fn(Evaluation, Reservation) -> Result<T, Error>;
+
+const UNCHANGED: Output<Evaluation> = |evaluation, _| Ok(evaluation);
+
+async fn run<T: Send + 'static>(
+    queries: &Queries,
+    caller: &Caller,
+    request: &Evaluate,
+    output: Output<T>,
+) -> Result<T, Error> {
+    let limit = request.timeout.map(|seconds| duration("timeout", seconds));
+    let deadline = Instant::now() + limit.transpose()?.unwrap_or(TIMEOUT_MAX).min(TIMEOUT_MAX);
+    let work = async {
+        let mut prepared = if request.chart.is_some() {
+            let text = request.query.clone();
+            let query = blocking(move || Query::parse_argument(&text)).await?;
+            let query = query.map_err(api_error)?;
+            let window = chart::window(queries, caller, request, &query).await?;
+            if query.as_selector().is_some() {
+                return Box::pin(summarise(queries, caller, request, query, window, output)).await;
+            }
+            Prepared::for_chart(&query, &window).await?
+        } else {
+            Prepared::new(request).await?
+        };
+        let reads = || prepared.query.reads(prepared.grid).unwrap_or_default();
+        let check = Check::new(&queries.cx, reads);
+        prepared.incomplete = find_incomplete(queries, caller, check, deadline).await?;
+        run_prepared(queries, caller, request, prepared, deadline, output).await
+    };
+    let result = timeout_at(deadline, Box::pin(work)).await;
+    result.map_err(|_| api_error(promql::Error::Timeout))?
+}
+
+/// Answers a request for the chart of a plain selector.
+async fn summarise<T: Send + 'static>(
+    queries: &Queries,
+    caller: &Caller,
+    request: &Evaluate,
+    query: Query,
+    window: Window,
+    output: Output<T>,
+) -> Result<T, Error> {
+    let selectors = Vec::from_iter(query.as_selector().cloned());
+    let range = window.range.clone();
+    let step = window.step.as_secs() as i64;
+    // This takes a turn of its own, so it must end before the next begins.
+    let incomplete = incomplete_within(queries, caller, selectors.clone(), range.clone()).await?;
+    let nodes = request.nodes.as_deref();
+    let mut scope = queries.begin(caller, nodes, request.source).await?;
+    let mut found = chart::read(&mut scope, request, selectors, window).await?;
+
+    let has_bands = request.chart == Some(ChartValues::Bands);
+    blocking(move || {
+        let stored = found.series.into_values();
+        let mut series = Vec::from_iter(stored.map(|data| chart::series(&data, step, has_bands)));
+        // A series may have only an end marker in the range.
+        series.retain(|one| !one.points.is_empty());
+        // Points are smaller than buckets, which leaves memory for the encoded response.
+        found.memory.resize(series.iter().map(chart::bytes).sum())?;
+
+        let mut infos = Vec::new();
+        if series.is_empty() {
+            infos.extend(misspelling(&query, &scope.cx, &BTreeSet::new()));
+        }
+        let mut warnings = warnings(&found.unanswered);
+        warnings.extend(incomplete.iter().map(incomplete::warning));
+        let evaluation = Evaluation {
+            result_type: ResultType::Matrix,
+            time: range.end,
+            from: Some(range.start),
+            step: (step > 0).then_some(step as f64),
+            series,
+            text: None,
+            warnings,
+            infos,
+            unanswered: found.unanswered,
+            incomplete,
+        };
+        output(evaluation, scope.reservation())
+    })
+    .await?
+}
+
+/// Lists the incomplete results of rules that `selectors` have within `times`. It is for reads that
+/// bypass the engine, and waits for the caller's turn.
+///
+/// # Errors
+///
+/// Fails like [`evaluate`].
+pub(crate) async fn incomplete_within(
+    queries: &Queries,
+    caller: &Caller,
+    selectors: Vec<Selector>,
+    times: Range<Timestamp>,
+) -> Result<Vec<IncompleteRecord>, Error> {
+    let end = times.end.min(now()).as_millis();
+    let start = times.start.as_millis().min(end);
+    let read = |selector| Read {
+        index: 0,
+        selector,
+        start,
+        end,
+        step: None,
+        window: end - start + 1,
+        detail: Detail::Window,
+        extremes_within: None,
+    };
+    let check = Check::new(&queries.cx, || selectors.into_iter().map(read).collect());
+    let deadline = Instant::now() + TIMEOUT_MAX;
+    let records = timeout_at(deadline, find_incomplete(queries, caller, check, deadline)).await;
+    records.map_err(|_| api_error(promql::Error::Timeout))?
+}
+
+/// Lists the selected metrics that a rule has recorded from an incomplete answer.
+async fn find_incomplete(
+    queries: &Queries,
+    caller: &Caller,
+    check: Option<Check>,
+    deadline: Instant,
+) -> Result<Vec<IncompleteRecord>, Error> {
+    let Some(check) = check else {
+        return Ok(Vec::new());
+    };
+    let request = check.request();
+    let prepared = Prepared::new(&request).await?;
+    let answer = run_prepared(queries, caller, &request, prepared, deadline, UNCHANGED);
+    Ok(check.records(&Box::pin(answer).await?))
+}
+
+async fn run_prepared<T: Send + 'static>(
+    queries: &Queries,
+    caller: &Caller,
+    request: &Evaluate,
+    prepared: Prepared,
+    deadline: Instant,
+    output: Output<T>,
+) -> Result<T, Error> {
+    let prepared = Arc::new(prepared);
+    let nodes = request.nodes.as_deref();
+    let scope = queries.begin(caller, nodes, request.source).await?;
+    let task = Task::new(&scope, Work::Parts(prepared.plan.parts().to_vec()));
+
+    match attempt(&task, &scope, &prepared, deadline, output).await {
+        // The caller's other queries may have had the memory, so the large ones take turns.
+        Err(Error::TooMany(_)) => {
+            let _turn = queries.evaluator.retries.acquire(&caller.principal).await;
+            attempt(&task, &scope, &prepared, deadline, output).await
+        }
+        result => result,
+    }
+}
+
+async fn attempt<T: Send + 'static>(
+    task: &Task,
+    scope: &Scope,
+    prepared: &Arc<Prepared>,
+    deadline: Instant,
+    output: Output<T>,
+) -> Result<T, Error> {
+    let Combination {
+        combiners,
+        mut report,
+        budget,
+    } = distribute(task, scope, deadline).await?;
+    let rest = Rest::read(&prepared.plan, scope, &mut report).await?;
+
+    let is_unknown = |name: &String| report.unanswered.iter().any(|entry| entry.node == *name);
+    if scope.unknown.iter().all(is_unknown) {
+        scope.require_member()?;
+    }
+
+    let cx = scope.cx.clone();
+    let prepared = Arc::clone(prepared);
+    let memory = scope.reservation();
+    // A client's request is on a worker thread already. Only long work needs one on which it can be cancelled.
+    let is_quick =
+        scope.owner.is_client() && !prepared.plan.has_rest() && budget.used() <= INLINE_BYTES_MAX;
+    let finish = move |budget: &QueryBudget| {
+        let answer = prepared.plan.finish(combiners, &rest, budget)?;
+        drop(rest);
+        let evaluation = prepared.present(&cx, answer, report, budget)?;
+        output(evaluation, memory).map_err(engine_error)
+    };
+    match is_quick {
+        true => finish(&budget).map_err(api_error),
+        false => budget.run(finish).await,
+    }
+}
+
+/// A query that is ready to run.
+struct Prepared {
+    query: Query,
+    grid: Grid,
+    plan: Plan,
+    /// The end of the range. That of a chart is just after the end of the grid.
+    end: Timestamp,
+    /// Seconds between the steps of a range.
+    step: Option<f64>,
+    brief: bool,
+    incomplete: Vec<IncompleteRecord>,
+}
+
+impl Prepared {
+    async fn new(request: &Evaluate) -> Result<Prepared, Error> {
+        let grid = grid(request)?;
+        let text = request.query.clone();
+        let Evaluate { step, brief, .. } = *request;
+        let prepare = move || {
+            let query = Query::parse_cached(&text)?;
+            let plan = query.plan(grid)?;
+            Ok(Prepared {
+                query,
+                grid,
+                plan,
+                end: Timestamp::from_millis(grid.end()),
+                step,
+                brief,
+                incomplete: Vec::new(),
+            })
+        };
+        let prepared = match request.query.len() {
+            ..=INLINE_QUERY_BYTES_MAX => prepare(),
+            _ => blocking(prepare).await?,
+        };
+        prepared.map_err(api_error)
+    }
+
+    async fn for_chart(query: &Query, window: &Window) -> Result<Prepared, Error> {
+        let Range { start, end } = window.range;
+        let request = Evaluate {
+            query: query.to_string(),
+            from: Some(start),
+            to: Some(start.max(end - Duration::from_millis(1))),
+            step: Some(window.step.as_secs_f64()),
+            brief: true,
+            ..Evaluate::default()
+        };
+        let prepared = Prepared::new(&request).await?;
+        Ok(Prepared { end, ..prepared })
+    }
+
+    fn present(
+        &self,
+        cx: &Context,
+        answer: Answer,
+        report: Report,
+        budget: &dyn Budget,
+    ) -> Result<Evaluation, promql::Error> {
+        let (result_type, text) = match &answer.value {
+            Value::Scalar(_) => (ResultType::Scalar, None),
+            Value::String(text) => (ResultType::String, Some(text.clone())),
+            Value::Vector(_) => (ResultType::Vector, None),
+            Value::Matrix(_) => (ResultType::Matrix, None),
+        };
+
+        let mut series = Vec::new();
+        for one in answer.value.into_series() {
+            let labels = one.labels.to_map();
+            budget.reserve(labels_bytes(&labels))?;
+            let points = one.samples.into_iter();
+            let points = points.map(|sample| (Timestamp::from_millis(sample.time), sample.value));
+            series.push(ResultSeries {
+                labels,
+                unit: one.unit,
+                points: points.collect(),
+                kind: None,
+                bands: Vec::new(),
+            });
+        }
+        if self.brief {
+            let query = self.query.to_string();
+            let node_labels = NodeLabels::new(&cx.host.table(), |_| true);
+            for one in &mut series {
+                one.omit_node_labels(&query, node_labels.by_instance());
+            }
+        }
+
+        let mut infos = Vec::from_iter(answer.notes.infos);
+        if series.is_empty() {
+            infos.extend(misspelling(&self.query, cx, &report.metrics));
+        }
+        let warnings = warnings(&report.unanswered).into_iter();
+        let warnings = warnings.chain(self.incomplete.iter().map(incomplete::warning));
+        Ok(Evaluation {
+            result_type,
+            time: self.end,
+            from: self.step.map(|_| Timestamp::from_millis(self.grid.start())),
+            step: self.step,
+            series,
+            text,
+            warnings: warnings.chain(answer.notes.warnings).collect(),
+            infos,
+            unanswered: report.unanswered,
+            incomplete: self.incomplete.clone(),
+        })
+    }
+}
+
+/// Suggests a name for a metric that this node does not know and that no node has `found`.
+fn misspelling(query: &Query, cx: &Context, found: &BTreeSet<String>) -> Option<String> {
+    let builtin = cx.bus.builtin();
+    let selectors = query.selectors();
+    let mut names = selectors.iter().filter_map(|selector| selector.name());
+    if names.all(|name| found.contains(name) || builtin.find(name).is_some()) {
+        return None;
+    }
+
+    let live = cx.bus.names(KNOWN_NAMES_MAX);
+    let mut known: Vec<&str> = builtin.iter().map(|metric| &*metric.name).collect();
+    known.extend(live.iter().chain(found).map(String::as_str));
+    Some(query.misspelling(&known)?.to_string())
+}
+
+fn grid(request: &Evaluate) -> Result<Grid, Error> {
+    if request.last.is_some() || request.points.is_some() {
+        let message = "only a `chart` has `last` and `points`; give `from` and `step`";
+        return Err(Error::BadRequest(message.into()));
+    }
+    let end = request.to.unwrap_or_else(now).as_millis();
+    let grid = match (request.from, request.step) {
+        (None, None) => Grid::instant(end),
+        (Some(from), Some(step)) => {
+            Grid::range(from.as_millis(), end, (step * 1000.0).round() as Millis)
+        }
+        _ => {
+            let message = "a range query needs both `from` and `step`; give both or neither";
+            return Err(Error::BadRequest(message.into()));
+        }
+    };
+    grid.map_err(api_error)
+}
+
+async fn explain(
+    queries: Queries,
+    caller: Caller,
+    Explain(request): Explain,
+) -> Result<Explanation, Error> {
+    let Prepared { query, plan, .. } = Prepared::new(&request).await?;
+    let nodes = request.nodes.as_deref();
+    let scope = queries.begin(&caller, nodes, request.source).await?;
+    blocking(move || Explanation {
+        expansion: query.expansion(),
+        parts: Vec::from_iter(plan.parts().iter().map(|part| explain_part(&scope, part))),
+        rest: plan.rest(),
+        node: scope.cx.host.name(),
+    })
+    .await
+}
+
+fn explain_part(scope: &Scope, part: &Part) -> ExplainedPart {
+    let selectors: Vec<_> = part.query.selectors().into_iter().cloned().collect();
+    let choice = Choice::new(scope, &selectors, now());
+    let nodes: Vec<_> = choice.live.values().copied().collect();
+    let groups = group_by_zone(&scope.table, &nodes);
+    let relays = groups.iter().filter(|group| group.len() > 1);
+    let relays = relays.filter_map(|group| scope.table.node(&group[0]));
+    let combine = match part.combine {
+        Combine::Union => "union",
+        Combine::Sum => "sum",
+        Combine::Min => "min",
+        Combine::Max => "max",
+    };
+    ExplainedPart {
+        query: part.query.expansion(),
+        combine: combine.into(),
+        nodes: choice.live.into_keys().collect(),
+        replaced: choice.down.into_iter().map(|entry| entry.node).collect(),
+        zones: relays.map(|node| node.record.zone.to_string()).collect(),
+    }
+}

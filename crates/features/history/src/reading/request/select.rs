@@ -1,0 +1,203 @@
+//! Reads the samples of the cluster, for every reader that does not use the PromQL engine.
+//!
+//! The nodes that would evaluate a query send their series instead, so all readers see the same.
+
+use crate::reading::Queries;
+use crate::reading::assign::distribute::distribute;
+use crate::reading::context::evaluator::TIMEOUT_MAX;
+use crate::reading::context::scope::{Scope, time_range};
+use crate::reading::context::task::Task;
+use crate::reading::types::assignment::Work;
+use crate::reading::types::window::{SampleRead, Window};
+use peermon_api::history::{HistorySource, UnansweredNode};
+use peermon_api::select::{Select, SelectedSeries, Selection, check_selectors};
+use peermon_api::{Caller, Error};
+use peermon_model::{Selector, SeriesKey};
+use peermon_promql::Millis;
+use peermon_runtime::{Reservation, blocking};
+use peermon_storage::{SeriesData, TieredSeries};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+/// The memory of a bucket and of the point that it becomes in a response.
+const POINT_BYTES: usize = 96;
+/// The memory with which a scan remembers a series.
+const POSITION_BYTES: usize = 40;
+
+/// The series of one read.
+pub(crate) struct Selected {
+    pub(crate) series: BTreeMap<SeriesKey, SeriesData>,
+    pub(crate) unanswered: Vec<UnansweredNode>,
+    /// Covers the series. Keep it for as long as them.
+    pub(crate) memory: Reservation,
+}
+
+pub(crate) async fn serve(
+    queries: Queries,
+    caller: Caller,
+    request: Select,
+) -> Result<Selection, Error> {
+    let window = match request.from {
+        Some(from) => Some(Window::raw(time_range(Some(from), request.to, None)?)),
+        None if request.to.is_some() || request.source == HistorySource::Archive => {
+            let message = "`to` and the source `archive` need a range; give `from`";
+            return Err(Error::BadRequest(message.into()));
+        }
+        None => None,
+    };
+    let scope = queries
+        .begin(&caller, request.nodes.as_deref(), request.source)
+        .await?;
+    let found = select(&scope, request.selector, window).await?;
+    if found.series.is_empty() {
+        scope.require_member()?;
+    }
+    blocking(move || found.into_response()).await
+}
+
+/// Returns the matching series of the targets of `scope` that have samples in `window`. Without a
+/// window, it returns the latest sample of each series that has not ended.
+pub(crate) async fn select(
+    scope: &Scope,
+    selectors: Vec<Selector>,
+    window: Option<Window>,
+) -> Result<Selected, Error> {
+    let mut scan = Scan::start(scope, selectors, window)?;
+    let mut series = BTreeMap::new();
+    let mut memory = scope.reservation();
+    while let Some(part) = scan.next().await? {
+        memory.grow(part.len() * POINT_BYTES)?;
+        let entry = series.entry(part.series.key.clone());
+        if matches!(entry, Entry::Vacant(_)) {
+            // The key is a second copy of the description.
+            memory.grow(2 * part.series.memory_bytes())?;
+        }
+        let data = entry.or_insert_with(|| SeriesData {
+            series: Arc::clone(&part.series),
+            buckets: Vec::new(),
+        });
+        data.buckets
+            .extend(part.buckets().map(|(_, bucket)| bucket));
+    }
+    Ok(Selected {
+        series,
+        unanswered: scan.unanswered,
+        memory,
+    })
+}
+
+impl Selected {
+    /// Returns the start and end of each period of the read for which no running node knows what `node` did.
+    pub(crate) fn unknown(&self, node: &str) -> &[[peermon_model::Timestamp; 2]] {
+        let entry = self.unanswered.iter().find(|entry| entry.node == node);
+        entry.map_or(&[], |entry| &entry.unknown)
+    }
+
+    fn into_response(self) -> Selection {
+        let series = self.series.into_iter().map(|(key, data)| SelectedSeries {
+            node: key.target,
+            metric: key.metric,
+            labels: key.labels.into(),
+            unit: data.series.unit,
+            kind: data.series.kind,
+            points: data.samples().collect(),
+        });
+        Selection {
+            series: series.collect(),
+            unanswered: self.unanswered,
+        }
+    }
+}
+
+/// A read whose samples need not fit in memory, because the nodes wait for the consumer. Dropping
+/// it stops the read on all nodes.
+pub(crate) struct Scan {
+    /// The nodes that did not answer. It is complete once [`Scan::next`] has returned `None`.
+    pub(crate) unanswered: Vec<UnansweredNode>,
+    parts: mpsc::Receiver<TieredSeries>,
+    task: Option<AbortOnDropHandle<Result<Vec<UnansweredNode>, Error>>>,
+    /// The time of the last sample that was returned, by the hash of its series.
+    positions: HashMap<u64, Millis>,
+    hasher: RandomState,
+    memory: Reservation,
+}
+
+impl Scan {
+    /// Starts a read. The arguments are those of [`select`].
+    pub(crate) fn start(
+        scope: &Scope,
+        selectors: Vec<Selector>,
+        window: Option<Window>,
+    ) -> Result<Scan, Error> {
+        if selectors.is_empty() {
+            let message = "give at least one selector, such as cpu.busy";
+            return Err(Error::BadRequest(message.into()));
+        }
+        check_selectors(&selectors)?;
+        let mut request_memory = scope.reservation();
+        request_memory.grow(selectors.iter().map(Selector::memory_bytes).sum())?;
+
+        let is_empty = window.as_ref().is_some_and(|w| w.range.is_empty());
+        let read = SampleRead {
+            selectors,
+            window,
+            stored_only: scope.stored_only,
+        };
+        let (sender, parts) = mpsc::channel(1);
+        let task = Task {
+            output: Some(sender),
+            ..Task::new(scope, Work::Samples(read))
+        };
+        let memory = scope.reservation();
+        let scope = scope.clone();
+        let work = async move {
+            let _memory = request_memory;
+            let total = distribute(&task, &scope, Instant::now() + TIMEOUT_MAX).await?;
+            Ok(total.report.unanswered)
+        };
+        Ok(Scan {
+            unanswered: Vec::new(),
+            parts,
+            task: (!is_empty)
+                .then(|| AbortOnDropHandle::new(peermon_platform::spawn(Box::pin(work)))),
+            positions: HashMap::new(),
+            hasher: RandomState::new(),
+            memory,
+        })
+    }
+
+    /// Returns the next part of any series. The parts of one series come in order of time, and no
+    /// sample comes twice.
+    pub(crate) async fn next(&mut self) -> Result<Option<TieredSeries>, Error> {
+        while let Some(part) = self.parts.recv().await {
+            if let Some(part) = self.without_repeats(part)? {
+                return Ok(Some(part));
+            }
+        }
+        if let Some(task) = self.task.take() {
+            let failed = |error| Error::Unavailable(format!("the read failed: {error}"));
+            self.unanswered = task.await.map_err(failed)??;
+        }
+        Ok(None)
+    }
+
+    /// Removes what a node had sent before it failed, and its replicas then send again.
+    fn without_repeats(&mut self, mut part: TieredSeries) -> Result<Option<TieredSeries>, Error> {
+        let hash = self.hasher.hash_one(&part.series.key);
+        let position = self.positions.entry(hash).or_insert(Millis::MIN);
+        part.rollups.retain(|(_, bucket)| bucket.time > *position);
+        part.samples.retain(|(time, _)| *time > *position);
+        let Some((_, last)) = part.buckets().next_back() else {
+            return Ok(None);
+        };
+        *position = last.time;
+        let bytes = self.positions.len() * POSITION_BYTES + part.len() * POINT_BYTES;
+        self.memory.resize(bytes)?;
+        Ok(Some(part))
+    }
+}

@@ -1,0 +1,110 @@
+//! The work of a query, and the share of that work that one node is given.
+
+use super::need::Need;
+use super::outcome::Origin;
+use super::window::SampleRead;
+use peermon_api::query::ReadInputs;
+use peermon_model::NodeId;
+use peermon_promql::{self as promql, Part};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// What one node is to do for a query.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Assignment {
+    pub(crate) node: NodeId,
+    /// The instances to evaluate. No other assignment of the query has them.
+    pub(crate) instances: Arc<BTreeSet<String>>,
+    /// Whether the node has recorded any of their series.
+    pub(crate) is_recorder: bool,
+    /// The other stores that have their series.
+    pub(crate) holders: Holders,
+    /// If set, the node lists the other instances that it has matching series of.
+    pub(crate) survey: Option<Origin>,
+    /// The only instances to survey, in order.
+    pub(crate) survey_only: Option<Vec<String>>,
+}
+
+impl Assignment {
+    /// Creates an assignment with nothing to do.
+    pub(crate) fn new(node: NodeId) -> Assignment {
+        Assignment {
+            node,
+            instances: Arc::default(),
+            is_recorder: false,
+            survey_only: None,
+            holders: Holders::new(),
+            survey: None,
+        }
+    }
+
+    /// Adds an instance, whose series these stores have.
+    pub(crate) fn add(&mut self, instance: &str, holders: impl IntoIterator<Item = Holder>) {
+        Arc::make_mut(&mut self.instances).insert(instance.into());
+        for holder in holders {
+            if holder.node == self.node && holder.origin == Origin::Own {
+                self.is_recorder = true;
+                continue;
+            }
+            let instances = self.holders.entry(holder).or_default();
+            instances.insert(instance.into());
+        }
+    }
+}
+
+/// The instances to read from each store.
+pub(crate) type Holders = BTreeMap<Holder, BTreeSet<String>>;
+
+/// A part of a node's store.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct Holder {
+    pub(crate) origin: Origin,
+    pub(crate) node: NodeId,
+}
+
+/// What to do with the series of each instance.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Work {
+    /// Evaluate the parts of a query over them.
+    Parts(Vec<Part>),
+    /// Send them.
+    Samples(SampleRead),
+    /// Send them with all that the engine needs to evaluate queries over them.
+    Inputs(ReadInputs),
+}
+
+impl Work {
+    pub(crate) fn parts(&self) -> &[Part] {
+        match self {
+            Work::Parts(parts) => parts,
+            Work::Samples(_) | Work::Inputs(_) => &[],
+        }
+    }
+
+    /// Returns whether the query is to see no labels of nodes.
+    pub(crate) fn ignores_daemons(&self) -> bool {
+        if let Work::Inputs(read) = self {
+            return read
+                .selectors
+                .iter()
+                .any(peermon_model::Selector::ignores_daemons);
+        }
+        let mut selectors = self.parts().iter().flat_map(|part| part.query.selectors());
+        selectors.any(peermon_model::Selector::ignores_daemons)
+    }
+
+    pub(crate) fn needs(&self) -> Result<Vec<Need>, promql::Error> {
+        let mut needs = Vec::new();
+        match self {
+            Work::Samples(read) => needs.push(Need::of_samples(read, read.window.as_ref())),
+            Work::Inputs(read) => needs.push(Need::of_inputs(read)),
+            Work::Parts(parts) => {
+                for part in parts {
+                    needs.extend(part.query.reads(part.grid)?.iter().map(Need::of_selector));
+                }
+            }
+        }
+        Ok(needs)
+    }
+}

@@ -1,0 +1,175 @@
+//! Reads of samples or summaries, as opposed to PromQL.
+
+use super::time::{HOUR, MINUTE};
+use peermon_model::{Kind, Selector, Timestamp};
+use peermon_promql::{LOOKBACK, Millis};
+use peermon_storage::TieredSeries;
+use peermon_timeseries::{Mode, Resampler};
+use serde::{Deserialize, Serialize};
+use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// About a century. It bounds times and durations, so that sums of them cannot overflow.
+pub(crate) const SECONDS_MAX: i64 = 3600 << 20;
+/// Points per message, which bounds the buffers of a query that reads many nodes.
+const MESSAGE_POINTS: usize = 4096;
+/// About a century, in milliseconds. It bounds a peer's times, so that sums cannot overflow.
+pub(crate) const REQUEST_TIME_MAX: Millis = 2 * 1000 * SECONDS_MAX;
+
+/// A request for series.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SampleRead {
+    #[serde(deserialize_with = "peermon_api::select::deserialize_selectors")]
+    pub(crate) selectors: Vec<Selector>,
+    /// `None` asks for the latest sample of each series that has not ended.
+    pub(crate) window: Option<Window>,
+    /// Whether to ignore the latest values of nodes whose history is off.
+    pub(crate) stored_only: bool,
+}
+
+/// The times to select, and how to summarise them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Window {
+    pub(crate) range: Range<Timestamp>,
+    /// The width of a bucket, or zero for samples and end markers.
+    pub(crate) step: Duration,
+    /// Whether the buckets of a counter summarise its values instead of its rates.
+    pub(crate) totals: bool,
+}
+
+impl Window {
+    /// Selects the samples in `range` as they are stored.
+    pub(crate) fn raw(range: Range<Timestamp>) -> Window {
+        Window::summaries(range, 0)
+    }
+
+    /// Selects one summary of the values for every `step` seconds.
+    pub(crate) fn summaries(range: Range<Timestamp>, step: i64) -> Window {
+        Window {
+            range,
+            step: Duration::from_secs(step as u64),
+            totals: true,
+        }
+    }
+
+    pub(crate) fn step_millis(&self) -> Millis {
+        Millis::try_from(self.step.as_millis())
+            .map_or(REQUEST_TIME_MAX, |step| step.min(REQUEST_TIME_MAX))
+    }
+
+    /// Returns the times of the samples in the result.
+    pub(crate) fn millis(&self) -> Range<Millis> {
+        let ceil = |time: Timestamp| {
+            let millis = (time + Duration::from_micros(999)).as_millis();
+            millis.clamp(0, REQUEST_TIME_MAX)
+        };
+        ceil(self.range.start)..ceil(self.range.end)
+    }
+
+    /// Returns the times to read, which include the base of a counter's first rate.
+    pub(crate) fn times_to_read(&self) -> RangeInclusive<Millis> {
+        let Range { start, end } = self.millis();
+        let margin = if self.has_rates() {
+            LOOKBACK.max(self.resolution())
+        } else {
+            0
+        };
+        start - margin..=end - 1
+    }
+
+    pub(crate) fn has_rates(&self) -> bool {
+        !self.totals && !self.step.is_zero()
+    }
+
+    /// Returns the width of the widest rollups that give the same summaries as the samples.
+    pub(crate) fn resolution(&self) -> Millis {
+        let step = self.step_millis();
+        let mut widths = [HOUR, MINUTE].into_iter();
+        widths
+            .find(|width| step > 0 && step % width == 0)
+            .unwrap_or(0)
+    }
+
+    /// Returns the samples or summaries of a series that are in the window.
+    pub(crate) fn apply(&self, mut data: TieredSeries) -> TieredSeries {
+        let range = self.millis();
+        let step = self.step_millis();
+        if step == 0 {
+            data.rollups
+                .retain(|(_, bucket)| range.contains(&bucket.time));
+            data.samples.retain(|(time, _)| range.contains(time));
+            return data;
+        }
+
+        let mode = match data.series.kind {
+            Kind::Counter if self.has_rates() => Mode::Rate,
+            _ => Mode::Gauge,
+        };
+        let mut resampler = Resampler::new(mode, step, range);
+        for (_, bucket) in data.buckets() {
+            resampler.push(bucket);
+        }
+        let buckets = resampler.finish().into_iter();
+        TieredSeries {
+            rollups: buckets.map(|bucket| (step, bucket)).collect(),
+            ..TieredSeries::new(data.series)
+        }
+    }
+}
+
+/// Divides a series into messages, oldest first.
+pub(crate) fn messages(data: &TieredSeries) -> impl Iterator<Item = TieredSeries> {
+    let empty = || TieredSeries {
+        is_live: data.is_live,
+        ..TieredSeries::new(Arc::clone(&data.series))
+    };
+    let rollups = data.rollups.chunks(MESSAGE_POINTS);
+    let rollups = rollups.map(move |rollups| TieredSeries {
+        rollups: rollups.to_vec(),
+        ..empty()
+    });
+    let samples = data.samples.chunks(MESSAGE_POINTS);
+    rollups.chain(samples.map(move |samples| TieredSeries {
+        samples: samples.to_vec(),
+        ..empty()
+    }))
+}
+
+/// Returns where to divide a range that has too many samples, unless it is short already.
+///
+/// A range often starts in 1970, long before the first sample, so it is divided by age at first.
+pub(crate) fn dividing_time(range: &Range<Millis>, now: Millis) -> Option<Millis> {
+    let end = range.end.min(now.max(range.start + 2 * HOUR));
+    let oldest = (now - range.start).max(0) as f64;
+    let newest = (now - end).max(HOUR) as f64;
+    let time = match oldest > 4.0 * newest {
+        true => now - (oldest * newest).sqrt() as Millis,
+        false => range.start + (end - range.start) / 2,
+    };
+    (end - range.start > MINUTE).then_some(time)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_range_is_divided_into_short_ones() {
+        let now = 500_000 * HOUR;
+        for wanted in [now - 1, now - 30 * HOUR, now - 9000 * HOUR] {
+            let mut range = 0..REQUEST_TIME_MAX;
+            let mut divisions = 0;
+            while let Some(time) = dividing_time(&range, now) {
+                assert!(range.start < time && time < range.end, "{range:?}");
+                range = if wanted < time {
+                    range.start..time
+                } else {
+                    time..range.end
+                };
+                divisions += 1;
+                assert!(divisions < 30, "{wanted}");
+            }
+        }
+    }
+}
