@@ -32,11 +32,13 @@ use peermon_api::{Caller, Error};
 use peermon_runtime::{Context, Slots};
 use request::{events, holders, processes, promql, select};
 
-/// Queries in progress, and those of one caller. Most of them wait for other nodes.
+/// The most queries in progress on this node. Most of them wait for other nodes.
 const QUERIES_MAX: usize = 32;
+/// The most queries in progress for one caller.
 const QUERIES_PER_CALLER_MAX: usize = 6;
-/// Comparisons in progress, and those of one caller. Each runs several queries.
+/// The most requests of `peermon compare` in progress. Each runs several queries.
 const COMPARISONS_MAX: usize = 4;
+/// The most requests of `peermon compare` in progress for one caller.
 const COMPARISONS_PER_CALLER_MAX: usize = 2;
 
 pub(crate) fn register(
@@ -63,7 +65,7 @@ pub(crate) fn register(
     queries
 }
 
-/// Admits queries of all kinds.
+/// The entry point for queries of all kinds, which limits how many run at once.
 #[derive(Clone)]
 pub(crate) struct Queries {
     pub(crate) cx: Context,
@@ -73,7 +75,8 @@ pub(crate) struct Queries {
 }
 
 impl Queries {
-    /// Waits for the caller's turn, which lasts until the scope and its clones are dropped.
+    /// Waits for a free query slot, and returns the scope of the query. The slot is held until the scope and its
+    /// clones are dropped.
     pub(crate) async fn begin(
         &self,
         caller: &Caller,

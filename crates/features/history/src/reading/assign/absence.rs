@@ -1,9 +1,11 @@
 //! Finds out what is known about members that are not running.
 //!
-//! The end of a copy is not the end of its node. A time is known only if a copy covers it, or if a running node has
-//! seen that the member was gone. Any other time is unknown: the member was neither down nor idle.
+//! A member may have run on after the last sample in the copies of its log. A time is therefore *known* only if a
+//! copy covers it, or if a running node saw that the member was gone. For any other time, queries must not show the
+//! member as down or idle.
 //!
-//! That running node is the *witness*. A member that is stopped or off stays gone through a reboot of the witness.
+//! A node that saw the member gone is a *witness*. A member that is stopped or off is assumed to stay gone while
+//! the witness reboots.
 
 use super::catalogues::Places;
 use crate::host_selector;
@@ -30,8 +32,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-/// A witness saves for how long a member has been gone after a minute, and then whenever that has doubled. After two
-/// crashes, it can have watched for this many times as long as it has counted.
+/// The largest factor by which a witness can underestimate how long a member has been gone.
+///
+/// A witness saves that duration after a minute, and then whenever it has doubled, so a crash can lose half of it.
+/// This factor allows for two crashes.
 const UNDERCOUNT_MAX: Millis = 3;
 
 /// Asks a node what it knows about the members with these names.
@@ -43,9 +47,9 @@ pub(crate) struct ListAbsences {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Evidence {
     copy: Coverage,
-    /// For how long the node has seen that the member is gone.
+    /// For how long the answering node has seen, without a break, that the member is gone.
     gone_for: Duration,
-    /// The periods before its own last outage in which it also saw that.
+    /// The periods in which the answering node saw the member gone, including those before its own last outage.
     #[serde(default)]
     watched: Coverage,
 }
@@ -101,18 +105,20 @@ pub(crate) async fn serve_node(
 /// What a witness remembers of a member that was already gone when the witness last started or woke up.
 struct Watch {
     now: Millis,
-    /// For how long it has counted the member as gone. That leaves out its own outages.
+    /// For how long the witness has counted the member as gone, excluding the witness's own outages.
     counted: Millis,
 }
 
 impl Watch {
-    /// Returns `None` if [`gone_for`] says all that this node knows.
+    /// Returns `None` unless `node` was already stopped or off when this node last started or woke up. In other
+    /// cases, [`gone_for`] is all the evidence that this node has.
     fn if_interrupted(evaluator: &Evaluator, table: &Snapshot, node: &NodeEntry) -> Option<Watch> {
         let counted = node.in_state + (evaluator.cx.host.now() - table.taken);
-        // That time is rounded down to the second.
+        // `present_since` is rounded down to the second, so allow one more.
         let present_since = *evaluator.present_since.lock() + Duration::from_secs(1);
         let is_interrupted = counted > now().since(present_since);
-        // An ephemeral node also runs on other networks, where it sees nothing.
+        // An ephemeral node is no witness, because it may have run on a network from which it could not see the
+        // member.
         let is_witness = !is_ephemeral(table) && (node.is_off() || node.record.left);
         (is_interrupted && is_witness).then(|| Watch {
             now: now().as_millis(),
@@ -120,9 +126,11 @@ impl Watch {
         })
     }
 
-    /// Returns the periods in which the member was gone, given the witness's `copy` of its log and when the witness was `running`.
+    /// Returns the periods in which the member was gone, given the witness's `copy` of its log and when the witness
+    /// was `running`.
     fn periods(&self, copy: &Coverage, running: &[Range<Millis>]) -> Vec<Range<Millis>> {
-        // A copy that ends far earlier than the count explains was cut short, and the member ran on.
+        // If the witness has run for much longer since the end of the copy than it has `counted`, the copy is
+        // incomplete. Example: the copy ended 100 minutes ago, but the member has been gone for only 10.
         let earliest = self.earliest_start(copy);
         let lengths = running
             .iter()
@@ -148,7 +156,8 @@ impl Watch {
             .collect()
     }
 
-    /// Returns when the member went, if the `copy` is whole. Such a copy lacks at most the last few seconds.
+    /// Returns the earliest time at which the member can have stopped: the end of the `copy` of its log, or the
+    /// start of the witness's count if that is earlier.
     fn earliest_start(&self, copy: &Coverage) -> Millis {
         let counted_since = self.now - self.counted;
         let last = copy.periods.last();
@@ -156,7 +165,8 @@ impl Watch {
     }
 }
 
-/// Returns the periods since `start` in which this node ran, from its heartbeats. The value of each is its time.
+/// Returns the periods since `start` in which this node ran. The value of a heartbeat is its Unix time, so the
+/// minimum and maximum of a bucket give the period that the bucket covers.
 fn running_periods(
     store: &mut Store,
     start: Timestamp,
@@ -183,8 +193,10 @@ fn running_periods(
     Ok(running)
 }
 
-/// Finds what is known from the time `start` on about those of `entries` that are not running. It asks their
-/// holders and the `others`, unless they were gone by then.
+/// Finds out since when the members in `entries` have been gone, and which periods after `start` are unknown.
+///
+/// Asks the holders of their logs and the nodes in `others`. A member that was already gone at `start` needs no
+/// request.
 pub(super) async fn find(
     scope: &Scope,
     entries: &[UnansweredNode],
@@ -227,7 +239,8 @@ pub(super) async fn find(
     Absences::new(all.collect())
 }
 
-/// Applies [`Absences::explain`] to the entries of a read that needs nothing else of it.
+/// Finds the absences of the members in `entries`, and keeps only the entries that need a warning. See
+/// [`Absences::explain`].
 pub(crate) async fn explain_all(
     scope: &Scope,
     entries: &mut Vec<UnansweredNode>,
@@ -248,7 +261,7 @@ pub(crate) async fn explain_all(
 /// The combined evidence about one member.
 struct Findings<'a> {
     node: &'a NodeEntry,
-    /// Some node has seen since this time that it is gone.
+    /// The earliest time since which any witness has seen that the member is gone.
     since: Millis,
     copy: Coverage,
     watched: Coverage,
@@ -300,7 +313,8 @@ impl<'a> Findings<'a> {
             ..
         } = *self;
         let mut known = self.watched.clone();
-        // A whole copy ends within an interval of the announced stop. Gossip takes longer to find any other.
+        // Even a complete copy ends shortly before the member is seen to be gone, so gaps up to `delay` are
+        // ignored. A clean stop is announced at once, whereas gossip needs several periods to detect a crash.
         let delay = if node.record.left {
             UP_INTERVAL
         } else {
@@ -326,8 +340,10 @@ impl<'a> Findings<'a> {
     }
 }
 
-/// Returns for how long this node has seen without a break that another is gone. An ephemeral node comes and goes by itself, so
-/// either of them may have run while the other was off.
+/// Returns for how long this node has seen, without a break, that `node` is gone.
+///
+/// If either node is ephemeral, only the time since this node started or woke up counts. For example, a laptop may
+/// have run unseen while this node was off.
 fn gone_for(evaluator: &Evaluator, table: &Snapshot, node: &NodeEntry) -> Duration {
     let time = node.in_state + (evaluator.cx.host.now() - table.taken);
     if node.is_off() || is_ephemeral(table) {

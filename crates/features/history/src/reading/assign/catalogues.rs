@@ -17,20 +17,20 @@ use peermon_targets::{Holdings, Summary};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 
-/// Where the series of a query are, apart from those that members have about themselves.
+/// The nodes that store the series of a query. The series that a member records about itself are not listed.
 #[derive(Default)]
 pub(super) struct Places {
-    /// The instances that only one node has recorded, by that node.
+    /// For each node, the instances that no other node has recorded.
     pub(super) sole: BTreeMap<NodeId, Vec<String>>,
-    /// The stores that have recorded each of the other instances within the times of the query.
+    /// For each instance that is not in `sole`, the stores that recorded it within the times of the query.
     pub(super) holders: BTreeMap<String, BTreeSet<Holder>>,
-    /// Those instances whose job has a selected metric.
+    /// The instances in `holders` whose job has a metric that the query selects.
     pub(super) with_series: BTreeSet<String>,
     /// The instances that each node must survey, or `None` for all.
     pub(super) surveys: BTreeMap<NodeId, Option<Vec<String>>>,
     /// The nodes whose catalogues have anything for the query.
     pub(super) nodes: BTreeSet<NodeId>,
-    /// The named instances that catalogues list.
+    /// The instances of [`Choice::named`] that appear in some catalogue.
     pub(super) listed: BTreeSet<String>,
     consulted: Consulted,
 }
@@ -41,7 +41,8 @@ struct Listed<'a> {
     job: &'a str,
     node: NodeId,
     is_copy: bool,
-    /// Whether it has samples within the times of the query. Older ones matter only if they are rarely measured.
+    /// Whether the instance has samples within the times of the query. Older samples matter only for a series with
+    /// a long interval, such as an hourly poll.
     is_recent: bool,
 }
 
@@ -57,7 +58,7 @@ impl Places {
         let catalogues = &scope.evaluator.catalogues;
         let holders = choice.holders(scope);
         if holders.len() > DIRECT_NODES_MAX {
-            // Zones combine surveys, whereas each catalogue takes a connection.
+            // Use surveys instead of catalogues. Surveys take one connection per zone, and catalogues one per node.
             return Places::new(
                 scope,
                 choice,
@@ -111,7 +112,8 @@ impl Places {
             .map(|one| one.instance)
             .filter(|name| choice.named.contains(*name));
         places.listed.extend(named.cloned());
-        // A poller without the metric matters too, because its run ends the series of another.
+        // Keep every poller of a matching job, even a poller that lacks the metric: its polls show that the series
+        // of the previous poller has ended.
         all.retain(|one| jobs.contains(one.job) || unlisted.may_contain(one.instance));
         all.sort_by_key(|one| one.instance);
 
@@ -124,8 +126,8 @@ impl Places {
                 places.sole.entry(node).or_default().push(instance.clone());
                 continue;
             }
-            // A survey of a target that has moved would cost as much as its read. For running members, one survey
-            // usually saves a read by each of them.
+            // A target with recent samples is read without a survey, which would cost as much as the read. Running
+            // members are surveyed, because one survey of a store usually saves each member a read of that store.
             let is_member = choice.live.contains_key(instance);
             let (known, doubtful): (Vec<_>, Vec<_>) =
                 group.iter().partition(|one| one.is_recent && !is_member);

@@ -14,11 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) struct Choice {
     /// The chosen members that can be asked, by name.
     pub(crate) live: BTreeMap<String, NodeId>,
-    /// The chosen members that cannot.
+    /// The chosen members that are not running.
     pub(crate) down: Vec<UnansweredNode>,
     /// The instances that the query names and that are not members.
     pub(crate) named: BTreeSet<String>,
-    /// Whether other instances can match, such as polled targets and former members.
+    /// Whether the query can match non-members that it does not name, such as polled targets and former members.
+    /// True for `up`, and false for `up{instance="db1"}`.
     pub(crate) is_open: bool,
     /// Whether only built-in metrics are selected, and no source of the cluster could also supply them.
     pub(crate) is_about_hosts: bool,
@@ -76,7 +77,7 @@ impl Choice {
         self.is_open || !self.named.is_empty()
     }
 
-    /// Returns whether an instance that a store has is chosen, and is not a member.
+    /// Returns whether the query can match the instance `name`, and that instance is not a member.
     pub(crate) fn is_other(&self, name: &str) -> bool {
         self.named.contains(name) || (self.is_open && !self.members.contains(name))
     }
@@ -95,7 +96,7 @@ impl Choice {
         !held.is_empty() && (self.is_open || names.any(|name| held.may_contain(name)))
     }
 
-    /// Returns the live nodes that may have such series.
+    /// Returns the live nodes that may have series of a chosen instance other than themselves.
     pub(crate) fn holders(&self, scope: &Scope) -> BTreeSet<NodeId> {
         let nodes = scope.table.nodes.iter();
         let nodes = nodes.filter(|node| is_live(node) && self.may_hold(node));
@@ -106,8 +107,9 @@ impl Choice {
     }
 }
 
-/// Lists the matchers that only the label of a node can satisfy. There are some only if the metric
-/// is built in, because any other series can have a label of its own that hides that of the node.
+/// Lists the matchers that only the label of a node can satisfy, such as `zone="a"` in `cpu.busy{zone="a"}`.
+///
+/// The list is empty unless the metric is built in, because any other series could have its own `zone` label.
 fn node_matchers<'a>(
     selector: &'a Selector,
     builtin: &Registry,

@@ -28,12 +28,14 @@ use std::ops::Range;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
-/// Instances without an evaluator that this node evaluates together. It reads them in smaller portions if necessary.
+/// The number of instances that the asking node evaluates at once from replicas and the external store.
 const BATCH_INSTANCES: usize = 1000;
 /// The time for which every node can be expected to keep its history, however many targets it polls.
 const RETENTION_MIN: promql::Millis = 6 * HOUR;
-/// The shares of the remaining time for a survey, and for an evaluation that has a fallback.
+/// The share of the remaining time that a survey may take.
 const SURVEY_SHARE: f64 = 0.25;
+/// The share of the remaining time that evaluators may take. The rest is for reading replicas if an evaluator
+/// fails.
 const EVALUATION_SHARE: f64 = 0.7;
 
 /// Does the work of `task` for the instances of `scope`.
@@ -82,7 +84,9 @@ pub(crate) async fn distribute(
     Ok(distribution.finish())
 }
 
-/// Groups the nodes of each other zone if there are many nodes. The first of a group combines it.
+/// Divides `nodes` into groups that each get one request. The first node of a group relays it to the others.
+///
+/// Above [`DIRECT_NODES_MAX`] nodes, each other zone is one group. Otherwise each node is its own group.
 pub(crate) fn group_by_zone(table: &Snapshot, nodes: &[NodeId]) -> Vec<Vec<NodeId>> {
     let own_zone = table.node(&table.me).map(|node| &node.record.zone);
     let mut groups = Vec::new();
@@ -98,7 +102,7 @@ pub(crate) fn group_by_zone(table: &Snapshot, nodes: &[NodeId]) -> Vec<Vec<NodeI
 
     // Zones come first because they take longest.
     let zones = zones.into_values().map(|mut members| {
-        // Each asking node has its own choice, whose connections then stay open.
+        // Choose the relay by this node's ID. That spreads the load, and lets later queries reuse the connections.
         let own = members.partition_point(|node| node.record.id < table.me) % members.len();
         members.rotate_left(own);
         members.sort_by_key(|node| node.state != MemberState::Alive);
@@ -107,12 +111,12 @@ pub(crate) fn group_by_zone(table: &Snapshot, nodes: &[NodeId]) -> Vec<Vec<NodeI
     zones.chain(groups).collect()
 }
 
-/// What a node has of the samples that a query needs. The best evaluator comes first.
+/// How much a node stores of the samples that a query needs of one instance. The best evaluator sorts first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Share {
-    /// It polled or imported the instance until the middle of the range or later.
+    /// The node polled or imported the instance until the middle of the query's range or later.
     FirstHalf,
-    /// It records the instance now.
+    /// The node records the instance now.
     Present,
     Little,
 }
@@ -128,16 +132,17 @@ struct Distribution<'a> {
     places: Places,
     /// The stores that catalogues and surveys found, by instance. A member's own store is not listed.
     holders: BTreeMap<String, BTreeSet<Holder>>,
-    /// The instances for which one of those stores has matching series, and not only runs.
+    /// The instances for which some store has series that match the query, rather than only a record of polls.
     with_series: BTreeSet<String>,
     /// The nodes that have failed, and are not asked again.
     failed: BTreeMap<NodeId, String>,
-    /// The instances that are in `total`.
+    /// The instances whose results have been added to `total`.
     done: HashSet<String>,
 }
 
 impl Distribution<'_> {
-    /// Finds the running nodes that have series of other instances, by surveys where their catalogues do not decide it.
+    /// Finds the running nodes that store series about instances other than themselves. Uses their catalogues, and
+    /// surveys the nodes whose catalogues are missing or inconclusive.
     async fn locate(&mut self) -> Result<(), Error> {
         self.task.catch_up().await;
         let deadline = before(self.deadline, SURVEY_SHARE);
@@ -155,8 +160,10 @@ impl Distribution<'_> {
         self.survey(surveys, Origin::Own).await
     }
 
-    /// Finds the replicas of what missing nodes held of other instances. It skips the nodes in
-    /// `known`, and returns all that are missing.
+    /// Finds replicas of the targets that were recorded by nodes that are down or have failed.
+    ///
+    /// Returns all such missing nodes. A later call passes them as `known`, to avoid surveying their replicas
+    /// again.
     async fn survey_replicas(
         &mut self,
         known: &BTreeSet<NodeId>,
@@ -180,7 +187,8 @@ impl Distribution<'_> {
 
         let earlier = self.holders.clone();
         let mut holders = ring::holders(table, &names);
-        // What a catalogue lists has been surveyed already.
+        // Skip a holder whose catalogue already lists the contents of these replicas, because `locate` has covered
+        // it.
         holders.retain(|node| {
             self.places
                 .catalogue(*node)
@@ -190,7 +198,7 @@ impl Distribution<'_> {
         let surveys = holders.into_iter().map(|node| (node, only.clone()));
         self.survey(surveys.collect(), Origin::Any).await?;
 
-        // The holders also list their replicas of members and of running pollers.
+        // The surveys also found replicas of members and of running pollers. Keep only the missing nodes' targets.
         let since = need::since(&self.needs);
         let held = Vec::from_iter(missing.iter().map(|node| Holdings::since(node, since)));
         let is_affected = |name: &String| held.iter().any(|held| held.may_contain(name));
@@ -208,7 +216,8 @@ impl Distribution<'_> {
         let mut assignments = BTreeMap::new();
         let origin = Origin::Own;
         for (node, mut names) in std::mem::take(&mut self.places.sole) {
-            // A node without a catalogue can have more than its holdings have said so far.
+            // Treat an instance like those with several stores if its only recorder has failed, or if a survey
+            // found a second store that gossip had not announced yet.
             for name in names
                 .extract_if(.., |name| {
                     self.failed.contains_key(&node) || self.holders.contains_key(name)
@@ -246,8 +255,8 @@ impl Distribution<'_> {
             .filter(|name| self.choice.is_other(name))
         {
             let holders = self.holders_of(name);
-            // Replicas are not streamed, so they gain nothing. What the other recorders have must
-            // be sent to the evaluator.
+            // Choose the recorder with the most samples, because the other stores must send theirs to the
+            // evaluator. Holding a replica is no advantage: an evaluator streams only its own log.
             let recorders = holders.iter().filter(|holder| holder.origin == Origin::Own);
             let best = recorders.min_by_key(|holder| self.share_of(holder.node, name));
             if let Some(&Holder { node, .. }) = best {
@@ -258,7 +267,8 @@ impl Distribution<'_> {
         self.evaluate(assignments).await
     }
 
-    /// Finds out what is known about the missing nodes. Reading their copies then does not wait for the same holders.
+    /// Finds out since when the missing nodes have been gone. The task keeps the results of the probes, so that
+    /// reading replicas does not wait again for a holder that hangs.
     async fn find_absences(&mut self) {
         let missing = self.missing();
         if missing.is_empty() {
@@ -285,8 +295,10 @@ impl Distribution<'_> {
             Arc::new(absence::find(&scope, &missing, start, others, &self.places).await);
     }
 
-    /// Returns the times at which the log of a member that is not running matters. Its own series end with it, but the
-    /// last samples of its targets remain their values.
+    /// Returns the period in which missing data of the member `name` could affect the result.
+    ///
+    /// For a poller, the period includes the lookback, because the last sample of a target stays valid after the
+    /// poller stops. A member's own series end when the member stops.
     fn times_of(&self, name: &str) -> Range<promql::Millis> {
         let is_poller = !self.last_targets(name).is_empty();
         let starts = self.needs.iter().map(|need| {
@@ -318,8 +330,11 @@ impl Distribution<'_> {
         targets
     }
 
-    /// Returns whether a missing node is worth a warning, and adds what is unknown of it. One that is off is, as long as its
-    /// last samples stand for targets that no other node has taken over.
+    /// Adds the unknown periods of a missing node to `entry`, and returns whether the query should warn about the
+    /// node.
+    ///
+    /// An ephemeral node that is off usually needs no warning. The exception is a node that ran within the times of
+    /// the query, and polled a target that no other node has taken over.
     fn explain(&self, entry: &mut UnansweredNode) -> bool {
         let times = self.times_of(&entry.node);
         let targets = self.last_targets(&entry.node);
@@ -375,7 +390,8 @@ impl Distribution<'_> {
                 }
                 Err(error @ Error::Conflict(_)) => return Err(error),
                 Err(error) if self.task.source == HistorySource::Archive => return Err(error),
-                // Rules find their gaps from the nodes that are missing, and would take these targets for empty.
+                // Fail the query of a rule. Rules detect missing data by the names of unanswered nodes, so they
+                // would overlook a warning about a target and conclude that the target has no series.
                 Err(error)
                     if self.task.caller.client().is_none()
                         && batch.iter().any(|name| self.choice.is_other(name)) =>
@@ -393,7 +409,7 @@ impl Distribution<'_> {
         Ok(())
     }
 
-    /// Returns whether an instance is known, and no node has a series of it for the query.
+    /// Returns whether a catalogue lists the instance `name`, but no node has a matching series of that instance.
     fn lacks_series(&self, name: &str) -> bool {
         self.places.listed.contains(name)
             && !self.with_series.contains(name)
@@ -403,7 +419,8 @@ impl Distribution<'_> {
                 .any(|node| self.places.nodes.contains(node))
     }
 
-    /// Returns false if a node's catalogue has nothing for the query, and the authors of all its copies answer themselves.
+    /// Returns whether `node` may store series of the instances that still lack a result. That is ruled out if its
+    /// catalogue has nothing for the query, and it holds replicas only of nodes that have answered.
     fn may_have_remaining(&self, node: NodeId) -> bool {
         let is_missing = |author: &NodeId| {
             self.places.catalogue(*author).is_none() || self.failed.contains_key(author)
@@ -497,7 +514,7 @@ impl Distribution<'_> {
         Ok(names.into_iter().collect())
     }
 
-    /// Has each node survey some instances, or all.
+    /// Asks each of `nodes` which instances it has data of. A node checks the given instances, or all for `None`.
     async fn survey(
         &mut self,
         nodes: BTreeMap<NodeId, Option<Vec<String>>>,
@@ -539,7 +556,7 @@ impl Distribution<'_> {
         Ok(())
     }
 
-    /// Runs assignments, and notes what became of them.
+    /// Runs `assignments`, and records which nodes failed, which instances are done, and what the surveys found.
     async fn run(
         &mut self,
         assignments: BTreeMap<NodeId, Assignment>,
@@ -548,7 +565,7 @@ impl Distribution<'_> {
         let nodes: Vec<_> = assignments.keys().copied().collect();
         let groups = match *self.task.work {
             Work::Parts(_) => group_by_zone(&self.scope.table, &nodes),
-            // Samples cannot be combined on the way.
+            // A relay could not reduce raw samples, so each node is asked directly.
             Work::Samples(_) | Work::Inputs(_) => nodes.iter().map(|node| vec![*node]).collect(),
         };
         let groups = groups
@@ -599,7 +616,7 @@ impl Distribution<'_> {
             missing.clone_from(&self.choice.down);
             let chosen: BTreeSet<_> = self.choice.live.values().collect();
             for node in &self.scope.table.nodes {
-                // It cannot say of which targets it has a history.
+                // A node in safe mode has not opened its store, which may have the history of any target.
                 if is_live(node)
                     && node.record.is_in_safe_mode()
                     && self.choice.has_others()
@@ -634,7 +651,8 @@ impl Distribution<'_> {
         let mut missing = self.missing();
         missing.retain_mut(|entry| self.explain(entry));
 
-        // A name that only a matcher has is not a mistake if it has no series.
+        // Warn about unknown names in the `nodes` parameter. An `instance` matcher that finds nothing is no
+        // mistake.
         let report = &mut self.total.report;
         for name in &self.scope.unknown {
             let is_found = self.done.contains(name)
@@ -650,7 +668,7 @@ impl Distribution<'_> {
         }
         for entry in &mut report.unanswered {
             let holders = report.covered.remove(&entry.node).unwrap_or_default();
-            // The external store does not say what it lacks.
+            // The external store does not report its gaps, so assume that it covers the unknown periods.
             if holders.contains(archive::NAME) {
                 entry.unknown.clear();
             }

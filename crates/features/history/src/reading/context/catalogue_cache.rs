@@ -1,6 +1,7 @@
 //! Fetches and caches the catalogues of other nodes.
 //!
-//! A node's [`Catalogue`] comes on a stream that ends when it changes, like a callback in AFS (Howard et al., 1988).
+//! A node sends its [`Catalogue`] on a stream, and ends the stream when the catalogue changes. That invalidates the
+//! cached copy, like a callback in AFS (Howard et al., 1988).
 
 use super::probes::Probes;
 use crate::reading::types::limits::DIRECT_NODES_MAX;
@@ -18,7 +19,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-/// A catalogue is dropped after this time, so that a node without queries keeps no connection for it.
+/// A cached catalogue is dropped after this time, so that a node without queries keeps no connections open.
 const LIFETIME: Duration = Duration::from_mins(5);
 
 /// The nodes that a query has consulted, each with its catalogue if it has one.
@@ -40,9 +41,10 @@ pub(crate) struct Catalogues(Arc<Mutex<BTreeMap<NodeId, Kept>>>);
 
 struct Kept {
     catalogue: Option<Arc<Catalogue>>,
-    /// `None` once the catalogue has changed.
+    /// The stream on which the catalogue arrived. `None` once the peer has ended the stream to signal a change.
     stream: Option<Stream<Option<Arc<Catalogue>>>>,
-    /// The version of the node's holdings before the request. Gossip can arrive while a connection hangs.
+    /// The version of the peer's gossiped holdings before the request. A different version invalidates the
+    /// catalogue, even if the connection hangs and `stream` never ends.
     version: Option<u32>,
     _memory: Reservation,
     _expiry: AbortOnDropHandle<()>,
@@ -94,7 +96,8 @@ impl Catalogues {
             if answer.is_err() {
                 self.0.lock().remove(&node);
             }
-            // After any other error, such as a lack of memory, a survey can still succeed.
+            // Only an unreachable node counts as failed. After an error such as a lack of memory, a survey can
+            // succeed.
             if let Err(error @ Error::Unavailable(_)) = &answer {
                 failed.insert(node, error.to_string());
             }
@@ -144,7 +147,8 @@ impl Catalogues {
 
 impl Kept {
     fn is_valid(&mut self, version: Option<u32>) -> bool {
-        // A task that has had its share of the runtime would otherwise not see the end.
+        // Without `unconstrained`, tokio reports an ended stream as pending once this task has used up its
+        // cooperative budget.
         self.stream.take_if(|stream| {
             tokio::task::unconstrained(stream.next())
                 .now_or_never()

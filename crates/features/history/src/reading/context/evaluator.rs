@@ -16,19 +16,23 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// Shorter than the limit of the endpoint, so that the caller gets the engine's explanation.
+/// The time limit of a query. It is shorter than that of the endpoint, so that the caller gets the engine's error.
 pub(crate) const TIMEOUT_MAX: Duration = QUERY_TIMEOUT.saturating_sub(Duration::from_secs(2));
-/// Evaluations on this node, and those for one caller or peer. Each occupies a thread.
+/// The most concurrent evaluations on this node. Each occupies a thread.
 const EVALUATIONS_MAX: usize = 11;
+/// The most concurrent evaluations for one caller or peer.
 const EVALUATIONS_PER_CALLER_MAX: usize = 3;
-/// The same for reads of samples. A SQL join has one open for each use of the table.
+/// The most concurrent reads of samples on this node.
 const SCANS_MAX: usize = 16;
+/// The most concurrent reads of samples for one caller or peer. A SQL join needs one for each use of the table.
 const SCANS_PER_CALLER_MAX: usize = 6;
-/// Queries whose results this node combines for its zone, and those of one peer.
+/// The most queries that this node relays to its zone at once.
 const RELAYS_MAX: usize = 32;
+/// The most queries that this node relays at once for one peer.
 const RELAYS_PER_PEER_MAX: usize = 8;
-/// How long the start of the store is remembered, and how long finding it may take.
+/// How long the result of [`Evaluator::store_start`] is cached.
 const START_TTL: Duration = Duration::from_mins(1);
+/// How long [`Evaluator::store_start`] waits for the store.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the evaluations on one node share.
@@ -44,18 +48,19 @@ pub(crate) struct Evaluator {
     pub(crate) evaluations: Slots,
     pub(crate) scans: Slots,
     pub(crate) relays: Slots,
-    /// Admits one query of each caller that is repeated for lack of memory.
+    /// Lets each caller retry one query at a time after running out of memory.
     pub(crate) retries: Slots,
-    /// When the start of the store was found, and that start.
+    /// The cached result of [`Evaluator::store_start`], and when it was cached.
     start: Arc<Mutex<Option<(Instant, Start)>>>,
 }
 
 /// How far back this node's store reaches. Both times are the present if that is unknown.
 #[derive(Clone, Copy)]
 pub(crate) struct Start {
-    /// The time from which it has the host's own series.
+    /// The time from which the store has the host's own series.
     pub(crate) of_host: Millis,
-    /// The time from which it has all series. At the size limit, large sources lose their past first.
+    /// The time from which the store has all series. This can be later than `of_host`, because a full store evicts
+    /// the old samples of large sources first.
     pub(crate) of_all: Millis,
 }
 

@@ -12,9 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, OnceCell};
 
-/// Enough to connect to another continent, or to have a peer dial back.
+/// The probe timeout of interactive reads. It is enough to connect to another continent, or to have a peer dial
+/// back.
 pub(crate) const QUICK_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time in which a holder of replicas must respond. Most have nothing that is needed.
+/// The time in which a holder of replicas must respond. It is short, because most holders that are asked have
+/// nothing for the query.
 pub(crate) const HOLDER_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Shows that a node responds, without reading its store.

@@ -17,8 +17,9 @@ use std::time::Duration;
 
 /// Nodes that are called at the same time. Each answer can be a megabyte.
 const CONCURRENT_CALLS_MAX: usize = 16;
-/// The memory of a selected name besides its text, and the copies that a query makes of it.
+/// The memory of a selected node name, besides its text.
 const NAME_BYTES: usize = 48;
+/// The number of copies that a query makes of each selected name.
 const NAME_COPIES: usize = 6;
 /// Up to this many nodes that did not answer each get a warning of their own.
 const SEPARATE_WARNINGS_MAX: usize = 2;
@@ -66,11 +67,12 @@ pub(crate) struct Scope {
     pub(crate) source: HistorySource,
     /// The names of the targets, or `None` for all.
     pub(crate) targets: Option<Vec<String>>,
-    /// Whether the caller has chosen nodes, whose own series no target's copy then hides.
+    /// Whether the request has a `nodes` parameter. If so, the members' built-in series are shown even where a
+    /// scraped target, such as a node_exporter, supplies them too.
     pub(crate) has_nodes: bool,
     /// The selected members that can be asked.
     pub(crate) live: Vec<NodeId>,
-    /// The selected members that cannot.
+    /// The selected members that are not running.
     pub(crate) down: Vec<UnansweredNode>,
     /// Selected names that are not members: former nodes, polled devices or mistakes. Sorted.
     pub(crate) unknown: Vec<String>,
@@ -217,7 +219,8 @@ impl Scope {
         node.map_or_else(|| self.cx.host.name(), |node| node.record.name.to_string())
     }
 
-    /// Fails if the query selects no member. Call it if nothing was found.
+    /// Fails if the query names only nodes that are not members. Call this after an empty result, to report a
+    /// misspelt name.
     pub(crate) fn require_member(&self) -> Result<(), Error> {
         match self.unknown.first() {
             Some(name) if self.live.is_empty() && self.down.is_empty() => Err(Error::NotFound(
@@ -228,7 +231,8 @@ impl Scope {
     }
 }
 
-/// Describes the nodes that did not answer. Those with the same consequence share a line, unless they are few.
+/// Returns warnings about the nodes that did not answer. One or two nodes get a line each. More nodes are grouped
+/// by whether copies supplied all their data.
 pub fn warnings(entries: &[UnansweredNode]) -> Vec<String> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for entry in entries {

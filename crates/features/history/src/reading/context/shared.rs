@@ -16,30 +16,33 @@ use std::time::Duration;
 use tokio::sync::broadcast::error::TryRecvError;
 use tokio::sync::watch;
 
-/// Nodes ask at the same time by their clocks, and a clock that is further off than this is corrected.
+/// How long a result is shared. Nodes evaluate a rule at the same time by their own clocks, and a clock that is
+/// further off than this is corrected.
 const LIFETIME: Duration = Duration::from_secs(2);
-/// The evaluations that are kept, and the memory of each one's request and of its result.
+/// The most evaluations that are kept for sharing.
 const ENTRIES_MAX: usize = 64;
+/// An evaluation is not shared if its request or its result takes more memory than this.
 const BYTES_MAX: usize = 64 << 10;
 
 /// The recent evaluations for rules on this node, oldest first. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct SharedResults(Arc<Mutex<VecDeque<Entry>>>);
 
-/// What remains to be done for an assignment.
+/// Whether an assignment got a shared result, or must be evaluated by the caller.
 pub(crate) enum Turn {
     Done(Box<Outcome>),
     Evaluate(Waiting),
 }
 
-/// Those who want the result of an evaluation too. If this is dropped without one, each evaluates for itself.
+/// Sends the result of an evaluation to the other requests that wait for it. If this is dropped without a result,
+/// each of those requests evaluates for itself.
 #[derive(Default)]
 pub(crate) struct Waiting(Option<watch::Sender<Option<Kept>>>);
 
 struct Entry {
     work: Arc<Work>,
     assignment: Assignment,
-    /// What has been published since the evaluation began, or `None` once that could change the result.
+    /// The samples published since the evaluation began. `None` once a sample may have made the result outdated.
     batches: Option<BatchReceiver>,
     result: watch::Receiver<Option<Kept>>,
 }
@@ -123,7 +126,7 @@ impl SharedResults {
 }
 
 impl Waiting {
-    /// Passes on a result, if it is complete and small.
+    /// Shares `outcome` with the waiting requests, unless it is incomplete or larger than [`BYTES_MAX`].
     pub(crate) fn offer(self, cx: &Context, outcome: &Outcome) {
         let Some(sender) = self.0.filter(|_| outcome.report.unanswered.is_empty()) else {
             return;
@@ -161,7 +164,8 @@ impl Entry {
     }
 }
 
-/// Returns whether a read can select a point. It tries no patterns, because it runs on the runtime's thread.
+/// Returns whether `need` may select `point`. Only the time and the metric name are compared, because regular
+/// expressions are too slow for the runtime's thread.
 fn may_read(need: &Need, point: &Point) -> bool {
     let mut names = need.selectors.iter().map(|selector| selector.name());
     point.time.as_millis() <= *need.times.end()

@@ -15,10 +15,10 @@ use tokio::time::Instant;
 
 /// The nodes that are watched at once. Each takes a connection.
 const NODES_MAX: usize = 64;
-/// A watch ends after this time, so that a node without queries sends nothing.
+/// Pinging a node stops after this time, so that a daemon without queries sends nothing.
 const LIFETIME: Duration = Duration::from_mins(5);
 
-/// The nodes that have failed a query. Clones share them.
+/// The nodes that have failed a query. Clones share the list.
 #[derive(Clone, Default)]
 pub(crate) struct SilentPeers(Arc<Mutex<BTreeMap<NodeId, Watch>>>);
 
@@ -33,7 +33,7 @@ impl SilentPeers {
     pub(crate) fn list(&self, cx: &Context, table: &Snapshot) -> BTreeMap<NodeId, String> {
         let mut silent = BTreeMap::new();
         for (id, watch) in self.0.lock().iter() {
-            // A node that has been down meanwhile gets a new chance.
+            // Ask a node again if it has been down since the pings began, because a restart may have fixed it.
             let has_stayed_up = table.node(id).is_some_and(|node| {
                 is_live(node)
                     && node.in_state + (cx.host.now() - table.taken) >= watch.since.elapsed()
@@ -65,7 +65,7 @@ impl SilentPeers {
                     let error = Some(error.to_string());
                     self.0.lock().insert(node, Watch { since, error });
                 }
-                // A quick failure delays no query.
+                // The node answered or failed quickly. Either way, it no longer delays queries.
                 _ => break,
             }
         }

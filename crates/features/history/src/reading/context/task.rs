@@ -15,7 +15,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// The work of one query, and on whose behalf this node has it done.
+/// The work of one query, with its caller and options.
 #[derive(Clone)]
 pub(crate) struct Task {
     pub(crate) evaluator: Evaluator,
@@ -28,7 +28,7 @@ pub(crate) struct Task {
     pub(crate) probes: Option<Probes>,
     /// The members that are not running. Only the asking node evaluates them.
     pub(crate) absences: Arc<Absences>,
-    /// Takes the series of [`Work::Samples`].
+    /// Receives the series of [`Work::Samples`] and [`Work::Inputs`].
     pub(crate) output: Option<mpsc::Sender<TieredSeries>>,
 }
 
@@ -46,14 +46,15 @@ impl Task {
         }
     }
 
-    /// Lets the recorder and the holdings take what this thread has just published. A client has no such samples.
+    /// Yields, so that the recorder and the holdings can process the samples that this thread has just published. A
+    /// rule then sees the results of the rule before it. A client's query needs no yield.
     pub(crate) async fn catch_up(&self) {
         if self.caller.client().is_none() {
             tokio::task::yield_now().await;
         }
     }
 
-    /// Passes on a part of a series, once the consumer has taken the previous one.
+    /// Sends a part of a series to the consumer, waiting while the queue is full.
     pub(crate) async fn emit(&self, data: TieredSeries) -> Result<(), Error> {
         let output = self.output.as_ref();
         let output = output.ok_or_else(|| invalid("it has samples that were not asked for"))?;

@@ -34,24 +34,26 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Requests of one query that are in progress at the same time.
 const CONCURRENT_REQUESTS_MAX: usize = 64;
-/// The same for a read of samples, in which each request has buffers that fill while it waits.
+/// Concurrent requests of one read of samples. The limit is lower, because each request fills buffers while it
+/// waits.
 const CONCURRENT_SCANS_MAX: usize = 24;
 /// A node that is working or waiting for its turn says so at this interval.
 const KEEPALIVE: Duration = Duration::from_secs(1);
-/// A larger difference between two nodes' clocks can move samples out of a query's windows. It is
-/// well above the time that a request can take to arrive.
+/// Queries warn if two nodes' clocks differ by more than this, which can move samples out of a query's windows. The
+/// limit is well above the time that a request can take to arrive.
 const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(15);
-/// The messages of samples that wait for their consumer. Most are short series, for each of which two threads would
-/// otherwise take turns.
+/// The number of messages of samples that can wait for their consumer. Without a queue, each short series would
+/// cost a switch between threads.
 pub(crate) const QUEUE_LENGTH: usize = 8;
 /// The size of the messages of a result.
 const PIECE_BYTES: usize = 256 << 10;
-/// A query has at most 64 selectors, and `avg` makes two parts of one.
+/// The most parts in a request. A query has at most 64 selectors, and `avg` needs two parts: a sum and a count.
 const PARTS_MAX: usize = 128;
 /// The share of its time that a node may work. The rest is for sending the result.
 const WORK_SHARE: f64 = 0.9;
 
-/// Asks a node for the combined result of some assignments. It passes on those of other nodes.
+/// Asks a node for the combined result of some assignments. The node relays the assignments that are for other
+/// nodes.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Assignments {
     work: Arc<Work>,
@@ -265,7 +267,7 @@ pub(crate) async fn serve(
     Ok(batches.flatten().boxed())
 }
 
-/// Reports `node` if its clock, which stamps its samples, disagrees with that of the query.
+/// Returns a warning if the clock of `node`, which stamps its samples, disagrees with the asking node's clock.
 fn clock_warning(node: String, sent: Timestamp, received: Timestamp) -> Option<UnansweredNode> {
     let difference = Duration::from_millis(sent.as_millis().abs_diff(received.as_millis()));
     (difference > CLOCK_DIFFERENCE_MAX).then(|| UnansweredNode {
@@ -290,7 +292,7 @@ async fn combine(
             .await;
     }
     let mut total = task.combination(deadline);
-    // The requests that it passes on take no such slot, so nodes cannot wait for each other.
+    // Each relayed request has a single assignment and takes no relay slot, so two relays cannot deadlock.
     let _slot = task.evaluator.relays.acquire(&task.caller).await;
     let groups = assignments.into_iter().map(|one| vec![one]).collect();
     task.run(groups, before(deadline, WORK_SHARE), &mut total)

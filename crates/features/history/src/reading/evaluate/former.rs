@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// A whole copy ends within this time before gossip has found its author gone.
+/// Gaps up to this length are ignored. Even a complete copy of a log can end this long before gossip detects that
+/// its author is gone.
 const DELAY_MAX: Millis = 4 * UP_INTERVAL.as_millis() as Millis;
 
 /// Asks a node what its copies of these authors' logs cover.
@@ -41,8 +42,10 @@ pub(crate) async fn serve_node(
         .await
 }
 
-/// Returns the gaps of `instances` that overlap `times`. It asks their holders and the `others`, but only about machines that have been
-/// re-imaged since those times began.
+/// Returns the periods that overlap `times` and for which no node has the log of an instance's former installation.
+///
+/// Asks the holders of `instances` and the nodes in `others`. Sends no request unless a machine was re-imaged after
+/// the start of `times`.
 pub(crate) async fn find_gaps(
     cx: &Context,
     instances: &BTreeSet<String>,

@@ -42,9 +42,10 @@ const POINT_BYTES: usize = 64;
 const FETCH_SHARE: f64 = 0.5;
 /// The longest time between two checks of the budget while a read finds nothing.
 const READ_SLICE: Duration = Duration::from_millis(5);
-/// A longer read finds outages from the minutes of the heartbeats. It misses those within one minute.
+/// The longest read that finds outages from single heartbeats. A longer read uses their one-minute rollups, and
+/// misses an outage that begins and ends within one minute.
 const EXACT_OUTAGES_SPAN_MAX: Millis = 3 * HOUR;
-/// A read of the external store that is no longer than this is always exact.
+/// A read of the external store up to this length never falls back from samples to summaries.
 const EXACT_ARCHIVE_SPAN_MAX: Millis = 72 * HOUR;
 pub(crate) const SAFE_MODE: &str = "it is in safe mode";
 const DAMAGED: &str = "a page of its history was damaged";
@@ -55,7 +56,8 @@ impl Task {
         assignment: Assignment,
         deadline: Instant,
     ) -> Result<Outcome, Error> {
-        // A scan waits for its consumer, so it must not take the turn of a query.
+        // A read of samples can wait long for its consumer, so it has separate slots and cannot block PromQL
+        // queries.
         let slots = match *self.work {
             Work::Parts(_) => &self.evaluator.evaluations,
             Work::Samples(_) | Work::Inputs(_) => &self.evaluator.scans,
@@ -117,7 +119,8 @@ impl Task {
     }
 }
 
-/// Returns whether the work is an instant query of a daemon, and reads only this node's series.
+/// Returns whether other requests may reuse the result: the work is a rule's instant query, and reads only this
+/// node's store.
 fn is_shareable(task: &Task, assignment: &Assignment) -> bool {
     let is_instant = matches!(&*task.work, Work::Parts(parts) if parts.iter().all(|part| part.grid.step().is_none()));
     let is_of_rule =
@@ -131,29 +134,30 @@ fn is_shareable(task: &Task, assignment: &Assignment) -> bool {
         && task.evaluator.worker.is_restored()
 }
 
-/// The series of the instances of one assignment. It blocks while it waits for a store.
+/// Supplies the series of one assignment to the PromQL engine. Its methods block while they wait for a store.
 struct NodeStorage<'a> {
     task: &'a Task,
     assignment: &'a Assignment,
     budget: &'a QueryBudget,
     wanted: Arc<Wanted>,
     lost: Lost,
-    /// The damage of the store before the first read.
+    /// The store's record of damaged pages before the first read, to detect changes during the evaluation.
     damage: Damage,
     fetcher: RefCell<Fetcher<'a>>,
     metrics: RefCell<BTreeSet<String>>,
 }
 
-/// The instances and the labels of their nodes.
+/// The instances of an assignment, and the node labels needed to match selectors against their series.
 struct Wanted {
     instances: Arc<BTreeSet<String>>,
     labels: NodeLabels,
 }
 
-/// One series as every reader sees it.
+/// One series, after its recordings have been merged.
 struct Found {
     data: TieredSeries,
-    /// Whether only the member that it is about has recorded it, so that it stops whenever that member does.
+    /// Whether the series was recorded only by the member that it describes, like `cpu.busy`. Such a series stops
+    /// whenever that member stops.
     stops_with_member: bool,
 }
 
@@ -181,7 +185,7 @@ impl<'a> NodeStorage<'a> {
         }
     }
 
-    /// Evaluates the parts, or sends the samples.
+    /// Evaluates the parts of a PromQL query. For a read of samples, sends the samples and returns no results.
     fn work(&self) -> Result<Vec<Partial>, promql::Error> {
         match &*self.task.work {
             Work::Parts(parts) => parts
@@ -196,7 +200,8 @@ impl<'a> NodeStorage<'a> {
         }
     }
 
-    /// Sends the series of a read. Samples that are too many for one step are read in several.
+    /// Sends the series of `read` to the consumer. If raw samples exceed the memory limit, splits the time range in
+    /// two and tries again.
     fn send_samples(&self, read: &SampleRead) -> Result<(), promql::Error> {
         let whole = Need::of_samples(read, read.window.as_ref());
         let mut windows = vec![(
@@ -286,7 +291,7 @@ impl<'a> NodeStorage<'a> {
         self.wait_for_store(self.task.evaluator.worker.run(has_lost))
     }
 
-    /// Lists the instances that have series or runs for the reads, without reading samples.
+    /// Lists the instances of which this node stores matching series or polls, without reading samples.
     fn survey(&self, needs: &[Need], origin: Origin) -> Result<Survey, promql::Error> {
         let evaluator = &self.task.evaluator;
         let labels = NodeLabels::new(&evaluator.cx.host.table(), |_| true);
@@ -331,14 +336,17 @@ impl<'a> NodeStorage<'a> {
                 }
             }
         }
-        // The asker knows that a member has its own series.
+        // Omit this node's own instance, because the asking node knows that each member stores its own series.
         let own_name = evaluator.cx.host.name();
         survey.retain(|name, finding| *name != own_name || finding.origins.contains(&Origin::Any));
         Ok(survey)
     }
 
-    /// Lists the instances of the matching series in the store, or else on the bus. In the store,
-    /// a series must have samples after the `lookback`, or within it if it is rarely measured.
+    /// Lists the instances that have series matching `filter`. Uses the bus if `lookback` is `None` or history is
+    /// off.
+    ///
+    /// A stored series counts if it has samples after `lookback.end`. For a series with a long interval, such as an
+    /// hourly poll, a sample within `lookback` is enough.
     fn instances(
         &self,
         filter: SeriesFilter,
@@ -367,7 +375,8 @@ impl<'a> NodeStorage<'a> {
         Ok(found)
     }
 
-    /// Waits for a job on the store's thread. Members take turns.
+    /// Waits for a job on the store's thread. Each asking node runs one job at a time, so that none can fill the
+    /// queue.
     fn wait_for_store<T>(
         &self,
         job: impl Future<Output = Result<T, Error>>,
@@ -415,7 +424,7 @@ impl<'a> NodeStorage<'a> {
         Ok(())
     }
 
-    /// Plans the read of those `instances` that `need` selects.
+    /// Plans the portions in which to read the `instances` that `need` selects.
     fn portions(
         &self,
         need: &Need,
@@ -440,8 +449,10 @@ impl<'a> NodeStorage<'a> {
         Ok((times.end - times.start).max(0))
     }
 
-    /// Does the work of [`NodeStorage::visit`]. Returns the series that it has left out, because rollups do not
-    /// [settle their extremes](extremes::are_certain). If it reaches a limit, `portions` has what remains to be read.
+    /// Reads `portions` one at a time, and passes each series to `visit`.
+    ///
+    /// Returns the series that were skipped because their rollups give no [exact extremes](extremes::are_certain).
+    /// After a limit is exceeded, `portions` has what remains to be read.
     fn visit_in_portions(
         &self,
         need: &Need,
@@ -479,7 +490,7 @@ impl<'a> NodeStorage<'a> {
             true => runs::MARGIN,
             false => 0,
         };
-        // Nodes without history give their latest samples the time at which the read ends.
+        // Without a store, add no margin at the end: the latest values on the bus are read as of the end of `need`.
         let end = need
             .times
             .end()
@@ -502,7 +513,10 @@ impl<'a> NodeStorage<'a> {
         }
     }
 
-    /// Reads a portion from the own store, and adds its `copies`. Returns the same as [`NodeStorage::visit_in_portions`].
+    /// Reads a portion from the local store, merges each series with its `copies`, and passes the result to
+    /// `visit`.
+    ///
+    /// Returns the series that were skipped because their rollups give no [exact extremes](extremes::are_certain).
     fn visit_portion(
         &self,
         need: &Need,
@@ -528,7 +542,7 @@ impl<'a> NodeStorage<'a> {
             .up_series()
             .filter(|_| need.latest != Latest::Only);
         let mut lost_up = Vec::from_iter(lost_up.filter(|series| is_wanted(&series.key)));
-        // The read may begin in an outage of this node.
+        // This node's `up` needs zeros for its past outages, even if the store has no sample of `up` in the range.
         let own_up = lost::up_series(&own_name);
         let mut own_start = None;
         if self.has_store(need) && !need.is_present() && is_wanted(&own_up.key) {
@@ -603,7 +617,7 @@ impl<'a> NodeStorage<'a> {
         for (key, recordings) in copies {
             emit(&key, None, recordings)?;
         }
-        // The map has no fixed order, and the order of a sum affects its last digits.
+        // Iterate over `points` and not the hash map `latest`, because the order of a sum affects its last digits.
         for point in &points {
             emit(&point.series.key, None, Recordings::new())?;
         }
@@ -623,8 +637,10 @@ impl<'a> NodeStorage<'a> {
         Ok(uncertain)
     }
 
-    /// Returns the time before which a member's missing heartbeats are an outage. That is when this node last started,
-    /// or when another was lost. The copies of any other member may only be behind.
+    /// Returns the time before which missing heartbeats of the member `name` mean an outage.
+    ///
+    /// For this node, that is its last start. For a lost member, it is the time of the loss. Other members give
+    /// `None`, because their replicas may merely be lagging.
     fn outages_until(&self, name: &str) -> Option<Millis> {
         let evaluator = &self.task.evaluator;
         match name == evaluator.cx.host.name() {
@@ -633,10 +649,11 @@ impl<'a> NodeStorage<'a> {
         }
     }
 
-    /// Returns whether an outage of its member can have ended a series within a read.
+    /// Returns whether the series `found` may have been interrupted, within the times of `need`, by an outage of
+    /// the member that recorded it.
     fn may_have_outage(&self, found: &Found, need: &Need) -> bool {
         let series = &found.data.series;
-        // `ALERTS` is the checkpoint of rules, and has its own ends.
+        // Rules restore their state from `ALERTS`, so an outage must not end it. `end_abandoned_alerts` does that.
         let can_end =
             found.stops_with_member && !series.has_own_time && series.key.metric != "ALERTS";
         can_end && self.outages_until(&series.key.target) > Some(*need.times.start())
@@ -657,7 +674,8 @@ impl<'a> NodeStorage<'a> {
         let mut all = Gaps::new();
         self.visit(&heartbeats, &mut |found| {
             let key = &found.data.series.key;
-            // An administrator can push a series with this name and other labels.
+            // Only the heartbeat without labels is the daemon's. An administrator can push other series with its
+            // name.
             let until = self.outages_until(&key.target);
             if let Some(until) = until.filter(|_| key.labels.is_empty()) {
                 let mut outages = lost::outages(&found.data, until);
@@ -670,7 +688,8 @@ impl<'a> NodeStorage<'a> {
         Ok(all)
     }
 
-    /// Returns the one series that readers see, unless the read has nothing of it.
+    /// Merges the local recording (`own`) of a series with its other `recordings`, and adds outages and imports.
+    /// Returns `None` if the result is empty.
     fn combine(
         &self,
         need: &Need,
@@ -716,7 +735,8 @@ impl<'a> NodeStorage<'a> {
             && need.latest != Latest::Only
     }
 
-    /// Reads the other stores. If they have polls of a target, it adds those of this node.
+    /// Fetches a portion from the other stores. For each target that other nodes have polled, also reads this
+    /// node's `up`, which is needed to choose the runs.
     fn fetch<'w>(
         &self,
         need: &Need,
@@ -769,14 +789,15 @@ impl<'a> NodeStorage<'a> {
 
         let end = Timestamp::from_millis(*need.times.end());
         if need.is_present() && !evaluator.worker.is_enabled() {
-            // A sample that arrived after the query has replaced the one that it asks for.
+            // The bus keeps only the newest sample. Backdate a sample that arrived after the time of the query, or
+            // its series would be missing from the result.
             points.iter_mut().for_each(|p| p.time = p.time.min(end));
         }
         points.retain(|point| point.time <= end);
         points
     }
 
-    /// Passes series of the own store to `visit`, one at a time.
+    /// Passes series of the local store to `visit`, one at a time.
     fn scan(
         &self,
         need: &Need,
@@ -794,7 +815,7 @@ impl<'a> NodeStorage<'a> {
                 Err(error) => self.wait_for_store(worker.handle_failed_read(error))?,
             };
             let bytes: usize = page.iter().map(TieredSeries::memory_bytes).sum();
-            // The reader's form of a series is a second copy.
+            // Count the page twice, because `visit` converts each series to another form.
             let bytes = 2 * bytes + cursor.memory_bytes();
             if bytes > memory.bytes() {
                 memory.resize(bytes).map_err(engine_error)?;
@@ -812,11 +833,13 @@ impl<'a> NodeStorage<'a> {
 impl Storage for NodeStorage<'_> {
     fn select(&self, read: &Read, visit: &mut Visitor<'_>) -> Result<(), promql::Error> {
         let mut need = Need::of_selector(read);
-        // The other sources leave out recordings that could seem to settle an extreme.
+        // Use hourly rollups only with the source `Auto`. Other sources discard some recordings, whose values could
+        // wrongly make a minimum or maximum seem exact.
         need.hours_within
             .take_if(|_| self.task.source != HistorySource::Auto);
         let mut is_found = false;
-        // Rules keep the last values across a restart, so that a reboot neither resolves an alert nor resets its `for`.
+        // Only clients see outages. Rules keep the last values, so that a reboot neither resolves an alert nor
+        // resets its `for`.
         let shows_outages = read.detail == Detail::Latest && self.task.caller.client().is_some();
         let mut outages: Option<Gaps> = None;
         self.visit(&need, &mut |found| {
@@ -861,14 +884,14 @@ impl Wanted {
     }
 }
 
-/// Returns the times that the results of some reads describe.
+/// Returns the period that covers all `needs`, without the lookback of instant selectors.
 fn span(needs: &[Need]) -> Range<Millis> {
     let starts = needs.iter().map(|need| need.first);
     let ends = needs.iter().map(|need| need.times.end().saturating_add(1));
     starts.min().unwrap_or(0)..ends.max().unwrap_or(0)
 }
 
-/// Removes what was read after `end` only to choose the runs.
+/// Removes the data after `end`, which was read only to choose the runs. See [`runs::MARGIN`].
 fn up_to(mut data: TieredSeries, end: promql::Millis) -> TieredSeries {
     if data.samples.is_empty() {
         let kept = data
@@ -881,14 +904,16 @@ fn up_to(mut data: TieredSeries, end: promql::Millis) -> TieredSeries {
     data
 }
 
-/// Adds a recording, and completes it from the copy that is there.
+/// Adds a recording, merging it with any copy from the same recorder that `recordings` already has.
 fn add_recording(recordings: &mut Recordings, recorder: Recorder, data: TieredSeries) {
     let copy = recordings.remove(&recorder);
     recordings.insert(recorder, copy.iter().fold(data, merge));
 }
 
-/// Removes what other nodes claim about the times of a host's `own` samples. Only a former
-/// installation of the machine or an imported server can have measured its series, and only before them.
+/// Cuts off other recorders' versions of a built-in series where the host's `own` samples begin.
+///
+/// Earlier samples can be genuine: they come from a former installation of the machine, or from an import. Later
+/// samples would let another node falsify the host's measurements.
 fn keep_former_installations(recordings: &mut Recordings, me: Recorder, own: &TieredSeries) {
     let start = own
         .buckets()
@@ -917,7 +942,7 @@ fn with_point(stored: Option<TieredSeries>, point: Option<&Point>) -> Option<Tie
     Some(data)
 }
 
-/// Keeps the last sample. Two nodes can each have one while the poller changes.
+/// Keeps only the last sample. While a target moves, both the old and the new poller can supply a latest sample.
 fn latest_sample(mut data: TieredSeries) -> TieredSeries {
     data.samples.drain(..data.samples.len().saturating_sub(1));
     data

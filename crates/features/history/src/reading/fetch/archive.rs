@@ -79,7 +79,8 @@ pub(crate) async fn samples(
         .collect())
 }
 
-/// Returns the request for what the selected nodes exported before they were renamed, if any was.
+/// Returns a request for the series that the selected nodes exported under former names, or `None` if no selected
+/// node was renamed.
 fn under_former_names(request: &ReadArchive, renames: &Renames) -> Option<ReadArchive> {
     let targets = renames.former_names(|name| {
         let mut selectors = request.selectors.iter();
@@ -97,7 +98,8 @@ fn under_former_names(request: &ReadArchive, renames: &Renames) -> Option<ReadAr
     })
 }
 
-/// Moves each sample to the series of the node that had its name at the time.
+/// Splits a series by the present name of the node that recorded each sample. For example, if `a` was renamed to
+/// `b`, the samples of `a` from before the renaming move to `b`.
 fn with_present_names(data: &TieredSeries, renames: &Renames) -> Vec<TieredSeries> {
     let key = &data.series.key;
     let mut by_name = BTreeMap::new();
@@ -143,8 +145,8 @@ fn convert(archived: ArchivedSeries, reduction: Reduction) -> TieredSeries {
     checked(data)
 }
 
-/// Converts the summary of a step. External stores do not return its first sample, so that is
-/// estimated from the extremes and from the `interval` of the series. Times are milliseconds.
+/// Converts the external store's summary of one step to a bucket. The summary lacks the first sample, which is
+/// estimated from the extremes and the sampling `interval`. Times are in milliseconds.
 fn bucket(archived: &ArchivedBucket, kind: Kind, step: i64, interval: f64) -> Bucket {
     let ArchivedBucket {
         last,
@@ -161,7 +163,7 @@ fn bucket(archived: &ArchivedBucket, kind: Kind, step: i64, interval: f64) -> Bu
 
     let first = match kind {
         _ if last >= max => min,
-        // It was reset within the step, after it had reached `max`.
+        // The counter was reset within the step, after reaching `max`.
         Kind::Counter => max,
         Kind::Gauge => last,
     };

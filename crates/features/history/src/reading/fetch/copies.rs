@@ -33,7 +33,7 @@ use tokio::time::{Instant, timeout_at};
 
 /// Stores that are read at the same time.
 const CONCURRENT_READS_MAX: usize = 16;
-/// The summaries of each series that stand in for too many samples in the external store.
+/// The number of summaries per series to request when the external store has too many samples to send.
 const ARCHIVE_SUMMARIES: Millis = 1000;
 
 /// The series that were fetched for one read, with the copies of each recording merged.
@@ -47,7 +47,8 @@ pub(crate) struct Copies<'a> {
     is_wanted: &'a dyn Fn(&SeriesKey) -> bool,
 }
 
-/// The targets by instance, each with its other labels, and its runs if several nodes have polled it.
+/// For each instance, the labels and runs of its targets. The runs are `None` unless several nodes polled the
+/// target.
 pub(crate) struct TargetRuns(BTreeMap<String, Vec<(LabelSet, Option<Runs>)>>);
 
 impl TargetRuns {
@@ -163,7 +164,7 @@ fn insert(
     mut data: TieredSeries,
     memory: &mut Reservation,
 ) -> Result<(), Error> {
-    // The key is a second copy of the description.
+    // Count the name and labels twice, because the map's key repeats them.
     let bytes = |data: &TieredSeries| data.memory_bytes() + data.series.memory_bytes();
     if let Some(earlier) = recordings.remove(&recorder) {
         memory.shrink(bytes(&earlier));
@@ -200,7 +201,7 @@ impl<'a> Fetcher<'a> {
         !self.holders.is_empty()
     }
 
-    /// Returns the same for one instance.
+    /// Returns whether other stores have series of `instance`.
     pub(crate) fn has_holders_of(&self, instance: &str) -> bool {
         self.holders.values().any(|names| names.contains(instance))
     }
@@ -260,8 +261,8 @@ impl<'a> Fetcher<'a> {
         Ok(())
     }
 
-    /// Returns the period to read from the external store, which can be empty. If this node `is_holder` of the instances,
-    /// that is only the time before its own store.
+    /// Returns the period to read from the external store, which can be empty. If this node has recorded the
+    /// instances (`is_holder`) and no store has failed, the period ends where the local store begins.
     pub(crate) async fn archive_times(&self, need: &Need, is_holder: bool) -> Range<Millis> {
         let has_failed = self
             .report
@@ -281,7 +282,7 @@ impl<'a> Fetcher<'a> {
         (*need.times.start()).max(0)..end
     }
 
-    /// Reads some holders. Returns those that have replicas of the nodes that failed.
+    /// Reads `holders` into `copies`. Returns the stores to read instead of the holders that failed.
     async fn read_holders(
         &mut self,
         holders: Vec<Holder>,
@@ -316,12 +317,14 @@ impl<'a> Fetcher<'a> {
                             .covered
                             .values()
                             .any(|names| names.contains(&name));
-                    // No other store could send the rest in time either, and a window must not be cut short.
+                    // The deadline passed in the middle of an answer. No replica could send the rest in time, and a
+                    // truncated series would give wrong results, so the read fails.
                     if has_sent && Instant::now() >= deadline {
                         return Err(api_error(peermon_promql::Error::Timeout));
                     }
                     substitutes.extend(self.replace(&table, holder, &name));
-                    // Most nodes that are asked for a replica have none.
+                    // Do not warn about a replica holder that sent nothing, because most have no data for the
+                    // query.
                     if holder.origin == Origin::Own || has_sent {
                         let entry = unanswered(&name, error.to_string());
                         self.report.add_unanswered(entry);
@@ -337,7 +340,7 @@ impl<'a> Fetcher<'a> {
         Ok(substitutes.into_iter().collect())
     }
 
-    /// Gives the instances of a holder that has failed to the nodes with its replicas, and returns those.
+    /// Reassigns the instances of the `failed` holder to the nodes that keep its replicas, and returns those nodes.
     fn replace(&mut self, table: &Snapshot, failed: Holder, name: &str) -> Vec<Holder> {
         let instances = self.holders.remove(&failed).unwrap_or_default();
         if failed.origin == Origin::Any {
@@ -354,7 +357,7 @@ impl<'a> Fetcher<'a> {
         substitutes
     }
 
-    /// Reads one holder, and notes the `instances` that it had.
+    /// Reads one holder into `copies`, and adds the instances for which it sent series to `instances`.
     async fn read(
         &self,
         holder: Holder,
@@ -432,8 +435,8 @@ fn archive_request(
 }
 
 impl Task {
-    /// Returns what the external store has found. `answer` is `None` after a timeout. Unless the store is the only source,
-    /// its failures are added to `report`.
+    /// Returns what the external store has found. `answer` is `None` after a timeout. Unless the store is the only
+    /// source, its failures are added to `report`.
     pub(crate) fn accept_archive_answer<T>(
         &self,
         answer: Option<Result<Vec<T>, Error>>,

@@ -64,7 +64,8 @@ async fn scan_events(
     };
     let page = events(worker, from, ReadEvents(filter)).await?;
 
-    // More events may share the last time, so the next page includes it if that makes progress.
+    // More events may have the same time as the last event. The next page includes that time again, unless its
+    // range would then be the same as this page's.
     let tick = Duration::from_micros(1);
     let last = page.events.last().filter(|_| page.truncated);
     let next = last.map(|last| (last.event.time + tick).min(request.to - tick));

@@ -9,28 +9,33 @@ use peermon_model::SeriesKey;
 use peermon_promql::Millis;
 use std::collections::VecDeque;
 
-/// The copies of one portion, unless it has a single series. Portions are sized for half of this.
+/// The most memory for the copies of one portion, unless it has a single series. Portions are sized for half of
+/// this.
 pub(crate) const BYTES_MAX: usize = 8 << 20;
-/// What a portion should take from the external store, where each read has a high fixed cost. It refuses about twice this.
+/// The bytes that a portion should take from the external store, where each read has a high fixed cost. A read of
+/// about twice this size is refused.
 const ARCHIVE_BYTES: usize = 10 << 20;
-/// About 100 million samples, which is as many as the external store can send within the time limit of a query.
+/// The most bytes that one read takes from the external store before using summaries. This is about 100 million
+/// samples, as many as that store can send within the time limit of a query.
 const ARCHIVE_TOTAL_BYTES_MAX: usize = 1600 << 20;
-/// The first portion has as many instances as give this much time together: 256 for a quarter of an hour.
+/// Divided by the length of a read, this gives the number of instances in its first portion: 256 for a read of 15
+/// minutes, and 64 for an hour.
 const FIRST_SPAN: Millis = 256 * 15 * MINUTE;
 /// The factor by which a portion that is too large shrinks, and the most by which the next one grows.
 const FACTOR: usize = 4;
-/// The shards of one instance. If even these do not fit, something else has taken the memory.
+/// The most shards into which the series of one instance are divided. If a shard still does not fit, something else
+/// has taken the memory.
 const SHARDS_MAX: u64 = 1024;
 
-/// Some series of a read.
+/// The series that are fetched together: those of several instances, or one shard of the series of one instance.
 #[derive(Clone, Debug)]
 pub(crate) struct Portion {
-    /// In ascending order.
+    /// The instances to read, in ascending order.
     pub(crate) instances: Vec<String>,
     pub(crate) shard: Shard,
     /// Whether the external store should send summaries in place of samples.
     pub(crate) is_summarised: bool,
-    /// The number of those instances of which other stores have series.
+    /// How many of `instances` have series in other stores.
     copied: usize,
 }
 
@@ -44,15 +49,15 @@ pub(crate) struct Fetched {
 /// What to do if the copies of a single instance do not fit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Overflow {
-    /// Read some of its series at a time.
+    /// Divide the series of the instance into shards, and read one shard at a time.
     Shard,
-    /// Read summaries from the external store. The same happens if all instances together have too many samples.
+    /// Read summaries from the external store. This also applies if all instances together have too many samples.
     Summarise,
     /// Fail, so that the caller reads a shorter period.
     Fail,
 }
 
-/// What remains of a read.
+/// The portions of a read that have not been fetched yet.
 #[derive(Clone)]
 pub(crate) struct Portions {
     instances: VecDeque<String>,
@@ -75,7 +80,7 @@ impl Portions {
         }
     }
 
-    /// Takes the next portion. `has_copies` tells the instances of which other stores have series.
+    /// Takes the next portion. `has_copies` returns whether other stores have series of an instance.
     pub(crate) fn take(&mut self, has_copies: impl Fn(&str) -> bool) -> Option<Portion> {
         if let Some(shard) = self.shards.pop() {
             return Some(shard);
@@ -95,7 +100,7 @@ impl Portions {
         (!portion.instances.is_empty()).then_some(portion)
     }
 
-    /// Sizes the next portion by the memory that the copies of this one have taken.
+    /// Sizes the next portion by the memory that the copies of `portion` have taken.
     pub(crate) fn handle_fetched(&mut self, portion: &Portion, bytes: Fetched) {
         if portion.shard != Shard::ALL {
             return;
@@ -121,7 +126,8 @@ impl Portions {
         }
     }
 
-    /// Takes back a portion that is too large. Returns false if the next one will be no smaller.
+    /// Takes back a portion that is too large, to retry it in smaller parts. Returns false if it cannot be made
+    /// smaller.
     pub(crate) fn divide(&mut self, portion: Portion) -> bool {
         tracing::debug!(
             portion.copied,

@@ -29,7 +29,7 @@ type Pages = Stream<Vec<TieredSeries>>;
 pub(crate) struct ReadTiers {
     pub(crate) query: TierQuery,
     pub(crate) latest: Latest,
-    /// The only series to read, besides those that tell of polls.
+    /// The shard of the series to read. Series that record polls, such as `up`, are sent whatever their shard.
     pub(crate) shard: Shard,
     /// The period for which rollups of an hour are enough.
     pub(crate) hours_within: Option<RangeInclusive<Millis>>,
@@ -39,7 +39,7 @@ pub(crate) struct ReadTiers {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Recording {
     pub(crate) recorder: Recorder,
-    /// Whether a rule has written it.
+    /// Whether the series is the result of a rule.
     #[serde(default)]
     pub(crate) is_result: bool,
     pub(crate) data: TieredSeries,
@@ -134,7 +134,8 @@ pub(crate) fn window_series(data: TieredSeries) -> WindowSeries {
     }
 }
 
-/// Takes the next page only when `peer` has received the previous one, which counts against it.
+/// Streams the converted series of `pages` to `peer`. Only one page is in memory at a time, and is charged to
+/// `peer`.
 fn send<T: Send + 'static>(
     evaluator: Evaluator,
     peer: NodeId,

@@ -6,10 +6,12 @@ use peermon_storage::TieredSeries;
 use peermon_timeseries::Bucket;
 use std::ops::RangeInclusive;
 
-/// Returns whether the `recordings` of one series, with rollups in `period`, have the extremes that their samples would give.
+/// Returns whether the `recordings` of one series, with rollups in `period`, have the extremes that their samples
+/// would give.
 ///
-/// Where two recordings meet, a reader of samples takes some of each, whereas a rollup cannot be divided. That makes no
-/// difference if the period has a smaller and a larger value elsewhere.
+/// Where two recordings overlap, only some samples of each count, but a rollup cannot be divided. Example: if a
+/// rollup in the overlap has the maximum 9, and the rest of the period only reaches 8, the samples must be read to
+/// see whether the 9 counts.
 pub(crate) fn are_certain(recordings: &[&TieredSeries], period: &RangeInclusive<Millis>) -> bool {
     let all = Vec::from_iter(recordings.iter().map(|data| Vec::from_iter(data.buckets())));
     let mut min = f64::INFINITY;
@@ -32,7 +34,8 @@ pub(crate) fn are_certain(recordings: &[&TieredSeries], period: &RangeInclusive<
         .all(|bucket| bucket.min >= min && bucket.max <= max)
 }
 
-/// Returns those of the sorted `buckets` that can affect whether `bucket` is chosen.
+/// Returns the sorted `buckets` within [`MARGIN`] of `bucket`. Only these can compete with it in the choice of
+/// runs.
 fn near<'a>(buckets: &'a [(Millis, Bucket)], bucket: &Bucket) -> &'a [(Millis, Bucket)] {
     let rest =
         &buckets[buckets.partition_point(|(_, one)| one.time < bucket.first_time - MARGIN)..];

@@ -1,9 +1,8 @@
 //! Chooses between the imported recording of a series and what the cluster recorded itself.
 //!
-//! The imported one is read wherever its server has a value, so that queries give that server's
-//! answers. Stores return it from [`IMPORT_MARGIN`](peermon_storage::IMPORT_MARGIN) before to that
-//! long after the times of a read. The choice for a time therefore does not depend on where a read
-//! begins or ends.
+//! The imported recording is read wherever it has a value, so that queries give the same answers as the server that
+//! it came from. Stores extend a read of an import by [`IMPORT_MARGIN`](peermon_storage::IMPORT_MARGIN) at both
+//! ends, so that the choice does not depend on the range of the read.
 
 use super::overlaps::unite;
 use super::runs::{Recorder, Recordings};
@@ -22,7 +21,7 @@ pub(crate) fn take(recordings: &mut Recordings) -> Option<TieredSeries> {
 
 /// Returns the one series that a read of `times` sees, from an import and the cluster's `own` data.
 ///
-/// What a host has measured itself comes first, because no other node may change that.
+/// The import is preferred, except for built-in series: no other node may override what a host measured itself.
 pub(crate) fn combine(
     imported: TieredSeries,
     own: TieredSeries,
@@ -42,7 +41,8 @@ fn prefer(mut preferred: TieredSeries, other: &TieredSeries) -> TieredSeries {
     }
     let (stretches, interval) = stretches(&preferred);
     let is_free = |(_, bucket): &(Millis, Bucket)| {
-        // A sample that is this near would count the same poll twice. An end marker would not.
+        // A sample within half an interval of a stretch would count the same poll twice. End markers need no
+        // margin.
         let margin = if bucket.is_end() { 0 } else { interval / 2 };
         let after = |stretch: &Stretch| if stretch.has_ended { 0 } else { margin };
         let next = stretches.partition_point(|one| one.last + after(one) < bucket.first_time);
@@ -50,7 +50,7 @@ fn prefer(mut preferred: TieredSeries, other: &TieredSeries) -> TieredSeries {
             .get(next)
             .is_none_or(|one| bucket.time < one.first - margin)
     };
-    // A week of samples takes five times the memory as buckets, and most of the time of its query.
+    // Without rollups, avoid converting the samples to buckets, which is slow and takes five times the memory.
     if preferred.rollups.is_empty() && other.rollups.is_empty() {
         let free = other.buckets().filter(is_free);
         preferred
@@ -96,7 +96,7 @@ fn stretches(data: &TieredSeries) -> (Vec<Stretch>, Millis) {
         false => (*pauses.select_nth_unstable(middle).1).max(0),
     };
 
-    // The second term is for a series that is rarely measured.
+    // A series with an interval beyond the lookback, such as an hourly poll, may pause for 1.5 intervals.
     let pause_max = LOOKBACK.max(interval * 3 / 2);
     let mut all: Vec<Stretch> = Vec::new();
     for (_, bucket) in data.buckets() {

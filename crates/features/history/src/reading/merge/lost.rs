@@ -1,5 +1,6 @@
-//! Shows a member that is not running as Prometheus shows a target that it cannot scrape: its series end,
-//! and `up` is 0. The member could not record either itself. For a time that is unknown, it has no series at all.
+//! Shows a *lost* member, one that is not running, as Prometheus shows a target that it cannot scrape: its series
+//! end, and `up` is 0. The member could not record that, so reads add the end markers and zeros. In a period for
+//! which its history is unknown, the member has no series at all, not even `up`.
 //!
 //! After the member has returned, the gaps in its heartbeats show where its series ended.
 
@@ -20,11 +21,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
-/// The time between the zeros of `up`, which is that between its ones.
+/// The time between the zeros that are added to `up`. A running member records `up` at the same interval.
 const INTERVAL: Millis = UP_INTERVAL.as_millis() as Millis;
-/// The zeros or rollups that one read gets at most, unless they are hourly.
+/// The most zeros that one read adds to a series of `up`. A longer read gets rollups of a minute instead, or of an
+/// hour if those would exceed this number too.
 const ZEROS_MAX: Millis = 100_000;
-/// A longer gap in `up` is an outage. A busy node can be late by a few seconds.
+/// A gap in `up` that is longer than this is an outage. A busy node can be late by a few seconds.
 const OUTAGE_MIN: Millis = 3 * INTERVAL;
 /// A member can have samples from this long after its last heartbeat, and from this long before its first.
 const HEARTBEAT_LAG: Millis = 4_000;
@@ -32,10 +34,11 @@ const HEARTBEAT_LAG: Millis = 4_000;
 /// The members that are not running, and since when.
 pub(crate) struct Lost {
     since: BTreeMap<String, Millis>,
-    /// Those that may still be booting, which have no `up` yet.
+    /// The lost members that may still be booting. They get no `up == 0` yet.
     without_up: BTreeSet<String>,
     absences: Arc<Absences>,
-    /// What is unknown of the former installations of members, whether or not those are running.
+    /// For each re-imaged member, running or not, the periods for which no node has the log of its former
+    /// installation.
     pub(crate) gaps: Gaps,
     table: Arc<Snapshot>,
     pub(crate) now: Millis,
@@ -77,14 +80,17 @@ impl Lost {
         names.map(|name| up_series(name))
     }
 
-    /// Returns whether no running node recorded a series. One that a rule records about a lost member
-    /// does not end with it.
+    /// Returns whether some assigned member is lost, and none of the `recorders` of a series is running.
+    ///
+    /// Only such a series ends with a lost member. For example, `ALERTS` that a running node records about the
+    /// member continues.
     pub(crate) fn is_orphan<'a>(&self, recorders: impl Iterator<Item = &'a Recorder>) -> bool {
         let mut nodes = recorders.filter_map(|recorder| self.table.node(recorder.node()?));
         !self.since.is_empty() && nodes.all(|node| !node.state.is_live())
     }
 
-    /// Returns whether a `recorder` is the member that a series is about. If it is not in the table, the job decides.
+    /// Returns whether `recorder` is the member that the series `key` describes. For a recorder that is not in the
+    /// cluster table, this is assumed if the series has `job="node"`.
     pub(crate) fn is_subject(&self, recorder: &Recorder, key: &SeriesKey) -> bool {
         match recorder.node().and_then(|id| self.table.node(id)) {
             Some(node) => node.record.name.as_str() == key.target,
@@ -92,12 +98,13 @@ impl Lost {
         }
     }
 
-    /// Returns since when a member is lost, if it is.
+    /// Returns the time at which the member `name` was lost, or `None` if it is not lost.
     pub(crate) fn since(&self, name: &str) -> Option<Millis> {
         self.since.get(name).copied()
     }
 
-    /// Returns when the node with the latest of some `recordings` was lost, if it was.
+    /// Returns when the node that recorded the newest sample in `recordings` was lost, or `None` if that node is
+    /// running or unknown.
     pub(crate) fn recorder_lost_at(&self, recordings: &Recordings) -> Option<Millis> {
         let (recorder, _) = recordings
             .iter()
@@ -106,8 +113,11 @@ impl Lost {
         (!node.state.is_live()).then(|| self.now - node.in_state.as_millis() as Millis)
     }
 
-    /// Ends the result of a rule wherever it pauses, and if it stops long before its recorder was `lost_at`.
-    /// A lost node may have the results from then, so the last value must not stand for them.
+    /// Adds an end marker wherever the series of a recording rule pauses, while any node is down. That node may
+    /// have the missing results, so the lookback must not fill the pause with an old value.
+    ///
+    /// Example: a rule runs every minute, its last known result is from 10:00, and its recorder was `lost_at`
+    /// 10:04. The series then ends at 10:01.
     pub(crate) fn end_partial_result(&self, data: &mut TieredSeries, lost_at: Option<Millis>) {
         if !is_result(&data.series) || self.table.nodes.iter().all(|node| node.state.is_live()) {
             return;
@@ -120,7 +130,8 @@ impl Lost {
             let after = time(index + 2)
                 .zip(time(index + 1))
                 .map_or(0, |(b, a)| b - a);
-            // A new evaluator's first two samples can be closer than the default interval of a rule.
+            // Assume an interval of at least a minute, because the first two results after a rule moves can be
+            // closer.
             let overdue = last + before.max(after).max(MINUTE) + OUTAGE_MIN;
             if !value.is_nan() && time(index + 1).or(lost_at) > Some(overdue) {
                 ends.push((last + before, STALE));
@@ -130,8 +141,10 @@ impl Lost {
         data.samples.sort_by_key(|(time, _)| *time);
     }
 
-    /// Adds what a member could not record about its own series while it was not running. This node's own history
-    /// begins at `own_start`, if that is known.
+    /// Adds what a member could not record while it was not running: end markers for its series, and zeros for its
+    /// `up`.
+    ///
+    /// `is_orphan` is the result of [`Lost::is_orphan`]. `own_start` is when this node's history begins, if known.
     pub(crate) fn complete(
         &self,
         mut data: TieredSeries,
@@ -145,10 +158,12 @@ impl Lost {
         let series = Arc::clone(&data.series);
         let key = &series.key;
         let is_up = key.metric == UP;
-        // With further labels, it is the `up` of a target. Only the results of rules have no job.
+        // A series is from a polled target if its job is neither `node` nor empty, as for the result of a rule. A
+        // member's own `up` has no labels, so an `up` with labels is from a target too.
         let is_of_target =
             ![NODE_JOB, ""].contains(&key.label(JOB)) || (is_up && !key.labels.is_empty());
-        // No other node continues what a machine that is off has polled about itself.
+        // A target's series normally continue on another poller, but not those that a machine that is off polled
+        // about itself.
         let absence = self.absences.get(&key.target);
         let ends_with_node = is_orphan && (!is_of_target || absence.is_some_and(|one| one.is_off));
         let is_up = is_up && !is_of_target;
@@ -186,7 +201,7 @@ impl Lost {
             return end_before(data, unknown);
         }
 
-        // The member failed some time before that was noticed.
+        // Begin the zeros at the first missed sample, because the member failed before gossip noticed at `since`.
         let next = last.map(|last| (last + INTERVAL).min(since).max(last + 1));
         let start = next.filter(|next| since - next < LOOKBACK).unwrap_or(since);
         let mut data = fill_outages(
@@ -236,7 +251,7 @@ pub(crate) fn end_at_outages(data: TieredSeries, outages: &[Range<Millis>]) -> T
     interrupt(data, outages, if is_up { 0.0 } else { STALE })
 }
 
-/// Ends a series where an `unknown` period begins, unless some store has its samples from then after all.
+/// Ends a series at the start of each `unknown` period in which the series has no samples.
 fn end_before(data: TieredSeries, unknown: &[Range<Millis>]) -> TieredSeries {
     interrupt(data, unknown, STALE)
 }
@@ -263,7 +278,7 @@ fn interrupt(data: TieredSeries, periods: &[Range<Millis>], value: f64) -> Tiere
     TieredSeries::from_buckets(data.series, buckets)
 }
 
-/// Adds zeros to a member's `up` wherever it is known to have recorded nothing since its history `began`.
+/// Fills the gaps in a member's `up` with zeros, except in `unknown` periods and before its history `began`.
 fn fill_outages(
     up: &TieredSeries,
     times: &Range<Millis>,
@@ -283,7 +298,7 @@ fn fill_outages(
         }
     }
     while let Some((width, bucket)) = buckets.next() {
-        // Stopping ends the series, but `up` is 0 from then on.
+        // Drop the end marker of a clean stop, because `up` continues with zeros.
         if !bucket.is_end() {
             filled.push(width, bucket);
         }
@@ -301,8 +316,8 @@ fn fill_outages(
     filled
 }
 
-/// Appends a zero for each [`INTERVAL`] of an outage that is within `times`. If those are long, the
-/// zeros come as rollups, so that they keep their weight in a mean.
+/// Appends a zero for each [`INTERVAL`] of `outage` within `times`. For a long read, the zeros are packed into
+/// rollups, whose counts keep `avg_over_time(up[...])` correct.
 fn push_zeros(up: &mut TieredSeries, outage: Range<Millis>, times: &Range<Millis>) {
     let skipped = times.start.saturating_sub(outage.start).max(0) / INTERVAL;
     let mut time = outage.start + skipped * INTERVAL;

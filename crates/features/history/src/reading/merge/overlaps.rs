@@ -1,7 +1,8 @@
 //! Unites the rollups of several recordings of one series.
 //!
-//! Readers choose one recording for each time, but a rollup cannot be divided. Leaving it out would lose up to an hour.
-//! Keeping two that overlap would count samples twice, and a counter would seem to fall between them.
+//! Readers choose one recording for each time, but a rollup cannot be divided. If a target changes poller at 10:20,
+//! both pollers have a rollup for that hour. Dropping either would lose samples. Keeping two rollups that overlap
+//! would count samples twice, and a counter would seem to fall between them.
 
 use super::clocks::same_poll;
 use crate::reading::types::time::MINUTE;
@@ -19,9 +20,11 @@ struct Candidate {
     is_chosen: bool,
 }
 
-/// Returns the `chosen` widths and buckets, with what rollups have kept out of that choice among the `others`.
+/// Builds a series from the `chosen` buckets, and adds the data from `others` that was left out only because it
+/// overlaps a rollup. Each bucket comes with its width, which is 0 for a sample.
 ///
-/// The `interval` between samples shows whether a rollup has a pause that another recording can fill. Without it, none has.
+/// `interval` is the usual time between samples. It shows whether a rollup lacks samples that another recording can
+/// supply. With `None`, rollups are assumed to have no pauses.
 pub(super) fn unite(
     series: Arc<Series>,
     chosen: Vec<(Millis, Bucket)>,
@@ -45,7 +48,7 @@ pub(super) fn unite(
         }
     };
     let mut all = Vec::from_iter(chosen.into_iter().map(candidate(true)));
-    // No other node may change what a host has measured itself.
+    // Ignore `others` for a built-in series, because no other node may change what a host has measured itself.
     let others = others.filter(|(_, bucket)| !bucket.is_end() && !series.is_built_in());
     all.extend(others.map(candidate(false)));
     all.sort_by_key(Candidate::extent);
@@ -71,8 +74,10 @@ pub(super) fn unite(
     TieredSeries::from_buckets(series, united)
 }
 
-/// Returns whether `next` begins after the last poll of `previous`, which another recorder may have made just later. The
-/// end of a minute always separates two rollups, because otherwise those of a whole partition could become one.
+/// Returns whether `next` begins after `previous` ends, so that the two buckets can stay separate.
+///
+/// Next to a rollup, two times within [`same_poll`] count as one poll by two recorders, and so as an overlap. Two
+/// rollups in different minutes are exempt, or all rollups of a long partition could chain into one.
 fn follows(previous: (Millis, Bucket), next: (Millis, Bucket), interval: Option<Millis>) -> bool {
     let are_samples = previous.0 == 0 && next.0 == 0;
     let (previous, next) = (previous.1, next.1);
@@ -87,7 +92,10 @@ fn follows(previous: (Millis, Bucket), next: (Millis, Bucket), interval: Option<
     next.first_time > previous.time + margin
 }
 
-/// Lists the samples that are missing next to rollups. A rollup of `up` can span such a pause, and hide it from the choice.
+/// Lists the unchosen samples in `all` that fill a pause in `united` next to a rollup.
+///
+/// Example: node B makes one poll while node A restarts. A's rollup of `up` spans the restart, so the choice of
+/// runs does not see the pause, and leaves out B's sample.
 fn within_pauses(
     united: &[(Millis, Bucket)],
     all: &[Candidate],
@@ -128,7 +136,8 @@ fn chosen_of(group: &[Candidate]) -> impl Iterator<Item = (Millis, Bucket)> {
         .map(|one| (one.width, one.bucket))
 }
 
-/// Returns one rollup for a group that overlaps, unless the chosen buckets are apart and have as much.
+/// Merges a `group` of overlapping buckets into one rollup. Returns `None` if the chosen buckets can stay, because
+/// they do not overlap each other and the merged rollup would add no samples.
 fn replacement(
     group: &mut [Candidate],
     interval: Option<Millis>,
@@ -146,7 +155,7 @@ fn replacement(
     }
     let interval = largest.interval().into_iter().chain(interval).min()?;
 
-    // As with samples, a poller that reaches the target is believed.
+    // Earlier buckets take precedence: for `up` the successful polls, and then the bucket with the most samples.
     group.sort_by_key(|one| {
         (
             is_up && one.bucket.max == 0.0,
@@ -170,7 +179,10 @@ fn replacement(
     (has_more || !are_apart).then_some((width, total))
 }
 
-/// Adds as many samples of `more` as there is time for, each with their mean. The others are repeats.
+/// Adds to `total` as many samples of `more` as fit in their combined period, each with the mean value of `more`.
+///
+/// Example: a minute has room for 4 samples at an `interval` of 15 s. If both buckets have 3, one sample is added,
+/// and the other two count as duplicates.
 fn add(mut total: Bucket, more: Bucket, interval: Millis, width: Millis) -> Bucket {
     let span = total.time.max(more.time) - total.first_time.min(more.first_time);
     let jitter = interval / 20;

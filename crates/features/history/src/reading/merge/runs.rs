@@ -21,19 +21,23 @@ use std::sync::Arc;
 
 /// The interval that is assumed if no recording has two samples.
 const INTERVAL_DEFAULT: Millis = 15_000;
-/// The store can move a sample by a few milliseconds, to keep it after the previous one.
+/// A sample this close to the time of a poll belongs to that poll. The store can move a sample by a few
+/// milliseconds, to keep samples in order.
 const TIME_TOLERANCE: Millis = 10;
-/// Queries warn about a node whose clock differs by more.
+/// The largest difference between two pollers' clocks that is allowed for in a counter. Queries warn about a node
+/// whose clock differs by more.
 const CLOCK_ERROR_MAX: Millis = 15_000;
-/// A read of several recordings begins this much earlier and ends this much later, so that the choice of
-/// runs does not depend on its range. No usable interval is longer.
+/// A read of several recordings begins this much earlier and ends this much later, so that the choice of runs does
+/// not depend on the range of the read. The margin covers the longest practical scrape interval.
 pub(crate) const MARGIN: Millis = peermon_promql::LOOKBACK;
-/// Evaluators write `ALERTS` at least every [`INTERVAL_DEFAULT`]. A failover adds the samples that were not
-/// saved, and the time to notice it.
+/// The longest pause in `ALERTS` through which an alert still counts as active. Rules write a sample at least every
+/// [`INTERVAL_DEFAULT`], but a failover loses unsaved samples and takes time to detect.
 const ALERTS_PAUSE_MAX: Millis = 3 * INTERVAL_DEFAULT;
 
-/// Selects the series that have a sample for each poll of a target. That is `up`, unless the job has
-/// the name of the members' own, or the series are about another instance or job than their target.
+/// Selects the series that have a sample for each poll of a target.
+///
+/// That is normally `up`. It is [`SOURCE_UP`] if the job is named `node`, like the members' own job, or if the
+/// target reports about other instances or jobs, as a Pushgateway does.
 pub(crate) fn polls_selectors() -> Vec<Selector> {
     let select = |(name, matcher)| {
         Selector::from_matchers([(NAME_LABEL, MatchOperator::Equal, name), matcher])
@@ -60,7 +64,7 @@ pub(crate) fn is_polls(key: &SeriesKey) -> bool {
 /// Who measured some samples.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) enum Recorder {
-    /// The copy does not say, as in the external store.
+    /// The data does not name its recorder, as in the external store.
     Unknown,
     /// A member, or a former one.
     Node(NodeId),
@@ -119,7 +123,7 @@ pub(crate) fn by_series(page: Vec<TieredSeries>) -> impl Iterator<Item = Logged>
 /// The recorder to read at each time.
 #[derive(Debug)]
 pub(crate) struct Runs {
-    /// In order of time, and without overlaps.
+    /// The chosen runs, in order of time and without overlaps.
     runs: Vec<Run>,
     /// The times of each recorder's polls, ascending.
     polls: BTreeMap<Recorder, Vec<Millis>>,
@@ -134,8 +138,8 @@ struct Run {
     last: Millis,
 }
 
-/// What a poll found. Where recorders disagree, the first of these is believed: one that cannot
-/// reach a target says less than one that can.
+/// The result of a poll. Where recorders disagree, the earlier variant wins: a success proves that the target was
+/// up, whereas a failure may be a fault of the poller's network.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Finding {
     Success,
@@ -149,16 +153,18 @@ struct Stretch {
     finding: Finding,
     start: Millis,
     times: Vec<Millis>,
-    /// The time of the recorder's next poll.
+    /// The time of the recorder's first poll after this stretch.
     next: Option<Millis>,
-    /// Whether it is the one poll with which a recorder begins. That is out of phase, so others go first.
+    /// Whether the stretch is only the recorder's first poll after starting or pausing. Such a poll is off the
+    /// regular schedule, so other stretches are preferred.
     is_first_poll: bool,
 }
 
-/// Returns the one series that queries see. There must be a recording.
+/// Merges the `recordings` of a series into the one series that queries see. `recordings` must not be empty.
 ///
-/// It follows the runs of the `targets` whose polls measured it. There can be several, such as two
-/// gateways with the same series. Any other series, such as the result of a rule, has runs of its own.
+/// A polled series follows the runs of its target. It can come from several `targets`, such as two gateways that
+/// expose the same series. For any other series, such as the result of a rule, the runs are chosen from its own
+/// samples.
 pub(crate) fn combine(mut recordings: Recordings, targets: &[&Runs]) -> TieredSeries {
     for (index, target) in targets.iter().enumerate() {
         let polled = target.take_polled(&mut recordings);
@@ -180,8 +186,8 @@ pub(crate) fn combine(mut recordings: Recordings, targets: &[&Runs]) -> TieredSe
     only
 }
 
-/// Ends a series of `ALERTS` wherever no evaluator has continued it, up to `until`. One that fails
-/// writes no end marker.
+/// Adds an end marker wherever a series of `ALERTS` pauses for more than [`ALERTS_PAUSE_MAX`], up to `until`. A
+/// node that crashes while evaluating the rule writes no end marker itself.
 pub(crate) fn end_abandoned_alerts(data: TieredSeries, until: Millis) -> TieredSeries {
     if data.series.key.metric != "ALERTS" || !is_result(&data.series) {
         return data;
@@ -199,8 +205,8 @@ pub(crate) fn end_abandoned_alerts(data: TieredSeries, until: Millis) -> TieredS
 }
 
 impl Runs {
-    /// Finds the runs of a target from the recordings of its `up`. Returns `None` if there is no
-    /// choice to make. The recordings have all polls up to `until`.
+    /// Finds the runs of a target from the recordings of its `up`, which must be complete up to `until`. Returns
+    /// `None` if fewer than two nodes have polled the target.
     pub(crate) fn of_target(mut up: Recordings, until: Millis) -> Option<Runs> {
         let finding = |bucket: &Bucket| match bucket.max > 0.0 {
             true => Finding::Success,
@@ -217,7 +223,8 @@ impl Runs {
         for (recorder, data) in recordings {
             all.extend(stretches(*recorder, data, interval, finding));
         }
-        // The start of a longer stretch cannot decide, because it may be before the range of the read.
+        // Sort by preference. Ties between regular stretches go to the lower node ID, not the earlier start: a
+        // stretch may begin before the read, and the choice must not depend on the range of the read.
         all.sort_by_key(|one| {
             (
                 one.finding,
@@ -249,7 +256,8 @@ impl Runs {
         }
     }
 
-    /// Returns whether a recording has a value from a poll. A rule can write at such a time too.
+    /// Returns whether `data` has a sample at the time of one of `recorder`'s polls. The result of a rule never
+    /// counts, because its times can match by chance.
     fn has_polled(&self, recorder: &Recorder, data: &TieredSeries) -> bool {
         let polls = self
             .polls
@@ -281,7 +289,8 @@ impl Runs {
         polled
     }
 
-    /// Takes each run's samples from its recorder. The series ends where a run begins without it.
+    /// Takes each run's samples from that run's recorder. Adds an end marker where the first poll of a run lacks
+    /// the series.
     fn select(&self, recordings: &Recordings) -> TieredSeries {
         let first = recordings.values().next().expect("there is a recording");
         let all = recordings.iter();
@@ -311,7 +320,8 @@ impl Runs {
             result.extend(&taken[repeated..]);
         }
 
-        // The external store has the samples of all pollers mixed.
+        // Only the recordings of nodes may complete rollups. The external store has the samples of all pollers
+        // mixed.
         let own = all.iter().filter(|(recorder, _)| recorder.node().is_some());
         let others = own.flat_map(|(_, buckets)| buckets).copied();
         unite(first.series.clone(), result, others, Some(self.interval))
@@ -333,13 +343,13 @@ fn is_poll(polls: &[Millis], time: Millis) -> bool {
 
 /// Divides a recording into the samples that have the times of `polls`, and the others.
 ///
-/// A sample between polls goes with its neighbours unless the next or the previous one is like it:
-/// the first can be the backdated baseline of a counter, and a crash can cut the last poll.
+/// A single sample between polls stays with the polled samples: it can be the backdated baseline of a counter, or a
+/// crash may have lost the `up` of its poll. Two or more such samples in a row are split off.
 fn split_by_polls(
     data: TieredSeries,
     polls: &[Millis],
 ) -> (Option<TieredSeries>, Option<TieredSeries>) {
-    // Such times can equal those of polls by chance.
+    // Timestamps that the target supplied say nothing about polls, even if they match by chance.
     if data.series.has_own_time {
         return (None, Some(data));
     }
@@ -350,7 +360,7 @@ fn split_by_polls(
         return (None, Some(data));
     }
 
-    // The time of a rollup says little, because the series may have paused within it.
+    // Count only raw samples. A rollup's time can differ from that of `up` because the series paused within it.
     let stretches = values.chunk_by(|a, b| a.2 == b.2);
     let is_foreign = |stretch: &&[(Millis, Millis, bool)]| {
         !stretch[0].2 && stretch.iter().filter(|(_, width, _)| *width == 0).count() > 1
@@ -377,9 +387,10 @@ fn split_by_polls(
 #[derive(Default)]
 struct Chosen {
     polls: BTreeMap<Millis, Recorder>,
-    /// The periods that they cover, by their last time, and until when their recorder was silent then.
+    /// The periods that the chosen polls cover, keyed by their last time. Each value has the period, the result of
+    /// its polls, and the time of the recorder's next poll after the stretch (or `until`).
     periods: BTreeMap<Millis, (Run, Finding, Millis)>,
-    /// The time up to which a missing poll was really missed.
+    /// The recordings are complete up to this time. Later polls may exist, but were not read.
     until: Millis,
 }
 
@@ -389,7 +400,8 @@ impl Chosen {
         let times = stretch.times.iter();
         let is_free =
             Vec::from_iter(times.map(|time| (*time, self.is_free(stretch, *time, interval))));
-        // A period must not enclose another, because they are searched in order.
+        // Also split the stretch around each poll that is already chosen. `is_free` searches `periods` in order, so
+        // one period must not enclose another.
         let parts = is_free.chunk_by(|a, b| {
             a.1 == b.1
                 && self
@@ -413,20 +425,25 @@ impl Chosen {
         }
     }
 
+    /// Returns whether the poll of `stretch` at `time` is far enough from the chosen polls of other recorders to be
+    /// used.
     fn is_free(&self, stretch: &Stretch, time: Millis, interval: Millis) -> bool {
-        // A worse finding counts only once the better one has missed a poll.
+        // A failed poll counts only once the recorder with successful polls has missed a poll, that is, after 1.5
+        // intervals.
         let wide = interval + interval / 2;
         let near = self.periods.range(time - wide..).map(|(_, period)| period);
         let mut near = near.take_while(|(run, ..)| run.first <= time + wide);
         !near.any(|(run, finding, silent_until)| {
-            // A failure that began long before the other recorder did was not caused by a partition.
+            // Failures just before another recorder's successes are ignored as a sign of a partition. Failures that
+            // began much earlier are a real outage, and count until half an interval before `run`.
             let lead = if stretch.start < run.first - wide {
                 interval / 2
             } else {
                 wide
             };
             let (before, after) = match stretch.finding {
-                // The next recorder says at once that a series is gone.
+                // An end marker counts right after another recorder's run, because a new recorder writes it at
+                // once.
                 Finding::End => (wide, 0),
                 same if same == *finding => (same_poll(interval), same_poll(interval)),
                 _ if *silent_until > run.last + wide => (lead, interval / 2),
@@ -443,7 +460,7 @@ impl Chosen {
             match runs.last_mut() {
                 Some(run) if run.recorder == recorder => run.last = time,
                 previous => {
-                    // A rollup is chosen by its last poll.
+                    // If `time` is the last poll of a rollup, the run begins at the rollup's first poll.
                     let rollups = &recordings[&recorder].rollups;
                     let index = rollups.binary_search_by_key(&time, |(_, one)| one.time);
                     let start = index.map_or(time, |index| rollups[index].1.first_time);
@@ -473,7 +490,7 @@ fn stretches(
             true => Finding::End,
             false => finding(&bucket),
         };
-        // Another recorder may have stood in for even one poll.
+        // Even one missed poll ends the stretch, because another recorder may have made that poll.
         let has_gap = bucket.first_time - previous > interval * 6 / 5;
         match all.last_mut() {
             Some(last)
@@ -537,12 +554,13 @@ fn usual_interval(recordings: &Recordings) -> Millis {
         .unwrap_or(INTERVAL_DEFAULT)
 }
 
-/// Counts the first samples of the `next` run that repeat the end of the `previous` ones.
+/// Counts the samples at the start of the `next` run that were measured before the last sample of `previous`.
 ///
-/// If the next recorder's clock is ahead, it has stamped older readings with later times. A rising
-/// series then returns to a value that it had just before, whereas a reset takes it further down.
+/// If the next recorder's clock is ahead, it has stamped older readings with later times. Example: after
+/// `104, 106, 108`, the run `105, 107, 109` begins with two repeats, which would look like a counter reset. The run
+/// `1, 3` is below all recent values, and so is a real reset.
 fn count_repeated(previous: &[(Millis, Bucket)], next: &[(Millis, Bucket)], kind: Kind) -> usize {
-    // A gauge can do the same by itself.
+    // A gauge can really return to a recent value, so a smaller clock error is assumed for gauges.
     let error_max = if kind == Kind::Counter {
         CLOCK_ERROR_MAX
     } else {
@@ -558,13 +576,14 @@ fn count_repeated(previous: &[(Millis, Bucket)], next: &[(Millis, Bucket)], kind
     }
     let passed = recent[0].1.first..last.last;
     let is_repeat = |(_, bucket): &&(Millis, Bucket)| {
-        // A step from one constant to the next, as of `up`, is not a rise.
+        // A repeat must exceed the oldest recent value. Otherwise the last 0 of an `up` of `0, 1, 0` would be
+        // dropped.
         bucket.time - last.time <= error_max
             && passed.contains(&bucket.last)
             && bucket.last > passed.start
     };
     let count = next.iter().take_while(is_repeat).count();
-    // A gauge that has passed its peak returns to those values too, but then falls.
+    // Repeats must keep rising. A gauge that has passed its peak also returns to recent values, but falls.
     let following = &next[..next.len().min(count + 1)];
     let is_rising = following.is_sorted_by(|(_, a), (_, b)| a.last <= b.first || b.is_end());
     if is_rising { count } else { 0 }

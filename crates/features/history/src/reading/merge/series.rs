@@ -7,7 +7,7 @@ use peermon_promql::{Millis, StoredSeries};
 use peermon_storage::TieredSeries;
 use peermon_timeseries::{Bucket, Mode, Resampler};
 
-/// About 30,000 years. A peer's times and widths are below it, so that sums cannot overflow.
+/// The limit on times and widths in a peer's data, so that their sums cannot overflow. About 30,000 years.
 const SAMPLE_TIME_MAX: Millis = 1_000_000_000_000_000;
 
 /// Converts a series to the engine's form.
@@ -17,7 +17,7 @@ pub(crate) fn to_stored(data: TieredSeries, labels: LabelSet) -> StoredSeries {
 
 /// Adds what `copy` has about the times that `data` lacks, so that no sample counts twice.
 pub(crate) fn merge(data: TieredSeries, copy: &TieredSeries) -> TieredSeries {
-    // Two holders usually have the same.
+    // The copies of two holders are usually identical.
     if data.rollups == copy.rollups
         && data
             .samples
@@ -66,8 +66,8 @@ pub(crate) fn summarise(data: TieredSeries, width: Millis) -> TieredSeries {
     summary
 }
 
-/// Sorts data from another node or system, and removes what is impossible. A rollup without a width
-/// gets that of the finest tier that can have it.
+/// Sorts data from another node or system, and removes buckets with invalid times or counts. A rollup without a
+/// width gets the width of a minute, or of an hour if it spans a minute or more.
 pub(crate) fn checked(data: TieredSeries) -> TieredSeries {
     let times = 0..SAMPLE_TIME_MAX;
     let is_sorted = data.samples.is_sorted_by(|a, b| a.0 < b.0);

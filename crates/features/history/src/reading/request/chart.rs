@@ -20,12 +20,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 const DEFAULT_POINTS: u32 = 1000;
-/// An automatic step keeps all nodes together below this, so that they fit in memory.
+/// An automatic step keeps the points of all series together below this number, so that they fit in memory.
 const AUTOMATIC_POINTS_MAX: usize = 200_000;
 /// The longest range that counts as a poll for new values.
 const POLL_SPAN_MAX: Duration = Duration::from_mins(2);
 
-/// Chooses the range and the step. An automatic step waits for the caller's turn.
+/// Chooses the range and the step of a chart. Choosing a step automatically waits for one of the caller's query
+/// slots.
 pub(super) async fn window(
     queries: &Queries,
     caller: &Caller,
@@ -63,7 +64,7 @@ pub(super) async fn window(
     })
 }
 
-/// Estimates the series of the result, if each node has one. Returns at least 1.
+/// Estimates the number of series in the result, assuming one series per node. Returns at least 1.
 fn expected_series(query: &Query, scope: &Scope) -> usize {
     if !query.is_per_instance() {
         return 1;
@@ -79,7 +80,7 @@ pub(super) async fn read(
     selectors: Vec<Selector>,
     window: Window,
 ) -> Result<Selected, Error> {
-    // A client that polls, such as `history --follow`, asks again for what a skipped peer has.
+    // Skip slow peers for a client that polls, such as `history --follow`. Its next request gets their samples.
     let has_fixed_step = request.step.is_some() || window.step.is_zero();
     let is_recent = |from| window.range.end.since(from) <= POLL_SPAN_MAX;
     if has_fixed_step && request.to.is_none() && request.from.is_some_and(is_recent) {
@@ -93,7 +94,7 @@ pub(super) async fn read(
     Ok(found)
 }
 
-/// Converts the buckets of a series, which has one for each `step` seconds with samples.
+/// Converts stored buckets to a chart series with one point per `step` seconds. A `step` of 0 keeps raw samples.
 pub(super) fn series(data: &SeriesData, step: i64, has_bands: bool) -> ResultSeries {
     let mut series = ResultSeries {
         labels: series_labels(&data.series.key, &LabelSet::new()).to_map(),
@@ -102,7 +103,7 @@ pub(super) fn series(data: &SeriesData, step: i64, has_bands: bool) -> ResultSer
         kind: Some(data.series.kind),
         bands: Vec::new(),
     };
-    // Of the node's labels, only `job` has been added.
+    // Remove the label `job="node"`, which `series_labels` has added.
     series.omit_node_labels("", &BTreeMap::new());
     if step == 0 {
         series.points = data.measurements().collect();

@@ -20,10 +20,10 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-/// The highest `limit`.
+/// The highest `limit` that an event query can have.
 pub(crate) const EVENTS_MAX: u32 = 50_000;
 const DEFAULT_LIMIT: u32 = 1000;
-/// Kinds that every node records about every other node.
+/// The kinds of events that every node records about every other node.
 const OBSERVED_KINDS: [&str; 8] = [
     "health.",
     "member.alive",
@@ -34,16 +34,18 @@ const OBSERVED_KINDS: [&str; 8] = [
     "member.restarted",
     "member.stale",
 ];
-/// Nodes that are asked for those kinds. With their replicas, they hold up to 12 nodes' views.
+/// The number of nodes that are asked for [`OBSERVED_KINDS`]. With their replicas, they hold up to 12 nodes'
+/// events.
 const OBSERVERS_MAX: usize = 4;
 /// Observations by different nodes within this time are one event.
 const MERGE_WINDOW: Duration = Duration::from_secs(15);
-/// Several nodes record the alerts about a member and its joining, and one that has just started
-/// does so late.
+/// The prefix of the kinds of events about alerts.
 const ALERT_EVENTS: &str = "alert.";
 const JOINED: &str = "member.joined";
+/// Replaces [`MERGE_WINDOW`] for alerts and joins, which a node that has just started records late.
 const LATE_MERGE_WINDOW: Duration = Duration::from_mins(2);
-/// The external store does not name the observer, so a longer window would hide repeats.
+/// Replaces [`MERGE_WINDOW`] for alerts from the external store. That store does not name the observer, so a longer
+/// window would hide an alert that really fired twice.
 const ARCHIVED_ALERT_MERGE_WINDOW: Duration = Duration::from_secs(5);
 
 pub(crate) async fn serve(
@@ -157,7 +159,7 @@ impl Collector {
     }
 
     async fn read_archive(&mut self, scope: &Scope, filter: &EventFilter) -> Result<(), Error> {
-        // The external store cannot search the text, so the match may be any of its events.
+        // The external store cannot search text, so fetch more events and filter them here.
         let least = if filter.contains.is_empty() {
             1
         } else {
@@ -217,7 +219,7 @@ impl Collector {
             self.found.remove(&key);
         }
 
-        // At either limit, older events make room.
+        // Drop the oldest events when the limit on their number or memory is reached.
         let bytes = event_bytes(origin, &event);
         while self.found.len() >= filter.limit * OBSERVERS_MAX || self.memory.grow(bytes).is_err() {
             self.result.truncated = true;
@@ -254,8 +256,10 @@ impl Collector {
     }
 }
 
-/// Records in an event's data who vouches for it, unless the node that it concerns supplied it. Any
-/// member can claim anything about another, and `origin` is only the word of `holder`.
+/// Notes in the data of an event which node recorded it (`origin`), and which node supplied the copy (`holder`).
+///
+/// Any member can claim anything about another, so users need these names. Neither is added if the event comes
+/// directly from the node that it is about.
 fn attribute(event: &mut JournalEvent, origin: &str, holder: &str) {
     let claims = [
         (REPORTED_BY, (origin != event.node).then_some(origin)),
@@ -271,7 +275,8 @@ fn attribute(event: &mut JournalEvent, origin: &str, holder: &str) {
     }
 }
 
-/// Returns the time within which several nodes record one event of this kind, if they do.
+/// Returns the time within which equal events from different nodes count as one, or `None` if only one node records
+/// this kind.
 fn merge_window(kind: &str, origin: &str) -> Option<Duration> {
     if kind == JOINED {
         Some(LATE_MERGE_WINDOW)

@@ -11,7 +11,7 @@ use peermon_runtime::Context;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Asks a node about the logs that it has of the nodes with this name.
+/// Asks a node which logs it stores for the node name `name`. A re-imaged machine has one log per installation.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ListCopies {
     name: String,
@@ -57,7 +57,8 @@ pub(crate) async fn serve(
     Ok(all)
 }
 
-/// Combines what several nodes say about one log. A copy is full only if none doubts it.
+/// Combines what several nodes say about one log. A copy counts as complete only if no node reports it as
+/// incomplete.
 fn combine(views: Vec<CopiesView>) -> Option<CopiesView> {
     let incomplete = BTreeSet::from_iter(views.iter().flat_map(|view| view.incomplete.clone()));
     let stand_ins = BTreeSet::from_iter(views.iter().flat_map(|view| view.stand_ins.clone()));

@@ -31,7 +31,7 @@ impl Check {
 
         let mut reads = reads();
         reads.retain(|read| holdings.iter().any(|one| may_have(one, read)));
-        // An instant selector returns the last result, which replaces those before it.
+        // An instant selector sees only the rule's latest result, so earlier results in the lookback do not matter.
         let start = |read: &Read| match read.detail {
             Detail::Latest => (read.start + LOOKBACK).min(read.end),
             _ => read.start,

@@ -18,7 +18,8 @@ use peermon_storage::TieredSeries;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// Returns at once. The read runs on the thread that polls the stream, and ends when that is dropped.
+/// Returns the stream of inputs at once. The read runs while the stream is polled, and ends when the stream is
+/// dropped.
 pub(super) async fn serve(
     queries: Queries,
     from: NodeId,
@@ -37,7 +38,7 @@ pub(super) async fn serve(
             .await?
             .report;
 
-        // A node in safe mode cannot say of which targets it has a history.
+        // A node in safe mode has not opened its store, which may have the history of any target.
         let running = scope.table.nodes.iter().filter(|node| is_live(node));
         let in_safe_mode = running.filter(|node| node.record.is_in_safe_mode());
         report

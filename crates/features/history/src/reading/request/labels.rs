@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// The entries of a list. That many series fill most of a message between nodes.
+/// The most entries in a list. That many series fill most of a message between nodes.
 const ENTRIES_MAX: usize = 50_000;
 /// The memory of an entry besides its text.
 const ENTRY_BYTES: usize = 160;
@@ -38,9 +38,9 @@ pub(super) struct ListNode {
     #[serde(deserialize_with = "deserialize_selectors")]
     selectors: Vec<Selector>,
     from: Timestamp,
-    /// The node returns the first entries, and one more if there is one.
+    /// The number of entries wanted. The node sends up to `limit + 1`, so that the caller can detect truncation.
     limit: usize,
-    /// Whether to include its replicas.
+    /// Whether the node also lists the series in its replicas of other nodes' logs.
     replicas: bool,
 }
 
@@ -237,7 +237,7 @@ impl Lister {
         }
     }
 
-    /// Adds the series on the bus, which also has their descriptions.
+    /// Adds the matching series on the bus. Unlike the store, the bus has their help texts.
     fn with_latest(mut self, cx: &Context) -> Lister {
         for point in cx.bus.select(&self.filter.selectors) {
             let help = cx.bus.help(point.series.id).unwrap_or_default();
@@ -306,7 +306,7 @@ impl Lister {
     }
 }
 
-/// The first `limit` entries of a list, and one more, which shows that it is incomplete.
+/// The first `limit + 1` entries of a sorted list. The extra entry shows that the list was truncated.
 struct Entries {
     all: BTreeMap<Entry, Option<MetricMetadata>>,
     limit: usize,
@@ -324,7 +324,7 @@ impl Entries {
         }
     }
 
-    /// Adds an entry. Of several for one metric, the first with a description is kept.
+    /// Adds an entry. Among duplicate entries for a metric, the first with a help text is kept.
     fn insert(&mut self, entry: Entry, metadata: Option<MetricMetadata>) {
         let has_help = |one: &Option<MetricMetadata>| one.iter().any(|m| !m.help.is_empty());
         match self.all.get(&entry) {
@@ -342,7 +342,7 @@ impl Entries {
         }
     }
 
-    /// Accounts for what has been inserted.
+    /// Reserves memory for the entries inserted so far.
     fn reserve(&mut self) -> Result<(), Error> {
         Ok(self.memory.resize(self.bytes)?)
     }

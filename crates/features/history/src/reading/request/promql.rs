@@ -91,7 +91,7 @@ async fn serve_as_prometheus(
     .await
 }
 
-/// The last step of a query.
+/// Converts the result of a query to its response, for example by encoding it as JSON.
 type Output<T> = fn(Evaluation, Reservation) -> Result<T, Error>;
 
 const UNCHANGED: Output<Evaluation> = |evaluation, _| Ok(evaluation);
@@ -138,7 +138,7 @@ async fn summarise<T: Send + 'static>(
     let selectors = Vec::from_iter(query.as_selector().cloned());
     let range = window.range.clone();
     let step = window.step.as_secs() as i64;
-    // This takes a turn of its own, so it must end before the next begins.
+    // `incomplete_within` takes a query slot too, so it must finish before `begin` takes another.
     let incomplete = incomplete_within(queries, caller, selectors.clone(), range.clone()).await?;
     let nodes = request.nodes.as_deref();
     let mut scope = queries.begin(caller, nodes, request.source).await?;
@@ -176,8 +176,8 @@ async fn summarise<T: Send + 'static>(
     .await?
 }
 
-/// Lists the incomplete results of rules that `selectors` have within `times`. It is for reads that
-/// bypass the engine, and waits for the caller's turn.
+/// Lists the metrics matching `selectors` that a rule recorded from incomplete data within `times`. This serves
+/// reads that bypass the PromQL engine, and takes one of the caller's query slots.
 ///
 /// # Errors
 ///
@@ -236,7 +236,7 @@ async fn run_prepared<T: Send + 'static>(
     let task = Task::new(&scope, Work::Parts(prepared.plan.parts().to_vec()));
 
     match attempt(&task, &scope, &prepared, deadline, output).await {
-        // The caller's other queries may have had the memory, so the large ones take turns.
+        // The caller's other queries may have taken the memory. Retry once, with one retry per caller at a time.
         Err(Error::TooMany(_)) => {
             let _turn = queries.evaluator.retries.acquire(&caller.principal).await;
             attempt(&task, &scope, &prepared, deadline, output).await
@@ -267,7 +267,8 @@ async fn attempt<T: Send + 'static>(
     let cx = scope.cx.clone();
     let prepared = Arc::clone(prepared);
     let memory = scope.reservation();
-    // A client's request is on a worker thread already. Only long work needs one on which it can be cancelled.
+    // A client's request is on a worker thread already. Only long work moves to a blocking thread, where it can be
+    // cancelled.
     let is_quick =
         scope.owner.is_client() && !prepared.plan.has_rest() && budget.used() <= INLINE_BYTES_MAX;
     let finish = move |budget: &QueryBudget| {
@@ -287,7 +288,7 @@ struct Prepared {
     query: Query,
     grid: Grid,
     plan: Plan,
-    /// The end of the range. That of a chart is just after the end of the grid.
+    /// The end of the requested range. For a chart, this is just after the end of `grid`.
     end: Timestamp,
     /// Seconds between the steps of a range.
     step: Option<f64>,

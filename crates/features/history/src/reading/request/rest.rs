@@ -56,7 +56,7 @@ impl Rest {
     }
 
     fn add(&mut self, index: usize, part: &TieredSeries) -> Result<(), Error> {
-        // The engine's form of a series is a second copy.
+        // Count the samples twice, because `select` clones them for the engine.
         self.memory.grow(2 * part.memory_bytes())?;
         let all = self.series.entry(index).or_default();
         let data = all.entry(part.series.key.clone());

@@ -1,6 +1,6 @@
 //! Reads the samples of the cluster, for every reader that does not use the PromQL engine.
 //!
-//! The nodes that would evaluate a query send their series instead, so all readers see the same.
+//! The nodes that would evaluate a query send their series instead, so these readers see the same data as PromQL.
 
 use crate::reading::Queries;
 use crate::reading::assign::distribute::distribute;
@@ -26,14 +26,14 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// The memory of a bucket and of the point that it becomes in a response.
 const POINT_BYTES: usize = 96;
-/// The memory with which a scan remembers a series.
+/// The memory of one entry in [`Scan::positions`].
 const POSITION_BYTES: usize = 40;
 
 /// The series of one read.
 pub(crate) struct Selected {
     pub(crate) series: BTreeMap<SeriesKey, SeriesData>,
     pub(crate) unanswered: Vec<UnansweredNode>,
-    /// Covers the series. Keep it for as long as them.
+    /// The reservation for `series`, which must be kept for as long as the series are in memory.
     pub(crate) memory: Reservation,
 }
 
@@ -74,7 +74,7 @@ pub(crate) async fn select(
         memory.grow(part.len() * POINT_BYTES)?;
         let entry = series.entry(part.series.key.clone());
         if matches!(entry, Entry::Vacant(_)) {
-            // The key is a second copy of the description.
+            // Count the name and labels twice, because the map's key repeats them.
             memory.grow(2 * part.series.memory_bytes())?;
         }
         let data = entry.or_insert_with(|| SeriesData {
@@ -186,7 +186,8 @@ impl Scan {
         Ok(None)
     }
 
-    /// Removes what a node had sent before it failed, and its replicas then send again.
+    /// Removes the samples that the scan has already returned. If a node fails in the middle of its answer, its
+    /// replicas send the series again from the start.
     fn without_repeats(&mut self, mut part: TieredSeries) -> Result<Option<TieredSeries>, Error> {
         let hash = self.hasher.hash_one(&part.series.key);
         let position = self.positions.entry(hash).or_insert(Millis::MIN);

@@ -16,13 +16,13 @@ pub(crate) struct Assignment {
     pub(crate) node: NodeId,
     /// The instances to evaluate. No other assignment of the query has them.
     pub(crate) instances: Arc<BTreeSet<String>>,
-    /// Whether the node has recorded any of their series.
+    /// Whether `node` has itself recorded series of `instances`, and so must read its own store.
     pub(crate) is_recorder: bool,
-    /// The other stores that have their series.
+    /// The other stores that have series of `instances`.
     pub(crate) holders: Holders,
-    /// If set, the node lists the other instances that it has matching series of.
+    /// If set, the node also makes a survey: it lists the instances that have matching series in these logs.
     pub(crate) survey: Option<Origin>,
-    /// The only instances to survey, in order.
+    /// The sorted instances to survey, or `None` for all.
     pub(crate) survey_only: Option<Vec<String>>,
 }
 
@@ -39,7 +39,7 @@ impl Assignment {
         }
     }
 
-    /// Adds an instance, whose series these stores have.
+    /// Adds an instance to evaluate, and the `holders` that store its series.
     pub(crate) fn add(&mut self, instance: &str, holders: impl IntoIterator<Item = Holder>) {
         Arc::make_mut(&mut self.instances).insert(instance.into());
         for holder in holders {
@@ -56,7 +56,7 @@ impl Assignment {
 /// The instances to read from each store.
 pub(crate) type Holders = BTreeMap<Holder, BTreeSet<String>>;
 
-/// A part of a node's store.
+/// A store to read: a node, and whether to include its replicas of other logs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct Holder {
     pub(crate) origin: Origin,
@@ -66,11 +66,11 @@ pub(crate) struct Holder {
 /// What to do with the series of each instance.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Work {
-    /// Evaluate the parts of a query over them.
+    /// Evaluate these parts of a PromQL query over the series.
     Parts(Vec<Part>),
-    /// Send them.
+    /// Send the samples or summaries of the series.
     Samples(SampleRead),
-    /// Send them with all that the engine needs to evaluate queries over them.
+    /// Send the series with all that the engine needs to evaluate rules over them on the asking node.
     Inputs(ReadInputs),
 }
 

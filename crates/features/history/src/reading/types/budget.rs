@@ -1,4 +1,4 @@
-//! The limits of an evaluation: memory, a deadline, and the presence of its caller.
+//! Limits the memory and time of an evaluation, and cancels the evaluation when its caller disconnects.
 
 use parking_lot::Mutex;
 use peermon_api::Error;
@@ -14,7 +14,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Memory is reserved in multiples of this, because all queries share the lock of the ledger.
 const STEP_BYTES: usize = 64 << 10;
-/// The work between two checks, which is that of a few short series. A check costs as much as a hundred samples.
+/// The number of samples that are processed between two calls of [`QueryBudget::check`]. One check costs as much as
+/// a hundred samples.
 const UNCHECKED_WORK_MAX: usize = 4096;
 
 /// A [`Budget`] that counts against the daemon's memory until its last clone is dropped.
@@ -68,7 +69,7 @@ impl QueryBudget {
         self.ledger.admit(&self.caller).map_err(engine_error)
     }
 
-    /// Runs `work` on a blocking thread. Dropping the future makes the budget fail, which ends it.
+    /// Runs `work` on a blocking thread. Dropping the future cancels the budget, so `work` fails at its next check.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&QueryBudget) -> Result<T, promql::Error> + Send + 'static,

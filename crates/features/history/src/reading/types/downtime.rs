@@ -6,20 +6,20 @@ use peermon_promql::Millis;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// The unknown periods of each instance that has any, in order.
+/// For each instance, the periods in which it has no data, in order of time.
 pub(crate) type Gaps = BTreeMap<String, Vec<Range<Millis>>>;
 
 /// The members of one query that are not running, by name.
 #[derive(Default)]
 pub(crate) struct Absences(BTreeMap<String, Absence>);
 
-/// What is known about one of them.
+/// What is known about one member that is not running.
 pub(crate) struct Absence {
-    /// It has not run since this time.
+    /// The member has not run since this time.
     pub(crate) since: Millis,
-    /// The time of its oldest data, if the copies were asked and have any.
+    /// The time of the member's oldest data. `None` if its holders were not asked, or have no data.
     pub(crate) first: Option<Millis>,
-    /// The earlier periods that no copy covers, in order.
+    /// The periods before `since` in which the member may have run, but that no copy of its log covers. Sorted.
     pub(crate) unknown: Vec<Range<Millis>>,
     pub(crate) is_off: bool,
 }
@@ -39,8 +39,10 @@ impl Absences {
             .is_some_and(|one| one.is_off && one.since <= time)
     }
 
-    /// Adds the unknown parts of `times` to an entry. Returns whether it is worth a warning, which a member that is
-    /// off is not by itself.
+    /// Sets `entry.unknown` to the parts of `times` for which the member's history is unknown.
+    ///
+    /// Returns whether the query should warn about the member. An ephemeral member that is off needs no warning if
+    /// its history is complete.
     pub(crate) fn explain(&self, entry: &mut UnansweredNode, times: &Range<Millis>) -> bool {
         let Some(absence) = self.get(&entry.node) else {
             return true;
@@ -57,7 +59,8 @@ impl Absences {
     }
 }
 
-/// Returns the members with these names that are not running. A reinstalled machine replaces its former self.
+/// Returns the members with these names that are not running. If a reinstalled machine has several entries with one
+/// name, only the most recently live entry counts.
 pub(crate) fn gone<'a>(
     table: &'a Snapshot,
     names: &BTreeSet<String>,

@@ -12,20 +12,23 @@ use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// A time this close to the local clock means the present, whatever the clock of the asking node.
+/// A read that ends this close to the local time is about the present. This allows for the asking node's clock
+/// error.
 const PRESENT_TOLERANCE: Millis = 10_000;
-/// The ends of a window are read as samples, so that a recent change of poller needs no second read.
+/// This much of each end of a `min_over_time` or `max_over_time` window is read as samples, so that a recent change
+/// of poller needs no second read.
 const EXTREMES_EDGE: Millis = HOUR;
-/// A shorter period gains too little.
+/// The shortest period for which reading hourly rollups instead of samples is worthwhile.
 const EXTREMES_PERIOD_MIN: Millis = 3 * HOUR;
 
 /// The series and times of one read.
 #[derive(Clone, Debug)]
 pub(crate) struct Need {
-    /// A series must match one of these, with the labels of its node.
+    /// A series is read if it matches any of these selectors, once the labels of its node are attached.
     pub(crate) selectors: Vec<Selector>,
     pub(crate) times: RangeInclusive<Millis>,
-    /// A series that has ended by this time does not affect the result.
+    /// The start of `times`, without the lookback of an instant selector. A series that has ended by then does not
+    /// affect the result.
     pub(crate) first: Millis,
     /// The width of the widest rollups that give the same result as the samples, or zero.
     pub(crate) resolution: Millis,
@@ -33,23 +36,23 @@ pub(crate) struct Need {
     pub(crate) reduction: Reduction,
     /// The period for which rollups of an hour are enough. See [`extremes_period`].
     pub(crate) hours_within: Option<RangeInclusive<Millis>>,
-    /// How far before `times` the last sample of a series that is rarely measured can be.
+    /// How far before `times` to look for the last sample of a series with a long interval, such as an hourly poll.
     pub(crate) lookback: Millis,
-    /// Whether summaries may stand in for samples that are too many. If not, the read fails.
+    /// Whether summaries may replace samples that do not fit in memory. If not, such a read fails.
     pub(crate) accepts_summaries: bool,
     pub(crate) latest: Latest,
 }
 
-/// The part that the latest values on a node's bus have in a read.
+/// How a read uses the latest values on a node's bus.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Latest {
-    /// They are not read.
+    /// Only the store is read.
     Never,
-    /// They stand in for the store if history is off.
+    /// The bus is read only if history is off.
     WithoutStore,
-    /// The read is about the present, so they count besides the store, and suffice without it.
+    /// Both the bus and the store are read. The read is about the present, so the bus is enough if history is off.
     Also,
-    /// No store is read.
+    /// Only the bus is read.
     Only,
 }
 
@@ -84,7 +87,8 @@ impl Need {
         }
     }
 
-    /// Returns what any selector, with or without a window, needs within the times of `read`.
+    /// Returns a need for all samples within the times of `read`, which is enough for both instant and range
+    /// selectors.
     pub(crate) fn of_inputs(read: &ReadInputs) -> Need {
         let [start, end] = [read.start, read.end].map(|time| time.clamp(0, REQUEST_TIME_MAX));
         let is_present = (now().as_millis() - end).abs() <= PRESENT_TOLERANCE;
@@ -116,7 +120,7 @@ impl Need {
         }
     }
 
-    /// Returns the need of `read` if it had this window.
+    /// Returns the need of `read`, with `window` in place of `read.window`.
     pub(crate) fn of_samples(read: &SampleRead, window: Option<&Window>) -> Need {
         let present = now().as_millis();
         let step = window.map_or(0, Window::step_millis);
@@ -126,7 +130,7 @@ impl Need {
             times: window.map_or(present..=present, Window::times_to_read),
             first: window.map_or(present, |window| window.range.start.as_millis()),
             resolution,
-            // A wider summary could not be combined with what the nodes have.
+            // A summary of more than an hour from the external store could not be merged with the nodes' rollups.
             reduction: reduction_to_buckets(if step <= HOUR { step } else { resolution }),
             hours_within: None,
             lookback: if window.is_some_and(Window::has_rates) {
@@ -173,7 +177,8 @@ pub(crate) fn reduction_to_buckets(width: Millis) -> Reduction {
     }
 }
 
-/// Returns the period for which `read` can do with rollups of an hour.
+/// Returns the period in which hourly rollups are enough, if `read` is for a long `min_over_time` or
+/// `max_over_time`.
 fn extremes_period(read: &Read) -> Option<RangeInclusive<Millis>> {
     let (start, end) = read.extremes_within?;
     // The zeros of a member's `up` are not stored. They follow from the pauses between its samples.
@@ -184,9 +189,10 @@ fn extremes_period(read: &Read) -> Option<RangeInclusive<Millis>> {
         .then(|| start + EXTREMES_EDGE..=end - EXTREMES_EDGE)
 }
 
-/// Leaves out the samples that no step of a query uses.
+/// Returns the reduction with which the external store omits the samples that no step uses. For `rate(x[1m])` with
+/// a step of ten minutes, the store sends one minute in ten.
 fn reduction_to_steps(read: &Read) -> Reduction {
-    // A gap in one of these metrics means an outage, or the end of an alert.
+    // `up` and `ALERTS` need all samples, because a gap would look like an outage or the end of an alert.
     if matches!(read.selector.name(), None | Some(UP | "ALERTS")) {
         return Reduction::None;
     }

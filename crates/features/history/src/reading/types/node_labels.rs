@@ -26,7 +26,8 @@ impl NodeLabels {
         all
     }
 
-    /// Makes [`NodeLabels::matches`] hide the series that targets have copies of.
+    /// Makes [`NodeLabels::matches`] hide a member's built-in series if a scraped target, such as a node_exporter
+    /// on the same machine, supplies them too.
     pub(crate) fn with_host_targets(mut self, cx: &peermon_runtime::Context) -> NodeLabels {
         self.host_targets = cx.host_targets.borrow().clone();
         self
@@ -52,7 +53,8 @@ impl NodeLabels {
         }
     }
 
-    /// Removes the matchers that a store cannot decide. Use [`NodeLabels::matches`] afterwards.
+    /// Removes the matchers for labels of nodes, which stores do not have. Filter the result of the read with
+    /// [`NodeLabels::matches`].
     pub(crate) fn for_store(&self, selector: &Selector) -> Selector {
         selector.filtered(|matcher| !self.has(matcher.label()))
     }
@@ -61,7 +63,8 @@ impl NodeLabels {
         matches_series(selector, key, self.of_node(key)) && !self.host_targets.hides(selector, key)
     }
 
-    /// Like [`NodeLabels::matches`] for any of `selectors`, if one of them is known to match [in a store](NodeLabels::for_store).
+    /// Returns whether any of `selectors` matches `key`. This is faster than [`NodeLabels::matches`], but requires
+    /// that a store has already matched `key` against the result of [`NodeLabels::for_store`].
     pub(crate) fn matches_stored(&self, selectors: &[Selector], key: &SeriesKey) -> bool {
         match selectors {
             [only] if !self.names.iter().any(|name| only.mentions(name)) => {
@@ -81,7 +84,7 @@ impl NodeLabels {
     }
 }
 
-/// Returns the wanted members by name. Of several with one name, it is the most recently live one.
+/// Returns the wanted members by name. If several members share a name, the most recently live member is used.
 fn by_name(table: &Snapshot, is_wanted: impl Fn(&str) -> bool) -> HashMap<&str, &NodeEntry> {
     let mut nodes = HashMap::new();
     for node in table

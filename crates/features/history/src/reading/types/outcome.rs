@@ -8,21 +8,21 @@ use peermon_promql::{self as promql, Budget, Combiner, Part, Partial};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Smaller results are combined on the runtime thread, which is faster than changing threads.
+/// Results up to this size are combined on the runtime thread, which is faster than changing threads.
 pub(crate) const INLINE_BYTES_MAX: usize = 256 << 10;
 
-/// Which series of a store are meant.
+/// Which logs in a node's store to read.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) enum Origin {
-    /// Those that its node recorded.
+    /// Only the log that the node recorded itself.
     Own,
-    /// Its replicas too.
+    /// The node's replicas of other logs too.
     Any,
 }
 
 /// The complete answer of one node or zone.
 pub(crate) struct Outcome {
-    /// One for each part.
+    /// One partial result for each part of the query.
     pub(crate) partials: Vec<Partial>,
     pub(crate) report: Report,
     /// Holds the memory of the partials.
@@ -42,18 +42,20 @@ pub(crate) struct Report {
     pub(crate) surveyed: BTreeMap<NodeId, Survey>,
     /// The metric names in the selectors that matched a series.
     pub(crate) metrics: BTreeSet<String>,
-    /// The names of the needed nodes whose history is off. They are also `unanswered`, unless the query is about the present.
+    /// The names of the needed nodes whose history is off. They are also `unanswered`, unless the query is about
+    /// the present.
     pub(crate) without_history: BTreeSet<String>,
 }
 
-/// What a node holds of other instances for one query, by instance.
+/// The result of a survey: the instances of which a node stores data for one query.
 pub(crate) type Survey = BTreeMap<String, Finding>;
 
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Finding {
-    /// The parts of the store that have series or runs of the instance.
+    /// Whether the series or polls of the instance are in the node's own log, its replicas, or both.
     pub(crate) origins: BTreeSet<Origin>,
-    /// Whether a series matches. If none does, a run can still end the series of other nodes.
+    /// Whether a series matches the query. If not, the node only has polls of the instance, which can show that
+    /// another poller's series has ended.
     pub(crate) has_series: bool,
 }
 
@@ -71,7 +73,7 @@ impl Report {
         }
     }
 
-    /// Adds an entry, unless its node already has one.
+    /// Adds an unanswered node. If the node is already listed, only its unknown periods are added.
     pub(crate) fn add_unanswered(&mut self, entry: UnansweredNode) {
         let position = self
             .unanswered
@@ -87,7 +89,7 @@ impl Report {
         }
     }
 
-    /// Estimates its memory, in bytes.
+    /// Estimates the memory of the report, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         /// The memory of a text besides its characters.
         const ENTRY_BYTES: usize = 64;
@@ -105,9 +107,9 @@ impl Report {
     }
 }
 
-/// The sum of outcomes for different instances.
+/// The combined outcomes of several assignments.
 pub(crate) struct Combination {
-    /// One for each part.
+    /// One combiner for each part of the query.
     pub(crate) combiners: Vec<Combiner>,
     pub(crate) report: Report,
     /// Holds the memory of the combiners.

@@ -10,11 +10,11 @@ use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// About a century. It bounds times and durations, so that sums of them cannot overflow.
+/// The limit on times and durations in seconds, so that their sums cannot overflow. About a century.
 pub(crate) const SECONDS_MAX: i64 = 3600 << 20;
 /// Points per message, which bounds the buffers of a query that reads many nodes.
 const MESSAGE_POINTS: usize = 4096;
-/// About a century, in milliseconds. It bounds a peer's times, so that sums cannot overflow.
+/// The limit on times and steps in a peer's request, so that their sums cannot overflow. About two centuries.
 pub(crate) const REQUEST_TIME_MAX: Millis = 2 * 1000 * SECONDS_MAX;
 
 /// A request for series.
@@ -67,7 +67,8 @@ impl Window {
         ceil(self.range.start)..ceil(self.range.end)
     }
 
-    /// Returns the times to read, which include the base of a counter's first rate.
+    /// Returns the times to read. For rates, they begin before the window, because the first rate needs an earlier
+    /// sample.
     pub(crate) fn times_to_read(&self) -> RangeInclusive<Millis> {
         let Range { start, end } = self.millis();
         let margin = if self.has_rates() {
@@ -138,7 +139,8 @@ pub(crate) fn messages(data: &TieredSeries) -> impl Iterator<Item = TieredSeries
 
 /// Returns where to divide a range that has too many samples, unless it is short already.
 ///
-/// A range often starts in 1970, long before the first sample, so it is divided by age at first.
+/// A range often starts in 1970, long before the first sample, so halving it would take many steps. Such a range is
+/// divided at the geometric mean of the ages of its ends.
 pub(crate) fn dividing_time(range: &Range<Millis>, now: Millis) -> Option<Millis> {
     let end = range.end.min(now.max(range.start + 2 * HOUR));
     let oldest = (now - range.start).max(0) as f64;
