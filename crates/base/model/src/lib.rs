@@ -50,6 +50,7 @@ mod selector;
 mod series;
 mod snapshot;
 mod time;
+mod timestamp;
 mod token_bucket;
 pub mod units;
 mod usage;
@@ -82,9 +83,10 @@ pub use secret::Secret;
 pub use selector::{
     MatchOperator, Matcher, Matchers, ParseMatcherError, ParseSelectorError, Selector, glob,
 };
-pub use series::{Aggregation, InvalidKey, Point, Series, SeriesId, SeriesKey, Timestamp};
+pub use series::{Aggregation, InvalidKey, Point, Series, SeriesId, SeriesKey};
 pub use snapshot::{MemberState, NodeEntry, Snapshot, ZoneEntry, ZoneSummary};
 pub use time::Instant;
+pub use timestamp::Timestamp;
 pub use token_bucket::TokenBucket;
 pub use usage::{
     GpuUsage, ProcessPrivacy, ProcessUsage, Usage, UserUsage, Workload, WorkloadIndex, WorkloadKind,
