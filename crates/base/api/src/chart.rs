@@ -1,7 +1,7 @@
 //! The result of a query, as clients present it. No endpoint sends these types.
 
 use crate::history::UnansweredNode;
-use crate::query::{Evaluation, ResultSeries};
+use crate::query::{Evaluation, ResultSeries, bands};
 use peermon_model::names::{INSTANCE, NAME_LABEL, NO_INSTANCE};
 use peermon_model::{Kind, Labels, Timestamp, Unit};
 use serde::Serialize;
@@ -92,26 +92,6 @@ impl ChartSeries {
     /// Returns what distinguishes the series from the others in a chart.
     pub fn identity(&self) -> (String, String, Labels) {
         (self.node.clone(), self.metric.clone(), self.labels.clone())
-    }
-}
-
-/// Serialises the bounds of bands as [`peermon_model::Float`]s.
-pub(crate) mod bands {
-    use peermon_model::Float;
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    pub(crate) fn serialize<S: Serializer>(
-        bands: &[(f64, f64)],
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(bands.iter().map(|&(min, max)| (Float(min), Float(max))))
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
-        deserializer: D,
-    ) -> Result<Vec<(f64, f64)>, D::Error> {
-        let bands = Vec::<(Float, Float)>::deserialize(deserializer)?;
-        Ok(bands.into_iter().map(|(min, max)| (min.0, max.0)).collect())
     }
 }
 

@@ -125,7 +125,7 @@ pub struct ResultSeries {
     pub kind: Option<Kind>,
     /// `[min, max]` for each point, for a plain selector in a chart with bands.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[serde(with = "crate::chart::bands")]
+    #[serde(with = "bands")]
     #[schema(value_type = Vec<Vec<Float>>)]
     pub bands: Vec<(f64, f64)>,
 }
@@ -322,4 +322,24 @@ pub struct WindowSeries {
     /// The Unix milliseconds and values of the samples and end markers after that.
     #[serde(with = "crate::packed")]
     pub samples: Vec<(i64, f64)>,
+}
+
+/// Serialises the bounds of bands as [`peermon_model::Float`]s.
+pub(crate) mod bands {
+    use peermon_model::Float;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(crate) fn serialize<S: Serializer>(
+        bands: &[(f64, f64)],
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(bands.iter().map(|&(min, max)| (Float(min), Float(max))))
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Vec<(f64, f64)>, D::Error> {
+        let bands = Vec::<(Float, Float)>::deserialize(deserializer)?;
+        Ok(bands.into_iter().map(|(min, max)| (min.0, max.0)).collect())
+    }
 }
