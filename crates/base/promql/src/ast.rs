@@ -1,23 +1,10 @@
 //! The checked form of a query.
 
-use crate::functions::Function;
-use crate::{Error, Grid, Millis};
+use crate::functions::{self, Function};
+use crate::{Error, Grid, Millis, ValueType};
 use peermon_model::Selector;
 use peermon_model::names::NAME_LABEL;
 use std::ops::Range;
-
-/// The type of an expression.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ValueType {
-    /// A number.
-    Scalar,
-    /// A string.
-    String,
-    /// An instant vector: one value for each series.
-    Vector,
-    /// A range vector: the samples of each series in a window.
-    Matrix,
-}
 
 #[derive(Clone, Debug)]
 pub(crate) enum Expr {
@@ -196,6 +183,12 @@ pub(crate) const AGGREGATORS: [(Aggregator, &str); 12] = [
     (Aggregator::Sum, "sum"),
     (Aggregator::Topk, "topk"),
 ];
+
+/// Lists the names of all functions and aggregation operators.
+pub fn function_names() -> impl Iterator<Item = &'static str> {
+    let aggregators = AGGREGATORS.iter().map(|(_, name)| *name);
+    aggregators.chain(functions::all().map(|function| function.name))
+}
 
 /// The labels that identify a group of series.
 #[derive(Clone, PartialEq, Eq, Debug)]

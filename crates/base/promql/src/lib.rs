@@ -32,28 +32,29 @@ mod error;
 mod eval;
 mod functions;
 mod grid;
+mod labels;
 mod memory;
 mod mistakes;
 pub mod notation;
 mod parse;
-mod plan;
 mod print;
 mod query;
 mod reads;
 mod storage;
+mod value_type;
 
 pub use answer::{Answer, Notes, Series, Value};
-pub use ast::ValueType;
+pub use ast::function_names;
 pub use budget::{Budget, FixedBudget};
 pub use buffer::Buffer;
 pub use error::Error;
-pub use functions::function_names;
 pub use grid::{Grid, Millis, STEPS_MAX};
 pub use memory::MemoryStorage;
-pub use plan::{Combine, Combiner, Part, Partial, Plan};
 pub use print::format_duration;
+pub use query::plan::{Combine, Combiner, Part, Partial, Plan};
 pub use query::{Missing, Query};
 pub use storage::{
     Detail, LOOKBACK, LOOKBACK_MAX, Read, Rollup, Sample, Storage, StoredSeries, Visitor,
     matches_series, series_labels,
 };
+pub use value_type::ValueType;

@@ -1,9 +1,11 @@
 //! A checked query.
 
+pub(crate) mod plan;
+
 use crate::ast::{Aggregator, At, Expr, Operator};
 use crate::eval::Evaluator;
 use crate::parse::{parse, syntax_with_hint, whole_selector};
-use crate::{Answer, Budget, Error, Grid, Plan, Read, Storage, ValueType, plan, reads};
+use crate::{Answer, Budget, Error, Grid, Plan, Read, Storage, ValueType, reads};
 use peermon_model::Selector;
 use peermon_model::names::{INSTANCE, aliases, resolve_alias};
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,7 @@
 //! The interface through which the engine reads samples.
 
-use crate::column::is_present;
 use crate::{Error, Millis};
+use peermon_model::float::is_stale;
 use peermon_model::names::NODE_JOB;
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL};
 use peermon_model::{Bucket, LabelSet, Principal, Selector, Series, SeriesKey, Unit};
@@ -175,7 +175,7 @@ impl StoredSeries {
         for (index, sample) in samples.iter().enumerate() {
             let within = self.rollup(index).and_then(Bucket::interval);
             let previous = samples[..index].last();
-            let previous = previous.filter(|p| is_present(p.value) && is_present(sample.value));
+            let previous = previous.filter(|p| !is_stale(p.value) && !is_stale(sample.value));
             intervals.extend(within.or(previous.map(|p| sample.time.saturating_sub(p.time))));
         }
         intervals.sort_unstable();

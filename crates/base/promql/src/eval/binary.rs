@@ -3,8 +3,7 @@
 use super::{Evaluator, Sink};
 use crate::ast::{Binary, Expr, Grouping, Operator, Side};
 use crate::column::{ABSENT, Column, Groups, Table, describe, is_present};
-use crate::functions::labels;
-use crate::{Error, Grid};
+use crate::{Error, Grid, labels};
 use peermon_model::names::NAME_LABEL;
 use peermon_model::{LabelSet, Unit};
 

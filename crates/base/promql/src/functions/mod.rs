@@ -1,12 +1,10 @@
 //! The list of PromQL's functions.
 
 pub(crate) mod histogram;
-pub(crate) mod labels;
 pub(crate) mod statistics;
 pub(crate) mod window;
 
 use crate::ValueType;
-use crate::ast::AGGREGATORS;
 use jiff::civil::DateTime;
 use peermon_model::Unit;
 use window::{Estimate, Window, WindowFunction};
@@ -77,13 +75,7 @@ pub(crate) fn find(name: &str) -> Option<&'static Function> {
     all().find(|function| function.name == name)
 }
 
-/// Lists the names of all functions and aggregation operators.
-pub fn function_names() -> impl Iterator<Item = &'static str> {
-    let aggregators = AGGREGATORS.iter().map(|(_, name)| *name);
-    aggregators.chain(all().map(|function| function.name))
-}
-
-fn all() -> impl Iterator<Item = &'static Function> {
+pub(crate) fn all() -> impl Iterator<Item = &'static Function> {
     FUNCTIONS.iter().chain([&ABSENT, &PRESENT_OVER_TIME])
 }
 

@@ -2,8 +2,8 @@
 
 use crate::ValueType::{Matrix, Scalar, String as Text, Vector};
 use crate::ast::{Aggregator, Binary, Expr, Grouping, Operator};
-use crate::functions::{Body, Function, Special, labels};
-use crate::{Error, ValueType};
+use crate::functions::{Body, Function, Special};
+use crate::{Error, ValueType, labels};
 use std::ops::RangeInclusive;
 
 /// A rule of the grammar or of the types that a query breaks. The parser adds the position.
