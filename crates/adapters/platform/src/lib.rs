@@ -6,13 +6,15 @@
 
 pub mod clock;
 pub mod disk;
+mod executor;
 pub mod heap;
 mod machine;
 mod task;
 pub mod thread;
 
+pub use executor::Executor;
 pub use machine::{BoxFuture, HttpRequest, Machine, Stream, enter, simulated};
-pub use task::{Executor, spawn, spawn_blocking};
+pub use task::{spawn, spawn_blocking};
 
 use ring::rand::{SecureRandom, SystemRandom};
 
