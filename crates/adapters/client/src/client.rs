@@ -1,10 +1,12 @@
 //! Sends requests to a daemon and explains their failures.
 
+mod signing;
+
 use crate::events::EventReader;
 use crate::http::HttpConnection;
 use crate::socket::Socket;
 use crate::target::{Target, no_daemon};
-use crate::{AdminKey, limits, signing, tls};
+use crate::{AdminKey, limits, tls};
 use hyper::body::Incoming;
 use hyper::{Request, StatusCode, header};
 use parking_lot::Mutex;

@@ -23,7 +23,6 @@
 mod client;
 mod events;
 mod http;
-mod signing;
 mod socket;
 mod target;
 mod tls;

@@ -1,6 +1,6 @@
 //! Signs requests and statements with an administrator key. See [`peermon_api::signing`].
 
-use crate::Client;
+use super::Client;
 use data_encoding::HEXLOWER;
 use peermon_api::signing::{RequestProof, Signatures, SignedCall, SigningStep};
 use peermon_api::{Call, Error, Route, codec};
