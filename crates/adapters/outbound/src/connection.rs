@@ -1,16 +1,16 @@
 //! Makes requests as an [`HttpConfig`] says.
 
+pub use crate::token_cache::TokenCache;
+
 use crate::config::{Credential, Error, HttpConfig, OAuth2, require, web_url};
 use crate::http;
 use crate::tls::Handshake;
-use parking_lot::Mutex;
 use peermon_model::Secret;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use reqwest::{
     Client, ClientBuilder, Method, NoProxy, Proxy, RequestBuilder, Response, StatusCode,
 };
 use rustls::pki_types::ServerName;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use url::Url;
@@ -174,23 +174,6 @@ impl HttpConfig {
         }
         let proxy = proxy.no_proxy(NoProxy::from_string(&self.no_proxy));
         Ok(Some(proxy.headers(headers)))
-    }
-}
-
-/// An access token, and until when to use it. Clones share it, and comparisons ignore it.
-#[derive(Clone, Debug, Default)]
-pub struct TokenCache(Arc<Mutex<Option<(Secret, Instant)>>>);
-
-impl TokenCache {
-    /// Returns the latest token, so that the caller can keep it out of messages.
-    pub fn latest(&self) -> Option<Secret> {
-        self.0.lock().clone().map(|(token, _)| token)
-    }
-}
-
-impl PartialEq for TokenCache {
-    fn eq(&self, _: &TokenCache) -> bool {
-        true
     }
 }
 

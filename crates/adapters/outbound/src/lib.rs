@@ -12,6 +12,7 @@ pub mod http;
 pub mod paths;
 pub mod secret;
 pub mod tls;
+mod token_cache;
 
 /// Formats an error with those of its causes that it does not already mention.
 pub fn describe(error: &dyn std::error::Error) -> String {

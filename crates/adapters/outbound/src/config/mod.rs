@@ -9,7 +9,7 @@ mod tests;
 
 pub use credentials::{Credential, Files};
 
-use crate::connection::TokenCache;
+use crate::token_cache::TokenCache;
 use peermon_model::Secret;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
