@@ -15,9 +15,10 @@ pub use listing::Listing;
 pub use range::{RangeQuery, SeriesData};
 pub use records::{EventFilter, EventPage, ProcessList, StoredEvent};
 pub(crate) use records::{EventSearch, nearest_list, records_of};
+pub use scan::IMPORT_MARGIN;
 pub(crate) use scan::{Group, Scan, Snapshot, Walk, as_recorded};
 pub(crate) use tiers::with_import_margin;
-pub use tiers::{IMPORT_MARGIN, TierCursor, TierQuery, TieredSeries};
+pub use tiers::{TierCursor, TierQuery, TieredSeries};
 
 use peermon_model::{Selector, SeriesKey};
 use serde::{Deserialize, Serialize};

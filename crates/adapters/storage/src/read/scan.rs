@@ -1,6 +1,6 @@
 //! Lists the series of several pages and the head together, in the order of their keys.
 
-use super::{IMPORT_MARGIN, SeriesFilter};
+use super::SeriesFilter;
 use crate::error::{Error, Result};
 use crate::head::{Head, SortedKeys};
 use crate::page::key::{decode_key, target_of, with_target};
@@ -10,12 +10,15 @@ use crate::page::{
 use parking_lot::Mutex;
 use peermon_model::{NodeId, Principal, Series, SeriesId};
 use peermon_page_log::{Choice, ImportId, Number, Numbers, PageInfo, Tier};
-use peermon_timeseries::Bucket;
+use peermon_timeseries::{Bucket, LOOKBACK};
 use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+/// A read also returns the imported samples up to this many milliseconds outside its times. They
+/// show whether the import has a value at its first and last moments.
+pub const IMPORT_MARGIN: i64 = LOOKBACK;
 /// The keys that one step of a [`Walk`] can reject.
 const REJECTED_MAX: usize = 128;
 

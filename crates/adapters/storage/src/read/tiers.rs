@@ -1,6 +1,6 @@
 //! Reads series as the tiers store them, with the width of each rollup and with end markers.
 
-use super::scan::{Hit, as_recorded};
+use super::scan::{Hit, IMPORT_MARGIN, as_recorded};
 use super::{Scan, SeriesFilter, Snapshot};
 use crate::error::{Error, Result};
 use peermon_model::{Kind, Principal, Series, SeriesKey};
@@ -21,9 +21,6 @@ const PAGE_BYTES: usize = 32 << 10;
 const CLOCK_STEPS: usize = 8;
 /// Buckets of one series, which take 29 MB. That is 15 days of samples at 4 s.
 const SERIES_POINTS_MAX: usize = 400_000;
-/// A read also returns the imported samples up to this many milliseconds outside its times. They
-/// show whether the import has a value at its first and last moments.
-pub const IMPORT_MARGIN: i64 = LOOKBACK;
 
 /// A request for samples and rollups. All times are in milliseconds.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
