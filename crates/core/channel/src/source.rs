@@ -5,7 +5,7 @@ use crate::live::LiveQueries;
 use crate::pipeline::{Origin, Pipeline};
 use crate::plan::Plan;
 use crate::queue::Queue;
-use crate::{EVALUATION_WORK_MAX, LEASE, SERIES_MAX, failure};
+use crate::{EVALUATION_WORK_MAX, LEASE, Node, SERIES_MAX, failure};
 use peermon_api::Error;
 use peermon_api::query::{ReadWindow, WindowSeries};
 use peermon_model::{Instant, LabelSet, Point, Selector, SeriesId, SeriesKey, Timestamp};
@@ -19,17 +19,6 @@ const BATCH_WORK_MAX: usize = 2 * EVALUATION_WORK_MAX;
 const ROUND_SAMPLES_MAX: usize = 1024;
 /// The first ID of results that share a stream with series of the bus, whose IDs stay below it.
 const SHARED_FIRST_ID: u64 = 1 << 63;
-
-/// The node on which a [`Source`] runs.
-#[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub struct Node {
-    /// Its name, which is the `instance` of its own series.
-    pub name: String,
-    /// The labels that queries see on those series, such as `zone`.
-    pub labels: LabelSet,
-    /// The targets that stand for members in queries.
-    pub host_targets: peermon_model::HostTargets,
-}
 
 /// A window of a query that the node's history can fill.
 #[derive(Clone, Debug)]
