@@ -12,8 +12,9 @@ use peermon_api::{
     Subscribe, codec,
 };
 use peermon_model::memory::{Ledger, Pool};
-use peermon_model::{NodeId, Timestamp, duty};
+use peermon_model::{NodeId, duty};
 use peermon_platform::Executor;
+use peermon_settings::{Draft, Edit};
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -490,22 +491,33 @@ impl Context {
             self.host.send(peer, client, route, request)
         }
     }
+
+    /// Makes the change that `request` asks for, with the authority of `caller`.
+    ///
+    /// # Errors
+    ///
+    /// See [`Settings::commit`].
+    pub async fn edit<R: Edit>(
+        &self,
+        caller: &Caller,
+        request: &R,
+        facts: &R::Facts,
+    ) -> Result<R::Outcome, Error> {
+        let mut outcome = None;
+        let mut edit = |draft: &mut Draft<'_>| {
+            outcome = Some(request.edit(facts, draft)?);
+            Ok(())
+        };
+        let json = String::from_utf8(codec::to_json(facts)?).expect("JSON is UTF-8");
+        self.settings.commit(caller, json, &mut edit).await?;
+        Ok(outcome.expect("a commit runs its edit"))
+    }
 }
 
 impl std::fmt::Debug for Context {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Context").finish_non_exhaustive()
     }
-}
-
-/// Returns the wall-clock time, which follows the other nodes if this machine's clock is wrong.
-pub fn now() -> Timestamp {
-    Timestamp(0) + peermon_platform::clock::unix_time()
-}
-
-/// Returns the time by this machine's own clock, to compare it with others.
-pub fn system_time() -> Timestamp {
-    Timestamp(0) + peermon_platform::clock::system_time()
 }
 
 async fn receive(items: &mut Stream<Vec<u8>>) -> Result<Vec<u8>, Error> {

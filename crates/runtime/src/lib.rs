@@ -10,6 +10,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod bus;
+mod clock;
 mod context;
 mod download;
 mod feature;
@@ -37,7 +38,8 @@ mod tolerant;
 pub use bus::{
     Batch, BatchReceiver, Bus, Demand, DemandGuard, FastRound, FastSampling, SeriesSpec, Share,
 };
-pub use context::{CLOCK_LEAD_MAX, Context, FirstPoll, ReceiverReach, now, system_time};
+pub use clock::{now, system_time};
+pub use context::{CLOCK_LEAD_MAX, Context, FirstPoll, ReceiverReach};
 pub use download::{Download, DownloadError};
 pub use feature::Feature;
 pub use file_server::FileKind;

@@ -1,13 +1,13 @@
 //! Access to cluster settings.
 
-use crate::{Context, Readers, decode_tolerantly};
+use crate::{Readers, decode_tolerantly};
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use peermon_api::statement::SettingKey;
-use peermon_api::{Caller, Error, codec};
+use peermon_api::{Caller, Error};
 use peermon_model::{NodeId, Timestamp};
+use peermon_settings::Draft;
 use peermon_settings::secrets::{DataKeys, Envelope, Secrets, reveal};
-use peermon_settings::{Draft, Edit};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,8 @@ pub trait Settings: Send + Sync {
     fn watch(&self) -> watch::Receiver<SettingsMap>;
 
     /// Signs, stores and replicates the statements that `edit` adds to a draft, and records them in
-    /// the audit log. They are visible on this node when the call returns. Use [`Context::edit`].
+    /// the audit log. They are visible on this node when the call returns.
+    /// Use [`Context::edit`](crate::Context::edit).
     ///
     /// # Errors
     ///
@@ -60,29 +61,6 @@ impl dyn Settings {
             changes.try_for_each(|(key, value)| draft.write(key, value, None))
         };
         self.commit(caller, String::new(), &mut edit).await
-    }
-}
-
-impl Context {
-    /// Makes the change that `request` asks for, with the authority of `caller`.
-    ///
-    /// # Errors
-    ///
-    /// See [`Settings::commit`].
-    pub async fn edit<R: Edit>(
-        &self,
-        caller: &Caller,
-        request: &R,
-        facts: &R::Facts,
-    ) -> Result<R::Outcome, Error> {
-        let mut outcome = None;
-        let mut edit = |draft: &mut Draft<'_>| {
-            outcome = Some(request.edit(facts, draft)?);
-            Ok(())
-        };
-        let json = String::from_utf8(codec::to_json(facts)?).expect("JSON is UTF-8");
-        self.settings.commit(caller, json, &mut edit).await?;
-        Ok(outcome.expect("a commit runs its edit"))
     }
 }
 
