@@ -1,10 +1,11 @@
 //! What administration needs from the agent, beyond a feature's context.
 
 use crate::api::{ConfigValue, GossipKey};
+use crate::policy::Policy;
 use async_trait::async_trait;
 use peermon_api::{Call, Error, Route, codec};
-use peermon_model::{Incarnation, Labels, Members, NodeId, NodeRefs};
-use peermon_trust::{ClusterKey, NodeKey};
+use peermon_model::{NodeId, NodeRefs};
+use peermon_trust::NodeKey;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -89,28 +90,4 @@ pub struct Drains {
     pub refs: NodeRefs,
     /// The drains that members wrote for themselves.
     pub by_id: BTreeMap<NodeId, String>,
-}
-
-/// Who may take part in gossip.
-#[derive(Clone, Debug)]
-pub struct Policy {
-    /// The cluster ID. If it changes, the node leaves its previous cluster.
-    pub cluster: NodeId,
-    /// The gossip key.
-    pub key: ClusterKey,
-    /// How long earlier keys remain valid.
-    pub overlap: Duration,
-    /// The roster, and the members that joined with an invitation.
-    pub members: std::sync::Arc<Members>,
-    /// The labels that members have from their invitations.
-    pub labels: BTreeMap<NodeId, Labels>,
-    /// The highest refused incarnation of each forgotten node, or `u32::MAX` for a revoked node.
-    pub blocked: BTreeMap<NodeId, Incarnation>,
-}
-
-impl Policy {
-    /// Returns whether `node` has been revoked.
-    pub fn is_revoked(&self, node: NodeId) -> bool {
-        self.blocked.get(&node) == Some(&Incarnation(u32::MAX))
-    }
 }

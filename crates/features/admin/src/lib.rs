@@ -13,6 +13,7 @@ mod invitations;
 mod join;
 mod members;
 mod people;
+mod policy;
 mod refusals;
 mod secrets;
 mod settings;
@@ -24,7 +25,8 @@ mod unassigned;
 mod upkeep;
 mod work;
 
-pub use agent::{Agent, ConfigOverrides, Drains, Policy};
+pub use agent::{Agent, ConfigOverrides, Drains};
+pub use policy::Policy;
 pub use state::{Receipt, State};
 pub use store::Store;
 

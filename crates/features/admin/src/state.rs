@@ -1,6 +1,6 @@
 //! The cluster that a node belongs to, and its stored form.
 
-use crate::agent::Policy;
+use crate::policy::Policy;
 use peermon_api::statement::{FORGOTTEN, ROSTER, is_in_roster};
 use peermon_model::{Incarnation, Labels, Members, NodeId};
 use peermon_runtime::{Setting, SettingsMap};
