@@ -1,6 +1,6 @@
 //! Series that describe alerts, and those that the default rules need and no collector produces.
 
-use peermon_alert::{Alerter, NodeSnapshot, PROBE_FAILING, own_failures};
+use peermon_alert::{ALERTS, AlertRule, Alerter, NodeSnapshot, PROBE_FAILING, own_failures};
 use peermon_model::Principal;
 use peermon_model::names::{MISSING_LABEL, RECORD_LABEL, RULE_INCOMPLETE};
 use peermon_model::{Metric, Point, Unit};
@@ -168,4 +168,9 @@ impl Metrics {
         }
         metrics
     }
+}
+
+/// Returns the name of the series that a rule writes.
+pub(crate) fn rule_metric(rule: &AlertRule) -> &str {
+    rule.record.as_deref().unwrap_or(ALERTS)
 }

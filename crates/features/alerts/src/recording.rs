@@ -1,9 +1,9 @@
 //! Publishes the results of recording rules, and the `ALERTS` of alerting rules, on the bus.
 
-use crate::metrics::INCOMPLETE;
+use crate::metrics::{INCOMPLETE, rule_metric};
 use crate::reads::queries;
 use parking_lot::Mutex;
-use peermon_alert::{ALERTS, AlertRule, Element, GroupFilter, Recording, Scope};
+use peermon_alert::{AlertRule, GroupFilter, Element, Recording, Scope};
 use peermon_model::Principal;
 use peermon_model::names::{MISSING_LABEL, NAME_LABEL, RECORD_LABEL, RULES_INSTANCE};
 use peermon_model::{Kind, LabelSet, Point, Series, SeriesId, SeriesKey, Timestamp};
@@ -154,7 +154,7 @@ impl Recorder {
     /// a query last gave that rule's other targets.
     fn missing_in_inputs(&self, recording: &Recording) -> BTreeSet<String> {
         let rule = &recording.rule;
-        let is_input = |name: &str| match name == metric(rule.rule()) {
+        let is_input = |name: &str| match name == rule_metric(rule.rule()) {
             true => recording.group_filter != GroupFilter::ALL,
             false => {
                 rule.is_recording() && rule.selectors().any(|selector| selector.matches_name(name))
@@ -213,7 +213,7 @@ impl Recorder {
                 published
                     .results
                     .keys()
-                    .any(|key| key.metric != metric(rule))
+                    .any(|key| key.metric != rule_metric(rule))
             })
         };
         for ((name, _), published) in self.rules.extract_if(.., is_outdated) {
@@ -242,7 +242,7 @@ impl Published {
         }
         let named = missing.iter().take(MISSING_NAMED_MAX);
         let named = Vec::from_iter(named.map(String::as_str)).join(",");
-        let labels = [metric(recording.rule.rule()), &named, &cx.host.name()];
+        let labels = [rule_metric(recording.rule.rule()), &named, &cx.host.name()];
         // It expires if the rule's next query fails.
         let ttl = recording.interval * 2 + QUERY_MARGIN;
         let spec = SeriesSpec::of(&INCOMPLETE, RULES_INSTANCE, &labels, ttl);
@@ -311,11 +311,6 @@ pub(crate) async fn finish_handover(
         .end_handed_over(cx, handover, |_| Some(expiry));
 }
 
-/// Returns the name of the series that a rule writes.
-pub(crate) fn metric(rule: &AlertRule) -> &str {
-    rule.record.as_deref().unwrap_or(ALERTS)
-}
-
 /// Ends the series that the previous evaluator left, unless `is_continued` accepts them.
 fn end_inherited(cx: &Context, recording: &Recording, is_continued: impl Fn(&SeriesKey) -> bool) {
     let series = recording.previous.iter().map(|element| Series {
@@ -375,7 +370,7 @@ fn key(recording: &Recording, element: &Element) -> SeriesKey {
         labels.extend(rule.labels.clone());
     }
 
-    labels.insert(NAME_LABEL.into(), metric(rule).into());
+    labels.insert(NAME_LABEL.into(), rule_metric(rule).into());
     SeriesKey::from_labels(labels)
 }
 

@@ -11,6 +11,7 @@ mod kind;
 mod message;
 mod msteams;
 mod ntfy;
+mod options;
 mod pagerduty;
 mod post;
 mod slack;

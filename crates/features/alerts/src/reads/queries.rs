@@ -2,7 +2,7 @@
 
 use super::samples::{Answer, SHARED_SPAN_MAX, Samples, Wanted, chunks, restrict};
 use super::shared::Shared;
-use crate::recording;
+use crate::metrics::rule_metric;
 use peermon_alert::replay::Ranges;
 use peermon_alert::{
     CompiledRule, Condition, Element, EvaluateRule, Inputs, Outcome, RuleResult, SHORT_READ_MAX,
@@ -126,7 +126,7 @@ impl<'a> Queries<'a> {
         let records = self
             .incomplete
             .drain(..)
-            .filter(|record| record.metric != recording::metric(rule.rule()));
+            .filter(|record| record.metric != rule_metric(rule.rule()));
         result.missing_in_records = records.flat_map(|record| record.nodes).collect();
 
         if let Some(steps) = request.input_steps(&self.cx.host.table(), &result) {
@@ -493,7 +493,7 @@ fn input_labels(rule: &CompiledRule, outcome: &Outcome) -> String {
 
 /// Selects the series that a rule writes.
 fn written_by(rule: &CompiledRule) -> Result<Selector, Error> {
-    let mut labels = vec![(NAME_LABEL, recording::metric(rule.rule()))];
+    let mut labels = vec![(NAME_LABEL, rule_metric(rule.rule()))];
     if !rule.is_recording() {
         labels.push(("alertname", rule.alert_name()));
     }

@@ -1,7 +1,7 @@
 //! What the rules that take over the same instances read only once, besides their windows.
 
 use super::samples::{Answer, Samples, Wanted};
-use crate::recording;
+use crate::metrics::rule_metric;
 use parking_lot::Mutex;
 use peermon_alert::{EvaluateRule, SHORT_READ_MAX};
 use peermon_api::Error;
@@ -43,7 +43,7 @@ impl Shared {
                 .map(|steps| steps.start)
                 .filter(|start| request.time.since(*start) <= SHORT_READ_MAX);
             let start = past.into_iter().fold(request.taken, Timestamp::min);
-            let metric = recording::metric(request.rule.rule());
+            let metric = rule_metric(request.rule.rule());
             let known = shared.metrics.entry(metric.into()).or_insert(start);
             *known = start.min(*known);
             shared.end = shared.end.max(request.time);
