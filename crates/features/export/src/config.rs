@@ -13,6 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use url::Url;
 
+/// Ends a write to a server that accepted the connection and then stopped responding.
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_mins(1);
+
 pub(crate) const EXPORTS: OptionSpec = OptionSpec::tables::<Exports>(
     "export",
     r#"Copies history to another system; see docs/guides/export.md. Repeat for each destination.

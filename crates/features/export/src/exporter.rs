@@ -1,10 +1,12 @@
 //! Copies pages of history from nodes to one destination.
 
-use crate::config::Export;
+pub(crate) mod merged;
+
+use crate::config::{Export, WRITE_TIMEOUT};
 use crate::cursor::{Cursor, Cursors};
-use crate::merged::Sender;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
+use merged::Sender;
 use peermon_api::archive::{LogPage, RawSeries, ReadLog};
 use peermon_backends::{Error, WriteReport};
 use peermon_model::{NodeId, SeriesKey};
@@ -18,8 +20,6 @@ use tokio::time::Instant;
 pub(crate) const PAGES_MAX: usize = 16;
 /// An estimate of the memory of one event.
 const EVENT_BYTES: usize = 2048;
-/// Ends a write to a server that accepted the connection and then stopped responding.
-pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Longer than the timeouts of reading and writing one batch.
 const BATCH_DURATION_MAX: Duration = Duration::from_mins(2);
 /// How long `peermon status` shows a rejection or a collision after the last batch that had one.

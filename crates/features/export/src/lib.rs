@@ -9,7 +9,6 @@ mod cursor;
 mod exporter;
 mod federate;
 mod imported;
-mod merged;
 mod position;
 mod readers;
 mod remote_read;
@@ -20,6 +19,7 @@ pub use imported::{AppliedRemoteWrites, ApplyRemoteWrites, RemoteWrite};
 use archive::Archive;
 use config::{Export, Exports};
 use exporter::Exporter;
+use exporter::merged::Sender;
 use futures_util::future::join_all;
 use imported::Stored;
 use peermon_relabel::{SITE_LABELS, SiteLabels};
@@ -74,7 +74,7 @@ async fn run(cx: Context, archive: Archive, positions: position::Positions) {
                     .open(&cx, &export.name, senders, export.writer)
                     .await;
                 export.writer = replica.clone();
-                writing.push((export, Some(merged::Sender::new(replica, imported))));
+                writing.push((export, Some(Sender::new(replica, imported))));
             }
         }
         let exporters = async {

@@ -3,8 +3,8 @@
 //! A sender that cannot reach the destination keeps its duty, and writes through a standby. The order of the samples
 //! then needs no handover, and nothing moves while the destination itself is down.
 
+use crate::config::WRITE_TIMEOUT;
 use crate::cursor::{self, Cursor};
-use crate::exporter::WRITE_TIMEOUT;
 use crate::imported::Senders;
 use async_trait::async_trait;
 use futures_util::future::join_all;

@@ -3,8 +3,8 @@
 //! A series continues in another log when its target moves, and Prometheus rejects a sample that is older than
 //! the last. One node therefore merges the logs, and reads those of dead nodes from their holders.
 
+use super::{Exporter, PAGES_MAX};
 use crate::cursor::Cursor;
-use crate::exporter::{Exporter, PAGES_MAX};
 use crate::position::{Position, Progress, Replica};
 use futures_util::future::join_all;
 
