@@ -9,6 +9,7 @@
 #![cfg_attr(not(feature = "snmp"), allow(dead_code))]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod advertised_names;
 pub mod api;
 mod balance;
 mod buffer;
@@ -22,6 +23,7 @@ mod env;
 mod error;
 mod exposition;
 mod filter;
+pub mod fuzzing;
 mod hosts;
 mod kinds;
 mod leases;
@@ -35,13 +37,13 @@ mod response;
 mod runner;
 mod sample;
 mod scheduler;
+mod scrape_config;
 mod scrape_job;
 mod source;
 mod spec;
 mod trial;
 mod web;
 
-pub use kinds::fuzzing;
 pub use protocol::{PrometheusVersion, UnknownVersion};
 pub use scrape_job::file::{Additions, PrometheusFile};
 pub use trial::Trial;

@@ -13,13 +13,13 @@
 //! with the [`Placement`], so a planned move and a failover take the same path. The series that no
 //! poller continues are left to [`endings`](crate::endings) and [`removed`](crate::removed).
 
+use crate::advertised_names::OwnNames;
 use crate::api::SourceState;
 use crate::contact::Location;
 use crate::discovery::{List, Mechanism, PINS_KEY};
 use crate::endings::RETENTION;
 use crate::env::Env;
 use crate::error::{RunError, TargetRefusal};
-use crate::hosts::own_names::OwnNames;
 use crate::manager::{Manager, TargetId};
 use crate::removed::Removed;
 use crate::runner::{Assignment, Pool, Runner};

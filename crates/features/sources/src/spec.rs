@@ -3,7 +3,7 @@
 use crate::api::SourceDefinition;
 use crate::error::{DefinitionError, DefinitionError::Invalid, TargetRefusal};
 use crate::filter::Filter;
-use crate::scrape_job::config::{Period, ScrapeConfig};
+use crate::scrape_config::{Period, ScrapeConfig};
 use parking_lot::Mutex;
 use peermon_api::statement::{SOURCE_PREFIX, SettingKey};
 use peermon_model::input::{InputError, LabelNames};

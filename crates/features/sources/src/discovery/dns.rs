@@ -2,7 +2,7 @@
 
 use super::{Group, Refresh};
 use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
-use crate::scrape_job::config::{DnsConfig, RecordKind};
+use crate::scrape_config::{DnsConfig, RecordKind};
 use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig};
 use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;

@@ -1,7 +1,7 @@
 //! A list of targets, which is limited by what it expands to.
 
 use super::Group;
-use crate::scrape_job::config::{TARGETS_MAX, or_default};
+use crate::scrape_config::{TARGETS_MAX, or_default};
 use peermon_model::limits::at_most;
 use peermon_model::{LabelSet, LabelsTooLarge};
 use serde::de::{self, SeqAccess, Visitor};

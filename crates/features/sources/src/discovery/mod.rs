@@ -26,7 +26,7 @@ pub(crate) use store::{List, PINS_KEY, Pins, Store};
 
 use crate::env::Env;
 use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
-use crate::scrape_job::config::{DnsConfig, HttpSdConfig, Lists, Period, TARGETS_MAX};
+use crate::scrape_config::{DnsConfig, HttpSdConfig, Lists, Period, TARGETS_MAX};
 use crate::spec::{Origin, Spec, check_url};
 use crate::web::Server;
 use groups::Answer;
@@ -195,7 +195,7 @@ impl Method {
 
     /// Returns the hosts that it connects to, or whose addresses it gets from the system's name servers.
     pub(crate) fn hosts(&self) -> Vec<String> {
-        use crate::scrape_job::config::RecordKind::{A, Aaaa};
+        use crate::scrape_config::RecordKind::{A, Aaaa};
         match self {
             Method::Dns(config)
                 if config.nameserver.is_none() && matches!(config.record, A | Aaaa) =>

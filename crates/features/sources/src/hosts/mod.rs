@@ -1,7 +1,7 @@
 //! Finds the host names that the nodes which would use them cannot resolve, and those that are local.
 
 mod lookup;
-pub(crate) mod own_names;
+mod own_names;
 
 use crate::api::{CheckHosts, CheckedHosts, JobSize};
 use crate::buffer::Jobs;

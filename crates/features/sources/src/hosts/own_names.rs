@@ -2,8 +2,9 @@
 //!
 //! Each member resolves only the targets that start with its own name, and gossips which of them it is.
 
+use crate::advertised_names::hash;
 use crate::manager::Manager;
-use peermon_model::{Extension, Record, rendezvous};
+use peermon_model::Extension;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,25 +13,6 @@ use std::time::Duration;
 const NAMES_MAX: usize = 8;
 /// The default refresh interval of Prometheus's DNS discovery.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
-
-/// The names that a member has advertised.
-#[derive(Clone, PartialEq, Debug)]
-pub(crate) struct OwnNames(Vec<u8>);
-
-impl OwnNames {
-    /// Returns `None` until the member has resolved a name.
-    pub(crate) fn of(record: &Record) -> Option<OwnNames> {
-        record
-            .extensions
-            .get(&Extension::DOMAIN_NAMES)
-            .cloned()
-            .map(OwnNames)
-    }
-
-    pub(crate) fn contains(&self, name: &str) -> bool {
-        self.0.as_chunks().0.contains(&hash(name))
-    }
-}
 
 /// Advertises those of [`Manager::similar_names`] that resolve to this machine.
 pub(super) async fn run(manager: Arc<Manager>) {
@@ -72,8 +54,4 @@ pub(super) async fn run(manager: Arc<Manager>) {
             () = tokio::time::sleep(REFRESH_INTERVAL), if !names.is_empty() => {}
         }
     }
-}
-
-fn hash(name: &str) -> [u8; 8] {
-    rendezvous::hash(&name.to_ascii_lowercase()).to_be_bytes()
 }

@@ -112,7 +112,7 @@ impl<'a> Xdr<'a> {
 }
 
 /// See [`crate::fuzzing`].
-pub(super) fn fuzz(env: &Env, datagram: &[u8]) -> Result<(), RunError> {
+pub(crate) fn fuzz(env: &Env, datagram: &[u8]) -> Result<(), RunError> {
     read(env, Xdr(datagram), None)
 }
 

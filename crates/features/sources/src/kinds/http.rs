@@ -252,7 +252,7 @@ fn number(value: &Value) -> Option<f64> {
 }
 
 /// See [`crate::fuzzing`].
-pub(super) fn fuzz(env: &Env, body: &[u8]) -> Result<(), RunError> {
+pub(crate) fn fuzz(env: &Env, body: &[u8]) -> Result<(), RunError> {
     let options: Options = env.spec().options()?;
     let root = serde_json::from_slice(body)?;
     options

@@ -96,7 +96,7 @@ impl Source for Ldap {
     }
 }
 
-pub(super) fn parse(ldif: &str, env: &Env) -> Result<(), RunError> {
+pub(crate) fn parse(ldif: &str, env: &Env) -> Result<(), RunError> {
     let mut dn = String::new();
     let mut entries = 0_u32;
     for (attribute, value) in ldif.lines().filter_map(|line| line.split_once(':')) {

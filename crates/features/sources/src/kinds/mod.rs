@@ -1,18 +1,17 @@
 //! The kinds of source.
 
-mod apmon;
+pub(crate) mod apmon;
 pub(crate) mod batch;
 mod exec;
-pub mod fuzzing;
-mod ganglia;
-mod http;
-mod ldap;
-mod nagios;
-mod otlp;
+pub(crate) mod ganglia;
+pub(crate) mod http;
+pub(crate) mod ldap;
+pub(crate) mod nagios;
+pub(crate) mod otlp;
 mod prometheus;
 #[cfg(feature = "snmp")]
-mod snmp;
-mod statsd;
+pub(crate) mod snmp;
+pub(crate) mod statsd;
 mod tcp;
 mod textfile;
 

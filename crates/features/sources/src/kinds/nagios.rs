@@ -153,7 +153,7 @@ fn take_item(rest: &mut &str) -> Result<Option<Sample>, RunError> {
 }
 
 /// See [`crate::fuzzing`].
-pub(super) fn fuzz(env: &Env, output: &str) -> Result<(), RunError> {
+pub(crate) fn fuzz(env: &Env, output: &str) -> Result<(), RunError> {
     let (_, data) = split_output(output);
     push_data(env, data)
 }

@@ -8,7 +8,7 @@ use crate::option::Secrets;
 use crate::protocol::{FormatError, PrometheusVersion, Protocol};
 use crate::response::{Meter, TURN_BYTES};
 use crate::sample::Sample;
-use crate::scrape_job::config::ScrapeConfig;
+use crate::scrape_config::ScrapeConfig;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
 use crate::web::{Client, Server};

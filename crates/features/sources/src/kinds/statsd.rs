@@ -281,7 +281,7 @@ impl<'a> Line<'a> {
 }
 
 /// See [`crate::fuzzing`].
-pub(super) fn fuzz(env: &Env, datagram: &[u8]) {
+pub(crate) fn fuzz(env: &Env, datagram: &[u8]) {
     let mut statsd = StatsD::default();
     statsd.read(env, datagram);
     statsd.end_period(env);

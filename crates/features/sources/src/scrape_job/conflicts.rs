@@ -1,7 +1,7 @@
 //! Finds the values in a definition that cannot work, or that contradict each other.
 
 use super::Job;
-use super::config::Scheme;
+use crate::scrape_config::Scheme;
 use crate::spec::{Mode, Origin};
 use peermon_outbound::config::{HttpConfig, TlsConfig, web_url};
 

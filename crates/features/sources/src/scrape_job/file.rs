@@ -1,10 +1,10 @@
 //! Reads the jobs of a `prometheus.yml`.
 
-use super::config::{Period, ScrapeConfig, Size};
 use super::{Job, SCRAPE};
 use crate::api::SourceDefinition;
 use crate::error::{DefinitionError, DefinitionError::Invalid};
 use crate::protocol::{NameValidation, PrometheusVersion, Protocol};
+use crate::scrape_config::{Period, ScrapeConfig, Size};
 use crate::spec::Origin;
 use peermon_model::names::NODE_JOB;
 use peermon_model::{Escaping, Labels};

@@ -1,6 +1,5 @@
 //! A job is a valid definition of a source. It has one target, or many.
 
-pub(crate) mod config;
 mod conflicts;
 pub(crate) mod file;
 mod mistakes;
@@ -16,9 +15,9 @@ use crate::discovery::{Group, Groups, Mechanism, Method};
 use crate::error::{DefinitionError, DefinitionError::Invalid};
 use crate::kinds;
 use crate::option::{Secrets, expand_short};
+use crate::scrape_config::{Lists, ScrapeConfig, TARGETS_MAX};
 use crate::source::{Kind, Source, identity};
 use crate::spec::{Ignored, Origin, Spec, check_url};
-use config::{Lists, ScrapeConfig, TARGETS_MAX};
 use peermon_expr::nodeset;
 use peermon_relabel::Rule;
 use peermon_runtime::{NodeSelector, Readers};

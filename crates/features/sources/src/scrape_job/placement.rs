@@ -19,9 +19,9 @@
 //! Where their sizes make that unfair, [`balance`](crate::balance) pins some to other nodes.
 
 use super::{Job, Target};
+use crate::advertised_names::OwnNames;
 use crate::contact::Location;
 use crate::discovery::Pins;
-use crate::hosts::own_names::OwnNames;
 use crate::spec::{SETTINGS_PREFIX, Spec};
 use peermon_model::names::{INSTANCE, JOB, NODE_JOB};
 use peermon_model::{

@@ -1,9 +1,9 @@
 //! Turns the addresses of a job into targets, with the labels that Prometheus would give them.
 
 use super::Job;
-use super::config::{Period, PeriodError, Scheme, ScrapeConfig, TARGETS_MAX};
 use crate::discovery::{EXPANDED_BYTES_MAX, Group, TooLarge};
 use crate::error::TargetRefusal;
+use crate::scrape_config::{Period, PeriodError, Scheme, ScrapeConfig, TARGETS_MAX};
 use crate::spec::Spec;
 use peermon_model::names::{INSTANCE, JOB, PUSHED_BY, UP};
 use peermon_model::{InvalidKey, LabelSet, Labels, SeriesKey, glob};

@@ -296,7 +296,7 @@ fn report_node(node: &Node, env: &Env) -> Result<(), RunError> {
 }
 
 /// See [`crate::fuzzing`].
-pub(super) async fn fuzz(env: &Env, outputs: &[&[u8]]) -> Result<(), RunError> {
+pub(crate) async fn fuzz(env: &Env, outputs: &[&[u8]]) -> Result<(), RunError> {
     async fn poll<S: Scheduler>(commands: &Commands<'_>) -> Result<(), RunError> {
         let nodes = S::nodes(commands).await?;
         report_totals(&nodes, commands.env)?;

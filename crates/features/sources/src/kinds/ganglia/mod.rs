@@ -79,7 +79,7 @@ struct Host {
     is_up: bool,
 }
 
-pub(super) fn parse(bytes: &[u8], env: &Env) -> Result<(), RunError> {
+pub(crate) fn parse(bytes: &[u8], env: &Env) -> Result<(), RunError> {
     let latin1 = match bytes.is_ascii() {
         true => String::from_utf8_lossy(bytes),
         false => bytes.iter().copied().map(char::from).collect(),

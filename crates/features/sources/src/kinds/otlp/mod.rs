@@ -200,7 +200,7 @@ fn too_large() -> HttpError {
 }
 
 /// See [`crate::fuzzing`].
-pub(super) fn fuzz(env: &Env, bodies: &[&[u8]]) -> Result<(), RunError> {
+pub(crate) fn fuzz(env: &Env, bodies: &[&[u8]]) -> Result<(), RunError> {
     let mut senders = Senders::default();
     for body in bodies {
         let encoding = match body.first() {

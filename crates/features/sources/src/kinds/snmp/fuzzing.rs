@@ -3,8 +3,8 @@
 use super::scripted::{ScriptedAgent, encode};
 use crate::api::SourceDefinition;
 use crate::env::Env;
-use crate::error::RunError;
-use crate::spec::Origin;
+use crate::error::{DefinitionError, RunError};
+use crate::spec::{Origin, Spec};
 use async_snmp::ber::Decoder;
 use async_snmp::{Oid, Value};
 use tokio::net::UdpSocket;
@@ -13,9 +13,10 @@ use tokio::net::UdpSocket;
 const ARCS_MAX: usize = 16;
 
 /// Polls an agent that has these rows. Each is an OID below mib-2, `=`, a BER tag and the contents.
-pub(in crate::kinds) async fn poll(
+pub(crate) async fn poll(
     env: &Env,
     mut definition: SourceDefinition,
+    validate: fn(SourceDefinition, Origin) -> Result<Spec, DefinitionError>,
     rows: &[&[u8]],
 ) -> Result<(), RunError> {
     let agent = ScriptedAgent {
@@ -25,7 +26,7 @@ pub(in crate::kinds) async fn poll(
     };
     let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
     definition.target = socket.local_addr().expect("an address").to_string();
-    let mut source = super::build(&crate::scrape_job::validate(definition, Origin::File)?)?;
+    let mut source = super::build(&validate(definition, Origin::File)?)?;
 
     let polls = async {
         // Counters need a second poll.

@@ -5,7 +5,7 @@ mod bulk;
 mod counters;
 mod credentials;
 mod custom;
-pub(super) mod fuzzing;
+pub(crate) mod fuzzing;
 mod host;
 mod ports;
 #[cfg(test)]

@@ -109,7 +109,7 @@ impl Traps {
 }
 
 /// Records the trap in `datagram`, if it has one. See [`crate::fuzzing`].
-pub(in crate::kinds) async fn fuzz(env: &Env, datagram: &[u8]) -> Result<(), RunError> {
+pub(crate) async fn fuzz(env: &Env, datagram: &[u8]) -> Result<(), RunError> {
     /// A valid trap from another socket shows that the first datagram was ignored.
     const LAST: &[u8] = b"\x30\x21\x02\x01\x00\x04\x06public\xa4\x14\x06\x01\x2b\
         \x40\x04\x7f\x00\x00\x01\x02\x01\x00\x02\x01\x00\x43\x01\x00\x30\x00";

@@ -1,10 +1,11 @@
 //! Passes input to the parsers without another program, for the targets in `dev/fuzz`.
 
-use super::{apmon, batch, ganglia, http, ldap, nagios, otlp, statsd};
 use crate::api::{SourceDefinition, SourceTest};
 use crate::buffer::Jobs;
 use crate::env::Env;
 use crate::exposition;
+use crate::kinds::{apmon, batch, ganglia, http, ldap, nagios, otlp, statsd};
+use crate::scrape_job::validate;
 use crate::spec::Origin;
 use std::sync::Arc;
 
@@ -17,8 +18,7 @@ pub const SEPARATOR: u8 = 0x1e;
 ///
 /// Panics if the definition is invalid, or if its kind has no parser of its own.
 pub async fn read(definition: SourceDefinition, input: &[u8]) -> SourceTest {
-    let spec =
-        crate::scrape_job::validate(definition.clone(), Origin::File).expect("a valid definition");
+    let spec = validate(definition.clone(), Origin::File).expect("a valid definition");
     let env = &Env::new(Arc::new(spec), "here", None, Jobs::default());
     let text = String::from_utf8_lossy(input);
     let parts = Vec::from_iter(input.split(|byte| *byte == SEPARATOR));
@@ -40,9 +40,9 @@ pub async fn read(definition: SourceDefinition, input: &[u8]) -> SourceTest {
             .iter()
             .try_for_each(|text| exposition::push_all(env, text)),
         #[cfg(feature = "snmp")]
-        "snmp" => super::snmp::fuzzing::poll(env, definition, &parts).await,
+        "snmp" => crate::kinds::snmp::fuzzing::poll(env, definition, validate, &parts).await,
         #[cfg(feature = "snmp")]
-        "snmptrap" => super::snmp::trap::fuzz(env, input).await,
+        "snmptrap" => crate::kinds::snmp::trap::fuzz(env, input).await,
         "statsd" => {
             statsd::fuzz(env, input);
             Ok(())
@@ -64,7 +64,7 @@ pub fn with_each_credential(text: &str) -> Vec<serde_json::Value> {
     use serde_json::{Value, json};
 
     let mut found = Vec::new();
-    for kind in super::KINDS {
+    for kind in crate::kinds::KINDS {
         let target = match kind.name {
             "http" | "prometheus" => "http://127.0.0.1:9/",
             "ldap" => "ldap://127.0.0.1:9/",
