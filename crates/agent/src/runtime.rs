@@ -7,7 +7,7 @@ use crate::message::Message;
 use crate::peers::{self, Membership, PeerDirectory};
 use crate::safe_mode::Run;
 use crate::shared::Shared;
-use crate::{clock, feed, journal, panics};
+use crate::{clock, daemon_series, journal, panics};
 use peermon_admin::{State, Store};
 use peermon_model::Principal;
 use peermon_model::memory::{Pool, Reservation};
@@ -225,7 +225,7 @@ async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport, owns_p
         transport.maintain();
         shared.collisions.expire(&cx, clock::now());
         // Ticks are not exact, and a later one would be a whole second late.
-        let age_max = feed::daemon::INTERVAL.saturating_sub(MAINTENANCE_INTERVAL / 2);
+        let age_max = daemon_series::INTERVAL.saturating_sub(MAINTENANCE_INTERVAL / 2);
         crate::service::status::publish_series(&shared, age_max);
 
         let asleep = clock::now();

@@ -5,8 +5,8 @@
 use crate::clock;
 use crate::collisions::Collisions;
 use crate::config::VitalConfig;
+use crate::daemon_series::DaemonPublisher;
 use crate::daemon_status::DaemonStatus;
-use crate::feed::daemon::DaemonPublisher;
 use crate::located::LocatedNodes;
 use crate::mailbox::Sender;
 use crate::message::Message;

@@ -228,7 +228,7 @@ fn registry() -> Registry {
 pub fn metric_lists() -> impl Iterator<Item = &'static [&'static Metric]> {
     let counters = Counters::default();
     let own = self_metrics::metrics(counters.iter().map(|(name, help, _)| (name, help)));
-    let status = crate::feed::daemon::METRICS;
+    let status = crate::daemon_series::METRICS;
     let others = [
         ebpf::METRICS,
         own,

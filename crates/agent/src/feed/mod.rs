@@ -1,11 +1,10 @@
-//! Connects the host's collectors and the daemon's own metrics to the sample bus.
+//! Connects the host's collectors to the sample bus.
 
-pub(crate) mod daemon;
 mod fast;
 mod rounds;
-mod series;
 
 use crate::config::{Config, ValueSource};
+use crate::series_cache::SeriesCache;
 use crate::shared::Shared;
 use crate::{clock, collect};
 use fast::{Measure, Samplers};
@@ -15,7 +14,6 @@ use peermon_model::Principal;
 use peermon_model::{Kind, Metric, Point, Sample, Samples, Selector, names};
 use peermon_runtime::{Context, Demand, FastRound, FastSampling};
 use rounds::RoundPublisher;
-use series::SeriesCache;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Mutex, broadcast, mpsc};

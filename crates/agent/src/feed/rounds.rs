@@ -1,6 +1,6 @@
 //! Publishes the collectors' rounds.
 
-use super::series::SeriesCache;
+use crate::series_cache::SeriesCache;
 use peermon_collector::{COLLECTORS, ScheduledBy, changes_rarely};
 use peermon_model::Principal;
 use peermon_model::{CollectorReport, Instant, Kind, Metric, MetricRef, Sample, Samples, vitals};

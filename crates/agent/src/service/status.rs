@@ -1,6 +1,6 @@
 use crate::clock;
+use crate::daemon_series::DaemonState;
 use crate::daemon_status::DaemonStatus;
-use crate::feed::daemon::DaemonState;
 use crate::shared::Shared;
 use peermon_api::CopiesView;
 use peermon_api::{BudgetView, CollectorView, LinkView, PaceView, State, Status};

@@ -18,7 +18,7 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 ///
 /// A round is one call of [`begin`](Self::begin), one call for each sample, and one call of
 /// [`publish`](Self::publish) or [`take_points`](Self::take_points).
-pub(super) struct SeriesCache {
+pub(crate) struct SeriesCache {
     registrar: Registrar,
     known: IndexMap<Identity, Known>,
     /// The position in `known` after the previous sample. Most samples keep their order.
@@ -56,7 +56,7 @@ struct Registrar {
 
 impl SeriesCache {
     /// Creates a cache of the series that match `selectors`, or of all series.
-    pub(super) fn new(
+    pub(crate) fn new(
         bus: Arc<Bus>,
         producer: Principal,
         selectors: Option<Vec<Selector>>,
@@ -81,7 +81,7 @@ impl SeriesCache {
     }
 
     /// Starts a round on the node `target`. `period` is the expected time until the next one.
-    pub(super) fn begin(&mut self, now: Instant, target: &str, period: Duration) {
+    pub(crate) fn begin(&mut self, now: Instant, target: &str, period: Duration) {
         self.round += 1;
         self.now = now;
         self.registrar.ttl = (RENEW_INTERVAL + period) * 3;
@@ -95,12 +95,12 @@ impl SeriesCache {
     }
 
     /// Adds a sample that was measured at `time`.
-    pub(super) fn add(&mut self, sample: &Sample, time: Timestamp) {
+    pub(crate) fn add(&mut self, sample: &Sample, time: Timestamp) {
         self.add_if(sample, time, |_| true);
     }
 
     /// Adds a sample if its value has changed, or if its last point is at least `age_max` old.
-    pub(super) fn add_changed(&mut self, sample: &Sample, time: Timestamp, age_max: Duration) {
+    pub(crate) fn add_changed(&mut self, sample: &Sample, time: Timestamp, age_max: Duration) {
         let now = self.now;
         self.add_if(sample, time, |latest| {
             latest.is_none_or(|(added, value)| {
@@ -110,7 +110,7 @@ impl SeriesCache {
     }
 
     /// Keeps the series of a sample alive, without a new point.
-    pub(super) fn keep(&mut self, sample: &Sample) {
+    pub(crate) fn keep(&mut self, sample: &Sample) {
         self.add_if(sample, Timestamp::default(), |_| false);
     }
 
@@ -118,7 +118,7 @@ impl SeriesCache {
     /// are left to expire instead.
     ///
     /// Returns the number of series that the bus has refused.
-    pub(super) fn publish(&mut self, time: Timestamp, is_unknown: impl Fn(&Metric) -> bool) -> u64 {
+    pub(crate) fn publish(&mut self, time: Timestamp, is_unknown: impl Fn(&Metric) -> bool) -> u64 {
         let mut points = std::mem::take(&mut self.points);
         self.renew_idle();
         points.extend(self.former.drain(..).map(|series| Point::end(series, time)));
@@ -140,7 +140,7 @@ impl SeriesCache {
     }
 
     /// Returns the round instead of publishing it.
-    pub(super) fn take_points(&mut self) -> Vec<Point> {
+    pub(crate) fn take_points(&mut self) -> Vec<Point> {
         self.renew_idle();
         self.former.clear();
         self.known.retain(|_, known| known.round == self.round);
