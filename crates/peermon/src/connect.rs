@@ -159,6 +159,12 @@ pub(crate) fn read_token_file(file: &Path) -> Result<String, Failure> {
     }
 }
 
+/// Returns the name of the node that the client is connected to.
+pub(crate) fn local_node(client: &dyn peermon_api::Connection) -> Result<String, Failure> {
+    let status = peermon_api::report::<peermon_api::Status>(client, None)?;
+    Ok(status.name.to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

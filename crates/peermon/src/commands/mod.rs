@@ -52,6 +52,7 @@ mod recipes;
 #[cfg(test)]
 mod reference;
 mod report;
+mod rule_files;
 mod run;
 mod service;
 mod settings;
@@ -67,6 +68,7 @@ mod update;
 mod wait;
 mod watch;
 mod why;
+mod wording;
 mod workloads;
 mod zones;
 

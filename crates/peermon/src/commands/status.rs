@@ -1,5 +1,6 @@
 //! `peermon status`. Its other views are in `show`, `devices`, `health`, `doctor` and `bundle`.
 
+use super::wording::describe_sizing;
 use super::{bundle, devices, doctor, health, show};
 use crate::Failure;
 use crate::cli::SubjectArg;
@@ -12,7 +13,7 @@ use peermon_api::{
     Status,
 };
 use peermon_history::api::StoredCopiesQuery;
-use peermon_history::sizing::{Sizing, SizingQuery};
+use peermon_history::sizing::SizingQuery;
 use std::path::PathBuf;
 
 /// Show a node's state, health, alerts and problems
@@ -356,33 +357,6 @@ fn print_sizing(
     };
     output.entry("capacity", &fits)?;
     output.entry("needs", &needs)
-}
-
-/// Says what fits on a node, and what it needs.
-pub(super) fn describe_sizing(sizing: &Sizing) -> [String; 2] {
-    let days = |seconds: f64| (seconds / 864.0).round() / 100.0;
-    let advice = |is_enough, text| if is_enough { "" } else { text };
-    let fits = format!(
-        "about {} of {} days of samples fit in {}, for {} series including copies",
-        days(sizing.fitting_seconds),
-        days(sizing.retention_seconds),
-        bytes(sizing.disk_limit_bytes as f64),
-        sizing.series
-    );
-    let remedy = match sizing.is_disk_too_small {
-        true => {
-            " (the file system has less room; move history.directory or shorten history.retention)"
-        }
-        false => " (raise history.size_max or shorten history.retention)",
-    };
-    let needs = format!(
-        "{} of disk for all samples and rollups{}, and a memory limit of {}{}",
-        bytes(sizing.disk_needed_bytes as f64),
-        advice(sizing.disk_needed_bytes <= sizing.disk_limit_bytes, remedy),
-        bytes(sizing.memory_needed_bytes as f64),
-        advice(sizing.has_enough_memory, " (raise MemoryMax)")
-    );
-    [fits, needs]
 }
 
 /// Prints the pools of the memory ledger that are in use or have refused something.

@@ -1,6 +1,7 @@
-use super::files::{Diagnostic, Format, Source, misspelling};
-use super::shared::{count, one_line};
+use super::shared::one_line;
 use crate::Failure;
+use crate::commands::rule_files::{Diagnostic, Format, Source, misspelling};
+use crate::commands::wording::count;
 use crate::output::Output;
 use owo_colors::Style;
 use peermon_alert::prometheus::{FileRule, Problem, TestFailure, TestFile};

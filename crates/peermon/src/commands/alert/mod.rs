@@ -2,7 +2,6 @@
 
 mod add;
 mod check;
-pub(super) mod files;
 mod history;
 mod list;
 mod receiver;
@@ -10,7 +9,7 @@ mod remove;
 mod route;
 mod rule;
 mod rules;
-pub(super) mod shared;
+mod shared;
 mod silence;
 mod test;
 mod why;

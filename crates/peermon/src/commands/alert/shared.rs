@@ -1,9 +1,10 @@
 //! Formatting that the alert commands share.
 
 use crate::Failure;
-use crate::output::{Cell, Output, sanitise};
+use crate::commands::wording::print_notes;
+use crate::output::{Cell, Output};
 use owo_colors::Style;
-use peermon_alerts::api::{AlertChange, AlertDifference, AlertEffect};
+use peermon_alerts::api::AlertChange;
 use peermon_api::AlertSeverity;
 use peermon_model::{Matchers, ParseMatcherError};
 
@@ -29,11 +30,6 @@ pub(super) fn one_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// Returns a text such as `1 rule` or `2 rules`.
-pub(crate) fn count(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-}
-
 pub(super) fn print_change(
     change: &AlertChange,
     json: bool,
@@ -45,30 +41,6 @@ pub(super) fn print_change(
     }
     output.paragraph(text)?;
     print_notes(&change.warnings, output)
-}
-
-pub(crate) fn print_notes(notes: &[String], output: &mut Output<'_>) -> Result<(), Failure> {
-    for note in notes {
-        let lines: Vec<_> = note.lines().map(sanitise).collect();
-        output.hint(&format!("note: {}", lines.join("\n")))?;
-    }
-    Ok(())
-}
-
-/// Returns a line such as `Changed rule low-memory (for, labels)`.
-pub(crate) fn describe_difference(difference: &AlertDifference, is_dry_run: bool) -> String {
-    let (done, planned) = match difference.effect {
-        AlertEffect::Added => ("Added", "Would add"),
-        AlertEffect::Changed => ("Changed", "Would change"),
-        AlertEffect::Restored => ("Restored the default", "Would restore the default"),
-        AlertEffect::Removed => ("Removed", "Would remove"),
-    };
-    let verb = if is_dry_run { planned } else { done };
-    let mut line = format!("{verb} {} {}", difference.kind, difference.name);
-    if !difference.fields.is_empty() {
-        line += &format!(" ({})", difference.fields.join(", "));
-    }
-    sanitise(&line)
 }
 
 /// Parses the values of `--match`. In one such as `mountpoint=/scratch*`, which has no quotes, `*`

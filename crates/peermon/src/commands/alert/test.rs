@@ -1,7 +1,8 @@
-use super::shared::{print_notes, text_cell};
+use super::shared::text_cell;
 use crate::Failure;
 use crate::cli::{NodesArg, StartArgs};
 use crate::clock::format_time;
+use crate::commands::wording::print_notes;
 use crate::output::{Cell, Column, Output, Table, seconds};
 use peermon_alerts::api::{PreviewAlertRule, Seconds};
 use peermon_api::{Connection, ConnectionExt};

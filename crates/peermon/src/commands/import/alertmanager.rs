@@ -3,7 +3,7 @@
 use super::Args;
 use super::prometheus::{ConnectionArgs, Prometheus};
 use crate::Failure;
-use crate::commands::alert::shared::{count, describe_difference};
+use crate::commands::wording::{count, describe_difference};
 use crate::output::Output;
 use peermon_alerts::alertmanager::ListedSilence;
 use peermon_alerts::api::{

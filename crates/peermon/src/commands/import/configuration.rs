@@ -3,10 +3,10 @@
 use super::sizing::{Estimate, describe_long_windows};
 use super::{Args, alertmanager, home, overlap, remote_write, version};
 use crate::Failure;
-use crate::commands::alert::files::{Diagnostic, Format, Source, locate};
-use crate::commands::alert::shared::{count, describe_difference, print_notes};
+use crate::commands::rule_files::{Diagnostic, Format, Source, locate};
 use crate::commands::settings::describe_audiences;
-use crate::commands::source::local_node;
+use crate::commands::wording::{count, describe_difference, print_notes};
+use crate::connect::local_node;
 use crate::output::{Output, sanitise};
 use peermon_alert::prometheus::{FileRule, assign_keys};
 use peermon_alerts::alertmanager::AlertmanagerFile;

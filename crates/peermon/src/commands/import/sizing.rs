@@ -1,6 +1,6 @@
 //! Estimates what a poller will need for the imported jobs.
 
-use crate::commands::alert::shared::count;
+use crate::commands::wording::{count, describe_sizing};
 use peermon_alerts::api::AlertRule;
 use peermon_alerts::describe_long_window;
 use peermon_api::{Connection, ConnectionExt, Error};
@@ -51,7 +51,7 @@ impl Estimate {
                 self.assumed_targets
             );
         }
-        let [fits, needs] = crate::commands::status::describe_sizing(&self.sizing);
+        let [fits, needs] = describe_sizing(&self.sizing);
         format!("{text}: {fits}. It needs {needs}.")
     }
 }

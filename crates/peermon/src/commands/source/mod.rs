@@ -3,7 +3,7 @@
 mod targets;
 
 use crate::cli::{ConnectArgs, parse_pair};
-use crate::connect::connect;
+use crate::connect::{connect, local_node};
 use crate::output::{Cell, Column, Output, Table, sanitise, series_name};
 use crate::{Failure, signals};
 use owo_colors::Style;
@@ -209,12 +209,6 @@ impl Definition {
         let table = serde_json::Value::from_iter(fields);
         serde_json::from_value(table).map_err(|e| Failure::new(format!("invalid --set: {e}")))
     }
-}
-
-/// Returns the name of the node that the client is connected to.
-pub(super) fn local_node(client: &dyn peermon_api::Connection) -> Result<String, Failure> {
-    let status = peermon_api::report::<peermon_api::Status>(client, None)?;
-    Ok(status.name.to_string())
 }
 
 fn kind_names() -> String {
