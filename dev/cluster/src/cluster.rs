@@ -1,7 +1,7 @@
 //! Starts, stops and asks simulated daemons.
 
 use crate::disk::Disk;
-use crate::process::{End, Process};
+use crate::world::process::{End, Process};
 use crate::world::{MachineState, World, address};
 use crate::{Conditions, Site, Trace, Usage, elapsed, interpose, trace};
 use anyhow::{Context as _, Result};

@@ -5,20 +5,20 @@
 //! [`simulate`] gives a script a [`Cluster`], and [`run`] carries out a scenario with one.
 //! See `docs/internals/cluster-simulation.md`.
 
+mod clock;
 mod cluster;
 mod coroutine;
 mod disk;
 mod interpose;
-mod network;
-mod process;
 mod runner;
 mod site;
 mod trace;
 mod usage;
 mod world;
 
+pub use clock::{EPOCH, elapsed};
 pub use cluster::{Client, Cluster, simulate};
 pub use runner::{Outcome, run};
 pub use trace::{Event, Trace};
 pub use usage::{TaggingAllocator, Usage};
-pub use world::{Conditions, EPOCH, Site, elapsed};
+pub use world::{Conditions, Site};

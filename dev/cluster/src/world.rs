@@ -1,20 +1,18 @@
 //! The state that all simulated machines share.
 
-use crate::process::Process;
+pub(crate) mod process;
+
 use parking_lot::Mutex;
 use peermon_model::Sample;
 use peermon_platform::{BoxFuture, HttpRequest};
 use peermon_scenario::random::Random;
+use process::Process;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::Instant;
-
-/// The true Unix time at the start of a simulation.
-pub const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 
 /// What is around the daemons.
 pub trait Site: Send + Sync {
@@ -76,12 +74,6 @@ impl World {
     pub(crate) fn milliseconds(&self, range: std::ops::RangeInclusive<u32>) -> Duration {
         Duration::from_millis(self.random.lock().integer(range).into())
     }
-}
-
-/// Returns the virtual time since the start of the simulation.
-pub fn elapsed() -> Duration {
-    static START: OnceLock<Instant> = OnceLock::new();
-    START.get_or_init(Instant::now).elapsed()
 }
 
 /// Returns the address of a node's gossip and peer connections.

@@ -1,6 +1,6 @@
 //! Datagrams and TCP connections between machines. TLS and HTTP/2 are the daemon's own.
 
-use crate::process::Process;
+use super::Process;
 use crate::trace;
 use crate::world::{MachineState, World, address};
 use peermon_platform::Stream;

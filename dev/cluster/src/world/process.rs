@@ -1,9 +1,11 @@
 //! One run of a daemon, and the machine as it sees it.
 
+mod network;
+
 use crate::disk::Disk;
 use crate::usage::{self, Usage};
 use crate::world::{Conditions, World, node_at};
-use crate::{EPOCH, coroutine, elapsed, interpose, network, trace};
+use crate::{EPOCH, coroutine, elapsed, interpose, trace};
 use parking_lot::Mutex;
 use peermon_platform::{BoxFuture, HttpRequest, Machine, Stream};
 use peermon_scenario::random::Random;
