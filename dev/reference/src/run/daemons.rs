@@ -1,6 +1,6 @@
 //! Starts, stops and invites real daemons.
 
-use super::soak::Setup;
+use super::soak_setup::Setup;
 use crate::api::Api;
 use crate::http::Endpoint;
 use anyhow::{Context, Result, anyhow, ensure};

@@ -8,6 +8,7 @@ mod network;
 mod runner;
 mod services;
 mod soak;
+mod soak_setup;
 mod stack;
 mod stalls;
 
@@ -25,7 +26,8 @@ use peermon_scenario::{Scenario, Soak};
 use peermon_testbed::TestDir;
 use serde::{Deserialize, Serialize};
 use services::Services;
-use soak::{Activity, Setup};
+use soak::Activity;
+use soak_setup::Setup;
 use stack::Stack;
 use std::path::Path;
 use std::sync::Arc;
@@ -83,7 +85,7 @@ pub(crate) fn run(
     )?;
     let mut activity = setup
         .as_ref()
-        .map(|setup| setup.start(&daemons, binary, network.hosts()))
+        .map(|setup| Activity::start(setup, &daemons, binary, network.hosts()))
         .transpose()?;
 
     // A rule with `absent` would fire before the first scrapes.

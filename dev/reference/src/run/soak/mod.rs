@@ -10,14 +10,15 @@ pub(crate) use workload::LOG as CLIENTS_LOG;
 
 use super::clock::Clock;
 use super::daemons::Daemons;
+use super::soak_setup::Setup;
 use anyhow::Result;
 use load::Load;
 use peermon_scenario::record::{Labels, Record};
-use peermon_scenario::{Scenario, Soak, node_name};
-use peermon_testbed::{Containers, DaemonSpec, Host, MemoryCgroup, report};
+use peermon_scenario::{Scenario, node_name};
+use peermon_testbed::{Containers, Host, report};
 use resources::Resources;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use workload::Workload;
 
@@ -29,15 +30,6 @@ const PERIODS: usize = 6;
 /// The default rules whose alerts follow from the scenario, besides those named `node-*`.
 const CLUSTER_RULES: [&str; 3] = ["alerts-unreachable", "monitoring-problem", "target-down"];
 
-/// What a soak test needs before its daemons start, and until they have ended.
-pub(super) struct Setup<'a> {
-    soak: Soak,
-    directory: &'a Path,
-    cgroups: Vec<MemoryCgroup>,
-    /// Without a CPU cgroup, the workers of a daemon would yield to all other daemons and clients.
-    cpu_files: Vec<PathBuf>,
-}
-
 /// The clients and containers of a soak test. They stop when dropped.
 pub(super) struct Activity<'a> {
     setup: &'a Setup<'a>,
@@ -47,58 +39,23 @@ pub(super) struct Activity<'a> {
     failures: Vec<String>,
 }
 
-impl<'a> Setup<'a> {
-    pub(super) fn new(soak: Soak, directory: &'a Path) -> Result<Setup<'a>> {
-        let cgroups = (0..soak.nodes).map(|_| MemoryCgroup::create());
-        let mut cgroups: Vec<_> = cgroups.collect::<Result<_>>()?;
-        let cpu_files = cgroups.iter_mut().map(MemoryCgroup::add_cpu_weight);
-        Ok(Setup {
-            soak,
-            directory,
-            cpu_files: cpu_files.collect::<Result<_>>()?,
-            cgroups,
-        })
-    }
-
-    /// Gives the daemon of `node` all features, and the memory limit and CPU weight of the packaged unit.
-    pub(super) fn extend(&self, node: usize, mut spec: DaemonSpec) -> DaemonSpec {
-        // `ip netns exec` hides the cgroups, in which the daemon finds its limit and the containers.
-        spec.wrapper = vec![
-            "nsenter".into(),
-            format!("--mount=/proc/{}/ns/mnt", std::process::id()),
-            "sh".into(),
-            "-c".into(),
-            r#"echo $$ >"$0" && echo $$ >"$1" && shift && exec "$@""#.into(),
-            self.cgroups[node - 1]
-                .processes_file()
-                .display()
-                .to_string(),
-            self.cpu_files[node - 1].display().to_string(),
-        ];
-        let directory = self.directory.join(node_name(node));
-        spec.with_config(
-            &include_str!("peermon.toml").replace("@DIR@", &directory.to_string_lossy()),
-        )
-    }
-
+impl<'a> Activity<'a> {
     /// Starts the workload on the stable daemons.
     pub(super) fn start(
-        &'a self,
+        setup: &'a Setup<'a>,
         daemons: &'a Daemons<'a>,
         binary: &Path,
         hosts: &[Host],
     ) -> Result<Activity<'a>> {
         Ok(Activity {
-            setup: self,
+            setup,
             daemons,
-            workload: Workload::start(&hosts[..self.soak.nodes], binary, self.directory)?,
+            workload: Workload::start(&hosts[..setup.soak.nodes], binary, setup.directory)?,
             containers: Containers::new()?,
             failures: Vec::new(),
         })
     }
-}
 
-impl Activity<'_> {
     /// Measures until the faults end, and then checks that every feature works on all nodes.
     pub(super) fn watch(&mut self, clock: &Clock) {
         if let Err(error) = self.measure(clock) {
