@@ -1,8 +1,7 @@
 //! The values of the series, as functions of time.
 
 use crate::record::{Labels, format_labels};
-use crate::{FaultKind, Job, NODE_JOB, Scenario};
-use serde::{Deserialize, Serialize};
+use crate::{FaultKind, Function, Job, NODE_JOB, Scenario, Series};
 
 /// The one metric of [`NODE_JOB`] that the daemon measures. The others are pushed.
 pub const HOST_METRIC: &str = "peermon_load_1";
@@ -13,57 +12,6 @@ pub(crate) const SERVED_AT: &str = "served_at_seconds";
 const BUCKET_BOUNDS: [f64; 4] = [0.1, 0.25, 0.5, 0.75];
 /// Counters have run for this many seconds before the scenario, so that a false reset stands out.
 const COUNTER_AGE: f64 = 100_000.0;
-
-/// A metric of each target of a job.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Series {
-    /// The name. That of a histogram ends in `_bucket`.
-    pub metric: String,
-    /// Its value.
-    pub function: Function,
-    /// The times at which something is wrong, for the functions that depend on that.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub incidents: Vec<Incident>,
-}
-
-/// A period in which something is wrong with some targets.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Incident {
-    /// When it begins.
-    pub at: u32,
-    /// How long it lasts.
-    pub seconds: u32,
-    /// The numbers of the targets.
-    pub targets: Vec<usize>,
-}
-
-/// A value as a function of time. The first three differ between targets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Function {
-    /// Two counters with a label `code`, which grow steadily.
-    Counter,
-    /// Moves between 100 and 200, by 1 per second.
-    Gauge,
-    /// The buckets of a histogram that gets observations steadily.
-    Histogram,
-    /// Is 1, with a label `version` that each upgrade raises.
-    Info,
-    /// Is 0. In an incident it is 100, and grows by 1 every four seconds.
-    Level,
-    /// A counter that grows only in an incident, by 10 per second.
-    Errors,
-    /// Is 1 in an incident, and does not exist otherwise.
-    Appears,
-    /// Is 1, but does not exist in an incident.
-    Vanishes,
-    /// Is 1, but 0 in an incident.
-    Healthy,
-    /// A counter that starts at 0, and grows by 10 per second except in an incident.
-    Progress,
-}
 
 /// One line of a response.
 pub(crate) struct Reading<'a> {

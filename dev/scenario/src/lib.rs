@@ -21,12 +21,14 @@ pub mod random;
 pub mod record;
 mod scenario;
 mod schedule;
+mod series;
 pub mod steps;
 
-pub use exposition::{Function, HOST_METRIC, Incident, Series};
+pub use exposition::HOST_METRIC;
 pub use fault::{Fault, FaultKind, NodeFault};
 pub use generate::{Length, Soak};
 pub use scenario::{
     AlertingRule, Inhibition, Job, NODE_JOB, Receiver, RecordingRule, Route, Scenario, node_name,
     parse_seeds,
 };
+pub use series::{Function, Incident, Series};

@@ -9,7 +9,6 @@
 //! | 5. Nothing silent | `silent-gap`, `silent-receiver` |
 //! | 6. Durability | `lost-sample` |
 
-use super::notifications::Mention;
 use super::scrapes::Scrapes;
 use super::strictness::GRACE;
 use super::{About, Report};
@@ -17,7 +16,7 @@ use crate::oracle::{
     ALERTS_UNREACHABLE, COPIES, Expected, FAILOVER, MONITORING_PROBLEM, UNSAVED, milliseconds,
 };
 use crate::periods::Periods;
-use crate::record::{Labels, Poll, Record, Round};
+use crate::record::{Labels, NotifiedAlert, Poll, Record, Round};
 use crate::{FaultKind, NodeFault, Receiver, Scenario, node_name};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -26,6 +25,9 @@ use std::ops::Range;
 const HOLD_MAX: u32 = 900;
 /// The seconds in which a cluster reports calls that hang: their timeouts, and the `for` of `monitoring-problem`.
 const REPORT_DELAY: u32 = 150;
+
+/// An alert in a notification, and the time at which that arrived.
+pub(super) type Mention<'a> = (u32, &'a NotifiedAlert);
 
 /// What one receiver is promised about one alert.
 pub(super) struct Promise<'a> {

@@ -1,7 +1,7 @@
 //! Checks that each receiver hears of every episode and its end in time, and of nothing else.
 
 use super::deadline::Deadline;
-use super::guarantees::Promise;
+use super::guarantees::{Mention, Promise};
 use super::states::is_plausible;
 use super::{About, Report};
 use crate::oracle::{Bounds, Expected, FAILOVER, MONITORING_PROBLEM, Oracle};
@@ -13,9 +13,6 @@ use std::ops::Range;
 
 /// Prometheus gives Alertmanager the new annotations of a firing alert only at this interval, in seconds.
 const RESEND_DELAY: u32 = 60;
-
-/// An alert in a notification, and the time at which that arrived.
-pub(super) type Mention<'a> = (u32, &'a NotifiedAlert);
 
 /// `problems` has, for each receiver, when it knows that some alerts cannot be evaluated or sent.
 pub(super) fn check(
