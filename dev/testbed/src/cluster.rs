@@ -1,6 +1,7 @@
 use crate::daemon::Daemon;
+use crate::daemon::spec::{DaemonSpec, WITHOUT_PROBES};
 use crate::net::{Family, RoutedPath, Testbed};
-use crate::spec::DaemonSpec;
+use crate::port::PORT;
 use crate::wait::{TestDir, wait_for};
 use anyhow::Result;
 use peermon_api::{BestQuery, ConnectionExt, GetNode, NodeView, State};
@@ -19,11 +20,6 @@ pub struct Cluster {
     pub directory: TestDir,
     binary: PathBuf,
 }
-
-/// The default gossip port.
-pub const PORT: u16 = 19810;
-/// A configuration line that disables health probes, which may fail on a busy test machine.
-pub const WITHOUT_PROBES: &str = "probes.without = [\"all\"]\n";
 
 impl Cluster {
     /// Creates `count` hosts. Use [`Cluster::add`] to start `binary` on them.

@@ -1,5 +1,6 @@
+pub(crate) mod spec;
+
 use crate::net::Host;
-use crate::spec::DaemonSpec;
 use crate::wait::{TestDir, eventually, report, wait_for};
 use anyhow::{Context, Result, bail, ensure};
 use peermon_api::{ConnectionExt, GetStatus, NodesQuery};
@@ -7,6 +8,7 @@ use peermon_client::{Client, Target};
 use rustix::io::Errno;
 use rustix::net::{SocketType, sockopt};
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open};
+use spec::DaemonSpec;
 use std::ffi::OsStr;
 use std::fmt::Write;
 use std::fs::File;

@@ -37,32 +37,32 @@ mod http;
 mod impair;
 mod loopback;
 mod net;
+mod output;
 mod port;
 mod process;
 mod prometheus;
 mod python;
 mod skip;
-mod spec;
 mod wait;
 mod webhook;
 
 pub use cgroup::MemoryCgroup;
-pub use cli::{combined_output, contains, squeeze, stdout};
-pub use cluster::{Cluster, PORT, WITHOUT_PROBES};
+pub use cluster::Cluster;
 pub use containers::Containers;
 pub use daemon::Daemon;
+pub use daemon::spec::{DaemonSpec, WITHOUT_PROBES};
 pub use disk::SmallDisk;
 pub use http::{http_body, http_get, on_host};
 pub use impair::Impairment;
 pub use loopback::LoopbackCluster;
 pub use net::{Family, Host, RoutedPath, Testbed};
-pub use port::free_address;
+pub use output::{combined_output, contains, squeeze, stdout};
+pub use port::{PORT, free_address};
 pub use process::Process;
 pub use prometheus::{Listen, ReferenceServer};
 pub use python::python_environment;
 pub use rustix::process::Signal;
 pub use skip::{find_program, require_program, skip};
-pub use spec::DaemonSpec;
 pub use wait::{
     MARGIN, TestDir, eventually, report, time_until, until, wait_for, within, within_since,
 };

@@ -1,10 +1,10 @@
 //! Clusters that need no privileges.
 
-use crate::cli::{combined_output, contains, squeeze};
 use crate::daemon::Daemon;
+use crate::daemon::spec::DaemonSpec;
+use crate::output::{combined_output, contains, squeeze};
 use crate::port::free_address;
 use crate::process::{Process, wait_for_listener};
-use crate::spec::DaemonSpec;
 use crate::wait::{TestDir, eventually};
 use anyhow::{Context, Result, ensure};
 use peermon_api::{ConnectionExt, NodesQuery, State};

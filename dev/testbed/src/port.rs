@@ -9,6 +9,8 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{self as unix, UnixDatagram};
 use std::sync::Mutex;
 
+/// The default gossip port.
+pub const PORT: u16 = 19810;
 /// These are below Linux's ephemeral ports, so no connection and no bind to port 0 takes one.
 const PORTS: Range<u16> = 20_000..32_000;
 /// Keeps consecutive processes from reusing a port whose connections are still closing.

@@ -4,15 +4,14 @@ use crate::http::{http_body, on_host};
 use crate::net::Host;
 use crate::port::free_address;
 use crate::process::Process;
-use crate::wait::{report, time_until};
+use crate::skip::report_version;
+use crate::wait::time_until;
 use crate::{combined_output, find_program};
 use anyhow::{Context, Result, ensure};
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::Mutex;
 use std::time::Duration;
 
 /// Enough to load a year of blocks on a busy machine.
@@ -146,35 +145,4 @@ impl ReferenceServer {
         ensure!(self.process.try_wait()?.is_none(), "the server exited");
         Ok(())
     }
-}
-
-/// Returns the executable that an environment variable names in place of `program`.
-///
-/// Panics if it does not run, so that a wrong path cannot make tests skip.
-pub(crate) fn program_from_environment(program: &str) -> Option<PathBuf> {
-    let variable = match program {
-        "prometheus" => "PROMETHEUS",
-        "promtool" => "PROMTOOL",
-        "prometheus-alertmanager" => "ALERTMANAGER",
-        "amtool" => "AMTOOL",
-        _ => return None,
-    };
-    let path = PathBuf::from(std::env::var_os(variable).filter(|path| !path.is_empty())?);
-    if let Err(error) = report_version(&path) {
-        panic!("cannot run {variable}={}: {error:#}", path.display());
-    }
-    Some(path)
-}
-
-/// Prints the version of a program, once in each process.
-fn report_version(path: &Path) -> Result<()> {
-    static REPORTED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
-    let mut reported = REPORTED.lock().expect("no holder panics");
-    if !reported.contains(path) {
-        let output = combined_output(Command::new(path).arg("--version"))?;
-        let version = output.lines().next().unwrap_or_default();
-        report(&format!("using {}: {version}", path.display()));
-        reported.insert(path.into());
-    }
-    Ok(())
 }

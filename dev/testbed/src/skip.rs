@@ -1,10 +1,15 @@
 //! Skipping tests whose prerequisites are missing.
 
+use crate::combined_output;
+use crate::wait::report;
 use anyhow::{Context, Result};
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::fs::File;
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Mutex;
 
 /// Records that the current test cannot make some or all of its checks, for example without root.
 ///
@@ -42,7 +47,7 @@ pub fn require_program(program: &str, package: &str) -> Option<PathBuf> {
 ///
 /// Fails if the program is not installed.
 pub fn find_program(program: &str) -> Result<PathBuf> {
-    if let Some(path) = crate::prometheus::program_from_environment(program) {
+    if let Some(path) = program_from_environment(program) {
         return Ok(path);
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -54,11 +59,41 @@ pub fn find_program(program: &str) -> Result<PathBuf> {
         .with_context(|| format!("{program} not found"))
 }
 
+/// Returns the executable that an environment variable names in place of `program`.
+///
+/// Panics if it does not run, so that a wrong path cannot make tests skip.
+fn program_from_environment(program: &str) -> Option<PathBuf> {
+    let variable = match program {
+        "prometheus" => "PROMETHEUS",
+        "promtool" => "PROMTOOL",
+        "prometheus-alertmanager" => "ALERTMANAGER",
+        "amtool" => "AMTOOL",
+        _ => return None,
+    };
+    let path = PathBuf::from(std::env::var_os(variable).filter(|path| !path.is_empty())?);
+    if let Err(error) = report_version(&path) {
+        panic!("cannot run {variable}={}: {error:#}", path.display());
+    }
+    Some(path)
+}
+
+/// Prints the version of a program, once in each process.
+pub(crate) fn report_version(path: &Path) -> Result<()> {
+    static REPORTED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+    let mut reported = REPORTED.lock().expect("no holder panics");
+    if !reported.contains(path) {
+        let output = combined_output(Command::new(path).arg("--version"))?;
+        let version = output.lines().next().unwrap_or_default();
+        report(&format!("using {}: {version}", path.display()));
+        reported.insert(path.into());
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::TestDir;
-    use std::process::Command;
 
     #[test]
     fn skip_is_recorded_or_fails_the_test() -> Result<()> {

@@ -1,7 +1,7 @@
 //! Two hosts joined by a router that limits and delays their traffic.
 
 use super::{Family, Host, delay, ip, remove_namespace};
-use crate::cluster::PORT;
+use crate::port::PORT;
 use crate::wait::{TestDir, unique_name};
 use anyhow::{Result, anyhow};
 use std::sync::Arc;

@@ -1,11 +1,12 @@
 //! The configuration of test daemons.
 
-use crate::cluster::WITHOUT_PROBES;
-use crate::daemon::Daemon;
+use super::Daemon;
 use crate::port::free_address;
 use anyhow::Result;
 use std::net::SocketAddr;
 
+/// A configuration line that disables health probes, which may fail on a busy test machine.
+pub const WITHOUT_PROBES: &str = "probes.without = [\"all\"]\n";
 /// The default cluster key.
 const KEY: [u8; 32] = [7; 32];
 
