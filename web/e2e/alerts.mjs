@@ -38,11 +38,10 @@ try {
 
   await click(page, "New silence");
   await panel("Silences").getByLabel("Rule").fill("oom-kill");
-  await page.getByLabel("Starts").selectOption("recurring");
-  await page.getByLabel("sun").uncheck();
-  await page.getByLabel("Time zone").fill("UTC");
+  await page.getByLabel("Starts").selectOption("later");
+  await page.getByLabel("Date and time").fill(`${new Date().getFullYear() + 2}-01-31T02:00`);
   await click(page, "Create silence");
-  await page.getByText("every mon, tue, wed, thu, fri, sat at 02:00 UTC").waitFor();
+  await panel("Silences").getByText("scheduled").waitFor();
 
   await openTab("Routes");
   await page.getByLabel("Labels of an alert").fill("severity=critical");

@@ -80,20 +80,6 @@ pub(crate) fn parse_future_time(text: &str) -> Result<Timestamp, String> {
     Ok(Timestamp(time.as_microsecond()))
 }
 
-/// Returns the name of the local time zone, such as `Europe/Berlin`, if it has one.
-pub(crate) fn local_zone_name() -> Option<String> {
-    if let Some(name) = LOCAL_ZONE.iana_name() {
-        return Some(name.into());
-    }
-    match std::env::var("TZ") {
-        // The daemon may know a zone that this machine does not.
-        Ok(name) => {
-            Some(name.trim_start_matches(':').to_string()).filter(|name| !name.starts_with('/'))
-        }
-        Err(_) => LOCAL_ZONE.is_unknown().then(|| "UTC".into()),
-    }
-}
-
 /// Where a time lies that does not say so itself, such as `03:00` or `2h`.
 #[derive(Clone, Copy, Debug)]
 enum Direction {

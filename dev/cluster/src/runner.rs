@@ -168,7 +168,6 @@ impl Runner {
                             duration,
                             nodes: None,
                             start: None,
-                            repeat: None,
                             comment: "maintenance".into(),
                             created_by: None,
                             copy_of: None,

@@ -1061,17 +1061,9 @@ export interface Silence {
   member?: string | null;
   node_ids?: NodeRefs;
   nodes: string[];
-  recurrence?: SilenceRecurrence | null;
   start?: number | null;
   until: number;
   with_drain?: boolean;
-}
-export interface SilenceRecurrence {
-  at: string;
-  days: ("mon" | "tue" | "wed" | "thu" | "fri" | "sat" | "sun")[];
-  for: number;
-  offsets: number[][];
-  time_zone: string;
 }
 export interface AlertStep {
   by: string;

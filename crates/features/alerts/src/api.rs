@@ -3,7 +3,7 @@
 pub use crate::notify::ReceiverKind;
 pub use peermon_alert::replay::AlertEpisode;
 pub use peermon_alert::routing::{InhibitRule, RoutingConfig};
-pub use peermon_alert::{AlertAction, AlertRule, Routing, Seconds, Silence, TimeOfDay, Weekday};
+pub use peermon_alert::{AlertAction, AlertRule, Routing, Seconds, Silence};
 use peermon_outbound::config::HttpConfig;
 
 use peermon_api::AlertSeverity;
@@ -12,7 +12,7 @@ use peermon_model::Secret;
 use peermon_model::Timestamp;
 use peermon_model::{Matchers, NodeRefs};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use utoipa::ToSchema;
 
@@ -469,13 +469,11 @@ pub struct CreateSilence {
     pub matchers: Matchers,
     /// A node, node set or group.
     pub nodes: Option<String>,
-    /// How long the silence lasts, or each of its windows if it repeats.
+    /// How long the silence lasts.
     #[serde(rename = "for")]
     pub duration: Seconds,
     /// When it starts, in Unix seconds. The default is now.
     pub start: Option<Timestamp>,
-    /// Makes it recur.
-    pub repeat: Option<SilenceRepeat>,
     /// The reason.
     #[serde(default)]
     pub comment: String,
@@ -484,21 +482,6 @@ pub struct CreateSilence {
     /// The ID of the silence in an Alertmanager that it is a copy of.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_of: Option<String>,
-}
-
-/// When a silence recurs.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct SilenceRepeat {
-    /// The days on which a window begins.
-    pub days: BTreeSet<Weekday>,
-    /// The local time at which it begins, such as `02:30`.
-    #[schema(value_type = String)]
-    pub at: TimeOfDay,
-    /// The name of the time zone, such as `Europe/Berlin` or `UTC`.
-    pub time_zone: String,
-    /// When the silence ends for good, in Unix seconds. The default and the limit is in five years.
-    pub until: Option<Timestamp>,
 }
 
 impl Call for CreateSilence {
@@ -511,9 +494,9 @@ impl Call for CreateSilence {
 pub struct SilenceView {
     /// Whether it is in force now.
     pub active: bool,
-    /// The start of its current or next window, in Unix seconds.
+    /// When it comes into force, in Unix seconds.
     pub window_start: Timestamp,
-    /// The end of that window.
+    /// When it ends, in Unix seconds.
     pub window_end: Timestamp,
     /// The definition.
     #[serde(flatten)]

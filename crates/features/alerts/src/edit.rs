@@ -7,9 +7,9 @@ use crate::api::{
 use crate::senders::{LocalNode, describe_home, require_standby};
 use crate::settings::{DRAIN_LIMIT, FILE_HASH, OWN_SILENCES, RECEIVERS, ROUTING, RULES, SILENCES};
 use crate::unmatched::Unmatched;
-use crate::{schedule, settings, validate, warnings};
+use crate::{settings, time_zones, validate, warnings};
 use peermon_alert::routing::{Router, RoutingConfig, Zone};
-use peermon_alert::{AlertRule, Silence, ZoneOffset, default_rules};
+use peermon_alert::{AlertRule, Silence, default_rules};
 use peermon_api::statement::NodeSetting;
 use peermon_api::{Caller, Error};
 use peermon_model::NodeRefs;
@@ -65,7 +65,7 @@ async fn apply(
         .values()
         .flat_map(|receiver| receiver.options.values());
     options.for_each(|value| collect_templates(value, &mut fields));
-    let zones = schedule::zones(&request.routing.clone().unwrap_or_default(), &fields).await;
+    let zones = time_zones::zones(&request.routing.clone().unwrap_or_default(), &fields).await;
     let zones = zones.map_err(|error| Error::BadRequest(format!("routing: {error}")))?;
     check_destinations(&cx, &request, &routing)?;
     let local_zone = local_zone(&request).await?;
@@ -207,7 +207,7 @@ async fn local_zone(request: &ApplyAlerts) -> Result<Option<Zone>, Error> {
     if !request.rules.values().any(uses_it) {
         return Ok(None);
     }
-    let zone = schedule::zone("Local".into()).await;
+    let zone = time_zones::zone("Local".into()).await;
     zone.map(Some)
         .map_err(|error| Error::BadRequest(error.to_string()))
 }
@@ -379,19 +379,16 @@ pub(crate) async fn silence(
         &table,
     )
     .refs;
-    let offsets = schedule::zone_offsets(&request, peermon_runtime::now()).await;
-    let offsets = offsets.map_err(|error| Error::BadRequest(error.to_string()))?;
-    cx.edit(&caller, &request, &(selection, matched, offsets))
-        .await
+    cx.edit(&caller, &request, &(selection, matched)).await
 }
 
 impl Edit for CreateSilence {
-    /// The selected nodes, the members that the matchers name, and the offsets of the time zone.
-    type Facts = (Selection, NodeRefs, Vec<ZoneOffset>);
+    /// The selected nodes, and the members that the matchers name.
+    type Facts = (Selection, NodeRefs);
     type Outcome = SilenceView;
 
     fn edit(&self, facts: &Self::Facts, draft: &mut Draft<'_>) -> Result<SilenceView, Error> {
-        let (selection, matched, offsets) = facts;
+        let (selection, matched) = facts;
         let Selection { names, refs } = match &self.nodes {
             Some(nodes) => nodes.parse::<NodeSelector>()?.confirm(selection, draft)?,
             None => Selection::default(),
@@ -410,7 +407,7 @@ impl Edit for CreateSilence {
             )));
         }
 
-        let times = schedule::plan(self, offsets, draft.time());
+        let start = self.start.unwrap_or(draft.time());
         let mut silence = Silence {
             matchers: self.matchers.clone(),
             nodes: names,
@@ -419,7 +416,10 @@ impl Edit for CreateSilence {
             comment: self.comment.clone(),
             created_by: self.created_by.clone(),
             copy_of: self.copy_of.clone(),
-            ..times.map_err(|error| Error::BadRequest(error.to_string()))?
+            created: draft.time(),
+            start: self.start,
+            until: start + self.duration.get(),
+            ..Silence::default()
         };
         if let Some(name) = silence.matched_node() {
             let is_selected = silence.nodes.is_empty() || silence.nodes.contains(name);
@@ -483,7 +483,6 @@ pub fn check_size(rules: usize, rule_bytes: usize, receivers: usize) -> Result<(
 mod tests {
     use super::*;
     use crate::api::ListSilences;
-    use peermon_alert::Weekday;
     use peermon_api::ListAlerts;
     use peermon_runtime::now;
     use peermon_runtime::testing::{Cluster, eventually};
@@ -501,12 +500,6 @@ mod tests {
             cx.call(&serde_json::from_value::<CreateSilence>(request).expect("a request"))
                 .await
         };
-        let nightly = |hours_from_now: i64| {
-            let hour = (now().as_seconds() as i64 / 3600 + hours_from_now) % 24;
-            let repeat =
-                json!({"days": Weekday::ALL, "at": format!("{hour}:00"), "time_zone": "UTC"});
-            json!({"for": "3h", "repeat": repeat})
-        };
 
         let hours = Duration::from_hours(2);
         let ended = create(json!({"for": "1h", "start": now() - hours})).await;
@@ -516,10 +509,9 @@ mod tests {
                 .await?
                 .active
         );
-        assert!(!create(nightly(3)).await?.active);
-        let current = create(nightly(-1)).await?;
+        let current = create(json!({"for": "3h", "start": now() - hours})).await?;
         assert!(current.active);
-        assert_eq!(cx.call(&ListSilences {}).await?.len(), 3);
+        assert_eq!(cx.call(&ListSilences {}).await?.len(), 2);
 
         let wait_for = async |expected: Option<String>| {
             eventually("the alert", async || {

@@ -8,7 +8,6 @@ import * as u from "../../units";
 import { type Labels, REFRESH_MS, type Silence } from "./api";
 
 const NAMES_MAX = 4;
-const DAYS = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 
 export function Silences() {
   const { data, reload, ...status } = useQuery("alerts/silences", {}, REFRESH_MS);
@@ -63,14 +62,7 @@ export function SilenceForm({ labels, onDone }: { labels?: Labels; onDone: () =>
   const [when, setWhen] = useState("now");
   const submit = async (form: HTMLFormElement) => {
     const data = new FormData(form);
-    const { rule, nodes, matchers, duration, comment, start, at, zone, until } =
-      Object.fromEntries(data);
-    const repeat = {
-      days: data.getAll("day"),
-      at,
-      time_zone: zone,
-      until: unixSeconds(until),
-    };
+    const { rule, nodes, matchers, duration, comment, start } = Object.fromEntries(data);
     const exact = Object.entries(labels ?? (rule ? { alertname: rule as string } : {}));
     const match = [
       ...exact.map(([name, value]) => `${quote(name)}=${quote(value)}`),
@@ -81,7 +73,6 @@ export function SilenceForm({ labels, onDone }: { labels?: Labels; onDone: () =>
       nodes: nodes || null,
       for: duration,
       start: unixSeconds(start),
-      repeat: when === "recurring" ? repeat : null,
       comment,
     });
     onDone();
@@ -112,7 +103,6 @@ export function SilenceForm({ labels, onDone }: { labels?: Labels; onDone: () =>
         <select value={when} onChange={(event) => setWhen(event.currentTarget.value)}>
           <option value="now">now</option>
           <option value="later">later</option>
-          <option value="recurring">every day or week</option>
         </select>
       </label>
       {when === "later" && (
@@ -120,7 +110,6 @@ export function SilenceForm({ labels, onDone }: { labels?: Labels; onDone: () =>
           Date and time <input name="start" type="datetime-local" required />
         </label>
       )}
-      {when === "recurring" && <RecurrenceFields />}
       <label>
         Duration <input name="duration" defaultValue="2h" required />
       </label>
@@ -139,42 +128,15 @@ export function SilenceForm({ labels, onDone }: { labels?: Labels; onDone: () =>
   );
 }
 
-function RecurrenceFields() {
-  const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
-  return (
-    <>
-      <div class="whole alert-days" role="group" aria-label="Days">
-        {DAYS.map((day) => (
-          <label key={day}>
-            <input type="checkbox" name="day" value={day} defaultChecked /> {day}
-          </label>
-        ))}
-      </div>
-      <label>
-        Time of day <input name="at" type="time" defaultValue="02:00" required />
-      </label>
-      <label>
-        Time zone <input name="zone" defaultValue={zone} required />
-      </label>
-      <label class="half">
-        Stop recurring (optional) <input name="until" type="datetime-local" />
-      </label>
-    </>
-  );
-}
-
 /** Converts the value of a date input, which is in the browser's time zone. */
 function unixSeconds(value: FormDataEntryValue | undefined): number | null {
   return value ? new Date(value as string).getTime() / 1000 : null;
 }
 
-function describeTimes({ active, window_start, window_end, recurrence }: Silence): string {
-  const current = active
+function describeTimes({ active, window_start, window_end }: Silence): string {
+  return active
     ? `ends in ${u.seconds(Math.max(1, window_end - Date.now() / 1000))}`
     : `from ${u.localTime(window_start)} for ${u.seconds(window_end - window_start)}`;
-  if (!recurrence) return current;
-  const days = recurrence.days.length === DAYS.length ? "day" : recurrence.days.join(", ");
-  return `${current} · every ${days} at ${recurrence.at} ${recurrence.time_zone}`;
 }
 
 function describe({ match, nodes }: Silence): string {

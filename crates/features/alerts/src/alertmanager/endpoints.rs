@@ -385,7 +385,6 @@ fn matchers_of(silence: &Silence) -> Matchers {
     matchers
 }
 
-/// A silence that recurs has the times of its current or next window.
 fn describe_silence(silence: &Silence) -> Option<Value> {
     let time = now();
     let window = silence.window(time)?;
@@ -458,14 +457,6 @@ async fn post_silence(cx: Context, caller: Caller, request: PostSilence) -> Resu
     let written: WrittenSilence = parse_body(&request.0)?;
     let replaced = written.id.filter(|id| !id.is_empty());
     let replaced = replaced.map(|id| find_silence(&cx, &id)).transpose()?;
-    if replaced
-        .as_ref()
-        .is_some_and(|old| old.recurrence.is_some())
-    {
-        return Err(bad_request(
-            "this silence recurs; change it with `peermon alert silence`",
-        ));
-    }
 
     let matchers = parse_matchers(&written.matchers)?;
     if matchers.iter().all(|matcher| matcher.matches("")) {

@@ -1,15 +1,14 @@
 use super::remove;
 use super::shared::{parse_matchers, text_cell};
 use crate::Failure;
-use crate::clock::{format_time, local_zone_name, parse_future_time};
+use crate::clock::{format_time, parse_future_time};
 use crate::output::{Cell, Column, Output, Table};
 use peermon_alerts::api::{
-    AlertSettingKind, CreateSilence, ListAlertRules, ListSilences, Seconds, SilenceRepeat,
-    SilenceView, TimeOfDay, Weekday,
+    AlertSettingKind, CreateSilence, ListAlertRules, ListSilences, Seconds, SilenceView,
 };
 use peermon_api::{Connection, ConnectionExt, NodesQuery};
 use peermon_expr::nodeset;
-use peermon_model::{Timestamp, glob, units};
+use peermon_model::{Timestamp, glob};
 use std::collections::BTreeSet;
 
 /// Stop the notifications and actions of matching alerts for a while
@@ -23,7 +22,6 @@ Examples:
   peermon alert silence --nodes 'node[01-40]' --for 4h --reason 'rack move'
   peermon alert silence 'filesystem-*' --match mountpoint=/scratch --for 2d
   peermon alert silence --nodes db1 --at 22:00 --for 4h
-  peermon alert silence --nodes db1 --every day --at 02:00 --for 1h
   peermon alert silence list"
 )]
 pub(super) struct Args {
@@ -55,52 +53,25 @@ struct AddArgs {
     /// What the alert must match, such as team=storage, 'team!=ops' or 'job=~node.*' (repeatable)
     #[arg(long = "match", value_name = "MATCHER")]
     matchers: Vec<String>,
-    /// How long the silence lasts, each time if it recurs
+    /// How long the silence lasts
     #[arg(long = "for", value_name = "DURATION", default_value = "2h")]
     duration: Seconds,
     /// When it starts, such as 22:00, 'tomorrow 02:00' or 2h (from now) [default: now]
-    #[arg(long, value_name = "TIME", value_parser = parse_start)]
-    at: Option<Start>,
+    #[arg(long, value_name = "TIME", value_parser = parse_future_time)]
+    at: Option<Timestamp>,
     /// Explanation that users see
     #[arg(long, alias = "comment", value_name = "TEXT")]
     reason: Option<String>,
     /// Print the silence as JSON
     #[arg(long)]
     json: bool,
-    /// Days on which it recurs at the time in --at: day, or a list such as sat or mon-fri,sun
-    #[arg(long, value_name = "DAYS", value_parser = parse_days, requires = "at")]
-    #[arg(help_heading = "Recurrence")]
-    every: Option<BTreeSet<Weekday>>,
-    /// Time zone of --at, such as Europe/Berlin [default: that of this machine]
-    #[arg(long, value_name = "ZONE", requires = "every")]
-    #[arg(help_heading = "Recurrence")]
-    time_zone: Option<String>,
-    /// When it stops recurring [default: in five years]
-    #[arg(long, value_name = "TIME", value_parser = parse_future_time, requires = "every")]
-    #[arg(help_heading = "Recurrence")]
-    until: Option<Timestamp>,
-}
-
-/// The value of `--at`.
-#[derive(Clone, Copy, Debug)]
-struct Start {
-    time: Timestamp,
-    /// Set if it was written as a time of day.
-    of_day: Option<TimeOfDay>,
-}
-
-fn parse_start(text: &str) -> Result<Start, String> {
-    Ok(Start {
-        time: parse_future_time(text)?,
-        of_day: text.parse().ok(),
-    })
 }
 
 /// List the active and scheduled silences
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:\n  peermon alert silence list")]
 struct ListArgs {
-    /// Print a JSON array: id, match, nodes, active, start, until, recurrence, author and comment
+    /// Print a JSON array: id, match, nodes, active, start, until, author and comment
     #[arg(long)]
     json: bool,
 }
@@ -142,27 +113,11 @@ fn add(args: AddArgs, client: &dyn Connection, output: &mut Output<'_>) -> Resul
         let added = matchers.add_wildcard("alertname", rule);
         added.map_err(|error| Failure::new(error.to_string()))?;
     }
-    let mut repeat = None;
-    if let Some(days) = args.every {
-        let at = args.at.and_then(|start| start.of_day).ok_or_else(|| {
-            Failure::new("with --every, --at must be a time of day, such as 02:00")
-        })?;
-        let time_zone = args.time_zone.or_else(local_zone_name).ok_or_else(|| {
-            Failure::new("cannot tell this machine's time zone; add --time-zone ZONE")
-        })?;
-        repeat = Some(SilenceRepeat {
-            days,
-            at,
-            time_zone,
-            until: args.until,
-        });
-    }
     let view = client.call(&CreateSilence {
         matchers,
         nodes: args.nodes,
         duration: args.duration,
-        start: args.at.filter(|_| repeat.is_none()).map(|start| start.time),
-        repeat,
+        start: args.at,
         comment: args.reason.unwrap_or_default(),
         ..CreateSilence::default()
     })?;
@@ -172,13 +127,10 @@ fn add(args: AddArgs, client: &dyn Connection, output: &mut Output<'_>) -> Resul
     }
 
     let end = format_time(view.window_end);
-    let mut when = match view.active {
+    let when = match view.active {
         true => format!("until {end}"),
         false => format!("from {} until {end}", format_time(view.window_start)),
     };
-    if let Some(recurrence) = describe_recurrence(&view) {
-        when += &format!(", and {recurrence}");
-    }
     output.paragraph(&format!(
         "Silenced {when}. To end it: peermon alert silence remove {}",
         view.silence.id
@@ -190,45 +142,6 @@ fn misspelled_label(label: &str) -> Option<&'static str> {
     let standard = ["alertname", "severity", "node", "zone", "instance"];
     // `mode` is a label of the CPU metrics.
     peermon_expr::nearest(label, standard).filter(|near| *near != label && label != "mode")
-}
-
-/// Parses `day`, or names and ranges of days with commas between them.
-fn parse_days(text: &str) -> Result<BTreeSet<Weekday>, &'static str> {
-    let position = |name: &str| {
-        let is_named = |day: &Weekday| name.starts_with(&day.name());
-        Weekday::ALL
-            .iter()
-            .position(is_named)
-            .filter(|_| name.len() == 3 || name.ends_with("day"))
-            .ok_or("expected day, or a list such as sat or mon-fri,sun")
-    };
-
-    let mut days = BTreeSet::new();
-    for part in text.to_lowercase().split(',') {
-        let (first, last) = match part {
-            "day" => ("mon", "sun"),
-            _ => part.split_once('-').unwrap_or((part, part)),
-        };
-        let first = position(first)?;
-        let count = (position(last)? + 7 - first) % 7 + 1;
-        days.extend(Weekday::ALL.into_iter().cycle().skip(first).take(count));
-    }
-    Ok(days)
-}
-
-/// Returns a text such as `every sat,sun at 02:00 Europe/Berlin for 1 h`.
-fn describe_recurrence(view: &SilenceView) -> Option<String> {
-    let recurrence = view.silence.recurrence.as_ref()?;
-    let days = match recurrence.days.len() {
-        7 => "day".into(),
-        _ => Vec::from_iter(recurrence.days.iter().map(|day| day.name())).join(","),
-    };
-    Some(format!(
-        "every {days} at {} {} for {}",
-        recurrence.at,
-        recurrence.time_zone,
-        units::seconds(recurrence.duration.get().as_secs_f64())
-    ))
 }
 
 /// Points out likely typing mistakes. They are not errors, because alerts can also be about polled
@@ -272,9 +185,6 @@ fn list(args: &ListArgs, client: &dyn Connection, output: &mut Output<'_>) -> Re
         if !view.active {
             when = format!("from {} {when}", format_time(view.window_start));
         }
-        if let Some(recurrence) = describe_recurrence(view) {
-            when += &format!(", {recurrence}");
-        }
         table.row(vec![
             Cell::new(&silence.id),
             Cell::new(when),
@@ -296,17 +206,6 @@ mod tests {
         assert_eq!(misspelled_label("sevrity"), Some("severity"));
         for label in ["severity", "mountpoint", "mode"] {
             assert_eq!(misspelled_label(label), None);
-        }
-    }
-
-    #[test]
-    fn days_are_names_ranges_or_all() {
-        let count = |text| parse_days(text).ok().map(|days| days.len());
-        assert_eq!(count("day"), Some(7));
-        assert_eq!(count("mon-fri,Sunday"), Some(6));
-        assert_eq!(parse_days("sat-mon"), parse_days("mon,sat,sun"));
-        for invalid in ["", "month", "mon-", "week"] {
-            assert_eq!(count(invalid), None, "{invalid}");
         }
     }
 }

@@ -1,9 +1,9 @@
-//! Gives the demo cluster a rule that fires, one that cannot, a route tree and a recurring silence.
+//! Gives the demo cluster a rule that fires, one that cannot, a route tree and a scheduled silence.
 
 use super::cluster::Member;
 use crate::Failure;
 use peermon_alerts::alertmanager::AlertmanagerFile;
-use peermon_alerts::api::{AlertRule, ApplyAlerts, CreateSilence, SilenceRepeat, Weekday};
+use peermon_alerts::api::{AlertRule, ApplyAlerts, CreateSilence};
 use peermon_api::ConnectionExt;
 use peermon_outbound::paths::Paths;
 use std::time::Duration;
@@ -82,13 +82,8 @@ pub(super) fn seed(members: &[Member]) -> Result<(), Failure> {
     members[0].client()?.call(&CreateSilence {
         matchers: peermon_model::Matchers::equal("alertname", "memory-pressure"),
         duration: Duration::from_hours(2).into(),
-        repeat: Some(SilenceRepeat {
-            days: [Weekday::Sun].into(),
-            at: "02:00".parse().expect("a valid time"),
-            time_zone: "UTC".into(),
-            until: None,
-        }),
-        comment: "example: the weekly backup".into(),
+        start: Some(peermon_runtime::now() + Duration::from_hours(24)),
+        comment: "example: a planned backup".into(),
         ..CreateSilence::default()
     })?;
     Ok(())

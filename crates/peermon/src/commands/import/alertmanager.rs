@@ -258,7 +258,6 @@ pub(super) fn is_copy(view: &SilenceView, theirs: &ListedSilence) -> bool {
         && ((view.active && theirs.is_active)
             || ours.start.is_some_and(|start| is_near(start, theirs.start)))
         && ours.nodes.is_empty()
-        && ours.recurrence.is_none()
         && ours.matchers.key() == theirs.matchers.key()
 }
 
