@@ -5,7 +5,6 @@ use peermon_api::{BestNode, BestQuery, BestResponse, Error, ExcludedNode, NodeVi
 use peermon_expr::{Expression, NodeSchema};
 use peermon_model::{Instant, NodeId, Snapshot};
 use peermon_placement::bidding::{self, Prediction};
-use peermon_placement::lsf::Lsf;
 use peermon_placement::{
     self as placement, Claims, GpuSummary, Headroom, Label, Order, OrderedNode, PlacementView,
     RankedNode, Requirements, Tier, drawback,
@@ -47,16 +46,7 @@ pub(crate) fn choose(
     seed: u64,
     claimant: Option<Claimant<'_>>,
 ) -> Result<(BestResponse, bool), Error> {
-    let lsf = query
-        .select
-        .as_deref()
-        .map(Lsf::parse)
-        .transpose()
-        .map_err(|e| bad_parameter("select", &e))?;
-    let n = match (&lsf, query.n) {
-        (Some(lsf), 0) => lsf.nodes.unwrap_or(1),
-        (_, n) => n,
-    };
+    let n = query.n;
     if n == 0 || n > BestQuery::N_MAX {
         return Err(Error::BadRequest(format!(
             "n must be 1 to {}, not {n}",
@@ -82,14 +72,10 @@ pub(crate) fn choose(
     required.conditions = compile_all("where", &query.conditions, |e| {
         e.condition(&schema).map(|_| e.clone())
     })?;
-    if let Some(lsf) = &lsf {
-        lsf.add_to(&mut required);
-    }
-    // The `where` conditions were validated above, so any error here comes from `select`.
     let filter = required
         .compile(snapshot)
-        .map_err(|e| bad_parameter("select", &e))?;
-    let order = order(snapshot, query, lsf.as_ref())?;
+        .map_err(|e| bad_parameter("where", &e))?;
+    let order = order(snapshot, query)?;
 
     // Rank the nodes as a group only if the caller will claim several of them.
     let ranking = to_placement(query, n, claimant.is_some_and(|b| n.min(b.max_nodes) > 1));
@@ -178,7 +164,6 @@ pub(crate) fn choose(
     } else {
         Vec::new()
     };
-    let per_node = lsf.and_then(|l| l.per_node);
     let best = best.into_iter().map(|(index, mut node)| {
         let record = &snapshot.nodes[index].record;
         if let Some(gpus) = GpuSummary::of(record).filter(|_| query.gpu_count() > 0) {
@@ -192,7 +177,6 @@ pub(crate) fn choose(
             best,
             left_out,
             nodes,
-            per_node,
             claims: Vec::new(),
         },
         has_alternatives,
@@ -205,7 +189,7 @@ fn top_tier_size<T>(query: &BestQuery, best: &[T], tier: fn(&T) -> Tier) -> Opti
     best.iter().position(|node| tier(node) != first)
 }
 
-/// Builds the requirements from all parameters except `where` and `select`.
+/// Builds the requirements from all parameters except `where`.
 fn requirements(query: &BestQuery) -> Result<Requirements, Error> {
     check_count("label", &query.label)?;
     let labels = query
@@ -231,17 +215,10 @@ fn requirements(query: &BestQuery) -> Result<Requirements, Error> {
     })
 }
 
-/// Compiles the ordering from `order` or `select`. Returns `None` if `by` applies.
-fn order(
-    snapshot: &Snapshot,
-    query: &BestQuery,
-    lsf: Option<&Lsf>,
-) -> Result<Option<Order>, Error> {
+/// Compiles the ordering from `order`. Returns `None` if `by` applies.
+fn order(snapshot: &Snapshot, query: &BestQuery) -> Result<Option<Order>, Error> {
     if query.order.is_empty() {
-        let Some(lsf) = lsf else { return Ok(None) };
-        return lsf
-            .order(Order::DEFAULT_DELTA, snapshot)
-            .map_err(|e| bad_parameter("select", &e));
+        return Ok(None);
     }
 
     let schema = NodeSchema::from_snapshot(snapshot);
@@ -394,22 +371,6 @@ mod tests {
             "order: column 1: expected a number",
         );
         check(|query| query.order = vec!["1 +".into()], "order: column 4");
-        check(
-            |query| query.select = Some("select[mem >]".into()),
-            "select: column 13",
-        );
-        check(
-            |query| query.select = Some("select[pg > 1]".into()),
-            "select: column 8: pg is not supported",
-        );
-        check(
-            |query| query.select = Some("order[name]".into()),
-            "select: column 7",
-        );
-        check(
-            |query| query.select = Some("select[mem + ut > 1]".into()),
-            "select: column",
-        );
         assert_eq!(
             rank(&empty, &BestQuery::default(), Instant::ZERO, 0),
             Ok(BestResponse::default())

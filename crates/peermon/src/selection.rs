@@ -32,14 +32,6 @@ pub(crate) struct SelectionArgs {
     /// Require a condition, such as 'cpu.busy < 50%' (repeatable)
     #[arg(long = "where", value_name = "EXPR", help_heading = "Requirements")]
     pub(crate) conditions: Vec<String>,
-    /// Requirements in LSF syntax: `select[...] order[...] span[...]`
-    #[arg(
-        long,
-        value_name = "LSF",
-        help = "Requirements in LSF syntax: 'select[mem>4G] order[r1m] span[n=4]'",
-        help_heading = "Requirements"
-    )]
-    pub(crate) select: Option<String>,
     /// Rank by lowest load per CPU, most available memory, or both
     #[arg(
         long,
@@ -81,7 +73,7 @@ pub(crate) struct SelectionArgs {
 // The number of nodes to select.
 #[derive(clap::Args, Clone, Copy, Debug, Default)]
 pub(crate) struct CountArg {
-    /// Maximum number of nodes [default: 1, or the span in --select]
+    /// Maximum number of nodes [default: 1]
     #[arg(short, long = "count", value_name = "N", value_parser = parse_count)]
     pub(crate) n: Option<usize>,
 }
@@ -127,7 +119,6 @@ impl Default for SelectionArgs {
             label: Vec::new(),
             zone: None,
             conditions: Vec::new(),
-            select: None,
             by: RankByArg::Both,
             order: Vec::new(),
             cpu_delta,
@@ -137,15 +128,14 @@ impl Default for SelectionArgs {
 }
 
 impl SelectionArgs {
-    /// Builds a query for `n` nodes. With `None`, the count comes from `--select` or defaults to
-    /// one.
+    /// Builds a query for `n` nodes, or by default for one.
     pub(crate) fn query(&self, n: Option<usize>) -> BestQuery {
         let by = match self.by {
             RankByArg::Cpu => RankBy::Cpu,
             RankByArg::Mem => RankBy::Mem,
             RankByArg::Both => RankBy::Both,
         };
-        let n = n.unwrap_or(if self.select.is_some() { 0 } else { 1 });
+        let n = n.unwrap_or(1);
 
         BestQuery {
             n,
@@ -161,7 +151,6 @@ impl SelectionArgs {
             zone: self.zone.clone(),
             conditions: self.conditions.clone(),
             order: self.order.clone(),
-            select: self.select.clone(),
             explain: false,
             include_nodes: false,
             top_tier: false,
@@ -235,8 +224,7 @@ pub(crate) fn warn_if_busy(
 
     let busy = selected.iter().filter(|node| node.busy).count();
     // Only the default ranking guarantees that busy nodes come last.
-    let busy_last =
-        query.by == peermon_api::RankBy::Both && query.order.is_empty() && query.select.is_none();
+    let busy_last = query.by == peermon_api::RankBy::Both && query.order.is_empty();
     match (busy, selected.len()) {
         (0, _) => Ok(()),
         (_, total) if busy == total && busy_last => {

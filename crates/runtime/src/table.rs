@@ -29,10 +29,7 @@ pub fn serve_table(router: &Router, service: Arc<dyn Local>) {
 
     table.serve(router, |service, query: NodesQuery| service.nodes(&query));
     table.serve(router, |service, GetNode { node }| service.node(&node));
-    table.serve(router, |service, mut query: BestQuery| {
-        query.apply_default_count();
-        service.best(&query)
-    });
+    table.serve(router, |service, query: BestQuery| service.best(&query));
     table.serve(router, |service, _: ListClaims| service.claims());
     table.serve(router, |service, _: ListZones| service.zones());
     table.serve(router, |service, query: SeriesQuery| service.series(&query));

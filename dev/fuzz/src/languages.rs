@@ -5,8 +5,7 @@ use crate::{Target, describe, samples, text, texts};
 use peermon_alert::{AlertRule, CompiledRule, Seconds, replay};
 use peermon_expr::{Compiled, Expression, NodeRow, NodeSchema, nodeset};
 use peermon_model::{Escaping, IpPrefix, NodeId, NodeName, Selector, SeriesKey, ZoneName, units};
-use peermon_placement::lsf::Lsf;
-use peermon_placement::{Label, Requirements};
+use peermon_placement::Label;
 use peermon_promql::{Buffer, FixedBudget, Grid, MemoryStorage, Query, Sample};
 use peermon_runtime::NodeSelector;
 use std::collections::BTreeSet;
@@ -126,16 +125,6 @@ pub(crate) fn replay_rule(rule: &AlertRule) -> Option<()> {
     ));
     Some(())
 }
-
-pub(crate) const LSF: Target = Target {
-    name: "lsf",
-    run: |input| {
-        let lsf = describe(Lsf::parse(text(input)?))?;
-        lsf.add_to(&mut Requirements::default());
-        describe(lsf.order(0.1, &TABLE)).map(drop)
-    },
-    seeds: || texts(&["select[mem > 512 && ut < 0.5] order[r1m:-mem] span[ptile=2]"]),
-};
 
 pub(crate) const SELECTOR: Target = Target {
     name: "selector",

@@ -51,7 +51,6 @@ pub const TARGETS: &[Target] = &[
     host::SMARTCTL,
     languages::ALERT_RULE,
     languages::EXPRESSION,
-    languages::LSF,
     languages::NODE_SET,
     languages::PROMQL,
     languages::SELECTOR,

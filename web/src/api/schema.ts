@@ -1077,7 +1077,6 @@ export interface BestResponse {
   claims?: ClaimView[];
   left_out?: ExcludedNode[];
   nodes?: NodeView[];
-  per_node?: number | null;
 }
 export interface BestNode {
   address: string;

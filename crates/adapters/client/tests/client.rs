@@ -132,7 +132,6 @@ fn client_results_match_direct_service_calls() {
                 zone: Some("rack-7".into()),
                 conditions: vec!["x < 5%".into()],
                 order: vec!["a".into(), "b".into()],
-                select: None,
                 include_nodes: true,
                 top_tier: true,
             },
@@ -140,11 +139,6 @@ fn client_results_match_direct_service_calls() {
                 by: RankBy::Mem,
                 cpu_delta: 1e-9,
                 mem_delta: 1e300,
-                ..BestQuery::default()
-            },
-            BestQuery {
-                n: 0,
-                select: Some("select[mem>4G && ut<50%] order[r1m:-mem]".into()),
                 ..BestQuery::default()
             },
         ] {

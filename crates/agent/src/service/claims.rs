@@ -75,12 +75,7 @@ impl Claims {
         Ok(claim)
     }
 
-    async fn choose(
-        self,
-        caller: Caller,
-        mut request: ChooseRequest,
-    ) -> Result<BestResponse, Error> {
-        request.query.apply_default_count();
+    async fn choose(self, caller: Caller, request: ChooseRequest) -> Result<BestResponse, Error> {
         if request.amounts()?.gpus > 0.0 {
             return self.choose_with_gpus(&caller, &request).await;
         }

@@ -233,13 +233,8 @@ pub enum RankBy {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct BestQuery {
-    /// Number of nodes to return. Defaults to the `span` in `select`, or 1.
-    // 0 stands for a missing value.
-    #[serde(
-        default,
-        deserialize_with = "positive",
-        skip_serializing_if = "is_zero"
-    )]
+    /// Number of nodes to return. Defaults to 1.
+    #[serde(deserialize_with = "positive")]
     #[schema(minimum = 1)]
     pub n: usize,
     /// Ranking criterion.
@@ -277,9 +272,6 @@ pub struct BestQuery {
     /// Expressions to rank by instead of `by`, highest first. Later expressions break near-ties.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub order: Vec<String>,
-    /// Requirements in LSF syntax: `select[...] order[...] span[...]`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub select: Option<String>,
     /// Also return the full details of the selected nodes.
     pub include_nodes: bool,
     /// Return fewer than `n` nodes rather than add ones that, unlike the first, are busy or have a
@@ -300,13 +292,6 @@ impl BestQuery {
     pub fn gpu_count(&self) -> u32 {
         let is_implied = self.gpu_mem.is_some_and(|bytes| bytes > 0.0) || self.gpu_model.is_some();
         self.gpus.unwrap_or(u32::from(is_implied))
-    }
-
-    /// Defaults `n` to 1, unless a `select` string may supply the count.
-    pub fn apply_default_count(&mut self) {
-        if self.n == 0 && self.select.is_none() {
-            self.n = BestQuery::default().n;
-        }
     }
 }
 
@@ -329,7 +314,6 @@ impl Default for BestQuery {
             zone: None,
             conditions: Vec::new(),
             order: Vec::new(),
-            select: None,
             include_nodes: false,
             top_tier: false,
         }
@@ -346,10 +330,6 @@ fn positive<'de, D: Deserializer<'de>>(deserializer: D) -> Result<usize, D::Erro
     }
 }
 
-fn is_zero(n: &usize) -> bool {
-    *n == 0
-}
-
 /// The result of ranking nodes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BestResponse {
@@ -361,9 +341,6 @@ pub struct BestResponse {
     /// Full details of the nodes in `best`, in the same order, if `include_nodes` was set.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<NodeView>,
-    /// Processes per node, if specified by the `span` in `select`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub per_node: Option<usize>,
     /// The claims created by this request, in the order of `best`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub claims: Vec<ClaimView>,

@@ -10,8 +10,6 @@ use std::fmt;
 pub(crate) struct Ast {
     pub(crate) node: Node,
     pub(crate) span: Span,
-    /// The unit that a dialect alias gives to bare numbers compared with or added to it.
-    pub(crate) default_unit: Option<&'static UnitSuffix>,
 }
 
 #[derive(Clone, PartialEq, Debug)]

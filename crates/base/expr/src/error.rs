@@ -83,8 +83,8 @@ pub struct Error {
 }
 
 impl Error {
-    /// Creates an error for the bytes `span` of `text`. Used by languages that embed expressions,
-    /// such as LSF resource requirements.
+    /// Creates an error for the bytes `span` of `text`. Used by other languages,
+    /// such as PromQL.
     pub fn new(text: &str, span: Range<usize>, message: impl Into<String>) -> Error {
         Diagnostic::new(Span::new(span.start, span.end), message).into_error(text)
     }

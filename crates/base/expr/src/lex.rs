@@ -2,7 +2,6 @@
 
 use crate::error::{Diagnostic, Span};
 use peermon_model::units::{self, UnitSuffix};
-use std::ops::Range;
 
 /// A dotted name. `nic."eth0.100".speed` has three segments.
 #[derive(Clone, PartialEq, Debug)]
@@ -40,12 +39,8 @@ const SYMBOLS: &[&str] = &[
     "&&", "||", "==", "!=", "<=", ">=", "!~", "<", ">", "~", "!", "+", "-", "*", "/", "(", ")", ",",
 ];
 
-pub(crate) fn tokenise(text: &str, range: Range<usize>) -> Result<Vec<(Token, Span)>, Diagnostic> {
-    let end = range.end;
-    let mut lexer = Lexer {
-        text: &text[..end],
-        pos: range.start,
-    };
+pub(crate) fn tokenise(text: &str) -> Result<Vec<(Token, Span)>, Diagnostic> {
+    let mut lexer = Lexer { text, pos: 0 };
     let mut list = Vec::new();
     loop {
         lexer.take_while(char::is_whitespace);
@@ -268,7 +263,7 @@ mod tests {
     #[test]
     fn number_consumes_only_its_unit() {
         let check = |text: &str, value: f64, word: &str, remaining: &[Token]| {
-            let list: Vec<_> = tokenise(text, 0..text.len())
+            let list: Vec<_> = tokenise(text)
                 .expect(text)
                 .into_iter()
                 .map(|t| t.0)

@@ -30,7 +30,6 @@
 
 mod ast;
 mod check;
-mod dialect;
 mod error;
 mod lex;
 pub mod limits;
@@ -44,7 +43,6 @@ mod suggest;
 mod tests;
 mod text;
 
-pub use dialect::{Alias, Dialect};
 pub use error::Error;
 pub use node::{NODE_NAMES, NodeKey, NodeRow, NodeSchema};
 pub use peermon_model::units::Dimension;
@@ -54,7 +52,6 @@ pub use suggest::{mistyped, nearest};
 use check::{Checker, Typed};
 use program::{OpId, Program};
 use std::fmt;
-use std::ops::Range;
 use std::str::FromStr;
 
 /// A parsed expression that has not been type-checked.
@@ -69,7 +66,11 @@ pub struct Expression {
 impl FromStr for Expression {
     type Err = Error;
     fn from_str(text: &str) -> Result<Self, Error> {
-        Expression::parse_range(text, 0..text.len(), &dialect::PLAIN)
+        let ast = parse::parse(text).map_err(|e| e.into_error(text))?;
+        Ok(Expression {
+            text: text.into(),
+            ast,
+        })
     }
 }
 
@@ -80,41 +81,6 @@ impl fmt::Display for Expression {
 }
 
 impl Expression {
-    /// Parses the byte `range` of `text` in `dialect`.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a syntax error or an exceeded limit. Error positions refer to the whole of `text`.
-    ///
-    /// # Panics
-    ///
-    /// Panics if `range` is out of bounds or not on character boundaries.
-    pub fn parse_range(text: &str, range: Range<usize>, dialect: &Dialect) -> Result<Self, Error> {
-        let ast = parse::parse(text, range, dialect).map_err(|e| e.into_error(text))?;
-        Ok(Expression {
-            text: text.into(),
-            ast,
-        })
-    }
-
-    /// Returns the arithmetic negation, which reverses a sort key. The result compiles only if the
-    /// expression is numeric.
-    pub fn negated(self) -> Self {
-        let span = self.ast.span;
-        let node = match self.ast.node {
-            ast::Node::Neg(inner) => inner.node,
-            node => ast::Node::Neg(Box::new(ast::Ast { node, ..self.ast })),
-        };
-        Expression {
-            text: self.text,
-            ast: ast::Ast {
-                node,
-                span,
-                default_unit: None,
-            },
-        }
-    }
-
     /// Compiles a boolean expression.
     ///
     /// # Errors

@@ -1,16 +1,13 @@
 //! A precedence-climbing parser.
 
 use crate::ast::{Ast, BinaryOp, COMPARISON, FUNCTIONS, Function, Node};
-use crate::dialect::{Dialect, PLAIN, apply_default_unit};
 use crate::error::{Diagnostic, Span};
 use crate::lex::{Name, Token, tokenise};
 use crate::limits::{DEPTH_MAX, LENGTH_MAX, NODES_MAX};
 use crate::suggest;
-use peermon_model::units;
-use std::ops::Range;
 
-/// Parses the byte `range` of `text`.
-pub(crate) fn parse(text: &str, range: Range<usize>, dialect: &Dialect) -> Result<Ast, Diagnostic> {
+/// Parses `text` into a syntax tree.
+pub(crate) fn parse(text: &str) -> Result<Ast, Diagnostic> {
     if text.len() > LENGTH_MAX {
         let end = text.floor_char_boundary(LENGTH_MAX);
         let message = format!(
@@ -22,13 +19,12 @@ pub(crate) fn parse(text: &str, range: Range<usize>, dialect: &Dialect) -> Resul
         );
     }
 
-    let tokens = tokenise(text, range)?;
+    let tokens = tokenise(text)?;
     let mut parser = Parser {
         tokens,
         pos: 0,
-        depth: dialect.initial_depth(),
+        depth: 0,
         nodes: 0,
-        dialect,
     };
     if parser.peek() == &Token::End {
         return Err(
@@ -52,12 +48,11 @@ pub(crate) fn parse(text: &str, range: Range<usize>, dialect: &Dialect) -> Resul
     Ok(ast)
 }
 
-struct Parser<'a> {
+struct Parser {
     tokens: Vec<(Token, Span)>,
     pos: usize,
     depth: u32,
     nodes: usize,
-    dialect: &'a Dialect,
 }
 
 /// Binary operators by symbol or keyword.
@@ -80,7 +75,7 @@ const OPERATORS: &[(&str, BinaryOp)] = &[
     ("/", BinaryOp::Div),
 ];
 
-impl Parser<'_> {
+impl Parser {
     // The last token is always `End`, and `pos` never moves past it.
     fn peek(&self) -> &Token {
         &self.tokens[self.pos].0
@@ -135,11 +130,7 @@ impl Parser<'_> {
             )
             .hint("replace long lists with a label or a pattern such as name ~ \"gpu-*\""));
         }
-        Ok(Ast {
-            node,
-            span,
-            default_unit: None,
-        })
+        Ok(Ast { node, span })
     }
 
     fn descend(&mut self, levels: u32) -> Result<(), Diagnostic> {
@@ -194,32 +185,21 @@ impl Parser<'_> {
             let op = self.operator();
             let start = left.span;
             self.next();
-            let node = match op {
+            let (node, span) = match op {
                 Some(op) => {
                     let right = self.expression(precedence + 1)?;
-                    let (left, right) = apply_default_unit(op, left, right);
                     let span = start.to(right.span);
-                    let is_additive = matches!(op, BinaryOp::Add | BinaryOp::Sub);
-                    let default_unit = left
-                        .default_unit
-                        .or(right.default_unit)
-                        .filter(|_| is_additive);
-                    (
-                        Node::Binary(op, Box::new(left), Box::new(right)),
-                        span,
-                        default_unit,
-                    )
+                    (Node::Binary(op, Box::new(left), Box::new(right)), span)
                 }
                 None => {
                     if negated {
                         self.next();
                     }
                     let (list, end) = self.literals()?;
-                    (Node::In(Box::new(left), list, negated), start.to(end), None)
+                    (Node::In(Box::new(left), list, negated), start.to(end))
                 }
             };
-            left = self.new_node(node.0, node.1)?;
-            left.default_unit = node.2;
+            left = self.new_node(node, span)?;
         }
     }
 
@@ -281,24 +261,14 @@ impl Parser<'_> {
             return self.call(&name, span);
         }
         match name.as_word() {
-            Some("true") => return self.new_node(Node::Bool(true), span),
-            Some("false") => return self.new_node(Node::Bool(false), span),
-            Some(word) => {
-                if let Some((expansion, extra_nodes)) = expand_alias(self.dialect, word, span)? {
-                    self.nodes += extra_nodes;
-                    return Ok(Ast {
-                        default_unit: expansion.default_unit,
-                        ..self.new_node(expansion.node, span)?
-                    });
-                }
-            }
-            None => {}
+            Some("true") => self.new_node(Node::Bool(true), span),
+            Some("false") => self.new_node(Node::Bool(false), span),
+            _ => self.new_node(Node::Name(name), span),
         }
-        self.new_node(Node::Name(name), span)
     }
 
     fn call(&mut self, name: &Name, span: Span) -> Result<Ast, Diagnostic> {
-        let word = self.dialect.function(name.as_word().unwrap_or(""));
+        let word = name.as_word().unwrap_or("");
         let Some((_, function, min_args, max_args, usage)) = FUNCTIONS.iter().find(|f| f.0 == word)
         else {
             let error = Diagnostic::new(span, format!("unknown function {name}"));
@@ -438,43 +408,5 @@ impl Parser<'_> {
                 Diagnostic::new(span, "expected an operator").hint("join conditions with && or ||")
             }
         }
-    }
-}
-
-/// Expands an alias, returning its tree and the number of nodes below the root.
-fn expand_alias(
-    dialect: &Dialect,
-    word: &str,
-    span: Span,
-) -> Result<Option<(Ast, usize)>, Diagnostic> {
-    if let Some((_, hint)) = dialect.unsupported.iter().find(|r| r.0 == word) {
-        return Err(Diagnostic::new(span, format!("{word} is not supported")).hint(*hint));
-    }
-
-    let Some(alias) = dialect.aliases.iter().find(|a| a.name == word) else {
-        return Ok(None);
-    };
-    let text = alias.expansion;
-    let mut ast = parse(text, 0..text.len(), &PLAIN).map_err(|error| {
-        let reason = error.message;
-        let message = format!("alias {word} expands to the invalid expression {text:?}: {reason}");
-        Diagnostic::new(span, message)
-    })?;
-    let node_count = set_span(&mut ast, span);
-    ast.default_unit = units::find(alias.unit);
-    Ok(Some((ast, node_count - 1)))
-}
-
-/// Sets the span of every node in the tree and returns the number of nodes.
-fn set_span(ast: &mut Ast, span: Span) -> usize {
-    ast.span = span;
-    1 + match &mut ast.node {
-        Node::Neg(a) | Node::Not(a) => set_span(a, span),
-        Node::Binary(_, a, b) => set_span(a, span) + set_span(b, span),
-        Node::In(a, list, _) => {
-            set_span(a, span) + list.iter_mut().map(|a| set_span(a, span)).sum::<usize>()
-        }
-        Node::Call(_, list) => list.iter_mut().map(|a| set_span(a, span)).sum(),
-        _ => 0,
     }
 }

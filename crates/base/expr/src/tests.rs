@@ -1,6 +1,6 @@
 use crate::limits::{LENGTH_MAX, NODES_MAX};
 use crate::schema::{Row, Schema, Type};
-use crate::{Alias, Compiled, Dialect, Dimension, Expression};
+use crate::{Compiled, Dimension, Expression};
 use peermon_model::Unit;
 
 mod properties;
@@ -699,54 +699,4 @@ fn measures_report_value_and_dimension() {
             .compile(&TestSchema)
             .is_err_and(|e| e.message() == "expected a condition or a number, found a string")
     );
-}
-
-static DIALECT: Dialect = Dialect {
-    aliases: &[
-        Alias {
-            name: "mem",
-            expansion: "mem.available",
-            unit: "MiB",
-        },
-        Alias {
-            name: "r1m",
-            expansion: "load.1 / cpu.threads",
-            unit: "",
-        },
-    ],
-    functions: &[("defined", "known")],
-    unsupported: &[("pg", "order by something else")],
-};
-
-#[test]
-fn dialect_aliases_are_expanded() {
-    let check = |text: &str, expected: &str| {
-        let e = Expression::parse_range(text, 0..text.len(), &DIALECT)
-            .unwrap_or_else(|e| panic!("{e}"));
-        assert_eq!(e.to_string(), expected);
-        e.condition(&TestSchema).unwrap_or_else(|e| panic!("{e}"));
-    };
-
-    check("mem>500", "mem.available > 500MiB");
-    check("500 < mem", "500MiB < mem.available");
-    check("mem - 100 > 500", "mem.available - 100MiB > 500MiB");
-    check("(mem) > 4G", "mem.available > 4GiB");
-    check("mem > 0", "mem.available > 0MiB");
-    check("r1m*2 < 0.5", "load.1 / cpu.threads * 2 < 0.5");
-    check("2*r1m < 0.5", "2 * (load.1 / cpu.threads) < 0.5");
-    check("mem*2 > 4G", "mem.available * 2 > 4GiB");
-    check(
-        "defined(mem) && mem.total>1G",
-        "known(mem.available) && mem.total > 1GiB",
-    );
-
-    let source = "select[pg < 5]";
-    let e = Expression::parse_range(source, 7..13, &DIALECT).expect_err("unsupported name");
-    assert_eq!(
-        (&source[e.range()], e.message(), e.hint()),
-        ("pg", "pg is not supported", Some("order by something else"))
-    );
-    let e = Expression::parse_range("select[me &&]", 7..12, &DIALECT)
-        .expect_err("incomplete expression");
-    assert_eq!(e.column(), 13);
 }

@@ -46,7 +46,6 @@ mod faults;
 mod gpus;
 pub mod group;
 mod headroom;
-pub mod lsf;
 mod node;
 mod order;
 mod rank;

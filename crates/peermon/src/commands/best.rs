@@ -5,7 +5,6 @@ use crate::output::{Cell, Column, Output, Screen, Table, age, bytes, number, san
 use crate::selection::{CountArg, SelectionArgs, no_eligible_nodes, warn_if_busy, warn_if_too_few};
 use owo_colors::Style;
 use peermon_api::{BestNode, BestQuery, BestResponse, Connection, ConnectionExt, RankBy};
-use peermon_placement::lsf::Lsf;
 use std::io::Write;
 
 /// List the best nodes for a job, best first
@@ -27,7 +26,6 @@ Examples:
   peermon best --cpus 8 --mem 16G --label rack=r1
   peermon best --gpus 2 --gpu-mem 40G --gpu-model a100
   peermon best --where 'cpu.busy < 20%' --order 'mem.available / cpu.threads'
-  peermon best --select 'select[mem>4G && gpus_free>=1] order[r1m] span[n=4]'
   peermon best --claim --cpus 4     # also reserve the CPUs for a minute
   peermon best --service web        # among the nodes that run this service
   peermon best --explain            # explain the ranking
@@ -79,15 +77,10 @@ pub(crate) fn run(
         explain: args.explain,
         ..args.choice.query(args.count.n)
     };
-    let custom_order = !query.order.is_empty()
-        || query
-            .select
-            .as_ref()
-            .is_some_and(|s| Lsf::parse(s).is_ok_and(|l| !l.order.is_empty()));
-    let ranking = if custom_order {
-        Ranking::Expression
-    } else {
+    let ranking = if query.order.is_empty() {
         Ranking::By(query.by)
+    } else {
+        Ranking::Expression
     };
 
     let response = match (args.claim, &args.service) {
@@ -327,14 +320,6 @@ mod tests {
         assert_eq!(
             query("--order -load.1 --order age").order,
             ["-load.1", "age"]
-        );
-        // With n = 0, the daemon takes the count from the span.
-        assert_eq!(
-            (
-                query("--select span[n=4]").n,
-                query("-n 2 --select span[n=4]").n
-            ),
-            (0, 2)
         );
     }
 

@@ -82,7 +82,7 @@ fn rank(table: &[NodeView], query: &BestQuery) -> BestResponse {
     let best = table
         .iter()
         .filter(|n| n.state == State::Alive)
-        .take(query.n.max(1));
+        .take(query.n);
     let best = best.map(|n| BestNode {
         name: n.name.clone(),
         id: n.id.clone(),
@@ -116,7 +116,6 @@ fn rank(table: &[NodeView], query: &BestQuery) -> BestResponse {
         best: best.collect(),
         left_out,
         nodes,
-        per_node: query.select.as_ref().map(|_| 2),
         claims: vec![],
     }
 }

@@ -13,7 +13,6 @@ fn any_tree() -> impl Strategy<Value = Ast> {
     let ast = |node| Ast {
         node,
         span: Span::default(),
-        default_unit: None,
     };
     let units = prop::option::of(0..UNITS.len())
         .prop_map(|i| i.and_then(|i| peermon_model::units::find(UNITS[i].symbol)));
@@ -87,7 +86,6 @@ fn any_condition() -> impl Strategy<Value = Ast> {
     let ast = |node| Ast {
         node,
         span: Span::default(),
-        default_unit: None,
     };
     let name = |n: &'static str| {
         Node::Name(Name {

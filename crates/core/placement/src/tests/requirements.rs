@@ -1,7 +1,6 @@
-//! Tests for requirements, ranking by expression and LSF syntax.
+//! Tests for requirements and ranking by expression.
 
 use super::{GB, Machine, NOW, machine, query_all, snapshot_of};
-use crate::lsf::Lsf;
 use crate::{Label, NodeFilter, Order, PlacementView, Query, RankBy, Requirements};
 use peermon_expr::Expression;
 use peermon_model::{Snapshot, Value};
@@ -375,149 +374,11 @@ fn order_breaks_ties_randomly() {
     );
 }
 
-#[test]
-fn parses_lsf_requirements() {
-    let snapshot = four_nodes();
-    let check = |text: &str, select: &str, order: &[&str], nodes, per_node| {
-        let lsf = Lsf::parse(text).unwrap_or_else(|e| panic!("{e}"));
-        let actual_order: Vec<_> = lsf.order.iter().map(ToString::to_string).collect();
-        let actual_select = lsf
-            .select
-            .as_ref()
-            .map_or(String::new(), ToString::to_string);
-        assert_eq!(
-            (&*actual_select, &actual_order[..], lsf.nodes, lsf.per_node),
-            (
-                select,
-                &order.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>()[..],
-                nodes,
-                per_node
-            )
-        );
-        let mut r = Requirements::default();
-        lsf.add_to(&mut r);
-        r.compile(&snapshot).unwrap_or_else(|e| panic!("{e}"));
-        lsf.order(0.05, &snapshot).unwrap_or_else(|e| panic!("{e}"));
-    };
-
-    check(
-        "select[mem>4G && gpus_free>=1 && tag(big)] order[-free_cpu:mem] span[n=4]",
-        "mem.available > 4GiB && gpu.free >= 1 && tag(big)",
-        &["-max(cpu.threads - load.1, 0)", "mem.available"],
-        Some(4),
-        None,
-    );
-    check(
-        "select[tag(type) && tag(tmp)]",
-        "tag(type) && tag(tmp)",
-        &[],
-        None,
-        None,
-    );
-    check(
-        "mem > 500 && defined(swp)",
-        "mem.available > 500MiB && known(swap.total - swap.used)",
-        &[],
-        None,
-        None,
-    );
-    check(
-        "order[r1m:-ut:ls]",
-        "",
-        &["-(load.1 / cpu.threads)", "cpu.busy", "-users.logged_in"],
-        None,
-        None,
-    );
-    check(
-        "order[ mem / ncpus ] span[ptile=2]",
-        "",
-        &["mem.available / cpu.threads"],
-        None,
-        Some(2),
-    );
-    check(
-        "span[hosts=1] select[hname == 'a]b' || type ~ \"x\\\"]*\"]",
-        "name == \"a]b\" || os.arch ~ \"x\\\"]*\"",
-        &[],
-        Some(1),
-        None,
-    );
-    check(
-        "order[if(hname == 'a:b', 1, 0):mem]",
-        "",
-        &["if(name == \"a:b\", 1, 0)", "mem.available"],
-        None,
-        None,
-    );
-
-    let check_error = |text: &str, message: &str, marked: &str| {
-        let e = Lsf::parse(text).expect_err(text);
-        assert_eq!((e.message(), &text[e.range()]), (message, marked), "{e}");
-        assert!(e.hint().is_some(), "{e}");
-    };
-    check_error("", "empty resource requirement", "");
-    check_error("select[pg < 5]", "pg is not supported", "pg");
-    check_error(
-        "select[mem > ] order[mem]",
-        "unexpected end of expression",
-        "",
-    );
-    check_error("select[mem > 1", "unclosed bracket", "[");
-    check_error("rusage[mem=4]", "unknown section \"rusage\"", "rusage");
-    check_error(
-        "order[mem] order[ut]",
-        "duplicate order section",
-        "order[ut]",
-    );
-    check_error("order[]", "empty expression", "");
-    check_error("order[mem] mem > 1", "expected a section", "mem > 1");
-    check_error(
-        "span[n=0]",
-        "the number must be between 1 and 100000",
-        "n=0",
-    );
-    check_error("span[4]", "expected KEY=NUMBER", "4");
-    check_error(
-        "span[block=4]",
-        "the span key must be n, hosts or ptile",
-        "block=4",
-    );
-}
-
-#[test]
-fn every_lsf_alias_compiles() {
-    let snapshot = four_nodes();
-    for alias in crate::lsf::DIALECT.aliases {
-        let text = format!("select[defined({})]", alias.name);
-        let mut r = Requirements::default();
-        Lsf::parse(&text)
-            .unwrap_or_else(|e| panic!("{e}"))
-            .add_to(&mut r);
-        r.compile(&snapshot).unwrap_or_else(|e| panic!("{e}"));
-    }
-}
-
 proptest! {
     #![proptest_config(ProptestConfig {
         failure_persistence: None,
         ..ProptestConfig::with_cases(500)
     })]
-
-    #[test]
-    fn lsf_parser_never_panics(
-        pieces in prop::collection::vec(0usize..16, 0..24),
-        junk in "\\PC{0,8}",
-    ) {
-        const PIECES: &[&str] = &[
-            "select[", "order[", "span[", "]", "mem", ">", "4G", ":", "-", "r1m", "n=4", "\"", "'",
-            "\\", " ", "&&",
-        ];
-        let text: String = pieces.iter().map(|i| PIECES[*i]).collect::<String>() + &junk;
-        if let Err(e) = Lsf::parse(&text) {
-            prop_assert!(text.get(e.range()).is_some());
-            prop_assert!(e.to_string().len() < 2_000);
-        }
-    }
 
     #[test]
     fn order_is_independent_of_snapshot_order(

@@ -10,7 +10,7 @@ const ENDPOINTS: &[(&str, &str, &str)] = &[
     (
         "get",
         "/api/v1/best",
-        "/api/v1/best?n=2&explain=true&include_nodes=true&select=mem",
+        "/api/v1/best?n=2&explain=true&include_nodes=true",
     ),
     ("get", "/api/v1/claims", "/api/v1/claims"),
     ("get", "/api/v1/health", "/api/v1/health"),
@@ -133,7 +133,6 @@ fn documented_parameters_are_accepted() {
         ("zone", "rack-7"),
         ("where", "me"),
         ("order", "age"),
-        ("select", "span%5Bn%3D2%5D"),
         ("include_nodes", "true"),
         ("top_tier", "true"),
     ];

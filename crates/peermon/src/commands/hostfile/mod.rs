@@ -47,7 +47,7 @@ pub(crate) struct Args {
     claiming: ClaimArgs,
     /// Processes per node: one per physical core, hardware thread, requested or free GPU, or
     /// claimed CPU, or a fixed number
-    /// [default: cores, or the span in --select]
+    /// [default: cores]
     #[arg(long, value_name = "cores|threads|gpus|claim|N", value_parser = parse_slots)]
     slots: Option<Slots>,
     /// Write addresses instead of names
@@ -233,13 +233,9 @@ fn render(
             .get(i)
             .map(|c| Slots::Number((c.cpus.max(c.gpus).ceil() as u32).max(1)))
     };
-    let per_node = response
-        .per_node
-        .and_then(|n| u32::try_from(n).ok())
-        .map(Slots::Number);
     let slots = match (args.slots, args.selection.query(None).gpu_count()) {
         (Some(Slots::Gpus), requested @ 1..) => Slots::Number(requested),
-        (slots, _) => slots.or(per_node).unwrap_or(Slots::Cores),
+        (slots, _) => slots.unwrap_or(Slots::Cores),
     };
     let names = connect_hosts(service, &response.best, args.addresses)?;
     let hosts: Vec<Host<'_>> = response

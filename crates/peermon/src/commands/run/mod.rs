@@ -123,14 +123,13 @@ pub(crate) struct Args {
 
 /// Options that conflict with `--group`. Ignoring them silently would run the command on more nodes
 /// than intended.
-const PLACEMENT_OPTIONS: [&str; 10] = [
+const PLACEMENT_OPTIONS: [&str; 9] = [
     "n",
     "cpus",
     "mem",
     "gpus",
     "gpu_mem",
     "gpu_model",
-    "select",
     "order",
     "claim",
     "wait",
@@ -144,7 +143,6 @@ impl Args {
             || query.mem.is_some()
             || query.gpus.is_some()
             || query.gpu_count() > 0
-            || query.select.is_some()
             || !query.order.is_empty()
             || self.count.n.is_some()
             || self.claiming.claim.is_some()

@@ -223,7 +223,7 @@ impl<'a> Placement<'a> {
     }
 
     fn count(&self) -> usize {
-        self.request.query.n.max(1)
+        self.request.query.n
     }
 
     fn is_allowed(&self, name: &str) -> bool {

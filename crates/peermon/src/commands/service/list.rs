@@ -5,7 +5,6 @@ use crate::output::{Cell, Column, Output, Table, format_labels, sanitise};
 use crate::subscription::next_item;
 use owo_colors::Style;
 use peermon_api::{BestQuery, BestResponse, Connection, ConnectionExt, ExcludedNode};
-use peermon_placement::lsf::Lsf;
 use peermon_services::api::{ListServices, ServiceChange, ServiceHealth, WatchServices};
 use std::collections::HashMap;
 
@@ -127,15 +126,13 @@ pub(crate) fn best_nodes(
         ports.entry(instance.node_id).or_default().push(port);
     }
 
-    let span = || Lsf::parse(query.select.as_deref()?).ok()?.nodes;
-    let count = Some(query.n).filter(|n| *n > 0).or_else(span).unwrap_or(1);
     let mut response = daemon.call(&BestQuery {
         n: BestQuery::N_MAX,
         ..query.clone()
     })?;
     for mut node in std::mem::take(&mut response.best) {
         let reason = match ports.get(&node.id) {
-            Some(ports) if response.best.len() < count => {
+            Some(ports) if response.best.len() < query.n => {
                 let ports = ports.join(", ");
                 node.reasons.push(format!("{name} listens on port {ports}"));
                 response.best.push(node);
