@@ -11,7 +11,7 @@ use std::fmt;
 use std::time::Duration;
 
 /// The compiler that built the eBPF object, or the reason the prebuilt object was used.
-pub const OBJECT_ORIGIN: &str = env!("PEERMON_BPF_FROM");
+const OBJECT_ORIGIN: &str = env!("PEERMON_BPF_FROM");
 
 static OBJECT: &[u8] = include_bytes_aligned!(concat!(env!("OUT_DIR"), "/capture.o"));
 
@@ -288,55 +288,6 @@ impl Capture {
             cause: error_chain(&e),
         })
     }
-
-    /// Returns each program's run count and CPU time.
-    ///
-    /// The kernel counts only while [`enable_stats`] or `sysctl kernel.bpf_stats_enabled=1` is in
-    /// effect.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the kernel does not return program information.
-    pub fn program_stats(&self) -> Result<Vec<ProgramStats>, ReadError> {
-        let programs = self.probes.iter().flat_map(|p| p.programs());
-        let read_stats = |(name, tracepoint): &(&'static str, &'static str)| {
-            let info = self.bpf.program(name)?.info();
-            Some(info.map(|i| ProgramStats {
-                tracepoint,
-                events: i.run_count(),
-                time: i.run_time(),
-            }))
-        };
-        let stats = programs.filter_map(read_stats).collect::<Result<_, _>>();
-        stats.map_err(|e| ReadError {
-            map: "program statistics",
-            cause: error_chain(&e),
-        })
-    }
-}
-
-/// Run-time statistics of an eBPF program.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ProgramStats {
-    /// The tracepoint that the program is attached to.
-    pub tracepoint: &'static str,
-    /// Number of runs.
-    pub events: u64,
-    /// Total CPU time, including about 20 ns for each clock read made to measure it.
-    pub time: Duration,
-}
-
-/// Enables run-time statistics until the returned guard is dropped. This adds a small cost to each
-/// event.
-///
-/// # Errors
-///
-/// Fails if the process lacks permission.
-pub fn enable_stats() -> Result<impl Drop + fmt::Debug, ReadError> {
-    aya::sys::enable_stats(aya::sys::Stats::RunTime).map_err(|e| ReadError {
-        map: "statistics",
-        cause: error_chain(&e),
-    })
 }
 
 fn attach(bpf: &mut Ebpf, btf: &Btf, probe: Probe) -> Result<(), Box<dyn std::error::Error>> {

@@ -27,7 +27,7 @@ mod metrics;
 mod module;
 mod reader;
 
-pub use capture::{Capture, OBJECT_ORIGIN, Probe, ProgramStats, enable_stats};
+pub use capture::{Capture, Probe};
 pub use error::{LoadError, ReadError};
 pub use metrics::METRICS;
 pub use module::Module;

@@ -1,13 +1,11 @@
 //! The benchmark cases: independent combinations of cluster size, protocol and run.
 
 use super::cluster::{Cluster, JOINING_MAX};
-use super::figures::Figures;
 use super::scenario::{Scenario, Sink, Timing};
-use anyhow::{Context, Result};
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
 use peermon_sim::World;
-use peermon_sim::baseline::{BaselineCluster, PeerMon, PeerMonOptions, Push, PushOptions};
+use peermon_sim::baseline::{BaselineCluster, PeerMon, PeerMonOptions};
 use std::time::Duration;
 
 /// A protocol under test.
@@ -25,7 +23,7 @@ const fn secs(n: u64) -> Duration {
 }
 
 /// The protocol that peermon implements.
-pub(crate) const WAVE: Protocol = Protocol {
+const WAVE: Protocol = Protocol {
     key: "wave",
     name: "wave (this project)",
     period: secs(1),
@@ -40,12 +38,7 @@ const PEERMON_FAST: Protocol = Protocol {
     name: "PeerMon, 1 s",
     period: secs(1),
 };
-pub(crate) const PUSH: Protocol = Protocol {
-    key: "push",
-    name: "newest-first push",
-    period: secs(1),
-};
-pub(crate) const PROTOCOLS: [Protocol; 4] = [WAVE, PEERMON_SLOW, PEERMON_FAST, PUSH];
+pub(crate) const PROTOCOLS: [Protocol; 3] = [WAVE, PEERMON_SLOW, PEERMON_FAST];
 
 impl ValueEnum for Protocol {
     fn value_variants<'a>() -> &'a [Protocol] {
@@ -67,10 +60,6 @@ pub(crate) const LOSSES: [(&str, f64); 4] = [
 
 /// Higher loss rates belong to [`Run::HeavyLosses`].
 const LIGHT_LOSS_MAX: f64 = 0.01;
-
-/// Send interval and payload size of the push baseline. The size equals wave's maximum.
-const PUSH_TICK: Duration = Duration::from_millis(50);
-const PUSH_PAYLOAD: usize = 1_352;
 
 /// Disables the bandwidth budget, so that the period stays fixed.
 const NO_BUDGET: u32 = 0;
@@ -110,11 +99,6 @@ impl Run {
     }
 }
 
-/// Returns wave's mean row size for this cluster size, if it has been measured.
-pub(crate) fn row_bytes(figures: &Figures, nodes: usize) -> Option<f64> {
-    figures.get(nodes, WAVE.key, "loss-0", "row_bytes")
-}
-
 /// Settings shared by all cases.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan {
@@ -148,34 +132,15 @@ pub(crate) fn cases(nodes: usize, protocol: Protocol) -> Vec<Case> {
 }
 
 impl Case {
-    /// Runs the case. For push, `known` must contain wave's row size at this cluster size.
-    pub(crate) fn measure(&self, plan: &Plan, known: &Figures, sink: Sink<'_>) -> Result<()> {
-        let seed = plan.seed;
-        match self.protocol.key {
-            "wave" => self.measure_wave(plan, sink),
-            "push" => {
-                let row_bytes = row_bytes(known, self.nodes)
-                    .context("wave's row size has not been measured at this cluster size")?;
-                let options = PushOptions {
-                    period: secs(1),
-                    tick: PUSH_TICK,
-                    row_bytes,
-                    payload_max: PUSH_PAYLOAD,
-                };
-                self.run_scenario(plan, BaselineCluster::<Push>::new(seed, options), sink);
-            }
-            _ => self.run_scenario(
-                plan,
-                BaselineCluster::<PeerMon>::new(
-                    seed,
-                    PeerMonOptions {
-                        period: self.protocol.period,
-                    },
-                ),
-                sink,
-            ),
+    /// Runs the case.
+    pub(crate) fn measure(&self, plan: &Plan, sink: Sink<'_>) {
+        if self.protocol == WAVE {
+            self.measure_wave(plan, sink);
+        } else {
+            let period = self.protocol.period;
+            let cluster = BaselineCluster::<PeerMon>::new(plan.seed, PeerMonOptions { period });
+            self.run_scenario(plan, cluster, sink);
         }
-        Ok(())
     }
 
     fn measure_wave(&self, plan: &Plan, sink: Sink<'_>) {

@@ -1,5 +1,5 @@
-//! Simulates gossip under loss, crashes, partitions and joins, and compares it with baseline
-//! protocols.
+//! Simulates gossip under loss, crashes, partitions and joins, and compares it with PeerMon's
+//! protocol.
 
 mod baselines;
 mod cases;
@@ -11,7 +11,7 @@ mod scenario;
 
 use crate::within;
 use anyhow::{Context, Result, ensure};
-use cases::{Case, PROTOCOLS, PUSH, Plan, Protocol, Run, WAVE};
+use cases::{Case, PROTOCOLS, Plan, Protocol, Run};
 use clap::{Parser, ValueEnum};
 use figures::{Figure, Figures};
 use std::collections::VecDeque;
@@ -19,10 +19,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// Measures traffic and data age in simulated clusters, and compares them with PeerMon's protocol
-/// and newest-first push.
+/// Measures traffic and data age in simulated clusters, and compares them with PeerMon's protocol.
 ///
-/// Updates gossip-figures.tsv, gossip-figures.md and the plots. Results that are not measured again
+/// Updates gossip-figures.tsv, gossip-figures.md and the plot. Results that are not measured again
 /// are kept. Above 5000 nodes, only the run `losses` is available.
 #[derive(Debug, Parser)]
 pub(crate) struct Options {
@@ -85,11 +84,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     measure(&mut figures, options, &options.plan(), &tsv_path)?;
 
     write(&figures, &options.out)?;
-    for table in report::tables(&figures, &options.nodes) {
-        table.print();
-    }
+    report::table(&figures, &options.nodes).print();
     println!(
-        "wrote {0}/gossip-figures.md, {0}/gossip-figures.tsv and the plots",
+        "wrote {0}/gossip-figures.md, {0}/gossip-figures.tsv and the plot",
         options.out.display()
     );
     Ok(())
@@ -100,15 +97,11 @@ fn write(figures: &Figures, out: &Path) -> Result<()> {
         let path = out.join(name);
         std::fs::write(&path, text).with_context(|| format!("writing {}", path.display()))
     };
-    for (name, plot) in plot::all(figures) {
-        write_file(name, plot)?;
-    }
+    write_file("gossip-age-bytes.svg", plot::age_bytes(figures))?;
     write_file("gossip-figures.md", report::markdown(figures))
 }
 
 /// Runs all selected cases, saving each result immediately so that an interruption loses little.
-///
-/// Push cases run last because they use the row size measured for wave.
 fn measure(figures: &mut Figures, options: &Options, plan: &Plan, tsv_path: &Path) -> Result<()> {
     let cases = options
         .nodes
@@ -116,71 +109,54 @@ fn measure(figures: &mut Figures, options: &Options, plan: &Plan, tsv_path: &Pat
         .flat_map(|n| options.only.iter().flat_map(|p| cases::cases(*n, *p)));
     let cases =
         cases.filter(|c| options.runs.contains(&c.run) && c.run.min_loss() <= plan.loss_max);
-    let (last, first): (Vec<Case>, Vec<Case>) = cases.partition(|c| c.protocol == PUSH);
+    let queue: VecDeque<(usize, Case)> = cases.enumerate().collect();
+    let total = queue.len();
     ensure!(
-        last.len() + first.len() > 0,
+        total > 0,
         "nothing to measure: the selected runs do not apply to these protocols and sizes"
     );
 
-    // Check the dependency now rather than after hours of simulation.
-    for Case { nodes, .. } in &last {
-        let is_scheduled = first
-            .iter()
-            .any(|c| c.nodes == *nodes && c.protocol == WAVE && c.run == Run::Losses);
-        ensure!(
-            is_scheduled || cases::row_bytes(figures, *nodes).is_some(),
-            "newest-first push needs wave's row size at {nodes} nodes: run --only wave --runs \
-             losses first"
-        );
-    }
+    let queue = Mutex::new(queue);
+    let shared = Mutex::new(figures);
+    // Locking in the `while let` condition would hold the lock for the whole loop body.
+    let next = || queue.lock().expect("lock poisoned").pop_front();
+    let work = || -> Result<()> {
+        while let Some((i, case)) = next() {
+            let started = Instant::now();
+            let record = |figure: Figure| {
+                let mut all = shared.lock().expect("lock poisoned");
+                all.put(case.nodes, case.protocol.key, vec![figure]);
+                // Only warn here. The write after the run returns the error.
+                if let Err(e) = all.write(tsv_path) {
+                    eprintln!("{e:#}");
+                }
+            };
+            case.measure(plan, &record);
+            record(Figure {
+                condition: "run",
+                quantity: "seed",
+                value: plan.seed as f64,
+            });
 
-    for stage in [first, last] {
-        let total = stage.len();
-        let queue: Mutex<VecDeque<(usize, Case)>> =
-            Mutex::new(stage.into_iter().enumerate().collect());
-        let shared = Mutex::new(&mut *figures);
-        // Locking in the `while let` condition would hold the lock for the whole loop body.
-        let next = || queue.lock().expect("lock poisoned").pop_front();
-        let work = || -> Result<()> {
-            while let Some((i, case)) = next() {
-                let started = Instant::now();
-                let known = shared.lock().expect("lock poisoned").clone();
-                let record = |figure: Figure| {
-                    let mut all = shared.lock().expect("lock poisoned");
-                    all.put(case.nodes, case.protocol.key, vec![figure]);
-                    // Only warn here. The write after the run returns the error.
-                    if let Err(e) = all.write(tsv_path) {
-                        eprintln!("{e:#}");
-                    }
-                };
-                case.measure(plan, &known, &record)?;
-                record(Figure {
-                    condition: "run",
-                    quantity: "seed",
-                    value: plan.seed as f64,
-                });
+            let seconds = started.elapsed().as_secs_f64();
+            let nodes = case.nodes;
+            let name = case.protocol.name;
+            eprintln!(
+                "[{}/{total}] {nodes} nodes, {name}, {:?}: {seconds:.0} s",
+                i + 1,
+                case.run
+            );
+            shared.lock().expect("lock poisoned").write(tsv_path)?;
+        }
+        Ok(())
+    };
 
-                let seconds = started.elapsed().as_secs_f64();
-                let nodes = case.nodes;
-                let name = case.protocol.name;
-                eprintln!(
-                    "[{}/{total}] {nodes} nodes, {name}, {:?}: {seconds:.0} s",
-                    i + 1,
-                    case.run
-                );
-                shared.lock().expect("lock poisoned").write(tsv_path)?;
-            }
-            Ok(())
-        };
-
-        std::thread::scope(|scope| {
-            let workers: Vec<_> = (0..options.jobs()).map(|_| scope.spawn(work)).collect();
-            workers
-                .into_iter()
-                .try_for_each(|w| w.join().expect("simulation thread panicked"))
-        })?;
-    }
-    Ok(())
+    std::thread::scope(|scope| {
+        let workers: Vec<_> = (0..options.jobs()).map(|_| scope.spawn(work)).collect();
+        workers
+            .into_iter()
+            .try_for_each(|w| w.join().expect("simulation thread panicked"))
+    })
 }
 
 #[cfg(test)]

@@ -22,19 +22,9 @@ fn large_clusters_default_to_one_job() {
 
 #[test]
 fn impossible_selections_are_rejected() {
-    for (line, expected) in [
-        (
-            "--nodes 10000 --only wave --runs heavy-losses",
-            "nothing to measure",
-        ),
-        (
-            "--nodes 50 --only peermon-1s,push --runs events",
-            "--only wave",
-        ),
-    ] {
-        let error = measure_briefly(&options(line), Path::new("/dev/null")).unwrap_err();
-        assert!(error.to_string().contains(expected), "{line}: {error}");
-    }
+    let options = options("--nodes 10000 --only wave --runs heavy-losses");
+    let error = measure_briefly(&options, Path::new("/dev/null")).unwrap_err();
+    assert!(error.to_string().contains("nothing to measure"), "{error}");
 }
 
 #[test]
@@ -137,21 +127,17 @@ fn small_cluster_produces_all_results_and_report() {
         assert!(page.contains(&format!("| {} |", p.name)), "{page}");
     }
     assert!(
-        page.contains("## 10 nodes")
-            && page.contains("gossip-age-bytes.svg")
-            && !page.contains("NaN"),
+        page.contains("| 10 |") && page.contains("gossip-age-bytes.svg") && !page.contains("NaN"),
         "{page}"
     );
-    for name in ["gossip-age-bytes.svg", "gossip-age-loss.svg"] {
-        let plot = std::fs::read_to_string(directory.join(name)).unwrap();
-        assert!(
-            plot.starts_with("<svg")
-                && plot.ends_with("</svg>\n")
-                && !plot.contains("NaN")
-                && plot.len() < 40_000,
-            "{plot}"
-        );
-    }
+    let plot = std::fs::read_to_string(directory.join("gossip-age-bytes.svg")).unwrap();
+    assert!(
+        plot.starts_with("<svg")
+            && plot.ends_with("</svg>\n")
+            && !plot.contains("NaN")
+            && plot.len() < 40_000,
+        "{plot}"
+    );
     std::fs::remove_dir_all(&directory).unwrap();
 }
 
@@ -169,7 +155,8 @@ fn committed_report_matches_committed_results() {
         report::markdown(&figures) == committed("gossip-figures.md"),
         "gossip-figures.md is out of date"
     );
-    for (name, plot) in plot::all(&figures) {
-        assert!(plot == committed(name), "{name} is out of date");
-    }
+    assert!(
+        plot::age_bytes(&figures) == committed("gossip-age-bytes.svg"),
+        "gossip-age-bytes.svg is out of date"
+    );
 }

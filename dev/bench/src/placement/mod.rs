@@ -1,6 +1,5 @@
 //! Simulates job placement and compares each policy's slowdown with random choice and an oracle.
 
-mod plot;
 mod report;
 
 use crate::within;
@@ -86,7 +85,7 @@ const DECAYS: &[NamedPolicy] = &[
     ),
 ];
 
-/// A workload that produces one result table.
+/// A workload under which policies are compared.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Experiment {
     /// A stream of jobs that demands this fraction of all cores.
@@ -97,7 +96,7 @@ enum Experiment {
     Decays(f64),
 }
 
-/// All experiments, in report order. The first is also plotted.
+/// All experiments, in report order.
 const EXPERIMENTS: &[Experiment] = &[
     Experiment::Stream(0.2),
     Experiment::Stream(0.1),
@@ -139,14 +138,8 @@ struct Results {
     policies: Vec<(&'static str, Outcome)>,
 }
 
-impl Results {
-    fn get(&self, policy: &str) -> Option<&Outcome> {
-        self.policies.iter().find(|p| p.0 == policy).map(|p| &p.1)
-    }
-}
-
 /// Simulates jobs on shared machines under each placement policy. Prints the results and writes
-/// placement-figures.md and its plot.
+/// placement-figures.md.
 #[derive(Debug, Parser)]
 pub(crate) struct Options {
     /// Cluster sizes, 50 to 2000
@@ -172,24 +165,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     );
 
     let results = measure(options);
-    for table in results.iter().map(report::table) {
-        table.print();
-    }
+    report::table(&results).print();
 
-    for (name, text) in [
-        (
-            "placement-figures.md",
-            report::markdown(&results, options.seeds),
-        ),
-        ("placement.svg", plot::svg(&results)),
-    ] {
-        let path = out.join(name);
-        std::fs::write(&path, text).with_context(|| format!("writing {}", path.display()))?;
-    }
-    println!(
-        "\nwrote {0}/placement-figures.md and {0}/placement.svg",
-        out.display()
-    );
+    let path = out.join("placement-figures.md");
+    let page = report::markdown(&results, options.seeds);
+    std::fs::write(&path, page).with_context(|| format!("writing {}", path.display()))?;
+    println!("\nwrote {}", path.display());
     Ok(())
 }
 
@@ -266,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn report_and_plot_contain_results() {
+    fn report_contains_results() {
         let results: Vec<Results> = [Experiment::Stream(0.2), Experiment::Bursts(0.0)]
             .map(|experiment| {
                 let small = Scenario {
@@ -284,14 +265,9 @@ mod tests {
             .into();
 
         let page = report::markdown(&results, 1);
-        let plot = plot::svg(&results);
         assert!(
-            page.contains("| by both |") && page.contains("max per node"),
+            page.contains("| by both |") && page.contains("50 simultaneous users"),
             "{page}"
-        );
-        assert!(
-            plot.starts_with("<svg") && plot.contains("oracle") && !plot.contains("NaN"),
-            "{plot}"
         );
     }
 }

@@ -278,7 +278,7 @@ impl<P: Protocol> BaselineCluster<P> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::baseline::{PeerMon, PeerMonOptions, Push, PushOptions};
+    use crate::baseline::{PeerMon, PeerMonOptions};
 
     fn peermon(n: usize, period: Duration) -> BaselineCluster<PeerMon> {
         let mut cluster = BaselineCluster::new(3, PeerMonOptions { period });
@@ -336,36 +336,6 @@ mod tests {
                 "{killed:?}: {transitions:?}"
             );
         }
-    }
-
-    #[test]
-    fn push_detects_and_recovers_from_partition() {
-        let options = PushOptions {
-            period: Duration::from_secs(1),
-            tick: Duration::from_millis(50),
-            row_bytes: 6.0,
-            payload_max: 1_352,
-        };
-        let mut cluster = BaselineCluster::<Push>::new(4, options);
-        cluster.start_cluster(20);
-        cluster.run_for(Duration::from_secs(5));
-        assert!(cluster.is_converged());
-
-        let sent = cluster.hosts[7].tx_datagrams;
-        cluster.run_for(Duration::from_secs(10));
-        assert_eq!(cluster.hosts[7].tx_datagrams - sent, 200);
-
-        let (a, b): (Vec<usize>, Vec<usize>) = (0..20).partition(|i| i % 2 == 0);
-        cluster.network.partition(&a, &b);
-        cluster.run_for(Duration::from_secs(15));
-        let node = cluster.hosts[0].node.as_ref().expect("the node is running");
-        assert!(
-            a.iter().all(|i| node.is_up(*i as Peer)) && b.iter().all(|i| !node.is_up(*i as Peer))
-        );
-
-        cluster.network.partitions.clear();
-        cluster.run_for(Duration::from_secs(2));
-        assert!(cluster.is_converged());
     }
 
     #[test]

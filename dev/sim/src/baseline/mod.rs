@@ -1,8 +1,8 @@
-//! Other gossip protocols, used as baselines in benchmarks.
+//! PeerMon's gossip protocol, used as a baseline in benchmarks.
 //!
-//! Each baseline is a sans-IO state machine that implements [`Protocol`]. [`BaselineCluster`] runs
-//! it over the same [`crate::Network`] as peermon. The comparison favours the baselines: their
-//! clocks are perfectly synchronised, and their datagrams are neither encrypted nor signed.
+//! The baseline is a sans-IO state machine that implements [`Protocol`]. [`BaselineCluster`] runs
+//! it over the same [`crate::Network`] as peermon. The comparison favours the baseline: its
+//! clocks are perfectly synchronised, and its datagrams are neither encrypted nor signed.
 //!
 //! ```
 //! use peermon_sim::baseline::{BaselineCluster, PeerMon, PeerMonOptions};
@@ -17,11 +17,9 @@
 
 mod cluster;
 mod peermon;
-mod push;
 
 pub use cluster::{BaselineCluster, BaselineHost};
 pub use peermon::{Options as PeerMonOptions, PeerMon};
-pub use push::{Options as PushOptions, Push};
 
 use crate::Rng;
 use peermon_model::Instant;

@@ -16,7 +16,7 @@ mod policy;
 mod publisher;
 
 pub use job::{Kind, PARALLEL_WIDTH};
-pub use outcome::{Burst, CompletedJob, Outcome};
+pub use outcome::{CompletedJob, Outcome};
 pub use policy::{CLAIM_SECONDS, Decay, Policy};
 
 use crate::Rng;
@@ -298,8 +298,6 @@ impl<'a> Simulation<'a> {
         }
 
         self.running[number] = chosen.len();
-        self.outcome
-            .record_placement(self.scenario, number, &chosen);
         for target in chosen {
             self.machines[target].start(now, number, &job);
             self.queue

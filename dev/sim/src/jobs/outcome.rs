@@ -1,8 +1,7 @@
 //! Results of a job simulation.
 
 use super::job::Job;
-use super::{Arrivals, Kind, Scenario};
-use std::collections::BTreeMap;
+use super::{Kind, Scenario};
 
 /// The result of one measured job.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -13,22 +12,11 @@ pub struct CompletedJob {
     pub slowdown: f64,
 }
 
-/// The placement of one burst of jobs.
-#[derive(Clone, PartialEq, Debug, Default)]
-pub struct Burst {
-    /// The kind of job in the burst.
-    pub kind: Option<Kind>,
-    /// Number of processes placed on each machine.
-    pub per_machine: BTreeMap<usize, usize>,
-}
-
 /// The results of one or more runs.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Outcome {
     /// Jobs submitted after the warm-up.
     pub completed: Vec<CompletedJob>,
-    /// Bursts in chronological order. Empty for Poisson arrivals.
-    pub bursts: Vec<Burst>,
     /// Number of jobs still running when the simulation ended.
     pub timed_out: usize,
 }
@@ -43,28 +31,9 @@ impl Outcome {
         }
     }
 
-    pub(crate) fn record_placement(
-        &mut self,
-        scenario: &Scenario,
-        number: usize,
-        machines: &[usize],
-    ) {
-        let Arrivals::Bursts { size, .. } = scenario.arrivals else {
-            return;
-        };
-        let burst = number / size;
-        self.bursts
-            .resize(self.bursts.len().max(burst + 1), Burst::default());
-        self.bursts[burst].kind = Some(Kind::ALL[burst % Kind::ALL.len()]);
-        for i in machines {
-            *self.bursts[burst].per_machine.entry(*i).or_default() += 1;
-        }
-    }
-
     /// Appends the results of another run.
     pub fn merge(&mut self, other: Outcome) {
         self.completed.extend(other.completed);
-        self.bursts.extend(other.bursts);
         self.timed_out += other.timed_out;
     }
 
@@ -77,27 +46,6 @@ impl Outcome {
             n += 1.0;
         }
         sum / n
-    }
-
-    /// Like [`Self::mean`], but returns the `q`-quantile (0 to 1).
-    pub fn quantile(&self, kind: Option<Kind>, q: f64) -> f64 {
-        let mut sorted: Vec<f64> = self.slowdowns(kind).collect();
-        sorted.sort_by(f64::total_cmp);
-        let i = ((sorted.len() as f64 * q) as usize).min(sorted.len().saturating_sub(1));
-        sorted.get(i).copied().unwrap_or(f64::NAN)
-    }
-
-    /// Returns the number of processes on the most heavily used machine, averaged over the bursts
-    /// of `kind`, or NaN if there are none.
-    pub fn mean_peak_processes(&self, kind: Kind) -> f64 {
-        let peaks: Vec<f64> = self
-            .bursts
-            .iter()
-            .filter(|b| b.kind == Some(kind))
-            .filter_map(|b| b.per_machine.values().max())
-            .map(|n| *n as f64)
-            .collect();
-        peaks.iter().sum::<f64>() / peaks.len() as f64
     }
 
     fn slowdowns(&self, kind: Option<Kind>) -> impl Iterator<Item = f64> {

@@ -17,7 +17,6 @@ use driver::{Effect, Input};
 use peermon_gossip::Version;
 use peermon_model::{Instant, MemberState};
 use peermon_node::{Config, Destination, Node, Transmit};
-use std::hash::{DefaultHasher, Hash};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -65,8 +64,6 @@ pub struct World {
     pub unroutable_first_address: bool,
     /// Number of threads used for large worlds. It does not affect the results.
     pub threads: usize,
-    /// If set, hashes the time, source, destination and bytes of every datagram that a node sends.
-    pub packet_digest: Option<DefaultHasher>,
     queue: Queue<Step>,
     attacker: Option<Attacker>,
     model: Model,
@@ -110,7 +107,6 @@ impl World {
             stress: false,
             unroutable_first_address: false,
             threads: 1,
-            packet_digest: None,
             queue: Queue::new(),
             attacker: None,
             model: Model::default(),
@@ -275,14 +271,6 @@ impl World {
             bytes <= PAYLOAD_LIMIT,
             "host {i} sent an oversized datagram of {bytes} bytes"
         );
-
-        if let Some(digest) = &mut self.packet_digest {
-            let to = match transmit.to {
-                Destination::Peer(address) => Some(address),
-                Destination::Discovery => None,
-            };
-            (self.now.as_nanos(), from, to, &transmit.payload).hash(digest);
-        }
 
         match transmit.to {
             Destination::Peer(address) => {

@@ -82,7 +82,7 @@ struct RowModel {
 
 /// Initial probabilities, in per cent. They are part of the wire format.
 ///
-/// Field probabilities come from the simulator's `row_size` example, and handle deltas from
+/// Field probabilities come from the workloads in `dev/sim/src/traces`, and handle deltas from
 /// simulations of 100 to 500 nodes.
 const INITIAL_MODEL: RowModel = RowModel {
     base: Version::NONE,
