@@ -2,7 +2,9 @@
 #![allow(clippy::print_stdout)] // Cargo reads directives from stdout.
 
 use flate2::{Compression, read::GzEncoder};
+use fnv::FnvHasher;
 use std::fmt::Write;
+use std::hash::Hasher;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
@@ -123,7 +125,7 @@ fn embed_file(table: &mut String, i: usize, path: &str, file: &Path, out: &Path)
 
 /// Computes the FNV-1a hash used for entity tags.
 fn content_hash(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |h, b| {
-        (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3)
-    })
+    let mut hasher = FnvHasher::default();
+    hasher.write(bytes);
+    hasher.finish()
 }

@@ -72,6 +72,7 @@ const SANS_IO_LIBRARIES: &[&str] = &[
     "crypto_box",
     "curve25519-dalek",
     "data-encoding",
+    "fnv",
     "futures-core",
     "gotmpl",
     "ipnet",

@@ -14,8 +14,10 @@ use crate::ids::{Handle, LOCAL, LOCAL_ZONE, ZoneIndex};
 use crate::members::{Member, Members};
 use crate::rng::mix;
 use crate::time::{ClusterTime, Version, ticks};
+use fnv::FnvHasher;
 use peermon_model::limits::{RELAYS, ZONES_MAX};
 use peermon_model::{Instant, NodeId, ZoneEntry, ZoneName, ZoneSummary};
+use std::hash::Hasher;
 use std::time::Duration;
 
 #[derive(Debug)]
@@ -76,12 +78,12 @@ pub(crate) struct Zones {
 
 impl Zone {
     fn new(name: ZoneName, now: Instant) -> Self {
-        // FNV-1a. All nodes must compute the same value.
-        let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-        let hash = name.as_str().bytes().fold(0xcbf2_9ce4_8422_2325, step);
+        // All nodes must compute the same value.
+        let mut hasher = FnvHasher::default();
+        hasher.write(name.as_str().as_bytes());
         Zone {
             name,
-            hash,
+            hash: hasher.finish(),
             up: 0,
             relays: Vec::new(),
             newest: Version::NONE,

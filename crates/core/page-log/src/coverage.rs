@@ -1,6 +1,7 @@
 //! The times that copies of a log account for. All are in Unix milliseconds.
 
 use crate::PageInfo;
+use rangemap::RangeSet;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
@@ -31,33 +32,23 @@ impl Coverage {
     /// Adds that of another copy, whose periods can be in any order.
     pub fn merge(&mut self, other: Coverage) {
         self.first = self.first.into_iter().chain(other.first).min();
-        self.periods.extend(
-            other
-                .periods
-                .into_iter()
-                .filter(|period| !period.is_empty()),
-        );
-        self.periods.sort_by_key(|period| period.start);
-        self.periods.dedup_by(|next, previous| {
-            let touches = next.start <= previous.end;
-            if touches {
-                previous.end = previous.end.max(next.end);
-            }
-            touches
-        });
+        self.periods.extend(other.periods);
+        self.periods = Vec::from_iter(to_set(&self.periods));
     }
 }
 
-/// Returns the parts of `range` that are in none of the `periods`, which must be in order.
-pub fn without(mut range: Range<i64>, periods: &[Range<i64>]) -> Vec<Range<i64>> {
-    let mut parts = Vec::new();
-    for period in periods {
-        parts.push(range.start..period.start.min(range.end));
-        range.start = range.start.max(period.end);
-    }
-    parts.push(range);
-    parts.retain(|part| !part.is_empty());
-    parts
+/// Returns the parts of `range` that are in none of the `periods`.
+pub fn without(range: Range<i64>, periods: &[Range<i64>]) -> Vec<Range<i64>> {
+    to_set(periods).gaps(&range).collect()
+}
+
+/// Leaves out empty periods, which a peer can send and on which [`RangeSet`] panics.
+fn to_set(periods: &[Range<i64>]) -> RangeSet<i64> {
+    periods
+        .iter()
+        .filter(|period| !period.is_empty())
+        .cloned()
+        .collect()
 }
 
 #[cfg(test)]
@@ -67,7 +58,7 @@ mod tests {
     #[test]
     fn copies_complete_each_other() {
         let mut coverage = Coverage::default();
-        for periods in [vec![50..60, 10..20], vec![20..30, 52..55]] {
+        for periods in [vec![50..60, 10..20], vec![20..30, 52..55, 40..40]] {
             coverage.merge(Coverage {
                 first: None,
                 periods,

@@ -28,6 +28,9 @@ impl Epoch {
 }
 
 /// A set of numbers, as ascending ranges that do not touch.
+///
+/// Every page keeps one in memory, usually with a single range. That takes 32 bytes in a `Vec`, but a
+/// whole B-tree node, over ten times as much, in a `rangemap::RangeSet`.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(from = "Vec<Range<Number>>")]
 pub struct Numbers(Vec<Range<Number>>);

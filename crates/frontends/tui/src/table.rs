@@ -3,7 +3,7 @@
 use crate::text::{natural_cmp, sanitise};
 use crate::trace::{self, Levels, Trace};
 use peermon_api::{BestNode, FactValue, NodeView, State, ZoneView};
-use peermon_model::Instant;
+use peermon_model::{Instant, rendezvous};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,13 +53,8 @@ pub(crate) struct Id(u128);
 impl Id {
     pub(crate) fn new(id: &str) -> Id {
         let digits = id.get(..32).unwrap_or(id);
-        Id(u128::from_str_radix(digits, 16).unwrap_or_else(|_| {
-            // Hash IDs that are not hexadecimal with FNV-1a.
-            id.bytes()
-                .fold(0x6c62_272e_07bb_0142_62b8_2175_6295_c58d, |h, b| {
-                    (h ^ u128::from(b)).wrapping_mul(0x0000_0000_0100_0000_0000_0000_0000_013b)
-                })
-        }))
+        // An ID that is not hexadecimal is hashed.
+        Id(u128::from_str_radix(digits, 16).unwrap_or_else(|_| rendezvous::hash(id).into()))
     }
 }
 

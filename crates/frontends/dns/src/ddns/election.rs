@@ -3,7 +3,7 @@
 use super::exchange::RecordSet;
 use hickory_proto::rr::Name;
 use peermon_api::{BestNode, NodeView, State, choose_stably};
-use peermon_model::Instant;
+use peermon_model::{Instant, rendezvous};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -27,16 +27,9 @@ pub fn announcement(name: &Name) -> String {
 
 /// Returns a node's rank in the election for `name`. The lowest rank wins.
 ///
-/// This is rendezvous hashing with FNV-1a, so different names get different leaders.
+/// This is rendezvous hashing, so different names get different leaders.
 pub fn election_rank(name: &str, id: &str) -> u64 {
-    let bytes = name.bytes().chain([0]).chain(id.bytes());
-    let h = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |h, b| {
-        (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3)
-    });
-    // The SplitMix64 finaliser separates similar IDs.
-    let h = (h ^ (h >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let h = (h ^ (h >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    h ^ (h >> 31)
+    rendezvous::hash(&format!("{name} {id}"))
 }
 
 /// The cluster state on which an updater bases a decision.
