@@ -5,7 +5,7 @@ on:
     branches: [main]
   pull_request:
   workflow_call:
-  # New advisories appear without a commit.
+  # New advisories appear without a commit, and new seeds can find old bugs.
   schedule:
     - cron: "17 4 * * 1"
 
@@ -31,6 +31,21 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - run: .ci/run
+
+  simulate:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container:
+      image: rust:1.95.0-bookworm
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      # Each run has its own seeds. A failure prints the command that repeats it.
+      - run: |
+          first=$((1000000 + GITHUB_RUN_NUMBER * 20))
+          make simulate SEEDS="$first..$((first + 19))"
 
   audit:
     runs-on: ubuntu-24.04

@@ -61,8 +61,13 @@ fn repeated_deaths_lead_to_a_start_that_alerts_can_be_repaired_and_deletes_nothi
         "a source runs"
     );
     lab.shell(0, "source remove fatal")?;
-    // This is how long the discovered target's alert is watched, which covers several evaluations.
-    std::thread::sleep(std::time::Duration::from_secs(35));
+    // This rule fires only once the daemon has evaluated rules for seven intervals of 5 s. The discovered
+    // target's alert must stay open through all of them.
+    lab.shell(
+        0,
+        "alert rule add still-safe --when 'peermon_problem{component=\"safe-mode\"}' --for 35s",
+    )?;
+    lab.expect_messages("still-safe", &[("FIRING", "n0")])?;
     ensure!(
         lab.messages("found").len() == 1,
         "{:?}",
