@@ -29,9 +29,6 @@ pub use peermon_alert_delivery::routing::Routing;
 pub use peermon_alert_delivery::sending::notifier::ReceiverStatus;
 pub use peermon_alert_delivery::settings::policy::Policy;
 pub use peermon_alert_delivery::settings::silence::Silence;
-pub use peermon_alert_delivery::settings::silence::recurrence::{
-    ParseTimeOfDayError, Recurrence, TimeOfDay, Weekday,
-};
 pub use peermon_alert_rules::cluster::members::MEMBER_METRICS;
 pub use peermon_alert_rules::cluster::probes::{PROBE_FAILING, own_failures};
 pub use peermon_alert_rules::cluster::snapshot::NodeSnapshot;

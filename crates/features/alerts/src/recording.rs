@@ -3,7 +3,7 @@
 use crate::metrics::{INCOMPLETE, rule_metric};
 use crate::reads::queries;
 use parking_lot::Mutex;
-use peermon_alert::{AlertRule, GroupFilter, Element, Recording, Scope};
+use peermon_alert::{AlertRule, Element, GroupFilter, Recording, Scope};
 use peermon_model::Principal;
 use peermon_model::names::{MISSING_LABEL, NAME_LABEL, RECORD_LABEL, RULES_INSTANCE};
 use peermon_model::{Kind, LabelSet, Point, Series, SeriesId, SeriesKey, Timestamp};

@@ -1,11 +1,15 @@
 //! The hash behind the IDs of alerts and messages.
 
+use fnv::FnvHasher;
+use std::hash::Hasher;
+
 /// Hashes strings with FNV-1a, which gives the same result in every build.
 pub fn stable_hash<T: AsRef<str>>(parts: impl IntoIterator<Item = T>) -> u64 {
-    parts.into_iter().fold(0xcbf2_9ce4_8422_2325, |hash, part| {
-        let bytes = part.as_ref().bytes().chain([0xff]);
-        bytes.fold(hash, |hash, byte| {
-            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-        })
-    })
+    let mut hasher = FnvHasher::default();
+    for part in parts {
+        hasher.write(part.as_ref().as_bytes());
+        // No text has this byte, so `["ab", "c"]` and `["a", "bc"]` differ.
+        hasher.write_u8(0xff);
+    }
+    hasher.finish()
 }

@@ -228,7 +228,7 @@ mod tests {
         ] {
             let names = (0..800).map(|index| format!("{index:03}")).collect();
             let mut portions = Portions::new(names, FIRST_SPAN, overflow);
-            let first = portions.take(|_| true).unwrap();
+            let first = portions.take(|_| true).expect("an instance remains");
             portions.handle_fetched(
                 &first,
                 Fetched {
@@ -236,7 +236,13 @@ mod tests {
                     from_archive,
                 },
             );
-            assert_eq!(portions.take(|_| true).unwrap().is_summarised, expected);
+            assert_eq!(
+                portions
+                    .take(|_| true)
+                    .expect("an instance remains")
+                    .is_summarised,
+                expected
+            );
         }
     }
 
@@ -244,7 +250,7 @@ mod tests {
     fn portion_that_cannot_be_divided_remains_to_be_read() {
         let mut portions = Portions::new(vec!["a".into(), "b".into()], FIRST_SPAN, Overflow::Fail);
         portions.take(|_| true);
-        let second = portions.take(|_| true).unwrap();
+        let second = portions.take(|_| true).expect("an instance remains");
         assert!(!portions.divide(second));
         assert_eq!(portions.instances, ["b"]);
     }

@@ -1,11 +1,8 @@
 //! Silences, and the alerts that they cover.
 
-pub mod recurrence;
-
 use peermon_alert_rules::cluster::clock::SilenceTime;
 use peermon_api::Alert;
 use peermon_model::{Matcher, Matchers, NodeId, NodeRefs, Snapshot, Timestamp};
-use recurrence::Recurrence;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -37,9 +34,6 @@ pub struct Silence {
     pub start: Option<Timestamp>,
     /// The end, in Unix seconds.
     pub until: Timestamp,
-    /// Limits it to recurring windows between the start and the end.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub recurrence: Option<Recurrence>,
     /// Who created it.
     pub author: peermon_model::Principal,
     /// The name that a client of Alertmanager's API gave as the creator. Nothing verifies it.
@@ -71,19 +65,14 @@ impl Silence {
             .is_some_and(|window| window.contains(&time))
     }
 
-    /// Returns the period of silence that contains `time`, or else the next one, if there is any.
+    /// Returns the period of the silence, unless that has ended by `time`.
     pub fn window(&self, time: Timestamp) -> Option<Range<Timestamp>> {
         // The author's clock may be a little ahead. If it was years ahead, the silence must not hide
         // alerts for all those years.
         let earliest = self.created - CLOCK_LEAD_MAX;
         let start = self.start.map_or(earliest, |start| start.max(earliest));
 
-        let mut window = start..self.until;
-        if let Some(recurrence) = &self.recurrence {
-            let next = recurrence.window(time.max(start))?;
-            window = next.start.max(start)..next.end.min(self.until);
-        }
-        (window.start.max(time) < window.end).then_some(window)
+        (start.max(time) < self.until).then_some(start..self.until)
     }
 
     /// Returns the name that `node` or `instance` must equal.
@@ -151,3 +140,20 @@ fn node_name(matcher: &Matcher) -> Option<&str> {
 
 /// How far ahead of this node's clock another node's times may be. It allows for a wrong time zone.
 pub(crate) const CLOCK_LEAD_MAX: std::time::Duration = std::time::Duration::from_hours(24);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silence_from_a_clock_that_was_far_ahead_hides_nothing() {
+        let hour = |count: i64| Timestamp::from_millis(count * 3_600_000);
+        let silence = Silence {
+            created: hour(1000),
+            until: hour(1001),
+            ..Silence::default()
+        };
+        assert!(silence.is_active(hour(998)));
+        assert!(!silence.is_active(hour(100)));
+    }
+}
