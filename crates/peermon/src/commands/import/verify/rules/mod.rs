@@ -130,7 +130,7 @@ fn mismatches(theirs: &Rule, view: &AlertRuleView) -> Vec<String> {
         );
     }
     for (field, theirs, ours) in [
-        ("for", theirs.duration, Some(ours.hold)),
+        ("for", theirs.duration, Some(ours.for_duration)),
         (
             "keep_firing_for",
             theirs.keep_firing_for,
