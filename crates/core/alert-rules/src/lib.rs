@@ -1,7 +1,8 @@
 //! Alert rules and their evaluation: the part of alerting that Prometheus does.
 //!
-//! It takes rules, samples and the cluster table. It returns the alerts that are pending or firing, and the series that rules
-//! record. It does no I/O: the caller carries out each [`RuleOutput`](scheduling::output::RuleOutput).
+//! This crate takes rules, samples and the cluster table. It returns the alerts that are pending or firing, and the
+//! series that rules record. It does no I/O: the caller carries out each
+//! [`RuleOutput`](scheduling::output::RuleOutput).
 //!
 //! The modules follow the path of an alert. Each uses only those above it.
 //!

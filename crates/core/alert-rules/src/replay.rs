@@ -20,13 +20,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Episodes in one result.
+/// The maximum number of episodes in the result of a replay.
 pub const EPISODES_MAX: usize = 1_000;
-/// The memory of a replay's alerts and episodes.
+/// The memory limit for a replay's alerts and episodes.
 pub const BYTES_MAX: usize = 16 << 20;
-/// The work of one evaluation over the members.
+/// The maximum number of samples that one evaluation over the cluster table reads.
 const SAMPLES_MAX: usize = 20_000_000;
-/// Evaluations in the range besides those caused by changes, for conditions that depend on time.
+/// The number of evenly spaced evaluations that [`over_membership`] adds, for conditions that change with time alone.
 const TICKS: u32 = 500;
 
 /// A period in which a rule would have been firing.
@@ -191,7 +191,7 @@ impl Replay {
         self.apply(rule, table, &observation)
     }
 
-    /// Returns whether there is room for more episodes.
+    /// Applies one evaluation, and returns whether there is room for more episodes.
     fn apply(
         &mut self,
         rule: &CompiledRule,

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 /// Clocks that differ by less than this agree.
 pub const TOLERANCE: Duration = Duration::from_secs(2);
-/// How long most clocks must show another time before it is followed. After two clusters have
-/// merged, the other nodes' clocks seem to be ahead until they are published again.
+/// How long most clocks must disagree with the agreed time before this node adopts their time. After two clusters
+/// merge, the other nodes' clocks wrongly seem to be ahead until they are published again.
 const FOLLOW_DELAY: Duration = Duration::from_secs(10);
 /// How long the agreed time is kept while no clock supports it.
 const HOLD: Duration = Duration::from_hours(1);
@@ -22,9 +22,10 @@ pub struct AgreedClock {
     /// When the agreed time was last confirmed, and its value then.
     anchor: Option<(Instant, Timestamp)>,
     outvoted_since: Option<Instant>,
-    /// Another opinion about the time while the wall clock is unconfirmed, and when it was taken.
+    /// A second estimate of the time while the wall clock is unconfirmed, with the instant of the estimate. The
+    /// estimate comes from the saved time or a peer's clock.
     alternative: Option<(Instant, Timestamp)>,
-    /// Until when there can be one.
+    /// Until when `alternative` is used. `None` once the clock is confirmed or this deadline has passed.
     doubted_until: Option<Instant>,
     offsets: Offsets,
 }
@@ -33,15 +34,16 @@ pub struct AgreedClock {
 #[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct Offsets {
-    /// From the machine's clock, or 0 if that needs no correction.
+    /// The agreed time minus the machine's wall clock, or 0 if the wall clock needs no correction.
     wall: i64,
-    /// From the cluster time of gossip, which continues as long as any node runs.
+    /// The agreed time minus the cluster time of gossip, which continues as long as any node runs.
     cluster: Option<i64>,
 }
 
 /// The time by which silences are judged.
 #[derive(Clone, Copy, Debug)]
 pub struct SilenceTime {
+    /// The current time on this node.
     pub now: Timestamp,
     /// What the time may be instead, if no other node has confirmed this node's clock.
     pub alternative: Option<Timestamp>,
@@ -54,7 +56,7 @@ impl AgreedClock {
     /// for [`HOLD`], silences therefore also apply by the saved time plus the uptime. Without a saved
     /// time, the first peer's clock takes its place.
     ///
-    /// A wall clock that was wrong is taken to be so still, unless it has been set back.
+    /// The saved correction of the wall clock still applies, unless the clock has been set back.
     pub fn new(
         snapshot: &NodeSnapshot<'_>,
         saved: Option<Timestamp>,
@@ -72,7 +74,8 @@ impl AgreedClock {
         }
     }
 
-    /// See `Alerter::update_clock`.
+    /// Compares the uncorrected wall clock in `snapshot` with the reference clocks. Returns the agreed Unix time of
+    /// [`Instant::ZERO`], if there is an agreed time.
     pub fn update(&mut self, snapshot: &NodeSnapshot<'_>) -> Option<Duration> {
         self.anchor.take_if(|(at, _)| snapshot.now - *at > HOLD);
         let mut clocks = reference_times(snapshot);
@@ -85,7 +88,7 @@ impl AgreedClock {
         clocks.push(snapshot.wall);
         clocks.sort_unstable();
 
-        // Of an even number of clocks, the present time decides between the two in the middle.
+        // With an even number of clocks, the median is whichever middle clock is closer to this node's current time.
         let lower = clocks[(clocks.len() - 1) / 2];
         let upper = clocks[clocks.len() / 2];
         let median = std::cmp::min_by_key(lower, upper, |time| distance(*time, current));
@@ -100,7 +103,8 @@ impl AgreedClock {
             None => is_shared || (agrees(current) && self.anchor.is_some()),
         };
         if is_accepted {
-            // Following the noise of the comparison would make the times of samples jump.
+            // Ignore small changes of the median, which are measurement noise and would make the timestamps of samples
+            // jump.
             let running = self.anchor.map(|(at, time)| time + (snapshot.now - at));
             let steady = running.filter(|time| distance(*time, median) < TOLERANCE / 2);
             self.anchor = Some((snapshot.now, steady.unwrap_or(median)));
@@ -115,6 +119,7 @@ impl AgreedClock {
             .map(|(at, time)| (time - (at - Instant::ZERO)).since(Timestamp(0)))
     }
 
+    /// Returns the times by which to decide whether a silence is active.
     pub fn for_silences(&self, snapshot: &NodeSnapshot<'_>) -> SilenceTime {
         SilenceTime {
             now: snapshot.wall,
@@ -124,13 +129,13 @@ impl AgreedClock {
         }
     }
 
-    /// Returns the time to remember for the next start, unless only the wall clock vouches for it.
+    /// Returns the time to save for the next start, or `None` if the unconfirmed wall clock is the only source.
     pub fn to_save(&self, now: Instant) -> Option<Timestamp> {
         let (at, time) = self.anchor.or(self.alternative)?;
         Some(time + (now - at))
     }
 
-    /// Returns what else to remember for the next start. It changes only when that is worth a write.
+    /// Returns the clock offsets to save for the next start. Changes of under a second are ignored, to avoid writes.
     pub fn offsets(&self) -> Offsets {
         self.offsets
     }
@@ -152,7 +157,7 @@ impl AgreedClock {
         }
     }
 
-    /// Returns the clock of a peer that still shows the time on which this node agreed before its start.
+    /// Returns the time of a peer whose clock fits the offset that this node saved before its restart.
     fn continued(&self, snapshot: &NodeSnapshot<'_>, peers: &[Timestamp]) -> Option<Timestamp> {
         let saved = self
             .offsets
@@ -207,6 +212,7 @@ impl ClockStep {
     }
 }
 
+/// Returns the absolute difference between two times.
 pub fn distance(a: Timestamp, b: Timestamp) -> Duration {
     a.since(b).max(b.since(a))
 }

@@ -7,7 +7,7 @@ use peermon_model::{
 use peermon_promql::{Detail, Error, Read, Sample, Storage, StoredSeries, Visitor};
 use std::time::Duration;
 
-/// The samples of `up` in a window.
+/// The number of steps into which a window of synthetic `up` samples is divided.
 const WINDOW_SAMPLES: i64 = 60;
 const STATE_LABEL: &str = "state";
 const STATES: [MemberState; 6] = [
@@ -63,7 +63,7 @@ pub(crate) struct MemberSeries<'a> {
     /// One member for each name.
     pub(crate) nodes: Vec<&'a NodeEntry>,
     pub(crate) host_targets: HostTargets,
-    /// The time since the entries were current.
+    /// The age of the cluster table from which `nodes` were taken.
     pub(crate) elapsed: Duration,
 }
 

@@ -46,7 +46,7 @@ pub fn own_failures<'a>(snapshot: &NodeSnapshot<'a>) -> BTreeMap<&'a str, f64> {
     values
 }
 
-/// Returns what a probe has found on `node`, or without one, on the first running node that fails it.
+/// Returns the findings of `probe` on `node`. If `node` is `None`, uses the first running node that fails the probe.
 pub(crate) fn describe(
     snapshot: &NodeSnapshot<'_>,
     node: Option<&NodeEntry>,
@@ -121,7 +121,8 @@ impl Tally {
         self.failing > 1 && 2 * self.failing > self.running
     }
 
-    /// Only nodes that pass end a shared fault. Nodes that shut down or boot do not.
+    /// Returns the cluster-wide value of [`PROBE_FAILING`]. The value is 0 only once half the running nodes pass, so
+    /// that rebooting the failing nodes does not resolve the alert.
     fn shared_value(&self) -> f64 {
         if self.is_shared() {
             self.failing.into()
@@ -137,7 +138,8 @@ fn running<'a>(snapshot: &NodeSnapshot<'a>) -> impl Iterator<Item = &'a NodeEntr
     snapshot.members().filter(|node| is_live(node))
 }
 
-/// A full disk also fails the probe `write`. That is left out, because `filesystem-full` reports the cause.
+/// Lists the probes that `node` fails. `write` is left out if the disk is full, because `filesystem-full` reports that
+/// cause.
 fn failed_probes(node: &NodeEntry) -> impl Iterator<Item = &str> {
     let failed = || {
         let findings = node.record.findings().filter(|finding| !finding.is_slow);

@@ -33,7 +33,8 @@ pub struct NodeSnapshot<'a> {
 }
 
 impl<'a> NodeSnapshot<'a> {
-    /// Members that may still be booting are left out, because they are no reason for an alert yet.
+    /// Lists the members, except listen-only nodes and nodes that may still be booting, which should raise no alert
+    /// yet.
     pub fn members(&self) -> impl Iterator<Item = &'a NodeEntry> + Clone + use<'a> {
         self.table
             .nodes
@@ -41,7 +42,8 @@ impl<'a> NodeSnapshot<'a> {
             .filter(|node| !node.record.listen_only && !node.awaited)
     }
 
-    /// Returns whether this node is in safe mode. It then cannot tell which series it lacks, so every result is incomplete.
+    /// Returns whether this node is in safe mode. It then cannot tell which series it lacks, so every result is
+    /// incomplete.
     pub fn is_in_safe_mode(&self) -> bool {
         self.table
             .node(&self.table.me)
@@ -130,6 +132,7 @@ impl<'a> NodeSnapshot<'a> {
     }
 }
 
+/// Returns whether `node` is alive or suspect.
 pub fn is_live(node: &NodeEntry) -> bool {
     node.state.is_live()
 }

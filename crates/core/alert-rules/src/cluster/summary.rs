@@ -9,35 +9,43 @@ const REFERENCE_CLOCKS: usize = 5;
 /// The drift after which a reference clock is published again.
 const CLOCK_TOLERANCE_MS: u64 = 500;
 
-/// The value of [`Extension::ALERTS`]. A node without one has not loaded its alerts yet.
+/// A node's gossiped alert state, in [`Extension::ALERTS`]. A node without this extension has not loaded its alerts
+/// yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
     /// A number that changes with the node's episodes, or 0 if it has none.
     pub digest: u32,
-    /// Whether an alert fires, other than one that follows from the cluster table.
+    /// Whether the node has a firing alert. Alerts of rules over the cluster table do not count.
     pub firing: bool,
     /// Whether an alert was pending recently. Pending alerts change too often to be gossiped.
     pub pending: bool,
     /// Counts the imports of history since the node started, after which rules read their windows again.
     pub imports: u16,
+    /// Whether an alert's action has drained the node, or is waiting to do so.
     pub drain: DrainState,
     /// Wall-clock time minus cluster time in milliseconds, if the node is a reference clock.
     pub clock: Option<i64>,
 }
 
+/// The progress of a drain that an alert's action asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DrainState {
+    /// No alert asks for a drain.
     #[default]
     None,
+    /// An alert asks for a drain, which has not begun yet.
     Requested,
+    /// An alert has taken the node out of placement.
     Drained,
 }
 
 impl Summary {
+    /// Decodes the summary in the record of `node`. Returns `None` if the summary is missing or malformed.
     pub fn of(node: &NodeEntry) -> Option<Summary> {
         postcard::from_bytes(node.record.extensions.get(&Extension::ALERTS)?).ok()
     }
 
+    /// Encodes the summary as the value of [`Extension::ALERTS`].
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_stdvec(self).expect("a summary has only numbers")
     }

@@ -13,6 +13,7 @@ pub fn default_rules() -> BTreeMap<String, AlertRule> {
     DEFAULT_RULES.clone()
 }
 
+/// The built-in rules from `defaults.toml`, by name.
 pub static DEFAULT_RULES: LazyLock<BTreeMap<String, AlertRule>> = LazyLock::new(|| {
     toml::from_str(include_str!("defaults.toml")).expect("the default rules are valid")
 });

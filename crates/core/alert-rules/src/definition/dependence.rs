@@ -1,4 +1,4 @@
-//! What follows for a rule from the recording rules that it reads.
+//! Orders rules after the recording rules whose output they read.
 
 use super::compiled::CompiledRule;
 use std::collections::BTreeMap;
@@ -8,17 +8,17 @@ use std::time::Duration;
 /// second, and may then have to run a query.
 const RECORDING_TIME: Duration = Duration::from_secs(2);
 
-/// A rule's place among the recording rules that it reads, directly or through others.
+/// How a rule depends on the recording rules that it reads, directly or indirectly.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Dependence {
-    /// The longest window of them and of itself.
+    /// The longest window of the rule and of the recording rules that it depends on.
     pub reach: Duration,
-    /// The length of their longest chain, without cycles.
+    /// The length of the longest chain of recording rules that leads to the rule, ignoring cycles.
     depth: u32,
 }
 
 impl Dependence {
-    /// Returns that of a rule that reads no recording rule.
+    /// Returns the dependence of a rule that reads no recording rule.
     pub(crate) fn none(rule: &CompiledRule) -> Dependence {
         Dependence {
             reach: rule.window(),
@@ -26,12 +26,13 @@ impl Dependence {
         }
     }
 
+    /// Returns whether the rule selects the output of a recording rule.
     pub fn reads_records(self) -> bool {
         self.depth > 0
     }
 
-    /// Returns how long after its scheduled time a rule with this `interval` is evaluated. That has the effect of the
-    /// order of rules in a Prometheus group, wherever they run. It is less than the interval.
+    /// Returns how long after its tick the rule is evaluated, which is less than `interval`. The delay lets the
+    /// recording rules that it reads run first, as in a Prometheus rule group, even on other nodes.
     pub(crate) fn delay(self, interval: Duration) -> Duration {
         RECORDING_TIME.min(interval / (self.depth + 1)) * self.depth
     }
@@ -46,7 +47,7 @@ pub(crate) fn of_rules(rules: &[&CompiledRule]) -> BTreeMap<String, Dependence> 
     }
 
     let mut all = Vec::from_iter(rules.iter().map(|rule| Dependence::none(rule)));
-    // The fewest are none, except in a cycle.
+    // Visit the rule with the fewest unvisited inputs. That count is zero unless the rules form a cycle.
     while let Some((&next, _)) = unvisited_inputs.iter().min_by_key(|(_, count)| **count) {
         unvisited_inputs.remove(&next);
         let input = all[next];

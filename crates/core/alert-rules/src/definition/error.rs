@@ -12,7 +12,7 @@ const NAME_BYTES_MAX: usize = 64;
 pub struct RuleError {
     /// The name of the rule.
     pub rule: String,
-    /// The field that has the mistake, if it is only one.
+    /// The field that has the mistake, or `None` if no single field is at fault.
     pub field: Option<&'static str>,
     /// What is wrong.
     pub cause: Box<RuleMistake>,

@@ -1,6 +1,7 @@
 //! Rules as they are written, and as they are compiled.
 //!
-//! It takes an [`AlertRule`](config::AlertRule), and returns a [`CompiledRule`](compiled::CompiledRule) or the mistake in it.
+//! This module takes an [`AlertRule`](config::AlertRule), and returns a [`CompiledRule`](compiled::CompiledRule) or the
+//! mistake in it.
 
 pub mod compiled;
 pub mod config;

@@ -3,7 +3,7 @@
 use super::config::AlertRule;
 use peermon_api::AlertSeverity;
 
-/// Common values of the label `severity`, besides peermon's own. Any other value is a warning.
+/// Common values of the label `severity` that count as critical.
 const CRITICAL: &[&str] = &[
     "crit",
     "disaster",
@@ -17,6 +17,7 @@ const CRITICAL: &[&str] = &[
     "page",
     "pager",
 ];
+/// Common values of the label `severity` that count as info.
 const INFO: &[&str] = &[
     "debug",
     "information",

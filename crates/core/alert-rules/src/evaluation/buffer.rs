@@ -13,10 +13,10 @@ use peermon_promql::{Budget, Buffer, Error, Storage, series_labels};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The samples of one query: about 25,000 series, or fewer with a window.
+/// The memory limit of one query's buffer: about 25,000 series, or fewer with a window.
 const BUFFER_BYTES_MAX: usize = 12 << 20;
 
-/// The memory that a rule asks the ledger for at a time, and that it has even if the pool is full.
+/// The unit in which a rule reserves memory from the ledger. A buffer gets one unit even if the pool is full.
 const STEP_BYTES: usize = 16 << 10;
 
 /// The ID of a series that is only from history. The bus never assigns it.
@@ -27,14 +27,15 @@ const STORED_ID: SeriesId = SeriesId(u64::MAX - 1);
 pub struct Window {
     /// The request for the store.
     pub request: ReadWindow,
-    /// Whether it is for a takeover, which reads all nodes. Otherwise it is for this node's own series.
+    /// Whether the window is read from all nodes, as in a takeover, instead of from this node's store.
     pub(crate) is_from_all_nodes: bool,
     buffer: usize,
     selector: usize,
 }
 
 impl Window {
-    /// Returns its selector as `rule` has it. That of the request lacks the matchers for this node's labels.
+    /// Returns the window's full selector in `rule`. The selector in `request` lacks the matchers for this node's
+    /// labels.
     pub fn selector_in<'a>(&self, rule: &'a CompiledRule) -> &'a Selector {
         let condition = rule
             .clear()
@@ -48,7 +49,7 @@ impl Window {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Buffered {
     Nothing,
-    /// Those of the host and the daemon, whose alerts should not depend on a disk.
+    /// Only the series of the host and the daemon, whose alerts should not depend on a disk.
     BuiltIn,
     #[default]
     All,
@@ -74,9 +75,9 @@ pub(crate) struct LiveSeries {
     /// Whether the ledger has refused more memory since the last evaluation.
     is_short: bool,
     buffered: Buffered,
-    /// Whether windows that do not fit can be left to the store.
+    /// Whether the rule can fall back to querying the store when its windows do not fit in memory.
     can_spill: bool,
-    /// How many of the series that the buffers have dropped were left to the store.
+    /// The number of series that the buffers dropped without loss, because the rule queries the store for them.
     spilled: u64,
 }
 
@@ -109,7 +110,7 @@ impl LiveSeries {
         self.buffers.iter().flat_map(Buffer::selectors).collect()
     }
 
-    /// Lists the series that it has samples of.
+    /// Lists the series that have samples in the buffers.
     pub(crate) fn series(&self) -> impl Iterator<Item = &Arc<Series>> {
         self.buffers.iter().flat_map(Buffer::series)
     }
@@ -124,7 +125,7 @@ impl LiveSeries {
         &self.node.0
     }
 
-    /// Counts how often a series was refused or evicted for lack of memory, and not left to the store.
+    /// Counts how often a series was refused or evicted for lack of memory, with no fallback to the store.
     pub(crate) fn dropped(&self) -> u64 {
         self.buffers.iter().map(Buffer::dropped).sum::<u64>() - self.spilled
     }
@@ -138,7 +139,7 @@ impl LiveSeries {
         self.buffered = Buffered::All;
     }
 
-    /// Takes the news that this node keeps no history, so that only the buffers have samples.
+    /// Turns off the fallback to the store, because this node keeps no history.
     pub(crate) fn handle_no_store(&mut self) {
         self.can_spill = false;
         self.buffer_all();
@@ -149,7 +150,8 @@ impl LiveSeries {
         self.can_spill
     }
 
-    /// Leaves all series but those that are `kept` to the store, if there is one.
+    /// Evicts all series except `kept`, so that the rule queries the store for them. Does nothing without a window or a
+    /// store.
     pub(crate) fn spill(&mut self, kept: Buffered) {
         if self.can_spill {
             self.buffered = self.buffered.min(kept);
@@ -159,7 +161,8 @@ impl LiveSeries {
         }
     }
 
-    /// A series that was dropped would return with its next sample, but without its past.
+    /// Falls back to the store once a buffer has dropped a series. Otherwise the series would return with its next
+    /// sample, but with an incomplete window.
     fn spill_if_full(&mut self) {
         if self.can_spill && self.dropped() > 0 {
             let mut kept = Buffered::BuiltIn;
@@ -172,7 +175,7 @@ impl LiveSeries {
         }
     }
 
-    /// Returns whether the rule selects the series.
+    /// Adds a sample to the buffers that need it. Returns whether the rule selects the series.
     pub(crate) fn push(&mut self, point: &Point) -> bool {
         if !self.buffered.includes(&point.series) {
             return self
@@ -237,7 +240,7 @@ impl LiveSeries {
         windows
     }
 
-    /// Adds older samples. `taken` returns when this node took the target of a series from another.
+    /// Adds stored samples to a window. `taken` returns when this node took over a series from another node.
     pub(crate) fn restore(
         &mut self,
         rule: &CompiledRule,
@@ -252,13 +255,14 @@ impl LiveSeries {
             if !self.buffered.includes(&series) {
                 continue;
             }
-            // Two clocks can put close readings in the wrong order, which would look like a reset.
+            // Skip counter samples from just before the takeover. The two pollers' clocks could put them in the wrong
+            // order, which would look like a counter reset.
             let end = taken(&series)
                 .filter(|_| series.kind == Kind::Counter)
                 .map_or(i64::MAX, |time| (time - 2 * TOLERANCE).as_millis());
             let samples =
                 &stored.samples[..stored.samples.partition_point(|(time, _)| *time < end)];
-            // The read can have been for a longer window of another rule.
+            // Rules share reads, so the samples may cover another rule's longer window.
             let too_old = samples.partition_point(|(time, _)| *time < window.request.start);
             buffer.restore(
                 window.selector,
@@ -270,8 +274,8 @@ impl LiveSeries {
         self.reserve();
     }
 
-    /// Evaluates the rule. `is_active` says that it has alerts, and `needs_operand` asks for the
-    /// operand even if it has none.
+    /// Evaluates the rule over the buffers. `is_active` means that the rule has alerts. `needs_operand` requests the
+    /// operand even without alerts.
     pub(crate) fn observe(
         &mut self,
         rule: &CompiledRule,
@@ -311,7 +315,8 @@ impl LiveSeries {
         Ok(observation)
     }
 
-    /// Gives each result the producer of the series with its labels, or else of its job and user.
+    /// Sets the producer of each result from the input series with the same labels, or else with the same `job` and
+    /// `pushed_by`.
     fn assign_producers(&self, results: &mut [Element]) {
         let all = || self.buffers[0].series();
         let first = all().next().and_then(|series| share(series));
@@ -332,7 +337,7 @@ impl LiveSeries {
                 series_labels(key, &LabelSet::new())
             };
             labels.remove(NAME_LABEL);
-            // The host is `None`, so it takes a result that it shares with another producer.
+            // If several producers fit a result, `min` prefers the host, which is `None`.
             let producer = share(series);
             let exact = by_labels.entry(labels).or_insert(producer);
             *exact = producer.min(*exact);
@@ -341,7 +346,7 @@ impl LiveSeries {
             *similar = producer.min(*similar);
         }
 
-        // A result of unknown origin must not take the host's place.
+        // Attribute a result of unknown origin to some other producer, so that it does not get the host's priority.
         let other = all().find_map(|series| share(series));
         for result in results {
             let mut labels = result.labels.clone();
@@ -354,8 +359,8 @@ impl LiveSeries {
     }
 }
 
-/// Marks the results that are not among `confirmed`, the results without the series of listeners.
-/// A recorded result must also have the same value, because other rules test that.
+/// Marks as untrusted each result that is not in `confirmed`, the evaluation over trusted series only. The result of a
+/// recording rule must also have the same value there, because other rules test the value.
 fn mark_untrusted(results: &mut [Element], confirmed: Vec<Element>, is_recorded: bool) {
     let confirmed: BTreeMap<_, _> = confirmed
         .into_iter()
@@ -376,7 +381,7 @@ fn share(series: &Series) -> Option<&Principal> {
         .filter(|producer| !producer.is_built_in())
 }
 
-/// Returns a stored series with the producer that the store has for it. Other nodes do not name theirs.
+/// Returns a stored series with its producer. Other nodes do not report producers, so their series count as untrusted.
 fn with_producer(stored: &WindowSeries, window: &Window, rule: &CompiledRule) -> Arc<Series> {
     let producer = match &stored.producer {
         None | Some(Principal::Peer(_)) if window.is_from_all_nodes => {

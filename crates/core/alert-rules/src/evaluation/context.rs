@@ -18,24 +18,31 @@ static NO_PLACEMENT: Placement = Placement {
     is_cut_off: false,
 };
 
-/// The circumstances of an evaluation.
+/// The rule, the cluster state and the settings with which the results of an evaluation are interpreted.
 #[derive(Clone, Copy)]
 pub struct EvalContext<'a> {
+    /// The time and the cluster table.
     pub snapshot: &'a NodeSnapshot<'a>,
+    /// The rule that is evaluated.
     pub rule: &'a CompiledRule,
+    /// The index by which [`EvalContext::member`] finds members.
     pub members: &'a MemberIndex,
+    /// The settings that templates can read, such as the external URL.
     pub context: &'a template::Context,
+    /// Which polled targets can move, have moved to this node, or have no poller.
     pub placement: &'a Placement,
     /// The members whose loss may only mean that this node is cut off.
     pub isolated_from: &'a BTreeSet<&'a str>,
-    /// The targets that the evaluation is about. The alerts of others stay as they are.
+    /// The series groups that the evaluation covers. The alerts of other groups stay as they are.
     pub group_filter: &'a GroupFilter,
-    /// Whether this evaluation, and the previous one, lacked series that did not fit in memory.
+    /// Whether this evaluation lacks series that did not fit in memory.
     pub is_incomplete: bool,
+    /// Whether the previous evaluation lacked series that did not fit in memory.
     pub was_incomplete: bool,
-    /// Whether a later evaluation follows at once, so that a new value needs no new texts.
+    /// Whether a past time is being replayed. Templates are then not expanded again for each new value.
     pub is_past: bool,
-    /// This node's uptime, if a member that has been gone for longer has had its alert since then.
+    /// This node's uptime, if alerts may be backdated. For a member that stopped before this node started, `for` then
+    /// counts from when the member stopped.
     pub uptime: Option<Duration>,
     /// When this node started.
     pub started: peermon_model::Timestamp,
@@ -48,18 +55,18 @@ pub struct Placement {
     pub movable_sources: BTreeSet<String>,
     /// The instance and job of each target that exists, but that no running node may poll.
     pub unpolled: BTreeSet<(String, String)>,
-    /// The same for the targets that have moved to this node. Their first samples can be an interval away.
+    /// The instance and job of each target that has moved to this node. The first poll can be up to an interval later.
     pub taken: BTreeSet<(String, String)>,
     /// Whether this node may have lost its network. Other nodes may then be polling the unpolled targets.
     pub is_cut_off: bool,
 }
 
-/// The positions of the members in one table, in order of name. It is sorted when it is first needed.
+/// The positions of the members in the cluster table, sorted by name on first use.
 #[derive(Debug, Default)]
 pub struct MemberIndex(OnceCell<Vec<usize>>);
 
 impl<'a> EvalContext<'a> {
-    /// Returns the circumstances of a complete evaluation of all targets.
+    /// Returns the context of an evaluation that covers all series groups and lacks no data.
     pub(crate) fn new(
         snapshot: &'a NodeSnapshot<'a>,
         rule: &'a CompiledRule,
@@ -109,8 +116,8 @@ impl<'a> EvalContext<'a> {
 }
 
 impl Placement {
-    /// Returns whether another node can take over what `rule` makes of the series of `producer`.
-    /// `is_own` says that their instance is this node.
+    /// Returns whether another node can take over the evaluation of `rule` for the series of `producer`. `is_own` means
+    /// that the instance of the series is this node.
     pub(crate) fn can_move(
         &self,
         rule: &CompiledRule,

@@ -7,7 +7,8 @@ use peermon_promql::Missing;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How long a gap holds an alert open. A reboot takes less, and a node that is gone must not hide a recovery.
+/// The longest time for which a gap holds an alert open. This covers a reboot, without letting a dead node hide a
+/// recovery forever.
 pub const HOLD_MAX: Duration = Duration::from_mins(15);
 /// How long a sample remains the value of its series, as in Prometheus.
 pub const LOOKBACK: Duration = Duration::from_millis(peermon_promql::LOOKBACK as u64);
@@ -15,28 +16,31 @@ pub const LOOKBACK: Duration = Duration::from_millis(peermon_promql::LOOKBACK as
 /// Selected data that a result lacks.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Gap {
-    /// The node that has it, or else the target.
+    /// The name of the node or target whose data is missing.
     pub name: String,
-    /// What is known of the labels of its series.
+    /// The labels that the missing series are known to have. An empty set affects every result.
     pub(crate) labels: LabelSet,
+    /// Why the data is missing.
     pub cause: GapCause,
     /// Whether the result still has the last values of a node that is down.
     pub(crate) has_last_values: bool,
-    /// Whether the series continue, and lack only their past.
+    /// Whether only earlier samples in the rule's window are missing, while the series themselves continue.
     pub(crate) is_in_window: bool,
-    /// Whether the results that it affects prove nothing, because other nodes may know them to be outdated.
+    /// Whether the affected results rest only on stale samples. For example, the poller of `db1` dies just after
+    /// recording `up == 0`. Another node may have seen `db1` recover, so that sample must not confirm an alert.
     pub(crate) has_only_stale_samples: bool,
-    /// Whether a recording rule lacked it, whose results this rule reads.
+    /// Whether the gap is inherited from a recording rule whose output this rule reads.
     pub(crate) is_in_record: bool,
 }
 
+/// Why the data of a [`Gap`] is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum GapCause {
     /// The series have ended with their node, as they would in Prometheus.
     Down,
-    /// They may continue, but the result has only their old values, or none.
+    /// The series may continue on a node that did not answer. The result has only their old values, or none.
     Unanswered,
-    /// No running node may poll their target.
+    /// No running node may poll the target of the series.
     Unpolled,
 }
 
@@ -48,7 +52,7 @@ impl Gap {
             .all(|(name, own)| labels.get(name).is_none_or(|value| value == own))
     }
 
-    /// Returns whether `rule` can have a result only because of this gap.
+    /// Returns whether this gap alone could make `rule` match, as missing samples can for `sum(x) < 10`.
     pub(crate) fn can_explain(&self, rule: &CompiledRule) -> bool {
         let query = &rule.when().query;
         match self.cause {
@@ -60,7 +64,8 @@ impl Gap {
         }
     }
 
-    /// Returns what a gap of a recording rule is to the rules that read its results, unless Prometheus would have it too.
+    /// Converts a recording rule's gap into a gap for the rules that read its output. Returns `None` if the node is
+    /// down, because Prometheus would lack those series too.
     pub(crate) fn for_readers(&self) -> Option<Gap> {
         (self.cause != GapCause::Down).then(|| Gap {
             is_in_record: true,
@@ -78,7 +83,8 @@ impl Gap {
         Gap::new(name, NO_INSTANCE, "", GapCause::Unanswered)
     }
 
-    /// Returns a gap for the past of the windows that `name` lacks of an instance, or of all with [`NO_INSTANCE`].
+    /// Returns a gap, attributed to `name`, for the earlier samples in the windows of `instance`. [`NO_INSTANCE`] means
+    /// all instances.
     pub(crate) fn in_windows(name: &str, instance: &str) -> Gap {
         Gap {
             is_in_window: true,

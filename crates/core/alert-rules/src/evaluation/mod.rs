@@ -1,7 +1,7 @@
 //! One evaluation of a rule.
 //!
-//! It takes a compiled rule and samples, and returns an [`Observation`](observation::Observation): the series that match, and
-//! the data that was missing.
+//! This module takes a compiled rule and samples, and returns an [`Observation`](observation::Observation): the series
+//! that match, and the data that was missing.
 
 pub mod buffer;
 pub mod context;

@@ -41,12 +41,12 @@ pub struct Observation {
     pub gaps: Vec<Gap>,
     /// Whether it is known that `when` selects no series at all.
     pub lacks_input: bool,
-    /// The results of `when` that lack their texts, and so wait for the next evaluation.
+    /// The results of `when` whose deferred templates are not expanded yet. They wait for the next evaluation.
     pub postponed: Vec<Element>,
 }
 
 impl Observation {
-    /// Evaluates a rule over a storage for `when` and one for `clear`. `is_active` says that it has alerts.
+    /// Evaluates a rule over a storage for `when` and one for `clear`. `is_active` says that the rule has alerts.
     pub(crate) fn of(
         rule: &CompiledRule,
         time: Timestamp,
@@ -94,7 +94,7 @@ impl Observation {
 /// The result of a [`Condition`].
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
-    /// The series for which the condition holds.
+    /// The series for which the condition matches.
     pub matches: Vec<Element>,
     /// The series of the operand, if it was evaluated.
     pub operand: Option<Vec<Element>>,
@@ -109,12 +109,11 @@ pub struct Element {
     pub unit: Unit,
     /// The value in base units.
     pub value: f64,
-    /// The producer whose share of limits the series takes, or `None` for the host.
+    /// The producer against whose share of the alert limits the series counts, or `None` for the host.
     pub(crate) producer: Option<peermon_model::Principal>,
-    /// Whether, without the samples of listeners and other nodes, the result would lack the series or
-    /// a recording rule would store another value.
+    /// Whether the result depends on samples from listeners or other nodes, and so must not start an action.
     pub is_untrusted: bool,
-    /// In a replay, whether its alert is known to have been firing at this time.
+    /// In a replay, whether `ALERTS` shows that the alert of this series was firing at this time.
     pub was_firing: bool,
     pub(crate) texts: Option<Arc<Texts>>,
 }
@@ -123,7 +122,7 @@ pub struct Element {
 pub(crate) type Texts = BTreeMap<Arc<str>, Result<String, TemplateError>>;
 
 impl Element {
-    /// Creates an element that counts as the host's.
+    /// Creates a trusted element whose producer is the host.
     pub fn new(labels: LabelSet, unit: Unit, value: f64) -> Element {
         Element {
             labels,

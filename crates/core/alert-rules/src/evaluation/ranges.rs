@@ -17,9 +17,9 @@ pub struct PastResults {
 /// The results of range queries for a [`Condition`](crate::definition::compiled::Condition).
 #[derive(Clone, Debug, Default)]
 pub struct Ranges {
-    /// The result of its query.
+    /// The result of the condition's query.
     pub matches: Vec<ResultSeries>,
-    /// The result of its operand.
+    /// The result of the condition's operand, such as `x` in `x > 5`.
     pub operand: Option<Vec<ResultSeries>>,
 }
 
@@ -38,7 +38,7 @@ pub(crate) fn observations(
             clear: clear.at(time),
             ..Observation::default()
         };
-        // Only a failure of the present is reported.
+        // A past step over the rule's `limit` loses its results, but only the present evaluation reports that error.
         observation.apply_limit(rule).ok();
         observation
     })

@@ -4,7 +4,7 @@ use super::FileRule;
 use crate::definition::config::AlertRule;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Leaves room for a number within the 64 bytes of a stored name.
+/// The maximum length of a stored name before a suffix such as `.2`. The whole name must fit in 64 bytes.
 const STEM_BYTES_MAX: usize = 58;
 
 /// Returns the name under which to store each rule, and sets `alert_name` where that differs.

@@ -36,7 +36,7 @@ pub struct FileRule {
 }
 
 type Text = Spanned<String>;
-/// Labels or annotations. A name without a value has an empty one.
+/// Labels or annotations. A YAML key without a value counts as an empty string.
 type Templates = BTreeMap<String, Spanned<Option<String>>>;
 
 #[derive(Deserialize)]

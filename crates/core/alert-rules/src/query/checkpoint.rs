@@ -18,20 +18,22 @@ use std::time::Duration;
 
 /// The recorded states of one rule's alerts.
 pub(crate) struct Checkpoint<'a> {
-    /// By the labels of the alert.
+    /// The `ALERTS` series, by the labels of their alert.
     recorded: BTreeMap<Labels, Vec<&'a ResultSeries>>,
-    /// The same by identity, for the results that have been looked up.
+    /// A cache of lookups in `recorded`, by [`describe::identity`].
     found: BTreeMap<LabelSet, Vec<&'a ResultSeries>>,
     step: Duration,
     changed: Timestamp,
-    /// Results before this time count only if they were recorded.
+    /// A replayed result before this time counts only if `ALERTS` shows an alert for it.
     trusted_from: Timestamp,
-    /// So do those whose past lacks a node, because old values stand in for its samples.
+    /// The gaps of the present result. A replayed result that a gap makes unreliable also needs confirmation by
+    /// `ALERTS`.
     gaps: &'a [Gap],
 }
 
 impl<'a> Checkpoint<'a> {
-    /// The past in `result` has this `step`, and the rule was last `changed` at that time.
+    /// Indexes the `ALERTS` in `result`. `step` is the step of the replay, and `changed` is when the rule was last
+    /// edited.
     pub(crate) fn new(
         eval: &EvalContext<'_>,
         result: &'a RuleResult,
@@ -44,7 +46,7 @@ impl<'a> Checkpoint<'a> {
             labels.retain(|name, _| name != NAME_LABEL && name != ALERT_STATE);
             recorded.entry(labels).or_default().push(series);
         }
-        // History that is lost or out of reach must not look like a fault.
+        // Unreadable history would make a rule such as `absent(x)` match, so all its past results need confirmation.
         let trusted_from = match eval.rule.when().query.can_follow_from(Missing::Series) {
             true => eval.snapshot.wall,
             false => changed,
@@ -59,7 +61,8 @@ impl<'a> Checkpoint<'a> {
         }
     }
 
-    /// Marks the results whose alerts were firing, and removes those that cannot have had one.
+    /// Sets `was_firing` on the results that `ALERTS` shows as firing. Removes the unreliable results that `ALERTS`
+    /// does not confirm.
     pub(crate) fn apply(&mut self, eval: &EvalContext<'_>, observation: &mut Observation) {
         let time = observation.time;
         for element in observation.elements_mut() {
@@ -73,7 +76,8 @@ impl<'a> Checkpoint<'a> {
         }
         let step = self.step;
         observation.when.matches.retain(|element| {
-            // Such a result is there at every step, so it does not show that an alert began a step before its record.
+            // A result caused by a gap appears at every step. Require `ALERTS` at exactly this step, because the
+            // tolerance of `is_recorded` would start the alert one step early.
             let is_explained =
                 |gap: &Gap| gap.affects(&element.labels) && gap.can_explain(eval.rule);
             if self.gaps.iter().any(is_explained) {
@@ -87,8 +91,9 @@ impl<'a> Checkpoint<'a> {
         });
     }
 
-    /// Returns whether the alert of a result that has been applied can still exist at `time`. `keep_firing_for`
-    /// must neither bridge a removal of the rule, nor count from an old value.
+    /// Returns whether the replayed alert with `labels` may still exist at `time`. Before the rule's last change, or if
+    /// samples are missing, `ALERTS` must confirm the alert. Otherwise `keep_firing_for` could, for example, continue
+    /// an alert through a period in which its rule was removed.
     pub(crate) fn allows(&self, labels: &LabelSet, time: Timestamp) -> bool {
         (time >= self.changed && !self.lacks_past(labels))
             || self
@@ -128,7 +133,8 @@ impl<'a> Checkpoint<'a> {
     }
 }
 
-/// A state is written just after its evaluation, so it may show only at the next step.
+/// Returns whether `ALERTS` shows the alert at `time` or one step later. The later step counts because `ALERTS` is
+/// written just after the evaluation.
 fn is_recorded(states: &[&ResultSeries], time: Timestamp, step: Duration) -> bool {
     states
         .iter()

@@ -1,4 +1,4 @@
-//! The ID of an episode, by which a query names the orphaned alerts that it is to decide.
+//! The ID of an episode. A rule query uses these IDs to name the orphaned episodes that need a result.
 
 use peermon_model::NodeId;
 use serde::{Deserialize, Serialize};
@@ -8,10 +8,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct StartId(pub u64);
 
-/// The node that opened an episode, and its place among those of that run.
+/// Identifies an episode (one firing of an alert) in the whole cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct EpisodeId {
+    /// The node that opened the episode.
     pub origin: NodeId,
+    /// The start of the origin's daemon during which the episode was opened.
     pub run: StartId,
+    /// The episode's sequence number since that start of the daemon.
     pub number: u32,
 }

@@ -14,38 +14,40 @@ use peermon_targets::{Holdings, Summary};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// What a rule has selected since some nodes stopped answering.
+/// The evidence for finding gaps: which series a rule has selected since some nodes stopped answering.
 #[derive(Clone, Debug, Default)]
 pub struct Inputs {
-    /// For each of the rule's selectors, the time of the latest sample at each step, by instance, job and the labels
-    /// that keep results apart.
+    /// One list for each of the rule's selectors. Each point is a step and the Unix time of the latest sample at that
+    /// step. The series are aggregated by instance, job and the labels by which the rule groups its results.
     pub latest: Vec<Vec<ResultSeries>>,
-    /// The names of the nodes that are down, and of whose history a copy can be read.
+    /// The names of the stopped nodes whose whole history can be read from a copy.
     pub copied: BTreeSet<String>,
-    /// The others of which a copy reaches into the rule's window.
+    /// The names of the stopped nodes whose history has only an incomplete copy, which covers part of the rule's
+    /// window.
     pub partly_copied: BTreeSet<String>,
-    /// If some node has no copy, the time of the latest poll of each of the request's instances.
+    /// The time of the latest poll of each requested instance. Filled only if a stopped node's history has no copy.
     pub polls: BTreeMap<String, Timestamp>,
-    /// Whether they could not be read. Any node that has not answered may then have selected series.
+    /// Whether the query for these inputs failed. Every node that has not answered then counts as a gap.
     pub is_unknown: bool,
 }
 
-/// The series of one instance, job and group of results.
+/// One entry of [`Inputs::latest`]: the selected series that share an instance, a job and the rule's grouping labels.
 struct Input<'a> {
     labels: &'a BTreeMap<String, String>,
     instance: &'a str,
     job: &'a str,
     last_sample: Timestamp,
-    /// They had no value from this time on.
+    /// The step after the last step at which the series had a value.
     until: Timestamp,
 }
 
 impl Inputs {
-    /// The time between the steps.
+    /// The step of the range query that fills [`Inputs::latest`].
     pub const STEP: Duration = Duration::from_secs(30);
 }
 
-/// Returns for how long a node that does not answer has been gone, unless that is too long to matter.
+/// Returns how long ago `node` stopped, or zero if it is running. Returns `None` if the node stopped too long ago to
+/// cause a gap.
 pub(crate) fn absence(node: &NodeEntry) -> Option<Duration> {
     let time = if is_live(node) {
         Duration::ZERO
@@ -113,15 +115,15 @@ struct StoppedNode<'a> {
     entry: &'a NodeEntry,
     name: &'a str,
     stopped: Timestamp,
-    /// The instances that it was recording when it stopped.
+    /// The instances that the member was recording when it stopped.
     instances: Summary,
-    /// Whether a running node has a copy of its history, up to the end.
+    /// Whether a running node has a complete copy of the member's history.
     has_copy: bool,
     /// The cause of a gap whose series have ended with the member.
     cause: GapCause,
 }
 
-/// The search for what one selector lacks.
+/// The search for gaps in the data of one selector.
 struct Search<'a> {
     eval: &'a EvalContext<'a>,
     request: &'a EvaluateRule,
@@ -130,7 +132,8 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Returns whether series that cannot be seen may match. Those that can show which jobs have the metric.
+    /// Returns whether the selector may match unreadable series of `instance` and `job`. The readable series show which
+    /// jobs have the metric: if all belong to `job="db"`, then `job="web"` is assumed to have none.
     fn may_select(&self, instance: &str, job: &str) -> bool {
         self.request
             .instances
@@ -161,7 +164,8 @@ impl Search<'_> {
         })
     }
 
-    /// A recorded aggregate has no instance, so any unpolled target can be the reason why it has no value.
+    /// Returns a gap if the rule reads a recorded aggregate, such as `job:errors:sum`, that has no current value while
+    /// a target is unpolled. The aggregate has no instance, so any unpolled target can be the reason.
     fn unrecorded(&self) -> Option<Gap> {
         let (instance, _) = self.eval.placement.unpolled.first()?;
         let is_wanted =
@@ -173,15 +177,16 @@ impl Search<'_> {
         (is_wanted && !has_value).then(|| Gap::new(instance, NO_INSTANCE, "", GapCause::Unpolled))
     }
 
-    /// Returns whether the last sample is as recent as it would be without a failure. Prometheus advises windows of
-    /// at least four scrapes.
+    /// Returns whether the last sample of `input` is no older than the rule's interval and a quarter of its window. The
+    /// quarter follows Prometheus's advice that a window should cover at least four scrapes.
     fn is_current(&self, input: &Input<'_>) -> bool {
         let rule = self.eval.rule;
         let age = self.request.time.since(input.last_sample);
         age <= rule.interval() && (rule.window().is_zero() || 4 * age <= rule.window())
     }
 
-    /// A running node keeps its targets, and nobody else has their latest samples.
+    /// Returns the gaps caused by a node that is running but did not answer. Such a node keeps polling its targets, so
+    /// no other node has their latest samples.
     fn of_running(&self, node: &NodeEntry) -> Vec<Gap> {
         let name = node.record.name.as_str();
         let gap = |instance: &str| Gap::new(name, instance, "", GapCause::Unanswered);
@@ -205,10 +210,10 @@ impl Search<'_> {
         gaps
     }
 
-    /// Returns whether the nodes that have answered record the selected series of `instance`. The holdings of another
-    /// can still list it, for other metrics or by chance.
+    /// Returns whether the nodes that answered have current samples of all selected series of `instance`. A silent
+    /// node's holdings can list the instance anyway, for other metrics or as a Bloom filter's false positive.
     fn is_recorded_elsewhere(&self, instance: &str) -> bool {
-        // An orphan can be about another job of that instance, whose series are all on the silent node.
+        // An orphaned episode can be about another job of the instance, whose series are all on the silent node.
         if !self.request.episodes.is_empty() && self.eval.rule.is_per_job() {
             return false;
         }
@@ -220,7 +225,7 @@ impl Search<'_> {
         inputs.peek().is_some() && inputs.all(|input| self.is_current(input))
     }
 
-    /// Finds the series that a node had until it `stopped`, and that no other has continued or ended.
+    /// Returns gaps for the series that a member recorded until `stopped`, and that no node has continued or ended.
     fn of_stopped(&self, entry: &NodeEntry, stopped: Timestamp, inputs: &Inputs) -> Vec<Gap> {
         let name = entry.record.name.as_str();
         // A node that has lost all its peers cannot tell whether they have really stopped.
@@ -296,12 +301,13 @@ impl Search<'_> {
         gaps
     }
 
-    /// Returns a gap for each of the member's targets, while the rule's windows reach back to the member's lost history.
+    /// Returns a gap for each of the member's targets, while the rule's windows reach back to the member's lost
+    /// history.
     fn in_lost_windows(&self, node: &StoppedNode<'_>, inputs: &Inputs) -> Vec<Gap> {
         if self.request.time.since(node.stopped) >= self.request.reach {
             return Vec::new();
         }
-        // A member that stopped before this node started may have stopped just where the copy of its history ends.
+        // This node did not see the member stop, so a copy that looks incomplete may contain all the member's history.
         let was_never_seen = node.stopped <= self.eval.started + TOLERANCE;
         if was_never_seen && inputs.partly_copied.contains(node.name) {
             return Vec::new();

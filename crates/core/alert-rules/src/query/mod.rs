@@ -20,42 +20,46 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The evaluations of one replay. A longer past is replayed in multiples of the rule's interval.
+/// The maximum number of evaluations in one replay. A longer period uses a multiple of the rule's interval as its step.
 const STEPS_MAX: u32 = 240;
 
-/// A rule that needs the series of other nodes, or its past.
+/// A request to evaluate a rule by queries, because the rule needs other nodes' series or past samples.
 #[derive(Clone, Debug)]
 pub struct EvaluateRule {
     /// The rule.
     pub rule: Arc<CompiledRule>,
-    /// The instances that are needed, or `None` for all.
+    /// The instances for which to evaluate the rule, or `None` for all.
     pub instances: Option<BTreeSet<String>>,
     /// The time of the evaluation.
     pub time: Timestamp,
     /// The earlier evaluations to replay.
     pub past: Option<Steps>,
-    /// In a takeover, the last of them. An instance without a result at these steps or at present has no state to replay.
+    /// In a takeover, the last steps of `past`. An instance needs no replay if it has no result at these steps or at
+    /// `time`.
     pub recent: Option<Steps>,
-    /// Whether it has alerts or an error. If not, `clear` is not needed, and nor is the operand of an empty result.
+    /// Whether the rule has alerts or a query error. If false, the caller can skip the query for `clear`, and also the
+    /// query for the operand if `when` returns nothing.
     pub is_active: bool,
-    /// Whether another node may have evaluated it until now. The result then has what that node wrote.
+    /// Whether another node may have evaluated these instances until now. The result must then include the series that
+    /// the rule wrote on that node.
     pub is_takeover: bool,
-    /// Whether its targets have been taken over, and need queries only until this node has polled them.
+    /// Whether the series groups were just taken over, and need queries only until this node has polled their targets.
     pub is_settling: bool,
-    /// Whether the windows of its targets are too large to be kept in memory.
+    /// Whether the rule needs queries because its windows do not fit in memory.
     pub is_from_store: bool,
-    /// Since when its targets have been waiting for it, or else `time`.
+    /// When this node began to take over the series groups. Equal to `time` outside a takeover.
     pub taken: Timestamp,
     /// The windows to read first, and to pass to `handle_window`.
     pub windows: Vec<Window>,
     /// The names of the nodes that are down, and are known to have left no gap.
     pub nodes_without_gaps: BTreeSet<String>,
-    /// How old the samples can be on which its result depends, also through recording rules.
+    /// The maximum age of the samples on which the result depends, directly or through recording rules.
     pub reach: Duration,
-    /// Whether it selects what another rule records.
+    /// Whether the rule selects the output of a recording rule.
     pub reads_records: bool,
+    /// Whether there is a target that no running node may poll.
     pub has_unpolled: bool,
-    /// The episodes without an evaluator that it is to decide. If there are none, it is for this node's targets.
+    /// The orphaned episodes that the result will confirm or end. Empty in a request for this node's own series groups.
     pub episodes: Vec<EpisodeId>,
 }
 
@@ -64,23 +68,23 @@ pub struct EvaluateRule {
 pub struct RuleResult {
     /// The result at the time of the request.
     pub present: Observation,
-    /// The results of `when` and `clear` at the steps of the past.
+    /// The results of `when` and `clear` at the steps of [`EvaluateRule::past`].
     pub past: PastResults,
-    /// After a takeover, the rule's `ALERTS` at those steps.
+    /// In a takeover, the rule's `ALERTS` series at the steps of [`EvaluateRule::past`].
     pub past_alerts: Vec<ResultSeries>,
-    /// After a takeover, the series that the rule had at [`EvaluateRule::taken`].
+    /// In a takeover, the series that the previous evaluator had written for the rule at [`EvaluateRule::taken`].
     pub previous: Vec<Element>,
-    /// The names of the nodes that did not answer about the present.
+    /// The names of the nodes that did not answer the query for `present`.
     pub unanswered: BTreeSet<String>,
-    /// Whether a read of the past has failed, or has lacked a node that is running.
+    /// Whether a query for past samples failed, or a running node did not answer it.
     pub lacks_past: bool,
-    /// Whether the windows were not passed on, because they do not fit in memory.
+    /// Whether the caller skipped [`EvaluateRule::windows`], because their samples do not fit in memory.
     pub are_windows_too_large: bool,
-    /// The names of the nodes that were missing when other rules recorded what this one has read.
+    /// The names of the nodes whose data was missing from the recorded series that this rule has read.
     pub missing_in_records: BTreeSet<String>,
-    /// The inputs at [`EvaluateRule::input_steps`].
+    /// The evidence for finding gaps, if [`EvaluateRule::input_steps`] asked for it.
     pub inputs: Option<Inputs>,
-    /// The result of `Alerter::expansion`.
+    /// The expanded texts of the rule's templates that call `query` or `now`.
     pub expanded: Expanded,
 }
 
@@ -89,17 +93,17 @@ pub struct RuleResult {
 pub struct Steps {
     /// The first time.
     pub start: Timestamp,
-    /// The time between two.
+    /// The time between consecutive steps.
     pub step: Duration,
-    /// Their number, which is at least 1.
+    /// The number of steps, which is at least 1.
     pub count: u32,
 }
 
 impl EvaluateRule {
-    /// The instances that one query names, and those of one takeover.
+    /// The maximum number of instances that one query lists by name. Takeovers run in batches of this size.
     pub const INSTANCES_NAMED_MAX: usize = 100;
 
-    /// Returns a request for only the present.
+    /// Returns a request to evaluate `rule` at `time`, without a replay.
     pub fn present(
         rule: &Arc<CompiledRule>,
         instances: BTreeSet<String>,
@@ -125,7 +129,7 @@ impl EvaluateRule {
         }
     }
 
-    /// Returns whether its queries read so many samples that they can take seconds.
+    /// Returns whether the request reads so many samples that its queries can take seconds.
     pub fn is_long(&self) -> bool {
         self.is_from_store || self.rule.window() > SHORT_READ_MAX
     }
@@ -134,14 +138,14 @@ impl EvaluateRule {
     pub fn may_have_alerts(&self, result: &RuleResult) -> bool {
         let has_results =
             !result.present.when.matches.is_empty() || !result.past.when.matches.is_empty();
-        // With `clear`, an alert outlasts its results for any time.
+        // An alert with a `clear` condition can keep firing long after `when` has stopped matching.
         let may_outlast =
             self.rule.clear().is_some() && (self.is_active || !result.past_alerts.is_empty());
         has_results || may_outlast || !result.previous.is_empty()
     }
 
-    /// Returns the times at which [`Inputs`] must be read to tell whether `result` is complete, if
-    /// that is in doubt and can matter.
+    /// Returns the times at which the caller must read [`Inputs`] to find the gaps in `result`. Returns `None` if no
+    /// data can be missing, or if a gap would have no effect.
     pub fn input_steps(&self, table: &Snapshot, result: &RuleResult) -> Option<Steps> {
         let names = &result.unanswered - &self.nodes_without_gaps;
         let nodes = table
@@ -152,7 +156,8 @@ impl EvaluateRule {
             || self.may_have_alerts(result)
             || self.rule.is_recording()
             || (self.is_takeover && self.instances.is_some());
-        // A node that runs keeps its targets, so even a rule without results must say that it cannot see them.
+        // Nobody takes over the targets of a silent but running node, so even a rule without results must report that
+        // gap.
         if !gaps_matter && !nodes.clone().any(is_live) {
             return None;
         }
@@ -170,7 +175,7 @@ impl EvaluateRule {
 }
 
 impl RuleResult {
-    /// Lists the past at `times`, with the texts of deferred templates.
+    /// Returns one observation of the past results for each of `times`, with the texts of deferred templates.
     pub fn past_at(
         &self,
         rule: &CompiledRule,
@@ -182,7 +187,7 @@ impl RuleResult {
         })
     }
 
-    /// Sets the time, the texts and the gaps of the present.
+    /// Fills in the time, the template texts and the gaps of [`RuleResult::present`].
     pub fn complete(&mut self, eval: &EvalContext<'_>, request: &EvaluateRule) {
         self.present.time = request.time;
         self.expanded.attach(&mut self.present);

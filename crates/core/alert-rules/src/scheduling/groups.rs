@@ -1,16 +1,17 @@
-//! The targets for which this node evaluates one rule.
+//! The series groups for which this node evaluates one rule.
 //!
-//! A node takes a target when it is assigned it or gets its first series, whether it has started, joined or replaced another
-//! node. It then reads the past once, and evaluates the rule by queries until its own samples give the same result.
+//! A node takes a series group when the group is assigned to it or its first series arrives, whether the node has
+//! started, joined or replaced another node. It then reads the past once, and evaluates the rule by queries until its
+//! own samples give the same result.
 //!
 //! This *takeover* asks the previous evaluator for no state, because that node may be dead. The state of
 //! an alert follows from its rule and the samples, and history already replicates the samples.
 //!
 //! # Invariants
 //!
-//! - An alert's ID does not depend on its evaluator, so the next one continues the same alert.
-//! - A node that loses a target forgets its alerts, and does not end them.
-//! - A target is evaluated by queries for as long as another node records series that the rule selects, or its
+//! - An alert's ID does not depend on its evaluator, so the next evaluator continues the same alert.
+//! - A node that loses a series group forgets its alerts, and does not end them.
+//! - A series group is evaluated by queries for as long as another node records series that the rule selects, or its
 //!   windows do not fit in memory.
 //!
 //! `docs/internals/alert-state.md` lists the steps.
@@ -32,49 +33,55 @@ use std::time::Duration;
 #[derive(Debug, Default)]
 pub(crate) struct SeriesGroups {
     all: BTreeMap<SeriesGroup, Progress>,
-    /// Those that this node polls while only another has selected series. That may be their former poller.
+    /// The series groups whose target this node polls, but whose selected series are only on another node, such as the
+    /// former poller. This node takes such a group over once the other node stops recording it.
     left_to_others: BTreeSet<SeriesGroup>,
-    /// The jobs of each target that have moved to this node, and have not been polled yet.
+    /// For each series group, the jobs that have moved to this node but have not been polled yet.
     awaited: BTreeMap<SeriesGroup, BTreeSet<String>>,
-    /// The series on the bus that the rule selects, or that tell of a poll.
+    /// The series on the bus that the rule selects, and the `source.up` series of the relevant targets.
     live: BTreeSet<SeriesId>,
-    /// [`Sharing::version`] at the last review, or `None` after a change of the targets.
+    /// [`Sharing::version`] at the last review, or `None` after a change of the series groups.
     reviewed: Option<u64>,
     is_querying: bool,
-    /// Whether any target needs a query, now or later.
+    /// Whether any series group needs a query, now or later.
     has_work: bool,
     buffered: Buffered,
 }
 
-/// How far the rule has got with one target.
+/// How this node evaluates one series group, and the state of the group's takeover.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
-    /// The number of selected series on the bus, and the jobs that this node records.
+    /// The number of the group's selected series on the bus.
     series: usize,
+    /// The group's jobs that this node records.
     jobs: BTreeSet<String>,
     pub(crate) producer: Option<Principal>,
     pub(crate) can_move: bool,
-    /// Whether other nodes record selected series too, and whether that is certain.
+    /// Whether other nodes also record selected series of the group.
     is_shared: bool,
+    /// Whether `is_shared` is up to date. False while this node waits for a peer to list its jobs.
     is_certain: bool,
-    /// Whether it has had a selected series that is neither the host's nor the daemon's.
+    /// Whether the group has had a selected series from a producer other than the host or the daemon.
     has_other_producer: bool,
-    /// Whether its windows are not in the buffer, and since when none of its selected series has been on the bus.
+    /// Whether the group's windows are read from the store, because they do not fit in the buffer.
     pub(crate) is_from_store: bool,
+    /// Since when the group has had no selected series on the bus.
     empty_since: Option<Timestamp>,
-    /// Whether queries evaluate it, and not the node's own samples.
+    /// Whether the group is evaluated by queries instead of this node's own samples.
     pub(crate) by_query: bool,
-    /// The time of the last result that a query has given, and the scheduled time that was due at the last query.
+    /// The time up to which queries have evaluated the group.
     pub(crate) evaluated: Timestamp,
+    /// The tick that was due when the group's last query began.
     asked: Option<Timestamp>,
     is_in_query: bool,
     takeover: Option<Takeover>,
-    /// What has happened since the last review.
+    /// Whether the group was taken or has gained a job since the last [`SeriesGroups::review`].
     is_new: bool,
+    /// Whether a job of the group has moved to another node since the last [`SeriesGroups::review`].
     has_left: bool,
 }
 
-/// A read of the past that is still to succeed.
+/// An unfinished takeover: the history of a series group has not been read completely yet.
 #[derive(Clone, Copy, Debug)]
 struct Takeover {
     since: Timestamp,
@@ -103,15 +110,16 @@ pub(crate) enum TakeoverTurn {
 /// The result of [`SeriesGroups::review`].
 #[derive(Default)]
 pub(crate) struct Review {
-    /// The targets that are now another node's.
+    /// The series groups that another node now evaluates.
     pub(crate) released: BTreeSet<SeriesGroup>,
-    /// Those of which only the live series may stay in the buffer, because the others would get gaps.
+    /// The series groups of which another node now records a part. Their series that are no longer on this node's bus
+    /// must leave the buffer, which would miss their new samples.
     pub(crate) outdated: BTreeSet<SeriesGroup>,
 }
 
 impl SeriesGroups {
-    /// Notes a sample or end marker of a selected series, or else of the `source.up` of a target that may
-    /// have some. Returns whether the series begins or ends with it.
+    /// Notes a sample or an end marker. `point` belongs to a selected series, or to the `source.up` of a target that
+    /// may have selected series. Returns whether `point` begins or ends its series.
     pub(crate) fn push(
         &mut self,
         rule: &CompiledRule,
@@ -134,7 +142,7 @@ impl SeriesGroups {
             - usize::from(is_selected && has_ended);
         progress.has_other_producer |= is_selected && !series.is_built_in();
 
-        // A series with its own timestamps always ends with this marker.
+        // A series with its own timestamps always ends with the "moved" marker, so its marker does not prove a move.
         if point.is_moved() && can_move && !series.has_own_time {
             progress.has_left = true;
             progress.is_new |= is_selected;
@@ -149,7 +157,7 @@ impl SeriesGroups {
         true
     }
 
-    /// Takes a target, or takes it again, without a sample of it.
+    /// Starts or repeats the takeover of `group`, without waiting for a sample.
     pub(crate) fn take(&mut self, group: SeriesGroup, can_move: bool) {
         let progress = self.all.entry(group).or_default();
         progress.is_new = true;
@@ -157,7 +165,8 @@ impl SeriesGroups {
         self.reviewed = None;
     }
 
-    /// Takes a target whose `job` is about to be polled, or gives it up if that has not happened.
+    /// If `is_awaited`, takes over `group` because this node is about to poll its `job`. Otherwise gives the group up,
+    /// unless the job has been polled in the meantime.
     pub(crate) fn set_awaited(&mut self, group: SeriesGroup, job: &str, is_awaited: bool) {
         if is_awaited {
             let progress = self.all.entry(group.clone()).or_default();
@@ -178,7 +187,7 @@ impl SeriesGroups {
         }
     }
 
-    /// Returns whether the job was awaited.
+    /// Stops waiting for the first poll of `job`. Returns whether that poll was still awaited.
     fn stop_awaiting(&mut self, group: &SeriesGroup, job: &str) -> bool {
         let Some(jobs) = self.awaited.get_mut(group) else {
             return false;
@@ -190,7 +199,7 @@ impl SeriesGroups {
         was_awaited
     }
 
-    /// Follows which series the rule keeps in memory. Returns whether that is a change.
+    /// Sets which series the rule keeps in memory. Returns whether the setting has changed.
     pub(crate) fn set_buffered(&mut self, buffered: Buffered) -> bool {
         let has_changed = std::mem::replace(&mut self.buffered, buffered) != buffered;
         if has_changed {
@@ -199,7 +208,7 @@ impl SeriesGroups {
         has_changed
     }
 
-    /// Has the past of all targets read again.
+    /// Repeats the takeover of all series groups, so that their history is read again.
     pub(crate) fn take_all(&mut self) {
         self.all
             .values_mut()
@@ -214,7 +223,7 @@ impl SeriesGroups {
         }
     }
 
-    /// Counts each series as new at its next sample.
+    /// Forgets which series are on the bus, so that each counts as new at its next sample.
     pub(crate) fn forget_series(&mut self) {
         self.live.clear();
         self.left_to_others.clear();
@@ -227,7 +236,7 @@ impl SeriesGroups {
         self.all.get(group)
     }
 
-    /// Returns whether targets or series have come or gone since the last review.
+    /// Returns whether series groups or series have come or gone since the last review.
     pub(crate) fn has_changed(&self) -> bool {
         self.reviewed.is_none()
     }
@@ -256,7 +265,8 @@ impl SeriesGroups {
         self.all.retain(|group, _| !groups.contains(group));
     }
 
-    /// Follows what has happened to the series here and on other nodes.
+    /// Decides for each series group whether to use this node's samples, use queries, or release the group to another
+    /// node. Does nothing unless series have changed here or on other nodes.
     pub(crate) fn review(&mut self, eval: &EvalContext<'_>, sharing: &mut Sharing) -> Review {
         let mut review = Review::default();
         if self.reviewed == Some(sharing.version()) {
@@ -385,7 +395,8 @@ impl SeriesGroups {
         ))
     }
 
-    /// Ends the query. `is_settled` says for which targets the node's own samples can take over.
+    /// Ends the query in progress. `is_settled` says which series groups can switch from queries to this node's own
+    /// samples.
     pub(crate) fn finish_query(
         &mut self,
         request: &EvaluateRule,
@@ -425,7 +436,7 @@ impl SeriesGroups {
                     ?completeness,
                     "a takeover lacks data, and will be repeated"
                 );
-                // Each wait doubles the time since the takeover.
+                // Back off exponentially: wait for as long as the takeover has lasted so far.
                 let retry_at = Some(now + now.since(since).max(QUERY_INTERVAL));
                 progress.takeover = Some(Takeover { since, retry_at });
             }
@@ -433,7 +444,7 @@ impl SeriesGroups {
     }
 }
 
-/// Returns the request that evaluates the `due` targets for the end of `period`, and for the times within it that they have missed.
+/// Returns the request that evaluates the `due` series groups at the end of `period`, and at the ticks within `period`.
 fn request(
     eval: &EvalContext<'_>,
     rule: &Arc<CompiledRule>,
@@ -459,8 +470,9 @@ fn request(
         return request;
     }
 
-    // Two more intervals reach the evaluation at which the oldest timer began. They also give an alert on another
-    // poller's last sample its real start, without which it would look like a new episode.
+    // Replay two extra intervals, to include the evaluation that started the oldest timer. The margin also finds the
+    // real start of an alert raised by the previous poller's last sample, which would otherwise look like a new
+    // episode.
     let with_margin = |timer: Duration| steps(timer.saturating_add(2 * rule.interval()));
     let keep = rule.rule().keep_firing_for.get();
     request.recent = if keep.is_zero() {
@@ -479,7 +491,7 @@ fn request(
     request
 }
 
-/// How much a query has read.
+/// Whether a query could read all the data that it needed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Completeness {
     Complete,
@@ -492,12 +504,12 @@ impl Progress {
         self.is_in_query
     }
 
-    /// Returns when it came to this node, if it can move and its past is still being read.
+    /// Returns when the takeover began, if the series group can move and its takeover is unfinished.
     pub(crate) fn taken(&self) -> Option<Timestamp> {
         Some(self.takeover.filter(|_| self.can_move)?.since)
     }
 
-    /// Returns whether its past is still to be read in full.
+    /// Returns whether the takeover has yet to read the series group's history completely.
     pub(crate) fn is_taking(&self) -> bool {
         self.takeover.is_some()
     }
@@ -506,18 +518,18 @@ impl Progress {
         self.series > 0
     }
 
-    /// Returns whether the query in progress is to fill its windows.
+    /// Returns whether the query in progress should fill the buffer with the series group's past samples.
     pub(crate) fn needs_windows(&self) -> bool {
         self.is_in_query && !self.is_shared && !self.is_from_store
     }
 
-    /// Returns whether the first attempt to read its past is still to end.
+    /// Returns whether the first attempt of the series group's takeover is unfinished.
     pub(crate) fn is_waiting(&self) -> bool {
         self.takeover
             .is_some_and(|takeover| takeover.retry_at.is_none())
     }
 
-    /// Returns whether only old samples and alerts can be left of it.
+    /// Returns whether the series group has no series on the bus and needs no query. Old samples and alerts may remain.
     pub(crate) fn is_idle(&self) -> bool {
         self.series == 0 && !self.by_query && self.takeover.is_none()
     }
@@ -531,7 +543,7 @@ impl Progress {
         self.takeover.is_some_and(is_due) && (self.series > 0 || self.is_certain)
     }
 
-    /// Returns whether its windows can still have samples.
+    /// Returns whether the series group was on the bus recently enough to have samples in the rule's window.
     fn may_have_samples(&self, rule: &CompiledRule, now: Timestamp) -> bool {
         self.empty_since
             .is_none_or(|time| now.since(time) <= rule.window())
@@ -548,7 +560,8 @@ impl Progress {
         self.is_from_store = !is_buffered && self.may_have_samples(eval.rule, now);
     }
 
-    /// `is_own` says that no other node can have evaluated it.
+    /// Decides whether the series group needs a takeover and queries. `is_own` means that the group is about this node
+    /// and cannot move, so no other node can have evaluated it.
     fn update(&mut self, eval: &EvalContext<'_>, overlap: Overlap, is_own: bool) {
         let now = eval.snapshot.wall.whole_millis();
         let was_by_query = self.by_query;

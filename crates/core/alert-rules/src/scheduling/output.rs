@@ -18,7 +18,7 @@ pub enum RuleOutput {
     Evaluate(Box<EvaluateRule>),
     /// Expand templates that run queries.
     Expand(Box<Expansion>),
-    /// Ask a node which jobs it records of some instances.
+    /// Ask a node which jobs and metrics it records for the given instances.
     ListHeld(NodeId, ListHeld),
     /// Publish the series of a rule on the bus.
     Publish(Recording),
@@ -29,14 +29,14 @@ pub enum RuleOutput {
 pub struct FillWindows {
     /// The rule.
     pub rule: Arc<CompiledRule>,
-    /// Its windows.
+    /// The windows to read from the store.
     pub windows: Vec<Window>,
 }
 
 /// How an attempt at [`FillWindows`] has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WindowsRead {
-    /// The rule has all that the store has.
+    /// All stored samples of the windows were passed to the rule.
     Complete,
     /// The store did not answer.
     Failed,

@@ -22,37 +22,41 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A sample that goes back further than this follows a clock step, and is used.
+/// Out-of-order samples are ignored if they are at most this much older than the latest sample. An even older sample
+/// means that the clock was set back, and is used.
 const REORDER_MAX: Duration = Duration::from_secs(5);
 /// Time after a start by which the table has all members that the node remembers.
 const STARTING: Duration = Duration::from_secs(90);
 /// The time between samples of [`ISOLATED`] while it does not change.
 const ISOLATED_INTERVAL: Duration = Duration::from_secs(15);
-/// The least time between takeovers. Targets that arrive within it are taken together, by all rules in the same step.
+/// The minimum time between takeovers. All rules take over the series groups that arrive during the pause in one batch.
 const TAKEOVER_PAUSE: Duration = Duration::from_secs(1);
-/// An ID that the bus never assigns.
+/// The series ID of [`ISOLATED`]. The bus never assigns this ID.
 const ISOLATED_ID: SeriesId = SeriesId(u64::MAX);
 
-/// A metric that only rules can read.
+/// The metric that says whether this node has lost all its peers. Only rules can read it.
 pub static ISOLATED: Metric = Metric::gauge(
     "peermon_cluster_isolated",
     Unit::None,
     "1 if the node has lost all its peers at once, otherwise 0.",
 );
 
+/// All enabled rules, with their state on this node.
 #[derive(Debug, Default)]
 pub struct Rules {
     rules: Vec<ActiveRule>,
     ledger: Ledger,
     names: SelectedNames,
+    /// Which series the other running nodes record.
     pub sharing: Sharing,
+    /// Which polled targets can move, have moved to this node, or have no poller.
     pub placement: Arc<Placement>,
-    /// Only for the series with those names, which on a scraper are a small share.
+    /// The route of each series whose metric is in `names`. Most scraped series need no entry.
     routes: BTreeMap<SeriesId, Route>,
     /// The node's name and labels.
     node: (String, LabelSet),
     site: Arc<Site>,
-    /// The table's nodes and their states. Its other changes can wait for the next evaluation.
+    /// The members and their states. A change here triggers the rules over the cluster table at once.
     members: Vec<(NodeId, MemberState)>,
     /// Since when each live member has been alive or suspect.
     live_since: BTreeMap<NodeId, Instant>,
@@ -64,15 +68,15 @@ pub struct Rules {
     imports: u64,
     /// No rule is evaluated before this time.
     paused_until: Instant,
-    /// Nor is any while the node [is away](peermon_model::Snapshot::is_away).
+    /// Whether this node [is away](peermon_model::Snapshot::is_away), in which case no rule is evaluated.
     is_away: bool,
-    /// See [`TAKEOVER_PAUSE`].
+    /// The earliest time for the next takeover. See [`TAKEOVER_PAUSE`].
     next_takeover: Instant,
     /// Whether this node has lost all its peers at once since it started.
     was_isolated: bool,
     /// The last value of [`ISOLATED`], and when the next is due.
     isolation: Option<(bool, Instant)>,
-    /// What has arisen since the last step.
+    /// The outputs and alert changes that the next step will return.
     effects: Effects,
 }
 
@@ -88,9 +92,9 @@ struct Route {
 /// The metric names that rules can select.
 #[derive(Debug, Default)]
 struct SelectedNames {
-    /// By their length, which rules out most names without a comparison of texts.
+    /// The names, indexed by length, so that most lookups need no string comparison.
     exact: BTreeMap<usize, BTreeSet<String>>,
-    /// The selectors whose names cannot be listed.
+    /// The selectors whose metric names cannot be listed, such as `{__name__=~"node_.*"}`.
     others: Vec<Selector>,
 }
 
@@ -132,7 +136,8 @@ impl Rules {
 
         let mut errors = BTreeMap::new();
         for (name, rule) in rules.iter().filter(|(_, rule)| rule.enabled) {
-            // A rule sorts before its twin, which lacks the action.
+            // This finds the rule itself, which sorts before its `table_part`. The table part has no action, so it
+            // could compare as changed.
             let old = previous.values().find(|old| old.rule().name() == name);
             let is_unchanged = old.is_some_and(|old| old.rule().rule() == rule);
             let rule = match (!is_unchanged)
@@ -200,10 +205,12 @@ impl Rules {
         }
     }
 
+    /// Iterates over the active rules.
     pub fn iter(&self) -> impl Iterator<Item = &ActiveRule> {
         self.rules.iter()
     }
 
+    /// Iterates mutably over the active rules.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut ActiveRule> {
         self.rules.iter_mut()
     }
@@ -234,12 +241,14 @@ impl Rules {
             .filter(|_| self.rules.iter().any(|active| has_owner(active.rule())))
     }
 
-    /// Returns how long a live member has been so. A busy one can be suspect every few seconds.
+    /// Returns how long `node` has been alive or suspect. Unlike `in_state`, this time does not restart when a busy
+    /// member switches between those two states.
     pub fn time_live(&self, now: Instant, node: &NodeEntry) -> Duration {
         let since = self.live_since.get(&node.record.id);
         since.map_or(node.in_state, |since| node.in_state.max(now - *since))
     }
 
+    /// Keeps the timers of all alerts running across a jump of the wall clock.
     pub fn handle_clock_step(&mut self, step: ClockStep) {
         for (_, tracker) in self.rules.iter_mut().map(ActiveRule::parts) {
             tracker.handle_clock_step(step);
@@ -257,7 +266,8 @@ impl Rules {
         self.effects.add_changes(Scope::Local, closed);
     }
 
-    /// Closes the alerts from the table for whose member's ID and name `cause` gives a cause.
+    /// Closes the cluster-table alerts about departed members. `cause` gets a member's ID and name, and returns why the
+    /// member has departed, or `None` to keep its alerts.
     pub fn close_departed(&mut self, cause: &dyn Fn(NodeId, &str) -> Option<Cause>) {
         let mut closed = Vec::new();
         for (rule, tracker) in self.rules.iter_mut().map(ActiveRule::parts) {
@@ -268,12 +278,13 @@ impl Rules {
         self.effects.add_changes(Scope::Members, closed);
     }
 
+    /// Returns whether the caller must push the latest sample of each series again, and resets that flag.
     pub fn take_needs_samples(&mut self) -> bool {
         std::mem::take(&mut self.needs_samples)
     }
 
-    /// Passes a sample or the end of a series to the rules that read it, and returns whether one
-    /// [has news](ActiveRule::has_news).
+    /// Passes a sample or an end marker to the rules that read its series. Returns whether any of these rules should
+    /// run before the next regular step.
     pub fn push(&mut self, point: &Point) -> bool {
         if !self.names.contains(&point.series.key.metric) {
             return false;
@@ -283,7 +294,7 @@ impl Rules {
             latest: point.time,
             readers: None,
         });
-        // A consumer that starts from the latest samples can then receive older, queued ones.
+        // After the caller has pushed the latest samples, older samples can still arrive from its queue.
         if !point.is_end() && (route.latest - REORDER_MAX..route.latest).contains(&point.time) {
             return false;
         }
@@ -318,12 +329,13 @@ impl Rules {
         let ended = routes.filter(|(id, _)| **id != ISOLATED_ID && !exists(**id));
         let ended: Vec<_> = ended.map(|(_, route)| Arc::clone(&route.series)).collect();
         for series in ended {
-            // The marker also ends a newer series with the same key.
+            // The end marker also ends any newer series with the same key, so the rules need the latest samples again.
             self.needs_samples |= self.routes[&series.id].readers.as_deref() != Some(&[]);
             self.push(&Point::end(series, now));
         }
     }
 
+    /// Updates the owner, the standby, the members and this node's labels from a changed cluster table.
     pub fn handle_table_change(&mut self, snapshot: &NodeSnapshot<'_>) {
         self.sharing.handle_table_change(snapshot);
         self.evaluators = evaluators(snapshot);
@@ -372,7 +384,7 @@ impl Rules {
         }
     }
 
-    /// Takes the result of a query for this node's targets.
+    /// Takes the result of a query for this node's series groups.
     pub fn handle_evaluation(
         &mut self,
         round: &Round<'_>,
@@ -392,6 +404,7 @@ impl Rules {
         }
     }
 
+    /// Collects what all rules need to know in one step.
     pub fn round<'a>(&self, snapshot: &'a NodeSnapshot<'a>, uptime: Duration) -> Round<'a> {
         let isolated_from = snapshot.isolated_from();
         let duty = match self
@@ -447,10 +460,10 @@ impl Rules {
         std::mem::take(&mut self.effects)
     }
 
-    /// Keeps the changes that this node should record.
+    /// Keeps the alert changes that this node should write to history.
     ///
-    /// Every node sees those of rules over the table, unless it has just started. So they are recorded
-    /// by all that could send them, and by the keepers, other than the node concerned. Queries merge
+    /// Every node sees the changes of rules over the cluster table, unless it has just started. Such a change is
+    /// therefore written by all nodes that store the alert log, except the node that the alert is about. Queries merge
     /// the copies.
     pub fn keep_own_changes(
         snapshot: &NodeSnapshot<'_>,
@@ -493,7 +506,7 @@ impl Rules {
         if self.isolation.is_some_and(is_current) {
             return;
         }
-        // A node that has only just started cannot tell yet.
+        // A node that knows no peers yet cannot tell whether it is isolated.
         if snapshot.members().nth(1).is_none() && !self.routes.contains_key(&ISOLATED_ID) {
             return;
         }

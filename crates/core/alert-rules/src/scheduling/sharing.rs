@@ -1,8 +1,8 @@
-//! Decides for which targets a node's own samples are all that a rule would read.
+//! Decides whether this node has all the samples that a rule reads of a series group.
 //!
-//! A target is *shared* if another node is recording series of it that the rule may select. The rule then
-//! runs as a query. Gossip says which nodes may have such series. Each is asked for its jobs and metric
-//! names, and again only when they change.
+//! A series group is *shared* if another node records series in it that the rule may select. The rule then runs as a
+//! query. Gossip says which peers may have such series. Each of these peers is asked for its jobs and metric names, and
+//! is asked again only when its holdings change.
 
 use super::output::RuleOutput;
 use crate::cluster::snapshot::{NodeSnapshot, is_live};
@@ -17,12 +17,12 @@ use std::time::Duration;
 /// The least time between two requests to one node, whose targets change one by one in a failover.
 const REQUEST_PAUSE: Duration = Duration::from_secs(2);
 
-/// Whether another node records series of a target that a rule may select.
+/// Whether another node records series of a series group that a rule may select.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Overlap {
     Shared,
     Exclusive,
-    /// A node that may have such series has not answered.
+    /// A peer that may record selected series has not answered.
     Unknown,
 }
 
@@ -39,9 +39,9 @@ struct Holder {
     version: u32,
     answer: Option<Answer>,
     has_failed: bool,
-    /// The instances that rules have asked about since its holdings last changed.
+    /// The instances that rules have asked about since the peer's holdings last changed.
     wanted: BTreeSet<String>,
-    /// The version that a request in progress is for.
+    /// The version of the peer's holdings when the request in progress was sent.
     asking: Option<u32>,
     next_request: Instant,
 }
@@ -84,8 +84,8 @@ impl Sharing {
         self.version += previous.len() as u64;
     }
 
-    /// Returns whether a target is shared. `is_assigned` says
-    /// that this node is the one that is meant to record the series that it has.
+    /// Returns whether another node records selected series of `group`. `is_assigned` means that this node is the
+    /// group's assigned poller and already has series of it.
     pub(crate) fn overlap(
         &mut self,
         eval: &EvalContext<'_>,
@@ -95,7 +95,8 @@ impl Sharing {
         let rule = eval.rule;
         let is_own = group.instance == eval.snapshot.name;
         let is_host = group.job.as_deref() == Some(NODE_JOB);
-        // A member has series of its own, and labels that only queries attach to the others.
+        // A group about another member needs queries if the rule may combine it with that member's host metrics, or if
+        // the member has node labels, which only queries attach.
         if let Some(member) = eval.member(&group.instance).filter(|_| !is_own)
             && ((!rule.is_per_series() && (is_host || group.job.is_none()))
                 || !member.record.target_labels().is_empty())
@@ -115,7 +116,8 @@ impl Sharing {
             match holder.overlap(group, &selectors) {
                 Overlap::Shared => return Overlap::Shared,
                 Overlap::Unknown if !holder.has_failed => overlap = Overlap::Unknown,
-                // A node's alerts about itself must not depend on another, and one job has one poller.
+                // The request to the peer failed, so assume that the group is shared. The exceptions are this node's
+                // own instance, whose alerts must not depend on a peer, and a single job, which has only one poller.
                 Overlap::Unknown if !is_own && group.job.is_none() => return Overlap::Shared,
                 Overlap::Unknown | Overlap::Exclusive => {}
             }
@@ -165,7 +167,7 @@ impl Sharing {
 }
 
 impl Holder {
-    /// Returns whether it records a selected series of the target.
+    /// Returns whether this peer records a series of `group` that `selectors` may match.
     fn overlap(&mut self, group: &SeriesGroup, selectors: &[&Selector]) -> Overlap {
         let instance = &group.instance;
         if !self.instances.may_contain(instance) {

@@ -4,7 +4,7 @@ use peermon_api::Alert;
 use peermon_model::Principal;
 use std::collections::BTreeMap;
 
-/// What one item asks of a limit.
+/// How much of a limited resource one item needs, and which producer is charged.
 #[derive(Clone, Copy, Debug)]
 pub struct Claim<'a> {
     /// [`Alert::producer`], which is `None` for the host.
@@ -47,6 +47,7 @@ pub fn interleave<T>(items: Vec<T>, claim: impl Fn(&T) -> Claim<'_>) -> Vec<T> {
 pub struct Excess(BTreeMap<Option<Principal>, usize>);
 
 impl Excess {
+    /// Counts `alert` as left out.
     pub fn add(&mut self, alert: &Alert) {
         *self.0.entry(alert.producer.clone()).or_default() += 1;
     }

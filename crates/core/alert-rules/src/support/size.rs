@@ -6,8 +6,9 @@ use peermon_api::Alert;
 const ALERT_BASE_BYTES: usize = 256;
 /// The size of a number as JSON.
 const NUMBER_BYTES: usize = 20;
-/// The labels and annotations of an alert that count only as text, and what each further one adds.
+/// The number of labels and annotations up to which only their text counts towards an alert's size.
 const USUAL_LABELS: usize = 16;
+/// The extra size of each label or annotation beyond [`USUAL_LABELS`].
 const LABEL_BYTES: usize = 64;
 
 /// Returns about how many bytes an alert takes as JSON. Unusually many labels count more, because
@@ -41,12 +42,13 @@ pub fn alert_size(alert: &Alert) -> usize {
         + NUMBER_BYTES * alert.evidence.trend.len()
 }
 
-/// Counts more than the quotes and separators, because short strings take more in memory.
+/// Estimates the size of `texts` in bytes. The overhead per string exceeds JSON's quotes and separators, because short
+/// strings take more room in memory.
 pub fn text_size(texts: impl Iterator<Item = impl AsRef<str>>) -> usize {
     texts.map(|text| text.as_ref().len() + 12).sum()
 }
 
-/// Returns about how many bytes of data a value holds.
+/// Returns the size of `value` in the postcard encoding, in bytes.
 pub fn encoded_size(value: &impl serde::Serialize) -> usize {
     postcard::to_stdvec(value).map_or(usize::MAX, |bytes| bytes.len())
 }

@@ -18,12 +18,12 @@ pub const CLOSED_BECAUSE: &str = "closed_because";
 
 /// The annotation that says why an alert is not resolved, although its query does not return it.
 pub const HELD_BECAUSE: &str = "held_because";
-/// Stands in an alert's identity for the labels that its rule computes from the value or from queries.
+/// A synthetic label in an alert's identity. Its value is a hash of the rule's labels, if any uses `$value` or a query.
 const COMPUTED_LABEL: &str = "__computed__";
 
 /// Processes listed as evidence for each resource.
 const TOP_PROCESSES: usize = 3;
-/// How the names of the host's metrics about each of these start.
+/// The name prefixes of the host's CPU metrics.
 const CPU_METRICS: &[&str] = &[
     "node_cpu_",
     "node_load",
@@ -33,6 +33,7 @@ const CPU_METRICS: &[&str] = &[
     "peermon_load_",
     "peermon_pressure_cpu_",
 ];
+/// The name prefixes of the host's memory metrics.
 const MEMORY_METRICS: &[&str] = &[
     "node_memory_",
     "node_pressure_memory_",
@@ -41,16 +42,17 @@ const MEMORY_METRICS: &[&str] = &[
     "peermon_pressure_memory_",
     "peermon_swap_",
 ];
-/// Bounds the size of episodes and messages. It also applies to a rule's labels.
+/// The maximum length of an expanded message or label value, which bounds the size of episodes and notifications.
 const MESSAGE_BYTES_MAX: usize = 400;
-/// Bounds the size of episodes.
+/// The maximum length of an expanded annotation, which bounds the size of episodes.
 pub(crate) const ANNOTATION_BYTES_MAX: usize = 2_048;
-/// Leaves room in a message for the node and the labels.
+/// The maximum length of a condition quoted in a message, which leaves room for the node and the labels.
 const CONDITION_BYTES_MAX: usize = 200;
-/// The memory of an alert and its state without texts, and that of each label or annotation.
+/// The estimated memory of an alert and its state, without labels and texts.
 const ALERT_BYTES: usize = 2_048;
+/// The estimated memory overhead of each label or annotation.
 pub(crate) const LABEL_BYTES: usize = 160;
-/// The labels that identify an alert. Those of a series get the prefix `exported_`.
+/// The labels that peermon sets on an alert. A series label with one of these names gets the prefix `exported_`.
 const OWN_LABELS: [&str; 3] = ["alertname", "node", "severity"];
 /// The advice of an alert whose action was not taken.
 const ACTION_WITHHELD: &str = "The rule's action was not taken, because it depends on series of other \
@@ -59,19 +61,20 @@ const ACTION_WITHHELD: &str = "The rule's action was not taken, because it depen
 
 /// A series that a rule's query has returned.
 pub(crate) struct Occurrence<'a> {
-    /// The labels, without those of the node.
+    /// The labels of the series, without the node's labels.
     pub(crate) labels: &'a LabelSet,
     pub(crate) element: &'a Element,
     pub(crate) trend: Vec<f64>,
-    /// Whether the rule's action may not be taken.
+    /// Whether the rule's action is forbidden, because the series is untrusted.
     pub(crate) is_withheld: bool,
 }
 
 /// An alert that has begun to fire or flap, or has ended.
 #[derive(Clone, Debug)]
 pub struct Transition {
+    /// The alert in its new state.
     pub alert: Arc<Alert>,
-    /// Set if it has ended without a recovery.
+    /// Why the alert has ended, if it did not recover.
     pub cause: Option<Cause>,
 }
 
@@ -84,20 +87,32 @@ impl From<Arc<Alert>> for Transition {
 /// Why an alert ends without a recovery. List each variant in [`Cause::ALL`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cause {
+    /// The alert's series has ended.
     MissingData,
+    /// A node's data has been missing for longer than an alert can be held.
     MissingNode,
+    /// The rule matches more series than its limits allow.
     Limit,
+    /// The rule was edited.
     RuleChanged,
+    /// The rule was removed or disabled.
     RuleRemoved,
+    /// The alert's node has a new name.
     NodeRenamed,
+    /// The alert's node was reinstalled, and has a new ID.
     NodeReinstalled,
+    /// An administrator made the cluster forget the alert's node.
     NodeForgotten,
+    /// The membership of the alert's node was revoked.
     NodeRevoked,
+    /// The alert's node is no longer in the cluster table.
     NodeUnlisted,
+    /// The alert was raised in a part of the cluster that was cut off from the rest.
     CutOff,
 }
 
 impl Cause {
+    /// All variants.
     pub const ALL: [Cause; 11] = [
         Cause::MissingData,
         Cause::MissingNode,
@@ -131,8 +146,8 @@ impl Cause {
     }
 }
 
-/// Returns the labels by which results belong to the same series. An alert continues when its node gets
-/// other labels.
+/// Returns the labels that identify a series across evaluations. Node labels are left out, so that an alert continues
+/// when its node is relabelled.
 pub(crate) fn series_identity(eval: &EvalContext<'_>, labels: &LabelSet) -> LabelSet {
     let attached = labelling_node(eval, labels)
         .map(|node| node.record.target_labels())
@@ -252,7 +267,7 @@ pub fn mark_closed(alert: &mut Alert, reason: &str) {
     alert.annotations.insert(CLOSED_BECAUSE.into(), reason);
 }
 
-/// Returns the member whose labels the rule sees on a series.
+/// Returns the member whose node labels are attached to the series with `labels`, unless the rule ignores daemons.
 fn labelling_node<'a>(eval: &'a EvalContext<'_>, labels: &LabelSet) -> Option<&'a NodeEntry> {
     eval.member(labels.get(INSTANCE)?)
         .filter(|_| !eval.rule.ignores_daemons())
@@ -307,7 +322,8 @@ fn alert_labels(rule: &CompiledRule, series: &Labels, own: Labels) -> Labels {
     labels
 }
 
-/// Returns the rule's `message`, or else its summary or condition, with the error if it failed.
+/// Returns the rule's expanded `message`, or else its summary or condition. An error in the `message` template is
+/// appended.
 fn message(rule: &CompiledRule, alert: &Alert, series: &LabelSet, expander: &Expander) -> String {
     let expanded = rule
         .rule()
@@ -328,8 +344,9 @@ fn message(rule: &CompiledRule, alert: &Alert, series: &LabelSet, expander: &Exp
 /// Expands the templates of one alert.
 #[derive(Clone, Debug)]
 pub(crate) struct Expander {
-    /// The labels of the node and the series, and `$labels`.
+    /// The labels of the node and of the series.
     series: Labels,
+    /// The value of `$labels` in templates.
     variables: Labels,
     value: f64,
     context: template::Context,
@@ -367,7 +384,8 @@ impl Expander {
         }
     }
 
-    /// Expands a deferred template. The message needs the `texts` of the labels.
+    /// Expands a deferred template. Expand the labels' templates into `texts` first, because the message can use those
+    /// labels.
     pub(crate) fn run_deferred(
         &self,
         rule: &CompiledRule,
@@ -403,7 +421,7 @@ impl Expander {
         }
     }
 
-    /// An error takes the place of a value, as in Prometheus.
+    /// Expands each of `templates`. A template that fails gets the error text as its value, as in Prometheus.
     fn values(&self, rule: &CompiledRule, templates: &Labels, bytes_max: usize) -> Labels {
         let mut expanded = Labels::new();
         for (name, text) in templates {
@@ -422,7 +440,7 @@ fn is_deferred(rule: &CompiledRule, text: &str) -> bool {
         .any(|deferred| **deferred == *text)
 }
 
-/// Returns `$problem` and `$nextStep`, the texts for the codes in the labels of a series.
+/// Returns the template variables `$problem` and `$nextStep` for the probe, fault or component that `labels` name.
 fn explain(eval: &EvalContext<'_>, labels: &LabelSet) -> Option<(String, String)> {
     let snapshot = eval.snapshot;
     let instance = labels.get(INSTANCE);

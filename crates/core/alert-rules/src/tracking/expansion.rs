@@ -1,7 +1,7 @@
 //! Expands the templates of a rule that call `query` or `now`, before an evaluation is applied.
 //!
-//! Such a template is *deferred*. An attempt to expand it shows which queries it needs. The caller runs
-//! those, and it is tried again, once for each level of queries that depend on others.
+//! Such a template is *deferred*. An attempt to expand the template shows which queries it needs. The caller runs the
+//! queries, and the attempt is repeated until no new query appears.
 
 use super::describe::{self, ANNOTATION_BYTES_MAX, Expander, LABEL_BYTES};
 use super::tracker::Tracker;
@@ -14,15 +14,17 @@ use peermon_promql::Query;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The memory of the alerts of one evaluation, and that of their queries with the results.
+/// The memory limit for the alerts whose templates one evaluation expands.
 const ALERTS_BYTES_MAX: usize = 16 << 20;
+/// The memory limit for the template queries of one evaluation, including their results.
 const RESULTS_BYTES_MAX: usize = 16 << 20;
-/// The different queries of one evaluation: two for each of a thousand alerts.
+/// The maximum number of distinct template queries in one evaluation: two for each of a thousand alerts.
 const QUERIES_MAX: usize = 2_000;
-/// The levels of queries that depend on the results of others.
+/// The longest chain of template queries in which each query depends on the result of the previous query.
 const LEVELS_MAX: usize = 5;
-/// The alerts share this multiple of a template's usual limits. One gets enough for a loop over 10,000 series.
+/// The work that all alerts of one evaluation share, as a multiple of a template's usual limits.
 const SCALE_TOTAL: usize = 512;
+/// The largest share of [`SCALE_TOTAL`] for one alert, which is enough for a loop over 10,000 series.
 const SCALE_MAX: usize = 32;
 
 /// The deferred templates of one evaluation.
@@ -34,7 +36,7 @@ pub struct Expansion {
     pub time: Timestamp,
     waiting: Vec<Waiting>,
     expanded: Expanded,
-    /// By the text of the query.
+    /// The results of the template queries, by query text.
     answers: BTreeMap<String, Answer>,
     bytes: usize,
     level: usize,
@@ -55,12 +57,12 @@ struct Waiting {
 #[derive(Clone, Debug)]
 struct Answer {
     samples: Result<Samples, TemplateError>,
-    /// The names of the running nodes that it lacks.
+    /// The names of the running nodes that did not answer the query.
     unanswered: Vec<String>,
 }
 
 impl Expansion {
-    /// Prepares the templates for some results, unless there is nothing to do.
+    /// Prepares the deferred templates for `results`. Returns `None` if there is nothing to expand.
     pub(crate) fn new(
         eval: &EvalContext<'_>,
         rule: &Arc<CompiledRule>,
@@ -108,8 +110,9 @@ impl Expansion {
         })
     }
 
-    /// Expands what it can, which may take seconds. Returns the queries that the rest needs, each with its
-    /// text for [`Expansion::handle_result`] or [`Expansion::handle_failure`]. If there are none, it has finished.
+    /// Expands the templates whose queries have results, which may take seconds. Returns the queries that are still
+    /// needed, each with its text for [`Expansion::handle_result`] or [`Expansion::handle_failure`]. An empty list
+    /// means that the expansion is finished.
     pub fn poll_queries(&mut self) -> Vec<(String, Query)> {
         let mut wanted = BTreeMap::new();
         let mut waiting = std::mem::take(&mut self.waiting);
@@ -119,7 +122,7 @@ impl Expansion {
         wanted.into_iter().collect()
     }
 
-    /// Takes the result of a query, and the names of the running nodes that it lacks.
+    /// Accepts the result of a query, and the names of the running nodes that did not answer.
     pub fn handle_result(&mut self, query: String, series: Vec<Element>, unanswered: Vec<String>) {
         let sizes = series
             .iter()
@@ -155,12 +158,13 @@ impl Expansion {
         );
     }
 
-    /// Returns the texts.
+    /// Returns the expanded texts of each series.
     pub fn finish(self) -> Expanded {
         self.expanded
     }
 
-    /// Returns whether all templates of the alert have their queries.
+    /// Tries to expand the templates of `alert`, and adds their missing queries to `wanted`. Returns true if no query
+    /// is missing.
     fn attempt(&mut self, alert: &mut Waiting, wanted: &mut BTreeMap<String, Query>) -> bool {
         let rule = Arc::clone(&self.rule);
         let time = self.time;
@@ -188,7 +192,8 @@ impl Expansion {
             );
             result = result.map(|text| describe::truncate(&text, ANNOTATION_BYTES_MAX).into());
 
-            // Another label would make another alert, which a fault of monitoring must not do.
+            // A label keeps its previous value if its query failed or was incomplete, because a new value would create
+            // a new alert.
             if rule
                 .rule()
                 .labels
@@ -247,14 +252,15 @@ impl Expansion {
 }
 
 impl Expanded {
-    /// Gives the results of an evaluation their texts.
+    /// Attaches the expanded texts to the results in `observation`.
     pub(crate) fn attach(&self, observation: &mut Observation) {
         for element in observation.elements_mut() {
             element.texts = self.0.get(&element.labels).cloned();
         }
     }
 
-    /// Returns whether a result has appeared since the templates were expanded. After a failure, none has.
+    /// Returns whether `element` appeared after the templates were expanded. Always false for a failed (empty)
+    /// expansion.
     pub(crate) fn is_older_than(&self, element: &Element) -> bool {
         !self.0.is_empty() && !self.0.contains_key(&element.labels)
     }

@@ -15,9 +15,9 @@ const FLAP_QUIET: Duration = Duration::from_mins(5);
 /// What a rule's queries say about one series.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Reading {
-    /// The condition holds.
+    /// The condition `when` matches.
     Matched,
-    /// Neither the condition nor the clear condition holds.
+    /// The evaluation shows neither a fault nor a recovery, for example because neither `when` nor `clear` matches.
     Undecided,
     /// The alert can be resolved.
     Cleared,
@@ -30,9 +30,10 @@ pub(crate) struct Lifecycle {
     /// `None` while there is no alert.
     state: Option<AlertState>,
     since: Timestamp,
-    /// Whether the last decisive reading was bad, and since when.
+    /// Whether the condition counts as matching. An undecided reading keeps this true only for a firing alert.
     #[serde(rename = "is_bad")]
     is_matched: bool,
+    /// When `is_matched` last changed.
     changed: Timestamp,
     firings: Vec<Timestamp>,
     attempts: u32,
@@ -48,12 +49,12 @@ impl Lifecycle {
         self.since
     }
 
-    /// Returns since when the condition has held, if it does.
+    /// Returns since when the condition has matched, or `None` if it does not match.
     pub(crate) fn matches_since(&self) -> Option<Timestamp> {
         self.is_matched.then_some(self.changed)
     }
 
-    /// Starts a pending alert whose condition has held since before its first reading.
+    /// Starts a pending alert whose condition has matched since `time`, which can be before the first reading.
     pub(crate) fn begin_at(&mut self, time: Timestamp) {
         self.state = Some(AlertState::Pending);
         self.since = time;
@@ -62,7 +63,7 @@ impl Lifecycle {
         self.attempts = 0;
     }
 
-    /// Notes that the condition has not held since before the next reading.
+    /// Records that the condition stopped matching at `time`, so that `keep_firing_for` counts from then.
     pub(crate) fn recover_at(&mut self, time: Timestamp) {
         if std::mem::take(&mut self.is_matched) {
             self.changed = time;
@@ -83,7 +84,7 @@ impl Lifecycle {
         self.state.is_some_and(AlertState::is_firing)
     }
 
-    /// Returns whether there is nothing to remember.
+    /// Returns whether this state can be dropped: there is no alert, no recent firing and no action cooldown.
     pub(crate) fn is_idle(&self) -> bool {
         self.state.is_none() && self.firings.is_empty() && self.last_attempt.is_none()
     }
@@ -166,8 +167,8 @@ impl Lifecycle {
 mod tests {
     use super::*;
 
-    /// Feeds one reading per minute: `#` bad, `-` between, `.` good and `?` unknown. The result is
-    /// `p` pending, `F` firing, `~` flapping, `R` for a command run and `w` while waiting for it.
+    /// Feeds one reading per minute: `#` matched, `-` undecided, `.` cleared and `?` series ended. In `expected`, `p`
+    /// is pending, `F` firing, `~` flapping, `R` a run of the command, and `w` the wait for the command's effect.
     fn check(rule: &str, readings: &str, expected: &str) {
         let rule: AlertRule = toml::from_str(rule).expect("a valid rule");
         let mut lifecycle = Lifecycle::default();

@@ -1,6 +1,7 @@
 //! The state of each alert.
 //!
-//! It takes one observation after another. It returns the alerts that fired or were resolved, with their labels and texts.
+//! This module takes one observation after another. It returns the alerts that fired or were resolved, with their
+//! labels and texts.
 
 pub mod describe;
 pub mod expansion;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// The metric that has a series for each pending or firing alert, as in Prometheus.
 pub const ALERTS: &str = "ALERTS";
-/// Its label that is `pending` or `firing`.
+/// The label of [`ALERTS`] whose value is `pending` or `firing`.
 pub(crate) const ALERT_STATE: &str = "alertstate";
 
 /// The result of a recording rule, or the `ALERTS` of another rule.
@@ -25,19 +25,19 @@ pub struct Recording {
     pub interval: Duration,
     /// The series.
     pub elements: Vec<Element>,
-    /// The targets that they are about. The rule's other series stay as they are.
+    /// The series groups that this recording covers. The rule's series in other groups stay as they are.
     pub group_filter: GroupFilter,
-    /// Whether another node continues the series of those targets.
+    /// Whether another node continues the series that `group_filter` covers.
     pub is_handover: bool,
     /// The series that another node had written. Those that are not among `elements` must end.
     pub previous: Vec<Element>,
-    /// The names of the nodes and targets whose data the result lacks. `None` if it needed no
-    /// query, whose last result then still stands.
+    /// The names of the nodes and targets whose data the result lacks. `None` after an evaluation without a query, in
+    /// which case the previously reported names still apply.
     pub missing: Option<BTreeSet<String>>,
 }
 
 impl Recording {
-    /// Returns a recording without series, which ends those of `group_filter`.
+    /// Returns an empty recording. Publishing it ends the rule's series that `group_filter` covers.
     pub(crate) fn new(
         rule: &Arc<CompiledRule>,
         time: Timestamp,
@@ -67,7 +67,8 @@ impl Recording {
         group_filter: GroupFilter,
     ) -> Recording {
         Recording {
-            // Every node has the results of a rule over the table, so the next one continues them at once.
+            // Every node can evaluate a rule over the cluster table, so the next owner continues the series without a
+            // handover.
             is_handover: rule.scope() != Scope::Members,
             missing: Some(BTreeSet::new()),
             ..Recording::new(rule, time, group_filter)
@@ -81,13 +82,13 @@ pub(crate) struct WrittenAlerts {
     /// The IDs of the alerts, and whether each is firing.
     states: Vec<(String, bool)>,
     time: Timestamp,
-    /// What the previous evaluator has left, after a takeover.
+    /// After a takeover, the series that the previous evaluator wrote. This node must continue or end them.
     pub(crate) previous: Option<Vec<Element>>,
 }
 
 impl WrittenAlerts {
-    /// Removes what the previous evaluator has left of some targets. Only a result for its own target can
-    /// show that a series has ended.
+    /// Removes and returns the previous evaluator's series that `group_filter` covers. The other series stay, because
+    /// only a result for their own series group can show that they have ended.
     pub(crate) fn take_previous(
         &mut self,
         rule: &CompiledRule,
@@ -131,7 +132,8 @@ impl WrittenAlerts {
         recording.group_filter = group_filter();
         recording.previous = self.take_previous(rule, &recording.group_filter);
         self.previous = None;
-        // The past can make a pending alert fire, but cannot change one that does.
+        // Leave out pending alerts that await a replay, which may show that they are firing. A replay cannot change a
+        // firing alert.
         recording.elements = alerts
             .map(|alert| (alert.state.is_firing(), alert_series(alert)))
             .filter(|(is_firing, element)| {
@@ -155,7 +157,7 @@ pub(crate) fn alert_series(alert: &Alert) -> Element {
         .iter()
         .map(|(name, value)| (name.as_str(), value.as_str()));
     Element {
-        // An alert can have any cause, so it must not start the action of another rule.
+        // An untrusted series may have caused the alert, so `ALERTS` must not start the action of another rule.
         is_untrusted: true,
         ..Element::new(
             labels.chain([(ALERT_STATE, state)]).collect(),

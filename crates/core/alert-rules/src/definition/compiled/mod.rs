@@ -20,16 +20,17 @@ use std::time::Duration;
 const INTERVALS: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_hours(24);
 
-/// The default `interval` of a rule that runs as a query, and that of a recording rule.
+/// The default `interval` of an alerting rule that runs as a query.
 pub(crate) const QUERY_INTERVAL: Duration = Duration::from_secs(5);
+/// The default `interval` of a recording rule.
 pub(crate) const RECORD_INTERVAL: Duration = Duration::from_secs(15);
 /// A rule with a long window is evaluated this often per window, and not for every sample.
 const EVALUATIONS_PER_WINDOW: u32 = 600;
 /// The longest time between evaluations of a rule without an `interval`.
 pub(crate) const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(30);
-/// Queries that read a longer past can take seconds, so they must not hold up the others.
+/// The longest window that counts as a short read. Longer reads can take seconds, so they are queued separately.
 pub const SHORT_READ_MAX: Duration = Duration::from_hours(1);
-/// Starts the names of the metrics that only a node itself can report about itself.
+/// The name prefix of the metrics that a node can only report about itself.
 const RESERVED_PREFIX: &str = "peermon_";
 
 /// The metrics that say whether a target answers.
@@ -38,8 +39,8 @@ const REACHABILITY: [&str; 4] = [UP, "source.up", "source_up", "probe_success"];
 /// Where a rule is evaluated.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Scope {
-    /// On each node, for the instances whose series it has. The rule's queries are per instance. For
-    /// an instance of which other nodes have series too, they run over the whole cluster.
+    /// On each node, for the instances whose series the node records. If other nodes also record series of an instance,
+    /// the rule queries the whole cluster for that instance.
     Local,
     /// On each node, over the cluster table. The rule selects only the state of members.
     Members,
@@ -165,8 +166,8 @@ impl CompiledRule {
         self.window
     }
 
-    /// Returns whether series from listeners must not start an action through the rule, or through
-    /// what it records. A name alone does not show that the rule is about a listener.
+    /// Returns whether series from listeners, such as StatsD, must not start an action through this rule or its
+    /// recorded output. Anyone can send a listener any metric name, so a rule has to opt in with a matcher for `job`.
     pub(crate) fn distrusts_listeners(&self) -> bool {
         let selectors = self.when.query.selectors();
         let can_cause_action = self.has_action() || self.rule.record.is_some();
@@ -219,7 +220,7 @@ impl CompiledRule {
         self.is_per_job
     }
 
-    /// Returns the target to which a series or a result belongs.
+    /// Returns the series group to which a series or a result belongs.
     pub(crate) fn series_group(&self, instance: &str, job: &str) -> SeriesGroup {
         match self.scope {
             Scope::Local => SeriesGroup {
@@ -230,6 +231,7 @@ impl CompiledRule {
         }
     }
 
+    /// Returns the series group of the series or result with `labels`.
     pub fn series_group_of(&self, labels: &LabelSet) -> SeriesGroup {
         self.series_group(
             labels.get(INSTANCE).unwrap_or(NO_INSTANCE),
@@ -255,7 +257,8 @@ impl CompiledRule {
         })
     }
 
-    /// Lists the templates that need an [`Expansion`](crate::tracking::expansion::Expansion), with those of labels first.
+    /// Lists the templates that need an [`Expansion`](crate::tracking::expansion::Expansion), with those of labels
+    /// first.
     pub fn deferred_templates(&self) -> &[Arc<str>] {
         &self.deferred_templates
     }
@@ -264,7 +267,7 @@ impl CompiledRule {
         self.charted_metric.clone()
     }
 
-    /// Returns whether it records series instead of raising alerts.
+    /// Returns whether the rule records series instead of raising alerts.
     pub fn is_recording(&self) -> bool {
         self.rule.record.is_some()
     }
@@ -283,7 +286,8 @@ impl CompiledRule {
         Duration::from_secs((self.window / EVALUATIONS_PER_WINDOW).as_secs()).min(IDLE_INTERVAL_MAX)
     }
 
-    /// Returns how far back the results decide the state of an alert, unless only the last one does.
+    /// Returns how long past results affect an alert's state: `for` plus `keep_firing_for`. Returns `None` if only the
+    /// latest result matters.
     pub fn memory(&self) -> Option<Duration> {
         let timers = self
             .rule
@@ -293,7 +297,8 @@ impl CompiledRule {
         (!self.is_recording() && (!timers.is_zero() || self.clear.is_some())).then_some(timers)
     }
 
-    /// Returns whether it is an alerting rule for which the latest sample of one series gives each result.
+    /// Returns whether this is an alerting rule like `x > 5`, in which each result needs only the latest sample of one
+    /// series.
     pub(crate) fn is_threshold(&self) -> bool {
         self.is_per_series && self.window.is_zero() && !self.is_recording()
     }
@@ -342,7 +347,7 @@ impl CompiledRule {
         if self.selectors().any(members::is_selected) {
             Scope::Members
         } else if self.rule.limit.is_some() {
-            // No node can count the results of the others.
+            // `limit` counts the results in the whole cluster, so one node must compute them all.
             Scope::Cluster
         } else if self.is_per_instance() {
             Scope::Local
@@ -422,7 +427,7 @@ pub(crate) fn parse(text: &str, ignores_daemons: bool) -> Result<Query, RuleMist
     if let Some(failure) = failure {
         return Err(failure.into());
     }
-    // Other nodes get the query as text, which has grown.
+    // Other nodes get the query as text, and the added matchers may have made that text too long to parse.
     if !query.is_per_instance() && Query::parse(&query.to_string()).is_err() {
         return Err(RuleMistake::Invalid(
             "the query is too long; move a part of it to a recording rule",
@@ -472,7 +477,8 @@ fn check_templates(name: &str, rule: &AlertRule) -> Result<Vec<Arc<str>>, RuleEr
             None => error(field, RuleMistake::Message(cause)),
         };
         let checked = template::check(text).map_err(describe)?;
-        // Prometheus runs such a rule. Its file reports the mistake.
+        // Prometheus accepts such a mistake, so a rule from a Prometheus file only gets a warning when the file is
+        // parsed.
         if let Some(mistake) = checked.mistake.filter(|_| rule.group.is_none()) {
             return Err(describe(mistake));
         }
@@ -486,7 +492,8 @@ fn check_templates(name: &str, rule: &AlertRule) -> Result<Vec<Arc<str>>, RuleEr
 pub struct Condition {
     /// The query.
     pub query: Query,
-    /// The quantity that it tests, if a series can leave that result only for lack of data.
+    /// The expression that the query tests, such as `x` in `x > 5`, which tells a recovery from missing data. `None` if
+    /// there is no such expression, or if it filters series itself.
     pub operand: Option<Query>,
 }
 

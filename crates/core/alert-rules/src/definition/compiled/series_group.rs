@@ -4,29 +4,29 @@ use super::CompiledRule;
 use peermon_model::LabelSet;
 use std::collections::BTreeSet;
 
-/// The series from which a rule computes some results, independently of all others. A rule that spans
-/// instances has one target, with no instance.
+/// A set of series that a rule can evaluate independently of all other series. For `x > 5`, each instance and job is a
+/// group. A rule that spans instances, such as `sum(x) > 5`, has one group with an empty instance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SeriesGroup {
     pub(crate) instance: String,
-    /// `None` if the rule combines jobs.
+    /// The job of the series, or `None` if the rule combines jobs.
     pub(crate) job: Option<String>,
 }
 
-/// The targets that one evaluation of a rule is about.
+/// The series groups that one evaluation of a rule is about.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum GroupFilter {
-    /// All but these.
+    /// All series groups except the listed groups.
     Except(BTreeSet<SeriesGroup>),
-    /// Only these.
+    /// Only the listed series groups.
     Only(BTreeSet<SeriesGroup>),
 }
 
 impl GroupFilter {
-    /// All targets.
+    /// All series groups.
     pub const ALL: GroupFilter = GroupFilter::Except(BTreeSet::new());
 
-    /// Returns whether it includes the target of a result of `rule`.
+    /// Returns whether the filter includes the series group of the result with `labels`.
     pub fn includes(&self, rule: &CompiledRule, labels: &LabelSet) -> bool {
         match self {
             GroupFilter::Except(groups) => {

@@ -15,15 +15,15 @@ use std::fmt;
 
 /// Prometheus's default for `evaluation_interval`.
 const INTERVAL: Millis = 60_000;
-/// The evaluations of each rule in one test: two weeks at 15 s.
+/// The maximum number of evaluations of each rule in one test: over two weeks at 15 s.
 const ROUNDS_MAX: Millis = 100_000;
-/// The input samples of one test, which take 160 MB.
+/// The maximum number of input samples in one test, which take 160 MB.
 const SAMPLES_MAX: usize = 10_000_000;
 /// The relative difference up to which values are equal. Sums depend on the order of their terms.
 const TOLERANCE: f64 = 1e-12;
 
 type Text = Spanned<String>;
-/// Labels or annotations. A name without a value has an empty one.
+/// Labels or annotations. A YAML key without a value counts as an empty string.
 type Pairs = BTreeMap<String, Option<String>>;
 
 /// A file of unit tests.
@@ -35,7 +35,7 @@ pub struct TestFile {
     evaluation_interval: Option<Text>,
     #[serde(default)]
     group_eval_order: Vec<Text>,
-    /// Values are always compared with [`TOLERANCE`].
+    /// Accepted but ignored, because values are always compared with [`TOLERANCE`].
     #[serde(rename = "fuzzy_compare")]
     _fuzzy_compare: Option<bool>,
     #[serde(default)]
@@ -116,7 +116,7 @@ pub struct TestFailure {
     /// Where the case is.
     #[serde(flatten)]
     pub position: Position,
-    /// The name of its test, if that has one.
+    /// The name of the test that contains the case, if the test is named.
     pub test: Option<String>,
     /// The alert's name or the query.
     pub subject: String,
@@ -163,7 +163,7 @@ impl TestFile {
         report
     }
 
-    /// Sorts the rules by `group_eval_order`. As in `promtool`, other groups rank with the first.
+    /// Sorts the rules by `group_eval_order`. As in `promtool`, unlisted groups rank with the first listed group.
     fn order<'a>(&self, rules: &'a [FileRule]) -> Result<Vec<&'a FileRule>, Problem> {
         let mut ranks = BTreeMap::new();
         for (rank, group) in self.group_eval_order.iter().enumerate() {

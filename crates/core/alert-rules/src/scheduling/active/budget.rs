@@ -6,10 +6,12 @@ use peermon_model::memory::{Ledger, Reservation};
 use peermon_promql::{Budget, Error, FixedBudget};
 use std::cell::{Cell, RefCell};
 
-/// Less than this is not reported, so that most evaluations never take the ledger's lock.
+/// Memory use is reported to the ledger only after growing by this much, so most evaluations never take the ledger's
+/// lock.
 const STEP_BYTES: usize = 1 << 20;
 
-/// Fixed limits, so that no client can fail a rule. The memory is reported to the ledger, which then leaves less to clients.
+/// The memory and sample limits of one evaluation. The limits are fixed, so that clients' queries cannot make a rule
+/// fail. The memory in use is reported to the ledger, which then grants less to clients.
 pub(super) struct RuleBudget {
     limits: FixedBudget,
     used: Cell<usize>,

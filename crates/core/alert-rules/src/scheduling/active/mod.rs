@@ -35,37 +35,42 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The memory and the samples of one evaluation, which runs on the caller's thread.
+/// The memory limit of one evaluation.
 const EVALUATION_BYTES_MAX: usize = 32 << 20;
+/// The maximum number of samples that one evaluation reads, which bounds how long it blocks the caller's thread.
 const EVALUATION_SAMPLES_MAX: usize = 20_000_000;
-/// What evaluations need of the `Policy`.
+/// The cluster settings that evaluations need.
 #[derive(Debug, Default)]
 pub(crate) struct Site {
     pub(crate) context: template::Context,
     pub(crate) host_targets: HostTargets,
     pub(crate) rule_times: BTreeMap<String, Timestamp>,
-    /// By name, for the rules that read recording rules.
+    /// The dependence of each rule that reads recording rules, by rule name.
     pub(crate) dependences: BTreeMap<String, Dependence>,
 }
 
 /// What all rules need to know in one step.
 pub struct Round<'a> {
+    /// The time and the cluster table.
     pub snapshot: &'a NodeSnapshot<'a>,
     pub(crate) members: MemberIndex,
     pub(crate) site: Arc<Site>,
+    /// Which polled targets can move, have moved to this node, or have no poller.
     pub placement: Arc<Placement>,
     pub(crate) uptime: Duration,
     pub(crate) isolated_from: BTreeSet<&'a str>,
     pub(crate) duty: Duty,
-    /// Whether the rules may begin to take over targets in this step.
+    /// Whether the rules may begin to take over series groups in this step.
     pub(crate) may_take_over: bool,
-    /// Whether the table's times show what happened to members before this node started.
+    /// Whether `for` may count from the time at which the cluster table says a member stopped, even if that was before
+    /// this node started.
     pub(crate) trusts_past: bool,
-    /// The metrics that this node's rules have last recorded from incomplete data, with what they lacked.
+    /// The metric name and the gaps of each recording rule whose last result on this node was incomplete.
     pub(crate) incomplete_records: Vec<(String, Arc<[Gap]>)>,
 }
 
 impl Round<'_> {
+    /// Returns the context for evaluating all series groups of `rule` in this step.
     pub fn eval_context<'a>(&'a self, rule: &'a CompiledRule) -> EvalContext<'a> {
         EvalContext {
             placement: &self.placement,
@@ -76,7 +81,7 @@ impl Round<'_> {
         }
     }
 
-    /// Returns what the recorded series lack that `rule` reads from this node's other rules.
+    /// Returns the gaps that `rule` inherits from the recording rules on this node whose output it selects.
     fn gaps_in_records(&self, rule: &CompiledRule) -> Vec<Gap> {
         let is_input = |metric: &String| {
             rule.rule().record.as_ref() != Some(metric)
@@ -92,6 +97,7 @@ impl Round<'_> {
         gaps.into_iter().cloned().collect()
     }
 
+    /// Returns how `rule` depends on recording rules.
     pub fn dependence(&self, rule: &CompiledRule) -> Dependence {
         self.site
             .dependences
@@ -106,8 +112,8 @@ impl Round<'_> {
         round_down(self.snapshot.wall - delay, rule.interval())
     }
 
-    /// Returns whether it is too early for rules about all nodes. A node that rejoins a running cluster
-    /// need not wait, because the others hand it their duties at once.
+    /// Returns whether this node has started too recently to evaluate rules that span instances. The wait is shorter
+    /// when the node rejoins a running cluster, because the other nodes return its duties at once.
     fn is_warming_up(&self) -> bool {
         let long_ago = (self.snapshot.wall - self.uptime - FULL_TABLE_WAIT).as_seconds();
         let is_older = |node: &NodeEntry| {
@@ -127,7 +133,7 @@ impl Round<'_> {
     }
 }
 
-/// A node's part in the rules that span nodes.
+/// A node's role in evaluating the rules that span nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Duty {
     Owner,
@@ -138,9 +144,11 @@ pub(crate) enum Duty {
 /// What the rules have produced.
 #[derive(Debug, Default)]
 pub struct Effects {
+    /// The work for the caller to do.
     pub outputs: Vec<RuleOutput>,
     /// The alerts that fired, began to flap or were resolved.
     pub changes: Vec<(Scope, Transition)>,
+    /// The episodes that began and ended among evaluations that were applied late.
     pub missed: Vec<MissedEpisode>,
     pub(crate) has_begun_takeover: bool,
     /// Whether a buffer lacks the latest samples on the bus.
@@ -150,9 +158,13 @@ pub struct Effects {
 /// An episode that began and ended while no node could evaluate its rule.
 #[derive(Debug)]
 pub struct MissedEpisode {
+    /// The rule that raised the alert.
     pub rule: Arc<CompiledRule>,
+    /// The alert as it was when it fired.
     pub alert: Arc<Alert>,
+    /// When the alert fired.
     pub fired: Timestamp,
+    /// When the alert ended.
     pub ended: Timestamp,
 }
 
@@ -174,30 +186,32 @@ pub struct ActiveRule {
     /// The samples of a local rule.
     live: Option<LiveSeries>,
     groups: SeriesGroups,
-    /// The node's part at the last step. Only an owner writes series, and every node owns its local rules.
+    /// This node's role at the last step. Only an owner writes series, and every node owns its local rules.
     duty: Duty,
     written: WrittenAlerts,
     /// Whether the last evaluation lacked series that did not fit in memory.
     was_incomplete: bool,
-    /// [`LiveSeries::dropped`] when it last grew, and the time.
+    /// The latest count of [`LiveSeries::dropped`], and when that count last grew.
     overflow: Option<(u64, Instant)>,
-    /// If the windows could not be read or kept: when they no longer reach into the time that they lack.
+    /// Until when the rule's windows lack samples that could not be read or kept. For example, a `[5m]` window is
+    /// complete again five minutes after a failed read.
     unread_until: Option<Instant>,
-    /// See [`EvaluateRule::nodes_without_gaps`].
+    /// The names of the stopped nodes that are known to cause no gap, and that later queries need not check again.
     nodes_without_gaps: BTreeSet<String>,
-    /// The last time for which a recording rule had no old values among its inputs.
+    /// When a recording rule last had a result without stale inputs, or first began to wait for such a result.
     last_current: Option<Timestamp>,
-    /// What the last result of a recording rule lacked, as its readers see it.
+    /// The gaps in a recording rule's last result, which the rules that read its output inherit.
     recorded_gaps: Arc<[Gap]>,
     schedule: Schedule,
     pace: Pace,
     buffer_retry: BufferRetry,
-    /// The [`Round::tick`] until whose end the takeover of a rule that spans instances waits.
+    /// For a rule that spans instances: the takeover is postponed while [`Round::tick`] has this value.
     deferred: Option<Timestamp>,
-    /// What was wrong with the last evaluation over the node's own data, and with the last query.
+    /// Why the last evaluation over this node's own data failed or was incomplete.
     error: Option<String>,
+    /// Why the last query failed or was incomplete.
     query_error: Option<QueryError>,
-    /// The alerts that the last evaluation left out, because the rule has too many.
+    /// The number of alerts that the last evaluation left out, because the rule has too many.
     excess: u64,
 }
 
@@ -215,24 +229,26 @@ enum QueryError {
 struct Schedule {
     phase: Phase,
     due: Instant,
-    /// The earliest evaluation that new data can cause.
+    /// The earliest time at which new samples may trigger an evaluation.
     earliest: Instant,
     has_new_data: bool,
-    /// The samples since the last evaluation, and how many count as new data: one for each series of other instances.
-    /// An evaluation reads all targets, so one for each scrape would make the cost quadratic in their number.
+    /// The number of samples that have arrived since the last evaluation.
     samples: usize,
+    /// The number of samples that triggers an evaluation: one for each series of other instances. An evaluation reads
+    /// all targets, so evaluating after every scrape would make the cost quadratic in the number of targets.
     samples_awaited: usize,
     timers_due: Instant,
     /// The time of the last evaluation.
     last: Option<Timestamp>,
-    /// The [`Round::tick`] when that took place.
+    /// The value of [`Round::tick`] at the last evaluation.
     tick: Option<Timestamp>,
-    /// Whether an evaluation waits for [`RuleOutput::Expand`], and the result with which it is then repeated.
+    /// Whether an evaluation is waiting for the result of [`RuleOutput::Expand`].
     is_expanding: bool,
+    /// The result of [`RuleOutput::Expand`], which the next evaluation uses.
     expanded: Option<Expanded>,
 }
 
-/// The state of the windows over the node's own series.
+/// The progress of filling the rule's windows from this node's store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Phase {
     New,
@@ -334,7 +350,7 @@ impl ActiveRule {
         }
     }
 
-    /// Returns the metric of a recording rule and what it lacks, if its last result on this node was incomplete.
+    /// Returns the metric name and the gaps of a recording rule, if its last result on this node was incomplete.
     pub(crate) fn incomplete_record(&self) -> Option<(String, Arc<[Gap]>)> {
         if self.recorded_gaps.is_empty() || self.duty != Duty::Owner {
             return None;
@@ -345,10 +361,12 @@ impl ActiveRule {
         ))
     }
 
+    /// Returns the state of the rule's alerts.
     pub fn tracker(&self) -> &Tracker {
         &self.tracker
     }
 
+    /// Borrows the rule and its mutable tracker at the same time.
     pub fn parts(&mut self) -> (&CompiledRule, &mut Tracker) {
         (&self.rule, &mut self.tracker)
     }
@@ -374,6 +392,7 @@ impl ActiveRule {
         self.schedule.has_new_data |= self.rule.scope() == Scope::Members;
     }
 
+    /// Returns whether the rule has been evaluated over this node's samples or cluster table.
     pub fn has_run(&self) -> bool {
         self.schedule.last.is_some()
     }
@@ -410,7 +429,8 @@ impl ActiveRule {
         Vec::new()
     }
 
-    /// Returns whether the rule selects the series, or follows a target by it.
+    /// Passes a sample to the rule. Returns whether the rule needs the series: either the rule selects it, or it is the
+    /// `source.up` of a target that may have selected series.
     pub(crate) fn push(&mut self, point: &Point, placement: &Placement) -> bool {
         let Some(live) = &mut self.live else {
             return false;
@@ -446,12 +466,13 @@ impl ActiveRule {
         true
     }
 
-    /// Returns whether it has got samples that should not wait for the next regular step.
+    /// Returns whether the rule has new samples or series that should be handled before the next regular step.
     pub(crate) fn has_news(&self) -> bool {
         (self.schedule.has_new_data && !self.rule.is_recording()) || self.groups.has_changed()
     }
 
-    /// Takes the targets that have moved to the node `name`, without waiting for their samples.
+    /// Starts takeovers for the targets that have moved to this node, before their first samples arrive. `name` is this
+    /// node's name.
     pub fn handle_placement(&mut self, name: &str, old: &Placement, new: &Placement) {
         for pair @ (instance, job) in new.taken.symmetric_difference(&old.taken) {
             let may_select = self
@@ -468,7 +489,8 @@ impl ActiveRule {
         }
     }
 
-    /// Takes targets that have alerts and no evaluator. Any node that begins to poll one replaces this one.
+    /// Takes over series groups that have alerts but no evaluator. A node that later polls a group's target replaces
+    /// this node as the evaluator.
     pub fn take_unclaimed(&mut self, groups: BTreeSet<SeriesGroup>) {
         for group in groups {
             if self.groups.get(&group).is_none() {
@@ -477,7 +499,8 @@ impl ActiveRule {
         }
     }
 
-    /// Computes afresh the state of the targets that can move, after a time in which this node could not follow them.
+    /// Discards the state of the movable series groups and repeats their takeover, for example after this node was
+    /// suspended.
     pub(crate) fn take_again(&mut self, now: Timestamp, effects: &mut Effects) {
         let groups = self.groups.select(|progress| progress.can_move);
         self.release(now, &groups, effects);
@@ -488,6 +511,7 @@ impl ActiveRule {
         }
     }
 
+    /// Adds the stored samples that were read for `window` to the rule's buffer.
     pub fn handle_window(&mut self, window: &Window, series: &[&WindowSeries]) {
         let Some(live) = &mut self.live else { return };
         let mut wanted = Vec::new();
@@ -518,12 +542,14 @@ impl ActiveRule {
         });
     }
 
+    /// Accepts the result of [`RuleOutput::Expand`], so that the waiting evaluation can continue.
     pub fn handle_expanded(&mut self, expanded: Expanded) {
         self.schedule.is_expanding = false;
         self.schedule.expanded = Some(expanded);
     }
 
-    /// Returns whether the windows still lack samples that could not be read.
+    /// Handles the end of [`RuleOutput::FillWindows`]. Returns whether the windows still lack samples that could not be
+    /// read.
     pub fn handle_windows_filled(&mut self, now: Instant, outcome: WindowsRead) -> bool {
         if let Some(live) = self
             .live
@@ -547,6 +573,7 @@ impl ActiveRule {
         self.unread_until.is_some_and(|until| now < until)
     }
 
+    /// Makes a local rule read its windows from history again, for example after an import.
     pub fn refill_windows(&mut self) {
         if self.live.is_some() && !self.rule.window().is_zero() {
             self.schedule.phase = Phase::New;
@@ -555,7 +582,7 @@ impl ActiveRule {
         }
     }
 
-    /// Does what is due.
+    /// Runs the rule's evaluations, queries and writes of `ALERTS` that are due.
     pub(crate) fn step(&mut self, round: &Round<'_>, sharing: &mut Sharing, effects: &mut Effects) {
         let rule = Arc::clone(&self.rule);
         let now = round.snapshot.wall;
@@ -598,7 +625,7 @@ impl ActiveRule {
         }
     }
 
-    /// Moves the targets whose windows do not fit in memory to queries, and back.
+    /// Moves the series groups whose windows do not fit in memory to queries, and back.
     fn follow_buffer(&mut self, round: &Round<'_>, effects: &mut Effects) {
         let Some(live) = &mut self.live else { return };
         if live.buffered() != Buffered::All && self.buffer_retry.poll(round.snapshot.now) {
@@ -643,7 +670,8 @@ impl ActiveRule {
         match (self.rule.scope(), duty) {
             (Scope::Cluster, Duty::None) => self.groups.leave(&SeriesGroup::default()),
             (Scope::Cluster, _) if duty != before && before != Duty::Owner => {
-                // A standby, or an owner that was one and has no alerts, has nothing to write before its next evaluation.
+                // The takeover can wait for the next tick if there is nothing to write: on a standby, or on a newly
+                // promoted owner that is up to date and has no alerts.
                 let tick = round.tick(&self.rule);
                 let progress = self.groups.get(&SeriesGroup::default());
                 let is_current = progress
@@ -674,7 +702,7 @@ impl ActiveRule {
         }
     }
 
-    /// Forgets targets without ending their alerts or series.
+    /// Forgets series groups without ending their alerts or series.
     fn release(&mut self, now: Timestamp, groups: &BTreeSet<SeriesGroup>, effects: &mut Effects) {
         if groups.is_empty() {
             return;
@@ -718,7 +746,8 @@ impl ActiveRule {
     }
 }
 
-/// Returns whether the producer will publish again if its target is still this node's.
+/// Returns whether `producer` publishes regularly, as sources and rules do. Its next sample then shows that this node
+/// evaluates the series group, so stored samples need not start a takeover.
 fn is_announced(producer: Option<&Principal>) -> bool {
     match producer {
         Some(Principal::Source(name)) => **name != *IMPORT_SOURCE,

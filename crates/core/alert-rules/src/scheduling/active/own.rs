@@ -19,7 +19,8 @@ use peermon_model::{Instant, Timestamp};
 use peermon_promql::Error;
 use std::time::Duration;
 
-/// A refused series is refused again with its next sample, which normally comes within this time.
+/// How long results count as incomplete after the buffer has dropped a series. If the buffer is still full, it normally
+/// drops the series' next sample within this time.
 const OVERFLOW_LINGER: Duration = Duration::from_mins(2);
 
 const INCOMPLETE: &str = "it selects more series than fit in its memory, so its result is \
@@ -27,13 +28,13 @@ const INCOMPLETE: &str = "it selects more series than fit in its memory, so its 
 
 /// The time between updates of the alerts' timers, which bounds their cost while samples arrive fast.
 const TIMER_INTERVAL: Duration = Duration::from_millis(500);
-/// The least time between evaluations without new data, which only windows and `time()` need. A longer
-/// window changes more slowly.
+/// The minimum time between evaluations when no samples arrive. Windows and `time()` can change a result even then.
 const IDLE_INTERVAL_MIN: Duration = Duration::from_secs(3);
 /// A rule pauses for this long per [`SAMPLES_PER_PAUSE`] that it read, which bounds its CPU use.
 const PAUSE: Duration = Duration::from_millis(100);
+/// The number of samples read that adds one [`PAUSE`].
 const SAMPLES_PER_PAUSE: usize = 200_000;
-/// The same for results that had no room as alerts, which are sorted again each time.
+/// The number of results over the alert limit that adds one [`PAUSE`]. Each evaluation has to sort these results again.
 const EXCESS_PER_PAUSE: usize = 250;
 
 /// The work that a rule has in one step.
@@ -59,7 +60,8 @@ impl ActiveRule {
         let rule = eval.rule;
         self.schedule.timers_due = round.snapshot.now + TIMER_INTERVAL;
 
-        // While queries fail, the node's own instance stays, because its alerts must not depend on a disk.
+        // Skip the series groups that queries evaluate. While queries fail, evaluate this node's own instance from
+        // memory anyway, so that its alerts survive a disk failure.
         let mut queried = self.groups.select(|progress| progress.by_query);
         if self.query_error.is_some() {
             queried.retain(|group| group.instance != round.snapshot.name);
@@ -100,7 +102,8 @@ impl ActiveRule {
             return Some(Due::Evaluation(wall));
         }
         if now >= schedule.due && schedule.tick != Some(tick) {
-            // The first evaluation is for the present, and none is for a time before the previous one.
+            // Use the current time instead of the tick for the first evaluation, or if the tick is not after the last
+            // evaluation.
             let is_in_order = schedule.last.is_some_and(|last| last < tick);
             return Some(Due::Evaluation(if is_in_order { tick } else { wall }));
         }
@@ -129,8 +132,8 @@ impl ActiveRule {
         !(1..self.schedule.samples_awaited).contains(&self.schedule.samples)
     }
 
-    /// Plans the evaluation after the one for `time`. `pause` bounds the rule's CPU use, and `query_pause` the queries of
-    /// its templates.
+    /// Schedules the next evaluation, after an evaluation for `time`. `pause` is the delay that bounds the rule's CPU
+    /// use. `query_pause` is the delay that limits how often its templates run queries.
     fn schedule_next(
         &mut self,
         round: &Round<'_>,
@@ -158,8 +161,8 @@ impl ActiveRule {
             };
     }
 
-    /// Returns the pause that the work has earned. An error is neither a fault nor a recovery, so it
-    /// leaves the alerts as they are.
+    /// Evaluates the rule for `time`, and returns how long the rule must pause to bound its CPU use. A failed
+    /// evaluation leaves the alerts unchanged.
     fn evaluate(
         &mut self,
         round: &Round<'_>,
@@ -180,7 +183,7 @@ impl ActiveRule {
             ),
             None => self.observe_members(round, time, &budget),
         };
-        // The ledger has just taken memory away. Queries take over in the next step.
+        // The buffer ran out of memory during the evaluation. Discard the result: the next step uses queries.
         if self.live.as_ref().map(LiveSeries::buffered) != buffered {
             return Duration::ZERO;
         }
@@ -207,7 +210,8 @@ impl ActiveRule {
                 }
                 effects.outputs.push(RuleOutput::Publish(recording));
             }
-            // The series that fit must still alert, so that a flood cannot hide a fault.
+            // Apply even an incomplete result, so that a flood of series cannot hide a fault in the series that fit in
+            // memory.
             Ok(mut observation) => {
                 let matches = &mut observation.when.matches;
                 if let Some(expanded) = expanded {
@@ -245,7 +249,8 @@ impl ActiveRule {
         PAUSE * (samples / SAMPLES_PER_PAUSE + self.excess as usize / EXCESS_PER_PAUSE) as u32
     }
 
-    /// Returns whether queries fail, so that the buffer must do for series of this node that it does not have.
+    /// Returns whether this node's own series do not fit in the buffer while queries fail too. The rule is then
+    /// evaluated over the incomplete buffer.
     fn stands_in_for_store(&self, round: &Round<'_>) -> bool {
         self.query_error.is_some() && {
             let groups = self.groups.select(|progress| progress.is_from_store);
@@ -255,7 +260,8 @@ impl ActiveRule {
         }
     }
 
-    /// Returns a gap for each target that is evaluated from this node's samples, although its past could not be read.
+    /// Returns a gap for each series group that is evaluated from this node's samples, although its past could not be
+    /// read.
     fn gaps_of_unread_groups(&self) -> Vec<Gap> {
         if !self
             .live

@@ -4,22 +4,24 @@ use crate::definition::compiled::CompiledRule;
 use peermon_model::Instant;
 use std::time::Duration;
 
-/// A rule's queries may take one part in this many of the time.
+/// The ratio of a costly rule's interval to its query time. A query that takes 1 s runs about every 20 s.
 const TIME_DIVISOR: u32 = 20;
-/// However costly it is, a rule runs this often in its window.
+/// Slowing a rule down leaves at least this many evaluations per window length.
 const EVALUATIONS_PER_WINDOW_MIN: u32 = 10;
-/// The longest time by which it delays an alert, besides that of the query itself.
+/// The longest interval to which a rule is slowed down, which bounds the delay of its alerts.
 const INTERVAL_MAX: Duration = Duration::from_mins(3);
-/// How long a rule stays with the store before it tries its buffer again. The time doubles with each attempt.
+/// The first wait before a rule whose windows did not fit in memory tries its buffer again. Each attempt doubles the
+/// wait.
 const RETRY_MIN: Duration = Duration::from_mins(30);
+/// The longest wait between attempts to use the buffer again.
 const RETRY_MAX: Duration = Duration::from_hours(24);
 
 /// How often a rule is evaluated by queries.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    /// When its last scheduled query began.
+    /// When the rule's last scheduled query began.
     asked: Instant,
-    /// The time between its queries, if that is longer than its interval.
+    /// The time between the rule's queries, if the rule has been slowed down.
     slowed: Option<Duration>,
 }
 
@@ -38,7 +40,8 @@ impl Pace {
         self.asked = now;
     }
 
-    /// Takes the end of a scheduled query over long windows. Its time includes the wait for those of other rules.
+    /// Sets the interval from the duration of the query that has just ended, including the time queued behind other
+    /// rules.
     pub(super) fn handle_answer(&mut self, rule: &CompiledRule, now: Instant) {
         let took = now - self.asked;
         let longest = INTERVAL_MAX.min(rule.window() / EVALUATIONS_PER_WINDOW_MIN);
@@ -58,7 +61,8 @@ impl Pace {
     }
 }
 
-/// When a rule that reads its windows from the store tries its buffer again, because targets or a flood may have gone.
+/// The timer after which a rule whose windows did not fit in memory tries its buffer again. The rule may select fewer
+/// series by then.
 #[derive(Debug, Default)]
 pub(super) struct BufferRetry {
     due: Option<Instant>,
@@ -66,7 +70,7 @@ pub(super) struct BufferRetry {
 }
 
 impl BufferRetry {
-    /// Returns whether it is time. Call it only while the rule is with the store.
+    /// Returns whether to try the buffer again now. Call this only while the rule reads its windows from the store.
     pub(super) fn poll(&mut self, now: Instant) -> bool {
         if self.due.is_none() {
             self.pause = (2 * self.pause).clamp(RETRY_MIN, RETRY_MAX);

@@ -29,7 +29,7 @@ struct ResultQuality {
     lacks_own_store: bool,
     /// The series groups for which this node's own samples give another result.
     differing: BTreeSet<SeriesGroup>,
-    /// The gaps that this node's own samples have too. Only queries can detect them.
+    /// The gaps that this node's own samples would have too, such as an unpolled target. Only queries can detect gaps.
     lasting_gaps: Vec<Gap>,
 }
 
@@ -82,7 +82,8 @@ impl ResultQuality {
         if !progress.has_series() {
             return false;
         }
-        // The query is incomplete too. It is better only if it has more of the window than the buffer has.
+        // A running node did not answer, so the query is incomplete too. Prefer the query only if it could read this
+        // node's store and the buffer lacks part of the window.
         self.lacks_own_store || self.has_full_windows(request, progress)
     }
 
@@ -151,7 +152,7 @@ impl ActiveRule {
             .push(RuleOutput::Evaluate(Box::new(request)));
     }
 
-    /// Sets the rule's pace by the time that a query has taken.
+    /// Slows the rule down if its scheduled query over long windows took too much time.
     fn note_cost(&mut self, round: &Round<'_>, request: &EvaluateRule) {
         // Other rules apply their own windows to recorded series, which must therefore keep their interval.
         if request.is_long()
@@ -163,8 +164,8 @@ impl ActiveRule {
         }
     }
 
-    /// Takes the failure of [`RuleOutput::Evaluate`]. A rule with a window waits for one more attempt, and
-    /// then makes do with the node's own samples, as far as the missing ones cannot explain a result.
+    /// Handles a failed [`RuleOutput::Evaluate`] by falling back to this node's own samples where possible. In a
+    /// takeover, a rule with a window first waits for one more attempt.
     pub(crate) fn handle_failure(
         &mut self,
         round: &Round<'_>,
@@ -234,7 +235,7 @@ impl ActiveRule {
             .apply_limit(rule)
             .err()
             .map(|error| error.to_string());
-        // As in Prometheus, alerts end, but recorded series get no end marker.
+        // As in Prometheus, exceeding `limit` ends a rule's alerts, but writes no end markers for recorded series.
         if let Some(excess) = excess.clone()
             && rule.is_recording()
         {
@@ -291,7 +292,8 @@ impl ActiveRule {
         } else if let Some(recording) = self.record(&eval, result) {
             effects.outputs.push(RuleOutput::Publish(recording));
         } else {
-            // Until this rule has recorded a result, the rules that read it have no evaluator either.
+            // Nothing was recorded, so repeat the takeover. The rules that read this rule's output depend on its first
+            // result.
             quality.completeness = Completeness::Partial;
         }
         self.groups.finish_query(
@@ -328,8 +330,8 @@ impl ActiveRule {
         }
     }
 
-    /// Returns whether a rule that spans instances has timers that ran while it lacked data, and lacks none now. A node that
-    /// was unplugged, for example, has not seen the recovery after which `for` started again.
+    /// Returns whether a rule that spans instances needs a replay, because its timers ran while data was missing and
+    /// the data is now back. For example, an unplugged node can miss a short recovery that should have restarted `for`.
     fn is_outdated(&self, result: &RuleResult) -> bool {
         let has_timers = self.rule.memory().is_some() && self.tracker.is_active();
         let has_lacked_data = self.query_error.is_some() || self.tracker.has_held_alerts();
@@ -354,8 +356,8 @@ impl ActiveRule {
         });
     }
 
-    /// Gives the results of a query the producers that the node's own samples show. Returns the targets for
-    /// which those give other results.
+    /// Evaluates the rule over this node's own samples, and returns the series groups whose results differ from
+    /// `queried`. A result that both evaluations have gets its producer and trust from the local evaluation.
     fn compare(
         &mut self,
         eval: &EvalContext<'_>,
@@ -387,8 +389,8 @@ impl ActiveRule {
         differing
     }
 
-    /// The producers of other nodes' series are not known, so these start no action, and cannot crowd out
-    /// the host's alerts.
+    /// Marks all results of a query as untrusted and as not produced by the host. Queries do not report producers, so
+    /// their results must neither start actions nor get the host's priority under the alert limits.
     fn mark_foreign(&self, observation: &mut Observation) {
         for element in observation.elements_mut() {
             let known = self
@@ -404,7 +406,8 @@ impl ActiveRule {
         }
     }
 
-    /// Returns what to record of a query. That is nothing while it has old values in place of missing ones.
+    /// Returns the series that a recording rule should publish for `result`. Publishing pauses while the result rests
+    /// on stale samples: for up to [`LOOKBACK`], or for as long as this node is cut off.
     fn record(&mut self, eval: &EvalContext<'_>, result: RuleResult) -> Option<Recording> {
         let RuleResult {
             mut present,
@@ -412,7 +415,8 @@ impl ActiveRule {
             missing_in_records: mut missing,
             ..
         } = result;
-        // The other side has the whole window, and queries could not tell which of two results to believe.
+        // In the minority of a partition, drop results with incomplete windows. The majority records the correct
+        // values, and later queries could not tell which of two values to believe.
         if eval.snapshot.is_minority() {
             let lacks_window = |element: &Element| {
                 present
@@ -429,7 +433,8 @@ impl ActiveRule {
             .gaps
             .iter()
             .any(|gap| gap.cause != GapCause::Down && !gap.is_in_window);
-        // A member can be alive and never answer, as without history. A new rule does not wait for that.
+        // A live member may never answer, for example if it keeps no history. A new rule must not wait for such a
+        // member.
         let is_alive = |name: &str| {
             eval.member(name)
                 .is_some_and(|node| node.state == MemberState::Alive)
@@ -446,7 +451,7 @@ impl ActiveRule {
             .last_current
             .is_some_and(|time| present.time.since(time) < LOOKBACK);
         if has_old_values && (is_recent || eval.placement.is_cut_off) {
-            // The rules that read it must not go on with its last result either.
+            // If all inputs are stale, withdraw the recorded series, so that other rules stop using the last value.
             let lacks_all = self.rule.scope() == Scope::Cluster
                 && present.gaps.iter().any(|gap| gap.has_only_stale_samples);
             return lacks_all
@@ -460,7 +465,7 @@ impl ActiveRule {
         })
     }
 
-    /// Returns the time up to which the targets that wait for the query have been evaluated.
+    /// Returns the time up to which the series groups that wait for the query have been evaluated.
     fn evaluated(&self) -> Option<Timestamp> {
         let groups = self
             .groups
@@ -471,7 +476,7 @@ impl ActiveRule {
             .max()
     }
 
-    /// Computes the state that the alerts of new targets had when this node began to evaluate them.
+    /// Computes the state that the alerts of new series groups had when this node began to evaluate them.
     fn replay(
         &mut self,
         round: &Round<'_>,

@@ -1,4 +1,4 @@
-//! The limits on the alerts of one rule, and who gets room within them.
+//! The limits on the alerts of one rule, and which alerts are kept at a limit.
 
 use super::lookup::Lookup;
 use super::{Results, Tracked, Tracker};
@@ -10,10 +10,11 @@ use peermon_model::LabelSet;
 use peermon_model::names::INSTANCE;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The alerts of a rule that are remembered, unless they are all the host's.
+/// The maximum number of alerts that one rule tracks. The host's alerts may exceed this limit.
 const ALERTS_MAX: usize = 10_240;
-/// The memory of a rule's alerts. The least is enough for a thousand, even if the ledger is full.
+/// The memory that a rule's alerts may use even if the ledger is full, which is enough for a thousand alerts.
 const BYTES_MIN: usize = 3 << 20;
+/// The most memory that a rule's alerts may use.
 const BYTES_MAX: usize = 48 << 20;
 
 /// The order in which alerts are kept at the limit.
@@ -26,7 +27,8 @@ enum Priority {
 }
 
 impl Tracker {
-    /// A rule leaves a quarter of what it could take to others, and keeps what it has.
+    /// Returns the memory limit of the alerts: three quarters of what the ledger allows, which leaves room for other
+    /// rules, but no less than the current use.
     pub(super) fn bytes_max(&self) -> usize {
         self.memory
             .as_ref()
@@ -46,7 +48,7 @@ impl Tracker {
         changes: &mut Vec<Transition>,
     ) {
         let when = &results.when;
-        // An alert that waits for its `clear` has only a operand.
+        // A replayed alert that waits for its `clear` condition appears only in the operand, and not in `when`.
         let waiting = results
             .operand
             .iter()
@@ -79,7 +81,8 @@ impl Tracker {
                 .map(|(labels, e)| (Priority::New, *labels, e.producer.as_ref()));
             let mut candidates: Vec<_> = old.chain(added).collect();
             candidates.sort_by_key(|(priority, ..)| *priority);
-            // The instances of a producer take turns too, with old and new results alike.
+            // Share each producer's room equally among its instances. Existing alerts and new results rank the same
+            // here.
             let mut used = BTreeMap::<_, usize>::new();
             candidates.sort_by_cached_key(|&(priority, labels, producer)| {
                 let turn = used.entry((producer, labels.get(INSTANCE))).or_default();
@@ -97,7 +100,8 @@ impl Tracker {
                 bytes += size(labels);
                 let is_refused = match producer {
                     Some(_) => index >= ALERTS_MAX || bytes > bytes_max,
-                    // The results of queries have no producer either.
+                    // No producer normally means the host, which is exempt. Query results have no producer either, so
+                    // check the instance.
                     None => {
                         bytes > bytes_max
                             && eval.rule.scope() != Scope::Members

@@ -5,7 +5,8 @@ use peermon_model::LabelSet;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-/// The comparisons that one result allows for series whose labels differ from their alert's.
+/// The maximum number of label sets that [`Lookup::related`] scans for one query result, which bounds its quadratic
+/// cost.
 const COMPARISONS_MAX: usize = 200_000;
 
 /// The series of one result, by the labels that identify an alert.
@@ -35,8 +36,8 @@ impl<'a> Lookup<'a> {
         self.elements.get(labels).copied()
     }
 
-    /// Returns the labels of the same series, or else of one that has only some of these labels or
-    /// has them all. A comparison with `on` or `group_left` changes the labels in those ways.
+    /// Finds the series with exactly `labels`, or else with a subset or superset of them. For example, `a > on (job) b`
+    /// drops labels of `a`, and `group_left` can add labels.
     pub(super) fn related(&self, labels: &LabelSet) -> Option<&LabelSet> {
         if let Some((same, _)) = self.elements.get_key_value(labels) {
             return Some(same);

@@ -26,8 +26,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use trends::Trends;
 
-/// The size of a saved alert without its texts, and that of typical texts.
+/// The estimated size of a saved alert without its labels and texts.
 const SAVED_BASE_BYTES: usize = 400;
+/// The estimated size of a typical alert's labels and texts.
 const TYPICAL_ALERT_BYTES: usize = 800;
 
 /// The alerts of one rule, by the labels of their series.
@@ -35,11 +36,11 @@ const TYPICAL_ALERT_BYTES: usize = 800;
 pub struct Tracker {
     alerts: BTreeMap<LabelSet, Tracked>,
     trends: Trends,
-    /// The alerts that were refused or closed because of a limit.
+    /// The number of alerts that were refused or closed because of a limit.
     dropped: u64,
-    /// The memory of the alerts, unless the tracker only exists during one call.
+    /// The memory reserved for the alerts. `None` in a temporary tracker, such as that of a replay.
     memory: Option<Reservation>,
-    /// The limit of the tracker that will take its alerts.
+    /// In a replay, the memory limit of the tracker into which the alerts will be merged.
     bytes_max: Option<usize>,
     /// The alerts that have been removed since the last save.
     removed: Vec<LabelSet>,
@@ -48,14 +49,15 @@ pub struct Tracker {
 /// An alert that fires.
 #[derive(Clone, Copy)]
 pub struct Firing<'a> {
+    /// The alert's labels, state and texts.
     pub alert: &'a Arc<Alert>,
-    /// The member that it is about.
+    /// The member that the alert is about.
     pub member: Option<NodeId>,
-    /// For how long it has been active, if the last evaluation has confirmed it.
+    /// How long the alert has been active, if the last evaluation confirmed the alert.
     pub active_for: Option<Duration>,
-    /// Whether the last evaluation had its data.
+    /// Whether the last evaluation had the data to judge the alert.
     pub is_observed: bool,
-    /// Whether another node can take it over.
+    /// Whether another node can take over the alert's evaluation.
     pub can_move: bool,
 }
 
@@ -63,7 +65,7 @@ pub struct Firing<'a> {
 struct Tracked {
     /// The owner of the series, or `None` for the host.
     producer: Option<peermon_model::Principal>,
-    /// Whether the rule's action may not be taken, because a listener caused the alert.
+    /// Whether the alert depends on series from a listener or another node, and so must not start the rule's action.
     #[serde(rename = "is_from_listener")]
     is_untrusted: bool,
     /// The labels of the alert's series in the rule's operand.
@@ -79,18 +81,19 @@ struct Tracked {
     /// When the alert was restored, if no data has arrived since.
     #[serde(skip)]
     restored: Option<Timestamp>,
-    /// When its target was first polled after that.
+    /// When the alert's target was first polled after the alert was restored.
     #[serde(skip)]
     polled: Option<Timestamp>,
-    /// When its data first returned after that, if the alert was firing then.
+    /// When data first arrived after the alert was restored, if the alert was firing then.
     #[serde(skip)]
     resumed: Option<Timestamp>,
-    /// Whether another node can take it over. It is then computed from history, and is not saved.
+    /// Whether another node can take over the alert. Such an alert is not saved, because a replay recomputes its state.
     #[serde(skip)]
     can_move: bool,
-    /// The last result of the query for it, and whether `alert` has another value.
+    /// The alert's series in the last result that contained it.
     #[serde(skip)]
     element: Option<Element>,
+    /// Whether `element` has a value or texts that `alert` does not show yet.
     #[serde(skip)]
     has_new_value: bool,
     /// The names of the gaps that are older than the alert, and so do not hold it open.
@@ -99,7 +102,7 @@ struct Tracked {
     /// Since when a gap or a failed query has kept the alert from being judged.
     #[serde(skip)]
     held_since: Option<Timestamp>,
-    /// Whether it is held because nobody polls its targets.
+    /// Whether the alert lacks data because no node polls one of its targets.
     #[serde(skip)]
     is_unpolled: bool,
     /// Whether `alert` describes an earlier version of the rule.
@@ -127,7 +130,7 @@ pub struct SavedAlert {
 }
 
 impl SavedAlert {
-    /// Returns about how many bytes it takes as JSON.
+    /// Estimates the size of the saved alert as JSON, in bytes.
     pub fn size(&self) -> usize {
         let alert = self
             .tracked
@@ -180,7 +183,8 @@ impl Tracker {
             .filter_map(|tracked| tracked.alert.as_ref())
     }
 
-    /// Returns those of them that belong in `ALERTS`.
+    /// Returns the alerts to write to `ALERTS`. Alerts of unpolled targets and unconfirmed restored pending alerts are
+    /// left out.
     pub(crate) fn recorded_alerts(&self) -> impl Iterator<Item = &Arc<Alert>> + Clone {
         let is_known = |tracked: &&Tracked| {
             !tracked.is_unpolled && (tracked.restored.is_none() || tracked.lifecycle.is_firing())
@@ -223,7 +227,7 @@ impl Tracker {
         })
     }
 
-    /// Returns the alerts whose data the last evaluation had.
+    /// Returns the alerts that the last evaluation had enough data to judge.
     pub fn observed_alerts(&self) -> impl Iterator<Item = &Arc<Alert>> {
         let observed = self.alerts.values().filter(|tracked| tracked.is_observed());
         observed.filter_map(|tracked| tracked.alert.as_ref())
@@ -237,6 +241,7 @@ impl Tracker {
             .filter_map(|tracked| tracked.alert.as_ref())
     }
 
+    /// Returns whether any alert is pending, firing or flapping.
     pub fn is_active(&self) -> bool {
         self.alerts().next().is_some()
     }
@@ -248,7 +253,7 @@ impl Tracker {
             .any(|tracked| tracked.held_since.is_some())
     }
 
-    /// Forgets the alerts of some targets that were held, and whose state a replay can compute.
+    /// Forgets the held, movable alerts in `groups`, so that a replay can replace their state.
     pub(crate) fn forget_held(&mut self, rule: &CompiledRule, groups: &GroupFilter) {
         self.alerts.retain(|labels, tracked| {
             !(tracked.can_move && tracked.held_since.is_some() && groups.includes(rule, labels))
@@ -259,7 +264,7 @@ impl Tracker {
         self.dropped
     }
 
-    /// Returns whether the next observation should have the operand, even if there is no alert.
+    /// Returns whether the trends need a new point, so that the operand must be evaluated even if there is no alert.
     pub(crate) fn is_trend_due(&self, now: Timestamp) -> bool {
         self.trends.is_due(now)
     }
@@ -297,7 +302,7 @@ impl Tracker {
                 }
                 tracked.resumed = tracked.lifecycle.is_firing().then_some(now);
             }
-            // The first reason for the loss of the data remains the reason.
+            // Keep an earlier, more specific cause, such as `Limit`, instead of `MissingData`.
             if let (Some(Cause::MissingData), Some(last)) = (verdict.cause, tracked.last) {
                 verdict.cause = last.cause.or(verdict.cause);
             }
@@ -310,7 +315,7 @@ impl Tracker {
         changes
     }
 
-    /// Lets time pass between evaluations, and returns the same as [`Tracker::apply`].
+    /// Advances the timers with the last verdicts. Returns the alerts that fired, began to flap or were resolved.
     pub(crate) fn advance(&mut self, eval: &EvalContext<'_>) -> Vec<Transition> {
         let mut changes = Vec::new();
         self.update_all(eval, eval.snapshot.wall, &mut changes, |_, tracked| {
@@ -343,7 +348,7 @@ impl Tracker {
         self.alerts.is_empty()
     }
 
-    /// Lists the labels of the alerts, and whether each can move.
+    /// Lists the labels of each alert, and whether another node can take the alert over.
     pub(crate) fn labels(&self) -> impl Iterator<Item = (&LabelSet, bool)> {
         self.alerts
             .iter()
@@ -355,7 +360,7 @@ impl Tracker {
         self.alerts.retain(|labels, _| keep(labels));
     }
 
-    /// Forgets the alerts of some targets without ending them.
+    /// Forgets the alerts in `groups` without ending them.
     pub(crate) fn release(&mut self, rule: &CompiledRule, groups: &GroupFilter) {
         let released = self
             .alerts
@@ -367,7 +372,8 @@ impl Tracker {
         );
     }
 
-    /// Notes that the query for some targets has failed, which leaves their alerts to other nodes.
+    /// Holds the alerts of the series groups whose query has failed. A held alert is unobserved, so other nodes may end
+    /// it.
     pub(crate) fn handle_failure(&mut self, eval: &EvalContext<'_>) {
         for (_, tracked) in self
             .alerts
@@ -378,7 +384,8 @@ impl Tracker {
         }
     }
 
-    /// Takes the alerts of a replay, unless this node's have come further. Returns those that now fire.
+    /// Adopts each replayed alert, unless this tracker's alert is already firing, or both are pending and the replayed
+    /// alert is no older. Returns the alerts that now fire.
     pub(crate) fn merge(&mut self, replayed: Tracker) -> Vec<Transition> {
         let mut fired = Vec::new();
         for (labels, new) in replayed
@@ -423,8 +430,8 @@ impl Tracker {
         }
     }
 
-    /// Takes the first sample or the end of the `source.up` of a target that cannot move. Its alerts wait
-    /// while the source restarts, but not after its next poll.
+    /// Handles the first sample or the end marker of `source.up` for a target that cannot move. The target's alerts
+    /// wait for data while its source restarts, until shortly after the next poll.
     pub(crate) fn handle_poll(&mut self, up: &Point) {
         for (labels, tracked) in &mut self.alerts {
             if labels.get(INSTANCE).unwrap_or(NO_INSTANCE) != up.series.key.target
@@ -521,7 +528,8 @@ impl Tracker {
         closed
     }
 
-    /// Ends the alerts about members for whose ID and name `cause` gives a cause, and returns them.
+    /// Ends and returns the alerts about departed members. `cause` gets a member's ID and name, and returns why the
+    /// member has departed, or `None` to keep its alerts.
     pub(crate) fn close_departed(
         &mut self,
         cause: &dyn Fn(NodeId, &str) -> Option<Cause>,
@@ -539,7 +547,8 @@ impl Tracker {
         closed
     }
 
-    /// Returns what has changed since the last call, or else all alerts.
+    /// Returns the alerts to save: all if `is_complete`, or else the changes since the last call. Movable alerts are
+    /// never saved.
     pub fn take_unsaved(&mut self, is_complete: bool) -> Vec<SavedAlert> {
         let removed = self.removed.drain(..).filter(|_| !is_complete);
         let mut saved = Vec::from_iter(removed.map(|labels| SavedAlert {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 const POINTS_MAX: usize = 10;
 const INTERVAL: Duration = Duration::from_secs(30);
-/// The series of one rule that have a trend.
+/// The maximum number of series for which one rule keeps a trend.
 const SERIES_MAX: usize = 4_096;
 
 #[derive(Debug, Default)]

@@ -18,11 +18,11 @@ use std::time::Duration;
 
 /// The least time that a restored alert waits for its data to return.
 const RESTORE_GRACE: Duration = Duration::from_mins(5);
-/// How long it waits after the first poll of its target, besides the rule's window.
+/// How long a restored alert waits for data after the first poll of its target, in addition to the rule's window.
 const RESTORE_GRACE_POLLED: Duration = Duration::from_secs(5);
-/// How long it waits for its node to appear in the table.
+/// How long a restored alert waits for its member to appear in the cluster table.
 const RESTORE_GRACE_MEMBER: Duration = Duration::from_hours(24);
-/// How long it waits if missing data looks the same as a recovery.
+/// How long a restored alert waits for data if there is no operand to tell missing data from a recovery.
 const RESTORE_GRACE_WITHOUT_OPERAND: Duration = Duration::from_mins(1);
 
 /// Keeps a firing alert firing, and restarts a pending one.
@@ -38,7 +38,7 @@ impl Tracked {
     }
 
     pub(super) fn is_observed(&self) -> bool {
-        // A change of the rule clears the last verdict until the next evaluation.
+        // An alert without a last verdict counts as observed, because editing a rule clears the verdicts.
         self.restored.is_none()
             && self.held_since.is_none()
             && (self.can_move || self.reading() != Some(Reading::SeriesEnded))
@@ -49,7 +49,8 @@ impl Tracked {
         if self.can_move {
             return self.is_observed().then(|| self.lifecycle.since());
         }
-        // What was restored may be from an earlier episode, whose end was not saved.
+        // A restored start time may belong to an earlier episode whose end was not saved, so count from `resumed` at
+        // the earliest.
         let since = self
             .lifecycle
             .matches_since()
@@ -71,7 +72,8 @@ impl Tracked {
         let gaps = Vec::from_iter(results.gaps.iter().filter(|gap| gap.affects(labels)));
         self.old_gaps
             .retain(|name| gaps.iter().any(|gap| gap.name == *name));
-        // Old values confirm nothing, because another side of a partition may have seen the target recover.
+        // A match on stale samples confirms nothing, because the other side of a partition may have seen the target
+        // recover.
         let is_stale = gaps.iter().any(|gap| gap.has_only_stale_samples);
         match results.when.get(labels) {
             Some(element) if !is_stale => {
@@ -197,7 +199,7 @@ impl Tracked {
         !gap.has_last_values
     }
 
-    /// Returns false once `gap` has held the alert for too long. A target that no node polls holds it for any time.
+    /// Returns false once the alert has been held for [`HOLD_MAX`]. The gap of an unpolled target has no time limit.
     fn may_wait_for(&self, gap: &Gap, now: Timestamp) -> bool {
         gap.cause == GapCause::Unpolled
             || self
@@ -294,7 +296,8 @@ impl Tracked {
             .operand
             .as_ref()
             .is_some_and(|s| s.as_selector().is_some());
-        // Rules from Prometheus's files behave as they do there.
+        // NaN does not resolve an alert, except in a rule from a Prometheus file (which has a `group`), for
+        // compatibility.
         if is_measured
             && rule.rule().group.is_none()
             && operand.is_some_and(|element| element.value.is_nan())
@@ -316,7 +319,8 @@ impl Tracked {
         }
     }
 
-    /// Returns whether the alert was restored while its condition held, and its data may still arrive.
+    /// Returns whether the alert was matching before a restart, and should ignore `verdict` because its data may still
+    /// arrive.
     pub(super) fn awaits_data(&self, eval: &EvalContext<'_>, verdict: &Verdict) -> bool {
         let grace = match (verdict.reading, eval.rule.scope()) {
             (Reading::SeriesEnded, Scope::Members) => RESTORE_GRACE_MEMBER,
@@ -334,7 +338,7 @@ impl Tracked {
             && self.polled.is_none_or(|time| now < time + grace_polled)
     }
 
-    /// Applies a verdict. Returns the alert if the change is worth recording.
+    /// Applies a verdict. Returns a transition if the alert has fired, begun to flap or ended.
     pub(super) fn update(
         &mut self,
         eval: &EvalContext<'_>,
@@ -364,7 +368,7 @@ impl Tracked {
             .map(Transition::from)
     }
 
-    /// Lets `for` count from when the member went, if that was before this node started.
+    /// Starts `for` at the time when the alert's member stopped, if that was before this node started.
     fn backdate(&mut self, eval: &EvalContext<'_>, labels: &LabelSet) {
         let node = eval.uptime.and_then(|uptime| {
             let node = eval.member(labels.get(INSTANCE)?)?;
