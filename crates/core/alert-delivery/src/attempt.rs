@@ -23,13 +23,13 @@ pub struct AttemptId(pub(crate) u64);
 /// What became of a message or a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SendOutcome {
-    /// The receiver accepted it.
+    /// The receiver accepted the request.
     Accepted,
-    /// It was sent, but there was no answer. It may have arrived.
+    /// The request was sent and may have arrived, but the receiver did not answer.
     Unconfirmed,
-    /// There was no connection.
+    /// No connection to the receiver could be made.
     Unreachable,
-    /// The receiver cannot take it now, and may have said how long to wait.
+    /// The receiver cannot accept requests now, and may have said how long to wait.
     TryLater(Option<Duration>),
     /// The receiver had an error, which the content may or may not have caused.
     Failed,

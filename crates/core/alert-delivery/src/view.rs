@@ -17,27 +17,37 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The lost members that an episode names. One that returns is enough.
+/// The maximum number of unreachable peers that an episode lists. One returning peer is enough to refute it.
 const UNREACHABLE_PEERS_MAX: usize = 5;
 
+/// The cluster state and settings that all stages of delivery read during one step.
 pub struct View<'a> {
+    /// This node's name, clocks and cluster table.
     pub snapshot: NodeSnapshot<'a>,
+    /// Whether another node has confirmed this node's wall-clock time.
     pub is_time_confirmed: bool,
+    /// The time that decides which silences are active.
     pub silence_time: SilenceTime,
+    /// The time since the alerter started.
     pub uptime: Duration,
+    /// The cluster settings for alerting.
     pub policy: &'a Policy,
+    /// The routes compiled from `policy`.
     pub router: &'a Router,
+    /// The polled targets, with the member that each target measures.
     pub targets: &'a PolledTargets,
+    /// The nodes that an administrator has revoked.
     pub revoked: &'a BTreeSet<NodeId>,
-    /// Since when this node has seen no more members up than it has lost.
+    /// Since when this node has been in a minority, with at least as many members unreachable as up.
     pub minority_since: Option<Instant>,
 
+    /// A cache of the members by name, filled on first use.
     pub by_name: OnceCell<BTreeMap<&'a str, &'a NodeEntry>>,
+    /// A cache of the routes that each alert matches.
     pub routed: RefCell<Routed>,
 }
 
-/// The routes of the alerts that have been matched, by their addresses. Holding an alert keeps its
-/// address from being used again.
+/// A cache of each alert's matching routes, keyed by pointer. The stored `Arc` keeps the address from being reused.
 pub(crate) type Routed = BTreeMap<*const Alert, (Arc<Alert>, Vec<usize>)>;
 
 impl<'a> View<'a> {
@@ -45,10 +55,12 @@ impl<'a> View<'a> {
         self.snapshot.now
     }
 
+    /// Returns this node's ID.
     pub fn me(&self) -> NodeId {
         self.snapshot.table.me
     }
 
+    /// Returns a node's entry in the cluster table.
     pub fn node(&self, id: NodeId) -> Option<&'a NodeEntry> {
         self.snapshot.table.node(&id)
     }
@@ -105,13 +117,13 @@ impl<'a> View<'a> {
         Some(&self.router.routes()[*index])
     }
 
-    /// Like [`View::route`], for an alert that the destination may have got by a former route.
+    /// Like [`View::route`], but falls back to default timing if the alert is no longer routed to the destination.
     pub(crate) fn timing(&self, to: &Destination, alert: &Arc<Alert>) -> &'a ResolvedRoute {
         self.route(to, alert).unwrap_or(ResolvedRoute::former())
     }
 
-    /// Returns which alerts inhibit others. One that only a lost node can end does not, or it could
-    /// hide the loss itself.
+    /// Returns the alerts that inhibit other alerts. A down node's own alerts are excluded: nobody can resolve them,
+    /// and they could inhibit the alert that the node is down.
     pub(crate) fn inhibitions(&self, log: &Log) -> Inhibitions {
         let rules = &self.policy.routing.inhibit_rules;
         let sources = log
@@ -149,7 +161,8 @@ impl<'a> View<'a> {
         )
     }
 
-    /// Returns the silence that covers an alert. `origin` raised it, unless it is from the table.
+    /// Returns the silence that covers an alert. `origin` is the node that raised the alert, or `None` for an alert
+    /// from the cluster table.
     pub fn silence(
         &self,
         alert: &Alert,
@@ -171,7 +184,7 @@ impl<'a> View<'a> {
     fn target_host(&self, alert: &Alert) -> Option<TargetHost<'a>> {
         let targets = self.targets.of(&alert.node);
         if targets.is_empty() {
-            // No job in the settings lists a target of a node's own configuration, or of another Prometheus.
+            // The target may be from a node's local configuration or from another Prometheus. Match it by host name.
             let (name, port) = alert.node.rsplit_once(':')?;
             let member = port.parse::<u16>().ok().and(self.member_named(name))?;
             return Some(TargetHost {
@@ -180,7 +193,8 @@ impl<'a> View<'a> {
             });
         }
 
-        // Jobs can use one instance for different machines, and a rule can drop or replace labels.
+        // Choose the targets whose labels differ least from the alert's. Jobs can use one `instance` for different
+        // machines, and a rule can drop or replace labels.
         let differences = |target: &PolledTarget| {
             let labels = target.labels.iter();
             labels
@@ -203,7 +217,7 @@ impl<'a> View<'a> {
             .then_some(host)
     }
 
-    /// Returns the statement by which the member with this ID is no longer listed as `name`.
+    /// Returns why `member` is no longer listed as `name`, if it was renamed, revoked, forgotten or reinstalled.
     pub fn departure(&self, member: NodeId, name: &str) -> Option<Cause> {
         match self.node(member) {
             Some(node) => (node.record.name.as_str() != name).then_some(Cause::NodeRenamed),
@@ -215,8 +229,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns the members whose return would show that this node was cut off, if it is in a
-    /// minority. `member` comes first, and then those that were lost last.
+    /// Returns the members whose return would show that this node was cut off, if it is in a minority. `member` comes
+    /// first, and then the most recently lost members.
     pub(crate) fn unreachable_peers(&self, member: Option<NodeId>) -> Vec<Sighting> {
         if self.minority_since.is_none() {
             return Vec::new();

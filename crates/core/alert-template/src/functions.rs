@@ -11,11 +11,11 @@ use std::cmp::Ordering;
 use std::fmt::Write;
 use std::sync::Arc;
 
-/// The work of compiling a regular expression, besides its memory.
+/// The work charged for compiling a regular expression, in addition to its memory.
 const COMPILE_WORK: usize = 16_384;
-/// The most bytes that escaping makes of one.
+/// The maximum number of bytes that one byte becomes when escaped.
 const ESCAPED_BYTES: usize = 6;
-/// The levels of lists and maps in a value. Printing and dropping it are recursive.
+/// The maximum nesting of lists and maps in a value, because printing and dropping a value are recursive.
 const NESTING_MAX: usize = 8;
 
 const COMMON: &[&str] = &[
@@ -45,7 +45,7 @@ const COMMON: &[&str] = &[
     "urlquery",
 ];
 
-/// Calls the function that is named on a `line`.
+/// Calls the template function `name`. `line` is the position of the call, for errors.
 pub(super) fn call(
     dialect: &Dialect,
     run: &mut Run<'_>,
@@ -63,7 +63,7 @@ pub(super) fn call(
             });
         }
     };
-    // What a template needs from outside must be known before it runs.
+    // Record the use of queries, the clock and time zones, which the caller must provide before expansion.
     match (name, arguments) {
         ("query" | "now", _) => run.findings.is_deferred = true,
         ("tz", [Value::Text(zone), ..]) if &**zone != EXAMPLE => drop(run.location(zone)),
@@ -109,7 +109,7 @@ fn common(run: &mut Run<'_>, name: &str, arguments: &[Value]) -> Outcome {
     let mismatch = || mismatch(name, arguments);
     Ok(match (name, arguments) {
         ("and" | "or", [_, ..]) if run.is_check() => Value::Unknown,
-        // The interpreter has found that the others do not decide.
+        // The interpreter short-circuits on the earlier arguments, so the last argument is the result.
         ("and" | "or", [.., last]) => last.clone(),
         ("not", [value]) => Bool(!value.is_true()),
         ("eq", [first, others @ ..]) if !others.is_empty() => {
@@ -195,13 +195,13 @@ pub(super) fn number(name: &str, arguments: &[Value]) -> Outcome<f64> {
     }
 }
 
-/// Pays for putting values into a list or a map, and limits its depth.
+/// Charges the budget for putting `values` into a list or a map, and limits their nesting.
 pub(super) fn store(run: &mut Run<'_>, values: &[Value]) -> Outcome<()> {
     values.iter().try_for_each(|value| store_at(run, value, 1))
 }
 
 fn store_at(run: &mut Run<'_>, value: &Value, depth: usize) -> Outcome<()> {
-    // Other values are part of the data, or share their items with it.
+    // Recurse only into lists and maps that a template can build. Other kinds share their items with the input data.
     run.allocate(STEP_WORK + value.len().unwrap_or_default())?;
     match value {
         _ if depth > NESTING_MAX => Err(TemplateError::Limit),
@@ -224,7 +224,8 @@ fn is_equal(left: &Value, right: &Value) -> Option<bool> {
     }
 }
 
-/// Go defines "greater" as "neither less nor equal", which is true of NaN.
+/// Orders two values. NaN counts as greater, because Go defines "greater" as "neither less nor equal", which is true of
+/// NaN.
 fn compare(left: &Value, right: &Value) -> Option<Ordering> {
     match (left, right, left.as_str()) {
         (Value::Float(left), Value::Float(right), _) => {
@@ -249,7 +250,7 @@ fn index(run: &Run<'_>, value: Value, key: &Value) -> Outcome {
     found.ok_or_else(|| invalid("is out of range"))
 }
 
-/// Puts a space between two values if neither is a text, or if `separates_all` is set.
+/// Concatenates the arguments. Puts a space between two values if neither is a text, or if `separates_all` is set.
 fn print(run: &mut Run<'_>, arguments: &[Value], separates_all: bool) -> Outcome<String> {
     let mut result = String::new();
     for (index, value) in arguments.iter().enumerate() {
@@ -263,7 +264,7 @@ fn print(run: &mut Run<'_>, arguments: &[Value], separates_all: bool) -> Outcome
     Ok(result)
 }
 
-/// Calls `gotmpl`'s `printf`, after paying for the longest text that it could write.
+/// Calls `gotmpl`'s `printf`, after charging the budget for the longest text that it could write.
 fn printf(run: &mut Run<'_>, layout: &str, arguments: &[Value]) -> Outcome {
     let mut verbs = Vec::new();
     for directive in layout.replace("%%", "").split('%').skip(1) {
@@ -280,7 +281,7 @@ fn printf(run: &mut Run<'_>, layout: &str, arguments: &[Value]) -> Outcome {
         verbs.extend(flags.matches('*').map(|_| 'd').chain(rest.chars().next()));
     }
 
-    // An index lets any directive print any argument.
+    // An index, as in `%[2]s`, lets any directive print any argument.
     let has_indices = layout.split('%').skip(1).any(|directive| {
         directive
             .chars()

@@ -12,7 +12,7 @@ pub(super) const DEFAULT_LAYOUT: &str = "2006-01-02 15:04:05.999999999 -0700 MST
 pub(super) const JSON_LAYOUT: &str = "2006-01-02T15:04:05.999999999Z07:00";
 /// The name of the zone of the node that received the configuration.
 pub(super) const LOCAL: &str = "Local";
-/// The fields of a layout. One that starts with another comes before it.
+/// The fields of a layout. A field precedes its prefixes, as `January` precedes `Jan`, so the longest match wins.
 const FIELDS: &[&str] = &[
     "January", "Jan", "Monday", "Mon", "MST", "2006", "002", "01", "02", "03", "04", "05", "06",
     "15", "_2", "1", "2", "3", "4", "5", "PM", "pm", "-07:00", "-0700", "-07", "Z07:00", "Z0700",
@@ -51,7 +51,7 @@ impl Time {
         Some(Time { instant, location })
     }
 
-    /// Returns a time in UTC, or else the zero time.
+    /// Converts `time` to UTC. Returns Go's zero time if `time` is `None` or out of range.
     pub(super) fn of(time: Option<Timestamp>) -> Time {
         time.and_then(|time| Time::new(i128::from(time.0) * 1_000, Location::utc()))
             .or_else(|| Time::new(Time::ZERO, Location::utc()))
@@ -66,7 +66,8 @@ impl Time {
         self.location.zone.local(self.instant)
     }
 
-    /// Keeps the time of day. Days beyond the end of a month count towards the next.
+    /// Adds to the date like Go's `AddDate`, and keeps the time of day. Days beyond the end of a month count towards
+    /// the next.
     pub(super) fn add_date(&self, years: i64, months: i64, days: i64) -> Option<Time> {
         let local = self.local();
         let months = years.checked_mul(12)?.checked_add(months)?;
@@ -105,7 +106,7 @@ impl Time {
 
     /// Parses a time, which is in UTC unless it has an offset.
     pub(super) fn parse(layout: &str, text: &str) -> Option<Time> {
-        // The fields are collected for one call of jiff, in which they replace these defaults.
+        // Collect all fields for one call to jiff's parser. Later fields override these defaults.
         let mut format = String::from("%F %T %z");
         let mut fields = String::from("0000-01-01 00:00:00 +0000");
         let mut rest = text;
@@ -148,13 +149,13 @@ impl Time {
 enum Part<'a> {
     Literal(&'a str),
     Field(&'a str),
-    /// Such as `.000`, or `.999` which omits trailing zeros.
+    /// Fractional seconds, such as `.000`, or `.999` which omits trailing zeros.
     Fraction(&'a str),
 }
 
 fn parts(mut layout: &str) -> impl Iterator<Item = Part<'_>> {
     std::iter::from_fn(move || {
-        // "Monitor" has no weekday in it.
+        // As in Go, a field is not recognised inside a longer word: "Monitor" does not start with the field `Mon`.
         let is_next = |name: &&&str| {
             layout
                 .strip_prefix(**name)

@@ -36,7 +36,7 @@ pub(super) fn escape(
     Ok(gotmpl::html_escape(&text).replace('+', "&#43;"))
 }
 
-/// Returns the start of the URL with which an unfinished tag ends.
+/// Returns the URL so far if `tag` ends inside an `href` or `src` attribute, such as `/a` for `<a href="/a`.
 fn unfinished_url(tag: &str) -> Option<&str> {
     let (before, url) = tag.strip_prefix('<')?.rsplit_once(['"', '\''])?;
     let name = before

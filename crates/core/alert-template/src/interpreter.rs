@@ -11,12 +11,12 @@ use crate::value::{ListKind, MapKind, Value};
 use gotmpl::parse::{BranchNode, Expr, ListNode, Node, Number, PipeNode, SmolStr, TemplateNode};
 use std::sync::Arc;
 
-/// The levels of blocks, included templates and parentheses, which are evaluated recursively.
+/// The maximum nesting of blocks, included templates and parentheses, which are evaluated recursively.
 const DEPTH_MAX: usize = 200;
 /// The functions that fail only because of their first argument.
 const PARSERS: [&str; 4] = ["match", "parseDuration", "query", "reReplaceAll"];
 
-/// Expands the body of the first of `definitions`, which take precedence in their order.
+/// Expands the body of `definitions[0]`. If a template is defined several times, the earliest in `definitions` wins.
 pub(super) fn expand(
     dialect: &Dialect,
     definitions: &[&Definitions],
@@ -28,7 +28,8 @@ pub(super) fn expand(
     Ok(interpreter.output)
 }
 
-/// Adds to `findings` what the first of `definitions` use, and how its body fails with data like `example`.
+/// Checks `definitions[0]` with `example` as its data. Adds the templates and time zones that it uses, and its first
+/// mistake, to `findings`.
 ///
 /// # Errors
 ///
@@ -340,7 +341,7 @@ impl<'t, 'r> Interpreter<'t, 'r> {
         self.settle(result, first.pos().line)
     }
 
-    /// Pays for a value. A check goes on after an error, and notes one that does not depend on the data.
+    /// Charges the budget for a result. A check continues after an error, and records errors that any data would cause.
     fn settle(&mut self, result: Outcome, line: usize) -> Outcome {
         let bytes = result
             .as_ref()

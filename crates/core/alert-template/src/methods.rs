@@ -5,7 +5,7 @@ use crate::run::{EXAMPLE, Outcome, Run, STEP_WORK, TemplateError, invalid};
 use crate::value::{ListKind, MapKind, Value, sorted_pairs, text};
 use std::sync::Arc;
 
-/// The work of a method for each label. It bounds the memory of pairs.
+/// The work that a method is charged for each label. This also limits the memory used by label pairs.
 const PAIR_WORK: usize = 1_000;
 
 /// Calls the method `name`, or reads the field or entry.

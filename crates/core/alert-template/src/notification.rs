@@ -16,11 +16,12 @@ use peermon_model::{Labels, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The names that Alertmanager's receivers use by default, which a site can define again.
+/// The templates that Alertmanager's receivers use by default, which a site can define again.
 const DEFAULTS: &str = include_str!("defaults.tmpl");
 
-/// The longest chain of route labels that refer to each other, and the length of each result.
+/// The longest chain of route labels that refer to each other.
 const ROUTE_LABEL_DEPTH_MAX: usize = 8;
+/// The maximum length of an expanded route label.
 const ROUTE_LABEL_BYTES_MAX: usize = 16 << 10;
 
 const DIALECT: Dialect = Dialect {
@@ -49,7 +50,7 @@ const DIALECT: Dialect = Dialect {
     ],
     call,
     template_bytes_max: 256 << 10,
-    // They loop over the labels of up to a thousand alerts.
+    // The budget is large, because notification templates loop over the labels of up to a thousand alerts.
     budget: Budget {
         output_bytes: 4 << 20,
         work: 256 << 20,
@@ -61,7 +62,7 @@ const DIALECT: Dialect = Dialect {
 #[derive(Clone, Debug)]
 pub struct Templates {
     defaults: Definitions,
-    /// Those of the files.
+    /// The templates that the site's template files define.
     custom: Definitions,
     findings: Findings,
     locations: Vec<Arc<Location>>,
@@ -70,9 +71,9 @@ pub struct Templates {
 /// How the values in a result are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Markup {
-    /// As they are.
+    /// Values are written without escaping.
     Text,
-    /// Escaped, unless they pass through `safeHtml`.
+    /// Values are HTML-escaped, unless they pass through `safeHtml`.
     Html,
 }
 
@@ -85,13 +86,13 @@ pub struct Data {
     pub is_firing: bool,
     /// The alerts.
     pub alerts: Vec<AlertData>,
-    /// Why it is sent.
+    /// Why the message is sent.
     pub reason: Reason,
-    /// The labels by which they were grouped.
+    /// The labels by which the alerts were grouped.
     pub group_labels: Labels,
-    /// The labels that all of them have.
+    /// The labels that all the alerts have.
     pub common_labels: Labels,
-    /// The annotations that all of them have.
+    /// The annotations that all the alerts have.
     pub common_annotations: Labels,
     /// See [`Templates::add_route_labels`].
     pub route_labels: Labels,
@@ -110,18 +111,18 @@ pub struct AlertData {
     pub labels: Labels,
     /// The annotations.
     pub annotations: Labels,
-    /// The start.
+    /// When the alert began.
     pub start: Timestamp,
-    /// The end, unless it fires.
+    /// When the alert ended, or `None` while it fires.
     pub end: Option<Timestamp>,
-    /// The address of a page about it.
+    /// The address of a page about the alert.
     pub generator_url: String,
-    /// Its ID.
+    /// The alert's ID.
     pub fingerprint: String,
 }
 
 impl Templates {
-    /// Returns the default templates. `zones` are those that templates can convert times to.
+    /// Returns the default templates. `zones` are the time zones that templates can convert times to.
     pub fn new(zones: BTreeMap<String, Zone>) -> Templates {
         let locations = zones
             .into_iter()
@@ -152,7 +153,7 @@ impl Templates {
         self.custom.contains_key(name)
     }
 
-    /// Returns a name that a file includes and none defines.
+    /// Returns the name of a template that a file includes, but that is not defined anywhere.
     pub fn undefined(&self) -> Option<&str> {
         let mut included = self.findings.included.iter().map(String::as_str);
         included.find(|name| !self.is_custom(name) && !self.defaults.contains_key(*name))
@@ -163,7 +164,7 @@ impl Templates {
         &self.findings.zones
     }
 
-    /// Checks all branches of a field, and of the templates that it includes.
+    /// Checks all branches of a message field's template, and of the templates that it includes.
     ///
     /// # Errors
     ///
@@ -219,7 +220,8 @@ impl Templates {
         )
     }
 
-    /// Expands the labels of a route, which can refer to each other. An error takes the place of a value.
+    /// Expands the labels of a route, which can refer to each other. A label that fails gets the error message as its
+    /// value.
     pub fn add_route_labels(&self, templates: &Labels, data: &mut Data) {
         for _ in 0..ROUTE_LABEL_DEPTH_MAX {
             let mut labels = templates.clone();
@@ -387,7 +389,7 @@ fn unescape(query: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Capitalises each word, which goes on after a single apostrophe, full stop or colon.
+/// Capitalises each word. A single apostrophe, full stop or colon does not end a word: `it's` becomes `It's`.
 fn title(text: &str) -> String {
     let mut result = String::new();
     let mut is_in_word = false;

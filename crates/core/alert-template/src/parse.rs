@@ -4,15 +4,16 @@ use crate::run::{Dialect, Outcome, TemplateError};
 use gotmpl::parse::{ListNode, Node, Parser};
 use std::collections::BTreeMap;
 
-/// The name of the template's body, which differs from any name that it would define.
+/// The name under which a template's top-level text is stored. No `define` would use this name.
 pub(super) const BODY: &str = "\0";
-/// Follows the template. `gotmpl` accepts a missing `{{end}}`, which leaves this text in a block.
+/// A marker appended to the source to detect a missing `{{end}}`, which `gotmpl` accepts. The marker then ends up
+/// inside a block.
 const END: char = '\0';
 
 /// Templates by name.
 pub(super) type Definitions = BTreeMap<String, ListNode>;
 
-/// Returns the templates that a text defines, and its own under the name [`BODY`].
+/// Returns the templates that a text defines, and the top-level text under the name [`BODY`].
 pub(super) fn parse(text: &str, dialect: &Dialect) -> Outcome<Definitions> {
     if text.len() > dialect.template_bytes_max {
         return Err(TemplateError::TooLong(dialect.template_bytes_max));

@@ -54,8 +54,8 @@ const DIALECT: Dialect = Dialect {
     ],
     call,
     template_bytes_max: 4_096,
-    // Every alert carries a copy of the result. The longest useful loop is over the labels, and the work
-    // takes about a millisecond.
+    // The budget is small, because every alert stores the result. It allows a loop over the labels, and about a
+    // millisecond of work.
     budget: Budget {
         output_bytes: 8_192,
         work: 1 << 20,
@@ -66,9 +66,9 @@ const DIALECT: Dialect = Dialect {
 /// What is known about a template whose syntax is valid.
 #[derive(Debug, Default)]
 pub struct Checked {
-    /// The error with which it fails whenever it reaches a certain place, such as an unknown field.
+    /// An error that occurs whenever its branch of the template runs, such as an unknown field.
     pub mistake: Option<TemplateError>,
-    /// Whether it calls `query` or `now`, and so needs an `Expansion`.
+    /// Whether the template calls `query` or `now`, and so must be expanded with [`Queries`].
     pub is_deferred: bool,
 }
 
@@ -76,7 +76,8 @@ pub struct Checked {
 ///
 /// # Errors
 ///
-/// Fails if it is too long, or if Prometheus would refuse it: for its syntax, or an unknown function or variable.
+/// Fails if the template is too long, or if Prometheus would refuse it: for its syntax, or an unknown function or
+/// variable.
 pub fn check(text: &str) -> Result<Checked, TemplateError> {
     let example = data(&example_labels(), 1.0, &Context::default());
     let findings = interpreter::check(
@@ -105,9 +106,9 @@ pub fn expand(text: &str, labels: &Labels, value: f64) -> Result<String, Templat
 pub struct Context {
     /// The time zone of `.Local`, unless that is UTC.
     pub local: Option<Arc<Location>>,
-    /// A setting of a Prometheus server, which only unit tests of rules have.
+    /// The site's external labels, which templates read as `$externalLabels`.
     pub external_labels: Labels,
-    /// Likewise.
+    /// The value of `$externalURL`. Only unit tests of rules set this field.
     pub external_url: String,
     /// The unit of the value, if it is known.
     pub unit: Option<Unit>,
@@ -137,8 +138,10 @@ impl Context {
 
 /// What `query` and `now` return.
 pub struct Queries<'a> {
+    /// The time that `now` returns.
     pub time: Timestamp,
-    /// Returns `None` for a query that has yet to run. What depends on it is then left out.
+    /// Returns a query's result, or `None` if the query has yet to run. Output that depends on the query is then
+    /// omitted.
     pub answer: &'a mut Answer<'a>,
     /// Multiplies the usual limits, for loops over results.
     pub scale: usize,
@@ -151,6 +154,7 @@ type Answer<'a> = dyn FnMut(&str) -> Option<Outcome<Samples>> + 'a;
 pub struct Samples(Value);
 
 impl Samples {
+    /// Creates a query result from the labels and value of each series.
     pub fn new(series: impl IntoIterator<Item = (Labels, f64)>) -> Samples {
         let samples = series.into_iter().map(|(labels, value)| {
             let fields = [
@@ -163,6 +167,11 @@ impl Samples {
     }
 }
 
+/// Like [`expand`], with a `context` and optional results for `query` and `now`.
+///
+/// # Errors
+///
+/// Fails if the template is invalid, exceeds a limit, or calls a function that fails.
 pub fn expand_with(
     text: &str,
     labels: &Labels,

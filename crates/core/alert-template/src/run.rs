@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::fmt::{self, Write};
 use std::sync::Arc;
 
-/// The work of handling any value.
+/// The work charged for handling any value.
 pub(super) const STEP_WORK: usize = 100;
-/// The value of every label during a check. It is also a number.
+/// The value of every label during a check. It parses as a number, so that numeric functions accept it.
 pub(super) const EXAMPLE: &str = "1";
 
 /// Why a template is invalid or cannot be expanded.
@@ -29,10 +29,10 @@ pub enum TemplateError {
     /// A field or method does not exist, or a function cannot take its arguments, whatever the data.
     #[error("{0}")]
     Type(String),
-    /// A query has no result.
+    /// A call to `query` failed.
     #[error("`query` failed: {0}")]
     Query(String),
-    /// The template includes one that is not defined.
+    /// The template includes another template that is not defined.
     #[error("the template {0:?} is not defined; check its name, and the files under `templates`")]
     Undefined(String),
     /// The expansion is too long, or takes too much work.
@@ -58,26 +58,27 @@ pub(super) fn mismatch(name: &str, arguments: &[Value]) -> TemplateError {
     })
 }
 
-/// A kind of template.
+/// The variables, functions and limits of one kind of template: for rules or for notifications.
 pub(super) struct Dialect {
-    /// Its variables, each with the field of the data that it stands for.
+    /// The predefined variables, each with the field of the data that it stands for.
     pub(super) variables: &'static [(&'static str, &'static str)],
-    /// The advice after an unknown variable.
+    /// The hint in the error about an unknown variable.
     pub(super) hint: &'static str,
-    /// The names of the functions that only it has, and their implementation.
+    /// The names of the functions that only this dialect has.
     pub(super) functions: &'static [&'static str],
+    /// Calls one of `functions` by name.
     pub(super) call: fn(&mut Run<'_>, &str, &[Value]) -> Outcome,
     pub(super) template_bytes_max: usize,
     pub(super) budget: Budget,
 }
 
-/// What an expansion has left.
+/// The output size, work and memory that an expansion may still use.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Budget {
     pub(super) output_bytes: usize,
-    /// Counted in bytes handled.
+    /// The remaining work, counted in bytes processed.
     pub(super) work: usize,
-    /// The size of new values. It is never returned, because a variable may keep a value.
+    /// The bytes left for new values. Memory is never credited back, because a variable may keep a value.
     pub(super) memory: usize,
 }
 

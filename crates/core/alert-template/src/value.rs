@@ -12,19 +12,20 @@ pub(super) const TEXT: &str = "Text";
 
 #[derive(Clone, Debug)]
 pub(super) enum Value {
-    /// What a check cannot know, or depends on a query that has yet to run.
+    /// A value that a check cannot know, or that depends on a query that has yet to run.
     Unknown,
     Nil,
     Bool(bool),
     Int(i64),
     Float(f64),
     Text(Arc<str>),
-    /// The results of `safeHtml` and `safeUrl`.
+    /// The result of `safeHtml`.
     Html(Arc<str>),
+    /// The result of `safeUrl`.
     Url(Arc<str>),
     Time(Time),
     Location(Arc<Location>),
-    /// In nanoseconds.
+    /// A duration in nanoseconds.
     Duration(i64),
     /// A month or a weekday, with its number.
     Named(u8, Arc<str>),

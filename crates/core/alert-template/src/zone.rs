@@ -9,14 +9,14 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Zone {
-    /// Its offsets, oldest first. The first also applies before its start.
+    /// The zone's offsets, oldest first. The first also applies before its start.
     pub offsets: Vec<ZoneOffset>,
     /// Each offset with its abbreviation, such as `CET`.
     pub abbreviations: Vec<(i32, String)>,
 }
 
 impl Zone {
-    /// Returns the offset at `time`. One that is missing or invalid counts as UTC.
+    /// Returns the offset at `time`. An offset that is missing or invalid counts as UTC.
     pub(crate) fn offset(&self, time: Timestamp) -> Offset {
         let passed = self
             .offsets
@@ -27,6 +27,7 @@ impl Zone {
             .unwrap_or(Offset::UTC)
     }
 
+    /// Converts `time` to the date and time of day in this zone.
     pub fn local(&self, time: Timestamp) -> DateTime {
         self.offset(time).to_datetime(time)
     }

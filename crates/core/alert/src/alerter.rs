@@ -40,12 +40,12 @@ use std::time::Duration;
 
 /// How long the summary mentions pending alerts after the last one, to limit gossip.
 const PENDING_LINGER: Duration = Duration::from_mins(10);
-/// The part of an alert's name that is gossiped, because a record has little room.
+/// The maximum length of a critical alert's name in gossip, because a node's record has little room.
 const CRITICAL_NAME_BYTES_MAX: usize = 48;
 /// `for` keeps counting across a restart that takes less than this. After a longer one, too little
 /// is known about the time in between.
 const RESTART_MAX: Duration = Duration::from_mins(3);
-/// How often the time is saved while an alert is pending, which dates a crash.
+/// How often the time is saved while an alert is pending, so that the downtime after a crash can be estimated.
 const PENDING_SAVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The alerting state machine of one node.
@@ -53,8 +53,9 @@ const PENDING_SAVE_INTERVAL: Duration = Duration::from_secs(30);
 /// Call [`Alerter::step`] about once a second, and soon after any `handle_*` method.
 #[derive(Debug)]
 pub struct Alerter {
-    /// The node's name, and the monotonic and wall clocks, when they were last seen.
+    /// The node's last known name, to detect a rename.
     name: String,
+    /// The last readings of the monotonic and wall clocks, to detect a clock jump.
     seen_at: (Instant, Timestamp),
     view_inputs: ViewInputs,
     rules: Rules,
@@ -73,14 +74,14 @@ pub struct Alerter {
     last_pending: Option<Instant>,
     imports: u16,
     stored: Stored,
-    /// The number of silences in force by the time that is saved, if one is.
+    /// The number of active silences at the saved agreed time, or `None` if no such time is saved.
     saved_silences: Option<usize>,
     saved_at: Instant,
     /// Whether the [`NodeState`] must be saved.
     unsaved: bool,
 }
 
-/// What a [`View`] is made of, besides the moment.
+/// The state from which a [`View`] is built, together with a [`NodeSnapshot`].
 #[derive(Debug)]
 struct ViewInputs {
     started: Instant,
@@ -156,7 +157,8 @@ impl Alerter {
         let old = &self.view_inputs.policy;
         if policy.rules != old.rules {
             self.rule_errors = self.rules.configure(&policy.rules);
-            // The file must not bring back the alerts of a rule that is removed and added again.
+            // Rewrite the state file, so that it cannot bring back the alerts of a rule that is removed and added
+            // again.
             self.stored.bytes = None;
         }
         let external_labels = policy.site_labels.external_labels.clone();
@@ -208,7 +210,8 @@ impl Alerter {
         let is_minority = snapshot.is_minority();
         if let Some(since) = minority_since.filter(|_| !is_minority) {
             self.delivery.handle_rejoin();
-            // The others may have samples that the windows lack. A starting node's minority is too brief for that.
+            // After a partition, other nodes may have samples that the rules' windows lack. Skip the refill for the
+            // brief minority of a starting node.
             if snapshot.now - since >= FULL_TABLE_WAIT {
                 self.rules.iter_mut().for_each(ActiveRule::refill_windows);
             }
@@ -228,21 +231,20 @@ impl Alerter {
         self.view_inputs.targets = targets;
     }
 
-    /// Takes the news that the process has not run for several seconds, as after `SIGSTOP`. Its
-    /// samples and its table are then out of date, so the rules wait for new ones.
+    /// Handles a pause of the process of several seconds, as after `SIGSTOP`. Its samples and its table are then out of
+    /// date, so the rules wait for new ones.
     pub fn handle_resume(&mut self, snapshot: &NodeSnapshot<'_>) {
         self.rules
             .handle_resume(snapshot, snapshot.now + FIRST_CONTACT_WAIT);
     }
 
-    /// Takes the news that this node's store has gained samples of the past. The rules of all nodes fill
-    /// their windows again.
+    /// Handles an import of old samples into this node's store. The rules of all nodes fill their windows again.
     pub fn handle_import(&mut self) {
         self.imports = self.imports.wrapping_add(1);
         self.rules.iter_mut().for_each(ActiveRule::refill_windows);
     }
 
-    /// Takes news of which targets can move, and which have no poller.
+    /// Updates which targets can move, and which have no poller.
     pub fn handle_placement(&mut self, placement: Placement) {
         let old = Arc::clone(&self.rules.placement);
         for rule in self.rules.iter_mut() {
@@ -290,7 +292,7 @@ impl Alerter {
         }
     }
 
-    /// Takes the end of an attempt at [`Output::FillWindows`]. Returns whether the rule still lacks the past of
+    /// Takes the end of an attempt at [`Output::FillWindows`]. Returns whether the rule still lacks older samples for
     /// its windows, so that the caller should try again later.
     pub fn handle_windows_filled(
         &mut self,
@@ -309,7 +311,7 @@ impl Alerter {
         }
     }
 
-    /// Returns the work that gives [`RuleResult::expanded`], if the rule's templates need any.
+    /// Returns the template expansion that produces [`RuleResult::expanded`], if the rule's templates need any.
     pub fn expansion(
         &mut self,
         snapshot: &NodeSnapshot<'_>,
@@ -438,7 +440,7 @@ impl Alerter {
         self.act(snapshot, &mut outputs);
 
         let view = self.view_inputs.view(snapshot);
-        // Like a starting node, one that wakes up must first learn what the others have sent.
+        // A node that has just started or resumed must first learn what the other senders have sent.
         let is_ready = view.uptime >= FIRST_CONTACT_WAIT
             && !self.rules.is_paused(snapshot.now)
             && !self.view_inputs.clock.is_catching_up();
@@ -520,11 +522,11 @@ impl Alerter {
         self.delivery.receivers(snapshot.now)
     }
 
-    /// Compares the machine's own clock, which `snapshot` must have, with those of other nodes. Call it before
-    /// each step.
+    /// Compares the machine's own clock, which `snapshot` must have, with those of other nodes. Call it before each
+    /// step.
     ///
-    /// Returns the Unix time of [`Instant::ZERO`] on which most nodes agree, if any do. All other methods
-    /// expect a wall-clock time that has been corrected by it.
+    /// Returns the Unix time of [`Instant::ZERO`] on which most nodes agree, if any do. All other methods expect a
+    /// wall-clock time that has been corrected by this result.
     pub fn update_clock(&mut self, snapshot: &NodeSnapshot<'_>) -> Option<Duration> {
         self.clock_offset = clock_offset(snapshot);
         let clock = &mut self.view_inputs.clock;
@@ -564,7 +566,7 @@ impl Alerter {
             .refresh(&self.view_inputs.view(snapshot), is_new_list)
     }
 
-    /// Returns whether responses to those requests are about to arrive.
+    /// Returns whether requests from [`Alerter::refresh`] are still awaiting a response.
     pub fn is_refreshing(&self) -> bool {
         self.delivery.is_refreshing()
     }
@@ -607,7 +609,7 @@ impl Alerter {
         );
     }
 
-    /// Returns what has changed since the last call, or else everything, and about its size.
+    /// Returns the changes since the last call, or the whole state if `is_complete`, and the approximate size in bytes.
     fn take_unsaved(&mut self, is_complete: bool) -> (SavedState, usize) {
         let log = self.delivery.log();
         let after = if is_complete { 0 } else { self.stored.serial };
@@ -651,7 +653,7 @@ impl Alerter {
         }
     }
 
-    /// Has the time saved whenever a silence begins or ends, so that a restart continues from there.
+    /// Requests a save of the agreed time whenever a silence begins or ends, so that a restart cannot undo that change.
     fn follow_silences(&mut self, snapshot: &NodeSnapshot<'_>) {
         let ViewInputs { clock, policy, .. } = &self.view_inputs;
         let in_force = clock.to_save(snapshot.now).map(|time| {
@@ -736,8 +738,8 @@ impl Alerter {
         self.advertise_critical(snapshot, outputs);
     }
 
-    /// Tells placement of a critical alert on this node's own series. A silence does not repair the
-    /// node, so it makes no difference.
+    /// Tells placement of a critical alert on this node's own series. A silence does not repair the node, so silenced
+    /// alerts count too.
     fn advertise_critical(&mut self, snapshot: &NodeSnapshot<'_>, outputs: &mut Vec<Output>) {
         let critical = self
             .rules

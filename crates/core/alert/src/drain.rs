@@ -27,15 +27,15 @@ pub(crate) struct Drain {
 }
 
 impl Drain {
-    /// Updates the state from the firing alerts that ask for a drain, each with whether it may
-    /// start one. A silence prevents a drain, but does not return a faulty node to service.
+    /// Updates the state from the firing alerts that ask for a drain, each with whether it may start a drain. A silence
+    /// prevents a drain, but does not return a faulty node to service.
     pub(crate) fn update(
         &mut self,
         snapshot: &NodeSnapshot<'_>,
         policy: &Policy,
         causes: &[(&Alert, bool)],
     ) {
-        // The setting goes away after a month, which is no new request.
+        // `policy.undrain` becomes empty when it expires after a month. That change is not a request to undrain.
         if self.undrain != policy.undrain && !policy.undrain.is_empty() {
             self.undrain.clone_from(&policy.undrain);
             self.overridden = causes.iter().map(|(alert, _)| alert.id.clone()).collect();

@@ -9,7 +9,7 @@ use peermon_model::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A file may have this much more than twice the size of the state before it is written anew.
+/// The state file is rewritten once it exceeds twice the size of the state plus this many bytes.
 const SLACK_BYTES: usize = 32 << 10;
 
 /// The state of an [`Alerter`](crate::alerter::Alerter), or a change of it.
@@ -31,10 +31,10 @@ pub struct SavedState {
 #[serde(default)]
 pub(crate) struct NodeState {
     pub(crate) name: String,
-    /// The time on which the nodes agreed.
+    /// The cluster's agreed time when the state was saved, if known.
     pub(crate) agreed_time: Option<Timestamp>,
     pub(crate) clock_offsets: Offsets,
-    /// The time by which the node's rules ran.
+    /// The wall-clock time that the rules were using when the state was saved.
     pub(crate) time: Timestamp,
     pub(crate) drain: Drain,
 }
@@ -44,7 +44,7 @@ pub(crate) struct NodeState {
 pub enum Save {
     /// A change, to add to what is stored.
     Append(SavedState),
-    /// The whole state, to store in place of it.
+    /// The whole state, which replaces what is stored.
     Replace(SavedState),
 }
 
@@ -63,7 +63,7 @@ impl SavedState {
         self.alerts.is_empty() && self.log.is_empty() && self.leases.is_empty()
     }
 
-    /// Returns about how many bytes it takes as JSON, without the log.
+    /// Returns about how many bytes the state takes as JSON, without the log.
     pub(crate) fn size(&self) -> usize {
         let alerts = self.alerts.values().flatten().map(SavedAlert::size);
         200 + alerts
@@ -75,9 +75,9 @@ impl SavedState {
 /// How much of the state is stored, and in how many bytes.
 #[derive(Debug, Default)]
 pub(crate) struct Stored {
-    /// The serial number of the log.
+    /// The serial number of the last log change that was saved.
     pub(crate) serial: u64,
-    /// `None` if nothing can be appended to the file.
+    /// The approximate size of the state file, or `None` if the file must be rewritten.
     pub(crate) bytes: Option<usize>,
 }
 

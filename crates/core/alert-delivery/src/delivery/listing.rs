@@ -43,7 +43,7 @@ pub(super) fn list(
             alert.message += &format!(" (held open because {reason})");
         }
 
-        // Of equal ones, the later has the newer value.
+        // If two copies are equally urgent, keep the start of the first and the newer value of the second.
         let old = alerts.get(&alert.id);
         if let Some(old) = old.filter(|old| urgency(old) == urgency(&alert)) {
             alert.since = old.since;
@@ -150,7 +150,7 @@ fn agrees_with_table(view: &View<'_>, episode: &Episode) -> bool {
             .is_some_and(|node| !is_live(node) && node.record.name.as_str() == episode.alert.node)
 }
 
-/// Says why an alert that only its origin can observe is not repeated or resolved.
+/// Returns a reason such as "node is down" if the origin is not up and no other node can evaluate the alert.
 fn absence(view: &View<'_>, episode: &Episode) -> Option<String> {
     let origin = episode.id.origin;
     let is_about_origin = episode

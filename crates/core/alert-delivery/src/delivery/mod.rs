@@ -37,8 +37,9 @@ use std::time::Duration;
 
 /// The time between reviews of all episodes. Between them, only those that change are looked at.
 const ROUND: Duration = Duration::from_millis(900);
-/// The time between removals of old records, and the number of changes that brings one forward.
+/// The time between removals of old records from the log.
 const EXPIRY_INTERVAL: Duration = Duration::from_mins(1);
+/// The number of log changes after which old records are removed before [`EXPIRY_INTERVAL`] has passed.
 const EXPIRY_CHANGES: u64 = 8_192;
 
 /// One node's part in the delivery of alerts.
@@ -52,17 +53,18 @@ pub struct Delivery {
     roles: Roles,
     links: Links,
     leases: Leases,
-    /// By the name of the destination, which the log and the roles call its receiver.
+    /// The notifier of each destination, by name. The log and the roles call a destination a "receiver".
     notifiers: BTreeMap<String, Notifier>,
     next_round: Instant,
     /// When old records were last removed, and the log's serial number then.
     expired: (Instant, u64),
-    /// When this node last had a use for the episodes of others.
+    /// When this node last needed other nodes' episodes: as a sender, as a keeper, or to list alerts.
     kept_at: Instant,
     started: Instant,
 }
 
 impl Delivery {
+    /// Restores delivery from the saved `log` and `leases`. `run` identifies this start of the daemon.
     pub fn new(
         snapshot: &NodeSnapshot<'_>,
         run: StartId,
@@ -89,6 +91,7 @@ impl Delivery {
         }
     }
 
+    /// Returns the current assignment of senders and keepers.
     pub fn roles(&self) -> &Roles {
         &self.roles
     }
@@ -98,14 +101,17 @@ impl Delivery {
         &mut self.log
     }
 
+    /// Returns the leases that have begun or ended since the last call, or all leases if `is_complete`.
     pub fn take_unsaved_leases(&mut self, is_complete: bool) -> Vec<SavedLease> {
         self.leases.take_unsaved(is_complete)
     }
 
+    /// Returns how many records from peers were invalid or did not fit, since the last call.
     pub fn take_rejected(&mut self) -> usize {
         self.links.take_rejected()
     }
 
+    /// Applies new settings: notes the removed rules, and keeps one notifier for each destination of `router`.
     pub fn handle_policy(&mut self, old: &Policy, new: &Policy, router: &Router) {
         if old.rules != new.rules {
             let remaining = BTreeSet::from_iter(new.alert_names());
@@ -127,7 +133,8 @@ impl Delivery {
         self.next_round = Instant::ZERO;
     }
 
-    /// Takes the result of a query for episodes without an evaluator. Returns the targets that this node is to take.
+    /// Handles the result of a query for orphans (episodes without an evaluator). Returns the series groups that this
+    /// node should start to evaluate.
     pub fn handle_evaluation(
         &mut self,
         round: &Round<'_>,
@@ -139,11 +146,17 @@ impl Delivery {
             .handle_result(round, &self.log, &self.links, request, result)
     }
 
+    /// Forgets the failures and limits of a receiver whose address or credentials have changed.
     pub fn handle_receiver_change(&mut self, receiver: &str) {
         self.notifiers_of(receiver)
             .for_each(Notifier::handle_new_settings);
     }
 
+    /// Adds, renews or ends an alert that was posted to Alertmanager's API.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the alert is invalid, or if there is no room for it.
     pub fn handle_posted(
         &mut self,
         snapshot: &NodeSnapshot<'_>,
@@ -154,6 +167,7 @@ impl Delivery {
             .add((snapshot.now, snapshot.wall), sender, alert)
     }
 
+    /// Withdraws the records that came through `revoked` nodes, and fetches the peers' logs again.
     pub fn handle_revoked(
         &mut self,
         now: Instant,
@@ -166,11 +180,12 @@ impl Delivery {
         self.next_round = Instant::ZERO;
     }
 
-    /// Has all messages planned again before the next is sent, because the majority refutes some.
+    /// Replans all messages at the next step, because the end of a partition can refute the minority's episodes.
     pub fn handle_rejoin(&mut self) {
         self.next_round = Instant::ZERO;
     }
 
+    /// Chooses the keepers, and the senders of each destination from its `eligible` nodes.
     pub fn assign(
         &mut self,
         snapshot: &NodeSnapshot<'_>,
@@ -179,8 +194,9 @@ impl Delivery {
         self.roles.assign(snapshot, eligible);
     }
 
-    /// Takes the alerts that this node's rules have just resolved, and follows those that fire. Returns
-    /// the resolved ones that have not ended, because another node may still have them.
+    /// Ends the episodes of the `resolved` alerts, and opens or updates the episodes of firing alerts.
+    ///
+    /// Returns the IDs of resolved alerts whose episodes stay open, because they may still fire on another node.
     pub fn follow_rules(
         &mut self,
         view: &View<'_>,
@@ -220,7 +236,7 @@ impl Delivery {
         );
 
         let mut posted = self.posted.take_changes(view.now());
-        // A sender repeats the end of an alert for a while.
+        // Prometheus keeps posting a resolved alert for a while. Ignore the repeats once the episode has ended.
         posted.retain(|alert| {
             let mut episodes = self.log.episodes_of(&alert.id);
             alert.state.is_firing() || episodes.any(|held| held.value.is_open())
@@ -238,7 +254,7 @@ impl Delivery {
         released
     }
 
-    /// Advances everything else. Until it `is_ready`, the node sends no message.
+    /// Reviews episodes, sends due messages and replicates the log. No message is sent unless `is_ready`.
     pub fn step(
         &mut self,
         view: &View<'_>,
@@ -287,8 +303,8 @@ impl Delivery {
         self.start_exchanges(view, outputs);
     }
 
-    /// Returns the digest of this node's episodes, which is 0 if it has none, and whether any is open
-    /// that other nodes cannot tell from the table.
+    /// Returns the digest of this node's episodes (0 if there are none), and whether any episode is open. Episodes
+    /// about members do not count as open, because peers see those in their own cluster tables.
     pub fn summary(&self, me: NodeId) -> (u32, bool) {
         let mut own = self.log.episodes_from(me).peekable();
         let digest = match own.peek() {
@@ -303,6 +319,7 @@ impl Delivery {
         )
     }
 
+    /// Merges a peer's [`Output::Sync`] request, and returns the response.
     pub fn handle_sync(
         &mut self,
         view: &View<'_>,
@@ -327,6 +344,8 @@ impl Delivery {
         reply
     }
 
+    /// Handles the reply to [`Output::Sync`], which is `None` on failure. Returns the request for the next page, if
+    /// any.
     pub fn handle_sync_reply(
         &mut self,
         view: &View<'_>,
@@ -347,6 +366,7 @@ impl Delivery {
         self.links.finish(view, peer, progress, own)
     }
 
+    /// Answers a peer's [`Output::Claim`]. A known sender gets a lease on the alerts that are not refused.
     pub fn handle_claim(
         &mut self,
         view: &View<'_>,
@@ -357,7 +377,8 @@ impl Delivery {
         let Some(notifier) = self.notifiers.get_mut(receiver) else {
             return ClaimReply::default();
         };
-        // Any other node gets the same answer, because it may be right about who the senders are.
+        // Only a known sender gets a lease. Other peers still get an answer, because their view of who the senders are
+        // may be newer than this node's.
         let is_believed =
             self.roles.sends_to(peer).contains(receiver) && !view.revoked.contains(&peer);
         let mut refused = notifier.handle_claim(view.me(), peer, claim, is_believed);
@@ -396,6 +417,7 @@ impl Delivery {
         reply
     }
 
+    /// Handles the reply to [`Output::Claim`], which is `None` on failure.
     pub fn handle_claim_reply(
         &mut self,
         view: &View<'_>,
@@ -412,6 +434,7 @@ impl Delivery {
         }
     }
 
+    /// Handles the outcome of [`Output::Send`].
     pub fn handle_sent(
         &mut self,
         view: &View<'_>,
@@ -432,13 +455,14 @@ impl Delivery {
         }
     }
 
+    /// Handles the outcome of [`Output::Probe`].
     pub fn handle_probe(&mut self, now: Instant, receiver: &str, outcome: SendOutcome) {
         for notifier in self.notifiers_of(receiver) {
             notifier.handle_probe(now, outcome);
         }
     }
 
-    /// Starts what brings [`Delivery::list`] up to date. `is_new_list` also asks for pending alerts.
+    /// Returns the requests that bring [`Delivery::list`] up to date. `is_new_list` also fetches pending alerts.
     pub fn refresh(&mut self, view: &View<'_>, is_new_list: bool) -> Vec<Output> {
         self.roles.start_reading(view.now());
         if is_new_list {
@@ -449,10 +473,12 @@ impl Delivery {
         outputs
     }
 
+    /// Returns whether requests from [`Delivery::refresh`] are still awaiting a response.
     pub fn is_refreshing(&self) -> bool {
         self.links.is_busy()
     }
 
+    /// Lists the known alerts, most severe first. With `is_local`, lists only the alerts that this node evaluates.
     pub fn list(&self, view: &View<'_>, rules: &Rules, is_local: bool) -> AlertList {
         listing::list(self, view, rules, is_local)
     }
@@ -518,7 +544,7 @@ impl Delivery {
         }
     }
 
-    /// Does what depends on time, on the table or on the settings, and not on a change of the log.
+    /// Runs the periodic checks, such as expiry, that depend on time, the cluster table or the settings.
     fn review(&mut self, view: &View<'_>, rules: &Rules, outputs: &mut Vec<Output>) {
         let now = view.now();
         self.roles.expire(now);
@@ -528,7 +554,8 @@ impl Delivery {
             .follow_links(|node| self.links.unreachable_for(view, node).is_some());
         self.links.follow_reinstalled(view, &self.roles, &self.log);
         self.opener.review(view, &mut self.log, outputs);
-        // Equal halves would refute each other, so the one with the receivers counts as the majority.
+        // In an even split, both halves are minorities and would refute each other's episodes. The half that can reach
+        // a failing receiver acts as the majority, so that its episodes are delivered later.
         if view.minority_since.is_some()
             && view.snapshot.is_half()
             && self
@@ -538,7 +565,7 @@ impl Delivery {
         {
             self.opener.drop_unreachable_peers(view, &mut self.log);
         }
-        // A node that has not heard of a revocation yet may have sent more.
+        // A node that has not heard of a revocation yet may have relayed more of the revoked node's alerts.
         self.discard_floods(view.revoked, outputs);
         self.close_unobserved(view, rules, outputs);
         if retention::enforce_limits(view, &mut self.log, outputs) {
@@ -589,7 +616,7 @@ impl Delivery {
                 self.opener.note_change();
             }
             self.log.update_episode(view.now(), &id, |episode| {
-                // Each node's own evaluation records the end of what follows from the table.
+                // Alerts about members need no note: each node's own rules record their end.
                 if episode.kind != Kind::Member && (is_own || self.roles.stores_alert_log()) {
                     let reason = end
                         .reason

@@ -1,7 +1,8 @@
-//! Ends the episodes whose origins cannot.
+//! Ends the episodes that their origins can no longer end, for example because the origin is down.
 //!
-//! That takes another node's reading, or a statement: that a node was removed, renamed or
-//! reinstalled, or that a rule was removed. Not knowing a node closes nothing for a week.
+//! Ending such an episode needs another node's evaluation, or an explicit change: a node was removed, renamed or
+//! reinstalled, or a rule was removed. If a node is only missing from the cluster table, its episodes stay open for a
+//! week.
 
 use super::orphans::Orphans;
 use super::posted::POSTED_LIFETIME;
@@ -40,20 +41,20 @@ pub(crate) struct Closer {
 
 #[derive(Clone, Copy, Debug)]
 struct Absence {
-    /// Since when the origin has had no reading.
+    /// Since when the origin has not been evaluating the alert.
     since: Instant,
 
-    /// Since when the table has lacked the origin or the subject.
+    /// Since when the cluster table has lacked the origin, or the member that the alert is about.
     unlisted_since: Option<Instant>,
 }
 
-/// What a node can judge an episode by.
+/// The state from which a node decides whether an unobserved episode has ended.
 pub(crate) struct Evidence<'a, 'v> {
     pub(crate) view: &'a View<'v>,
     pub(crate) log: &'a Log,
     pub(crate) rules: &'a Rules,
     pub(crate) links: &'a Links,
-    /// The IDs of the pending and firing alerts that follow from this node's table.
+    /// The IDs of the pending and firing alerts that this node derives from its cluster table.
     pub(crate) table_alerts: &'a BTreeSet<&'a str>,
     /// Whether this node is a sender or keeper.
     pub(crate) stores_alert_log: bool,
@@ -61,7 +62,7 @@ pub(crate) struct Evidence<'a, 'v> {
     pub(crate) own_firing: &'a BTreeSet<&'a str>,
 }
 
-/// When an episode ended, and why unless it recovered.
+/// When an episode ended, and the cause. The cause is `None` for a normal recovery.
 type Verdict = (Timestamp, Option<Cause>);
 
 impl Closer {
@@ -70,8 +71,8 @@ impl Closer {
         self.removed_rules = names;
     }
 
-    /// Returns the ends of the episodes that can be closed now. Those of other nodes are judged only
-    /// if this node follows them.
+    /// Returns the unobserved episodes that can be closed now, each with its end. Other nodes' episodes are included
+    /// only if `follows_others` is set.
     pub(crate) fn judge(
         &mut self,
         evidence: &Evidence<'_, '_>,
@@ -134,7 +135,7 @@ impl Closer {
         let is_rule_removed = !evidence.has_rule(episode)
             && (self.removed_rules.contains(&episode.alert.name)
                 || now - absence.since >= SETTINGS_LAG);
-        // A query decides the alerts of a revoked node that another one may continue.
+        // If another node can evaluate the rule, revoking the origin does not end the episode. A query decides.
         let can_continue = matches!(episode.kind, Kind::Target | Kind::Cluster)
             && evidence.rule_of(episode).is_some();
         if view.revoked.contains(&episode.id.origin) && !can_continue {
@@ -151,7 +152,7 @@ impl Closer {
         match episode.kind {
             Kind::Own => {
                 let cause = evidence.judge_own(episode, absence);
-                // Several nodes can each poll a target that never moves.
+                // Several nodes can each poll the same fixed target, so a recovery seen by another node can count.
                 let is_about_origin = episode
                     .member
                     .is_some_and(|sighting| sighting.node == episode.id.origin);
@@ -194,7 +195,7 @@ impl Evidence<'_, '_> {
             .any(|other| other.is_open() && self.is_observed(other))
     }
 
-    /// Returns whether it is for this node to decide an unobserved episode by a query.
+    /// Returns whether this node must decide the state of an unobserved episode by a query.
     fn is_orphan(&self, episode: &Episode) -> bool {
         matches!(episode.kind, Kind::Target | Kind::Cluster)
             && self.stores_alert_log
@@ -236,7 +237,7 @@ impl Evidence<'_, '_> {
             .member
             .is_some_and(|sighting| sighting.node == origin);
         if origin == view.me() {
-            // The rule has lost its alert, as it does with the state file.
+            // This node's rule no longer tracks the alert, for example because the state file was lost.
             let is_renamed = is_about_origin && alert.node != view.snapshot.name;
             let has_waited = self.has_had_time(episode, Some(origin), view.now() - absence.since);
             return is_renamed
@@ -298,7 +299,8 @@ impl Evidence<'_, '_> {
             return self.sees_cluster().then_some((now, None));
         };
 
-        // A node that has missed a member's stop lists it as down, which is no news.
+        // Only a later state of the member ends the episode. For example, a node that missed a clean shutdown lists the
+        // member as down, although nothing has changed.
         let node = view.member_named(&episode.alert.node)?;
         let incarnation = node.record.incarnation.0;
         let is_news = match node.state {
@@ -312,7 +314,7 @@ impl Evidence<'_, '_> {
         is_news.then(|| (now - node.in_state.min(view.uptime), None))
     }
 
-    /// Returns the end that another node has read, unless some node still has the alert.
+    /// Returns the end that another evaluator recorded for the same event, unless a node still sees the alert fire.
     fn recovery(&self, episode: &Episode) -> Option<Verdict> {
         if self.is_observed_elsewhere(episode) {
             return None;
@@ -344,7 +346,8 @@ impl Evidence<'_, '_> {
         self.is_orphan(episode).then_some((end, None))
     }
 
-    /// Like [`View::departure`], except for a name that this node may have from an older record.
+    /// Like [`View::departure`], but reports a rename only if the member's record is newer than the episode. Otherwise
+    /// this node's table may be what has the outdated name.
     fn departure(&self, episode: &Episode, member: NodeId) -> Option<Cause> {
         let seen = episode.member.filter(|sighting| sighting.node == member);
         let is_newer = |node: &NodeEntry| {
@@ -355,7 +358,7 @@ impl Evidence<'_, '_> {
             .then_some(cause)
     }
 
-    /// Returns whether this node's view can stand for the whole cluster's.
+    /// Returns whether this node sees enough members to close an alert about the whole cluster.
     fn sees_cluster(&self) -> bool {
         let view = self.view;
         let is_minority = view
@@ -391,8 +394,10 @@ impl Evidence<'_, '_> {
     }
 }
 
-/// Returns an end at the present time. The episode is owed to the receivers for whose group wait it
-/// was `unmuted`, as Alertmanager sends no alert that ends within that wait.
+/// Returns an [`End`] at the current time. `unmuted` is the longest time for which the alert fired unmuted.
+///
+/// The episode is owed to each receiver whose `group_wait` is at most `unmuted`. As in Alertmanager, an alert that
+/// fired for 10 s is not sent on a route that waits 30 s.
 pub(crate) fn end_of(
     view: &View<'_>,
     episode: &Episode,

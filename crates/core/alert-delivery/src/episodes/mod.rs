@@ -1,6 +1,6 @@
 //! Opens and ends episodes.
 //!
-//! It takes the alerts of this node's rules, and writes their episodes to the log.
+//! This stage takes the alerts of this node's rules, and writes their episodes to the log.
 //!
 //! | Module | Decides |
 //! | --- | --- |

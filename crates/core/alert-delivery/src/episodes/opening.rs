@@ -1,14 +1,13 @@
-//! Keeps this node's episodes in step with the alerts of its rules. Only a reading opens one.
+//! Opens, updates and ends this node's episodes as the alerts of its rules change.
 //!
-//! A node in a minority cannot tell a fault of others from its own isolation. An episode that this
-//! could explain therefore names some lost members, its *witnesses*, whose return can refute it.
+//! A node in a minority cannot tell whether other nodes have failed or it is cut off itself. An episode that a
+//! partition could explain therefore lists some *unreachable peers*. If such a peer returns without having restarted,
+//! the episode is *refuted*.
 //!
 //! # Invariants
 //!
-//! - Losing sight of an alert's data is no recovery. If another node can observe the alert, its
-//!   episode stays open.
-//! - All nodes see the same table, so only senders and keepers open the episodes that follow from
-//!   it.
+//! - Missing data is not a recovery. If another node can observe the alert, its episode stays open.
+//! - All nodes see the same cluster table, so only senders and keepers open episodes about members.
 
 use super::closing::end_of;
 use super::posted::Posted;
@@ -34,9 +33,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time for this node's table and readings to follow the end of a partition.
+/// Time for this node's cluster table and rule results to catch up after a partition ends.
 const SETTLE: Duration = Duration::from_secs(20);
-/// The same for a target, which must be polled again. That takes a minute with Prometheus's default interval.
+/// Replaces [`SETTLE`] for an alert about a target, which must be polled again. That takes a minute with Prometheus's
+/// default interval.
 const TARGET_SETTLE: Duration = Duration::from_secs(70);
 
 /// The longest time until the senders get the new value of a firing alert, as in Prometheus.
@@ -44,18 +44,19 @@ const RESEND_DELAY: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct Opener {
-    /// By the ID of the alert.
+    /// This node's open episodes, by alert ID.
     open: BTreeMap<String, Open>,
     /// The alerts whose episodes another node has ended, and when.
     ended_elsewhere: BTreeMap<String, Instant>,
-    /// The alerts about the nodes that cannot be asked for theirs.
+    /// The [`UNREACHABLE`] alert of each node whose episodes cannot be fetched.
     unreachable: BTreeMap<NodeId, Arc<Alert>>,
-    /// The alerts that had no room at the last step.
+    /// The alerts that did not fit in the log at the last step.
     refused: Excess,
     /// Counts the changes that other nodes must fetch.
     changes: u32,
     pass: u64,
-    /// When new values were last written. All go together, because each time changes the node's record.
+    /// When the alerts' values were last written to the log. All values are written together, because each write
+    /// changes the node's gossiped record.
     resent: Instant,
 }
 
@@ -65,16 +66,17 @@ struct Open {
     id: EpisodeId,
     /// The rule's alert from which the episode was last written.
     source: Option<Arc<Alert>>,
-    /// Whether that was in a minority, so that its value may lack data and is replaced at the first chance.
+    /// Whether `source` was evaluated in a minority. Its value may then lack data, and is replaced on rejoining.
     is_from_minority: bool,
     opened: Instant,
     muting: Option<String>,
-    /// Since when it has not been muted, and the longest earlier time for which it was not.
+    /// Since when the alert has been unmuted, or `None` while it is muted.
     unmuted_since: Option<Instant>,
+    /// The longest earlier period for which the alert was unmuted.
     unmuted_before: Duration,
-    /// Since when its witnesses have been out of date.
+    /// Since when the alert has kept firing although the partition recorded in `unreachable_peers` has ended.
     doubted_since: Option<Instant>,
-    /// The last pass in which its alert fired.
+    /// The value of [`Opener::pass`] when the alert was last seen firing.
     pass: u64,
 }
 
@@ -103,8 +105,8 @@ impl Opener {
         self.unreachable.values()
     }
 
-    /// Ends the episodes of alerts that a rule has resolved or closed. Returns the alerts whose episodes
-    /// stay open, because this node has only lost sight of them.
+    /// Ends the episodes of alerts that a rule has resolved or closed. Returns the alerts whose episodes stay open,
+    /// because their member is only missing from this node's table.
     pub(crate) fn end(
         &mut self,
         view: &View<'_>,
@@ -197,8 +199,8 @@ impl Opener {
         changes
     }
 
-    /// Opens and updates the episodes of the alerts that fire. All nodes see the same table, so only
-    /// senders and keepers open those that follow from it.
+    /// Opens and updates the episodes of the alerts that fire. All nodes see the same table, so only senders and
+    /// keepers open episodes about members.
     pub(crate) fn follow_rules(
         &mut self,
         view: &View<'_>,
@@ -265,7 +267,8 @@ impl Opener {
         }
     }
 
-    /// Does what can wait for a second: follows silences, and gives up the episodes that no rule has.
+    /// Applies changes of silences, and marks the episodes that no local rule tracks as unobserved. Runs about once a
+    /// second.
     pub(crate) fn review(&mut self, view: &View<'_>, log: &mut Log, outputs: &mut Vec<Output>) {
         let now = view.now();
         self.ended_elsewhere
@@ -294,7 +297,7 @@ impl Opener {
         }
     }
 
-    /// Lets the open episodes about members stand, whoever returns.
+    /// Clears the unreachable peers of this node's open episodes about members, so that no peer can refute them.
     pub(crate) fn drop_unreachable_peers(&mut self, view: &View<'_>, log: &mut Log) {
         let open = log
             .episodes_from(view.me())
@@ -339,7 +342,7 @@ impl Opener {
         let open = self.open.get_mut(&alert.id).expect("it was just found");
         open.pass = self.pass;
         let Some(episode) = log.episode(&open.id).filter(|episode| episode.is_open()) else {
-            // That node may know better, and this node's readings may be about to agree.
+            // Another node ended the episode, and may have newer data. Wait for `SETTLE` before opening a new episode.
             self.open.remove(&alert.id);
             self.ended_elsewhere.insert(alert.id.clone(), view.now());
             return;
@@ -455,7 +458,7 @@ impl Open {
         }
     }
 
-    /// Returns the longest time for which it has not been muted, unless it always has been.
+    /// Returns the longest period for which the alert was unmuted, or `None` if it has always been muted.
     fn unmuted(&self, now: Instant) -> Option<Duration> {
         let before = Some(self.unmuted_before).filter(|time| !time.is_zero());
         before.max(self.unmuted_since.map(|since| now - since))
@@ -475,7 +478,7 @@ impl Open {
         self.muting = muting;
     }
 
-    /// Returns the episode as it should be now, if that may differ.
+    /// Returns an updated copy of `episode`, or `None` if no update is needed.
     fn revise(
         &mut self,
         view: &View<'_>,
@@ -491,9 +494,9 @@ impl Open {
         let is_new = self.source.as_ref().is_none_or(|source| {
             !Arc::ptr_eq(source, alert) && (resends || !differs_only_in_value(source, alert))
         });
-        // Nobody else can observe such an alert, so it makes no difference to others.
+        // No other node can take over a `Kind::Own` alert, so marking its episode as unobserved would be useless.
         let is_observed = is_observed || episode.kind == Kind::Own;
-        // A source can be made movable, and a member can be reinstalled.
+        // The episode's kind changes if its source becomes movable, and its member's ID changes on reinstallation.
         let may_differ = match episode.kind {
             Kind::Own => candidate.firing.can_move,
             Kind::Target => !candidate.firing.can_move,
@@ -526,8 +529,8 @@ impl Open {
         Some(revised)
     }
 
-    /// Returns new witnesses if this node has lost the majority just after opening the episode, or
-    /// if the alert has outlasted a partition.
+    /// Returns a new list of unreachable peers if this node has lost the majority just after opening the episode, or if
+    /// the alert has outlasted a partition.
     fn review_unreachable_peers(
         &mut self,
         view: &View<'_>,
@@ -537,7 +540,7 @@ impl Open {
         let now = view.now();
         let is_due = if episode.unreachable_peers.is_empty() {
             let is_recent = |since| since - self.opened < SAME_CAUSE && since >= self.opened;
-            // A node that starts is in a minority for a moment, which says nothing about earlier readings.
+            // A starting node is briefly in a minority, which must not affect episodes from before its start.
             view.minority_since.is_some_and(is_recent)
                 && view.snapshot.wall.since(episode.fired) < (2 * SAME_CAUSE).min(view.uptime)
                 && candidate.could_fire_from_partition(view, episode)
@@ -558,7 +561,8 @@ impl Open {
 }
 
 impl Candidate<'_> {
-    /// Returns the alert as receivers see it. The sender of a posted one has added its own labels.
+    /// Returns the alert as receivers see it. A posted alert is unchanged, because its client has already added
+    /// external labels.
     fn outgoing(&self, view: &View<'_>) -> Arc<Alert> {
         match self.is_posted {
             true => Arc::clone(self.firing.alert),
@@ -566,7 +570,7 @@ impl Candidate<'_> {
         }
     }
 
-    /// Sets what tells other nodes how to follow the episode.
+    /// Sets the episode's `rule`, `kind` and `member`, which tell other nodes who can evaluate the alert.
     fn describe(&self, view: &View<'_>, episode: &mut Episode) {
         let can_move = self.firing.can_move;
         episode.rule = self
@@ -608,7 +612,7 @@ fn has_lost_sight(view: &View<'_>, episode: &Episode) -> bool {
         && view.member_named(&episode.alert.node).is_none()
 }
 
-/// Returns whether the other nodes can wait for the difference between two versions of an alert.
+/// Returns whether two versions of an alert differ only in their value or texts, which can be replicated later.
 fn differs_only_in_value(old: &Alert, new: &Alert) -> bool {
     old.state == new.state
         && old.suppressed == new.suppressed

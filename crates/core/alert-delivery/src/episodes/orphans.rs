@@ -22,7 +22,7 @@ use peermon_model::{Instant, LabelSet, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The episodes that no node reports, but that any can decide.
+/// The open episodes that have lost their evaluator, and whose state any node can find by a query.
 #[derive(Debug, Default)]
 pub(crate) struct Orphans {
     all: BTreeMap<EpisodeId, Orphan>,
@@ -33,17 +33,17 @@ pub(crate) struct Orphans {
 #[derive(Debug)]
 struct Orphan {
     since: Instant,
-    /// Whether a query has found it firing, which shows that its window can be read.
+    /// Whether a query has found the alert firing, which shows that the rule's window can be read.
     was_found: bool,
-    /// The last scheduled evaluation that needs no query.
+    /// The rule's last evaluation time that has been handled. The next query starts at the following evaluation.
     tick: Timestamp,
-    /// Since when a gap has held it open, and which.
+    /// Since when missing data has held the episode open, and a description of the missing data.
     held: Option<(Instant, String)>,
     end: Option<(Timestamp, Option<Cause>)>,
 }
 
 impl Orphans {
-    /// Takes the present orphans with their rules, and starts the queries that are due.
+    /// Replaces the set of orphans with `episodes`, and starts the queries that are due.
     pub(crate) fn follow(
         &mut self,
         round: &Round<'_>,
@@ -80,7 +80,7 @@ impl Orphans {
         }
     }
 
-    /// Returns when an episode has ended, and why unless it recovered.
+    /// Returns when an orphan ended, and the cause. The cause is `None` for a normal recovery.
     pub(crate) fn end(&self, id: &EpisodeId) -> Option<(Timestamp, Option<Cause>)> {
         self.all.get(id)?.end
     }
@@ -90,7 +90,7 @@ impl Orphans {
         self.all.get(id)?.held.as_ref().map(|(_, reason)| reason)
     }
 
-    /// Takes the result of a query, which is `None` on failure. Returns the targets whose alerts go on firing
+    /// Takes the result of a query, which is `None` on failure. Returns the series groups whose alerts go on firing
     /// without an evaluator, as when a window outlasts a removed target.
     pub(crate) fn handle_result(
         &mut self,
@@ -128,7 +128,7 @@ impl Orphans {
             };
             let held_since = orphan.held.take().map_or(now, |(since, _)| since);
             let labels = LabelSet::from(episode.alert.rule_labels());
-            // The log can add a suffix to an ID.
+            // Ignore the `-<origin>` suffix that the log adds to an alert ID that collides with another.
             if firing.contains(episode.alert.id.split('-').next().unwrap_or_default()) {
                 if orphan.was_found
                     && rule.scope() == Scope::Local
@@ -151,7 +151,7 @@ impl Orphans {
             let lacks_data = with_data
                 .as_ref()
                 .is_some_and(|targets| !targets.contains(&rule.series_group_of(&labels)));
-            // Without the past, the window has to fill again and `keep_firing_for` to run.
+            // If history is missing, wait for `keep_firing_for` or for the window to refill before ending the episode.
             let wait = match (lacks_data && !orphan.was_found, result.lacks_past) {
                 (_, true) => rule.rule().keep_firing_for.get(),
                 (true, _) => rule.window().min(LOOKBACK),

@@ -1,7 +1,7 @@
 //! The alerts that a Prometheus or another program sends through Alertmanager's API.
 //!
-//! The sender repeats them, so they are not saved. If it sends to several nodes, each opens an episode
-//! of the same alert, and these count as one event.
+//! The client repeats its alerts, so they are not saved. If it sends to several nodes, each opens an episode of the
+//! same alert, and these count as one event.
 
 use peermon_alert_rules::definition::severity::severity;
 use peermon_alert_rules::support::hash::stable_hash;
@@ -16,40 +16,41 @@ use std::time::Duration;
 /// How long an alert without an end fires, which is Alertmanager's `resolve_timeout`. It is also how
 /// long an episode outlasts the node that it was sent to.
 pub(crate) const POSTED_LIFETIME: Duration = Duration::from_mins(5);
-/// The size of one alert, and that of all on one node.
+/// The maximum size of one posted alert.
 const ALERT_BYTES_MAX: usize = 64 << 10;
+/// The maximum total size of the posted alerts on one node.
 const TOTAL_BYTES_MAX: usize = 8 << 20;
-/// Bounds the size of the one-line text.
+/// The maximum length of an alert's one-line `message`.
 const MESSAGE_BYTES_MAX: usize = 400;
 
-/// An alert as its sender describes it.
+/// An alert as a client posts it to Alertmanager's API.
 #[derive(Clone, Debug, Default)]
 pub struct PostedAlert {
-    /// The labels, which identify it.
+    /// The labels, which identify the alert.
     pub labels: Labels,
     /// The annotations.
     pub annotations: Labels,
-    /// When it began to fire. The default is when it is first sent.
+    /// When the alert began to fire. The default is when it is first sent.
     pub start: Option<Timestamp>,
-    /// When it ends unless it is sent again. The default is in five minutes.
+    /// When the alert ends unless it is sent again. The default is in five minutes.
     pub end: Option<Timestamp>,
-    /// The address of a page about it.
+    /// The address of a page about the alert.
     pub link: Option<String>,
 }
 
 /// Why an alert is not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PostError {
-    /// It has no label with a value.
+    /// The alert has no label with a value.
     #[error("an alert needs at least one label")]
     NoLabels,
-    /// Its end is before its start.
+    /// The alert's end is before its start.
     #[error("endsAt is before startsAt")]
     EndBeforeStart,
-    /// It is too large.
+    /// The alert exceeds the size limit for one alert.
     #[error("an alert is larger than {ALERT_BYTES_MAX} bytes; shorten its annotations")]
     TooLarge,
-    /// The node holds too many.
+    /// The node's memory for posted alerts is full.
     #[error("the alerts that were sent to this node fill its {TOTAL_BYTES_MAX} bytes; send fewer")]
     Full,
 }
@@ -61,7 +62,7 @@ pub(crate) struct Posted {
     bytes: usize,
     /// The alerts that have begun since the last call to [`Posted::take_changes`].
     begun: Vec<Arc<Alert>>,
-    /// The ends in the past that senders have given since then, by the ID of the alert.
+    /// The `endsAt` of each alert that was posted as already resolved since the last step, by alert ID.
     pub(crate) stated_ends: BTreeMap<String, Timestamp>,
 }
 
@@ -96,7 +97,7 @@ impl Posted {
         }
 
         alert.since = old.map_or(alert.since, |old| old.since);
-        // An unchanged alert keeps its address, by which the opener knows that there is no news.
+        // Reuse the `Arc` of an unchanged alert, because `Opener` detects changes by comparing pointers.
         let unchanged = old.filter(|old| ***old == alert).cloned();
         let alert = unchanged.unwrap_or_else(|| Arc::new(alert));
         if old.is_none() && !lifetime.is_zero() {

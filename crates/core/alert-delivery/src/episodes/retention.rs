@@ -1,11 +1,11 @@
-//! When an episode that has ended leaves the log.
+//! Decides when an ended episode is removed from the log.
 //!
-//! The log is the only record of what is owed, but a receiver that stays down must not fill it.
+//! The log is the only record of undelivered episodes, but must not fill up while a receiver is down.
 //!
 //! # Invariants
 //!
-//! - An episode leaves once every receiver that takes its alert has settled it.
-//! - One that is still owed is dropped only for its age or for room, and with that reason.
+//! - An episode is removed once it is settled for every receiver that its alert is routed to.
+//! - An episode that is still owed is dropped only for its age or to free space, and the reason is recorded.
 
 use crate::log::episode::Episode;
 use crate::log::{Log, LogItem, RETENTION};
@@ -16,11 +16,11 @@ use peermon_alert_rules::query::episode_id::EpisodeId;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time for a new receiver to reach this node. After that, an unknown one has been removed.
+/// Time for a new receiver's settings to reach this node. A receiver that is still unknown then counts as removed.
 const UNKNOWN_RECEIVER_WAIT: Duration = Duration::from_mins(10);
-/// The episodes of one alert that can wait for a receiver.
+/// The maximum number of ended episodes of one alert that can wait for delivery.
 const ENDED_PER_ALERT_MAX: usize = 100;
-/// An episode that has waited for less than this is about to be delivered, and keeps its room.
+/// An episode that has waited for less than this is about to be delivered, and is not dropped to free memory.
 const DELIVERY: Duration = Duration::from_mins(1);
 
 /// Returns the episodes of these alerts that every receiver has settled.
@@ -34,8 +34,8 @@ pub(crate) fn settled<'a>(
     settled.map(|item| item.value.id).collect()
 }
 
-/// Drops the episodes that have been owed for too long, or whose room newer ones need. Returns
-/// whether there were any.
+/// Drops the episodes that have been owed for too long, or whose memory newer episodes need. Returns whether there were
+/// any.
 pub(crate) fn enforce_limits(view: &View<'_>, log: &mut Log, outputs: &mut Vec<Output>) -> bool {
     let now = view.now();
     let mut dropped = Vec::new();
@@ -73,8 +73,8 @@ pub(crate) fn enforce_limits(view: &View<'_>, log: &mut Log, outputs: &mut Vec<O
     log.serial() != serial
 }
 
-/// A receiver that takes the alert must settle it even if it is not owed, because it may have been
-/// announced with others of its group.
+/// Returns whether the episode has ended and is settled for all its receivers. That includes receivers that it is not
+/// owed to, because a message about its group may have announced it.
 fn is_settled(view: &View<'_>, item: &LogItem<Episode>) -> bool {
     let episode = &item.value;
     let Some(end) = &episode.end else {

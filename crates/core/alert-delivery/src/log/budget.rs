@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 /// A record takes about this many times its encoded size in memory.
 const MEMORY_FACTOR: usize = 2;
-/// When the log is nearly full, only those who hold less than this fraction of it can add to it.
+/// When the log is nearly full, a [`Share`] can grow only while it uses less than `1 / SMALL_SHARE` of the soft limit.
 const SMALL_SHARE: usize = 16;
 
 /// Who an episode is charged to.
@@ -15,9 +15,9 @@ const SMALL_SHARE: usize = 16;
 pub(super) enum Share {
     /// A producer on this node, or `None` for the host.
     Own(Option<Principal>),
-    /// Another node's host.
+    /// The alerts about another node's host metrics.
     PeerHost(NodeId),
-    /// All producers on another node, which could invent any number of them.
+    /// All producers on another node. They have one share, because a peer could invent any number of producers.
     Peer(NodeId),
 }
 
@@ -31,14 +31,15 @@ impl Share {
     }
 }
 
-/// Sizes are encoded bytes.
+/// Tracks the log's memory use against its limit. All sizes are in encoded bytes.
 #[derive(Debug)]
 pub(super) struct Budget {
     memory: Reservation,
     limit: usize,
     total: usize,
-    /// The part of the total that episodes take, and its shares.
+    /// The bytes of `total` that episodes use.
     episodes: usize,
+    /// The bytes of `episodes` that each share uses.
     shares: BTreeMap<Share, usize>,
 }
 
@@ -55,7 +56,7 @@ impl Budget {
         budget
     }
 
-    /// Reports the use to the ledger, and takes the limit from it.
+    /// Reports the log's memory use to the ledger, and reads the current limit.
     pub(super) fn update(&mut self) {
         self.memory.set(self.total * MEMORY_FACTOR);
         self.limit = self.memory.limit() / MEMORY_FACTOR;
@@ -77,7 +78,7 @@ impl Budget {
         }
     }
 
-    /// Returns whether a record that has no share fits.
+    /// Returns whether `bytes` more fit within the log's total limit, regardless of shares.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
         self.total + bytes <= self.limit
     }
@@ -87,8 +88,8 @@ impl Budget {
         self.has_room(self.total + bytes)
     }
 
-    /// Returns whether a share can grow. That of this host always can. Another node gets at most half
-    /// of the room for episodes.
+    /// Returns whether a share can grow. This host's share always can. Another node gets at most half of the room for
+    /// episodes.
     pub(super) fn admits(&self, share: &Share, bytes: usize) -> bool {
         let is_small = self.held_by(share) + bytes <= self.soft_limit() / SMALL_SHARE;
         let of_peer = match *share {
@@ -119,7 +120,7 @@ impl Budget {
         self.memory.note_refusal(&principal);
     }
 
-    /// Leaves a third of the limit for entries and small shares.
+    /// Returns the limit for episodes, which leaves a third of the memory for entries and small shares.
     fn soft_limit(&self) -> usize {
         self.limit / 3 * 2
     }

@@ -19,28 +19,30 @@ use peermon_model::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize, Serializer};
 use std::sync::Arc;
 
-/// The writers that an entry remembers.
+/// The maximum number of writers in an entry's version vector, [`Entry::seen`].
 pub(super) const SEEN_MAX: usize = 8;
-/// The delivered episodes that an entry remembers.
+/// The maximum number of delivered episodes that an entry remembers.
 pub(super) const PAST_MAX: usize = 8;
-/// The annotations that an entry keeps for the resolution.
+/// The maximum size of the annotations in a serialised entry. Larger annotations are left out.
 const ANNOTATIONS_BYTES_MAX: usize = 1_024;
 
-/// A register that any sender can write. A version vector tells which of two copies is later, so
-/// merging does not depend on clocks unless two senders wrote without knowing of each other.
+/// What one receiver was last told about one alert. Any sender can write the entry. A version vector tells which of two
+/// copies is later, so merging does not depend on clocks unless two senders wrote without knowing of each other.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub(crate) receiver: String,
     pub(crate) alert: String,
     pub(super) version: Version,
-    /// The latest version of each other writer that this one replaces.
+    /// The version vector: for each other writer, the latest version that this entry replaces.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) seen: Vec<Version>,
-    /// The number of messages about the alert so far, and the ID of the last.
+    /// The number of messages about the alert so far.
     pub(crate) sequence: u32,
+    /// The ID of the last message about the alert.
     pub(crate) message: u64,
-    /// When it was written, and whether another node had confirmed that clock.
+    /// When the entry was written.
     pub(crate) time: Timestamp,
+    /// Whether another node had confirmed the writer's clock at `time`.
     pub(crate) is_time_confirmed: bool,
     /// The last message about the alert, if its route has a group interval.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -62,28 +64,28 @@ pub(crate) struct Entry {
     pub(super) via: Vec<NodeId>,
 }
 
-/// A message about a group. From these, every sender can tell when the next one is due.
+/// The record of a sent message about a group, from which any sender can compute when the next message is due.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Flush {
     pub(crate) group: u64,
     /// When the attempt began.
     pub(crate) time: Timestamp,
-    /// Whether it listed all firing alerts of the group, and so served as their reminder.
+    /// Whether the message listed all firing alerts of the group, and so served as their reminder.
     pub(crate) is_complete: bool,
 }
 
-/// One write. Its count exceeds those of all writes that the writer knew.
+/// Identifies one write of an entry. `count` exceeds the counts of all writes that the writer knew of.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Version {
     pub(super) count: u64,
     writer: StartId,
 }
 
-/// Unless it is confirmed, the receiver is told the alert's present state again.
+/// Whether an entry is known to be right. Unless it is `Confirmed`, the alert's current state is sent again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Certainty {
-    /// It came from a node that is not known to be a sender.
+    /// The entry came from a node that is not known to be a sender.
     Unverified,
     #[default]
     Confirmed,
@@ -107,7 +109,7 @@ impl Entry {
         counts.fold(self.version.count, u64::max)
     }
 
-    /// Begins a version that replaces all that this entry knows of.
+    /// Starts a new version of the entry, which replaces every version that the entry has seen.
     pub(crate) fn advance(&mut self, writer: StartId, time: Timestamp, is_time_confirmed: bool) {
         let count = self.count().saturating_add(1);
         let previous = std::mem::replace(&mut self.version, Version { count, writer });
@@ -118,7 +120,8 @@ impl Entry {
         self.via.clear();
     }
 
-    /// Notes that a message may have arrived. It was either about `firing`, or a resolution.
+    /// Marks the entry as in doubt, because a message may or may not have arrived. `firing` is the episode that the
+    /// message announced, or `None` for a resolution.
     pub(crate) fn doubt(&mut self, firing: Option<&Episode>) {
         self.firing = self.firing.take().or_else(|| firing.map(copy_of));
         if self.firing.is_some() {
@@ -157,7 +160,7 @@ impl Entry {
         self.past.iter().any(|(start, end)| {
             // An origin can give an end in the future, which must not cover later episodes.
             let overlaps = since < self.time.min(*end) && until.is_none_or(|until| *start < until);
-            // A wrong clock can make two episodes of one node overlap.
+            // `Kind::Own` episodes need an equal start, because a wrong clock can make distinct episodes overlap.
             let is_same = *start == since && until.is_some_and(|until| until <= *end);
             is_same || (overlaps && episode.kind != Kind::Own)
         })
@@ -201,10 +204,10 @@ impl Entry {
         merged
     }
 
-    /// Returns what becomes of `own` on the word of a node that is not a sender, if anything does.
-    /// That can cause a message, but cannot prevent one.
+    /// Merges an entry from a node that is not a sender into `own`. Returns `None` if nothing changes. The result can
+    /// cause a message, but cannot prevent a message.
     pub(super) fn merge_unverified(own: Option<&Entry>, other: &Entry) -> Option<Entry> {
-        /// More writes than any sender makes while it is cut off, short of a lie.
+        /// How far a peer's write count may be ahead. No honest sender writes this often during a partition.
         const LEAD_MAX: u64 = 1 << 16;
 
         let blank = Entry::new(&other.receiver, &other.alert);
@@ -248,7 +251,7 @@ impl Entry {
         count == 0 || is_older_than_all || known.any(|v| v.writer == writer && v.count >= count)
     }
 
-    /// Returns whether it matters which of two independent writes came last, and that is unknown.
+    /// Returns whether two concurrent writes disagree about the alert's state, and their clocks cannot order them.
     fn contradicts(&self, other: &Entry) -> bool {
         let is_order_known = self.is_time_confirmed
             && other.is_time_confirmed
@@ -294,7 +297,8 @@ pub(super) fn copy_of(episode: &Episode) -> Episode {
     }
 }
 
-/// Returns what is kept of an episode that a third node reports. See [`Episode::is_hearsay`].
+/// Returns the copy to store of an episode from a node that is neither its origin nor a sender. See
+/// [`Episode::is_hearsay`].
 pub(super) fn hearsay_of(episode: &Episode) -> Episode {
     Episode {
         is_observed: false,
@@ -302,7 +306,7 @@ pub(super) fn hearsay_of(episode: &Episode) -> Episode {
     }
 }
 
-/// Returns an alert without what only describes the time at which it fired.
+/// Returns a copy of `alert` without its value, advice and evidence, except for the metric's name.
 pub(crate) fn without_evidence(alert: &Alert) -> Alert {
     Alert {
         advice: String::new(),
@@ -315,7 +319,8 @@ pub(crate) fn without_evidence(alert: &Alert) -> Alert {
     }
 }
 
-/// In memory, an entry shares the alert of its episode.
+/// Serialises `firing` without evidence or large annotations. In memory these cost nothing, because the entry shares
+/// the alert with the episode.
 fn serialize_shortened<S: Serializer>(firing: &Option<Episode>, to: S) -> Result<S::Ok, S::Error> {
     let shortened = firing.as_ref().map(|episode| {
         let mut alert = without_evidence(&episode.alert);
@@ -346,7 +351,7 @@ mod tests {
         entry
     }
 
-    /// Checks whether the alert counts as firing, and whether that is certain, in either order.
+    /// Checks that merging `a` and `b` in either order gives the `expected` firing state and certainty.
     fn check(a: &Entry, b: &Entry, expected: (bool, Certainty)) {
         let merged = a.merged_with(b);
         assert_eq!(merged, b.merged_with(a));

@@ -11,9 +11,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The name of the alert that stands for those that a node cannot report.
+/// The name of the alert that fires when a running node has alerts that cannot be fetched from it.
 pub const UNREACHABLE: &str = "alerts-unreachable";
-/// Two evaluators differ by less than this about when something happened.
+/// The tolerance for comparing the times that two evaluators give for one event.
 const SAME_TIME: Duration = Duration::from_secs(3);
 /// The size of an episode as JSON without its alert.
 pub(crate) const EPISODE_BASE_BYTES: usize = 384;
@@ -24,43 +24,43 @@ const NODE_BYTES: usize = 96;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Kind {
-    /// Whichever node polls its target, or else any by a query.
+    /// The node that polls the alert's target. Without a poller, any node can run the rule as a query.
     Target,
     /// Any node, from its cluster table.
     Member,
-    /// The owner and the standby of the rules that span nodes, or else any by a query.
+    /// The owner and the standby of the rules that span nodes. Without them, any node can run the rule as a query.
     Cluster,
-    /// Any node that its sender posts it to.
+    /// Any node to which a client posts the alert through Alertmanager's API.
     Posted,
     /// Only the origin.
     #[serde(other)]
     Own,
 }
 
-/// One node's record of an alert that fired. Several nodes can each have one of the same event.
+/// One node's record of an alert that fired. Several nodes can each have an episode of the same event.
 ///
-/// The origin writes the fields up to `unreachable_peers`, and counts its changes in `version`. The origin or
-/// a sender sets `end`. Senders add to `settled`.
+/// The origin writes the fields up to `unreachable_peers`, and counts its changes in `version`. The origin or a sender
+/// sets `end`. Senders add to `settled`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Episode {
     pub(crate) id: EpisodeId,
-    /// It is 0 in a copy that any version from the origin replaces.
+    /// Counts the origin's changes. A partial copy has 0, so that any version from the origin replaces the copy.
     pub(crate) version: u64,
     /// The alert as it fires. Its `since` is the start, by the agreed clock.
     pub(crate) alert: Arc<Alert>,
-    /// The name of its rule, if another node can evaluate that in the origin's place.
+    /// The name of the alert's rule if another node can evaluate the rule, and otherwise empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) rule: String,
     pub(crate) kind: Kind,
     /// The member that the alert is about.
     #[serde(default, skip_serializing_if = "Option::is_none", rename = "subject")]
     pub(crate) member: Option<Sighting>,
-    /// When `for` had passed.
+    /// When the alert went from pending to firing.
     pub(crate) fired: Timestamp,
-    /// Whether the origin has a current reading.
+    /// Whether the origin still evaluates the alert with current data.
     pub(crate) is_observed: bool,
-    /// Some of the members that the origin had lost, if it was in a minority and the alert may rest
-    /// on their silence.
+    /// Some members that the origin could not reach, if it was in a minority and a partition could explain the alert.
+    /// See [`Episode::is_refuted`].
     #[serde(default, skip_serializing_if = "Vec::is_empty", rename = "witnesses")]
     pub(crate) unreachable_peers: Vec<Sighting>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -77,13 +77,13 @@ pub(crate) struct Episode {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct End {
     pub(crate) time: Timestamp,
-    /// The earlier end that the sender of a posted alert has given. Only receivers use it.
+    /// The `endsAt` that the client gave for a posted alert, if that was in the past. Only used in notifications.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) stated: Option<Timestamp>,
-    /// Why it was closed, unless it recovered.
+    /// Why the episode was closed, or `None` for a normal recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) reason: Option<EndReason>,
-    /// The receivers for whose group wait it fired without being muted.
+    /// The receivers that must be told of the episode, because it fired unmuted for at least their `group_wait`.
     pub(crate) owed: BTreeSet<String>,
 }
 
@@ -93,7 +93,7 @@ pub(crate) struct End {
 #[serde(from = "String", into = "String")]
 pub(crate) enum EndReason {
     Known(Cause),
-    /// From a newer version, or from the sender of a posted alert.
+    /// A reason from a newer version of peermon, or from the client that posted the alert.
     Other(String),
 }
 
@@ -131,7 +131,7 @@ impl PartialOrd for EndReason {
     }
 }
 
-/// A member, and the run of it that was last heard of.
+/// A member and its last known incarnation, which changes when the member restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sighting {
     pub(crate) node: NodeId,
@@ -146,10 +146,10 @@ impl Sighting {
         }
     }
 
-    /// Returns whether `node` is that member, and has been running ever since `time`.
+    /// Returns whether `node` is the member of this sighting, and has been running ever since `time`.
     fn has_kept_running(self, node: &NodeEntry, time: Timestamp) -> bool {
         let Incarnation(present) = node.record.incarnation;
-        // Of a member that is known only from the roster, the incarnation tells when it started.
+        // 0 means that the member was known only from the roster. Its current incarnation gives its start time.
         let is_same_run = match self.incarnation {
             0 => f64::from(present) < time.as_seconds(),
             seen => seen == present,
@@ -163,13 +163,13 @@ impl Episode {
         self.end.is_none()
     }
 
-    /// Returns whether it may rest on the word of a node that is neither its origin nor a sender.
+    /// Returns whether this copy may have come only from a node that is neither its origin nor a sender.
     pub(crate) fn is_hearsay(&self) -> bool {
         self.version == 0 && !self.is_observed
     }
 
-    /// Returns whether a witness is back without having restarted. The origin was then cut off, and
-    /// the record of the other side stands.
+    /// Returns whether one of `unreachable_peers` is back without having restarted. That shows that a partition had cut
+    /// off the origin, so the episode is a false alarm.
     pub(crate) fn is_refuted(&self, table: &Snapshot) -> bool {
         self.unreachable_peers.iter().any(|witness| {
             let node = table.node(&witness.node);
@@ -177,8 +177,8 @@ impl Episode {
         })
     }
 
-    /// Returns whether `other`, of the same alert, is another record of the same event. Within one run,
-    /// a node makes only one.
+    /// Returns whether `other`, an episode of the same alert, overlaps this episode and so records the same event. Two
+    /// episodes from one run of a daemon are always separate events.
     pub(crate) fn is_same_event(&self, other: &Episode) -> bool {
         let starts_within = |a: &Episode, b: &Episode| {
             b.end
@@ -190,7 +190,8 @@ impl Episode {
             && starts_within(other, self)
     }
 
-    /// Returns whether the end of `other` shows that this episode is over. What a minority saw does not.
+    /// Returns whether the end of `other` shows that this episode is over. An episode with unreachable peers does not
+    /// count, because a minority recorded it.
     pub(crate) fn is_ended_by(&self, other: &Episode) -> bool {
         self.is_same_event(other) && other.unreachable_peers.is_empty()
     }
@@ -216,7 +217,7 @@ impl Episode {
         }
     }
 
-    /// Returns about how many bytes it takes as JSON.
+    /// Returns about how many bytes the episode takes as JSON.
     pub(crate) fn size(&self) -> usize {
         let owed = self.end.iter().flat_map(|end| &end.owed);
         let reason = self.end.iter().flat_map(|end| &end.reason);

@@ -5,7 +5,7 @@ use peermon_model::NodeId;
 use rangemap::RangeSet;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The numbers of the finished episodes of one run. There is at most one range more than there are
+/// The numbers of the finished episodes of one run of a daemon. There is at most one range more than there are
 /// unfinished episodes, so the record does not grow with age.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Finished {
@@ -38,7 +38,7 @@ impl Finished {
         id(0)..=id(u32::MAX)
     }
 
-    /// Returns about how many bytes it takes as JSON.
+    /// Returns about how many bytes the record takes as JSON.
     pub(super) fn size(&self) -> usize {
         160 + 16 * self.numbers.len() + 70 * self.via.len()
     }
@@ -48,7 +48,7 @@ fn serialize<S: Serializer>(numbers: &RangeSet<u32>, to: S) -> Result<S::Ok, S::
     to.collect_seq(numbers.iter().map(|range| (range.start, range.end)))
 }
 
-/// The library panics on an empty range.
+/// Reads `(start, end)` pairs. Skips empty ranges, on which `RangeSet` would panic.
 fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<RangeSet<u32>, D::Error> {
     let pairs = Vec::<(u32, u32)>::deserialize(from)?.into_iter();
     let ranges = pairs.map(|(start, end)| start..end);

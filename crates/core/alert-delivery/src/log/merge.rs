@@ -17,24 +17,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The size of one episode or entry. Templates expand to much less, unless labels are huge.
+/// The maximum size of one episode or entry. Templates expand to much less, unless labels are huge.
 const RECORD_BYTES_MAX: usize = 256 << 10;
-/// An ID has 16 bytes, and can get a suffix.
+/// The maximum length of an alert ID. An ID normally has 16 bytes and an optional suffix.
 const ID_BYTES_MAX: usize = 64;
-/// The relays that a record names.
+/// The maximum number of relays in a record's `via`.
 const VIA_MAX: usize = 16;
 /// A node that returns with an entry older than this may have missed its resolution.
 const STALE_ENTRY: Duration = Duration::from_hours(1);
-/// The alerts of a revoked node whose ends receivers are told. More are probably forged.
+/// The maximum number of a revoked node's alerts for which resolutions are sent. More are probably forged.
 const REVOKED_ALERTS_MAX: usize = 100;
 /// The end of the year 9999, which is the last time that receivers can be told.
 const TIME_MAX: Timestamp = Timestamp(253_402_300_799_000_000);
 
-/// How far a peer is believed.
+/// Decides which records this node accepts from one peer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Trust<'a> {
     pub(crate) stream: Stream,
-    /// The receivers to which it sends or has recently sent.
+    /// The receivers to which the peer sends or has recently sent.
     pub(crate) sends_to: &'a BTreeSet<String>,
     /// The receivers whose entries this node keeps.
     pub(crate) receivers: &'a BTreeSet<String>,
@@ -56,7 +56,7 @@ impl Trust<'_> {
     }
 }
 
-/// The records that were not stored.
+/// Counts the records that were not stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rejected {
     pub(crate) invalid: usize,
@@ -142,8 +142,8 @@ impl Log {
         }
     }
 
-    /// Removes all but [`REVOKED_ALERTS_MAX`] alerts of each revoked node, so that they cause no more
-    /// messages. Returns one of them, and the number of episodes.
+    /// Removes all but [`REVOKED_ALERTS_MAX`] alerts of each revoked node, so that they cause no more messages. Returns
+    /// one removed alert as an example, and the number of removed episodes.
     pub(crate) fn discard_floods(
         &mut self,
         revoked: &BTreeSet<NodeId>,
@@ -194,7 +194,7 @@ impl Log {
         first.map(|alert| (alert, episodes.len()))
     }
 
-    /// Returns as much of a peer's episode as that peer is believed about.
+    /// Returns the part of `episode` that the peer is trusted to report, or `None` to ignore the episode.
     fn believe(
         &self,
         snapshot: &NodeSnapshot<'_>,
@@ -211,7 +211,7 @@ impl Log {
             return Some(episode);
         }
 
-        // The origin must be able to replace any version.
+        // Cap a relayed version, so that the origin can always write a higher version.
         episode.version = episode.version.min(u32::MAX.into());
         if !trust.is_sender() {
             // Any node may say which alerts another had when it went down.
@@ -271,8 +271,8 @@ impl Log {
         self.put_episode(snapshot.now, merged, is_copy.then_some(from));
     }
 
-    /// Gives the alert another ID if it could pass for a different one. A node chooses the IDs of its
-    /// alerts, and could otherwise hide or resolve those of another.
+    /// Appends the origin to the alert's ID if the ID could collide with a different alert. A node chooses its alert
+    /// IDs, and could otherwise hide or resolve another node's alerts.
     fn keep_alerts_apart(&self, snapshot: &NodeSnapshot<'_>, episode: &mut Episode) {
         let origin = episode.id.origin;
         let suffix = format!("-{}", origin.short());
@@ -283,7 +283,7 @@ impl Log {
 
         let is_host_alert = |e: &Episode| e.kind == Kind::Own && e.alert.producer.is_none();
         let needs_suffix = match self.episode(&episode.id) {
-            // A new version is checked again if it has become another alert.
+            // A known episode keeps the earlier decision, unless its alert ID or node has changed.
             Some(old) if old.alert.id.ends_with(&suffix) => true,
             Some(old) if old.alert.id == alert.id && old.alert.node == alert.node => false,
             _ => {
@@ -427,8 +427,8 @@ impl Log {
         self.put_entry(snapshot.now, merged, is_copy.then_some(trust.stream));
     }
 
-    /// Returns whether an entry is from before the resolution of its episode, which has been
-    /// forgotten since.
+    /// Returns whether an old entry still shows a finished episode as firing, as on a sender that was down when the
+    /// alert was resolved.
     pub(crate) fn is_outdated(&self, now: Timestamp, entry: &Entry) -> bool {
         entry.certainty != Certainty::InDoubt
             && now.since(entry.time) >= STALE_ENTRY
@@ -451,7 +451,7 @@ fn is_valid(episode: &Episode) -> bool {
         && times.all(|time| (Timestamp(0)..TIME_MAX).contains(&time))
 }
 
-/// Returns whether the alert is about a member other than its origin and that one's predecessors.
+/// Returns whether the alert names a member whose name differs from the origin's.
 fn speaks_for_another(snapshot: &NodeSnapshot<'_>, episode: &Episode) -> bool {
     let name = episode.alert.node.as_str();
     let origin = snapshot.table.node(&episode.id.origin);

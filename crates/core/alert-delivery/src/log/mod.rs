@@ -39,13 +39,13 @@ use std::time::Duration;
 /// How long a running node keeps the entry of an alert that has ended, and what it knows of a node
 /// that is no longer listed.
 pub(crate) const RETENTION: Duration = Duration::from_hours(7 * 24);
-/// The entries of alerts that have ended. Losing one can at worst repeat a message.
+/// The maximum number of entries kept for ended alerts. Losing such an entry can at worst repeat a message.
 const PAST_ENTRIES_MAX: usize = 4_096;
-/// The same for entries that still await a resolution, or that other senders may still lack.
+/// Replaces [`PAST_ENTRIES_MAX`] for entries that still await a resolution, or that other senders may still lack.
 const NEEDED_ENTRIES_MAX: usize = 32_768;
 /// Time for an entry to reach the other senders. Until then, they count the alert as firing.
 const SHARING: Duration = Duration::from_secs(45);
-/// The runs of one origin whose finished episodes are remembered.
+/// The maximum number of daemon runs per origin for which finished episodes are remembered.
 const RUNS_MAX: usize = 16;
 /// The size of an entry without its episode.
 const ENTRY_BASE_BYTES: usize = 400;
@@ -60,14 +60,14 @@ pub struct Log {
     /// The episodes of each alert.
     by_alert: BTreeMap<String, Vec<EpisodeId>>,
     finished: BTreeMap<(NodeId, StartId), LogItem<Finished>>,
-    /// By receiver and alert.
+    /// The entries, by receiver and then by alert ID.
     entries: BTreeMap<String, BTreeMap<String, LogItem<Entry>>>,
     /// All records by the serial number of their last change.
     order: BTreeMap<u64, Key>,
     serial: u64,
     /// The alerts whose records have changed since [`Log::take_changed`].
     changed: BTreeSet<String>,
-    /// Whether a record has been removed that a replay of the changes would bring back.
+    /// Whether the state file must be rewritten, because loading it would bring back a removed record.
     has_removals: bool,
     budget: Budget,
 }
@@ -116,10 +116,12 @@ pub struct Changes {
 }
 
 impl Changes {
+    /// Returns whether there are no records.
     pub fn is_empty(&self) -> bool {
         self.episodes.is_empty() && self.entries.is_empty() && self.finished.is_empty()
     }
 
+    /// Appends the records of `later`.
     pub fn extend(&mut self, later: Changes) {
         self.episodes.extend(later.episodes);
         self.entries.extend(later.entries);
@@ -130,20 +132,23 @@ impl Changes {
 /// Some of the changes after a serial number.
 #[derive(Debug, Default)]
 pub struct Delta {
+    /// The changed records.
     pub changes: Changes,
-    /// The serial number up to which they are complete.
+    /// The serial number up to which `changes` is complete.
     pub upto: u64,
+    /// The approximate size of `changes` as JSON.
     pub bytes: usize,
 }
 
-/// Which records a peer gets. It always gets those of its own episodes.
+/// Selects the records to send to a peer. A peer always gets the records of its own episodes.
 #[derive(Clone, Copy)]
 pub struct Audience<'a> {
     pub(crate) stream: Stream,
-    /// Whether it gets this node's episodes, and which third nodes' it gets.
+    /// Whether the peer gets this node's episodes.
     pub(crate) gets_own: bool,
+    /// Returns whether the peer gets the episodes of the given third node.
     pub(crate) gets_relayed: &'a dyn Fn(NodeId) -> bool,
-    /// The receivers whose entries it gets.
+    /// The receivers whose entries the peer gets.
     pub(crate) receivers: &'a BTreeSet<String>,
 }
 
@@ -249,6 +254,7 @@ impl Log {
         std::mem::take(&mut self.changed)
     }
 
+    /// Returns whether a removal since the last call requires the state file to be rewritten.
     pub fn take_has_removals(&mut self) -> bool {
         std::mem::take(&mut self.has_removals)
     }
@@ -317,7 +323,7 @@ impl Log {
         }
     }
 
-    /// Replaces an episode by its number.
+    /// Removes an episode, and records its number as finished so that no peer can bring it back.
     pub(crate) fn finish(&mut self, now: Instant, id: EpisodeId) {
         let old = self.finished.remove(&(id.origin, id.run));
         let mut finished = match old {
@@ -348,8 +354,8 @@ impl Log {
         first.map(|(serial, _)| *serial)
     }
 
-    /// Returns the changes after a serial number, until they reach `bytes_max`. Without an audience,
-    /// none is left out.
+    /// Returns the changes after a serial number, until they reach `bytes_max`. Without an audience, all kinds of
+    /// record are included.
     pub fn delta(&self, after: u64, audience: Option<&Audience<'_>>, bytes_max: usize) -> Delta {
         let mut delta = Delta {
             changes: Changes::default(),
@@ -409,7 +415,7 @@ impl Log {
             unsent.filter(|(serial, source)| *serial > position && *source != Some(peer))
         {
             has_news = true;
-            // Many episodes share one record of those that are finished.
+            // Many episodes share one `Finished` record, so avoid adding the record twice in a row.
             if news.bytes < bytes_max && std::mem::replace(&mut news.upto, serial) != serial {
                 news.bytes += self.copy_to(&self.order[&serial], &mut news.changes);
             }
@@ -465,7 +471,7 @@ impl Log {
         }
     }
 
-    /// Removes the oldest records of the past. It visits all entries, so call it rarely.
+    /// Removes old entries and `Finished` records. This visits all entries, so call it rarely.
     pub(crate) fn expire(&mut self, now: Instant, is_listed: &dyn Fn(NodeId) -> bool) {
         let entries = self.entries.values().flat_map(BTreeMap::values);
         let mut past: Vec<_> = entries

@@ -13,10 +13,10 @@ use std::sync::Arc;
 pub struct SyncLog {
     pub(crate) run: StartId,
     pub(crate) want: Want,
-    /// Missing until the author knows what the other wants.
+    /// The next changes for the peer. `None` until the peer has sent its [`Want`].
     pub(crate) page: Option<Page>,
     pub(crate) attempts: InProgress,
-    /// Asks for the other's pending alerts, which are not in the log.
+    /// Asks for the peer's pending alerts, which are not in the log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) wants_pending: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -31,9 +31,9 @@ impl Call for SyncLog {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Want {
     pub(crate) cursor: Cursor,
-    /// Whether it wants all episodes, and not only its own.
+    /// Whether the requesting node wants all episodes, and not only its own.
     pub(crate) episodes: bool,
-    /// The receivers whose entries it wants.
+    /// The receivers whose entries the requesting node wants.
     pub(crate) receivers: BTreeSet<String>,
 }
 
@@ -55,7 +55,7 @@ impl Cursor {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Page {
-    /// The token of the [`Want`] that it answers.
+    /// The token of the [`Want`] that this page answers.
     pub(crate) token: u64,
     pub(crate) after: u64,
     pub(crate) upto: u64,
@@ -64,20 +64,20 @@ pub(crate) struct Page {
     pub(crate) changes: Changes,
 }
 
-/// Announces a message to another sender, which names the alerts that must be left out.
+/// Asks another sender for permission to send a message. The reply names the alerts to leave out.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ClaimAlerts {
     pub(crate) run: StartId,
     pub(crate) attempt: AttemptId,
-    /// How much of the other's log the caller has.
+    /// How much of the called node's log the caller has.
     pub(crate) cursor: Cursor,
-    /// The seconds for which others have kept the caller from sending. The longer wait goes first.
+    /// For how many seconds other senders have blocked the caller. Of two competing claims, the longer wait wins.
     pub(crate) waited: u32,
     pub(crate) intent: Arc<Intent>,
 }
 
 impl ClaimAlerts {
-    /// Returns the attempt that it announces.
+    /// Returns the attempt that this claim announces.
     pub fn attempt(&self) -> AttemptId {
         self.attempt
     }
@@ -91,9 +91,9 @@ impl Call for ClaimAlerts {
 /// The response to [`ClaimAlerts`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ClaimReply {
-    /// The IDs of the alerts that another node is sending, or about which the caller lacks news.
+    /// The IDs of the alerts that another node is sending, or about which the caller lacks newer records.
     pub(crate) refused: BTreeSet<String>,
-    /// Some of that news, which could otherwise wait behind many other changes.
+    /// Some of the records that the caller lacks. Normal replication could deliver them much later.
     #[serde(default, skip_serializing_if = "Changes::is_empty")]
     pub(crate) news: Changes,
 }
@@ -110,11 +110,11 @@ pub(crate) struct Claimed {
     pub(crate) alert: String,
     pub(crate) episode: EpisodeId,
     pub(crate) is_firing: bool,
-    /// The count of the sender's entry.
+    /// The write count of the claiming sender's entry for the alert, which shows whether that entry is outdated.
     pub(crate) count: u64,
 }
 
-/// The attempts of one node. All others below `next` have ended.
+/// The send attempts of one node. Every attempt below `next` that is not in `open` has ended.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct InProgress {
     pub(crate) open: BTreeSet<AttemptId>,

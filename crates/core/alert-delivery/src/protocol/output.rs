@@ -61,19 +61,19 @@ impl From<RuleOutput> for Output {
 /// An event in the course of an alert, other than a change of its state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Note {
-    /// It is not sent, for this reason.
+    /// The alert is not sent, for this reason.
     Muted(String),
-    /// It can be sent again.
+    /// The alert can be sent again.
     Unmuted,
-    /// This node no longer has its data, and leaves it to the others.
+    /// This node no longer has the alert's data, so another node must continue or end the episode.
     Unobserved,
-    /// This node ended an episode for which the evaluating node has no reading, for this reason.
+    /// This node ended an episode that its origin no longer evaluates, for the given reason.
     Closed(String),
     /// An episode that was owed to a receiver will not be sent to it.
     Dropped {
         /// The name of the receiver.
         receiver: String,
-        /// Why not.
+        /// Why the episode was dropped.
         reason: DropReason,
     },
 }
@@ -81,21 +81,21 @@ pub enum Note {
 /// Why an episode is not sent to a receiver that it was owed to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DropReason {
-    /// The end of a partition has refuted it.
+    /// A minority recorded the episode, and the end of the partition showed it to be a false alarm.
     Refuted,
-    /// Its origin was revoked.
+    /// The episode's origin was revoked.
     Revoked,
-    /// A silence has begun since.
+    /// A silence now covers the alert.
     Silenced,
-    /// Another alert or a time interval muted it until its end.
+    /// Another alert or a time interval muted the episode until its end.
     Muted,
-    /// The receiver refuses it, and takes other alerts.
+    /// The receiver keeps refusing this alert, although it accepts other alerts.
     Refused,
-    /// It was owed for too long.
+    /// The episode could not be delivered for a week.
     Expired,
-    /// Its alert has too many later episodes.
+    /// Too many later episodes of the same alert are waiting for delivery.
     Superseded,
-    /// Newer episodes need its memory.
+    /// The log is full, and newer episodes need the memory.
     MemoryFull,
 }
 
@@ -114,7 +114,7 @@ impl DropReason {
         }
     }
 
-    /// Returns whether the receiver should have had the episode.
+    /// Returns whether the drop loses a notification, as opposed to suppressing it on purpose.
     pub fn is_loss(self) -> bool {
         !matches!(
             self,
@@ -126,12 +126,11 @@ impl DropReason {
 /// One message to a receiver, about one group.
 #[derive(Clone, Debug, Default)]
 pub struct Notification {
-    /// The same for every attempt to deliver these changes, whichever node makes it. No other
-    /// message ever has it.
+    /// The message's unique ID. Every attempt to deliver these changes uses this ID, whichever node makes the attempt.
     pub id: String,
     /// The name of the receiver.
     pub receiver: String,
-    /// Why it is sent.
+    /// Why the message is sent.
     pub reason: Reason,
     /// The labels by which the alerts were grouped.
     pub group: Labels,
@@ -139,12 +138,12 @@ pub struct Notification {
     pub group_key: String,
     /// The templates of the route's labels.
     pub route_labels: Labels,
-    /// The alerts that are news, or are due to be repeated. One that has had several episodes since
-    /// the last message appears once for each.
+    /// The alerts that have changed, or are due to be repeated. An alert that has had several episodes since the last
+    /// message appears once for each.
     pub alerts: Vec<NotifiedAlert>,
     /// The other firing alerts of the group, as far as they fit.
     pub unchanged: Vec<NotifiedAlert>,
-    /// The number of the group's firing alerts that it does not list.
+    /// The number of the group's firing alerts that the message does not list.
     pub unlisted: usize,
 }
 
@@ -155,6 +154,6 @@ pub struct NotifiedAlert {
     pub alert: Arc<Alert>,
     /// The end, if the alert is resolved.
     pub end: Option<Timestamp>,
-    /// Counts what the receiver has been told about this alert, from 1.
+    /// The position of this update among all that the receiver has been sent about the alert, counting from 1.
     pub sequence: u32,
 }

@@ -15,11 +15,11 @@ use peermon_model::{Instant, NodeEntry, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// An owner and two standbys. As many nodes keep episodes if there is no receiver.
+/// The number of senders per receiver: an owner and two standbys. The cluster has equally many keepers.
 const SENDERS: usize = 3;
 /// Time for a node that no longer sends to hand over its log.
 pub(crate) const HANDOVER: Duration = Duration::from_mins(5);
-/// How long a node follows all episodes after it was asked for a list of them.
+/// How long a node keeps fetching all nodes' episodes after a client has asked it to list alerts.
 const READING: Duration = Duration::from_mins(1);
 
 #[derive(Debug)]
@@ -27,8 +27,9 @@ pub struct Roles {
     me: NodeId,
     /// The owner of each receiver, then its standbys.
     senders: BTreeMap<String, Vec<NodeId>>,
-    /// The receivers to which this node may send, and those for whose senders it stands in.
+    /// The receivers to which this node may send.
     usable: BTreeSet<String>,
+    /// The receivers to which this node sends its own alerts, because all their senders are unreachable.
     stands_in: BTreeSet<String>,
     /// The nodes that keep episodes even if they send to no receiver. They record the failures of
     /// members while all senders are off, and can list the alerts of a node that has stopped.
@@ -36,22 +37,22 @@ pub struct Roles {
     /// The recent senders of each receiver, and when their [`HANDOVER`] ends.
     former: BTreeMap<(NodeId, String), Instant>,
     reading_until: Option<Instant>,
-    /// Changes whenever the result of [`Roles::terms`] may.
+    /// Increases whenever the result of [`Roles::terms`] may have changed.
     generation: u64,
 }
 
-/// What a node asks of one peer, and how far it believes it.
+/// Which records this node requests and accepts from one peer.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Terms {
     pub(crate) keeps_episodes: bool,
     /// The receivers to which this node sends.
     pub(crate) receivers: BTreeSet<String>,
-    /// Those to which the peer sends or has recently sent.
+    /// The receivers to which the peer sends or has recently sent.
     pub(crate) peer_sends_to: BTreeSet<String>,
 }
 
 impl Terms {
-    /// Returns whether it takes a record that `other` does not.
+    /// Returns whether `self` accepts a record that `other` does not.
     pub(crate) fn exceeds(&self, other: &Terms) -> bool {
         (self.keeps_episodes && !other.keeps_episodes)
             || !self.receivers.is_subset(&other.receivers)
@@ -122,7 +123,7 @@ impl Roles {
         self.stands_in.contains(receiver)
     }
 
-    /// Returns the nodes with which this one agrees who sends a message, including itself.
+    /// Returns the senders that coordinate a receiver's messages, or only this node if it stands in for them.
     pub(crate) fn acting_senders(&self, receiver: &str) -> &[NodeId] {
         if self.is_stand_in(receiver) {
             return std::slice::from_ref(&self.me);
@@ -130,7 +131,7 @@ impl Roles {
         self.senders(receiver)
     }
 
-    /// Makes this node follow all episodes for a while.
+    /// Makes this node fetch all nodes' episodes for [`READING`], so that it can list them.
     pub(crate) fn start_reading(&mut self, now: Instant) {
         self.generation += u64::from(self.reading_until.replace(now + READING).is_none());
     }
@@ -157,12 +158,13 @@ impl Roles {
             .position(|id| *id == self.me)
     }
 
-    /// Returns the senders and the keepers.
+    /// Returns the nodes that store the alert log: the senders and the keepers.
     pub(crate) fn holders(&self) -> BTreeSet<NodeId> {
         let senders = self.senders.values().flatten();
         senders.chain(&self.keepers).copied().collect()
     }
 
+    /// Returns whether this node is a sender or a keeper.
     pub fn stores_alert_log(&self) -> bool {
         let mut senders = self.senders.values().flatten();
         self.keepers.contains(&self.me) || senders.any(|id| *id == self.me)

@@ -27,16 +27,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A request and a response of this size take 3 s at 250 kbit/s, which is within the time limit.
+/// The size of one page of changes. A request and a response of this size take 3 s at 250 kbit/s, which is within the
+/// time limit.
 pub(crate) const PAGE_BYTES: usize = 40 << 10;
-/// The pending alerts in one response.
+/// The maximum size of the pending alerts in one response.
 const PENDING_BYTES_MAX: usize = 256 << 10;
-/// The nodes that one list asks for their pending alerts, so that it never contacts all.
+/// The maximum number of nodes that are asked for their pending alerts for one alert list.
 const PENDING_NODES_MAX: usize = 32;
-/// How long a list may reuse them, and how long they are kept.
+/// How long an alert list reuses a peer's pending alerts before fetching them again.
 const PENDING_REUSE: Duration = Duration::from_secs(1);
+/// How long a peer's pending alerts are kept.
 const PENDING_RETENTION: Duration = Duration::from_mins(1);
-/// A copy this recent is trusted over the digest, which may still be on its way.
+/// How long after an exchange the copy of a peer's log counts as current, even if the gossiped digest differs.
 const RECENT: Duration = Duration::from_secs(3);
 /// How long a message waits for the rest of an origin's changes.
 const CATCH_UP_MAX: Duration = Duration::from_secs(15);
@@ -46,7 +48,7 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(30);
 const REFETCH: Duration = Duration::from_secs(30);
 /// How long the position in an unused peer's log is remembered.
 const IDLE_MAX: Duration = Duration::from_mins(10);
-/// More than a cluster can have.
+/// The maximum number of receivers read from a peer's request. No cluster can have this many.
 const RECEIVERS_MAX: usize = 1_024;
 
 impl SyncLog {
@@ -63,7 +65,7 @@ pub(crate) struct Links {
     next_token: u64,
     /// See [`Links::has_followed`].
     followed: BTreeSet<NodeId>,
-    /// Records of peers that were invalid or exceeded a limit, since [`Links::take_rejected`].
+    /// The number of records of peers that were invalid or exceeded a limit, since [`Links::take_rejected`].
     rejected: usize,
     /// When this node last reached nobody. Failures until then say nothing about its peers.
     cut_off_at: Option<Instant>,
@@ -72,22 +74,24 @@ pub(crate) struct Links {
 #[derive(Debug, Default)]
 struct Link {
     pull: Pull<Digest>,
-    /// The terms, and the generation of the roles from which they are.
+    /// The [`Roles::generation`] at which the terms for this peer were computed, and the terms.
     terms: (u64, Terms),
     cursor: Cursor,
-    /// The token that the peer has been told.
+    /// The last value of `cursor.token` that was sent to the peer.
     told_token: u64,
     peer_want: Option<Want>,
     /// The serial number up to which this node's log has nothing more for the peer.
     skipped: u64,
     /// The peer's advertised state when the request in progress began.
     requested: Option<Advertised>,
-    /// The same for the last request that returned all its changes, and when that was.
+    /// The peer's advertised state at the last request that returned all its changes.
     synced: Option<Advertised>,
+    /// When this node last had all of the peer's changes.
     synced_at: Option<Instant>,
     behind_since: Option<Instant>,
-    /// The digest of this node's episodes at the last exchange, and since when that has been out of date.
+    /// The digest of this node's episodes at the last exchange with the peer.
     fetched: Option<u32>,
+    /// Since when `fetched` has differed from this node's current digest.
     unfetched_since: Option<Instant>,
     /// Whether an exchange is needed although no digest has changed.
     is_prompted: bool,
@@ -105,7 +109,7 @@ struct Advertised {
     digest: Option<u32>,
 }
 
-/// The peer's state, and this node's token.
+/// The peer's advertised state and this node's cursor token. A change of either starts an exchange.
 type Digest = (Advertised, u64);
 
 impl Advertised {
@@ -201,7 +205,7 @@ impl Links {
         }
     }
 
-    /// Takes a peer's side of an exchange. Returns whether all its changes have now arrived.
+    /// Merges a peer's request or response. Returns whether all its changes have now arrived.
     pub(crate) fn receive(
         &mut self,
         view: &View<'_>,
@@ -253,7 +257,7 @@ impl Links {
         is_next && page.is_last
     }
 
-    /// Takes records that a peer has sent outside its pages.
+    /// Merges the records that a peer has sent in its reply to a claim.
     pub(crate) fn receive_news(
         &mut self,
         view: &View<'_>,
@@ -267,8 +271,8 @@ impl Links {
             .merge(view, log, peer, news);
     }
 
-    /// Returns whether this node has had all episodes of an origin, and has followed them since. An
-    /// older copy may be of an episode that has long ended.
+    /// Returns whether this node has fetched all episodes of `origin`, and has kept fetching changes since. If not, an
+    /// episode that is open in this node's log may have ended long ago.
     pub(crate) fn has_followed(&self, origin: NodeId) -> bool {
         self.followed.contains(&origin)
     }
@@ -300,15 +304,15 @@ impl Links {
         (has_more && link.pull.may_start(now)).then(|| link.start(peer, advertised, own))
     }
 
-    /// Has a peer told of the end of an attempt, even if the log has not changed.
+    /// Schedules an exchange with `peer` even if the log is unchanged, for example to report the end of an attempt.
     pub(crate) fn prompt(&mut self, peer: NodeId) {
         if let Some(link) = self.links.get_mut(&peer) {
             link.is_prompted = true;
         }
     }
 
-    /// Calls the senders and keepers that have not fetched this node's changes. That delivers them if only incoming
-    /// connections are blocked, and otherwise shows that those nodes are unreachable.
+    /// Calls the senders and keepers that have not fetched this node's changes. That delivers the changes if only
+    /// incoming connections are blocked, and otherwise shows that those nodes are unreachable.
     pub(crate) fn offer_unfetched(&mut self, view: &View<'_>, roles: &Roles) {
         let now = view.now();
         let digest = own_digest(view);
@@ -321,7 +325,8 @@ impl Links {
         }
     }
 
-    /// Asks for what a list of alerts needs, and no digest announces.
+    /// Schedules the extra exchanges that an alert list needs, such as fetching pending alerts, which are not in the
+    /// log.
     pub(crate) fn refresh(&mut self, view: &View<'_>, roles: &Roles) {
         let now = view.now();
         let others = view
@@ -346,7 +351,7 @@ impl Links {
         }
     }
 
-    /// Starts again with all peers, because records have been withdrawn.
+    /// Fetches every peer's log again from the beginning, because records have been withdrawn.
     pub(crate) fn restart(&mut self) {
         for link in self.links.values_mut() {
             link.refetch_at = Some(Instant::ZERO);
@@ -363,7 +368,7 @@ impl Links {
         self.links.retain(|id, link| {
             link.pending
                 .take_if(|(time, _)| now - *time >= PENDING_RETENTION);
-            // A failure says nothing about the present unless requests have continued.
+            // Forget the failures of an unused link, because the peer may have become reachable since.
             let is_unused = !view.is_up(*id) || now - link.used_at >= RECENT;
             if is_unused && !link.pull.is_pulling() && link.pull.failing_since().is_some() {
                 link.pull = Pull::default();
@@ -457,7 +462,7 @@ impl Links {
                 .all(|time| view.now() - time >= UNREACHABLE_AFTER)
     }
 
-    /// Returns whether a node that has not failed before is still to answer.
+    /// Returns whether a request is in progress to a peer whose previous request did not fail.
     pub(crate) fn is_busy(&self) -> bool {
         let mut pulls = self.links.values().map(|link| &link.pull);
         pulls.any(|pull| pull.is_pulling() && pull.failing_since().is_none())
@@ -478,7 +483,8 @@ impl Links {
         Some(&self.links.get(&node)?.pending.as_ref()?.1)
     }
 
-    /// Asks reinstalled machines for their pending alerts, while their former episodes wait for those.
+    /// Asks reinstalled machines for their pending alerts. An episode of the former installation stays open while its
+    /// alert is pending on the new installation.
     pub(crate) fn follow_reinstalled(&mut self, view: &View<'_>, roles: &Roles, log: &Log) {
         let left = log.episodes().filter(|episode| {
             episode.is_open()
@@ -502,7 +508,7 @@ impl Links {
         })
     }
 
-    /// Returns whether all senders and keepers have what this node has for them.
+    /// Returns whether all senders and keepers have received all the records that they want from this node.
     pub(crate) fn has_handed_over(&mut self, me: NodeId, own: Own<'_>) -> bool {
         let mut others = own.roles.holders().into_iter().filter(|id| *id != me);
         others.all(|id| {
@@ -511,7 +517,7 @@ impl Links {
         })
     }
 
-    /// Returns the nodes with which this node keeps in step.
+    /// Returns the nodes with which this node exchanges log changes.
     fn peers<'a>(
         &self,
         view: &View<'a>,
@@ -520,7 +526,7 @@ impl Links {
     ) -> Vec<&'a NodeEntry> {
         let has_episodes = |id: NodeId| own.log.episodes_from(id).next().is_some();
         let mut peers: Vec<_> = if own.roles.keeps_episodes() {
-            // A cluster that has never had an alert opens no connections for them.
+            // A cluster that has never had an alert opens no connections to exchange logs.
             let is_active = own.log.bytes() > 0
                 || view
                     .snapshot
@@ -535,7 +541,8 @@ impl Links {
             };
             view.snapshot.members().filter(is_wanted).collect()
         } else {
-            // A sender that this node did not believe must repeat what it has said.
+            // After the roles change, fetch again: this node may have ignored records from a peer that it did not yet
+            // know to be a sender.
             let is_waiting = |id: &NodeId| {
                 let link = self.links.get(id).filter(|_| has_episodes(view.me()));
                 link.is_some_and(|link| {
@@ -576,7 +583,7 @@ impl Links {
 }
 
 impl Link {
-    /// Returns the number of records that were not stored.
+    /// Merges a peer's changes into the log. Returns the number of records that were not stored.
     fn merge(&mut self, view: &View<'_>, log: &mut Log, peer: NodeId, changes: &Changes) -> usize {
         let terms = &self.terms.1;
         let trust = Trust {

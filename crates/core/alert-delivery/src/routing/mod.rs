@@ -21,11 +21,11 @@ use utoipa::ToSchema;
 
 /// The entry of `group_by` that stands for all labels.
 pub const ALL_LABELS: &str = "...";
-/// The routes of a tree. Each alert is matched against them about once a second.
+/// The maximum number of routes in a tree. Each alert is matched against them about once a second.
 const ROUTES_MAX: usize = 2_000;
-/// The labels of one route. They are expanded for each message.
+/// The maximum number of labels of one route. They are expanded for each message.
 const LABELS_MAX: usize = 32;
-/// The levels of a tree, which is walked recursively.
+/// The maximum depth of the route tree, which is walked recursively.
 const DEPTH_MAX: usize = 24;
 
 /// The part of an `alertmanager.yml` that is not about single receivers.
@@ -146,7 +146,7 @@ impl Default for Routing {
 /// A mistake in the routing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RoutingError {
-    /// The root cannot take every alert.
+    /// The root route has no receiver, or has an option that only child routes may have.
     #[error(
         "the root route needs a receiver, and cannot have matchers, time intervals or `continue`"
     )]
@@ -157,13 +157,13 @@ pub enum RoutingError {
     /// A route names a time interval that is not declared.
     #[error("there is no time interval {0:?}; add it under `time_intervals`")]
     UnknownInterval(String),
-    /// No route could refer to a time interval.
+    /// A time interval has an empty name.
     #[error("a time interval has no name; give it one")]
     UnnamedInterval,
-    /// A route would send without a pause.
+    /// A route's `group_interval` or `repeat_interval` is zero.
     #[error("group_interval and repeat_interval cannot be zero")]
     ZeroInterval,
-    /// The labels for grouping contradict each other.
+    /// `group_by` repeats a label, or combines `...` with other labels.
     #[error("group_by cannot repeat a label, or combine `...` with other labels")]
     GroupBy,
     /// The tree is too large.
@@ -239,7 +239,7 @@ impl RoutingConfig {
         check_group_by(route.group_by.as_deref().unwrap_or_default())
     }
 
-    /// Returns the default templates with those of the files.
+    /// Returns the default templates together with the definitions in the template files.
     ///
     /// # Errors
     ///
@@ -255,7 +255,7 @@ impl RoutingConfig {
 }
 
 impl Route {
-    /// Checks what applies only to the root.
+    /// Checks that this route can be the root, which must accept every alert.
     ///
     /// # Errors
     ///

@@ -10,14 +10,16 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-/// Alertmanager's defaults.
+/// Alertmanager's default `group_wait`.
 const GROUP_WAIT: Duration = Duration::from_secs(30);
+/// Alertmanager's default `group_interval`.
 const GROUP_INTERVAL: Duration = Duration::from_mins(5);
+/// Alertmanager's default `repeat_interval`.
 const REPEAT_INTERVAL: Duration = Duration::from_hours(4);
 /// Separates the name of a receiver from the number of a destination.
 const SEPARATOR: char = '#';
 
-/// Times the end of an alert that no route takes to its receiver any more.
+/// The fallback route for resolving an alert that is no longer routed to the receiver that it was sent to.
 static FORMER: LazyLock<ResolvedRoute> =
     LazyLock::new(|| ResolvedRoute::own("", &Routing::default()));
 
@@ -33,15 +35,15 @@ pub struct Router {
 /// A route with all that it inherits.
 #[derive(Clone, Debug)]
 pub struct ResolvedRoute {
-    /// The name in the tree, or that of the receiver whose own route it is.
+    /// The receiver's name in the route tree. For a receiver's own route, the name of that receiver.
     pub receiver: String,
-    /// Its level in the tree, where the root has 0. `None` for a receiver's own route.
+    /// The route's level in the tree, where the root has 0. `None` for a receiver's own route.
     pub depth: Option<usize>,
     /// The lowest severity that matches.
     pub severity: AlertSeverity,
-    /// Its matchers, without those of its parents.
+    /// The route's matchers, without those of its parents.
     pub matchers: Matchers,
-    /// Whether the routes after it are matched too.
+    /// Whether an alert that matches this route is also matched against the following routes.
     pub continues: bool,
     /// The labels of a group, or only `...` for all.
     pub group_by: Vec<String>,
@@ -51,27 +53,27 @@ pub struct ResolvedRoute {
     pub group_interval: Duration,
     /// The time after which a group is sent again.
     pub repeat_interval: Duration,
-    /// The time intervals in which it sends nothing.
+    /// The time intervals in which the route sends nothing.
     pub mute_time_intervals: Vec<String>,
-    /// If there are any, the only time intervals in which it sends.
+    /// If there are any, the only time intervals in which the route sends.
     pub active_time_intervals: Vec<String>,
     /// The labels of each route from the root down. They are shared, because thousands of routes can inherit them.
     labels: Vec<Arc<Labels>>,
     /// The matchers from the root down, as in Alertmanager's group keys.
     key: String,
     children: Vec<usize>,
-    /// The earlier routes to the same receiver that an alert can match as well.
+    /// The number of earlier routes to the same receiver that an alert can match as well.
     repetition: usize,
 }
 
-/// A receiver as the delivery sees it, which tells it of each alert once.
+/// A receiver with a set of its routes, of which an alert matches at most one.
 ///
-/// With `continue`, an alert can reach a receiver by several routes, and is then sent in the group of
-/// each. Such routes have different destinations, named `NAME`, `NAME#2` and so on.
+/// With `continue`, an alert can reach a receiver by several routes, and is then sent in the group of each. Such routes
+/// have different destinations, named `NAME`, `NAME#2` and so on.
 #[derive(Clone, Debug)]
 pub struct Destination {
     pub(crate) send_resolved: bool,
-    /// No alert matches more than one of them.
+    /// The positions of this destination's routes in [`Router::routes`]. An alert matches at most one of these routes.
     routes: Vec<usize>,
 }
 
@@ -118,11 +120,12 @@ impl Router {
         reached.map(|(name, _)| receiver_of(name))
     }
 
-    /// Returns the number of separate logs that the receivers need.
+    /// Returns the number of destinations of all receivers.
     pub fn destination_count(&self) -> usize {
         self.destinations.len()
     }
 
+    /// Returns the destinations of all receivers, by name.
     pub fn destinations(&self) -> &BTreeMap<String, Destination> {
         &self.destinations
     }
@@ -210,7 +213,7 @@ pub fn receiver_of(destination: &str) -> &str {
 }
 
 impl ResolvedRoute {
-    /// Returns the route for the end of an alert that no route takes to its receiver any more.
+    /// Returns the fallback route for resolving an alert that is no longer routed to its receiver.
     pub(crate) fn former() -> &'static ResolvedRoute {
         &FORMER
     }
@@ -223,7 +226,7 @@ impl ResolvedRoute {
             .collect()
     }
 
-    /// Returns the templates of its own and inherited labels.
+    /// Returns the templates of the route's own and inherited labels.
     pub(crate) fn labels(&self) -> Labels {
         self.labels
             .iter()
@@ -248,7 +251,7 @@ impl ResolvedRoute {
         format!("{}:{{{}}}", self.key, pairs.join(", "))
     }
 
-    /// Returns why its time intervals keep it from sending at `time`.
+    /// Returns why the route's time intervals keep it from sending at `time`.
     pub fn muting(&self, config: &RoutingConfig, time: Timestamp) -> Option<String> {
         let contains = |name: &&String| {
             let mut intervals = config.time_intervals.get(*name).into_iter().flatten();

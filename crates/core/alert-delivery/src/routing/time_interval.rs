@@ -51,7 +51,7 @@ pub struct TimeInterval {
     pub location: Option<String>,
 }
 
-/// A range that is not one of its field.
+/// A range that is invalid for its field of a [`TimeInterval`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a valid range; write one such as {example}")]
 pub struct IntervalError {
@@ -87,7 +87,7 @@ impl TimeInterval {
     ///
     /// # Errors
     ///
-    /// Fails unless it is a day, or two in the order from Sunday.
+    /// Fails unless `text` is a day or an ascending range such as `monday:friday`. The week begins on Sunday.
     pub fn parse_weekdays(text: &str) -> Result<[i32; 2], IntervalError> {
         let number = |name: &str| Some(WEEKDAYS.iter().position(|day| *day == name)? as i32);
         parse_range(text, number, "monday:friday; the week begins with sunday")
@@ -97,9 +97,9 @@ impl TimeInterval {
     ///
     /// # Errors
     ///
-    /// Fails unless it is a day or a range, from the start or, if negative, from the end.
+    /// Fails unless `text` is a day or a range such as `1:7`. Negative days count from the end of the month.
     pub fn parse_days_of_month(text: &str) -> Result<[i32; 2], IntervalError> {
-        // A day from the end is ordered as in the shortest month.
+        // To check the order of a range, assume a month of 28 days: -1 counts as day 28.
         let number = |text: &str| {
             text.parse()
                 .ok()
@@ -119,7 +119,7 @@ impl TimeInterval {
     ///
     /// # Errors
     ///
-    /// Fails unless it is a month or an ascending range, by name or number.
+    /// Fails unless `text` is a month or an ascending range, by name or number.
     pub fn parse_months(text: &str) -> Result<[i32; 2], IntervalError> {
         let named = |name: &str| Some(MONTHS.iter().position(|month| *month == name)? as i32 + 1);
         let number =
@@ -131,7 +131,7 @@ impl TimeInterval {
     ///
     /// # Errors
     ///
-    /// Fails unless it is a year or an ascending range.
+    /// Fails unless `text` is a year or an ascending range.
     pub fn parse_years(text: &str) -> Result<[i32; 2], IntervalError> {
         parse_range(text, |text| text.parse().ok(), "2030:2032")
     }

@@ -18,17 +18,17 @@ use std::sync::Arc;
 /// What the log and the pacing need to know about a message.
 #[derive(Debug, Default)]
 pub(crate) struct Sent {
-    /// Covers episodes, whose IDs are never reused, and the last message about each alert.
+    /// The message's ID: a hash of its episode IDs, which are never reused, and of each alert's previous message ID.
     pub(crate) id: u64,
     pub(crate) flush: Option<Flush>,
     pub(crate) alerts: usize,
     pub(crate) bytes: usize,
-    /// The unchanged alerts whose entries must show it: because it leaves others out, and so is no reminder of the
-    /// whole group, or because another side of a partition may have resolved them.
+    /// The unchanged alerts in the message whose entries must record the delivery. Empty unless this node is in a
+    /// minority, or the message omits alerts whose evaluator is unreachable.
     pub(crate) listed: Vec<String>,
 }
 
-/// Returns the message for a batch, unless it has only ends that the receiver does not want.
+/// Returns the message for a batch, or `None` if the batch has only resolutions that the receiver does not want.
 pub(crate) fn compose(
     planner: &Planner<'_, '_>,
     batch: &Batch,
@@ -52,7 +52,7 @@ pub(crate) fn compose(
     let others = announced.filter(|alert| !in_batch.contains(alert));
     let others = Vec::from_iter(others.filter_map(|alert| planner.unchanged(alert)));
 
-    // After a refusal, the changes get through first.
+    // After a refusal, list fewer unchanged alerts or none, so that the receiver accepts the changed alerts.
     let dues = in_batch.iter().filter_map(|alert| outbox.get(alert));
     let room = dues
         .map(|due| if due.is_shortened { 0 } else { due.batch_max })
@@ -105,7 +105,7 @@ pub(crate) fn compose(
         group: route.group(&first.labels),
         group_key: route.group_key(first),
         route_labels: route.labels(),
-        // A message for people describes only its first alerts.
+        // Mail and chat messages describe only the first alerts, so order the alerts fairly.
         alerts: interleave(alerts, |notified| Claim::from(&*notified.alert)),
         unchanged,
         unlisted,
@@ -113,7 +113,7 @@ pub(crate) fn compose(
     Some((sent, notification))
 }
 
-/// `has_others` says that the receiver knows of firing alerts besides the batch.
+/// Returns why the message is sent. `has_others` says that the receiver knows of firing alerts besides the batch.
 fn reason(batch: &Batch, changes: &[NotifiedAlert], has_others: bool) -> Reason {
     let notices = || batch.alerts.iter().flat_map(|(_, notices)| notices);
     let has_new = notices().any(|notice| notice.is_firing() && !notice.is_announced);

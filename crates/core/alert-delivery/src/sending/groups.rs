@@ -11,7 +11,7 @@ use peermon_model::Timestamp;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The wait for the rest of a group, of a change that has waited elsewhere.
+/// How long a change that is already late waits for other changes of its group, so that they share a message.
 const GATHER: Duration = Duration::from_secs(1);
 /// The wait before resolving an alert whose episode is gone. Another sender has probably done so.
 const ENTRY_WAIT: Duration = Duration::from_secs(10);
@@ -24,9 +24,9 @@ pub(crate) struct Groups(BTreeMap<u64, Group>);
 pub(crate) struct Group {
     /// The alerts that the receiver may count as firing.
     pub(crate) announced: Vec<String>,
-    /// When the last message began.
+    /// When the attempt to send the group's last message began.
     last: Option<Timestamp>,
-    /// When the last one was delivered that listed all firing alerts.
+    /// The time of the last message that listed all firing alerts of the group.
     pub(crate) last_complete: Option<Timestamp>,
 }
 
@@ -34,11 +34,11 @@ pub(crate) struct Group {
 pub(crate) struct Change<'a> {
     pub(crate) notice: &'a Notice,
     pub(crate) route: &'a ResolvedRoute,
-    /// When this node learnt that it needs a message.
+    /// When this node learnt that the change needs a message.
     pub(crate) seen: Timestamp,
-    /// Whether its alert was muted until then.
+    /// Whether the alert was muted until `seen`.
     pub(crate) was_muted: bool,
-    /// When the last message about its alert began.
+    /// When the attempt to send the last message about this alert began.
     pub(crate) last_own: Option<Timestamp>,
 }
 
@@ -78,7 +78,7 @@ impl Groups {
 }
 
 impl Change<'_> {
-    /// Returns the time from `seen` until its message is due.
+    /// Returns the time from `seen` until the message about this change is due.
     pub(crate) fn wait(&self, groups: &Groups) -> Duration {
         let Change {
             notice,
@@ -97,12 +97,12 @@ impl Change<'_> {
         let interval = route.group_interval;
 
         if !notice.is_announced && !self.was_muted && self.last_own >= Some(notice.episode.fired) {
-            // It has waited for the end of its earlier episode to be sent.
+            // The new episode has already waited for the resolution of the previous episode to be sent.
             return GATHER;
         }
         let group = groups.get(route.group_id(&notice.episode.alert));
         match group.and_then(|group| group.last) {
-            // It belongs to a message that had to be split, unless a clock is wrong.
+            // A message was sent after this change was seen, so the change did not fit (or a clock is wrong).
             Some(last) if last >= seen => Duration::ZERO,
             Some(last) => until_next(seen.since(last), interval),
             None if self.was_muted && first < seen => until_next(seen.since(first), interval),

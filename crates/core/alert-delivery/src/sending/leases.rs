@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! - A peer's lease ends without doubt only after the results of its attempt are in the log.
-//! - A lease that expires, or whose holder fails or restarts, leaves its alerts in doubt.
+//! - A lease that expires, or whose sender fails or restarts, leaves its alerts in doubt.
 //! - One peer holds at most [`CLAIMED_MAX`] alerts.
 
 use crate::attempt::AttemptId;
@@ -20,11 +20,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Outlasts the longest claim, the longest attempt and the report of its result.
+/// How long a lease lasts. This covers the longest claim, the longest attempt and the report of its result.
 const LEASE: Duration = Duration::from_secs(25);
-/// The alerts in one message.
+/// The maximum number of alerts in one message.
 pub(crate) const ALERTS_PER_MESSAGE_MAX: usize = 500;
-/// The alerts that one peer can have claimed at a time.
+/// The maximum number of alerts that one peer can have claimed at a time.
 const CLAIMED_MAX: usize = 32 * ALERTS_PER_MESSAGE_MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -43,7 +43,7 @@ pub struct SavedLease {
 }
 
 impl SavedLease {
-    /// Returns about how many bytes it takes as JSON.
+    /// Returns about how many bytes the lease takes as JSON.
     pub fn size(&self) -> usize {
         200 * (1 + self.intent.as_ref().map_or(0, |intent| intent.alerts.len()))
     }
@@ -67,7 +67,7 @@ pub(crate) struct Leases {
 }
 
 impl Leases {
-    /// Starts without leases. Those that were saved and did not end leave doubts in the log.
+    /// Starts without leases. For each saved lease that never ended, marks the entries of its alerts as in doubt.
     pub(crate) fn new(now: Instant, me: NodeId, saved: Vec<SavedLease>, log: &mut Log) -> Leases {
         let last: BTreeMap<_, _> = saved.into_iter().map(|s| (s.id, s.intent)).collect();
         for intent in last.into_values().flatten() {
@@ -76,7 +76,7 @@ impl Leases {
         Leases {
             me,
             run: log.run(),
-            // The result of an attempt can outlive an alerter that is replaced after a panic.
+            // Start at a random ID, so that a late result for an alerter that panicked matches no new attempt.
             own: InProgress {
                 open: BTreeSet::new(),
                 next: log.run().0 >> 32,
@@ -113,7 +113,7 @@ impl Leases {
         self.remove(self.own_id(attempt));
     }
 
-    /// Gives a peer the alerts of its claim that were not refused.
+    /// Gives a peer a lease on the alerts of its claim that were not refused.
     pub(crate) fn grant(
         &mut self,
         now: Instant,
@@ -142,7 +142,7 @@ impl Leases {
         }
     }
 
-    /// Ends the leases that a peer no longer lists. Call it once its results are all in the log.
+    /// Ends the leases that a peer no longer lists. Call this only once the peer's results are all in the log.
     pub(crate) fn release(
         &mut self,
         now: Instant,
@@ -171,7 +171,7 @@ impl Leases {
         }
     }
 
-    /// Returns what has changed since the last call, or else all leases.
+    /// Returns the leases that have begun or ended since the last call, or all leases if `is_complete`.
     pub(crate) fn take_unsaved(&mut self, is_complete: bool) -> Vec<SavedLease> {
         let ended = self.ended.drain(..).filter(|_| !is_complete);
         let mut saved = Vec::from_iter(ended.map(|id| SavedLease { id, intent: None }));
@@ -217,7 +217,7 @@ impl Leases {
 }
 
 impl Intent {
-    /// Notes that the message may have arrived, unless the log has a later one.
+    /// Marks the entries of the claimed alerts as in doubt, except for entries that were written after the claim.
     fn leave_doubts(&self, now: Instant, log: &mut Log) {
         for claimed in &self.alerts {
             let episode = log.episode(&claimed.episode).filter(|_| claimed.is_firing);

@@ -1,6 +1,6 @@
 //! Sends each receiver what it is owed.
 //!
-//! It takes the log, and returns messages. It writes the outcome of each attempt back to the log.
+//! This stage takes the log, and returns messages. It writes the outcome of each attempt back to the log.
 //!
 //! | Module | Decides |
 //! | --- | --- |

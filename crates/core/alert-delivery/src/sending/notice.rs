@@ -4,14 +4,15 @@ use crate::log::episode::Episode;
 use peermon_alert_rules::query::episode_id::EpisodeId;
 use peermon_model::Timestamp;
 
-/// One episode as a receiver is to hear of it.
+/// The part of a message that tells a receiver that one episode fires or has ended.
 #[derive(Clone, Debug)]
 pub(crate) struct Notice {
-    /// With its end, if the message resolves it.
+    /// The episode to report. Its `end` is set if the message resolves the alert.
     pub(crate) episode: Episode,
-    /// Whether the receiver may already count it as firing.
+    /// Whether the receiver may already count the alert as firing.
     pub(crate) is_announced: bool,
-    /// The records of the same event that its delivery settles. It is empty if none is left.
+    /// The episodes of this event that delivering the notice settles. Empty if the alert fires, or if no unsettled
+    /// episode is left in the log.
     pub(crate) settles: Vec<EpisodeId>,
 }
 
@@ -20,7 +21,7 @@ impl Notice {
         self.episode.is_open()
     }
 
-    /// Returns when the change happened that it reports.
+    /// Returns when the episode ended, or when it fired if it is still open.
     pub(crate) fn time(&self) -> Timestamp {
         self.episode
             .end

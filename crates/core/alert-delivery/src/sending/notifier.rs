@@ -1,8 +1,7 @@
 //! Sends what one receiver is owed, if this node is one of its senders.
 //!
-//! The owner sends when a message is due, and each standby 5 s after the one before it. An attempt
-//! first claims its alerts from the other senders. One that does not answer is skipped: a duplicate
-//! is better than a loss.
+//! The owner sends when a message is due, and each standby 5 s after the one before it. An attempt first claims its
+//! alerts from the other senders. A sender that does not answer is skipped: a duplicate is better than a loss.
 
 use super::compose::{Sent, compose};
 use super::leases::Leases;
@@ -27,7 +26,7 @@ use std::time::Duration;
 
 /// The extra wait of each successive standby.
 const STANDBY_DELAY: Duration = Duration::from_secs(5);
-/// A claim that is older than this no longer holds, as after the process was suspended.
+/// How long after a claim its message may be sent. A claim can get older if the process is suspended.
 const CLAIM_VALIDITY: Duration = Duration::from_secs(7);
 
 #[derive(Debug)]
@@ -35,7 +34,7 @@ pub(crate) struct Notifier {
     receiver: String,
     is_sender: bool,
     outbox: Outbox,
-    /// The alerts that have been muted, and have not been due since.
+    /// The IDs of the alerts that were muted, and for which no message has become due since.
     muted: BTreeSet<String>,
     attempts: BTreeMap<AttemptId, Attempt>,
     pace: Pace,
@@ -58,11 +57,11 @@ pub(crate) struct Shared<'a> {
 pub struct ReceiverStatus {
     /// The number of alerts about which a message is due.
     pub owed: usize,
-    /// For how long the oldest of those messages has been due.
+    /// For how long the oldest undelivered message has been due.
     pub overdue: Duration,
     /// Whether this node's last attempt failed, and a message is still due.
     pub is_failing: bool,
-    /// The messages of the alerts that the receiver refuses even by themselves.
+    /// The `message` of each alert that the receiver refuses even when the alert is sent alone.
     pub refused: Vec<String>,
 }
 
@@ -105,7 +104,7 @@ impl Notifier {
         let refused = due().filter(|due| due.is_refused());
         ReceiverStatus {
             owed: due().count(),
-            // A change that replaces a due message waits for the group's next one, which is no fault.
+            // A change that still waits for its group interval is not overdue, even if it replaced a due message.
             overdue: due()
                 .filter(|due| due.is_ready(now))
                 .map(|due| due.overdue(now))
@@ -118,7 +117,7 @@ impl Notifier {
         }
     }
 
-    /// Returns whether the receiver is in reach, but takes no messages.
+    /// Returns whether the receiver is reachable, but messages to it fail.
     pub(crate) fn is_receiver_down(&self, view: &View<'_>) -> bool {
         self.pace.is_failing() && self.path.is_open(view)
     }
@@ -127,7 +126,7 @@ impl Notifier {
         self.attempts.contains_key(&attempt)
     }
 
-    /// Forgets what it has learnt about the receiver, whose settings have changed.
+    /// Resets the backoff, size limits and refusals, because the receiver's settings have changed.
     pub(crate) fn handle_new_settings(&mut self) {
         self.pace = Pace::default();
         self.outbox.retry_all();
@@ -140,8 +139,8 @@ impl Notifier {
             .for_each(|attempt| leases.end(attempt));
     }
 
-    /// Brings the outbox up to date with the log: for the `changed` alerts, or else for all. `position` is
-    /// this node's among the senders.
+    /// Updates the outbox from the log, for the `changed` alerts or, if `is_round`, for all alerts. `position` is this
+    /// node's rank among the senders, or `None` if it is not a sender.
     pub(crate) fn plan(
         &mut self,
         view: &View<'_>,
@@ -190,7 +189,7 @@ impl Notifier {
             );
         }
 
-        // An episode that needs no message may be in one that is on its way.
+        // Do not settle the episodes of an alert that is being sent: that message may announce them.
         let leased = shared.leases.leased(&self.receiver, None);
         let busy = busy(&self.attempts);
         for (alert, plan) in plans {
@@ -198,7 +197,7 @@ impl Notifier {
                 self.carry_out(view.now(), &alert, &plan, shared.log, shared.outputs);
             }
             match self.outbox.get(&alert) {
-                // A message that is not due yet leaves the mark unchanged.
+                // Leave `self.muted` unchanged until the alert's message is due.
                 Some(due) if !due.is_ready(view.now()) => {}
                 None if plan.is_muted => drop(self.muted.insert(alert)),
                 _ => drop(self.muted.remove(&alert)),
@@ -241,8 +240,8 @@ impl Notifier {
         }
     }
 
-    /// Returns the alerts of a peer's claim that this node is sending itself. It gives up those for
-    /// which it is still asking, if the peer goes first and is `believed`.
+    /// Returns the alerts of a peer's claim that this node is sending itself. If the peer has priority and
+    /// `is_believed`, this node gives up the alerts that it has claimed but not yet sent.
     pub(crate) fn handle_claim(
         &mut self,
         me: NodeId,
@@ -452,7 +451,7 @@ impl Notifier {
         self.attempts.insert(id, attempt);
     }
 
-    /// Sends what is still due of an attempt.
+    /// Sends the message of an attempt, without the alerts that are no longer due.
     fn send(&mut self, view: &View<'_>, id: AttemptId, shared: &mut Shared<'_>) {
         let now = view.now();
         let is_path_open = self.path.is_open(view);
@@ -537,7 +536,7 @@ impl Notifier {
     }
 
     fn record_doubt(&self, view: &View<'_>, alert: &str, notice: &Notice, log: &mut Log) {
-        // Another sender may have been luckier. The receiver then knows, whatever became of this one.
+        // If another sender has confirmed the delivery of this episode, this attempt leaves no doubt.
         let is_known = |entry: &Entry| {
             let announced = entry.firing.as_ref().map(|episode| episode.id);
             entry.certainty == Certainty::Confirmed && announced == Some(notice.episode.id)
@@ -598,7 +597,7 @@ impl Attempt {
         self.batch.blocked_for.as_secs() as u32
     }
 
-    /// Returns whether it goes ahead whatever the other senders answer.
+    /// Returns whether the attempt goes ahead whatever the other senders answer.
     fn is_forced(&self) -> bool {
         self.batch.blocked_for >= BLOCKED_MAX
     }
@@ -610,15 +609,15 @@ fn busy(attempts: &BTreeMap<AttemptId, Attempt>) -> BTreeSet<&str> {
     alerts.map(|(alert, _)| alert.as_str()).collect()
 }
 
-/// Returns whether a message may turn out to be outdated in a moment.
+/// Returns whether a message must wait, because a partition may be healing or its origin's changes are still arriving.
 fn must_wait(view: &View<'_>, links: &Links, is_path_open: bool, due: &Due) -> bool {
     let first = &due.notices[0];
     (!is_path_open && is_shared(view, due))
         || (first.is_firing() && links.is_catching_up(view, first.episode.id.origin))
 }
 
-/// Returns whether the nodes on the other side of a partition could know better, or could have
-/// sent the message already.
+/// Returns whether the nodes on the other side of a partition could have newer data about the alert, or could have sent
+/// the message already.
 fn is_shared(view: &View<'_>, due: &Due) -> bool {
     let mut episodes = due.notices.iter().map(|notice| &notice.episode);
     episodes.any(|episode| episode.kind != Kind::Own || !view.is_up(episode.id.origin))

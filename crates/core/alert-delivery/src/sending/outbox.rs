@@ -23,20 +23,22 @@ use std::time::Duration;
 
 /// The wait after another sender has refused a claim.
 const CLAIM_RETRY: Duration = Duration::from_secs(1);
-/// Other senders can keep a node from an alert for this long. It then sends without their consent.
-/// Two honest ones that each need a whole attempt to fail take less.
+/// How long other senders can block this node from sending an alert, before it sends without their consent. This is
+/// longer than two other senders need to time out one after the other.
 pub(crate) const BLOCKED_MAX: Duration = Duration::from_secs(36);
-/// The waits before an alert that the receiver has refused by itself is offered again.
+/// The first wait before retrying an alert that the receiver refused when sent alone. Each refusal doubles the wait.
 const REFUSED_RETRY: Duration = Duration::from_secs(15);
+/// The longest wait before retrying a refused alert.
 const REFUSED_RETRY_MAX: Duration = Duration::from_mins(5);
-/// The refusals after which an episode that has ended is dropped.
+/// The number of refusals after which an episode that has ended is dropped.
 const REFUSALS_MAX: u32 = 5;
 
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     due: BTreeMap<String, Due>,
-    /// When each origin, and each of its producers, last had a turn.
+    /// The value of `turns` when each origin last had a message started.
     served: BTreeMap<NodeId, u64>,
+    /// The value of `turns` when each producer of each origin last had a message started.
     served_producers: BTreeMap<(NodeId, Option<Principal>), u64>,
     turns: u64,
     /// Counts the accepted messages.
@@ -48,7 +50,7 @@ pub(crate) struct Outbox {
 pub(crate) struct Due {
     pub(crate) notices: Vec<Notice>,
     group: u64,
-    /// When this node learnt that it needs this message.
+    /// When this node learnt that the alert needs this message.
     seen: Instant,
     /// Since when the receiver has been owed an earlier message about the alert.
     owed_since: Option<Instant>,
@@ -56,13 +58,13 @@ pub(crate) struct Due {
     retry_at: Instant,
     attempted: Option<Instant>,
     blocked_for: Duration,
-    /// The number of alerts that may share its message.
+    /// The maximum number of alerts in a message that includes this alert.
     pub(crate) batch_max: usize,
-    /// [`Outbox::accepted`] at its last failure.
+    /// The value of [`Outbox::accepted`] when a message with this alert last failed.
     accepted_at_failure: Option<u64>,
-    /// How often it has been refused by itself, and [`Outbox::accepted`] the first time.
+    /// How often the alert was refused when sent alone, and the value of [`Outbox::accepted`] at the first refusal.
     refusals: Option<(u32, u64)>,
-    /// Whether it is sent without its details, because it was too large.
+    /// Whether the alert is sent without annotations and evidence, because the receiver refused the full alert.
     pub(crate) is_shortened: bool,
 }
 
@@ -71,7 +73,7 @@ pub(crate) struct Due {
 pub(crate) struct Batch {
     /// Each alert's ID, and those of its notices that fit.
     pub(crate) alerts: Vec<(String, Vec<Notice>)>,
-    /// The longest time for which other senders have kept this node from one of them.
+    /// The longest time for which other senders have blocked this node from sending any of `alerts`.
     pub(crate) blocked_for: Duration,
 }
 
@@ -80,14 +82,16 @@ pub(crate) struct Openings<'a> {
     pub(crate) now: Instant,
     /// The extra wait of a standby.
     pub(crate) delay: Duration,
-    /// The time since the last call.
+    /// The time since the last call to [`Outbox::take_batches`].
     pub(crate) elapsed: Duration,
-    /// The number of messages, and of those among them that have been tried before.
+    /// How many messages may start.
     pub(crate) messages: usize,
+    /// How many of `messages` may be retries.
     pub(crate) retries: usize,
     pub(crate) bytes_max: usize,
-    /// Whether an alert must wait for this node, and whether it must for another.
+    /// Returns whether an alert must wait for a local reason, such as an attempt in progress.
     pub(crate) is_held: &'a dyn Fn(&str, &Due) -> bool,
+    /// Returns whether another sender has a lease on an alert.
     pub(crate) is_leased: &'a dyn Fn(&str) -> bool,
 }
 
@@ -104,7 +108,8 @@ impl Outbox {
         self.due.iter()
     }
 
-    /// Replaces the next message about an alert. It keeps its place if it says the same.
+    /// Replaces the next message about an alert. The message keeps its retry state unless it changes between firing and
+    /// resolved.
     pub(crate) fn update(
         &mut self,
         planner: &Planner<'_, '_>,
@@ -121,7 +126,7 @@ impl Outbox {
         let route = view.timing(planner.destination, &first.episode.alert);
         let group = route.group_id(&first.episode.alert);
         let entry = planner.log.entry(planner.receiver, alert);
-        // Only the owner can know why an alert from before this node's start has not been sent.
+        // A standby cannot know why an alert from before its start is unsent, so it assumes that the alert was muted.
         let may_have_been_muted =
             is_standby && view.snapshot.wall.since(first.time()) > view.uptime;
         let ready_at = |seen: Instant| {
@@ -284,7 +289,7 @@ impl Outbox {
         hopeless
     }
 
-    /// Forgets what the receiver has refused, because it has changed.
+    /// Forgets what the receiver has refused, because its settings or behaviour have changed.
     pub(crate) fn retry_all(&mut self) {
         for due in self.due.values_mut() {
             due.retry_at = Instant::ZERO;
@@ -328,7 +333,7 @@ impl Due {
             .or(self.is_ready(now).then_some(self.ready_at))
     }
 
-    /// Returns whether the receiver has refused this alert by itself.
+    /// Returns whether the receiver has refused this alert in a message without other alerts.
     pub(crate) fn is_refused(&self) -> bool {
         self.refusals.is_some()
     }
@@ -338,8 +343,8 @@ impl Due {
         (episode.id.origin, episode.alert.producer.clone())
     }
 
-    /// Returns whether to give up. A receiver that accepts nothing is at fault itself, and an alert
-    /// that fires remains worth another attempt.
+    /// Schedules a retry after a refusal, and returns whether to drop the alert instead. Only an ended alert is
+    /// dropped, and only if the receiver has accepted other messages since the first refusal.
     fn handle_refusal(&mut self, now: Instant, accepted: u64) -> bool {
         let (count, accepted_before) = self.refusals.get_or_insert((0, accepted));
         let wait = REFUSED_RETRY.saturating_mul(2_u32.saturating_pow(*count));

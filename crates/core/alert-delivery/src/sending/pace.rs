@@ -6,24 +6,26 @@ use peermon_model::Instant;
 use std::ops::Range;
 use std::time::Duration;
 
-/// Concurrent messages to one receiver.
+/// The maximum number of concurrent messages to one receiver.
 const MESSAGES_MAX: usize = 16;
-/// The alerts of one message as JSON. A webhook's body then stays below the 1 MiB that common
-/// proxies accept.
+/// The maximum size of one message's alerts as JSON. A webhook's body then stays below the 1 MiB that common proxies
+/// accept.
 const MESSAGE_BYTES_MAX: usize = 512 << 10;
-/// How long a lower limit is remembered.
+/// How long a reduced message size applies after the receiver has rejected a message as too large.
 const LIMIT_MEMORY: Duration = Duration::from_mins(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
-/// The time between probes, and how long the result of one holds.
+/// The time between probes of a receiver.
 const PROBE_INTERVAL: Duration = Duration::from_secs(4);
+/// How long messages may be sent after a successful probe.
 const PROBE_VALIDITY: Duration = Duration::from_secs(8);
-/// The same after an error. The receiver must not come back between the probe and the message.
+/// How long messages may be sent after a probe was answered with an error. This is short, so that the receiver is
+/// unlikely to recover unnoticed between the probe and the message.
 const ERROR_VALIDITY: Duration = Duration::from_millis(1_500);
 /// How long a node probes after it has lost the majority, even if it has nothing to send yet.
 const PROBING: Duration = Duration::from_mins(1);
-/// Time for gossip to find the others after a partition. Its attempts to reconnect begin
-/// [`RECONNECT_MIN`] apart, and that doubles every minute.
+/// Time for gossip to find the other nodes after a partition. Its attempts to reconnect begin [`RECONNECT_MIN`] apart,
+/// and that doubles every minute.
 const REJOIN: Duration = Duration::from_secs(10);
 const RECONNECT_MIN: Duration = Duration::from_secs(2);
 const RECONNECT_MAX: Duration = Duration::from_mins(1);
@@ -32,8 +34,8 @@ const RECONNECT_MAX: Duration = Duration::from_mins(1);
 pub(crate) struct Pace {
     failures: u32,
     retry_at: Instant,
-    /// How many fewer messages than [`MESSAGES_MAX`] it takes at once. As in TCP, the number halves
-    /// when the receiver is overloaded, and grows by one with each success.
+    /// How far the concurrency limit is below [`MESSAGES_MAX`]. As in TCP, the limit halves when the receiver is
+    /// overloaded, and grows by one with each success.
     restraint: usize,
     /// A limit below [`MESSAGE_BYTES_MAX`], and when it was learnt.
     bytes_max: Option<(usize, Instant)>,
@@ -65,12 +67,12 @@ impl Pace {
         learnt.map_or(MESSAGE_BYTES_MAX, |(bytes, _)| bytes)
     }
 
-    /// Notes that there is nothing to send yet. A wait that the receiver asked for still holds.
+    /// Notes that there is nothing to send yet. A wait that the receiver asked for still applies.
     pub(crate) fn handle_idle(&mut self) {
         self.failures = 0;
     }
 
-    /// Takes the result of a message. `bytes` is its size if it could have been smaller.
+    /// Adapts the limits to the outcome of a message. `bytes` is the message's size, or `None` if it cannot be split.
     pub(crate) fn handle_outcome(
         &mut self,
         now: Instant,
@@ -111,11 +113,11 @@ impl Pace {
     }
 }
 
-/// Keeps a node in a minority from sending what it has concluded from silence, just as the network
-/// returns and before gossip has found the others.
+/// Keeps a node in a minority from sending false alerts just as a partition ends.
 ///
-/// The node sends such a message only while probes show that it reaches the receiver. If it has
-/// failed to, it then waits for as long as gossip needs to heal.
+/// Example: an unplugged node sees all its peers as down. Once plugged in, it can reach the receiver before gossip
+/// finds the peers. The node therefore sends such alerts only while probes reach the receiver, and after a failed probe
+/// it first waits for gossip to reconnect.
 #[derive(Debug, Default)]
 pub(crate) struct PathCheck {
     is_probing: bool,
@@ -128,12 +130,12 @@ pub(crate) struct PathCheck {
 }
 
 impl PathCheck {
-    /// Returns whether this node may send what the other side of a partition would know about.
+    /// Returns whether this node may send alerts for which the other side of a partition could have newer data.
     pub(crate) fn is_open(&self, view: &View<'_>) -> bool {
         view.minority_since.is_none() || self.open.contains(&view.now())
     }
 
-    /// Returns whether to start a probe. `is_needed` says whether a message depends on it.
+    /// Returns whether to start a probe. `is_needed` says whether a message depends on the probe.
     pub(crate) fn poll_probe(&mut self, view: &View<'_>, is_needed: impl FnOnce() -> bool) -> bool {
         let now = view.now();
         let Some(since) = view.minority_since else {
@@ -159,8 +161,8 @@ impl PathCheck {
             return self.handle_unreachable(now);
         }
 
-        // A server may answer all probes with errors, and still take messages. If it stops doing so,
-        // it was down, perhaps for the same reason as the network.
+        // A server may answer all probes with errors, and still take messages. If the errors stop, the server was down,
+        // perhaps for the same reason as the network.
         let had_error = std::mem::replace(&mut self.has_error, outcome != SendOutcome::Accepted);
         let outage = self.unreachable_since.take().map(|since| now - since);
         if outage.is_some() || (had_error && !self.has_error) {

@@ -25,10 +25,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a minority's episode waits after its end for the other witnesses to return.
+/// How long a minority's episode waits after its end, in case an unreachable peer returns and refutes it.
 const WITNESS_WAIT: Duration = Duration::from_secs(15);
-/// How long an episode that has ended waits for other nodes' records of it to end too. After that,
-/// one of those takes its place.
+/// How long an ended episode waits for other nodes' episodes of the same event to end. After that, an episode that is
+/// still open takes its place.
 const HANDOVER_WAIT: Duration = Duration::from_secs(20);
 /// How long after its start a node may still be learning what it has missed.
 const CATCHING_UP: Duration = Duration::from_mins(5);
@@ -36,9 +36,9 @@ const CATCHING_UP: Duration = Duration::from_mins(5);
 /// The next steps for one alert.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
-    /// The next message: one firing episode, or all that have ended.
+    /// The next message: one firing episode, or all episodes that have ended.
     pub(crate) notices: Vec<Notice>,
-    /// The episodes that need no message, each with the reason if one was owed.
+    /// The episodes that need no message, each with a drop reason if the episode was owed.
     pub(crate) settled: Vec<(EpisodeId, Option<DropReason>)>,
     /// The episode that takes the place of the one that was announced.
     pub(crate) successor: Option<EpisodeId>,
@@ -48,7 +48,7 @@ pub(crate) struct Plan {
     pub(crate) is_muted: bool,
 }
 
-/// One receiver's part of the log.
+/// Derives from the log what one receiver must be sent.
 pub(crate) struct Planner<'a, 'v> {
     pub(crate) view: &'a View<'v>,
     pub(crate) log: &'a Log,
@@ -56,7 +56,7 @@ pub(crate) struct Planner<'a, 'v> {
     pub(crate) receiver: &'a str,
     pub(crate) destination: &'a Destination,
     pub(crate) inhibitions: &'a Inhibitions,
-    /// The alerts that have been muted, and have not been due since.
+    /// The IDs of the alerts that were muted, and for which no message has become due since.
     pub(crate) muted: &'a BTreeSet<String>,
     /// Whether this node stands in for unreachable senders. Its copies of other nodes' episodes are then out of date.
     pub(crate) is_stand_in: bool,
@@ -70,12 +70,13 @@ struct Records<'a> {
     announced: Option<&'a Episode>,
     /// The open episodes, without those that the end of a partition has refuted.
     open: Vec<&'a Episode>,
-    /// The episodes whose end this receiver has not settled: the announced one, then by their ends.
+    /// The ended episodes that are not settled for this receiver: the announced episode first, then by end time.
     ended: Vec<&'a LogItem<Episode>>,
 }
 
 impl<'a> Planner<'a, '_> {
-    /// The ends of episodes go first, so that the last message tells the present state.
+    /// Returns the next steps for an alert. The ends of episodes go first, so that the last message tells the present
+    /// state.
     pub(crate) fn plan(&self, alert: &str) -> Plan {
         let records = self.records(alert);
         let mut plan = Plan::default();
@@ -84,7 +85,7 @@ impl<'a> Planner<'a, '_> {
             self.plan_present(&records, &mut plan);
         }
 
-        // An end that falls in a muted time is reported after it.
+        // While a time interval mutes the route, even resolutions wait until the interval is over.
         let now = self.view.snapshot.wall;
         plan.notices
             .retain(|notice| !self.is_route_muted(&notice.episode, now));
@@ -99,7 +100,7 @@ impl<'a> Planner<'a, '_> {
             None => !records.ended.is_empty() && self.muted.contains(alert),
         };
 
-        // The members report everything but the end of a revoked node's own alerts.
+        // A revoked node only resolves its own announced alerts. The remaining members send everything else.
         let me = self.view.me();
         if self.view.revoked.contains(&me) {
             plan.notices.retain(|notice| {
@@ -152,8 +153,8 @@ impl<'a> Planner<'a, '_> {
             .is_some()
     }
 
-    /// Returns whether it is muted in a way that its origin does not account for. That
-    /// includes a silence, after which it waits for the group's next message.
+    /// Returns whether the episode is routed to this receiver, but muted by an inhibition, a time interval or a
+    /// silence.
     fn is_held_back(&self, episode: &Episode) -> bool {
         self.route(episode).is_some_and(|_| {
             self.is_inhibited(episode)
@@ -162,7 +163,7 @@ impl<'a> Planner<'a, '_> {
         })
     }
 
-    /// Returns whether an episode that has ended never had the chance of a message.
+    /// Returns whether an inhibition or other muting kept an ended episode from being sent while it fired.
     fn was_muted(&self, episode: &Episode) -> bool {
         let end = episode.end.as_ref().map_or(episode.fired, |end| end.time);
         self.muted.contains(&episode.alert.id)
@@ -262,8 +263,8 @@ impl<'a> Planner<'a, '_> {
         copies
     }
 
-    /// Fails if an event that the receiver has not heard of needs no message, with the reason if it
-    /// once did.
+    /// Checks that an ended event that was never announced still needs a message. Returns `Err(None)` if no message is
+    /// owed, and `Err(Some(reason))` if an owed message is dropped.
     fn check_owed(
         &self,
         records: &Records<'a>,
@@ -339,7 +340,7 @@ impl<'a> Planner<'a, '_> {
         });
         let current = records.announced.filter(|announced| {
             let episode = self.log.episode(&announced.id);
-            // The majority's record replaces one with a false start.
+            // A refuted episode has a wrong start time, so the majority's episode replaces it.
             let is_replaced = |episode: &Episode| candidate.is_some() && self.is_refuted(episode);
             episode.is_some_and(|episode| {
                 episode.alert.id == announced.alert.id
@@ -389,7 +390,7 @@ impl<'a> Planner<'a, '_> {
     }
 
     fn may_announce(&self, records: &Records<'a>, episode: &Episode) -> bool {
-        // Any node can see a member's state, and another's old record may be of an event that is over.
+        // Skip an episode whose event may be over, such as a dead origin's record that a member was down.
         let is_outdated = || {
             let is_resolved = records
                 .entry
@@ -496,7 +497,7 @@ impl Records<'_> {
     }
 }
 
-/// Receivers tell episodes apart by their starts, so a repetition keeps that of the first message.
+/// Returns `episode` with the start time of `announced`, because receivers tell episodes apart by their starts.
 fn with_start_of(episode: &Episode, announced: Option<&Episode>) -> Episode {
     let mut episode = episode.clone();
     if let Some(announced) = announced.filter(|a| a.alert.since != episode.alert.since) {

@@ -14,15 +14,15 @@ pub(crate) struct Inhibitions(BTreeMap<(usize, Vec<String>, Reach), Sources>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Reach {
     All,
-    /// A site wrote `severity=critical` without peermon's default rules in mind. Unless they are named,
-    /// they therefore inhibit only [native](Policy::is_native) alerts.
+    /// Only [native](Policy::is_native) alerts. Applies to peermon's default alerts unless the inhibition rule names
+    /// them, because an imported matcher such as `severity=critical` was not written with them in mind.
     Native,
 }
 
 #[derive(Debug, PartialEq)]
 struct Sources {
     any: String,
-    /// One that does not match the target too.
+    /// The name of a source alert that does not also match the rule's `target_matchers`.
     one_sided: Option<String>,
 }
 
@@ -53,8 +53,8 @@ impl Inhibitions {
         Inhibitions(found)
     }
 
-    /// Returns the name of an alert that inhibits this one. Alerts that match both sides of a rule do
-    /// not inhibit each other, or themselves.
+    /// Returns the name of an alert that inhibits `alert`. Alerts that match both sides of a rule do not inhibit each
+    /// other, or themselves.
     pub(crate) fn source_of(&self, policy: &Policy, alert: &Alert) -> Option<&str> {
         let all = policy
             .routing

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Policy {
     /// The rules by name, including the default rules.
     pub rules: BTreeMap<String, AlertRule>,
-    /// When each stored rule was last changed. No alert of it can have begun earlier, unless `ALERTS` says so.
+    /// When each stored rule was last changed. No alert of the rule can have begun earlier, unless `ALERTS` says so.
     pub rule_times: BTreeMap<String, Timestamp>,
     /// The routing of each receiver, by name.
     pub receivers: BTreeMap<String, Routing>,

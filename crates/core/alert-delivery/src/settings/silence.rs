@@ -54,7 +54,7 @@ pub struct Silence {
 }
 
 impl Silence {
-    /// Says why an alert that it covers is not sent.
+    /// Returns the text that explains why an alert under this silence is not sent.
     pub(crate) fn reason(&self) -> String {
         format!("silenced by {}", self.id)
     }
@@ -75,13 +75,15 @@ impl Silence {
         (start.max(time) < self.until).then_some(start..self.until)
     }
 
-    /// Returns the name that `node` or `instance` must equal.
+    /// Returns the node name that a matcher on `node` or `instance` requires, such as `n1` for `node="n1"`.
     pub fn matched_node(&self) -> Option<&str> {
         self.matchers.iter().find_map(node_name)
     }
 
-    /// `origin` raised the alert, unless it is from the cluster table. `member` is the member that
-    /// it is about, and `host` the one that its target names.
+    /// Returns whether the silence mutes `alert` at `time`.
+    ///
+    /// `origin` is the node that raised the alert, or `None` for an alert from the cluster table. `member` is the
+    /// member that the alert is about, and `host` is the member that the alert's target names.
     pub(crate) fn covers(
         &self,
         alert: &Alert,
@@ -101,7 +103,7 @@ impl Silence {
         });
         let is_about_its_nodes =
             has_id || has_host || self.nodes.is_empty() || has_name(&alert.node);
-        // A member chooses its names, so it can silence only the targets whose samples it could forge.
+        // A member could rename itself after any target, so its own silence covers only targets that it may poll.
         let poller = host
             .filter(|host| host.may_poll)
             .map(|host| host.member.record.id);
@@ -115,7 +117,7 @@ impl Silence {
                 None => matcher.matches(value),
             }
         });
-        // Whatever the clocks say, a silence that exists has been created.
+        // The silence exists, so the real time cannot be before `created`, even if the alternative clock says so.
         let alternative = time.alternative.map(|other| other.max(self.created));
         self.member
             .is_none_or(|only| [origin.or(member), poller].contains(&Some(only)))
@@ -129,7 +131,7 @@ impl Silence {
 #[derive(Clone, Copy)]
 pub(crate) struct TargetHost<'a> {
     pub(crate) member: &'a peermon_model::NodeEntry,
-    /// Whether it is among the nodes that may poll the target.
+    /// Whether the member is among the nodes that may poll the target.
     pub(crate) may_poll: bool,
 }
 
