@@ -25,4 +25,6 @@ pub mod query;
 pub mod replay;
 pub mod scheduling;
 pub mod support;
+#[cfg(test)]
+mod testing;
 pub mod tracking;

@@ -379,3 +379,6 @@ impl Search<'_> {
         input.until <= self.request.time && input.until < input.last_sample + LOOKBACK
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -350,3 +350,6 @@ impl ActiveRule {
         Ok(observation)
     }
 }
+
+#[cfg(test)]
+mod tests;

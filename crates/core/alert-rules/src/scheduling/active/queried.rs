@@ -571,3 +571,6 @@ impl ActiveRule {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

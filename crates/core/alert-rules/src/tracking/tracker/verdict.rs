@@ -464,3 +464,6 @@ fn can_missing_data_match(eval: &EvalContext<'_>, gaps: &[&Gap]) -> bool {
     }
     may_lack_any_series(eval) && rule.when().query.can_follow_from(Missing::Series)
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,387 @@
+use super::{Inputs, find};
+use crate::evaluation::context::{EvalContext, MemberIndex};
+use crate::evaluation::gap::Gap;
+use crate::query::EvaluateRule;
+use crate::testing::{ago, compile, snapshot_at, two_nodes};
+use peermon_alert_template::Context;
+use peermon_api::query::ResultSeries;
+use peermon_model::names::{INSTANCE, JOB, NODE_JOB};
+use peermon_model::{Extension, MemberState, Unit};
+use peermon_targets::Holdings;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// `n1` evaluates a rule after `n2`, the poller of `db1`, has stopped. Times are in seconds before the evaluation.
+struct Case {
+    when: &'static str,
+    instance: &'static str,
+    job: &'static str,
+    state: MemberState,
+    /// When `n2` stopped.
+    stopped: u64,
+    /// When `n1` started.
+    started: u64,
+    history: History,
+    /// The time of the last readable sample, if there is any.
+    last_sample: Option<u64>,
+    /// The last step at which the series had a value.
+    last_step: u64,
+    last_poll: Option<u64>,
+    is_isolated: bool,
+}
+
+/// What `n1` has found out about the history of `n2`.
+#[derive(PartialEq)]
+enum History {
+    Copied,
+    PartlyCopied,
+    Lost,
+    Unknown,
+}
+
+const TARGET: Case = Case {
+    when: r#"x{job="db"} > 5"#,
+    instance: "db1",
+    job: "db",
+    state: MemberState::Down,
+    stopped: 60,
+    started: 3600,
+    history: History::Copied,
+    last_sample: Some(70),
+    last_step: 0,
+    last_poll: None,
+    is_isolated: false,
+};
+const HOST: Case = Case {
+    when: "x > 5",
+    instance: "n2",
+    job: NODE_JOB,
+    ..TARGET
+};
+const LOST: Case = Case {
+    history: History::Lost,
+    last_sample: None,
+    ..TARGET
+};
+const WINDOW: Case = Case {
+    when: r#"rate(x{job="db"}[5m]) > 5"#,
+    last_sample: Some(10),
+    ..LOST
+};
+
+fn check(name: &str, case: &Case, expected: &[&str]) {
+    let mut holdings = Holdings::default();
+    holdings.current.insert("db1");
+    let mut table = two_nodes();
+    let node = &mut table.nodes[1];
+    node.state = case.state;
+    node.in_state = Duration::from_secs(case.stopped);
+    Arc::make_mut(&mut node.record)
+        .extensions
+        .insert(Extension::HOLDINGS, holdings.encode());
+
+    let rule = Arc::new(compile(&format!("when = '{}'", case.when)));
+    let snapshot = snapshot_at(&table, ago(0));
+    let members = MemberIndex::default();
+    let context = Context::default();
+    let isolated_from = BTreeSet::from_iter(case.is_isolated.then_some("n2"));
+    let eval = EvalContext {
+        isolated_from: &isolated_from,
+        started: ago(case.started),
+        ..EvalContext::new(&snapshot, &rule, &members, &context)
+    };
+    let request = EvaluateRule {
+        reach: rule.window(),
+        ..EvaluateRule::present(&rule, [case.instance.to_string()].into(), ago(0))
+    };
+
+    let unanswered = BTreeSet::from(["n2".to_string()]);
+    let gaps = find(&eval, &request, &unanswered, &inputs(case));
+    let mut found = Vec::from_iter(gaps.iter().map(describe));
+    found.sort();
+    assert_eq!(found, expected, "{name}");
+}
+
+fn inputs(case: &Case) -> Inputs {
+    let labels = [(INSTANCE, case.instance), (JOB, case.job)];
+    let series = case.last_sample.map(|age| ResultSeries {
+        labels: labels
+            .map(|(name, value)| (name.to_string(), value.to_string()))
+            .into(),
+        unit: Unit::None,
+        points: vec![(ago(case.last_step), ago(age).as_seconds())],
+        kind: None,
+        bands: Vec::new(),
+    });
+    let mut inputs = Inputs {
+        latest: vec![Vec::from_iter(series)],
+        is_unknown: case.history == History::Unknown,
+        ..Inputs::default()
+    };
+    if case.history == History::Copied {
+        inputs.copied.insert("n2".into());
+    }
+    if case.history == History::PartlyCopied {
+        inputs.partly_copied.insert("n2".into());
+    }
+    if let Some(age) = case.last_poll {
+        inputs.polls.insert(case.instance.into(), ago(age));
+    }
+    inputs
+}
+
+/// Formats a gap as its instance (`*` for all), its cause and its flags.
+fn describe(gap: &Gap) -> String {
+    let mut text = format!(
+        "{} {:?}",
+        gap.labels.get(INSTANCE).unwrap_or("*"),
+        gap.cause
+    );
+    for (is_set, flag) in [
+        (gap.has_last_values, " last-values"),
+        (gap.has_only_stale_samples, " stale"),
+        (gap.is_in_window, " window"),
+    ] {
+        if is_set {
+            text += flag;
+        }
+    }
+    text
+}
+
+#[test]
+fn target_has_a_gap_until_its_series_continue_or_end() {
+    check(
+        "samples stop with the poller",
+        &TARGET,
+        &["db1 Unanswered last-values"],
+    );
+    check(
+        "another node continues",
+        &Case {
+            last_sample: Some(10),
+            ..TARGET
+        },
+        &[],
+    );
+    check(
+        "last sample is still current",
+        &Case {
+            stopped: 2,
+            last_sample: Some(3),
+            ..TARGET
+        },
+        &[],
+    );
+    check(
+        "series ended long before",
+        &Case {
+            last_sample: Some(600),
+            last_step: 300,
+            ..TARGET
+        },
+        &[],
+    );
+    check(
+        "series has an end marker",
+        &Case {
+            last_step: 60,
+            ..TARGET
+        },
+        &[],
+    );
+    check(
+        "last sample has expired",
+        &Case {
+            stopped: 400,
+            last_sample: Some(410),
+            last_step: 120,
+            ..TARGET
+        },
+        &["db1 Down"],
+    );
+    check(
+        "poller stopped too long ago",
+        &Case {
+            stopped: 1200,
+            last_sample: Some(1210),
+            last_step: 900,
+            ..TARGET
+        },
+        &[],
+    );
+    check(
+        "target of another poller",
+        &Case {
+            instance: "db2",
+            ..TARGET
+        },
+        &[],
+    );
+    check(
+        "host metrics of another member",
+        &Case {
+            when: "x > 5",
+            job: NODE_JOB,
+            ..TARGET
+        },
+        &[],
+    );
+    check(
+        "inputs could not be read",
+        &Case {
+            history: History::Unknown,
+            ..TARGET
+        },
+        &["* Unanswered"],
+    );
+}
+
+#[test]
+fn host_has_a_gap_unless_its_series_ended_normally() {
+    check("host is down", &HOST, &["n2 Down last-values"]);
+    check(
+        "history is lost",
+        &Case {
+            history: History::Lost,
+            last_sample: None,
+            ..HOST
+        },
+        &["n2 Down"],
+    );
+    check(
+        "host is switched off",
+        &Case {
+            state: MemberState::Off,
+            history: History::Lost,
+            ..HOST
+        },
+        &[],
+    );
+    check(
+        "evaluator is isolated",
+        &Case {
+            is_isolated: true,
+            ..HOST
+        },
+        &["n2 Unanswered last-values"],
+    );
+    check(
+        "end marker of host metrics",
+        &Case {
+            last_step: 60,
+            ..HOST
+        },
+        &["n2 Down"],
+    );
+    check(
+        "end marker of a scrape job",
+        &Case {
+            job: "db",
+            last_step: 60,
+            ..HOST
+        },
+        &[],
+    );
+}
+
+#[test]
+fn lost_history_is_a_gap_until_the_next_poll() {
+    check("no new poll", &LOST, &["db1 Down"]);
+    check(
+        "only an old poll",
+        &Case {
+            last_poll: Some(70),
+            ..LOST
+        },
+        &["db1 Down"],
+    );
+    check(
+        "only an old sample",
+        &Case {
+            last_sample: Some(70),
+            ..LOST
+        },
+        &["db1 Down", "db1 Unanswered last-values stale"],
+    );
+    check(
+        "new poll",
+        &Case {
+            last_poll: Some(10),
+            ..LOST
+        },
+        &[],
+    );
+    check(
+        "new sample",
+        &Case {
+            last_sample: Some(10),
+            ..LOST
+        },
+        &[],
+    );
+    check(
+        "lookback has passed",
+        &Case {
+            stopped: 300,
+            ..LOST
+        },
+        &[],
+    );
+    check(
+        "aggregate within an interval",
+        &Case {
+            when: r#"sum(x{job="db"}) > 5"#,
+            stopped: 2,
+            ..LOST
+        },
+        &["* Unanswered"],
+    );
+    check(
+        "aggregate after an interval",
+        &Case {
+            when: r#"sum(x{job="db"}) > 5"#,
+            ..LOST
+        },
+        &[],
+    );
+}
+
+#[test]
+fn window_has_a_gap_while_it_covers_lost_history() {
+    check("no copy", &WINDOW, &["db1 Down window"]);
+    check(
+        "window has moved on",
+        &Case {
+            stopped: 400,
+            ..WINDOW
+        },
+        &[],
+    );
+    check(
+        "complete copy",
+        &Case {
+            history: History::Copied,
+            ..WINDOW
+        },
+        &[],
+    );
+    check(
+        "partial copy",
+        &Case {
+            history: History::PartlyCopied,
+            ..WINDOW
+        },
+        &["db1 Down window"],
+    );
+    check(
+        "partial copy of a node never seen",
+        &Case {
+            history: History::PartlyCopied,
+            started: 30,
+            ..WINDOW
+        },
+        &[],
+    );
+}
