@@ -71,7 +71,7 @@ impl Budget {
         self.total = self.total + added - removed;
         if let Some(share) = share {
             self.episodes = self.episodes + added - removed;
-            match self.held_by(&share) + added - removed {
+            match self.used_by(&share) + added - removed {
                 0 => self.shares.remove(&share),
                 item => self.shares.insert(share, item),
             };
@@ -91,17 +91,17 @@ impl Budget {
     /// Returns whether a share can grow. This host's share always can. Another node gets at most half of the room for
     /// episodes.
     pub(super) fn admits(&self, share: &Share, bytes: usize) -> bool {
-        let is_small = self.held_by(share) + bytes <= self.soft_limit() / SMALL_SHARE;
+        let is_small = self.used_by(share) + bytes <= self.soft_limit() / SMALL_SHARE;
         let of_peer = match *share {
             Share::Own(_) => 0,
             Share::PeerHost(node) | Share::Peer(node) => {
-                self.held_by(&Share::PeerHost(node)) + self.held_by(&Share::Peer(node)) + bytes
+                self.used_by(&Share::PeerHost(node)) + self.used_by(&Share::Peer(node)) + bytes
             }
         };
         *share == Share::Own(None)
             || (self.episodes + bytes <= self.soft_limit() && of_peer <= self.soft_limit() / 2)
             || (is_small && self.has_room(bytes))
-            || (self.held_by(share) + bytes) * MEMORY_FACTOR
+            || (self.used_by(share) + bytes) * MEMORY_FACTOR
                 <= self.memory.guaranteed_part(self.shares.len())
     }
 
@@ -109,7 +109,7 @@ impl Budget {
     pub(super) fn is_crowding(&self, share: &Share) -> bool {
         let soft_limit = self.soft_limit();
         self.episodes > soft_limit - soft_limit / SMALL_SHARE
-            && self.held_by(share) > soft_limit / SMALL_SHARE
+            && self.used_by(share) > soft_limit / SMALL_SHARE
     }
 
     pub(super) fn note_refusal(&self, share: &Share) {
@@ -125,7 +125,7 @@ impl Budget {
         self.limit / 3 * 2
     }
 
-    fn held_by(&self, share: &Share) -> usize {
+    fn used_by(&self, share: &Share) -> usize {
         self.shares.get(share).copied().unwrap_or(0)
     }
 }

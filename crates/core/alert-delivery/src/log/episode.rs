@@ -171,9 +171,9 @@ impl Episode {
     /// Returns whether one of `unreachable_peers` is back without having restarted. That shows that a partition had cut
     /// off the origin, so the episode is a false alarm.
     pub(crate) fn is_refuted(&self, table: &Snapshot) -> bool {
-        self.unreachable_peers.iter().any(|witness| {
-            let node = table.node(&witness.node);
-            node.is_some_and(|node| witness.has_kept_running(node, self.alert.since))
+        self.unreachable_peers.iter().any(|peer| {
+            let node = table.node(&peer.node);
+            node.is_some_and(|node| peer.has_kept_running(node, self.alert.since))
         })
     }
 

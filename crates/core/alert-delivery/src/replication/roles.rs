@@ -159,7 +159,7 @@ impl Roles {
     }
 
     /// Returns the nodes that store the alert log: the senders and the keepers.
-    pub(crate) fn holders(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn log_nodes(&self) -> BTreeSet<NodeId> {
         let senders = self.senders.values().flatten();
         senders.chain(&self.keepers).copied().collect()
     }

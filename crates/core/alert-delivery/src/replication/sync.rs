@@ -180,16 +180,16 @@ impl Links {
         if !own.roles.keeps_episodes() {
             self.followed.clear();
         }
-        let holders = own.roles.holders();
+        let log_nodes = own.roles.log_nodes();
         let mut due = Vec::new();
-        for node in self.peers(view, own, &holders) {
+        for node in self.peers(view, own, &log_nodes) {
             let id = node.record.id;
             let link = self.link(now, id, own.roles);
             let advertised = Advertised::of(node);
             link.behind_since =
                 (link.synced != Some(advertised)).then(|| link.behind_since.unwrap_or(now));
             if link.is_due(now, id, advertised, own) {
-                due.push((!holders.contains(&id), link.synced_at, id, advertised));
+                due.push((!log_nodes.contains(&id), link.synced_at, id, advertised));
             }
         }
 
@@ -316,9 +316,9 @@ impl Links {
     pub(crate) fn offer_unfetched(&mut self, view: &View<'_>, roles: &Roles) {
         let now = view.now();
         let digest = own_digest(view);
-        for holder in roles.holders().into_iter().filter(|id| *id != view.me()) {
-            if self.links.get(&holder).and_then(|link| link.fetched) != digest {
-                let link = self.link(now, holder, roles);
+        for log_node in roles.log_nodes().into_iter().filter(|id| *id != view.me()) {
+            if self.links.get(&log_node).and_then(|link| link.fetched) != digest {
+                let link = self.link(now, log_node, roles);
                 let since = *link.unfetched_since.get_or_insert(now);
                 link.is_prompted |= now - since >= CATCH_UP_MAX;
             }
@@ -345,8 +345,8 @@ impl Links {
         }
 
         if !roles.stores_alert_log() {
-            for holder in roles.holders() {
-                self.prompt(holder);
+            for log_node in roles.log_nodes() {
+                self.prompt(log_node);
             }
         }
     }
@@ -359,7 +359,7 @@ impl Links {
     }
 
     pub(crate) fn expire(&mut self, view: &View<'_>, roles: &Roles) {
-        let holders = roles.holders();
+        let log_nodes = roles.log_nodes();
         let now = view.now();
         if self.reaches_nobody(view) {
             self.cut_off_at = Some(now);
@@ -373,7 +373,7 @@ impl Links {
             if is_unused && !link.pull.is_pulling() && link.pull.failing_since().is_some() {
                 link.pull = Pull::default();
             }
-            link.pull.is_pulling() || holders.contains(id) || now - link.used_at < IDLE_MAX
+            link.pull.is_pulling() || log_nodes.contains(id) || now - link.used_at < IDLE_MAX
         });
     }
 
@@ -510,7 +510,7 @@ impl Links {
 
     /// Returns whether all senders and keepers have received all the records that they want from this node.
     pub(crate) fn has_handed_over(&mut self, me: NodeId, own: Own<'_>) -> bool {
-        let mut others = own.roles.holders().into_iter().filter(|id| *id != me);
+        let mut others = own.roles.log_nodes().into_iter().filter(|id| *id != me);
         others.all(|id| {
             let link = self.links.get_mut(&id);
             link.is_some_and(|link| link.synced.is_some() && !link.has_unsent(id, own))
@@ -522,7 +522,7 @@ impl Links {
         &self,
         view: &View<'a>,
         own: Own<'_>,
-        holders: &BTreeSet<NodeId>,
+        log_nodes: &BTreeSet<NodeId>,
     ) -> Vec<&'a NodeEntry> {
         let has_episodes = |id: NodeId| own.log.episodes_from(id).next().is_some();
         let mut peers: Vec<_> = if own.roles.keeps_episodes() {
@@ -534,7 +534,7 @@ impl Links {
                     .any(|node| Advertised::of(node).has_episodes());
             let is_wanted = |node: &&NodeEntry| {
                 let id = node.record.id;
-                (holders.contains(&id) && is_active)
+                (log_nodes.contains(&id) && is_active)
                     || Advertised::of(node).has_episodes()
                     || has_episodes(id)
                     || self.links.get(&id).is_some_and(|link| link.wants_pending)
@@ -551,10 +551,10 @@ impl Links {
             };
             // A former sender must still release the lease of its last attempt.
             let is_prompted = |id: &NodeId| self.links.get(id).is_some_and(|link| link.is_prompted);
-            let holders = holders
+            let log_nodes = log_nodes
                 .iter()
                 .filter(|id| own.log.has_foreign_records() || is_waiting(id) || is_prompted(id));
-            holders.filter_map(|id| view.node(*id)).collect()
+            log_nodes.filter_map(|id| view.node(*id)).collect()
         };
         peers.retain(|node| is_live(node) && node.record.id != view.me());
         peers

@@ -397,7 +397,7 @@ impl Notifier {
             messages,
             retries,
             bytes_max: self.pace.bytes_max(now),
-            is_held: &|alert, due| {
+            must_wait: &|alert, due| {
                 busy.contains(alert) || must_wait(view, shared.links, is_path_open, due)
             },
             is_leased: &|alert| leased.contains(alert),

@@ -90,7 +90,7 @@ pub(crate) struct Openings<'a> {
     pub(crate) retries: usize,
     pub(crate) bytes_max: usize,
     /// Returns whether an alert must wait for a local reason, such as an attempt in progress.
-    pub(crate) is_held: &'a dyn Fn(&str, &Due) -> bool,
+    pub(crate) must_wait: &'a dyn Fn(&str, &Due) -> bool,
     /// Returns whether another sender has a lease on an alert.
     pub(crate) is_leased: &'a dyn Fn(&str) -> bool,
 }
@@ -174,7 +174,7 @@ impl Outbox {
         let now = openings.now;
         let mut groups = BTreeMap::<_, Vec<(&String, &Due)>>::new();
         for (alert, due) in &mut self.due {
-            if now < due.retry_at || (openings.is_held)(alert, due) {
+            if now < due.retry_at || (openings.must_wait)(alert, due) {
                 continue;
             }
             if (openings.is_leased)(alert) && due.blocked_for < BLOCKED_MAX {

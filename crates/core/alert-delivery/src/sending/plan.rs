@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a minority's episode waits after its end, in case an unreachable peer returns and refutes it.
-const WITNESS_WAIT: Duration = Duration::from_secs(15);
+const UNREACHABLE_PEERS_WAIT: Duration = Duration::from_secs(15);
 /// How long an ended episode waits for other nodes' episodes of the same event to end. After that, an episode that is
 /// still open takes its place.
 const HANDOVER_WAIT: Duration = Duration::from_secs(20);
@@ -95,7 +95,7 @@ impl<'a> Planner<'a, '_> {
                     && records
                         .open
                         .iter()
-                        .all(|episode| self.is_held_back(episode))
+                        .all(|episode| self.is_postponed(episode))
             }
             None => !records.ended.is_empty() && self.muted.contains(alert),
         };
@@ -155,7 +155,7 @@ impl<'a> Planner<'a, '_> {
 
     /// Returns whether the episode is routed to this receiver, but muted by an inhibition, a time interval or a
     /// silence.
-    fn is_held_back(&self, episode: &Episode) -> bool {
+    fn is_postponed(&self, episode: &Episode) -> bool {
         self.route(episode).is_some_and(|_| {
             self.is_inhibited(episode)
                 || self.is_route_muted(episode, self.view.snapshot.wall)
@@ -217,7 +217,7 @@ impl<'a> Planner<'a, '_> {
                     plan.settled
                         .push((episode.id, is_dropped.then_some(DropReason::Refuted)));
                     continue;
-                } else if age < WITNESS_WAIT {
+                } else if age < UNREACHABLE_PEERS_WAIT {
                     continue;
                 }
             }
