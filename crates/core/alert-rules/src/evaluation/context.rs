@@ -9,7 +9,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-static ALL_TARGETS: GroupFilter = GroupFilter::ALL;
+static ALL_GROUPS: GroupFilter = GroupFilter::ALL;
 static NO_NAMES: BTreeSet<&str> = BTreeSet::new();
 static NO_PLACEMENT: Placement = Placement {
     movable_sources: BTreeSet::new(),
@@ -80,7 +80,7 @@ impl<'a> EvalContext<'a> {
             context,
             placement: &NO_PLACEMENT,
             isolated_from: &NO_NAMES,
-            group_filter: &ALL_TARGETS,
+            group_filter: &ALL_GROUPS,
             is_incomplete: false,
             was_incomplete: false,
             is_past: false,

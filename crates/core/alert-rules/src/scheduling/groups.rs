@@ -301,7 +301,7 @@ impl SeriesGroups {
                     ?group,
                     has_left,
                     ?overlap,
-                    "releasing a target to another evaluator"
+                    "releasing a series group to another evaluator"
                 );
                 review.released.insert(group.clone());
                 let is_polled = !has_left && progress.can_move && !progress.jobs.is_empty();
@@ -487,7 +487,7 @@ fn request(
     request.taken = waiting
         .filter_map(|progress| progress.taken())
         .fold(period.end, Timestamp::min);
-    tracing::debug!(rule = rule.name(), instances = ?request.instances, past = ?request.past, "taking over targets, by reading their past");
+    tracing::debug!(rule = rule.name(), instances = ?request.instances, past = ?request.past, "taking over series groups, by reading their past");
     request
 }
 
