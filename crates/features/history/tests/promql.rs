@@ -863,6 +863,47 @@ async fn external_store_supplies_what_the_nodes_lack() -> TestResult {
 }
 
 #[tokio::test]
+async fn read_that_the_external_store_refuses_is_divided() -> TestResult {
+    const TARGETS: [(&str, usize); 3] = [("a", 3), ("b", 40), ("c", 7)];
+
+    async fn archive(
+        second: i64,
+        _: NodeId,
+        read: ReadArchive,
+    ) -> Result<Option<Vec<ArchivedSeries>>, Error> {
+        let mut found = Vec::new();
+        for (name, count) in TARGETS {
+            found.extend((0..count).map(|index| ArchivedSeries {
+                key: SeriesKey::new(name, "g").with_label("n", &index.to_string()),
+                unit: Unit::Count,
+                kind: Kind::Gauge,
+                samples: vec![(time(second), 1.0)],
+                buckets: Vec::new(),
+            }));
+        }
+        found.retain(|one| read.targets.contains(&one.key.target) && read.shard.contains(&one.key));
+        if found.len() > 8 {
+            return Err(Error::TooMany("too many samples".into()));
+        }
+        Ok(Some(found))
+    }
+
+    let fixture = Fixture::new(1);
+    let cx = fixture.cluster.node(0);
+    cx.router.peer_call(&ago(60, 1), archive);
+    cx.router
+        .peer_call(&(), |(), _, _: ListArchivedTargets| async {
+            Ok(Some(TARGETS.map(|(name, _)| name.into()).into()))
+        });
+    let request = Evaluate {
+        source: HistorySource::Archive,
+        ..instant("sum by (instance) (g)", None)
+    };
+    assert_eq!(values(&cx.call(&request).await?), [3.0, 40.0, 7.0]);
+    Ok(())
+}
+
+#[tokio::test]
 async fn labels_are_listed_as_queries_see_them() -> TestResult {
     let mut fixture = Fixture::new(2);
     fixture.cluster.add("history.enabled = false");

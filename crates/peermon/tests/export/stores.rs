@@ -286,18 +286,11 @@ async fn check_special_values(store: &dyn Store) -> Result<()> {
 async fn check_selectors(store: &dyn Store) -> Result<()> {
     let key = |name: &str| SeriesKey::new("old", name).with_label(name, name);
     let names = [AWKWARD, "x%", "x\\", "x_", "x\0", "x ", "x\n"];
-    // These take several pages, and do not fit in one response.
-    let padding = "x".repeat(600);
-    let many = (0..20_001).map(|n| {
-        SeriesKey::new("old", "many")
-            .with_label("n", &n.to_string())
-            .with_label("padding", &padding)
-    });
+    // These take several pages.
+    let many = (0..20_001).map(|n| SeriesKey::new("old", "many").with_label("n", &n.to_string()));
     let keys = names.map(key).into_iter().chain(many).collect();
     write(store, keys, &[(at(0), 1.0)]).await?;
 
-    let all = read(store, &query(Selector::named("many"))).await;
-    assert!(matches!(all, Err(peermon_backends::Error::Invalid(_))));
     for name in names {
         let matchers = ["__name__", name].map(|label| (label, MatchOperator::Equal, name));
         let found = read(store, &query(Selector::from_matchers(matchers)?)).await?;

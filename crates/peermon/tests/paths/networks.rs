@@ -116,7 +116,7 @@ impl Site {
         let arguments = self.run("peermon ssh --where 'not me'")?;
         Ok(arguments
             .split_whitespace()
-            .last()
+            .find(|word| !word.starts_with('-'))
             .context("no destination")?
             .into())
     }

@@ -373,6 +373,8 @@ fn select_samples(points: &Points, reduction: Reduction) -> String {
 
 fn points_condition(points: &Points) -> String {
     let ids = Vec::from_iter(points.ids.iter().map(i64::to_string)).join(",");
+    // A server splits one string faster than it parses thousands of literals, and still uses its index.
+    let ids = format!("SELECT toInt64(arrayJoin(splitByChar(',', '{ids}')))");
     let from = points.times.start.0;
     let to = points.times.end.0;
     let condition = format!("id IN ({ids}) AND time >= {from} AND time < {to}");

@@ -11,7 +11,7 @@ pub const TOLERANCE: Duration = Duration::from_secs(2);
 /// merge, the other nodes' clocks wrongly seem to be ahead until they are published again.
 const FOLLOW_DELAY: Duration = Duration::from_secs(10);
 /// How long the agreed time is kept while no clock supports it.
-const HOLD: Duration = Duration::from_hours(1);
+const UNCONFIRMED_MAX: Duration = Duration::from_hours(1);
 
 /// The time for samples, rules, settings and messages.
 ///
@@ -53,7 +53,7 @@ impl AgreedClock {
     /// Creates the clock of a starting node, from the last result of [`AgreedClock::to_save`].
     ///
     /// A node cannot tell a wrong clock from a long time off. Until a peer confirms its clock, or
-    /// for [`HOLD`], silences therefore also apply by the saved time plus the uptime. Without a saved
+    /// for [`UNCONFIRMED_MAX`], silences therefore also apply by the saved time plus the uptime. Without a saved
     /// time, the first peer's clock takes its place.
     ///
     /// The saved correction of the wall clock still applies, unless the clock has been set back.
@@ -70,14 +70,15 @@ impl AgreedClock {
                 .then_some((now, corrected)),
             outvoted_since: None,
             alternative: saved.map(|time| (now, time)),
-            doubted_until: Some(now + HOLD),
+            doubted_until: Some(now + UNCONFIRMED_MAX),
         }
     }
 
     /// Compares the uncorrected wall clock in `snapshot` with the reference clocks. Returns the agreed Unix time of
     /// [`Instant::ZERO`], if there is an agreed time.
     pub fn update(&mut self, snapshot: &NodeSnapshot<'_>) -> Option<Duration> {
-        self.anchor.take_if(|(at, _)| snapshot.now - *at > HOLD);
+        self.anchor
+            .take_if(|(at, _)| snapshot.now - *at > UNCONFIRMED_MAX);
         let mut clocks = reference_times(snapshot);
         if let Some(time) = self.continued(snapshot, &clocks) {
             self.anchor = Some((snapshot.now, time));

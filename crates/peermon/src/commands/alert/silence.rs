@@ -3,9 +3,7 @@ use super::shared::{parse_matchers, text_cell};
 use crate::Failure;
 use crate::clock::{format_time, parse_future_time};
 use crate::output::{Cell, Column, Output, Table};
-use peermon_alerts::api::{
-    AlertSettingKind, CreateSilence, ListAlertRules, ListSilences, Seconds,
-};
+use peermon_alerts::api::{AlertSettingKind, CreateSilence, ListAlertRules, ListSilences, Seconds};
 use peermon_api::{Connection, ConnectionExt, NodesQuery};
 use peermon_expr::nodeset;
 use peermon_model::{Timestamp, glob};
