@@ -1,8 +1,8 @@
 //! Episodes, routing and delivery: the part of alerting that Alertmanager does.
 //!
-//! An alert can begin and end while a receiver is down, so a message cannot be the difference between
-//! two states. The node that evaluates an alert, its *origin*, records an episode instead, and three
-//! *senders* for each receiver copy it. They need no quorum, because alerts matter most when nodes fail.
+//! An alert can begin and end while a receiver is down, so comparing the alerts that fire before and after the outage
+//! would miss it. The node that evaluates an alert, its *origin*, therefore records an episode, and three *senders* for
+//! each receiver copy that episode. The senders need no quorum, because alerts matter most when nodes fail.
 //!
 //! # Invariants
 //!

@@ -26,7 +26,8 @@ pub struct View<'a> {
     pub snapshot: NodeSnapshot<'a>,
     /// Whether another node has confirmed this node's wall-clock time.
     pub is_time_confirmed: bool,
-    /// The time that decides which silences are active.
+    /// The wall-clock time that decides which silences are active. If it includes an alternative time from a second
+    /// clock, a silence that is active at either time applies.
     pub silence_time: SilenceTime,
     /// The time since the alerter started.
     pub uptime: Duration,
@@ -74,8 +75,9 @@ impl<'a> View<'a> {
         id == self.me() || self.node(id).is_some_and(is_live)
     }
 
-    /// Returns whether the table has the episode's origin, and the member that it is about. Without
-    /// them, it is unknown whether a silence applies, or whether the episode is from long ago.
+    /// Returns whether the cluster table lists the episode's origin and, for a `Kind::Member` episode, the member that
+    /// the alert is about. If either is missing, this node cannot tell whether a silence on that node applies, or
+    /// whether the episode is left over from a node that went away long ago.
     pub(crate) fn is_listed(&self, episode: &Episode) -> bool {
         let is_listed = |id: NodeId| id == self.me() || self.node(id).is_some();
         let member = episode.member.filter(|_| episode.kind == Kind::Member);
@@ -122,8 +124,9 @@ impl<'a> View<'a> {
         self.route(to, alert).unwrap_or(ResolvedRoute::former())
     }
 
-    /// Returns the alerts that inhibit other alerts. A down node's own alerts are excluded: nobody can resolve them,
-    /// and they could inhibit the alert that the node is down.
+    /// Returns an index of the firing alerts that can inhibit other alerts. An alert that only its origin can evaluate
+    /// is excluded while the origin is not up: no node can resolve it, and it could inhibit the alert that reports the
+    /// origin as down.
     pub(crate) fn inhibitions(&self, log: &Log) -> Inhibitions {
         let rules = &self.policy.routing.inhibit_rules;
         let sources = log
@@ -143,7 +146,8 @@ impl<'a> View<'a> {
         Inhibitions::new(self.policy, sources.map(|episode| &*episode.alert))
     }
 
-    /// Returns why an episode causes no message.
+    /// Returns why the episode is muted, if its alert is marked as `suppressed` or a silence covers it. Inhibitions and
+    /// time intervals are not checked here.
     pub(crate) fn muting(&self, episode: &Episode) -> Option<String> {
         episode
             .alert
@@ -180,7 +184,8 @@ impl<'a> View<'a> {
         silences.find(|s| s.covers(alert, origin, member, host, table, time))
     }
 
-    /// Returns the member that the target of an alert names, unless the alert can also be about another machine.
+    /// Returns the member on which the alert's target runs, such as `n1` for `n1:9100`. Returns `None` if there is no
+    /// such member, or if the alert fits targets on different machines equally well.
     fn target_host(&self, alert: &Alert) -> Option<TargetHost<'a>> {
         let targets = self.targets.of(&alert.node);
         if targets.is_empty() {
@@ -193,8 +198,9 @@ impl<'a> View<'a> {
             });
         }
 
-        // Choose the targets whose labels differ least from the alert's. Jobs can use one `instance` for different
-        // machines, and a rule can drop or replace labels.
+        // Several targets can have the alert's `instance`, because different jobs can use one name for different
+        // machines. Choose those whose labels differ least from the alert's. An exact match cannot be required, because
+        // a rule can drop or replace labels.
         let differences = |target: &PolledTarget| {
             let labels = target.labels.iter();
             labels
@@ -223,14 +229,16 @@ impl<'a> View<'a> {
             Some(node) => (node.record.name.as_str() != name).then_some(Cause::NodeRenamed),
             None if self.revoked.contains(&member) => Some(Cause::NodeRevoked),
             None if self.policy.removed.contains(&member) => Some(Cause::NodeForgotten),
-            // The new installation continues the alerts that have its name.
+            // A reinstallation counts as a departure only if no member has `name` now. If the new installation has kept
+            // the name, it continues the alerts about that name.
             None => (self.policy.replaced.contains(&member) && self.member_named(name).is_none())
                 .then_some(Cause::NodeReinstalled),
         }
     }
 
-    /// Returns the members whose return would show that this node was cut off, if it is in a minority. `member` comes
-    /// first, and then the most recently lost members.
+    /// Returns the unreachable peers to list in an episode, or none if this node is not in a minority. These are lost
+    /// members whose return without a restart would show that this node had only been cut off. `member`, which the
+    /// alert is about, comes first if it is lost, followed by the most recently lost members.
     pub(crate) fn unreachable_peers(&self, member: Option<NodeId>) -> Vec<Sighting> {
         if self.minority_since.is_none() {
             return Vec::new();

@@ -4,7 +4,8 @@
 //! series that rules record. It does no I/O: the caller carries out each
 //! [`RuleOutput`](scheduling::output::RuleOutput).
 //!
-//! The modules follow the path of an alert. Each uses only those above it.
+//! The table lists the modules in the order in which an alert passes through them. A module uses only the modules
+//! listed above it.
 //!
 //! | Module | Purpose |
 //! | --- | --- |

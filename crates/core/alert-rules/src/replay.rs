@@ -1,4 +1,4 @@
-//! Replays a rule over history, with the same code that follows its alerts live.
+//! Replays a rule over history, with the same [`Tracker`] code that computes the state of live alerts.
 
 pub use crate::evaluation::ranges::{PastResults, Ranges};
 
@@ -26,7 +26,8 @@ pub const EPISODES_MAX: usize = 1_000;
 pub const BYTES_MAX: usize = 16 << 20;
 /// The maximum number of samples that one evaluation over the cluster table reads.
 const SAMPLES_MAX: usize = 20_000_000;
-/// The number of evenly spaced evaluations that [`over_membership`] adds, for conditions that change with time alone.
+/// [`over_membership`] divides its time range into this many equal steps, and evaluates the rule at each step even if
+/// no member changed state. That covers conditions that change with time alone, such as "off for 7 days".
 const TICKS: u32 = 500;
 
 /// A period in which a rule would have been firing.
@@ -40,8 +41,9 @@ pub struct AlertEpisode {
     pub alert: Alert,
 }
 
-/// Returns the shortest time between the evaluations of an alerting rule, in whole seconds. A rule
-/// without an `interval` follows a node's own samples, of which history has at most one per second.
+/// Returns the shortest time between the evaluations of an alerting rule, in whole seconds. A local rule without an
+/// `interval` is evaluated as new samples arrive. History has at most one sample of a series per second, so the result
+/// is never less than one second.
 pub fn interval(rule: &CompiledRule) -> Duration {
     let interval = match rule.scope() {
         Scope::Cluster => rule.interval(),
@@ -136,14 +138,14 @@ pub fn over_membership(
 pub struct Replay {
     tracker: Tracker,
     episodes: Vec<AlertEpisode>,
-    /// The position of each episode that has not ended, by the ID of its alert.
+    /// The index in `episodes` of each episode that has not ended, by the ID of the episode's alert.
     open: BTreeMap<String, usize>,
     episodes_bytes: usize,
 }
 
 impl Replay {
-    /// Continues over the results of range queries whose steps are `times`. The labels of nodes come
-    /// from `table`. Returns whether there is room for more episodes.
+    /// Continues the replay with `ranges`, the results of range queries whose steps are `times`. Node labels come from
+    /// `table`. Returns false if the replay must stop because it has found more than [`EPISODES_MAX`] episodes.
     ///
     /// # Errors
     ///
@@ -168,7 +170,8 @@ impl Replay {
         self.episodes_bytes + self.tracker.memory_bytes(rule)
     }
 
-    /// Returns whether an alert is pending or firing. If not, only a result of `when` can change that.
+    /// Returns whether any alert is pending or firing. If none is, no alert can start until the rule's `when` query
+    /// returns a series.
     pub fn is_active(&self) -> bool {
         self.tracker.is_active()
     }
@@ -178,7 +181,8 @@ impl Replay {
         self.episodes
     }
 
-    /// Evaluates the rule, and returns whether there is room for more episodes.
+    /// Evaluates the rule at `time` and applies the result. Returns false once the replay has found more than
+    /// [`EPISODES_MAX`] episodes.
     fn evaluate(
         &mut self,
         rule: &CompiledRule,
@@ -191,7 +195,8 @@ impl Replay {
         self.apply(rule, table, &observation)
     }
 
-    /// Applies one evaluation, and returns whether there is room for more episodes.
+    /// Updates the alerts and episodes from `observation`. Returns false once the replay has found more than
+    /// [`EPISODES_MAX`] episodes.
     fn apply(
         &mut self,
         rule: &CompiledRule,

@@ -4,7 +4,7 @@ const LARGE_PREFIXES: [&str; 8] = ["k", "M", "G", "T", "P", "E", "Z", "Y"];
 const BINARY_PREFIXES: [&str; 8] = ["ki", "Mi", "Gi", "Ti", "Pi", "Ei", "Zi", "Yi"];
 const SMALL_PREFIXES: [&str; 8] = ["m", "u", "n", "p", "f", "a", "z", "y"];
 
-/// Formats like Go's `%g`, with this many significant digits or as many as the value needs.
+/// Formats like Go's `%g`, with `digits` significant digits. If `digits` is `None`, uses as many as the value needs.
 pub(super) fn general(value: f64, digits: Option<usize>) -> String {
     if value.is_nan() {
         return "NaN".into();

@@ -1,4 +1,4 @@
-//! Go's own functions, and those that Prometheus and Alertmanager have in common.
+//! The built-in functions of Go templates, and the template functions that both Prometheus and Alertmanager add.
 
 use crate::format;
 use crate::methods;
@@ -11,7 +11,8 @@ use std::cmp::Ordering;
 use std::fmt::Write;
 use std::sync::Arc;
 
-/// The work charged for compiling a regular expression, in addition to its memory.
+/// The fixed work charged to a template's budget for compiling a regular expression. [`regex`] adds a charge for the
+/// size of the compiled expression.
 const COMPILE_WORK: usize = 16_384;
 /// The maximum number of bytes that one byte becomes when escaped.
 const ESCAPED_BYTES: usize = 6;
@@ -63,7 +64,8 @@ pub(super) fn call(
             });
         }
     };
-    // Record the use of queries, the clock and time zones, which the caller must provide before expansion.
+    // Note in `run.findings` whether the template needs query results, the current time or a time zone (during a check,
+    // `run.location` notes the zone's name). These must be obtained before the template can be expanded.
     match (name, arguments) {
         ("query" | "now", _) => run.findings.is_deferred = true,
         ("tz", [Value::Text(zone), ..]) if &**zone != EXAMPLE => drop(run.location(zone)),
@@ -109,7 +111,8 @@ fn common(run: &mut Run<'_>, name: &str, arguments: &[Value]) -> Outcome {
     let mismatch = || mismatch(name, arguments);
     Ok(match (name, arguments) {
         ("and" | "or", [_, ..]) if run.is_check() => Value::Unknown,
-        // The interpreter short-circuits on the earlier arguments, so the last argument is the result.
+        // `Interpreter::command` returns early if an argument decides an `and` or `or`. If the call gets here, no
+        // argument before the last one decided it, so the last argument is the result.
         ("and" | "or", [.., last]) => last.clone(),
         ("not", [value]) => Bool(!value.is_true()),
         ("eq", [first, others @ ..]) if !others.is_empty() => {
@@ -201,7 +204,8 @@ pub(super) fn store(run: &mut Run<'_>, values: &[Value]) -> Outcome<()> {
 }
 
 fn store_at(run: &mut Run<'_>, value: &Value, depth: usize) -> Outcome<()> {
-    // Recurse only into lists and maps that a template can build. Other kinds share their items with the input data.
+    // Charge for this value, and recurse only into the kinds of lists and maps that a template can build itself. The
+    // items of other kinds, such as the list of alerts, are shared with the input data and take no new memory.
     run.allocate(STEP_WORK + value.len().unwrap_or_default())?;
     match value {
         _ if depth > NESTING_MAX => Err(TemplateError::Limit),
@@ -224,8 +228,8 @@ fn is_equal(left: &Value, right: &Value) -> Option<bool> {
     }
 }
 
-/// Orders two values. NaN counts as greater, because Go defines "greater" as "neither less nor equal", which is true of
-/// NaN.
+/// Orders two values, or returns `None` if their types cannot be compared. If either is NaN, returns `Greater`, because
+/// Go templates define `gt` as "neither less nor equal", which is true of NaN.
 fn compare(left: &Value, right: &Value) -> Option<Ordering> {
     match (left, right, left.as_str()) {
         (Value::Float(left), Value::Float(right), _) => {
@@ -281,7 +285,8 @@ fn printf(run: &mut Run<'_>, layout: &str, arguments: &[Value]) -> Outcome {
         verbs.extend(flags.matches('*').map(|_| 'd').chain(rest.chars().next()));
     }
 
-    // An index, as in `%[2]s`, lets any directive print any argument.
+    // With an explicit argument index, as in `%[2]s`, any directive can print any argument. If the layout has one,
+    // `verbs` cannot be paired with the arguments by position, and an argument may be printed many times.
     let has_indices = layout.split('%').skip(1).any(|directive| {
         directive
             .chars()
@@ -325,7 +330,7 @@ fn replace_all(run: &mut Run<'_>, pattern: &str, replacement: &str, text: &str) 
     let mut end = 0;
     for captures in regex(run, pattern, text)?.captures_iter(text) {
         let found = captures.range();
-        // Each search can read the rest of the text.
+        // Charge the whole length of the text for each match, because each search may scan to the end of the text.
         run.spend(text.len())?;
         run.allocate(replacement.len() + references * found.len())?;
         result.push_str(&text[end..found.start]);

@@ -1,4 +1,5 @@
-//! Go's times, and their layouts, which spell out 2006-01-02 15:04:05 in the zone -0700.
+//! Formats and parses times as Go does. A Go format string, called a *layout*, shows how the reference time 2006-01-02
+//! 15:04:05 -0700 would be written. For example, `15:04` means hours and minutes.
 
 use crate::zone::{Zone, ZoneOffset};
 use jiff::Span;
@@ -10,9 +11,11 @@ use std::sync::Arc;
 /// How Go prints a time.
 pub(super) const DEFAULT_LAYOUT: &str = "2006-01-02 15:04:05.999999999 -0700 MST";
 pub(super) const JSON_LAYOUT: &str = "2006-01-02T15:04:05.999999999Z07:00";
-/// The name of the zone of the node that received the configuration.
+/// Go's name for the local time zone. Here it means the time zone of the node through which the configuration was
+/// submitted, and not that of the node that expands the template.
 pub(super) const LOCAL: &str = "Local";
-/// The fields of a layout. A field precedes its prefixes, as `January` precedes `Jan`, so the longest match wins.
+/// The placeholders in a Go time layout, such as `Jan` for the month. The first match in this list is used, so
+/// `January` must come before its prefix `Jan`, and likewise for other prefixes.
 const FIELDS: &[&str] = &[
     "January", "Jan", "Monday", "Mon", "MST", "2006", "002", "01", "02", "03", "04", "05", "06",
     "15", "_2", "1", "2", "3", "4", "5", "PM", "pm", "-07:00", "-0700", "-07", "Z07:00", "Z0700",
@@ -42,10 +45,10 @@ pub(super) struct Time {
 }
 
 impl Time {
-    /// Go's zero time in Unix nanoseconds, which is the end of an alert that fires.
+    /// Go's zero time, the start of the year 1, in Unix nanoseconds. An alert that still fires has it as `.EndsAt`.
     pub(super) const ZERO: i128 = -62_135_596_800_000_000_000;
 
-    /// Converts Unix nanoseconds, if they are from about the year -9999 to 9999.
+    /// Creates a time from Unix nanoseconds. Returns `None` if it is outside about the years -9999 to 9999.
     pub(super) fn new(nanoseconds: i128, location: Arc<Location>) -> Option<Time> {
         let instant = jiff::Timestamp::from_nanosecond(nanoseconds).ok()?;
         Some(Time { instant, location })
@@ -66,8 +69,8 @@ impl Time {
         self.location.zone.local(self.instant)
     }
 
-    /// Adds to the date like Go's `AddDate`, and keeps the time of day. Days beyond the end of a month count towards
-    /// the next.
+    /// Adds to the date like Go's `AddDate`, and keeps the time of day. Days beyond the end of a month carry over into
+    /// the next month: 31 October plus one month is 1 December.
     pub(super) fn add_date(&self, years: i64, months: i64, days: i64) -> Option<Time> {
         let local = self.local();
         let months = years.checked_mul(12)?.checked_add(months)?;
@@ -106,7 +109,8 @@ impl Time {
 
     /// Parses a time, which is in UTC unless it has an offset.
     pub(super) fn parse(layout: &str, text: &str) -> Option<Time> {
-        // Collect all fields for one call to jiff's parser. Later fields override these defaults.
+        // Build a `strptime` format and a matching input, for one call to jiff's parser. Both start with a default
+        // date, time and offset. The loop appends the fields found in `text`, which override those defaults.
         let mut format = String::from("%F %T %z");
         let mut fields = String::from("0000-01-01 00:00:00 +0000");
         let mut rest = text;
@@ -126,7 +130,7 @@ impl Time {
         }
 
         let mut parsed = BrokenDownTime::parse(format, fields).ok()?;
-        // Go does not compare the weekday with the date.
+        // Discard the parsed weekday. Go accepts a weekday that contradicts the date, but jiff would reject it.
         parsed.set_weekday(None);
         if parsed.day_of_year().is_some() {
             parsed.set_day(None).ok()?;
@@ -185,7 +189,8 @@ fn fraction(layout: &str) -> Option<&str> {
         .filter(|_| !after.starts_with(|c: char| c.is_ascii_digit()))
 }
 
-/// Translates a field into the notation of `strftime`, unless it is about the zone.
+/// Translates a field of a Go time layout into a `strftime` directive. Returns `None` for time zone fields, such as
+/// `MST`.
 fn directive(name: &str) -> Option<&'static str> {
     Some(match name {
         "January" => "%B",
@@ -213,7 +218,8 @@ fn directive(name: &str) -> Option<&'static str> {
     })
 }
 
-/// Returns the directive that reads a field at the start of `text`, and the text that it reads.
+/// Reads the Go layout field `name` from the start of `text`. Returns the `strptime` directive that parses the field,
+/// and the prefix of `text` that the directive consumes.
 fn find_field<'a>(name: &str, text: &'a str) -> Option<(&'static str, &'a str)> {
     let candidates = match directive(name) {
         // Go accepts a fraction after the seconds, even if the layout has none.

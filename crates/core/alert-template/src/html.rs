@@ -4,12 +4,13 @@ use crate::run::{Outcome, Run};
 use crate::value::Value;
 use std::fmt::Write;
 
-/// How far back the start of a tag is looked for.
+/// How many bytes at the end of the output so far [`escape`] searches for the `<` of an unfinished HTML tag.
 const TAG_BYTES_MAX: usize = 2_048;
 /// What Go writes in place of a URL that could run a script.
 const UNSAFE_URL: &str = "#ZgotmplZ";
 
-/// Escapes the `text` of a value that follows the output `before`.
+/// Escapes `text`, the printed form of `value`, for HTML. `before` is the template's output so far, which shows whether
+/// the value is being written into the URL of an `href` or `src` attribute.
 pub(super) fn escape(
     run: &mut Run<'_>,
     before: &str,

@@ -1,6 +1,7 @@
 //! Runs a parsed template, to expand it or to check it.
 //!
-//! `gotmpl`'s own interpreter has no structs, no methods and no limit on its work.
+//! The crate `gotmpl` parses the templates. Its interpreter is not used to run them, because it supports neither
+//! structs nor methods, and cannot limit the work that a template does.
 
 use crate::functions;
 use crate::html;
@@ -13,10 +14,12 @@ use std::sync::Arc;
 
 /// The maximum nesting of blocks, included templates and parentheses, which are evaluated recursively.
 const DEPTH_MAX: usize = 200;
-/// The functions that fail only because of their first argument.
+/// The template functions that parse their first argument, as a regular expression, duration or query. If that argument
+/// is a string literal and the call fails, it would fail with any data, so a check reports the mistake.
 const PARSERS: [&str; 4] = ["match", "parseDuration", "query", "reReplaceAll"];
 
-/// Expands the body of `definitions[0]`. If a template is defined several times, the earliest in `definitions` wins.
+/// Expands the top-level text of `definitions[0]`. If several entries of `definitions` define a template of the same
+/// name, the first of those entries is used.
 pub(super) fn expand(
     dialect: &Dialect,
     definitions: &[&Definitions],
@@ -28,8 +31,8 @@ pub(super) fn expand(
     Ok(interpreter.output)
 }
 
-/// Checks `definitions[0]` with `example` as its data. Adds the templates and time zones that it uses, and its first
-/// mistake, to `findings`.
+/// Checks the templates in `definitions[0]`, with `example` as their data. Returns `findings` extended by the templates
+/// that they include, the time zones that they use, and the first mistake found.
 ///
 /// # Errors
 ///
@@ -255,7 +258,8 @@ impl<'t, 'r> Interpreter<'t, 'r> {
         Ok(())
     }
 
-    /// Sets the variables of a pipeline. If there are two, the first gets `key`.
+    /// Sets the variable that a pipeline declares or assigns to `value`. If there are two variables, as in
+    /// `range $k, $v := ...`, the first gets `key` and the second gets `value`.
     fn bind(&mut self, pipe: &'t PipeNode, key: Value, value: Value) -> Outcome<()> {
         for (name, value) in pipe.decl.iter().rev().zip([value, key]) {
             if !pipe.is_assign {
@@ -311,7 +315,7 @@ impl<'t, 'r> Interpreter<'t, 'r> {
         piped: Option<Value>,
         dot: &Value,
     ) -> Outcome {
-        // `and` and `or` stop at the first argument that decides.
+        // `or` stops at its first true argument, and `and` at its first false one. `deciding` is that truth value.
         let deciding = match first {
             Expr::Identifier(_, name) if name == "and" || name == "or" => Some(name == "or"),
             _ => None,
@@ -341,7 +345,9 @@ impl<'t, 'r> Interpreter<'t, 'r> {
         self.settle(result, first.pos().line)
     }
 
-    /// Charges the budget for a result. A check continues after an error, and records errors that any data would cause.
+    /// Charges the budget for `result`, and returns it. If the template is only being checked, type and execution
+    /// errors become `Value::Unknown`, so that the check continues. The first type error is recorded as a mistake,
+    /// because it would occur with any data.
     fn settle(&mut self, result: Outcome, line: usize) -> Outcome {
         let bytes = result
             .as_ref()

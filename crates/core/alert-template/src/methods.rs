@@ -5,10 +5,11 @@ use crate::run::{EXAMPLE, Outcome, Run, STEP_WORK, TemplateError, invalid};
 use crate::value::{ListKind, MapKind, Value, sorted_pairs, text};
 use std::sync::Arc;
 
-/// The work that a method is charged for each label. This also limits the memory used by label pairs.
+/// The work charged to a template's budget for each label that a method such as `.SortedPairs` handles. The method's
+/// result is not charged as memory, so this charge is also what limits that memory.
 const PAIR_WORK: usize = 1_000;
 
-/// Calls the method `name`, or reads the field or entry.
+/// Evaluates `.name` on `value`: calls the method, or reads the struct field or map entry, of that name.
 pub(super) fn select(run: &mut Run<'_>, value: &Value, name: &str, arguments: &[Value]) -> Outcome {
     run.spend(STEP_WORK)?;
     if name == LOCAL {
@@ -67,7 +68,8 @@ pub(super) fn select(run: &mut Run<'_>, value: &Value, name: &str, arguments: &[
     found.ok_or_else(|| unknown(value, name, arguments))
 }
 
-/// Returns an entry of a map. A missing label is empty text.
+/// Returns the entry `key` of a map. If it is missing, a map built by the template gives nil, and a map of labels gives
+/// empty text, or [`EXAMPLE`] during a check.
 pub(super) fn entry(run: &Run<'_>, map: &Value, key: &str) -> Value {
     map.get(key).cloned().unwrap_or_else(|| match map {
         Value::Map(MapKind::Any, _) => Value::Nil,
@@ -118,7 +120,8 @@ fn of_list(kind: ListKind, items: &[Value], name: &str) -> Option<Value> {
     }
 }
 
-/// Calls a method that returns a time, if there is one of that name.
+/// Calls a method of `time` that returns a new time, such as `Add` or `UTC`. Returns `None` if `name` and `arguments`
+/// fit no such method.
 fn other_time(
     run: &mut Run<'_>,
     time: &Time,
@@ -200,7 +203,7 @@ pub(super) fn duration(nanoseconds: i128) -> Value {
     Value::Duration(nanoseconds.clamp(i64::MIN.into(), i64::MAX.into()) as i64)
 }
 
-/// Reads an integer, which can be written like `3600e9`.
+/// Converts `value` to an integer. Accepts floats too, because a literal such as `3600e9` is parsed as a float.
 fn integer(value: &Value) -> Option<i64> {
     match value {
         Value::Float(number) => Some(*number as i64),

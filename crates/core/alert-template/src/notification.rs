@@ -16,7 +16,7 @@ use peermon_model::{Labels, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The templates that Alertmanager's receivers use by default, which a site can define again.
+/// The default templates of receivers, under Alertmanager's names. An administrator's template files can override them.
 const DEFAULTS: &str = include_str!("defaults.tmpl");
 
 /// The longest chain of route labels that refer to each other.
@@ -62,13 +62,13 @@ const DIALECT: Dialect = Dialect {
 #[derive(Clone, Debug)]
 pub struct Templates {
     defaults: Definitions,
-    /// The templates that the site's template files define.
+    /// The templates from files added with [`Templates::add_file`]. They override `defaults` of the same name.
     custom: Definitions,
     findings: Findings,
     locations: Vec<Arc<Location>>,
 }
 
-/// How the values in a result are written.
+/// Whether the values that a template inserts into its output are escaped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Markup {
     /// Values are written without escaping.
@@ -77,10 +77,10 @@ pub enum Markup {
     Html,
 }
 
-/// What a template or a webhook gets of a message, with the names of Alertmanager's `Data`.
+/// The content of a message as a template or a webhook receives it. The fields follow Alertmanager's type `Data`.
 #[derive(Clone, Debug, Default)]
 pub struct Data {
-    /// The name by which routes know the receiver.
+    /// The receiver's name, as written in routes.
     pub receiver: String,
     /// Whether any alert of the group fires.
     pub is_firing: bool,
@@ -94,13 +94,13 @@ pub struct Data {
     pub common_labels: Labels,
     /// The annotations that all the alerts have.
     pub common_annotations: Labels,
-    /// See [`Templates::add_route_labels`].
+    /// The labels defined on the message's route, after [`Templates::add_route_labels`] has expanded their templates.
     pub route_labels: Labels,
     /// The address of the web UI.
     pub external_url: String,
     /// peermon's own description of the alerts, which templates read as `.Text`.
     pub text: String,
-    /// The current time.
+    /// The wall-clock time that the template functions `now` and `since` treat as the present.
     pub time: Timestamp,
 }
 
@@ -135,7 +135,7 @@ impl Templates {
         }
     }
 
-    /// Adds the definitions of a file, which replace those with the same names.
+    /// Adds the templates that the file content `text` defines. They replace existing templates of the same names.
     ///
     /// # Errors
     ///
@@ -148,7 +148,7 @@ impl Templates {
         Ok(())
     }
 
-    /// Returns whether a file defines the template with this name.
+    /// Returns whether a file added with [`Templates::add_file`] defines the template `name`.
     pub fn is_custom(&self, name: &str) -> bool {
         self.custom.contains_key(name)
     }
@@ -159,7 +159,7 @@ impl Templates {
         included.find(|name| !self.is_custom(name) && !self.defaults.contains_key(*name))
     }
 
-    /// Returns the names of the time zones that the files convert times to.
+    /// Returns the names of the time zones that the added template files use, through `tz` or `.Local`.
     pub fn used_zones(&self) -> &BTreeSet<String> {
         &self.findings.zones
     }
@@ -175,7 +175,8 @@ impl Templates {
             .map_or(Ok(()), Err)
     }
 
-    /// Checks the default templates of an integration such as `slack`, which files may have replaced.
+    /// Checks the default templates of one kind of receiver, such as `slack.default.title` if `integration` is `slack`.
+    /// If a template file overrides one of them, the file's version is checked.
     ///
     /// # Errors
     ///
@@ -199,7 +200,7 @@ impl Templates {
     ///
     /// # Errors
     ///
-    /// Fails if the template is invalid, exceeds a limit, or passes a function what it does not accept.
+    /// Fails if the template is invalid, exceeds a limit, or calls a function with invalid arguments.
     pub fn expand(&self, text: &str, data: &Data, markup: Markup) -> Result<String, TemplateError> {
         if !text.contains("{{") {
             return Ok(text.into());
@@ -220,8 +221,8 @@ impl Templates {
         )
     }
 
-    /// Expands the labels of a route, which can refer to each other. A label that fails gets the error message as its
-    /// value.
+    /// Expands `templates`, the labels of a route, into `data.route_labels`. The labels can refer to each other, so the
+    /// expansion is repeated until they stop changing. If a template fails, its label gets the error message.
     pub fn add_route_labels(&self, templates: &Labels, data: &mut Data) {
         for _ in 0..ROUTE_LABEL_DEPTH_MAX {
             let mut labels = templates.clone();
@@ -248,7 +249,8 @@ impl Templates {
 }
 
 impl Data {
-    /// Returns data in which no list or map is empty.
+    /// Returns example data for checking templates. It has a firing and a resolved alert with labels and annotations,
+    /// so that loops over those have an item to check.
     fn example() -> Data {
         let labels = |name: &str| Labels::from([(name.into(), EXAMPLE.into())]);
         let alert = |end| AlertData {

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 /// The name under which a template's top-level text is stored. No `define` would use this name.
 pub(super) const BODY: &str = "\0";
-/// A marker appended to the source to detect a missing `{{end}}`, which `gotmpl` accepts. The marker then ends up
-/// inside a block.
+/// A marker appended to a template's source to detect a missing `{{end}}`, which `gotmpl` does not report. If an
+/// `{{end}}` is missing, the marker is parsed as part of the open block instead of as top-level text.
 const END: char = '\0';
 
 /// Templates by name.

@@ -6,18 +6,18 @@ pub enum Reason {
     /// The receiver knows of no firing alert in the group.
     #[default]
     First,
-    /// More alerts fire.
+    /// The group has firing alerts that were not in its previous message.
     Added,
-    /// Some alerts have ended.
+    /// Some alerts of the group have ended since its previous message, and others still fire.
     SomeResolved,
-    /// No alert fires any more.
+    /// All alerts of the group have ended.
     AllResolved,
-    /// Nothing has changed.
+    /// The group is unchanged since its previous message, and the route's repeat interval has passed.
     Repeat,
 }
 
 impl Reason {
-    /// Returns Alertmanager's text.
+    /// Returns Alertmanager's wording of this reason, which templates read as `.NotificationReason`.
     pub fn describe(self) -> &'static str {
         match self {
             Reason::First => "first notification",

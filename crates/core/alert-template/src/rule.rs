@@ -54,8 +54,8 @@ const DIALECT: Dialect = Dialect {
     ],
     call,
     template_bytes_max: 4_096,
-    // The budget is small, because every alert stores the result. It allows a loop over the labels, and about a
-    // millisecond of work.
+    // A rule's templates are expanded and stored for each of its alerts, so the budget is small. It allows about a
+    // millisecond of work, which is enough for a loop over an alert's labels.
     budget: Budget {
         output_bytes: 8_192,
         work: 1 << 20,
@@ -66,7 +66,7 @@ const DIALECT: Dialect = Dialect {
 /// What is known about a template whose syntax is valid.
 #[derive(Debug, Default)]
 pub struct Checked {
-    /// An error that occurs whenever its branch of the template runs, such as an unknown field.
+    /// The first error, such as an unknown field, that would occur with any data if expansion reached that place.
     pub mistake: Option<TemplateError>,
     /// Whether the template calls `query` or `now`, and so must be expanded with [`Queries`].
     pub is_deferred: bool,
@@ -96,7 +96,7 @@ pub fn check(text: &str) -> Result<Checked, TemplateError> {
 ///
 /// # Errors
 ///
-/// Fails if the template is invalid, exceeds a limit, or passes a function what it does not accept.
+/// Fails if the template is invalid, exceeds a limit, or calls a function with invalid arguments.
 pub fn expand(text: &str, labels: &Labels, value: f64) -> Result<String, TemplateError> {
     expand_with(text, labels, value, &Context::default(), None)
 }
@@ -104,7 +104,7 @@ pub fn expand(text: &str, labels: &Labels, value: f64) -> Result<String, Templat
 /// What a template can read besides the labels and value of its series.
 #[derive(Clone, Debug, Default)]
 pub struct Context {
-    /// The time zone of `.Local`, unless that is UTC.
+    /// The time zone to which the template method `.Local` converts a time. `None` means UTC.
     pub local: Option<Arc<Location>>,
     /// The site's external labels, which templates read as `$externalLabels`.
     pub external_labels: Labels,
@@ -136,20 +136,21 @@ impl Context {
     }
 }
 
-/// What `query` and `now` return.
+/// Supplies the results of the template functions `query` and `now`.
 pub struct Queries<'a> {
     /// The time that `now` returns.
     pub time: Timestamp,
-    /// Returns a query's result, or `None` if the query has yet to run. Output that depends on the query is then
-    /// omitted.
+    /// Returns the result of a query, or `None` if the query has not run yet. On `None`, the expansion continues, but
+    /// omits the output that depends on that query.
     pub answer: &'a mut Answer<'a>,
-    /// Multiplies the usual limits, for loops over results.
+    /// The factor by which the template's limits on work and output size are raised, so that it can loop over large
+    /// query results.
     pub scale: usize,
 }
 
 type Answer<'a> = dyn FnMut(&str) -> Option<Outcome<Samples>> + 'a;
 
-/// The result of a query. Clones share it.
+/// The result of a template's call to `query`. Cloning is cheap, because clones share the samples.
 #[derive(Clone, Debug)]
 pub struct Samples(Value);
 
@@ -313,7 +314,7 @@ fn label<'a>(sample: &'a Value, name: &str) -> &'a str {
         .unwrap_or_default()
 }
 
-/// Converts Unix seconds, to the millisecond.
+/// Converts Unix seconds to a time in UTC, truncated to milliseconds. Returns `None` for NaN or a time out of range.
 fn to_time(seconds: f64) -> Option<Value> {
     let nanoseconds = (seconds * 1e9) as i128 / 1_000_000 * 1_000_000;
     Time::new(nanoseconds, Location::utc())

@@ -1,4 +1,5 @@
-//! What the functions of one expansion can read, and what they may spend.
+//! The state of one expansion of a template: the inputs of its functions, its budget of work and memory, and its
+//! errors.
 
 use crate::go_time::Location;
 use crate::value::Value;
@@ -7,9 +8,10 @@ use std::collections::BTreeSet;
 use std::fmt::{self, Write};
 use std::sync::Arc;
 
-/// The work charged for handling any value.
+/// The work charged to a template's [`Budget`] for one basic step, such as producing a value or entering a block.
 pub(super) const STEP_WORK: usize = 100;
-/// The value of every label during a check. It parses as a number, so that numeric functions accept it.
+/// The value of every label while a template is checked with example data. It parses as a number, so that numeric
+/// functions accept it.
 pub(super) const EXAMPLE: &str = "1";
 
 /// Why a template is invalid or cannot be expanded.
@@ -49,7 +51,7 @@ pub(super) fn invalid(problem: impl fmt::Display) -> TemplateError {
     TemplateError::Execution(problem.to_string())
 }
 
-/// Returns the error of a function or method that has no form with these arguments.
+/// Returns the error for a call of the function or method `name` with the wrong number or types of arguments.
 pub(super) fn mismatch(name: &str, arguments: &[Value]) -> TemplateError {
     let types = Vec::from_iter(arguments.iter().take(5).map(Value::describe));
     TemplateError::Type(match types.is_empty() {
@@ -82,12 +84,14 @@ pub(super) struct Budget {
     pub(super) memory: usize,
 }
 
-/// The purpose of a run. A check takes every branch, and each loop once.
+/// Whether a template is being expanded or checked for mistakes. Both kinds of check run every branch, and run the body
+/// of each loop once.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Mode {
     #[default]
     Expand,
-    /// Checks the functions and variables of one definition, without data.
+    /// Checks that the functions and variables that a template names exist. Uses no data, and does not enter included
+    /// templates.
     CheckNames,
     /// Checks fields, methods and arguments with example data, also in the templates that are included.
     CheckTypes,
@@ -99,11 +103,12 @@ pub(super) struct Findings {
     /// The names of the templates that are included.
     pub(super) included: BTreeSet<String>,
     pub(super) zones: BTreeSet<String>,
-    /// The variables that get a second value, which can have another type.
+    /// The variables that a template assigns with `=` after declaring them. An assignment can change a variable's type,
+    /// so checks treat their values as unknown.
     pub(super) reassigned: BTreeSet<String>,
     /// Whether `query` or `now` is called.
     pub(super) is_deferred: bool,
-    /// The first operation that fails whenever it is reached.
+    /// The first error found that does not depend on the data, such as an unknown field.
     pub(super) mistake: Option<TemplateError>,
 }
 
@@ -146,7 +151,8 @@ impl Run<'_> {
         Ok(output.0)
     }
 
-    /// Looks up a time zone. A check notes its name instead.
+    /// Looks up a time zone by name. If the template is only being checked, adds the name to `findings.zones` and
+    /// returns UTC as a placeholder.
     pub(super) fn location(&mut self, name: &str) -> Option<Arc<Location>> {
         if self.is_check() {
             self.findings.zones.insert(name.into());

@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 use std::sync::Arc;
 
-/// The field that peermon adds to Alertmanager's data.
+/// The name of the template field `.Text`, peermon's own description of a message's alerts. Alertmanager lacks it.
 pub(super) const TEXT: &str = "Text";
 
 #[derive(Clone, Debug)]
 pub(super) enum Value {
-    /// A value that a check cannot know, or that depends on a query that has yet to run.
+    /// A placeholder for a value that is not available, either because the template is being checked without real data,
+    /// or because the value depends on a query that has not run yet.
     Unknown,
     Nil,
     Bool(bool),
@@ -47,9 +48,10 @@ pub(super) enum ListKind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MapKind {
-    /// Prometheus's labels.
+    /// The labels in a rule's template, such as `$labels`. As in Prometheus, they are a plain map without methods.
     Labels,
-    /// Alertmanager's labels and annotations, which have methods.
+    /// The labels or annotations in a notification template. As in Alertmanager, they have methods such as
+    /// `.SortedPairs`.
     Pairs,
     Any,
 }
@@ -143,7 +145,7 @@ impl Value {
     }
 }
 
-/// Lists labels in Alertmanager's order.
+/// Lists labels as name and value pairs in Alertmanager's order: `alertname` first, and then the others by name.
 pub(super) fn sorted_pairs(entries: &Entries) -> Value {
     let mut pairs = Vec::from_iter(entries);
     pairs.sort_by_key(|(name, _)| &***name != "alertname");

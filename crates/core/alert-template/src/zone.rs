@@ -1,4 +1,4 @@
-//! Time zones, for time intervals and for templates.
+//! Time zones, as used by templates and by the time intervals in which routes are muted or active.
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Zone {
-    /// The zone's offsets, oldest first. The first also applies before its start.
+    /// The zone's offsets from UTC, sorted by when they take effect. The first offset also applies to all times before
+    /// it takes effect.
     pub offsets: Vec<ZoneOffset>,
-    /// Each offset with its abbreviation, such as `CET`.
+    /// Each offset in seconds east of UTC, with its abbreviation, such as `(3600, "CET")`.
     pub abbreviations: Vec<(i32, String)>,
 }
 

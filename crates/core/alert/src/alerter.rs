@@ -38,14 +38,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the summary mentions pending alerts after the last one, to limit gossip.
+/// How long [`Summary::pending`] stays set after this node last had a pending alert. This keeps short-lived pending
+/// alerts from changing the gossiped record each time.
 const PENDING_LINGER: Duration = Duration::from_mins(10);
 /// The maximum length of a critical alert's name in gossip, because a node's record has little room.
 const CRITICAL_NAME_BYTES_MAX: usize = 48;
-/// `for` keeps counting across a restart that takes less than this. After a longer one, too little
-/// is known about the time in between.
+/// If the daemon was down for less than this, the `for` timers of its pending alerts continue across the restart. If it
+/// was down for longer, they do not, because their conditions may have stopped matching in the meantime.
 const RESTART_MAX: Duration = Duration::from_mins(3);
-/// How often the time is saved while an alert is pending, so that the downtime after a crash can be estimated.
+/// How often the state is saved while an alert is pending. This keeps [`NodeState::time`] recent, from which the daemon
+/// estimates after a crash how long it was down.
 const PENDING_SAVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The alerting state machine of one node.
@@ -63,18 +65,20 @@ pub struct Alerter {
     rule_errors: BTreeMap<String, String>,
     delivery: Delivery,
     drain: Drain,
-    /// Work that arose between steps.
+    /// The outputs that `handle_*` methods have produced since the last [`Alerter::step`], which the next one returns.
     outputs: Vec<Output>,
     summary: Option<Summary>,
-    /// The advertised value of [`Extension::CRITICAL`].
+    /// What this node last gossiped as [`Extension::CRITICAL`]: the name of a critical alert about itself, if any
+    /// fires.
     critical: Option<Vec<u8>>,
-    /// The [`clock_offset`] of the machine's own clock.
+    /// The [`clock_offset`] of the operating system's wall clock, before any correction to the agreed time.
     clock_offset: Option<i64>,
 
     last_pending: Option<Instant>,
     imports: u16,
     stored: Stored,
-    /// The number of active silences at the saved agreed time, or `None` if no such time is saved.
+    /// The number of silences that were active when `follow_silences` last requested a save, or `None` if there was no
+    /// agreed time to save. A change of this number triggers the next save.
     saved_silences: Option<usize>,
     saved_at: Instant,
     /// Whether the [`NodeState`] must be saved.
@@ -94,8 +98,9 @@ struct ViewInputs {
 }
 
 impl Alerter {
-    /// Creates an alerter that continues from `saved`. `run` must be random. Its samples and episodes
-    /// draw on `ledger`. `snapshot` must have the machine's own clock.
+    /// Creates an alerter that continues from `saved`. `run` identifies this start of the daemon, and must be random.
+    /// The memory of buffered samples and of episodes is charged to `ledger`. `snapshot.wall` must be the operating
+    /// system's wall clock, not corrected to the agreed time.
     pub fn new(
         snapshot: &NodeSnapshot<'_>,
         run: StartId,
@@ -157,8 +162,8 @@ impl Alerter {
         let old = &self.view_inputs.policy;
         if policy.rules != old.rules {
             self.rule_errors = self.rules.configure(&policy.rules);
-            // Rewrite the state file, so that it cannot bring back the alerts of a rule that is removed and added
-            // again.
+            // Make `poll_save` rewrite the state file instead of appending to it. Otherwise the file would keep the
+            // alerts of a removed rule, and a restart would restore them if a rule of that name was added later.
             self.stored.bytes = None;
         }
         let external_labels = policy.site_labels.external_labels.clone();
@@ -174,13 +179,15 @@ impl Alerter {
         self.view_inputs.policy = policy;
     }
 
-    /// Forgets the failures and limits of a receiver whose address or credentials have changed.
+    /// Forgets the delivery failures and sending limits of `receiver`. Call this when its address or credentials
+    /// change.
     pub fn handle_receiver_change(&mut self, receiver: &str) {
         self.delivery.handle_receiver_change(receiver);
     }
 
-    /// Takes the set of all revoked nodes. What they wrote is withdrawn, and their alerts are closed.
-    /// If this node is among them, it closes its own alerts and sends nothing else.
+    /// Sets the nodes whose membership has been revoked. `Delivery::handle_revoked` withdraws their records from the
+    /// alert log, and the following steps close their alerts. If this node is revoked itself, it closes its own alerts
+    /// and sends no other notifications.
     pub fn handle_revoked(&mut self, revoked: BTreeSet<NodeId>) {
         if revoked != self.view_inputs.revoked {
             self.delivery
@@ -189,7 +196,8 @@ impl Alerter {
         }
     }
 
-    /// Returns how many records from other nodes were invalid or did not fit, since the last call.
+    /// Returns how many alert log records from other nodes were rejected since the last call, because they were invalid
+    /// or the log had no room for them.
     pub fn take_dropped(&mut self) -> usize {
         self.delivery.take_rejected()
     }
@@ -210,8 +218,9 @@ impl Alerter {
         let is_minority = snapshot.is_minority();
         if let Some(since) = minority_since.filter(|_| !is_minority) {
             self.delivery.handle_rejoin();
-            // After a partition, other nodes may have samples that the rules' windows lack. Skip the refill for the
-            // brief minority of a starting node.
+            // This node is no longer in a minority. The other side of the partition may have samples that the rules'
+            // windows lack, so refill them. Skip that if the minority lasted less than `FULL_TABLE_WAIT`, as it does
+            // when a starting node has merely not heard from its peers yet.
             if snapshot.now - since >= FULL_TABLE_WAIT {
                 self.rules.iter_mut().for_each(ActiveRule::refill_windows);
             }
@@ -226,25 +235,26 @@ impl Alerter {
         );
     }
 
-    /// Takes the member that each target measures, so that a silence of that member covers the target.
+    /// Stores which member each polled target measures, so that a silence of a member also mutes its targets' alerts.
     pub fn handle_polled_targets(&mut self, targets: Arc<PolledTargets>) {
         self.view_inputs.targets = targets;
     }
 
-    /// Handles a pause of the process of several seconds, as after `SIGSTOP`. Its samples and its table are then out of
-    /// date, so the rules wait for new ones.
+    /// Call this when the process continues after a suspension of several seconds, as by `SIGSTOP`. The buffered
+    /// samples and the cluster table are then out of date, so the rules wait [`FIRST_CONTACT_WAIT`] for current data.
     pub fn handle_resume(&mut self, snapshot: &NodeSnapshot<'_>) {
         self.rules
             .handle_resume(snapshot, snapshot.now + FIRST_CONTACT_WAIT);
     }
 
-    /// Handles an import of old samples into this node's store. The rules of all nodes fill their windows again.
+    /// Refills the rules' windows after old samples were imported into this node's store. The other nodes refill theirs
+    /// when they see the increased count in the gossiped [`Summary::imports`].
     pub fn handle_import(&mut self) {
         self.imports = self.imports.wrapping_add(1);
         self.rules.iter_mut().for_each(ActiveRule::refill_windows);
     }
 
-    /// Updates which targets can move, and which have no poller.
+    /// Tells the rules which polled targets can move between nodes, have moved to this node, or have no poller.
     pub fn handle_placement(&mut self, placement: Placement) {
         let old = Arc::clone(&self.rules.placement);
         for rule in self.rules.iter_mut() {
@@ -253,14 +263,15 @@ impl Alerter {
         self.rules.placement = Arc::new(placement);
     }
 
-    /// Takes samples of this node's series, and returns whether they call for a step before the next regular one.
+    /// Passes samples from this node's bus to the rules. Returns whether the caller should call [`Alerter::step`] soon,
+    /// instead of waiting for the next periodic call.
     pub fn handle_points(&mut self, points: &[Point]) -> bool {
         points
             .iter()
             .fold(false, |used, point| self.rules.push(point) | used)
     }
 
-    /// Takes an alert that `sender` has sent through Alertmanager's API.
+    /// Accepts an alert that the client `sender` has posted through Alertmanager's API.
     ///
     /// # Errors
     ///
@@ -280,7 +291,8 @@ impl Alerter {
         self.rules.take_needs_samples()
     }
 
-    /// Takes some of the stored series of one window of [`Output::FillWindows`] or [`Output::Evaluate`].
+    /// Adds stored `series` to the buffer of `rule`. `window` is one of the windows that [`Output::FillWindows`] or
+    /// [`Output::Evaluate`] asked the caller to read. A window's series may be passed in several calls.
     pub fn handle_window(
         &mut self,
         rule: &Arc<CompiledRule>,
@@ -292,8 +304,8 @@ impl Alerter {
         }
     }
 
-    /// Takes the end of an attempt at [`Output::FillWindows`]. Returns whether the rule still lacks older samples for
-    /// its windows, so that the caller should try again later.
+    /// Records the `outcome` of an [`Output::FillWindows`] request. Returns true if the read failed and the rule's
+    /// windows still lack the stored samples. The caller should then retry the request later.
     pub fn handle_windows_filled(
         &mut self,
         snapshot: &NodeSnapshot<'_>,
@@ -304,14 +316,15 @@ impl Alerter {
         rule.is_some_and(|rule| rule.handle_windows_filled(snapshot.now, outcome))
     }
 
-    /// Takes the result of [`Output::Expand`], which is empty after a failure.
+    /// Passes the result of [`Output::Expand`] to `rule`. If the expansion failed, pass an empty `expanded`.
     pub fn handle_expanded(&mut self, rule: &Arc<CompiledRule>, expanded: Expanded) {
         if let Some(rule) = self.rules.find(rule) {
             rule.handle_expanded(expanded);
         }
     }
 
-    /// Returns the template expansion that produces [`RuleResult::expanded`], if the rule's templates need any.
+    /// Returns the template expansion that the caller must run to fill [`RuleResult::expanded`] in `result`. Returns
+    /// `None` if the rule has no deferred templates to expand.
     pub fn expansion(
         &mut self,
         snapshot: &NodeSnapshot<'_>,
@@ -327,7 +340,8 @@ impl Alerter {
             .expansion(&round, request, result)
     }
 
-    /// Takes the result of [`Output::Evaluate`]. After an error, the alerts stay as they are.
+    /// Applies the result of [`Output::Evaluate`] to the rule's alerts, or to the orphaned episodes that `request`
+    /// lists. If `result` is an error, no alert fires or ends because of it.
     pub fn handle_evaluation(
         &mut self,
         snapshot: &NodeSnapshot<'_>,
@@ -348,7 +362,7 @@ impl Alerter {
         }
     }
 
-    /// Takes the result of [`Output::ListHeld`].
+    /// Stores the answer of peer `from` to [`Output::ListHeld`], which says which jobs and metrics that peer records.
     pub fn handle_held(
         &mut self,
         from: NodeId,
@@ -358,7 +372,7 @@ impl Alerter {
         self.rules.sharing.handle_held(from, request, result);
     }
 
-    /// Ends the series for which `exists` is false.
+    /// Keeps the rules' series for which `exists` is true, and ends all others at `now`.
     pub fn retain_series(&mut self, now: Timestamp, exists: &dyn Fn(SeriesId) -> bool) {
         self.rules.retain(now, exists);
     }
@@ -374,8 +388,8 @@ impl Alerter {
         self.delivery.handle_sync(&view, &self.rules, from, request)
     }
 
-    /// Takes the result of [`Output::Sync`], which is `None` on failure. Returns the request for the
-    /// next page, if there is one.
+    /// Handles the `reply` of peer `from` to [`Output::Sync`]. Pass `None` if the request failed. Returns the request
+    /// for the next page of alert log changes, if the exchange is not finished.
     pub fn handle_sync_reply(
         &mut self,
         snapshot: &NodeSnapshot<'_>,
@@ -397,7 +411,7 @@ impl Alerter {
             .handle_claim(&self.view_inputs.view(snapshot), from, claim)
     }
 
-    /// Takes the result of [`Output::Claim`], which is `None` on failure.
+    /// Handles the `reply` of peer `from` to [`Output::Claim`]. Pass `None` if the request failed.
     pub fn handle_claim_reply(
         &mut self,
         snapshot: &NodeSnapshot<'_>,
@@ -409,7 +423,7 @@ impl Alerter {
             .handle_claim_reply(&self.view_inputs.view(snapshot), from, attempt, reply);
     }
 
-    /// Takes the result of [`Output::Send`].
+    /// Records the `outcome` of the delivery attempt that an [`Output::Send`] asked for.
     pub fn handle_sent(
         &mut self,
         snapshot: &NodeSnapshot<'_>,
@@ -421,7 +435,7 @@ impl Alerter {
             .handle_sent(&view, attempt, outcome, &mut self.outputs);
     }
 
-    /// Takes the result of [`Output::Probe`].
+    /// Records the `outcome` of an [`Output::Probe`], which tests whether `receiver` is reachable.
     pub fn handle_probe(
         &mut self,
         snapshot: &NodeSnapshot<'_>,
@@ -440,7 +454,8 @@ impl Alerter {
         self.act(snapshot, &mut outputs);
 
         let view = self.view_inputs.view(snapshot);
-        // A node that has just started or resumed must first learn what the other senders have sent.
+        // If this node has just started or resumed, it must learn what the other senders have sent before it sends, or
+        // it could repeat their messages. It also waits if its wall clock is slow and about to be corrected.
         let is_ready = view.uptime >= FIRST_CONTACT_WAIT
             && !self.rules.is_paused(snapshot.now)
             && !self.view_inputs.clock.is_catching_up();
@@ -485,20 +500,22 @@ impl Alerter {
         self.unsaved = true;
     }
 
-    /// Makes [`Alerter::poll_save`] return the last values of the alerts, which are otherwise not worth a write.
+    /// Prepares for a shutdown: if any rule has alerts, makes the next [`Alerter::poll_save`] return the whole state,
+    /// as it does after a failed write. This saves the alerts' latest values, whose changes alone trigger no save.
     pub fn handle_stop(&mut self) {
         if self.rules().any(|rule| rule.tracker().is_active()) {
             self.handle_save_failure();
         }
     }
 
-    /// Returns the active rules. One that selects the `up` of members is listed twice: once for this
-    /// node's series, and once for the members that are down.
+    /// Returns the active rules. A rule that selects the `up` of members is listed twice: once as a local rule over
+    /// this node's series, and once as its table part, which covers the members that are down.
     pub fn rules(&self) -> impl Iterator<Item = &ActiveRule> {
         self.rules.iter()
     }
 
-    /// Returns why rules are invalid, fail or are incomplete on this node, by name.
+    /// Returns an error message, by rule name, for each rule that does not compile, or whose last evaluation on this
+    /// node failed or was incomplete.
     pub fn rule_errors(&self) -> BTreeMap<String, String> {
         let failing = self.rules().filter_map(|active| {
             let name = active.rule().name();
@@ -507,7 +524,7 @@ impl Alerter {
         failing.chain(self.rule_errors.clone()).collect()
     }
 
-    /// Returns the node that evaluates the rules that span nodes, if there are any.
+    /// Returns the owner of the rules that span nodes. Returns `None` if no rule needs an owner, or no node is chosen.
     pub fn rule_owner(&self) -> Option<NodeId> {
         self.rules.owner()
     }
@@ -522,11 +539,11 @@ impl Alerter {
         self.delivery.receivers(snapshot.now)
     }
 
-    /// Compares the machine's own clock, which `snapshot` must have, with those of other nodes. Call it before each
-    /// step.
+    /// Updates the agreed time by comparing `snapshot.wall` with the zone's reference clocks. `snapshot.wall` must be
+    /// the operating system's wall clock, without correction. Call this before each step.
     ///
-    /// Returns the Unix time of [`Instant::ZERO`] on which most nodes agree, if any do. All other methods expect a
-    /// wall-clock time that has been corrected by this result.
+    /// Returns the agreed Unix time of [`Instant::ZERO`], or `None` if there is no agreed time. The caller must use the
+    /// result to correct `snapshot.wall` for all other methods.
     pub fn update_clock(&mut self, snapshot: &NodeSnapshot<'_>) -> Option<Duration> {
         self.clock_offset = clock_offset(snapshot);
         let clock = &mut self.view_inputs.clock;
@@ -536,13 +553,14 @@ impl Alerter {
         boot_time
     }
 
-    /// Returns how many seconds the machine's clock is ahead of the median of its zone's reference clocks,
-    /// to within about half a second.
+    /// Returns how many seconds this machine's uncorrected wall clock is ahead of the median of the zone's reference
+    /// clocks, to within about half a second.
     pub fn clock_skew(&self, snapshot: &NodeSnapshot<'_>) -> Option<f64> {
         clock_skew(snapshot, self.clock_offset?)
     }
 
-    /// Describes the limits that keep alerts from being sent, or the node from draining itself.
+    /// Returns a message for each exceeded limit that currently prevents alerts from being sent, or prevents an alert's
+    /// action from draining this node.
     pub fn exceeded_limits(&self, snapshot: &NodeSnapshot<'_>) -> Vec<String> {
         let mut limits = self
             .delivery
@@ -559,8 +577,8 @@ impl Alerter {
         limits
     }
 
-    /// Returns requests that bring [`Alerter::list`] up to date. The first call for each list should
-    /// set `is_new_list`, which also fetches the pending alerts.
+    /// Returns the requests to peers that must be answered for [`Alerter::list`] to be up to date. Preparing one
+    /// listing can take several calls. Set `is_new_list` in the first of them, to fetch the peers' pending alerts too.
     pub fn refresh(&mut self, snapshot: &NodeSnapshot<'_>, is_new_list: bool) -> Vec<Output> {
         self.delivery
             .refresh(&self.view_inputs.view(snapshot), is_new_list)
@@ -571,14 +589,15 @@ impl Alerter {
         self.delivery.is_refreshing()
     }
 
-    /// Lists the known alerts, most severe first, including those of nodes that are down or stopped.
-    /// A local list has only what this node evaluates.
+    /// Lists the known alerts, most severe first, including those of nodes that are down or stopped. If `is_local`,
+    /// lists only the alerts that this node evaluates.
     pub fn list(&self, snapshot: &NodeSnapshot<'_>, is_local: bool) -> AlertList {
         self.delivery
             .list(&self.view_inputs.view(snapshot), &self.rules, is_local)
     }
 
-    /// Evaluates the rules that are due, and has their alerts recorded.
+    /// Evaluates the rules that are due, and updates the episodes in the alert log from their alerts. Adds an
+    /// [`Output::Record`] for each change of an alert that this node must write to history.
     fn evaluate(&mut self, snapshot: &NodeSnapshot<'_>, outputs: &mut Vec<Output>) {
         let view = self.view_inputs.view(snapshot);
         self.rules
@@ -639,7 +658,8 @@ impl Alerter {
         (state, bytes)
     }
 
-    /// Carries the alerts over a rename of this node and a jump of its wall clock.
+    /// Detects whether the wall clock has jumped or this node was renamed since the last call. If so, adjusts the
+    /// alerts' timers to the jump, or updates the alerts for the new name.
     fn follow_name_and_clock(&mut self, snapshot: &NodeSnapshot<'_>) {
         if let Some(step) = ClockStep::since(self.seen_at, snapshot) {
             self.rules.handle_clock_step(step);
@@ -653,7 +673,8 @@ impl Alerter {
         }
     }
 
-    /// Requests a save of the agreed time whenever a silence begins or ends, so that a restart cannot undo that change.
+    /// Requests a save whenever the number of active silences changes. After a restart, silences are also checked
+    /// against the saved agreed time, so an outdated saved time could reactivate a silence that has ended.
     fn follow_silences(&mut self, snapshot: &NodeSnapshot<'_>) {
         let ViewInputs { clock, policy, .. } = &self.view_inputs;
         let in_force = clock.to_save(snapshot.now).map(|time| {
@@ -665,7 +686,8 @@ impl Alerter {
     }
 
     fn act(&mut self, snapshot: &NodeSnapshot<'_>, outputs: &mut Vec<Output>) {
-        // A listen-only node is not in the table, and takes no actions.
+        // Run no alert actions if this node is missing from the cluster table, as it is if it only observes the cluster
+        // (`listen_only`).
         let view = self.view_inputs.view(snapshot);
         if view.node(view.me()).is_none() {
             return;
@@ -738,8 +760,8 @@ impl Alerter {
         self.advertise_critical(snapshot, outputs);
     }
 
-    /// Tells placement of a critical alert on this node's own series. A silence does not repair the node, so silenced
-    /// alerts count too.
+    /// Gossips the name of a critical alert that fires about this node, if there is one, so that the placement of jobs
+    /// can take it into account. Silenced alerts count too, because a silence does not repair the node.
     fn advertise_critical(&mut self, snapshot: &NodeSnapshot<'_>, outputs: &mut Vec<Output>) {
         let critical = self
             .rules

@@ -1,7 +1,8 @@
 //! The drain action and its cluster-wide limit.
 //!
-//! A fault often appears on many nodes at once. Each therefore gossips a request first, and drains
-//! only if it ranks within the limit among the nodes that are drained or have asked to be.
+//! A fault often appears on many nodes at once, and draining them all would leave none for jobs. So a node first
+//! gossips a request to drain. It drains only if the number of nodes ahead of it is below the limit. Nodes that are
+//! already drained come first, and then those with a request, in the order of their IDs.
 
 use peermon_alert_delivery::settings::policy::Policy;
 use peermon_alert_rules::cluster::snapshot::{NodeSnapshot, is_live};
@@ -12,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Time for simultaneous requests to reach every node.
+/// How long a node waits between requesting a drain and draining, so that gossip can bring it the requests that other
+/// nodes made at the same time.
 const REQUEST_WAIT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -20,22 +22,25 @@ pub(crate) struct Drain {
     reason: Option<String>,
     /// The last seen value of [`Policy::undrain`].
     undrain: String,
-    /// The alerts that were firing when an administrator undrained the node.
+    /// The IDs of the alerts that were firing when an administrator undrained the node. They cause no drain for as long
+    /// as they keep firing.
     overridden: BTreeSet<String>,
     #[serde(skip)]
     requested: Option<Instant>,
 }
 
 impl Drain {
-    /// Updates the state from the firing alerts that ask for a drain, each with whether it may start a drain. A silence
-    /// prevents a drain, but does not return a faulty node to service.
+    /// Requests, starts or ends this node's drain. `causes` has the firing alerts whose action is a drain, each with
+    /// whether it may start one. An alert that may not, such as a silenced one, still keeps an existing drain in place,
+    /// because the node is still faulty.
     pub(crate) fn update(
         &mut self,
         snapshot: &NodeSnapshot<'_>,
         policy: &Policy,
         causes: &[(&Alert, bool)],
     ) {
-        // `policy.undrain` becomes empty when it expires after a month. That change is not a request to undrain.
+        // A new value of `policy.undrain` means that an administrator has undrained this node. The exception is the
+        // empty string, which only means that the setting has expired after a month.
         if self.undrain != policy.undrain && !policy.undrain.is_empty() {
             self.undrain.clone_from(&policy.undrain);
             self.overridden = causes.iter().map(|(alert, _)| alert.id.clone()).collect();

@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 /// The state file is rewritten once it exceeds twice the size of the state plus this many bytes.
 const SLACK_BYTES: usize = 32 << 10;
 
-/// The state of an [`Alerter`](crate::alerter::Alerter), or a change of it.
+/// The saved form of an [`Alerter`](crate::alerter::Alerter): either its whole state, or the changes since the previous
+/// save.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SavedState {
@@ -42,14 +43,14 @@ pub(crate) struct NodeState {
 /// What to write to the disk.
 #[derive(Clone, Debug)]
 pub enum Save {
-    /// A change, to add to what is stored.
+    /// The changes since the previous save, to append to the state file.
     Append(SavedState),
     /// The whole state, which replaces what is stored.
     Replace(SavedState),
 }
 
 impl SavedState {
-    /// Applies a later change.
+    /// Merges `later`, a change that was appended to the state file after `self`, into `self`.
     pub fn extend(&mut self, later: SavedState) {
         self.node = later.node.or(self.node.take());
         for (rule, alerts) in later.alerts {
@@ -63,7 +64,7 @@ impl SavedState {
         self.alerts.is_empty() && self.log.is_empty() && self.leases.is_empty()
     }
 
-    /// Returns about how many bytes the state takes as JSON, without the log.
+    /// Returns about how many bytes the state takes as JSON, not counting the alert log records in `self.log`.
     pub(crate) fn size(&self) -> usize {
         let alerts = self.alerts.values().flatten().map(SavedAlert::size);
         200 + alerts
@@ -72,18 +73,18 @@ impl SavedState {
     }
 }
 
-/// How much of the state is stored, and in how many bytes.
+/// What is known about the state file: how far it covers the alert log, and its size.
 #[derive(Debug, Default)]
 pub(crate) struct Stored {
-    /// The serial number of the last log change that was saved.
+    /// The serial number of the last change of the alert log that was saved.
     pub(crate) serial: u64,
     /// The approximate size of the state file, or `None` if the file must be rewritten.
     pub(crate) bytes: Option<usize>,
 }
 
 impl Stored {
-    /// Returns whether to write the whole state, which takes about `bytes`. Doing so once the file
-    /// has doubled keeps the cost of a change constant.
+    /// Returns whether to rewrite the state file instead of appending to it. `bytes` is the approximate size of the
+    /// whole state. Waiting until the file is twice that size keeps the average cost of saving a change constant.
     pub(crate) fn needs_replacement(&self, bytes: usize) -> bool {
         self.bytes
             .is_none_or(|stored| stored > 2 * bytes + SLACK_BYTES)

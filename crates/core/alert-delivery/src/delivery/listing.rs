@@ -16,10 +16,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Time for a starting node to learn the table, and for its own rules to have their data.
+/// How long after this node's start its alert list is marked with `is_starting`. The list may be incomplete until the
+/// node has received the cluster table and its rules have data.
 const STARTING: Duration = Duration::from_secs(30);
 
-/// Lists the known alerts, most severe first. A `local` list has only what this node evaluates.
+/// Lists the known alerts, most severe first. With `is_local`, lists only the alerts that this node evaluates.
 pub(super) fn list(
     delivery: &Delivery,
     view: &View<'_>,
@@ -43,7 +44,8 @@ pub(super) fn list(
             alert.message += &format!(" (held open because {reason})");
         }
 
-        // If two copies are equally urgent, keep the start of the first and the newer value of the second.
+        // One alert can be added several times, from episodes and from this node's rules. The copy with the highest
+        // `urgency` wins. On a tie, the new copy replaces the listed one, but keeps the listed start time.
         let old = alerts.get(&alert.id);
         if let Some(old) = old.filter(|old| urgency(old) == urgency(&alert)) {
             alert.since = old.since;
@@ -140,8 +142,8 @@ fn urgency(alert: &Alert) -> impl Ord + use<> {
     )
 }
 
-/// Returns whether to list another node's episode about a member. This node's own table decides, but
-/// may not have shown the member as gone for long enough.
+/// Returns whether an episode about a member is observed, and this node's cluster table also shows that member as not
+/// up. Such an episode is listed even if this node's own rule has not yet seen the member gone for long enough to fire.
 fn agrees_with_table(view: &View<'_>, episode: &Episode) -> bool {
     let member = episode.member.and_then(|sighting| view.node(sighting.node));
     let is_observed = episode.is_observed && view.is_up(episode.id.origin);

@@ -133,8 +133,8 @@ impl Delivery {
         self.next_round = Instant::ZERO;
     }
 
-    /// Handles the result of a query for orphans (episodes without an evaluator). Returns the series groups that this
-    /// node should start to evaluate.
+    /// Handles the result of a query for orphans (episodes without an evaluator). Returns the series groups whose
+    /// orphans still fire, which this node should start to evaluate.
     pub fn handle_evaluation(
         &mut self,
         round: &Round<'_>,
@@ -236,7 +236,8 @@ impl Delivery {
         );
 
         let mut posted = self.posted.take_changes(view.now());
-        // Prometheus keeps posting a resolved alert for a while. Ignore the repeats once the episode has ended.
+        // Keep a resolved alert only if it still has an open episode. Prometheus keeps posting a resolved alert for a
+        // while, and each repeat would otherwise be recorded in history.
         posted.retain(|alert| {
             let mut episodes = self.log.episodes_of(&alert.id);
             alert.state.is_firing() || episodes.any(|held| held.value.is_open())
@@ -377,8 +378,8 @@ impl Delivery {
         let Some(notifier) = self.notifiers.get_mut(receiver) else {
             return ClaimReply::default();
         };
-        // Only a known sender gets a lease. Other peers still get an answer, because their view of who the senders are
-        // may be newer than this node's.
+        // Only a peer that this node knows as a sender gets a lease. Any other peer is still told which alerts to leave
+        // out, because it may have become a sender through a change that this node has not seen yet.
         let is_believed =
             self.roles.sends_to(peer).contains(receiver) && !view.revoked.contains(&peer);
         let mut refused = notifier.handle_claim(view.me(), peer, claim, is_believed);
@@ -554,8 +555,10 @@ impl Delivery {
             .follow_links(|node| self.links.unreachable_for(view, node).is_some());
         self.links.follow_reinstalled(view, &self.roles, &self.log);
         self.opener.review(view, &mut self.log, outputs);
-        // In an even split, both halves are minorities and would refute each other's episodes. The half that can reach
-        // a failing receiver acts as the majority, so that its episodes are delivered later.
+        // If the cluster splits exactly in half, both halves are minorities, so the episodes of both would be refuted
+        // when the partition ends. If this half can reach a receiver that is failing, let it act as the majority:
+        // without unreachable peers, its episodes about members cannot be refuted, and are delivered once the receiver
+        // recovers.
         if view.minority_since.is_some()
             && view.snapshot.is_half()
             && self
@@ -565,7 +568,8 @@ impl Delivery {
         {
             self.opener.drop_unreachable_peers(view, &mut self.log);
         }
-        // A node that has not heard of a revocation yet may have relayed more of the revoked node's alerts.
+        // Limit the number of each revoked node's alerts at every review, and not only in `handle_revoked`. A peer that
+        // has not heard of the revocation can still relay that node's alerts.
         self.discard_floods(view.revoked, outputs);
         self.close_unobserved(view, rules, outputs);
         if retention::enforce_limits(view, &mut self.log, outputs) {
@@ -616,7 +620,8 @@ impl Delivery {
                 self.opener.note_change();
             }
             self.log.update_episode(view.now(), &id, |episode| {
-                // Alerts about members need no note: each node's own rules record their end.
+                // Note the closing in history if this node is the origin, a sender or a keeper. An alert about members
+                // needs no note, because each node evaluates it from its own cluster table and records the end itself.
                 if episode.kind != Kind::Member && (is_own || self.roles.stores_alert_log()) {
                     let reason = end
                         .reason

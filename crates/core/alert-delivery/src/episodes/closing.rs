@@ -24,11 +24,13 @@ use std::time::Duration;
 
 /// Time for a node that has lost its state to collect its own metrics, and to evaluate them.
 const FIRST_READING: Duration = Duration::from_secs(30);
-/// Time for this node's table to agree with those of the others.
+/// The time allowed for gossip to bring this node's cluster table up to date with those of other nodes.
 const TABLE_LAG: Duration = Duration::from_secs(3);
-/// Time for a new rule to reach this node.
+/// The time allowed for a new rule to reach this node. An unobserved episode whose rule this node does not know stays
+/// open for this long, in case the rule is new and not removed.
 const SETTINGS_LAG: Duration = Duration::from_secs(45);
-/// How long a minority waits before it closes an alert that counts members.
+/// How long a node must have been in a minority before it may end an unobserved episode about the members as a whole,
+/// such as a count of them. Until then, it assumes that its view of the cluster is incomplete.
 const MINORITY_WAIT: Duration = Duration::from_mins(15);
 
 #[derive(Debug, Default)]
@@ -66,7 +68,8 @@ pub(crate) struct Evidence<'a, 'v> {
 type Verdict = (Timestamp, Option<Cause>);
 
 impl Closer {
-    /// Notes which names of alerts have just lost their last rule.
+    /// Records the alert names that no enabled rule raises after a change of the settings. Their unobserved episodes
+    /// can be closed without waiting for [`SETTINGS_LAG`].
     pub(crate) fn handle_removed_rules(&mut self, names: BTreeSet<String>) {
         self.removed_rules = names;
     }
@@ -135,7 +138,8 @@ impl Closer {
         let is_rule_removed = !evidence.has_rule(episode)
             && (self.removed_rules.contains(&episode.alert.name)
                 || now - absence.since >= SETTINGS_LAG);
-        // If another node can evaluate the rule, revoking the origin does not end the episode. A query decides.
+        // If another node can evaluate the rule, revoking the origin does not end the episode. It becomes an orphan,
+        // and `Orphans` runs the rule as a query to find out whether the alert still fires.
         let can_continue = matches!(episode.kind, Kind::Target | Kind::Cluster)
             && evidence.rule_of(episode).is_some();
         if view.revoked.contains(&episode.id.origin) && !can_continue {
@@ -152,7 +156,9 @@ impl Closer {
         match episode.kind {
             Kind::Own => {
                 let cause = evidence.judge_own(episode, absence);
-                // Several nodes can each poll the same fixed target, so a recovery seen by another node can count.
+                // Even a `Kind::Own` alert can have episodes from several origins, if each is configured to poll the
+                // same target. Accept a recovery that another origin recorded, unless this is a peer's episode about
+                // that peer itself.
                 let is_about_origin = episode
                     .member
                     .is_some_and(|sighting| sighting.node == episode.id.origin);
@@ -237,7 +243,9 @@ impl Evidence<'_, '_> {
             .member
             .is_some_and(|sighting| sighting.node == origin);
         if origin == view.me() {
-            // This node's rule no longer tracks the alert, for example because the state file was lost.
+            // This node's own episode is unobserved, so no local rule tracks its alert, for example because the state
+            // file was lost. Close it if this node was renamed, or once the rule has had time to raise the alert and
+            // has not.
             let is_renamed = is_about_origin && alert.node != view.snapshot.name;
             let has_waited = self.has_had_time(episode, Some(origin), view.now() - absence.since);
             return is_renamed
@@ -252,7 +260,8 @@ impl Evidence<'_, '_> {
             Some(cause) => return Some(cause),
             None => {}
         }
-        // A new installation must have had the time to raise the alert again.
+        // The origin is not up. If its machine was reinstalled, close the episode only after the new installation has
+        // had time to raise the same alert. A problem that persists is then not reported as resolved in between.
         let elapsed = view.now() - absence.since;
         let successor = view
             .member_named(&alert.node)
@@ -299,8 +308,9 @@ impl Evidence<'_, '_> {
             return self.sees_cluster().then_some((now, None));
         };
 
-        // Only a later state of the member ends the episode. For example, a node that missed a clean shutdown lists the
-        // member as down, although nothing has changed.
+        // The alert does not fire in this node's table, but that is a recovery only if this node's state of the member
+        // is newer than what the origin saw (`sighting`). For example, if the origin saw a clean shutdown that this
+        // node missed, this node lists the member as down instead of stopped, although nothing has changed.
         let node = view.member_named(&episode.alert.node)?;
         let incarnation = node.record.incarnation.0;
         let is_news = match node.state {
@@ -333,7 +343,9 @@ impl Evidence<'_, '_> {
             })
     }
 
-    /// Returns the end that a receiver has been told of, from an episode that has since left the log.
+    /// Returns an end for an orphan if an entry shows that a receiver was told that the alert ended after `episode`
+    /// fired. This finds a recovery that another origin recorded, even if that origin's episode has already left the
+    /// log.
     fn announced_end(&self, episode: &Episode) -> Option<Verdict> {
         let receivers = self.view.router.destinations().keys();
         let entries = receivers.filter_map(|receiver| self.log.entry(receiver, &episode.alert.id));
@@ -346,8 +358,8 @@ impl Evidence<'_, '_> {
         self.is_orphan(episode).then_some((end, None))
     }
 
-    /// Like [`View::departure`], but reports a rename only if the member's record is newer than the episode. Otherwise
-    /// this node's table may be what has the outdated name.
+    /// Like [`View::departure`], but reports a rename only if the member has a higher incarnation in this node's table
+    /// than in the episode. Otherwise the episode may have the new name, and this node's table the old one.
     fn departure(&self, episode: &Episode, member: NodeId) -> Option<Cause> {
         let seen = episode.member.filter(|sighting| sighting.node == member);
         let is_newer = |node: &NodeEntry| {
@@ -380,7 +392,9 @@ impl Evidence<'_, '_> {
             .is_none_or(|alerts| alerts.iter().any(|alert| alert.id == id))
     }
 
-    /// Returns whether a `node` that started without its state `elapsed` ago would have raised the alert.
+    /// Returns whether `elapsed` is long enough for `node`, starting without saved state, to raise the episode's alert
+    /// if the condition still holds. That takes [`FIRST_READING`] plus the rule's window, plus the rule's `for` time if
+    /// the alert may be pending on `node`.
     fn has_had_time(&self, episode: &Episode, node: Option<NodeId>, elapsed: Duration) -> bool {
         let may_be_pending = node.is_none_or(|node| self.may_be_pending(node, &episode.alert.id));
         let rules = self.rules.named(&episode.alert.name).map(ActiveRule::rule);

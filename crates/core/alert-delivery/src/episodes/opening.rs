@@ -35,11 +35,12 @@ use std::time::Duration;
 
 /// Time for this node's cluster table and rule results to catch up after a partition ends.
 const SETTLE: Duration = Duration::from_secs(20);
-/// Replaces [`SETTLE`] for an alert about a target, which must be polled again. That takes a minute with Prometheus's
-/// default interval.
+/// Used instead of [`SETTLE`] for an alert about a target. After a partition ends, such an alert can clear only at the
+/// target's next poll, which is up to a minute away with Prometheus's default interval.
 const TARGET_SETTLE: Duration = Duration::from_secs(70);
 
-/// The longest time until the senders get the new value of a firing alert, as in Prometheus.
+/// The longest interval at which the current values of firing alerts are written to the log for the senders. It equals
+/// Prometheus's default delay for resending alerts to Alertmanager.
 const RESEND_DELAY: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Default)]
@@ -55,8 +56,8 @@ pub(crate) struct Opener {
     /// Counts the changes that other nodes must fetch.
     changes: u32,
     pass: u64,
-    /// When the alerts' values were last written to the log. All values are written together, because each write
-    /// changes the node's gossiped record.
+    /// When the current values of the firing alerts were last written to their episodes. All are written in the same
+    /// step, so that the digest in this node's gossiped record changes once, and not once for each alert.
     resent: Instant,
 }
 
@@ -66,17 +67,21 @@ struct Open {
     id: EpisodeId,
     /// The rule's alert from which the episode was last written.
     source: Option<Arc<Alert>>,
-    /// Whether `source` was evaluated in a minority. Its value may then lack data, and is replaced on rejoining.
+    /// Whether this node was in a minority when `source` was written. The alert's value may then come from incomplete
+    /// data, so [`Open::revise`] writes a new value without the usual delay once the partition ends.
     is_from_minority: bool,
     opened: Instant,
     muting: Option<String>,
     /// Since when the alert has been unmuted, or `None` while it is muted.
     unmuted_since: Option<Instant>,
-    /// The longest earlier period for which the alert was unmuted.
+    /// The longest completed period for which the alert was unmuted. It excludes the running period that began at
+    /// `unmuted_since`.
     unmuted_before: Duration,
-    /// Since when the alert has kept firing although the partition recorded in `unreachable_peers` has ended.
+    /// Since when the alert has kept firing after the end of the partition in which its episode was recorded. If that
+    /// lasts, the alert is real, and [`Open::review_unreachable_peers`] keeps the episode from counting as refuted.
     doubted_since: Option<Instant>,
-    /// The value of [`Opener::pass`] when the alert was last seen firing.
+    /// The value of [`Opener::pass`], which counts the calls of [`Opener::follow_rules`], when the alert was last seen
+    /// firing.
     pass: u64,
 }
 
@@ -105,8 +110,9 @@ impl Opener {
         self.unreachable.values()
     }
 
-    /// Ends the episodes of alerts that a rule has resolved or closed. Returns the alerts whose episodes stay open,
-    /// because their member is only missing from this node's table.
+    /// Ends the episodes of the alerts in `changes`, which were resolved or closed. If an alert disappeared only
+    /// because its member is missing from this node's cluster table, its episode stays open and is marked as
+    /// unobserved. Returns the IDs of those alerts.
     pub(crate) fn end(
         &mut self,
         view: &View<'_>,
@@ -123,7 +129,7 @@ impl Opener {
             else {
                 continue;
             };
-            // A posted alert can bring a reason of its own.
+            // If there is no `cause`, use the `CLOSED_BECAUSE` annotation, which the client of a posted alert can set.
             let reason = cause.map(EndReason::Known).or_else(|| {
                 alert
                     .annotations
@@ -154,7 +160,8 @@ impl Opener {
         released
     }
 
-    /// Adds an episode that has already ended.
+    /// Records an alert that fired and ended while no node could evaluate its rule, as an episode with those past
+    /// times.
     pub(crate) fn add_missed(&mut self, view: &View<'_>, missed: &MissedEpisode, log: &mut Log) {
         let firing = Firing {
             alert: &missed.alert,
@@ -180,7 +187,8 @@ impl Opener {
         });
     }
 
-    /// Raises and resolves [`UNREACHABLE`]. Returns the alerts that have changed.
+    /// Raises an [`UNREACHABLE`] alert for each running node whose episodes cannot be fetched, and resolves the alert
+    /// when that is no longer so. Returns the alerts that this call raised or resolved.
     pub(crate) fn follow_links(&mut self, view: &View<'_>, links: &Links) -> Vec<Arc<Alert>> {
         let mut previous = std::mem::take(&mut self.unreachable);
         let mut changes = Vec::new();
@@ -199,8 +207,9 @@ impl Opener {
         changes
     }
 
-    /// Opens and updates the episodes of the alerts that fire. All nodes see the same table, so only senders and
-    /// keepers open episodes about members.
+    /// Opens and updates the episodes of the alerts that fire. Episodes about members are opened only if this node is a
+    /// sender or keeper (`stores_alert_log`). Every node raises those alerts from the same cluster table, so episodes
+    /// from the other nodes would be duplicates.
     pub(crate) fn follow_rules(
         &mut self,
         view: &View<'_>,
@@ -307,7 +316,7 @@ impl Opener {
         }
     }
 
-    /// Ends all episodes of a node that has been revoked.
+    /// Ends all open episodes of this node. Called if this node has been revoked.
     pub(crate) fn close_all(&mut self, view: &View<'_>, log: &mut Log) {
         self.open.clear();
         let open = log
@@ -342,7 +351,8 @@ impl Opener {
         let open = self.open.get_mut(&alert.id).expect("it was just found");
         open.pass = self.pass;
         let Some(episode) = log.episode(&open.id).filter(|episode| episode.is_open()) else {
-            // Another node ended the episode, and may have newer data. Wait for `SETTLE` before opening a new episode.
+            // The alert still fires here, but another node has ended its episode, perhaps with newer data. Note when,
+            // so that `begin` waits for `SETTLE` before it opens a new episode.
             self.open.remove(&alert.id);
             self.ended_elsewhere.insert(alert.id.clone(), view.now());
             return;
@@ -352,7 +362,8 @@ impl Opener {
         }
     }
 
-    /// Continues an episode from before a restart, or from before its target moved away and back.
+    /// Resumes tracking this node's open episode of `alert`, if the log has one. Such an episode is left from before a
+    /// restart, or from before the alert's target moved to another poller and back.
     fn adopt(&self, view: &View<'_>, alert: &Alert, log: &Log) -> Option<Open> {
         let mut episodes = log.episodes_of(&alert.id).map(|held| &held.value);
         let episode =
@@ -496,7 +507,8 @@ impl Open {
         });
         // No other node can take over a `Kind::Own` alert, so marking its episode as unobserved would be useless.
         let is_observed = is_observed || episode.kind == Kind::Own;
-        // The episode's kind changes if its source becomes movable, and its member's ID changes on reinstallation.
+        // Check whether the episode's `kind` or `member` is out of date. The kind switches between `Own` and `Target`
+        // if the alert becomes or stops being movable. The member gets a new ID if its machine is reinstalled.
         let may_differ = match episode.kind {
             Kind::Own => candidate.firing.can_move,
             Kind::Target => !candidate.firing.can_move,
@@ -529,8 +541,10 @@ impl Open {
         Some(revised)
     }
 
-    /// Returns a new list of unreachable peers if this node has lost the majority just after opening the episode, or if
-    /// the alert has outlasted a partition.
+    /// Returns a replacement for the episode's `unreachable_peers`, or `None` to keep them. There are two cases. If
+    /// this node found itself in a minority just after opening the episode, the partition may have caused the alert, so
+    /// peers are added. If the alert keeps firing after a partition has ended, it is real, so the peers that would
+    /// refute it are removed.
     fn review_unreachable_peers(
         &mut self,
         view: &View<'_>,
@@ -540,7 +554,9 @@ impl Open {
         let now = view.now();
         let is_due = if episode.unreachable_peers.is_empty() {
             let is_recent = |since| since - self.opened < SAME_CAUSE && since >= self.opened;
-            // A starting node is briefly in a minority, which must not affect episodes from before its start.
+            // Add peers only if the episode fired recently, and after this node started (`view.uptime`). A starting
+            // node is in a minority until it finds its peers, and that cannot have caused an episode from before the
+            // start.
             view.minority_since.is_some_and(is_recent)
                 && view.snapshot.wall.since(episode.fired) < (2 * SAME_CAUSE).min(view.uptime)
                 && candidate.could_fire_from_partition(view, episode)
@@ -612,7 +628,8 @@ fn has_lost_sight(view: &View<'_>, episode: &Episode) -> bool {
         && view.member_named(&episode.alert.node).is_none()
 }
 
-/// Returns whether two versions of an alert differ only in their value or texts, which can be replicated later.
+/// Returns whether two versions of an alert have the same state, suppression, labels and annotation names. Any other
+/// difference, such as a new value, is not urgent, and can wait up to [`RESEND_DELAY`] to be written to the log.
 fn differs_only_in_value(old: &Alert, new: &Alert) -> bool {
     old.state == new.state
         && old.suppressed == new.suppressed

@@ -1,7 +1,8 @@
 //! Evaluates the rules of open episodes that have lost their evaluator.
 //!
-//! The state of an alert follows from its rule and the samples, so a sender need not find out which node
-//! has taken over. It runs the query itself, until that ends the episode or another node reports the alert.
+//! The state of an alert can be computed from its rule and the stored samples, so a sender need not find out which node
+//! evaluates the alert now. The sender runs the rule as a query itself, until the result ends the episode or another
+//! node reports the alert.
 
 use crate::log::Log;
 use crate::log::episode::Episode;
@@ -33,9 +34,11 @@ pub(crate) struct Orphans {
 #[derive(Debug)]
 struct Orphan {
     since: Instant,
-    /// Whether a query has found the alert firing, which shows that the rule's window can be read.
+    /// Whether a query for this orphan has found the alert firing. That shows that the alert's samples can be read, so
+    /// if they disappear afterwards, the episode ends without waiting for new samples.
     was_found: bool,
-    /// The rule's last evaluation time that has been handled. The next query starts at the following evaluation.
+    /// The rule's tick at the last query for this orphan, or at the time when the episode became an orphan. The next
+    /// query is due once the rule's current tick differs from this one.
     tick: Timestamp,
     /// Since when missing data has held the episode open, and a description of the missing data.
     held: Option<(Instant, String)>,
@@ -90,8 +93,9 @@ impl Orphans {
         self.all.get(id)?.held.as_ref().map(|(_, reason)| reason)
     }
 
-    /// Takes the result of a query, which is `None` on failure. Returns the series groups whose alerts go on firing
-    /// without an evaluator, as when a window outlasts a removed target.
+    /// Updates the orphans of `request` with the result of its query, which is `None` on failure. Returns the series
+    /// groups that this node should start to evaluate, because their alerts keep firing without an evaluator. That
+    /// happens, for example, if a target was removed but its samples are still within the rule's window.
     pub(crate) fn handle_result(
         &mut self,
         round: &Round<'_>,
@@ -151,13 +155,16 @@ impl Orphans {
             let lacks_data = with_data
                 .as_ref()
                 .is_some_and(|targets| !targets.contains(&rule.series_group_of(&labels)));
-            // If history is missing, wait for `keep_firing_for` or for the window to refill before ending the episode.
+            // The query did not return the alert, but missing samples may be the reason, so the end may have to wait.
+            // If the past evaluations are missing (`lacks_past`), wait for `keep_firing_for`. If the series has no data
+            // and no query has found the alert yet, wait for new samples to fill the rule's window.
             let wait = match (lacks_data && !orphan.was_found, result.lacks_past) {
                 (_, true) => rule.rule().keep_firing_for.get(),
                 (true, _) => rule.window().min(LOOKBACK),
                 _ => Default::default(),
             };
-            // A node that runs behind a blocked port still evaluates its targets, and may have the alert as firing.
+            // If gossip shows a node as up but requests to it fail, as behind a blocked port, the alert may still fire
+            // there. A gap from such a node therefore holds the episode open even beyond `HOLD_MAX`.
             let is_blocked = |name: &str| {
                 let node = eval.member(name);
                 node.is_some_and(|node| is_live(node) && links.is_failing(node.record.id))
@@ -198,7 +205,8 @@ fn request(round: &Round<'_>, rule: &Arc<CompiledRule>, time: Timestamp) -> Eval
     }
 }
 
-/// Returns the IDs of the alerts that fire now, provided that they had fired before.
+/// Replays `result` in a new tracker, and returns the IDs of the alerts that remain at the end. An orphan is known to
+/// have fired, so each matching series is treated as already firing, without waiting for the rule's `for` time.
 fn still_firing(
     eval: &EvalContext<'_>,
     request: &EvaluateRule,

@@ -1,7 +1,7 @@
 //! The alerts that a Prometheus or another program sends through Alertmanager's API.
 //!
-//! The client repeats its alerts, so they are not saved. If it sends to several nodes, each opens an episode of the
-//! same alert, and these count as one event.
+//! Posted alerts are not saved to disk, because their client posts them repeatedly. If the client posts to several
+//! nodes, each opens an episode of the same alert, and these count as one event.
 
 use peermon_alert_rules::definition::severity::severity;
 use peermon_alert_rules::support::hash::stable_hash;
@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long an alert without an end fires, which is Alertmanager's `resolve_timeout`. It is also how
-/// long an episode outlasts the node that it was sent to.
+/// How long a posted alert without `endsAt` fires, like Alertmanager's `resolve_timeout`. If the node to which an alert
+/// was posted fails, other nodes also keep its episode open for this long.
 pub(crate) const POSTED_LIFETIME: Duration = Duration::from_mins(5);
 /// The maximum size of one posted alert.
 const ALERT_BYTES_MAX: usize = 64 << 10;
@@ -32,7 +32,7 @@ pub struct PostedAlert {
     pub annotations: Labels,
     /// When the alert began to fire. The default is when it is first sent.
     pub start: Option<Timestamp>,
-    /// When the alert ends unless it is sent again. The default is in five minutes.
+    /// When the alert ends, unless the client renews it by then. The default is five minutes after it is posted.
     pub end: Option<Timestamp>,
     /// The address of a page about the alert.
     pub link: Option<String>,
@@ -67,7 +67,8 @@ pub(crate) struct Posted {
 }
 
 impl Posted {
-    /// Adds, renews or ends an alert. `wall` is the time on this node's own clock.
+    /// Adds, renews or ends an alert. `now` and `wall` are the current monotonic and wall-clock times. They are used to
+    /// convert the alert's wall-clock end into a monotonic deadline.
     pub(crate) fn add(
         &mut self,
         (now, wall): (Instant, Timestamp),

@@ -16,11 +16,13 @@ use peermon_alert_rules::query::episode_id::EpisodeId;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time for a new receiver's settings to reach this node. A receiver that is still unknown then counts as removed.
+/// How long an ended episode is kept for a receiver that it is owed to, but that this node does not know. The receiver
+/// may be new, with its settings still on their way. After this time, it counts as removed.
 const UNKNOWN_RECEIVER_WAIT: Duration = Duration::from_mins(10);
 /// The maximum number of ended episodes of one alert that can wait for delivery.
 const ENDED_PER_ALERT_MAX: usize = 100;
-/// An episode that has waited for less than this is about to be delivered, and is not dropped to free memory.
+/// The time allowed for a normal delivery. An ended episode is not dropped to free memory until it has been unchanged
+/// for this long.
 const DELIVERY: Duration = Duration::from_mins(1);
 
 /// Returns the episodes of these alerts that every receiver has settled.
@@ -73,8 +75,9 @@ pub(crate) fn enforce_limits(view: &View<'_>, log: &mut Log, outputs: &mut Vec<O
     log.serial() != serial
 }
 
-/// Returns whether the episode has ended and is settled for all its receivers. That includes receivers that it is not
-/// owed to, because a message about its group may have announced it.
+/// Returns whether the episode has ended and is settled for all receivers that it is routed or owed to. A receiver
+/// counts even if the episode ended within its `group_wait` and so is not owed to it: a message about other alerts of
+/// the group may have announced the episode, and the receiver then needs a resolution.
 fn is_settled(view: &View<'_>, item: &LogItem<Episode>) -> bool {
     let episode = &item.value;
     let Some(end) = &episode.end else {

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 /// A record takes about this many times its encoded size in memory.
 const MEMORY_FACTOR: usize = 2;
-/// When the log is nearly full, a [`Share`] can grow only while it uses less than `1 / SMALL_SHARE` of the soft limit.
+/// A [`Share`] is small if it uses at most `1 / SMALL_SHARE` of the memory for episodes ([`Budget::soft_limit`]). A
+/// small share may still grow after that memory is used up.
 const SMALL_SHARE: usize = 16;
 
 /// Who an episode is charged to.
@@ -83,13 +84,16 @@ impl Budget {
         self.total + bytes <= self.limit
     }
 
-    /// Like [`Budget::has_room`] for the records that any node can send, which may fill half of the log.
+    /// Returns whether `bytes` more fit if the memory already in use is counted twice, which roughly means that the log
+    /// is under half full. This stricter test is for records from nodes that are not senders, so that they cannot fill
+    /// the log.
     pub(super) fn has_spare_room(&self, bytes: usize) -> bool {
         self.has_room(self.total + bytes)
     }
 
-    /// Returns whether a share can grow. This host's share always can. Another node gets at most half of the room for
-    /// episodes.
+    /// Returns whether `share` may grow by `bytes`. The share of this node's host alerts always may. Any other share
+    /// may grow if all episodes stay within the soft limit, of which one peer gets at most half; if the share is small
+    /// and the log has room; or if it stays within the part that the ledger guarantees to each share.
     pub(super) fn admits(&self, share: &Share, bytes: usize) -> bool {
         let is_small = self.used_by(share) + bytes <= self.soft_limit() / SMALL_SHARE;
         let of_peer = match *share {

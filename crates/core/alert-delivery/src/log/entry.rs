@@ -33,18 +33,20 @@ pub(crate) struct Entry {
     pub(crate) receiver: String,
     pub(crate) alert: String,
     pub(super) version: Version,
-    /// The version vector: for each other writer, the latest version that this entry replaces.
+    /// The version vector: the writes that this copy is known to supersede, as the latest version from each writer.
+    /// This copy's own write is in `version`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) seen: Vec<Version>,
     /// The number of messages about the alert so far.
     pub(crate) sequence: u32,
     /// The ID of the last message about the alert.
     pub(crate) message: u64,
-    /// When the entry was written.
+    /// When the entry was written, by the writer's wall clock.
     pub(crate) time: Timestamp,
     /// Whether another node had confirmed the writer's clock at `time`.
     pub(crate) is_time_confirmed: bool,
-    /// The last message about the alert, if its route has a group interval.
+    /// When, and for which group, the last message about the alert was sent. Senders compute the time of the group's
+    /// next message from this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) flush: Option<Flush>,
     /// The episode that the receiver may count as firing. The copy outlasts the episode, so that the
@@ -52,14 +54,15 @@ pub(crate) struct Entry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(serialize_with = "serialize_shortened")]
     pub(crate) firing: Option<Episode>,
-    /// How often `firing` has passed to another node's record of the same event.
+    /// How often [`Entry::hand_over`] has replaced `firing` with another node's episode of the same event since
+    /// `version` was written. It breaks ties between copies with equal versions.
     #[serde(default)]
     pub(super) handovers: u32,
     pub(crate) certainty: Certainty,
     /// The start and end of the latest episodes whose ends were delivered.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) past: Vec<(Timestamp, Timestamp)>,
-    /// The nodes that this copy came through.
+    /// The nodes that relayed this copy. If one of them is revoked, `Log::withdraw` stops trusting the entry.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) via: Vec<NodeId>,
 }
@@ -142,7 +145,8 @@ impl Entry {
         self.add_past(&[(start, end)]);
     }
 
-    /// Lets `successor` stand for the episode that the receiver was told of.
+    /// Replaces the announced episode with `successor`, another node's episode of the same event. The entry keeps the
+    /// alert that the receiver was told of.
     pub(crate) fn hand_over(&mut self, successor: &Episode) {
         if let Some(firing) = &mut self.firing {
             *firing = Episode {
@@ -158,9 +162,11 @@ impl Entry {
         let since = episode.alert.since;
         let until = episode.end.as_ref().map(|end| end.time);
         self.past.iter().any(|(start, end)| {
-            // An origin can give an end in the future, which must not cover later episodes.
+            // Cap `end` at the time when this entry was written. An origin can report an end in the future, and new
+            // episodes that start before that end would otherwise count as resolved.
             let overlaps = since < self.time.min(*end) && until.is_none_or(|until| *start < until);
-            // `Kind::Own` episodes need an equal start, because a wrong clock can make distinct episodes overlap.
+            // Overlap with a resolved period is not enough for a `Kind::Own` episode, because a wrong clock can make
+            // distinct episodes overlap. It must start exactly with the period and end within it.
             let is_same = *start == since && until.is_some_and(|until| until <= *end);
             is_same || (overlaps && episode.kind != Kind::Own)
         })
@@ -175,7 +181,8 @@ impl Entry {
             .min()
     }
 
-    /// Returns the union of two copies.
+    /// Merges two copies of one entry. If one was written with knowledge of the other, it wins. Otherwise the copy with
+    /// the later `time` wins, and is marked as in doubt if the copies contradict each other.
     pub(super) fn merged_with(&self, other: &Entry) -> Entry {
         let is_same = self.version == other.version;
         if !is_same && self.follows(other) {
@@ -204,10 +211,12 @@ impl Entry {
         merged
     }
 
-    /// Merges an entry from a node that is not a sender into `own`. Returns `None` if nothing changes. The result can
-    /// cause a message, but cannot prevent a message.
+    /// Merges `other`, an entry from a node that is not a sender, into this node's entry `own`. Returns `None` if
+    /// `other` is ignored. The result is never `Confirmed`, so such a node can make the senders repeat the alert's
+    /// state, but cannot make them skip a message.
     pub(super) fn merge_unverified(own: Option<&Entry>, other: &Entry) -> Option<Entry> {
-        /// How far a peer's write count may be ahead. No honest sender writes this often during a partition.
+        /// How far the write count of `other` may exceed that of `own`. A larger lead counts as forged, because no
+        /// honest sender writes this often during a partition.
         const LEAD_MAX: u64 = 1 << 16;
 
         let blank = Entry::new(&other.receiver, &other.alert);
@@ -234,8 +243,9 @@ impl Entry {
         })
     }
 
-    /// Returns what remains of an entry that came through a revoked node: the receiver may be
-    /// waiting for a resolution.
+    /// Returns the replacement for an entry that a revoked node relayed, or `None` if the entry has no announced
+    /// episode. The replacement keeps only that episode, marked as in doubt, because the receiver may be waiting for
+    /// its resolution.
     pub(super) fn withdrawn(&self) -> Option<Entry> {
         let mut entry = Entry::new(&self.receiver, &self.alert);
         entry.doubt(Some(self.firing.as_ref()?));
@@ -319,8 +329,8 @@ pub(crate) fn without_evidence(alert: &Alert) -> Alert {
     }
 }
 
-/// Serialises `firing` without evidence or large annotations. In memory these cost nothing, because the entry shares
-/// the alert with the episode.
+/// Serialises `firing` without evidence or large annotations, to save space on disk and in exchanges. The entry in
+/// memory keeps them, because it shares the `Arc<Alert>` with the episode in the log.
 fn serialize_shortened<S: Serializer>(firing: &Option<Episode>, to: S) -> Result<S::Ok, S::Error> {
     let shortened = firing.as_ref().map(|episode| {
         let mut alert = without_evidence(&episode.alert);

@@ -20,19 +20,21 @@ pub(crate) const EPISODE_BASE_BYTES: usize = 384;
 /// The size of a node's ID as JSON.
 const NODE_BYTES: usize = 96;
 
-/// Which nodes can tell whether an alert still fires.
+/// Classifies an episode by which nodes can tell whether its alert still fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Kind {
-    /// The node that polls the alert's target. Without a poller, any node can run the rule as a query.
+    /// An alert about a polled target, which the target's poller evaluates. If there is no poller, any node can run the
+    /// rule as a query.
     Target,
-    /// Any node, from its cluster table.
+    /// An alert about members, which any node can evaluate from its cluster table.
     Member,
-    /// The owner and the standby of the rules that span nodes. Without them, any node can run the rule as a query.
+    /// An alert of a rule that spans nodes, which the rule's owner and standby evaluate. If both are gone, any node can
+    /// run the rule as a query.
     Cluster,
-    /// Any node to which a client posts the alert through Alertmanager's API.
+    /// An alert from Alertmanager's API. Any node to which the client posts it knows whether it fires.
     Posted,
-    /// Only the origin.
+    /// An alert that only the episode's origin can evaluate.
     #[serde(other)]
     Own,
 }
@@ -44,9 +46,11 @@ pub(crate) enum Kind {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Episode {
     pub(crate) id: EpisodeId,
-    /// Counts the origin's changes. A partial copy has 0, so that any version from the origin replaces the copy.
+    /// Counts the origin's changes, starting at 1. A copy made by `entry::copy_of`, which omits some fields, has
+    /// version 0, so that any version from the origin replaces it.
     pub(crate) version: u64,
-    /// The alert as it fires. Its `since` is the start, by the agreed clock.
+    /// The alert in its firing state, even after the episode has ended. `alert.since` is the episode's start, in agreed
+    /// time.
     pub(crate) alert: Arc<Alert>,
     /// The name of the alert's rule if another node can evaluate the rule, and otherwise empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -68,7 +72,8 @@ pub(crate) struct Episode {
     /// The receivers that have been told of the end, or need not be.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) settled: BTreeSet<String>,
-    /// The nodes other than the origin that this copy came through.
+    /// The nodes other than the origin that relayed this copy. If one of them is revoked, `Log::withdraw` discards what
+    /// it relayed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) via: Vec<NodeId>,
 }
@@ -149,7 +154,9 @@ impl Sighting {
     /// Returns whether `node` is the member of this sighting, and has been running ever since `time`.
     fn has_kept_running(self, node: &NodeEntry, time: Timestamp) -> bool {
         let Incarnation(present) = node.record.incarnation;
-        // 0 means that the member was known only from the roster. Its current incarnation gives its start time.
+        // A sighting has incarnation 0 if the member was known only from the roster, so the two incarnations cannot be
+        // compared. An incarnation is also a start time in Unix seconds, so check instead that the member started
+        // before `time`.
         let is_same_run = match self.incarnation {
             0 => f64::from(present) < time.as_seconds(),
             seen => seen == present,
@@ -190,13 +197,14 @@ impl Episode {
             && starts_within(other, self)
     }
 
-    /// Returns whether the end of `other` shows that this episode is over. An episode with unreachable peers does not
-    /// count, because a minority recorded it.
+    /// Returns whether an end of `other` would also end this episode, because both record the same event. If `other`
+    /// lists unreachable peers, it does not count: its origin was in a minority and may have lacked data.
     pub(crate) fn is_ended_by(&self, other: &Episode) -> bool {
         self.is_same_event(other) && other.unreachable_peers.is_empty()
     }
 
-    /// Returns the union of two copies.
+    /// Merges two copies of one episode. The result has the origin's fields from the higher version, the earlier of the
+    /// two ends, and the owed and settled receivers of both.
     pub(crate) fn merged_with(&self, other: &Episode) -> Episode {
         let newer = if other.version > self.version {
             other

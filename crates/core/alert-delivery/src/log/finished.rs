@@ -5,15 +5,17 @@ use peermon_model::NodeId;
 use rangemap::RangeSet;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The numbers of the finished episodes of one run of a daemon. There is at most one range more than there are
-/// unfinished episodes, so the record does not grow with age.
+/// The numbers of the finished episodes of one run of a daemon, stored as ranges. Episodes are numbered consecutively,
+/// so only an unfinished episode can separate two ranges. The record therefore stays small however many episodes have
+/// finished.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Finished {
     pub(super) origin: NodeId,
     pub(super) run: StartId,
     #[serde(serialize_with = "serialize", deserialize_with = "deserialize")]
     pub(super) numbers: RangeSet<u32>,
-    /// The nodes other than the origin that this copy came through.
+    /// The nodes other than the origin that relayed this copy. If one of them is revoked, `Log::withdraw` discards the
+    /// copy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) via: Vec<NodeId>,
 }

@@ -1,8 +1,9 @@
-//! What a node takes from a peer, and what it withdraws when that peer is revoked.
+//! Merges the records that a peer sends into the alert log, and withdraws them if that peer is revoked.
 //!
-//! A node is believed about its own episodes. Only a sender is believed about those of others, and
-//! about what a receiver was told. Each recipient adds the peer to a record's `via`, so a node can
-//! name false relays but cannot omit itself, and no signatures are needed.
+//! A node is believed about its own episodes. Only a sender is believed about other nodes' episodes, and about what a
+//! receiver was told. Each record has a list, `via`, of the nodes that relayed it. The node that receives a record adds
+//! the sending peer to that list. A peer can therefore name false relays but cannot omit itself, so its records can be
+//! found after a revocation without any signatures.
 
 use super::budget::Share;
 use super::entry::{PAST_MAX, SEEN_MAX, copy_of, hearsay_of};
@@ -21,11 +22,13 @@ use std::time::Duration;
 const RECORD_BYTES_MAX: usize = 256 << 10;
 /// The maximum length of an alert ID. An ID normally has 16 bytes and an optional suffix.
 const ID_BYTES_MAX: usize = 64;
-/// The maximum number of relays in a record's `via`.
+/// The maximum length of a record's `via`, the list of the nodes that relayed the record.
 const VIA_MAX: usize = 16;
-/// A node that returns with an entry older than this may have missed its resolution.
+/// The age from which an entry that still shows a finished episode as firing counts as outdated. Such an entry probably
+/// comes from a sender that was down when the resolution was sent.
 const STALE_ENTRY: Duration = Duration::from_hours(1);
-/// The maximum number of a revoked node's alerts for which resolutions are sent. More are probably forged.
+/// The maximum number of a revoked node's alerts for which resolutions are sent. A node that exceeds this number has
+/// probably forged alerts, so [`Log::discard_floods`] removes the excess.
 const REVOKED_ALERTS_MAX: usize = 100;
 /// The end of the year 9999, which is the last time that receivers can be told.
 const TIME_MAX: Timestamp = Timestamp(253_402_300_799_000_000);
@@ -48,7 +51,8 @@ impl Trust<'_> {
         !self.sends_to.is_empty()
     }
 
-    /// Adds the peer to the relays of a record, and returns whether none of them is revoked.
+    /// Adds the peer to `via`, the list of the nodes that relayed a record. Returns false if the list already named a
+    /// revoked node.
     fn add_relay(&self, via: &mut Vec<NodeId>) -> bool {
         let is_clean = !has_any(via, self.revoked);
         add_relays(via, &[self.stream.node]);
@@ -94,8 +98,9 @@ impl Log {
         rejected
     }
 
-    /// Removes what came through revoked nodes. The origins then send their episodes again, and
-    /// receivers are told the present state of the alerts concerned.
+    /// Removes the records that `revoked` nodes relayed, because they may be forged. An entry with an announced episode
+    /// is marked as in doubt instead, so that its receiver is told the alert's present state.
+    /// `Delivery::handle_revoked` then refetches the peers' logs to restore the genuine records.
     pub(crate) fn withdraw(&mut self, now: Instant, revoked: &BTreeSet<NodeId>) {
         let me = self.me;
         let is_tainted = |origin: NodeId, via: &[NodeId]| origin != me && has_any(via, revoked);
@@ -131,7 +136,8 @@ impl Log {
                 ..copy_of(item)
             };
             self.remove_episode(&id);
-            // An announced episode must stay, so that it is closed if its origin does not return.
+            // If a receiver was told that the episode fires, put a reduced copy back. `Closer` needs an episode to end,
+            // so that the receiver gets a resolution even if the origin never returns.
             let mut entries = self
                 .entries
                 .values()
@@ -142,8 +148,9 @@ impl Log {
         }
     }
 
-    /// Removes all but [`REVOKED_ALERTS_MAX`] alerts of each revoked node, so that they cause no more messages. Returns
-    /// one removed alert as an example, and the number of removed episodes.
+    /// Limits each revoked node to [`REVOKED_ALERTS_MAX`] alerts, and removes the episodes and entries of the rest, so
+    /// that a mass of forged alerts does not cause a mass of resolutions. If any episodes were removed, returns the
+    /// alert of one as an example, and their number.
     pub(crate) fn discard_floods(
         &mut self,
         revoked: &BTreeSet<NodeId>,
@@ -214,7 +221,9 @@ impl Log {
         // Cap a relayed version, so that the origin can always write a higher version.
         episode.version = episode.version.min(u32::MAX.into());
         if !trust.is_sender() {
-            // Any node may say which alerts another had when it went down.
+            // The peer is neither the origin nor a sender. Accept its copy, as hearsay, only if the origin is not up
+            // and the episode is open and new to this node. That preserves the alerts that the origin had when it went
+            // down.
             let is_gone = snapshot
                 .table
                 .node(&origin)
@@ -255,7 +264,8 @@ impl Log {
         if merged == *old {
             return;
         }
-        // An end and its settlements must always fit, because they lead to freeing the episode.
+        // Exempt a change from the memory limit if it ends the episode or comes from a sender that settles it. An
+        // episode is freed once it is ended and settled, so refusing these changes would keep a full log full.
         let growth = merged.size().saturating_sub(old.size());
         let is_ending = (trust.is_sender() && merged.version == old.version)
             || (old.is_open() && !merged.is_open() && growth <= old.size());
@@ -283,7 +293,9 @@ impl Log {
 
         let is_host_alert = |e: &Episode| e.kind == Kind::Own && e.alert.producer.is_none();
         let needs_suffix = match self.episode(&episode.id) {
-            // A known episode keeps the earlier decision, unless its alert ID or node has changed.
+            // If the log already has this episode, add the suffix only if the stored copy has it. The exception is a
+            // stored copy without the suffix whose alert ID or node differs: the last arm checks that case like a new
+            // episode.
             Some(old) if old.alert.id.ends_with(&suffix) => true,
             Some(old) if old.alert.id == alert.id && old.alert.node == alert.node => false,
             _ => {
@@ -338,7 +350,8 @@ impl Log {
             }
         }
         let growth = merged.size().saturating_sub(old.map_or(0, Finished::size));
-        // A small record must always fit, because it is what frees the episodes.
+        // Accept a small `Finished` record even if the log is full. Storing it frees memory, because `put_finished`
+        // removes the episodes that it lists.
         let fits = growth == 0
             || merged.size() < ENTRY_BASE_BYTES
             || self.budget.has_spare_room(growth)
@@ -387,7 +400,8 @@ impl Log {
             .entry(&new.receiver, &new.alert)
             .map(|item| &item.value);
         let merged = match old {
-            // Nodes expire an entry at different times, and would otherwise pass it back and forth.
+            // Ignore an unknown entry that is old enough to have expired here. Nodes expire an entry at different
+            // times, and would otherwise keep passing it back to each other.
             None if new.firing.is_none() && snapshot.wall.since(new.time) >= RETENTION => None,
             None if self.is_outdated(snapshot.wall, &new) => None,
             _ if !is_believed => Entry::merge_unverified(old, &new),
@@ -414,7 +428,8 @@ impl Log {
         if let Some(old) = old.filter(|_| !is_copy) {
             add_relays(&mut merged.via, &old.via);
         }
-        // Without its episode, nothing would close the alert if the origin does not return.
+        // If the log lacks the episode that a sender's entry announces, restore it from the entry's copy. `Closer` only
+        // ends episodes that are in the log, so the alert would otherwise never be resolved if its origin stays away.
         let missing = merged
             .firing
             .as_ref()
@@ -461,7 +476,8 @@ fn speaks_for_another(snapshot: &NodeSnapshot<'_>, episode: &Episode) -> bool {
             .any(|node| node.record.name.as_str() == name)
 }
 
-/// Compares two entries without their relays, and without the details that a peer leaves out.
+/// Returns whether two copies of an entry have the same version and state. The list of relaying nodes (`via`) is
+/// ignored. The announced episodes are compared only by ID, because serialising an entry shortens its episode.
 fn is_same(a: &Entry, b: &Entry) -> bool {
     let summary = |entry: &Entry| {
         let firing = entry.firing.as_ref().map(|episode| episode.id);
@@ -480,7 +496,8 @@ fn has_any(nodes: &[NodeId], set: &BTreeSet<NodeId>) -> bool {
     nodes.iter().any(|node| set.contains(node))
 }
 
-/// Adds relays to a record. The first are dropped if there are too many.
+/// Appends `added` to `via`, the list of the nodes that relayed a record. If the list then exceeds [`VIA_MAX`], its
+/// oldest nodes are dropped.
 fn add_relays(via: &mut Vec<NodeId>, added: &[NodeId]) {
     via.retain(|node| !added.contains(node));
     via.extend(added);

@@ -1,8 +1,8 @@
 //! The alert log: episodes, what each receiver was told, and which episodes are finished.
 //!
-//! Every record has a merge that does not depend on order, so copies on different nodes converge.
-//! Each change gets the next serial number of this run. A peer, and likewise the disk, names the last
-//! number that it has, and gets only the records that have changed since.
+//! Every record has a merge that does not depend on order, so copies on different nodes converge. Each change gets the
+//! next serial number of this run. A peer, or the code that saves the log to disk, states the last serial number that
+//! it has seen, and gets only the records that have changed since.
 //!
 //! The log is not in the cluster settings, because plain members cannot sign those. It merges records
 //! instead of ordering them, so that both sides of a partition can write.
@@ -36,14 +36,16 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a running node keeps the entry of an alert that has ended, and what it knows of a node
-/// that is no longer listed.
+/// How long the log keeps records that no longer change: the entry of an ended alert, an ended episode that could not
+/// be delivered, and the records of a node that is missing from the cluster table.
 pub(crate) const RETENTION: Duration = Duration::from_hours(7 * 24);
 /// The maximum number of entries kept for ended alerts. Losing such an entry can at worst repeat a message.
 const PAST_ENTRIES_MAX: usize = 4_096;
-/// Replaces [`PAST_ENTRIES_MAX`] for entries that still await a resolution, or that other senders may still lack.
+/// A higher limit than [`PAST_ENTRIES_MAX`], for those entries of ended alerts that are still needed: the resolution
+/// has not been sent, or the entry may not have reached the other senders yet.
 const NEEDED_ENTRIES_MAX: usize = 32_768;
-/// Time for an entry to reach the other senders. Until then, they count the alert as firing.
+/// The time allowed for a changed entry to reach the other senders. The entry of a resolved alert is needed for this
+/// long, because a sender that lacks it still counts the alert as firing.
 const SHARING: Duration = Duration::from_secs(45);
 /// The maximum number of daemon runs per origin for which finished episodes are remembered.
 const RUNS_MAX: usize = 16;
@@ -89,7 +91,8 @@ impl<T> LogItem<T> {
     }
 }
 
-/// A peer, and the token that it changes whenever it needs all records again.
+/// Identifies one pass of a peer through this node's log. The peer chooses a new `token` whenever it starts to read the
+/// log from the beginning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stream {
     pub(crate) node: NodeId,
@@ -140,13 +143,13 @@ pub struct Delta {
     pub bytes: usize,
 }
 
-/// Selects the records to send to a peer. A peer always gets the records of its own episodes.
+/// Selects the records to send to a peer. The episodes of which that peer is the origin are always selected.
 #[derive(Clone, Copy)]
 pub struct Audience<'a> {
     pub(crate) stream: Stream,
     /// Whether the peer gets this node's episodes.
     pub(crate) gets_own: bool,
-    /// Returns whether the peer gets the episodes of the given third node.
+    /// Given an origin that is neither this node nor the peer, returns whether the peer gets that origin's episodes.
     pub(crate) gets_relayed: &'a dyn Fn(NodeId) -> bool,
     /// The receivers whose entries the peer gets.
     pub(crate) receivers: &'a BTreeSet<String>,
@@ -268,7 +271,8 @@ impl Log {
         }
     }
 
-    /// Adds the episode with [`Log::next_id`]. Returns false if its producer has no room for it.
+    /// Adds a new episode of this node, whose ID must be [`Log::next_id`]. Returns false, and adds nothing, if its
+    /// producer's share of the log's memory is full.
     pub(crate) fn open(&mut self, now: Instant, episode: Episode) -> bool {
         let is_admitted = self.admits(&episode);
         if is_admitted {
@@ -342,7 +346,7 @@ impl Log {
         self.budget.is_crowding(&Share::of(episode, self.me))
     }
 
-    /// Reports the use of memory to the ledger, and follows its limit.
+    /// Reports the log's memory use to the ledger, and reads the log's current memory limit from the ledger.
     pub(crate) fn update_budget(&mut self) {
         self.budget.update();
     }
@@ -375,9 +379,9 @@ impl Log {
         delta
     }
 
-    /// Returns whether this log has something that `peer` must know before it sends a message about
-    /// an episode, and adds that to `news` while it is below `bytes_max`. The peer has the changes up
-    /// to `position`.
+    /// Returns whether `peer` lacks records that could make its planned message about `subject` wrong or redundant: a
+    /// newer entry, or a record that the episode is ended, settled or finished. Adds those records to `news` while
+    /// `news` is smaller than `bytes_max`. `position` is the serial number up to which the peer has read this log.
     pub(crate) fn find_news(
         &self,
         peer: Stream,
@@ -457,7 +461,9 @@ impl Log {
         }
     }
 
-    /// Removes an entry. If a restart brings it back, it is removed again for the same reason.
+    /// Removes an entry from memory, without requesting a rewrite of the state file. A restart may therefore load the
+    /// entry from that file. That is harmless, because the check that removed it, such as expiry, also runs after the
+    /// restart.
     pub(crate) fn remove_entry(&mut self, receiver: &str, alert: &str) {
         let Some(entries) = self.entries.get_mut(receiver) else {
             return;

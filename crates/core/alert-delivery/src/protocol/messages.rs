@@ -40,14 +40,16 @@ pub(crate) struct Want {
 /// How much of a peer's log a node has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Cursor {
-    /// Changes whenever the node starts from the beginning, so that late pages do not count.
+    /// Changes whenever the reading node starts over from the beginning of the peer's log. Each page repeats the token,
+    /// so a delayed page with an old token does not advance the cursor.
     pub(crate) token: u64,
     pub(crate) run: StartId,
     pub(crate) serial: u64,
 }
 
 impl Cursor {
-    /// Returns the serial number up to which the node has the changes of this run.
+    /// Returns the serial number up to which the peer's log has been read, given the peer's current `run`. Returns 0 if
+    /// the cursor is from another run, because serial numbers restart with each run.
     pub(crate) fn position(self, run: StartId) -> u64 {
         if self.run == run { self.serial } else { 0 }
     }
@@ -93,7 +95,8 @@ impl Call for ClaimAlerts {
 pub struct ClaimReply {
     /// The IDs of the alerts that another node is sending, or about which the caller lacks newer records.
     pub(crate) refused: BTreeSet<String>,
-    /// Some of the records that the caller lacks. Normal replication could deliver them much later.
+    /// Some of the newer records because of which alerts were refused. They are included so that the caller need not
+    /// wait for a log exchange to get them.
     #[serde(default, skip_serializing_if = "Changes::is_empty")]
     pub(crate) news: Changes,
 }

@@ -42,7 +42,7 @@ pub enum Output {
     Expand(Box<Expansion>),
     /// Send the request to a node, then call `handle_held`.
     ListHeld(NodeId, ListHeld),
-    /// Publish the series of a rule on the bus, and end those that it no longer has.
+    /// Publish a rule's results on the bus, and end the series that the rule published before but no longer returns.
     Publish(Recording),
 }
 
@@ -63,7 +63,7 @@ impl From<RuleOutput> for Output {
 pub enum Note {
     /// The alert is not sent, for this reason.
     Muted(String),
-    /// The alert can be sent again.
+    /// The alert is no longer muted.
     Unmuted,
     /// This node no longer has the alert's data, so another node must continue or end the episode.
     Unobserved,
@@ -141,7 +141,7 @@ pub struct Notification {
     /// The alerts that have changed, or are due to be repeated. An alert that has had several episodes since the last
     /// message appears once for each.
     pub alerts: Vec<NotifiedAlert>,
-    /// The other firing alerts of the group, as far as they fit.
+    /// The group's firing alerts that are not in `alerts`, as many as fit in the message.
     pub unchanged: Vec<NotifiedAlert>,
     /// The number of the group's firing alerts that the message does not list.
     pub unlisted: usize,

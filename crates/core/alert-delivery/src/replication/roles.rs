@@ -17,7 +17,8 @@ use std::time::Duration;
 
 /// The number of senders per receiver: an owner and two standbys. The cluster has equally many keepers.
 const SENDERS: usize = 3;
-/// Time for a node that no longer sends to hand over its log.
+/// How long a former sender is still believed and keeps its records, so that the new senders can fetch what it has
+/// delivered.
 pub(crate) const HANDOVER: Duration = Duration::from_mins(5);
 /// How long a node keeps fetching all nodes' episodes after a client has asked it to list alerts.
 const READING: Duration = Duration::from_mins(1);
@@ -103,7 +104,8 @@ impl Roles {
         }
     }
 
-    /// Lets this node stand in for the senders of each receiver, if all of them are unreachable.
+    /// Updates the receivers for which this node is a stand-in: those to which it may send, and whose senders are all
+    /// unreachable.
     pub(crate) fn follow_links(&mut self, is_unreachable: impl Fn(NodeId) -> bool) {
         let lacks_senders = |receiver: &&String| {
             let senders = self.senders(receiver);

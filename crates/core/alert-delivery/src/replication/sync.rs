@@ -1,14 +1,15 @@
 //! Copies the log between nodes, in pages of changes.
 //!
-//! A node that keeps episodes starts an exchange when an origin's gossiped digest changes, and when it
-//! has changes that a peer lacks. Request and response have the same form: each says what its author
-//! wants and how far it has got, and carries the next page of what the other wants.
+//! A node that keeps episodes starts an exchange when an origin's gossiped digest changes, and when it has changes that
+//! a peer lacks. Request and response have the same form: each says which records its author wants and how far the
+//! author has read the other node's log, and carries the next page of changes for the other node.
 //!
 //! # Invariants
 //!
 //! - A cluster that has never had an alert opens no connections to exchange logs.
 //! - Only a sender passes on the episodes of another node that is up.
-//! - Records that did not fit are requested again, and their peer counts as incomplete until then.
+//! - If a peer's records did not fit in the log's memory, they are requested again after [`REFETCH`]. Until then,
+//!   [`Links::incomplete`] lists that peer.
 
 use super::roles::{Roles, Terms};
 use crate::log::episode::Kind;
@@ -27,8 +28,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The size of one page of changes. A request and a response of this size take 3 s at 250 kbit/s, which is within the
-/// time limit.
+/// The size of one page of changes. A request and a response of this size together take 3 s at 250 kbit/s, so an
+/// exchange does not time out even on such a slow link.
 pub(crate) const PAGE_BYTES: usize = 40 << 10;
 /// The maximum size of the pending alerts in one response.
 const PENDING_BYTES_MAX: usize = 256 << 10;
@@ -40,13 +41,14 @@ const PENDING_REUSE: Duration = Duration::from_secs(1);
 const PENDING_RETENTION: Duration = Duration::from_mins(1);
 /// How long after an exchange the copy of a peer's log counts as current, even if the gossiped digest differs.
 const RECENT: Duration = Duration::from_secs(3);
-/// How long a message waits for the rest of an origin's changes.
+/// The time allowed for fetching an origin's log changes. A sender delays a message about the origin's firing alerts
+/// for at most this long. If the changes are still not fetched after this time, the origin starts an exchange itself.
 const CATCH_UP_MAX: Duration = Duration::from_secs(15);
 /// How long requests must fail before a peer counts as unreachable.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(30);
-/// The time after which records that did not fit are requested again.
+/// The wait before refetching a peer's log, if some of its records did not fit in the memory of this node's log.
 const REFETCH: Duration = Duration::from_secs(30);
-/// How long the position in an unused peer's log is remembered.
+/// How long an unused link to a peer is kept, with its cursor. Links to senders and keepers are always kept.
 const IDLE_MAX: Duration = Duration::from_mins(10);
 /// The maximum number of receivers read from a peer's request. No cluster can have this many.
 const RECEIVERS_MAX: usize = 1_024;
@@ -63,28 +65,32 @@ impl SyncLog {
 pub(crate) struct Links {
     links: BTreeMap<NodeId, Link>,
     next_token: u64,
-    /// See [`Links::has_followed`].
+    /// The peers whose logs this node has read to the end, and from which it has kept fetching changes since.
     followed: BTreeSet<NodeId>,
     /// The number of records of peers that were invalid or exceeded a limit, since [`Links::take_rejected`].
     rejected: usize,
-    /// When this node last reached nobody. Failures until then say nothing about its peers.
+    /// When [`Links::reaches_nobody`] was last true. Requests that failed up to then point to a fault in this node's
+    /// own network, so they raise no alerts about the peers.
     cut_off_at: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
 struct Link {
     pull: Pull<Digest>,
-    /// The [`Roles::generation`] at which the terms for this peer were computed, and the terms.
+    /// Which records this node requests and accepts from the peer, with the [`Roles::generation`] at which that was
+    /// computed.
     terms: (u64, Terms),
     cursor: Cursor,
     /// The last value of `cursor.token` that was sent to the peer.
     told_token: u64,
     peer_want: Option<Want>,
-    /// The serial number up to which this node's log has nothing more for the peer.
+    /// The serial number up to which this node's log is known to have no unsent records for the peer. The search for
+    /// the next page starts after it.
     skipped: u64,
-    /// The peer's advertised state when the request in progress began.
+    /// The incarnation and digest that the peer gossiped when the request in progress began.
     requested: Option<Advertised>,
-    /// The peer's advertised state at the last request that returned all its changes.
+    /// The incarnation and digest that the peer gossiped at the start of the last request that reached the end of its
+    /// log.
     synced: Option<Advertised>,
     /// When this node last had all of the peer's changes.
     synced_at: Option<Instant>,
@@ -97,7 +103,8 @@ struct Link {
     is_prompted: bool,
     wants_pending: bool,
     pending: Option<(Instant, Vec<Arc<Alert>>)>,
-    /// When to ask again for the records that did not fit.
+    /// When to refetch the peer's log from the beginning. Set if some of its records did not fit in memory, or if
+    /// records were withdrawn after a revocation.
     refetch_at: Option<Instant>,
     used_at: Instant,
 }
@@ -135,8 +142,9 @@ pub(crate) struct Own<'a> {
 }
 
 impl Own<'_> {
-    /// Calls `function` with the records that a peer gets. Only a sender is believed about a node that
-    /// is up, so others do not pass on its episodes.
+    /// Calls `function` with the [`Audience`] that selects the records to send to `peer`. The episodes of a third node
+    /// that is up are selected only if this node is or recently was a sender, because the peer would not believe them
+    /// otherwise.
     fn with_audience<T>(
         &self,
         peer: NodeId,
@@ -311,8 +319,9 @@ impl Links {
         }
     }
 
-    /// Calls the senders and keepers that have not fetched this node's changes. That delivers the changes if only
-    /// incoming connections are blocked, and otherwise shows that those nodes are unreachable.
+    /// Schedules an exchange with each sender or keeper that has not fetched this node's changes for [`CATCH_UP_MAX`].
+    /// If only connections to this node are blocked, that outgoing exchange delivers the changes. If it fails too, this
+    /// node learns that the peer is unreachable.
     pub(crate) fn offer_unfetched(&mut self, view: &View<'_>, roles: &Roles) {
         let now = view.now();
         let digest = own_digest(view);
@@ -399,7 +408,8 @@ impl Links {
             })
     }
 
-    /// Returns whether changes of an origin are on their way, which may end its episodes.
+    /// Returns whether this node is still fetching changes from `origin`, so that an episode that is open here may
+    /// already have ended there. Returns false if requests to `origin` fail, or once [`CATCH_UP_MAX`] has passed.
     pub(crate) fn is_catching_up(&self, view: &View<'_>, origin: NodeId) -> bool {
         let Some(node) = view.node(origin).filter(|node| is_live(node)) else {
             return false;
@@ -424,8 +434,8 @@ impl Links {
         Some(view.now() - since).filter(|time| *time >= UNREACHABLE_AFTER)
     }
 
-    /// Returns the nodes that have episodes but cannot be asked for them, and for how long. A node that
-    /// reaches nobody names itself instead.
+    /// Returns the running nodes whose episodes this node cannot fetch, each with how long requests to it have failed.
+    /// If this node reaches no peer at all, the fault is probably its own, so it returns only itself in their place.
     pub(crate) fn unreachable<'a>(&self, view: &View<'a>) -> Vec<(&'a NodeEntry, Duration)> {
         let nodes = self.links.keys().filter_map(|id| {
             let duration = self.unreachable_for(view, *id)?;
@@ -448,7 +458,8 @@ impl Links {
         }
     }
 
-    /// Returns whether requests to several nodes fail, and no exchange has succeeded meanwhile.
+    /// Returns whether requests to at least two peers are failing, and no exchange with any peer has completed within
+    /// the last [`UNREACHABLE_AFTER`].
     fn reaches_nobody(&self, view: &View<'_>) -> bool {
         let failing = self
             .links
@@ -468,7 +479,8 @@ impl Links {
         pulls.any(|pull| pull.is_pulling() && pull.failing_since().is_none())
     }
 
-    /// Returns the nodes some of whose records did not fit.
+    /// Returns the peers from which this node has rejected records for lack of memory, and whose logs it has yet to
+    /// refetch.
     pub(crate) fn incomplete(&self) -> impl Iterator<Item = NodeId> {
         let links = self.links.iter();
         links.filter_map(|(id, link)| {
@@ -483,8 +495,8 @@ impl Links {
         Some(&self.links.get(&node)?.pending.as_ref()?.1)
     }
 
-    /// Asks reinstalled machines for their pending alerts. An episode of the former installation stays open while its
-    /// alert is pending on the new installation.
+    /// Requests the pending alerts of each reinstalled machine whose former installation left an open episode. `Closer`
+    /// uses them to give an alert that is pending on the new installation time to fire, before it ends the old episode.
     pub(crate) fn follow_reinstalled(&mut self, view: &View<'_>, roles: &Roles, log: &Log) {
         let left = log.episodes().filter(|episode| {
             episode.is_open()
@@ -526,7 +538,8 @@ impl Links {
     ) -> Vec<&'a NodeEntry> {
         let has_episodes = |id: NodeId| own.log.episodes_from(id).next().is_some();
         let mut peers: Vec<_> = if own.roles.keeps_episodes() {
-            // A cluster that has never had an alert opens no connections to exchange logs.
+            // Senders and keepers are contacted only if this log has records or some member advertises episodes. A
+            // cluster that has never had an alert therefore opens no connections to exchange logs.
             let is_active = own.log.bytes() > 0
                 || view
                     .snapshot
@@ -541,15 +554,17 @@ impl Links {
             };
             view.snapshot.members().filter(is_wanted).collect()
         } else {
-            // After the roles change, fetch again: this node may have ignored records from a peer that it did not yet
-            // know to be a sender.
+            // If this node has episodes and the roles have changed since its last exchange with a sender or keeper,
+            // contact that peer. This node may have ignored the peer's records about those episodes, because it did not
+            // yet know the peer as a sender.
             let is_waiting = |id: &NodeId| {
                 let link = self.links.get(id).filter(|_| has_episodes(view.me()));
                 link.is_some_and(|link| {
                     link.terms.0 != own.roles.generation() || link.told_token != link.cursor.token
                 })
             };
-            // A former sender must still release the lease of its last attempt.
+            // Also contact the peers for which `Links::prompt` has requested an exchange. If this node has just stopped
+            // being a sender, it must still report the end of its last attempt, so that they release its lease.
             let is_prompted = |id: &NodeId| self.links.get(id).is_some_and(|link| link.is_prompted);
             let log_nodes = log_nodes
                 .iter()
@@ -560,7 +575,9 @@ impl Links {
         peers
     }
 
-    /// Returns the link to a peer, with the present terms.
+    /// Returns the link to `peer`, creating it if needed, and updates from `roles` which records it accepts. Resets the
+    /// cursor to the beginning of the peer's log if a refetch is due, or if the link now accepts records that it used
+    /// to ignore.
     fn link(&mut self, now: Instant, peer: NodeId, roles: &Roles) -> &mut Link {
         let link = self.links.entry(peer).or_default();
         link.used_at = now;

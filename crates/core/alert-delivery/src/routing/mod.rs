@@ -259,7 +259,7 @@ impl Route {
     ///
     /// # Errors
     ///
-    /// Returns [`RoutingError::Root`].
+    /// Returns [`RoutingError::Root`] if the route has no receiver, or has matchers, time intervals or `continue`.
     pub fn check_as_root(&self) -> Result<(), RoutingError> {
         let takes_all = self.receiver.is_some()
             && self.matchers.is_empty()
@@ -274,7 +274,7 @@ impl Route {
 ///
 /// # Errors
 ///
-/// Returns [`RoutingError::GroupBy`].
+/// Returns [`RoutingError::GroupBy`] if a label is repeated, or if `...` is combined with other labels.
 pub fn check_group_by(labels: &[String]) -> Result<(), RoutingError> {
     let distinct = BTreeSet::from_iter(labels.iter().map(String::as_str));
     let is_mixed = distinct.len() > 1 && distinct.contains(ALL_LABELS);

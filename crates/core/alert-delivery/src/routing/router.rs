@@ -45,13 +45,13 @@ pub struct ResolvedRoute {
     pub matchers: Matchers,
     /// Whether an alert that matches this route is also matched against the following routes.
     pub continues: bool,
-    /// The labels of a group, or only `...` for all.
+    /// The names of the labels by which alerts are grouped. The single entry `...` stands for all labels.
     pub group_by: Vec<String>,
     /// The wait before the first message about a group.
     pub group_wait: Duration,
     /// The time between messages about a group that changes.
     pub group_interval: Duration,
-    /// The time after which a group is sent again.
+    /// The time after which the message about a group that has not changed is repeated as a reminder.
     pub repeat_interval: Duration,
     /// The time intervals in which the route sends nothing.
     pub mute_time_intervals: Vec<String>,
@@ -62,7 +62,8 @@ pub struct ResolvedRoute {
     /// The matchers from the root down, as in Alertmanager's group keys.
     key: String,
     children: Vec<usize>,
-    /// The number of earlier routes to the same receiver that an alert can match as well.
+    /// How many routes to the same receiver an alert can have matched, through `continue`, before it reaches this
+    /// route. It selects the route's destination: 0 for `NAME`, 1 for `NAME#2` and so on.
     repetition: usize,
 }
 
@@ -77,7 +78,8 @@ pub struct Destination {
     routes: Vec<usize>,
 }
 
-/// The most routes to each receiver that an alert can have matched so far.
+/// For each receiver, the largest number of its routes that one alert can have matched at a given point in the
+/// depth-first walk of the route tree.
 type Counts = BTreeMap<String, usize>;
 
 impl Router {
@@ -130,7 +132,9 @@ impl Router {
         &self.destinations
     }
 
-    /// Appends a route and its descendants, and returns the counts after an alert has matched it.
+    /// Appends `route` and its descendants to `self.routes`. `before` has, for each receiver, the largest number of its
+    /// routes that an alert can have matched before reaching `route`. Returns those numbers with the possible matches
+    /// in this subtree included.
     fn add(&mut self, route: &Route, parent: Option<usize>, before: &Counts) -> Counts {
         let index = self.routes.len();
         let mut resolved = ResolvedRoute::in_tree(route, parent.map(|at| &self.routes[at]));
@@ -182,7 +186,8 @@ impl Router {
         }
     }
 
-    /// Adds the deepest routes that match, and returns whether the route itself does.
+    /// Returns whether the route at `index` matches `labels`. If it does, adds its deepest matching descendants to
+    /// `found`, or the route itself if no child matches.
     fn match_tree(&self, index: usize, labels: &Labels, found: &mut Vec<usize>) -> bool {
         let route = &self.routes[index];
         if !route.matchers.matches(labels) {

@@ -60,7 +60,8 @@ pub struct IntervalError {
 }
 
 impl TimeInterval {
-    /// Parses Alertmanager's `start_time` and `end_time`, which is not part of the range.
+    /// Parses Alertmanager's `start_time` and `end_time` into the first and last minute of a range. `end_time` is
+    /// exclusive, so the last minute is the one before it.
     ///
     /// # Errors
     ///

@@ -15,7 +15,8 @@ use peermon_api::{Alert, AlertState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What the log and the pacing need to know about a message.
+/// The facts about a sent message that are needed once its outcome is known, to update the log's entries and the
+/// receiver's size limit.
 #[derive(Debug, Default)]
 pub(crate) struct Sent {
     /// The message's ID: a hash of its episode IDs, which are never reused, and of each alert's previous message ID.
@@ -23,8 +24,9 @@ pub(crate) struct Sent {
     pub(crate) flush: Option<Flush>,
     pub(crate) alerts: usize,
     pub(crate) bytes: usize,
-    /// The unchanged alerts in the message whose entries must record the delivery. Empty unless this node is in a
-    /// minority, or the message omits alerts whose evaluator is unreachable.
+    /// The IDs of the alerts that the message lists as still firing without a change, if their entries must record the
+    /// delivery too. That is needed only if this node is in a minority, or if the message omits alerts whose evaluator
+    /// is unreachable. Otherwise this is empty.
     pub(crate) listed: Vec<String>,
 }
 
@@ -52,7 +54,9 @@ pub(crate) fn compose(
     let others = announced.filter(|alert| !in_batch.contains(alert));
     let others = Vec::from_iter(others.filter_map(|alert| planner.unchanged(alert)));
 
-    // After a refusal, list fewer unchanged alerts or none, so that the receiver accepts the changed alerts.
+    // `room` limits the number of alerts up to which the message is filled with unchanged ones. If the receiver has
+    // refused an alert of this batch, `Outbox::handle_outcome` has lowered its `batch_max` or set `is_shortened`, so
+    // that the retry is smaller than the refused message.
     let dues = in_batch.iter().filter_map(|alert| outbox.get(alert));
     let room = dues
         .map(|due| if due.is_shortened { 0 } else { due.batch_max })
@@ -63,7 +67,8 @@ pub(crate) fn compose(
         .map(|notified| alert_size(&notified.alert))
         .sum();
     let mut unchanged = Vec::new();
-    // Another node may already have sent the end of an alert whose evaluator is out of reach.
+    // List an unchanged alert as firing only if its origin is reachable and still evaluates it. Otherwise the alert may
+    // have ended, and another node may already have told the receiver so.
     let is_certain = |notice: &&Notice| {
         planner.is_observed(&notice.episode) && !planner.links.is_failing(notice.episode.id.origin)
     };
@@ -105,7 +110,8 @@ pub(crate) fn compose(
         group: route.group(&first.labels),
         group_key: route.group_key(first),
         route_labels: route.labels(),
-        // Mail and chat messages describe only the first alerts, so order the alerts fairly.
+        // Mail and chat messages describe only the first few alerts. Interleave the alerts, so that one producer with
+        // many alerts does not take all of those places.
         alerts: interleave(alerts, |notified| Claim::from(&*notified.alert)),
         unchanged,
         unlisted,

@@ -1,7 +1,7 @@
 //! The groups that a receiver has heard of, and when their next messages are due.
 //!
-//! Alertmanager gives each group a timer. Here the timer follows from the log, so that a standby
-//! continues where the owner stopped.
+//! Alertmanager gives each group a timer in memory. Here the time of a group's next message is computed from the
+//! replicated log, so that a standby can continue the owner's schedule.
 
 use super::notice::Notice;
 use crate::log::Entry;
@@ -11,9 +11,11 @@ use peermon_model::Timestamp;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a change that is already late waits for other changes of its group, so that they share a message.
+/// The minimum wait for a change whose `group_wait` is already over. It lets changes of one group that arrive close
+/// together share a message.
 const GATHER: Duration = Duration::from_secs(1);
-/// The wait before resolving an alert whose episode is gone. Another sender has probably done so.
+/// The wait before sending a resolution if an entry shows an alert as firing, but the episode is already settled or
+/// finished. Another sender has then probably sent the resolution, and its updated entry needs time to arrive.
 const ENTRY_WAIT: Duration = Duration::from_secs(10);
 
 /// The groups that have firing alerts, by [`ResolvedRoute::group_id`].
@@ -30,7 +32,7 @@ pub(crate) struct Group {
     pub(crate) last_complete: Option<Timestamp>,
 }
 
-/// What decides when a change is sent.
+/// A change of one alert that needs a message, with the facts from which [`Change::wait`] computes when to send it.
 pub(crate) struct Change<'a> {
     pub(crate) notice: &'a Notice,
     pub(crate) route: &'a ResolvedRoute,
@@ -97,12 +99,15 @@ impl Change<'_> {
         let interval = route.group_interval;
 
         if !notice.is_announced && !self.was_muted && self.last_own >= Some(notice.episode.fired) {
-            // The new episode has already waited for the resolution of the previous episode to be sent.
+            // This unannounced episode was already firing when the last message about the alert was sent, so it was
+            // queued behind the resolution of the alert's previous episode. Do not make it wait for a further group
+            // interval.
             return GATHER;
         }
         let group = groups.get(route.group_id(&notice.episode.alert));
         match group.and_then(|group| group.last) {
-            // A message was sent after this change was seen, so the change did not fit (or a clock is wrong).
+            // If the group's last message was sent after this change was seen, the change did not fit in that message
+            // (or that sender's clock is ahead). It is then due at once.
             Some(last) if last >= seen => Duration::ZERO,
             Some(last) => until_next(seen.since(last), interval),
             None if self.was_muted && first < seen => until_next(seen.since(first), interval),

@@ -1,11 +1,12 @@
 //! The attempts to send that are in progress, on this node and on the other senders.
 //!
-//! Before each attempt, a sender claims its alerts from the others, which then leave them alone. If
-//! it does not report back, the message may or may not have arrived, and the log is in doubt.
+//! Before each attempt, a sender claims the message's alerts from the other senders, which then do not send them. If
+//! the claiming sender never reports the outcome, the message may or may not have arrived, so the others mark the
+//! alerts' entries as in doubt.
 //!
 //! # Invariants
 //!
-//! - A peer's lease ends without doubt only after the results of its attempt are in the log.
+//! - A peer's lease is released normally only after the results of its attempt are in this node's log.
 //! - A lease that expires, or whose sender fails or restarts, leaves its alerts in doubt.
 //! - One peer holds at most [`CLAIMED_MAX`] alerts.
 
@@ -76,7 +77,8 @@ impl Leases {
         Leases {
             me,
             run: log.run(),
-            // Start at a random ID, so that a late result for an alerter that panicked matches no new attempt.
+            // Derive the first attempt ID from the random run ID. If the alerter is recreated after a panic, the
+            // results of its old attempts can still arrive, and must not match the IDs of new attempts.
             own: InProgress {
                 open: BTreeSet::new(),
                 next: log.run().0 >> 32,
@@ -142,7 +144,9 @@ impl Leases {
         }
     }
 
-    /// Ends the leases that a peer no longer lists. Call this only once the peer's results are all in the log.
+    /// Ends the leases of `holder` whose attempts are over, according to the `attempts` that it reported. If a lease is
+    /// from another run than `run`, the holder has restarted, and the lease's alerts are marked as in doubt. Call this
+    /// only after merging all of the holder's log changes, which contain the outcomes of its attempts.
     pub(crate) fn release(
         &mut self,
         now: Instant,

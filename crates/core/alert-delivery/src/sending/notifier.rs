@@ -24,9 +24,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The extra wait of each successive standby.
+/// How long the first standby waits beyond the time at which the owner should send a message. The second standby waits
+/// twice as long.
 const STANDBY_DELAY: Duration = Duration::from_secs(5);
-/// How long after a claim its message may be sent. A claim can get older if the process is suspended.
+/// How long after a claim its message may still be sent. If more time has passed, for example because the process was
+/// suspended, the attempt is given up, because its leases could expire while the message is in transit.
 const CLAIM_VALIDITY: Duration = Duration::from_secs(7);
 
 #[derive(Debug)]
@@ -104,7 +106,9 @@ impl Notifier {
         let refused = due().filter(|due| due.is_refused());
         ReceiverStatus {
             owed: due().count(),
-            // A change that still waits for its group interval is not overdue, even if it replaced a due message.
+            // Count only the messages that are ready to be sent. If a message replaced an undelivered one,
+            // `Due::overdue` counts from when the replaced message was due, even while the new one still waits for its
+            // group interval.
             overdue: due()
                 .filter(|due| due.is_ready(now))
                 .map(|due| due.overdue(now))
@@ -189,7 +193,8 @@ impl Notifier {
             );
         }
 
-        // Do not settle the episodes of an alert that is being sent: that message may announce them.
+        // Skip `carry_out`, which settles episodes that need no message, for an alert that this node or another sender
+        // is sending. That message may announce an episode, whose end would then need a message after all.
         let leased = shared.leases.leased(&self.receiver, None);
         let busy = busy(&self.attempts);
         for (alert, plan) in plans {
@@ -197,7 +202,8 @@ impl Notifier {
                 self.carry_out(view.now(), &alert, &plan, shared.log, shared.outputs);
             }
             match self.outbox.get(&alert) {
-                // Leave `self.muted` unchanged until the alert's message is due.
+                // While the alert's message is not yet due, leave `self.muted` unchanged. `Outbox::update` keeps
+                // recomputing the due time, which depends on whether the alert was muted.
                 Some(due) if !due.is_ready(view.now()) => {}
                 None if plan.is_muted => drop(self.muted.insert(alert)),
                 _ => drop(self.muted.remove(&alert)),
@@ -240,8 +246,10 @@ impl Notifier {
         }
     }
 
-    /// Returns the alerts of a peer's claim that this node is sending itself. If the peer has priority and
-    /// `is_believed`, this node gives up the alerts that it has claimed but not yet sent.
+    /// Handles a peer's claim, and returns the alerts to refuse because they are in an attempt of this node. If the
+    /// peer is a known sender (`is_believed`) and has priority, this node gives up those alerts instead, unless their
+    /// message is already on its way or the attempt [is forced](Attempt::is_forced). The node that has been blocked for
+    /// longer has priority, and a hash of the node IDs breaks ties.
     pub(crate) fn handle_claim(
         &mut self,
         me: NodeId,
@@ -489,7 +497,8 @@ impl Notifier {
         shared.outputs.push(Output::Send(id, notification));
     }
 
-    /// Records the ends of alerts for a receiver that does not want to hear of them.
+    /// Ends an attempt that has only resolutions, for a receiver with `send_resolved` off. Records them as delivered
+    /// without sending anything.
     fn finish_without_message(&mut self, view: &View<'_>, id: AttemptId, shared: &mut Shared<'_>) {
         let attempt = self.end_attempt(id, shared).expect("it is in progress");
         for (alert, notices) in &attempt.batch.alerts {
@@ -536,7 +545,8 @@ impl Notifier {
     }
 
     fn record_doubt(&self, view: &View<'_>, alert: &str, notice: &Notice, log: &mut Log) {
-        // If another sender has confirmed the delivery of this episode, this attempt leaves no doubt.
+        // If the entry already confirms that the receiver was told that this episode fires, do not mark it as in doubt.
+        // The receiver has the same state whether or not this attempt's firing notice arrived.
         let is_known = |entry: &Entry| {
             let announced = entry.firing.as_ref().map(|episode| episode.id);
             entry.certainty == Certainty::Confirmed && announced == Some(notice.episode.id)
@@ -609,7 +619,9 @@ fn busy(attempts: &BTreeMap<AttemptId, Attempt>) -> BTreeSet<&str> {
     alerts.map(|(alert, _)| alert.as_str()).collect()
 }
 
-/// Returns whether a message must wait, because a partition may be healing or its origin's changes are still arriving.
+/// Returns whether a due message must be held back because it may be out of date. That is so if the other side of a
+/// partition could know better and [`PathCheck`] does not allow sending (`is_path_open` is false). It is also so if the
+/// message reports a firing alert while this node is still fetching the origin's changes, which may end it.
 fn must_wait(view: &View<'_>, links: &Links, is_path_open: bool, due: &Due) -> bool {
     let first = &due.notices[0];
     (!is_path_open && is_shared(view, due))

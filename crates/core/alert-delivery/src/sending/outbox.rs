@@ -5,10 +5,11 @@
 //! # Invariants
 //!
 //! - An alert has at most one next message.
-//! - Origins, producers and groups take turns, so neither a flood nor a failing message blocks the
-//!   others.
-//! - Other senders can keep this node from an alert only for a limited time.
-//! - Refusals drop only an episode that has ended, and only if the receiver accepts other messages.
+//! - Origins, producers and groups take turns, so one that has very many alerts, or whose message keeps failing, does
+//!   not block the others.
+//! - Other senders can keep this node from sending an alert for at most [`BLOCKED_MAX`].
+//! - An episode that the receiver keeps refusing is dropped only if it has ended, and only if the receiver accepts
+//!   other messages.
 
 use super::groups::Change;
 use super::leases::ALERTS_PER_MESSAGE_MAX;
@@ -36,9 +37,10 @@ const REFUSALS_MAX: u32 = 5;
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     due: BTreeMap<String, Due>,
-    /// The value of `turns` when each origin last had a message started.
+    /// For each origin, the value of `turns` at its latest batch. `turns` counts all batches, so the origin with the
+    /// lowest value has waited longest, and goes next.
     served: BTreeMap<NodeId, u64>,
-    /// The value of `turns` when each producer of each origin last had a message started.
+    /// Like `served`, but for each producer of each origin. It decides which of an origin's producers goes next.
     served_producers: BTreeMap<(NodeId, Option<Principal>), u64>,
     turns: u64,
     /// Counts the accepted messages.
@@ -52,7 +54,8 @@ pub(crate) struct Due {
     group: u64,
     /// When this node learnt that the alert needs this message.
     seen: Instant,
-    /// Since when the receiver has been owed an earlier message about the alert.
+    /// If this message replaced one that was due but not delivered, as when an alert ends while the receiver is down:
+    /// when the replaced message became due.
     owed_since: Option<Instant>,
     ready_at: Instant,
     retry_at: Instant,
@@ -60,7 +63,8 @@ pub(crate) struct Due {
     blocked_for: Duration,
     /// The maximum number of alerts in a message that includes this alert.
     pub(crate) batch_max: usize,
-    /// The value of [`Outbox::accepted`] when a message with this alert last failed.
+    /// How many messages the receiver had accepted ([`Outbox::accepted`]) when a message with this alert last failed.
+    /// If that count has grown since, the receiver works, and this alert may be the cause of the failures.
     accepted_at_failure: Option<u64>,
     /// How often the alert was refused when sent alone, and the value of [`Outbox::accepted`] at the first refusal.
     refusals: Option<(u32, u64)>,
@@ -77,10 +81,11 @@ pub(crate) struct Batch {
     pub(crate) blocked_for: Duration,
 }
 
-/// Which messages may be tried now.
+/// The limits and conditions that decide which messages [`Outbox::take_batches`] may start now.
 pub(crate) struct Openings<'a> {
     pub(crate) now: Instant,
-    /// The extra wait of a standby.
+    /// How long this node waits after a message is due, so that the senders ranked before it can send first. Zero on
+    /// the owner.
     pub(crate) delay: Duration,
     /// The time since the last call to [`Outbox::take_batches`].
     pub(crate) elapsed: Duration,
@@ -126,7 +131,9 @@ impl Outbox {
         let route = view.timing(planner.destination, &first.episode.alert);
         let group = route.group_id(&first.episode.alert);
         let entry = planner.log.entry(planner.receiver, alert);
-        // A standby cannot know why an alert from before its start is unsent, so it assumes that the alert was muted.
+        // If the change happened before this standby started, the standby cannot know why the owner has not sent it.
+        // Assume that the alert was muted. `Change::wait` then waits for the next group interval, as the owner would,
+        // so the standby does not send ahead of the owner.
         let may_have_been_muted =
             is_standby && view.snapshot.wall.since(first.time()) > view.uptime;
         let ready_at = |seen: Instant| {
@@ -168,8 +175,8 @@ impl Outbox {
         self.due.insert(alert.into(), due);
     }
 
-    /// Returns the next messages. Origins, their producers and their groups take turns, so that
-    /// neither a flood of alerts nor a message that fails keeps the others waiting.
+    /// Returns the batches to send now. Origins, their producers and their groups take turns, so one that has very many
+    /// alerts, or whose message keeps failing, does not keep the others waiting.
     pub(crate) fn take_batches(&mut self, openings: &Openings<'_>) -> Vec<Batch> {
         let now = openings.now;
         let mut groups = BTreeMap::<_, Vec<(&String, &Due)>>::new();
@@ -244,7 +251,9 @@ impl Outbox {
         }
     }
 
-    /// Takes the result of a message. Returns the alerts that are to be given up.
+    /// Updates the retry state of `alerts` with the outcome of their message, or removes them if it was accepted.
+    /// `notices` is the number of notices in that message. Returns the alerts that the caller should drop, because the
+    /// receiver keeps refusing them.
     pub(crate) fn handle_outcome<'a>(
         &mut self,
         now: Instant,
@@ -276,7 +285,8 @@ impl Outbox {
                 SendOutcome::TooLarge | SendOutcome::Refused => {
                     hopeless.extend(due.handle_refusal(now, accepted).then_some(*alert));
                 }
-                // If other messages get through, this one may have an alert that breaks the receiver.
+                // If the receiver has accepted other messages since this alert last failed, an alert in this message
+                // may be causing the failures. Halve the batch size to isolate that alert.
                 SendOutcome::Failed | SendOutcome::Unconfirmed => {
                     if have_others_passed {
                         due.batch_max = half;
@@ -323,7 +333,8 @@ impl Due {
         now >= self.ready_at
     }
 
-    /// Returns whether an earlier message about the alert was due, and was not delivered.
+    /// Returns whether this message replaced another about the same alert that was due but never delivered, as when an
+    /// alert fires and ends while the receiver is down.
     pub(crate) fn was_missed(&self) -> bool {
         self.owed_since.is_some()
     }

@@ -1,4 +1,4 @@
-//! How fast, and in what size, one receiver takes messages from this node.
+//! Limits the rate, concurrency and size of this node's messages to one receiver.
 
 use crate::attempt::SendOutcome;
 use crate::view::View;
@@ -17,15 +17,17 @@ const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
 /// The time between probes of a receiver.
 const PROBE_INTERVAL: Duration = Duration::from_secs(4);
-/// How long messages may be sent after a successful probe.
+/// How long a node in a minority may send messages after a successful probe of the receiver. See [`PathCheck`].
 const PROBE_VALIDITY: Duration = Duration::from_secs(8);
-/// How long messages may be sent after a probe was answered with an error. This is short, so that the receiver is
-/// unlikely to recover unnoticed between the probe and the message.
+/// How long a node in a minority may send messages after the receiver answered a probe with an error. The error may
+/// come from the same outage as the partition. The time is short, so that the outage is unlikely to end between the
+/// probe and the message, which would let a false alert through.
 const ERROR_VALIDITY: Duration = Duration::from_millis(1_500);
-/// How long a node probes after it has lost the majority, even if it has nothing to send yet.
+/// How long a node keeps probing the receiver after finding itself in a minority, even if it has nothing to send.
 const PROBING: Duration = Duration::from_mins(1);
-/// Time for gossip to find the other nodes after a partition. Its attempts to reconnect begin [`RECONNECT_MIN`] apart,
-/// and that doubles every minute.
+/// The time allowed for gossip to find the other nodes after a partition ends. [`PathCheck::handle_probe`] adds the
+/// interval between gossip's attempts to reconnect, which starts at [`RECONNECT_MIN`] and doubles with each minute of
+/// the outage, up to [`RECONNECT_MAX`].
 const REJOIN: Duration = Duration::from_secs(10);
 const RECONNECT_MIN: Duration = Duration::from_secs(2);
 const RECONNECT_MAX: Duration = Duration::from_mins(1);
@@ -37,7 +39,8 @@ pub(crate) struct Pace {
     /// How far the concurrency limit is below [`MESSAGES_MAX`]. As in TCP, the limit halves when the receiver is
     /// overloaded, and grows by one with each success.
     restraint: usize,
-    /// A limit below [`MESSAGE_BYTES_MAX`], and when it was learnt.
+    /// If the receiver has rejected a message as too large: the size limit that replaces [`MESSAGE_BYTES_MAX`], and the
+    /// time of that rejection.
     bytes_max: Option<(usize, Instant)>,
 }
 
@@ -46,8 +49,8 @@ impl Pace {
         self.failures > 0
     }
 
-    /// Returns how many messages may start beside those in progress, and how many of them may be
-    /// retries. One at a time is enough to find out that a receiver is back.
+    /// Returns how many messages may start in addition to the `in_progress` ones, and how many of those may be retries.
+    /// While the receiver is failing, only one retry runs at a time, which is enough to notice its recovery.
     pub(crate) fn openings(&self, now: Instant, in_progress: usize) -> (usize, usize) {
         let messages = (MESSAGES_MAX - self.restraint).saturating_sub(in_progress);
         match self.failures {
@@ -67,7 +70,8 @@ impl Pace {
         learnt.map_or(MESSAGE_BYTES_MAX, |(bytes, _)| bytes)
     }
 
-    /// Notes that there is nothing to send yet. A wait that the receiver asked for still applies.
+    /// Resets the count of failures, because no message is due. `retry_at` is kept, so that any wait that the receiver
+    /// asked for still applies.
     pub(crate) fn handle_idle(&mut self) {
         self.failures = 0;
     }
@@ -102,7 +106,8 @@ impl Pace {
                 self.failures = self.failures.max(1);
                 self.retry_at = self.retry_at.max(now + wait);
             }
-            // Concurrent messages that fail together count once.
+            // If a backoff is already running, this message was in transit together with the one that started the
+            // backoff. Count both as one failure, and do not extend the wait.
             _ if now < self.retry_at => self.failures = self.failures.max(1),
             _ => {
                 let backoff = Duration::from_secs(2_u64.saturating_pow(self.failures));
@@ -161,8 +166,9 @@ impl PathCheck {
             return self.handle_unreachable(now);
         }
 
-        // A server may answer all probes with errors, and still take messages. If the errors stop, the server was down,
-        // perhaps for the same reason as the network.
+        // An error response still allows sending, because some receivers reject all probes but accept messages. If the
+        // errors stop, however, the receiver was really down, perhaps in the outage that caused the partition. In that
+        // case, or if the receiver was unreachable until now, delay sending until gossip has had time to reconnect.
         let had_error = std::mem::replace(&mut self.has_error, outcome != SendOutcome::Accepted);
         let outage = self.unreachable_since.take().map(|since| now - since);
         if outage.is_some() || (had_error && !self.has_error) {

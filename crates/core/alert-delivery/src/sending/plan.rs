@@ -4,9 +4,11 @@
 //!
 //! # Invariants
 //!
-//! - The ends of episodes go first, so that the last message tells the present state.
+//! - The ends of an alert's episodes are sent before its open episode, so that the receiver's last message has the
+//!   alert's present state.
 //! - The records that several nodes have of one event give one message.
-//! - A repetition keeps the start of the first message, by which receivers tell episodes apart.
+//! - Every message about an episode has the start time that was first announced, because receivers tell episodes apart
+//!   by their start times.
 
 use super::groups::Groups;
 use super::notice::Notice;
@@ -25,12 +27,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a minority's episode waits after its end, in case an unreachable peer returns and refutes it.
+/// How long the message about an ended, unannounced episode is delayed if a minority recorded the episode. One of its
+/// unreachable peers may return in that time and refute it.
 const UNREACHABLE_PEERS_WAIT: Duration = Duration::from_secs(15);
-/// How long an ended episode waits for other nodes' episodes of the same event to end. After that, an episode that is
-/// still open takes its place.
+/// How long an ended episode waits for other nodes' episodes of the same event to end too. If one is still open after
+/// this time, the ended episode is settled without a message, and the open one represents the event.
 const HANDOVER_WAIT: Duration = Duration::from_secs(20);
-/// How long after its start a node may still be learning what it has missed.
+/// How long after its start a node may still be fetching the log changes that were made while it was down.
 const CATCHING_UP: Duration = Duration::from_mins(5);
 
 /// The next steps for one alert.
@@ -40,9 +43,12 @@ pub(crate) struct Plan {
     pub(crate) notices: Vec<Notice>,
     /// The episodes that need no message, each with a drop reason if the episode was owed.
     pub(crate) settled: Vec<(EpisodeId, Option<DropReason>)>,
-    /// The episode that takes the place of the one that was announced.
+    /// If the announced episode has ended but another node's episode of the same event is still open: that open
+    /// episode, which the entry should name from now on.
     pub(crate) successor: Option<EpisodeId>,
-    /// Whether the entry is from before a resolution that the other senders have forgotten.
+    /// Whether to remove the entry without a message, because it is old and shows a finished episode as firing. This
+    /// happens if this node was down when the resolution was sent, and the other senders have since expired their
+    /// entries.
     pub(crate) is_entry_outdated: bool,
     /// Whether the alert would be announced if it were not muted.
     pub(crate) is_muted: bool,
@@ -75,8 +81,8 @@ struct Records<'a> {
 }
 
 impl<'a> Planner<'a, '_> {
-    /// Returns the next steps for an alert. The ends of episodes go first, so that the last message tells the present
-    /// state.
+    /// Returns the next steps for an alert. An open episode is reported only once no ends remain to be sent, so that
+    /// the receiver's last message has the alert's present state.
     pub(crate) fn plan(&self, alert: &str) -> Plan {
         let records = self.records(alert);
         let mut plan = Plan::default();
@@ -100,7 +106,8 @@ impl<'a> Planner<'a, '_> {
             None => !records.ended.is_empty() && self.muted.contains(alert),
         };
 
-        // A revoked node only resolves its own announced alerts. The remaining members send everything else.
+        // If this node has been revoked, it sends only the resolutions of its own announced alerts. The remaining
+        // members send everything else.
         let me = self.view.me();
         if self.view.revoked.contains(&me) {
             plan.notices.retain(|notice| {
@@ -122,7 +129,8 @@ impl<'a> Planner<'a, '_> {
         self.groups.get_or_init(build)
     }
 
-    /// Returns an alert that the receiver counts as firing, unless it has ended or is muted.
+    /// Returns a notice that lists an already announced alert as still firing, for a message about its group. Returns
+    /// `None` if the alert has no open episode that may be sent, for example because it has ended or is muted.
     pub(crate) fn unchanged(&self, alert: &str) -> Option<Notice> {
         let records = self.records(alert);
         let open = records
@@ -246,7 +254,8 @@ impl<'a> Planner<'a, '_> {
         }
     }
 
-    /// Returns `episode` and each other node's first record of the same event.
+    /// Returns `episode` together with other origins' episodes of the same event, which are removed from `remaining`.
+    /// Takes at most one episode per origin, and skips refuted ones.
     fn take_copies(
         &self,
         episode: &'a Episode,
@@ -292,7 +301,8 @@ impl<'a> Planner<'a, '_> {
         }
     }
 
-    /// Resolves an event under the labels and the start of `known`, at the last end of its copies.
+    /// Returns the notice that resolves an event. `copies` are the event's episodes from different origins. The notice
+    /// has the labels and start time of `known`, and the latest end among `copies`.
     fn resolution(&self, known: &Episode, copies: &[&Episode]) -> Notice {
         let ends = copies.iter().filter_map(|copy| copy.end.as_ref());
         let mut end = ends.max_by_key(|end| end.time).cloned();
@@ -302,7 +312,8 @@ impl<'a> Planner<'a, '_> {
         {
             end.reason.get_or_insert(EndReason::Known(Cause::CutOff));
         }
-        // The message has the last value, as Alertmanager's does.
+        // As in Alertmanager, a resolution shows the alert's last value. Take the annotations and message, which
+        // contain that value, from the last episode in `copies` that is marked as observed.
         let mut alert = Arc::clone(&known.alert);
         let last = copies
             .iter()
@@ -340,7 +351,8 @@ impl<'a> Planner<'a, '_> {
         });
         let current = records.announced.filter(|announced| {
             let episode = self.log.episode(&announced.id);
-            // A refuted episode has a wrong start time, so the majority's episode replaces it.
+            // If the announced episode was refuted and `candidate` is a real episode of the alert, announce `candidate`
+            // as new. It must not inherit the start time of the false alarm.
             let is_replaced = |episode: &Episode| candidate.is_some() && self.is_refuted(episode);
             episode.is_some_and(|episode| {
                 episode.alert.id == announced.alert.id
@@ -362,7 +374,9 @@ impl<'a> Planner<'a, '_> {
         }
     }
 
-    /// Resolves an alert whose episode was settled by a node that did not know of its announcement.
+    /// Handles an entry that shows an alert as firing, although its episode is already settled or finished. That
+    /// happens if the node that settled the episode did not know that it had been announced. Plans a resolution, unless
+    /// this node has just started and the entry is merely outdated.
     fn plan_without_episode(&self, records: &Records<'a>, plan: &mut Plan) {
         let (Some(entry), Some(announced)) = (records.entry, records.announced) else {
             return;
@@ -390,7 +404,8 @@ impl<'a> Planner<'a, '_> {
     }
 
     fn may_announce(&self, records: &Records<'a>, episode: &Episode) -> bool {
-        // Skip an episode whose event may be over, such as a dead origin's record that a member was down.
+        // An open episode is outdated, and is not announced, if its event may already be over. For example, its origin
+        // recorded that a member was down and then died itself, so it could not record the member's return.
         let is_outdated = || {
             let is_resolved = records
                 .entry
@@ -446,7 +461,9 @@ impl<'a> Planner<'a, '_> {
         age >= route.repeat_interval && self.is_observed(episode) && !was_listed()
     }
 
-    /// Returns whether a resolution is so recent that another evaluator may be about to agree with it.
+    /// Returns whether the entry, which the caller has found to record a resolution, changed less than
+    /// [`HANDOVER_WAIT`] ago. Another evaluator whose episode of the event is still open may then be about to end it
+    /// too.
     fn was_just_resolved(&self, records: &Records<'a>) -> bool {
         records
             .entry
@@ -477,7 +494,8 @@ impl Records<'_> {
         self.announced.is_some() && certainty == Some(Certainty::Confirmed)
     }
 
-    /// Returns whether another evaluator has seen the end of an episode, which is then about to be closed.
+    /// Returns whether another origin has recorded a recovery for the same event as `episode`. If so, `episode` is
+    /// over, even if `Closer` has not ended it yet.
     fn has_recovered(&self, episode: &Episode) -> bool {
         let others = self
             .ended

@@ -5,8 +5,8 @@ use peermon_alert_rules::definition::config::DEFAULT_RULES;
 use peermon_api::Alert;
 use std::collections::BTreeMap;
 
-/// The names of the alerts that inhibit, by their rule's position, the values of its equal labels, and
-/// their reach.
+/// An index of the names of the firing alerts that inhibit others. The key has the position of the inhibition rule in
+/// the configuration, the alert's values for that rule's `equal` labels, and which alerts it can inhibit.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Inhibitions(BTreeMap<(usize, Vec<String>, Reach), Sources>);
 
@@ -14,8 +14,9 @@ pub(crate) struct Inhibitions(BTreeMap<(usize, Vec<String>, Reach), Sources>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Reach {
     All,
-    /// Only [native](Policy::is_native) alerts. Applies to peermon's default alerts unless the inhibition rule names
-    /// them, because an imported matcher such as `severity=critical` was not written with them in mind.
+    /// Only [native](Policy::is_native) alerts. This restriction applies if the inhibiting alert is from one of
+    /// peermon's default rules, unless the inhibition rule selects its sources by `alertname`. A general matcher
+    /// imported from Alertmanager, such as `severity=critical`, was not written with the default rules in mind.
     Native,
 }
 
@@ -53,8 +54,8 @@ impl Inhibitions {
         Inhibitions(found)
     }
 
-    /// Returns the name of an alert that inhibits `alert`. Alerts that match both sides of a rule do not inhibit each
-    /// other, or themselves.
+    /// Returns the name of an alert that inhibits `alert`. As in Alertmanager, alerts that match both the source and
+    /// the target matchers of a rule do not inhibit each other or themselves.
     pub(crate) fn source_of(&self, policy: &Policy, alert: &Alert) -> Option<&str> {
         let all = policy
             .routing

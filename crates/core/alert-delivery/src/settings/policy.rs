@@ -8,12 +8,13 @@ use peermon_api::Alert;
 use peermon_model::{NodeId, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The cluster settings that an `Alerter` follows.
+/// The cluster settings that configure an `Alerter`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Policy {
     /// The rules by name, including the default rules.
     pub rules: BTreeMap<String, AlertRule>,
-    /// When each stored rule was last changed. No alert of the rule can have begun earlier, unless `ALERTS` says so.
+    /// When each stored rule was last changed, by name. An alert of the rule is not dated back to before that change,
+    /// unless the recorded `ALERTS` series shows that it was already active.
     pub rule_times: BTreeMap<String, Timestamp>,
     /// The routing of each receiver, by name.
     pub receivers: BTreeMap<String, Routing>,
@@ -33,7 +34,8 @@ pub struct Policy {
     pub replaced: BTreeSet<NodeId>,
     /// The external labels, and the relabelling of alerts.
     pub site_labels: peermon_relabel::SiteLabels,
-    /// The targets that stand for members.
+    /// The polled targets that duplicate a member's host metrics under their own labels. A selector that matches both
+    /// copies sees only the target's, so that nothing is counted twice.
     pub host_targets: peermon_model::HostTargets,
 }
 

@@ -67,8 +67,9 @@ impl Silence {
 
     /// Returns the period of the silence, unless that has ended by `time`.
     pub fn window(&self, time: Timestamp) -> Option<Range<Timestamp>> {
-        // The author's clock may be a little ahead. If it was years ahead, the silence must not hide
-        // alerts for all those years.
+        // Let the silence apply from up to `CLOCK_LEAD_MAX` before `created`, because the clock of the node that
+        // created it may be ahead of this node's. The limit matters if that clock was years ahead: `until` is then
+        // years away too, and the silence would hide alerts for all those years.
         let earliest = self.created - CLOCK_LEAD_MAX;
         let start = self.start.map_or(earliest, |start| start.max(earliest));
 
@@ -93,7 +94,8 @@ impl Silence {
         table: &Snapshot,
         time: SilenceTime,
     ) -> bool {
-        // An alert can still have the name that its node had before a rename.
+        // Match the member by ID as well as by name, because an alert can still have the name that its node had before
+        // a rename.
         let has_id = member.is_some_and(|id| self.node_ids.contains(id));
         let has_name = |name: &str| {
             self.nodes.contains(name) && self.node_ids.current_name(name, table) == name
@@ -103,7 +105,8 @@ impl Silence {
         });
         let is_about_its_nodes =
             has_id || has_host || self.nodes.is_empty() || has_name(&alert.node);
-        // A member could rename itself after any target, so its own silence covers only targets that it may poll.
+        // A silence that a member created for itself (`self.member`) extends to a target with the member's host name
+        // only if the member may poll that target. Otherwise a member could silence any target by taking its name.
         let poller = host
             .filter(|host| host.may_poll)
             .map(|host| host.member.record.id);
@@ -117,7 +120,9 @@ impl Silence {
                 None => matcher.matches(value),
             }
         });
-        // The silence exists, so the real time cannot be before `created`, even if the alternative clock says so.
+        // `time.alternative` is a second estimate of the current time, and the silence applies if it is active at
+        // either. Raise that estimate to at least `created`: the silence exists, so its creation cannot be in the
+        // future.
         let alternative = time.alternative.map(|other| other.max(self.created));
         self.member
             .is_none_or(|only| [origin.or(member), poller].contains(&Some(only)))

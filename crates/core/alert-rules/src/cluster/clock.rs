@@ -7,56 +7,63 @@ use std::time::Duration;
 
 /// Clocks that differ by less than this agree.
 pub const TOLERANCE: Duration = Duration::from_secs(2);
-/// How long most clocks must disagree with the agreed time before this node adopts their time. After two clusters
-/// merge, the other nodes' clocks wrongly seem to be ahead until they are published again.
+/// How long the median of the clocks must disagree with this node's agreed time before the node adopts the median. The
+/// delay outlasts a false disagreement after two clusters merge: clocks are published as offsets from gossip's cluster
+/// time, which jumps in a merge, so they seem to be ahead until their nodes publish new offsets.
 const FOLLOW_DELAY: Duration = Duration::from_secs(10);
-/// How long the agreed time is kept while no clock supports it.
+/// How long a node keeps using an agreed time, or a time saved before its restart, that no clock confirms. After that,
+/// it uses only the machine's wall clock.
 const UNCONFIRMED_MAX: Duration = Duration::from_hours(1);
 
-/// The time for samples, rules, settings and messages.
+/// The clock that gives the agreed time, which is used for samples, rules, settings and messages.
 ///
-/// It is the wall clock until two clocks agree. From then on it advances with the monotonic clock,
-/// and moves only to follow the median of this node's clock and its zone's reference clocks.
+/// It compares this machine's wall clock and the zone's reference clocks. Until two of those agree, it shows this
+/// machine's wall clock. From then on it advances with the monotonic clock, and is adjusted only to stay close to the
+/// median of the compared clocks.
 #[derive(Debug)]
 pub struct AgreedClock {
-    /// When the agreed time was last confirmed, and its value then.
+    /// The monotonic time at which the agreed time was last set or confirmed, and the agreed time at that moment.
     anchor: Option<(Instant, Timestamp)>,
     outvoted_since: Option<Instant>,
-    /// A second estimate of the time while the wall clock is unconfirmed, with the instant of the estimate. The
-    /// estimate comes from the saved time or a peer's clock.
+    /// What the Unix time may be if this machine's unconfirmed wall clock is wrong, as a pair of a monotonic time and
+    /// the estimated Unix time at that moment. It comes from the time saved before the restart, or from a peer's clock.
     alternative: Option<(Instant, Timestamp)>,
-    /// Until when `alternative` is used. `None` once the clock is confirmed or this deadline has passed.
+    /// The deadline for using `alternative`. `None` once the deadline has passed or the agreed time is confirmed.
     doubted_until: Option<Instant>,
     offsets: Offsets,
 }
 
-/// How the agreed time has differed from the clocks that outlast a restart, in milliseconds.
+/// The offsets of the agreed time from two clocks that keep running while the daemon restarts, in milliseconds. They
+/// are saved, so that the daemon can recover the agreed time after a restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct Offsets {
     /// The agreed time minus the machine's wall clock, or 0 if the wall clock needs no correction.
     wall: i64,
-    /// The agreed time minus the cluster time of gossip, which continues as long as any node runs.
+    /// The agreed time minus the cluster time, a clock that nodes share by gossip and that runs as long as any node
+    /// does. `None` until the agreed time has first been confirmed.
     cluster: Option<i64>,
 }
 
-/// The time by which silences are judged.
+/// The timestamps that are compared with a silence's start and end, to decide whether the silence is active.
 #[derive(Clone, Copy, Debug)]
 pub struct SilenceTime {
-    /// The current time on this node.
+    /// This node's wall-clock time, corrected to the agreed time if there is one.
     pub now: Timestamp,
-    /// What the time may be instead, if no other node has confirmed this node's clock.
+    /// An estimate to use besides `now` while no peer has confirmed this node's wall clock. It comes from the time
+    /// saved before the restart, or from a peer's clock.
     pub alternative: Option<Timestamp>,
 }
 
 impl AgreedClock {
     /// Creates the clock of a starting node, from the last result of [`AgreedClock::to_save`].
     ///
-    /// A node cannot tell a wrong clock from a long time off. Until a peer confirms its clock, or
-    /// for [`UNCONFIRMED_MAX`], silences therefore also apply by the saved time plus the uptime. Without a saved
-    /// time, the first peer's clock takes its place.
+    /// If the wall clock is far ahead of `saved`, either it is wrong or the node was off for long. So until a peer
+    /// confirms the wall clock, and for at most [`UNCONFIRMED_MAX`], a silence also counts as active if it is active at
+    /// `saved` plus the uptime. If `saved` is `None`, the first peer's clock that becomes known is used for this.
     ///
-    /// The saved correction of the wall clock still applies, unless the clock has been set back.
+    /// The wall clock is corrected by the saved `offsets`, unless the corrected time would be before `saved`, which
+    /// means that the wall clock has been set back.
     pub fn new(
         snapshot: &NodeSnapshot<'_>,
         saved: Option<Timestamp>,
@@ -89,14 +96,16 @@ impl AgreedClock {
         clocks.push(snapshot.wall);
         clocks.sort_unstable();
 
-        // With an even number of clocks, the median is whichever middle clock is closer to this node's current time.
+        // With an even number of clocks, the median is whichever middle clock is closer to `current`, the time that
+        // this node has been using.
         let lower = clocks[(clocks.len() - 1) / 2];
         let upper = clocks[clocks.len() / 2];
         let median = std::cmp::min_by_key(lower, upper, |time| distance(*time, current));
         let agrees = |time: Timestamp| distance(time, median) < TOLERANCE;
         let is_shared = clocks.iter().filter(|time| agrees(**time)).count() >= 2;
 
-        // Only a fast wall clock that was never confirmed is corrected at once.
+        // If at least two clocks agree on a median that differs from `current`, adopt it only after `FOLLOW_DELAY`.
+        // There is no delay if `current` was never confirmed and is ahead of the median.
         let must_wait = is_shared && !agrees(current) && (self.is_confirmed() || current < median);
         self.outvoted_since = must_wait.then(|| self.outvoted_since.unwrap_or(snapshot.now));
         let is_accepted = match self.outvoted_since {
@@ -130,13 +139,15 @@ impl AgreedClock {
         }
     }
 
-    /// Returns the time to save for the next start, or `None` if the unconfirmed wall clock is the only source.
+    /// Returns the estimate of the agreed time at `now` that should be saved for the daemon's next start. Returns
+    /// `None` if this node has no estimate besides its unconfirmed wall clock.
     pub fn to_save(&self, now: Instant) -> Option<Timestamp> {
         let (at, time) = self.anchor.or(self.alternative)?;
         Some(time + (now - at))
     }
 
-    /// Returns the clock offsets to save for the next start. Changes of under a second are ignored, to avoid writes.
+    /// Returns the clock offsets to save for the daemon's next start. `update_offsets` ignores changes of under a
+    /// second, so that they cause no disk writes.
     pub fn offsets(&self) -> Offsets {
         self.offsets
     }
@@ -158,7 +169,8 @@ impl AgreedClock {
         }
     }
 
-    /// Returns the time of a peer whose clock fits the offset that this node saved before its restart.
+    /// Recovers the agreed time after a restart. Returns the first of the `peers`' times that agrees with gossip's
+    /// cluster time plus the saved `offsets.cluster`. Returns `None` if none does, or once `doubted_until` is cleared.
     fn continued(&self, snapshot: &NodeSnapshot<'_>, peers: &[Timestamp]) -> Option<Timestamp> {
         let saved = self
             .offsets
@@ -171,17 +183,20 @@ impl AgreedClock {
             .find(|time| distance(*time, expected) < TOLERANCE)
     }
 
-    /// Returns whether another node's clock has agreed with the time.
+    /// Returns whether this node has an agreed time that is no longer in doubt, normally because a peer's clock has
+    /// matched it.
     pub fn is_confirmed(&self) -> bool {
         self.anchor.is_some() && self.doubted_until.is_none()
     }
 
-    /// Returns whether the time is that of a slow wall clock, and is about to be corrected.
+    /// Returns whether this node's unconfirmed time is behind the median of the reference clocks. If that lasts for
+    /// `FOLLOW_DELAY`, [`AgreedClock::update`] moves this node's time forward to the median.
     pub fn is_catching_up(&self) -> bool {
         !self.is_confirmed() && self.outvoted_since.is_some()
     }
 
-    /// Returns the wall clock of `snapshot`, corrected if it is wrong.
+    /// Returns the agreed time if it differs from `snapshot.wall` by at least [`TOLERANCE`], and otherwise
+    /// `snapshot.wall`.
     pub fn now(&self, snapshot: &NodeSnapshot<'_>) -> Timestamp {
         let agreed = self.anchor.map(|(at, time)| time + (snapshot.now - at));
         let corrected = agreed.filter(|time| distance(*time, snapshot.wall) >= TOLERANCE);
@@ -197,7 +212,8 @@ pub struct ClockStep {
 }
 
 impl ClockStep {
-    /// Returns the step since the monotonic and wall clocks read `earlier`, if there was one.
+    /// Returns the jump that the wall clock has made between `earlier` and `snapshot`, if it is at least [`TOLERANCE`].
+    /// `earlier` holds simultaneous readings of the monotonic clock and the wall clock.
     pub fn since(earlier: (Instant, Timestamp), snapshot: &NodeSnapshot<'_>) -> Option<ClockStep> {
         let (instant, wall) = earlier;
         let step = ClockStep {
@@ -207,7 +223,7 @@ impl ClockStep {
         (distance(step.expected, step.actual) >= TOLERANCE).then_some(step)
     }
 
-    /// Moves a time from before the step, so that it keeps its age.
+    /// Shifts `time`, a timestamp from before the jump, by the size of the jump, so that its age stays the same.
     pub(crate) fn apply(self, time: &mut Timestamp) {
         *time = self.actual - self.expected.since(*time);
     }

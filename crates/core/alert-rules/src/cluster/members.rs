@@ -7,7 +7,8 @@ use peermon_model::{
 use peermon_promql::{Detail, Error, Read, Sample, Storage, StoredSeries, Visitor};
 use std::time::Duration;
 
-/// The number of steps into which a window of synthetic `up` samples is divided.
+/// The number of steps into which [`up_window`] divides a window such as `up[5m]`. The cluster table stores no past
+/// samples, so that function generates one for each step.
 const WINDOW_SAMPLES: i64 = 60;
 const STATE_LABEL: &str = "state";
 const STATES: [MemberState; 6] = [
@@ -46,21 +47,23 @@ pub(crate) fn is_selected(selector: &Selector) -> bool {
         .any(|metric| selector.name() == Some(&*metric.name))
 }
 
-/// Returns whether the member has failed or cannot be reached. One that has left or is off is not lost.
+/// Returns whether the member has failed (`Down`) or its zone is unreachable (`Stale`). A member that has shut down
+/// cleanly or is off does not count as lost here.
 pub fn is_lost(node: &NodeEntry) -> bool {
     matches!(node.state, MemberState::Down | MemberState::Stale)
 }
 
-/// Returns whether the selector's series change only with the state of their member.
+/// Returns whether `selector` names `peermon_member_state` or `up`, whose values change only when a member's state
+/// does.
 pub(crate) fn follows_state(selector: &Selector) -> bool {
     selector
         .name()
         .is_some_and(|name| name == STATE.name || name == UP)
 }
 
-/// Serves [`MEMBER_METRICS`] and `up`.
+/// A PromQL storage that generates the series of [`MEMBER_METRICS`] and `up` from the cluster table.
 pub(crate) struct MemberSeries<'a> {
-    /// One member for each name.
+    /// The members for which to generate series. No two of them have the same name.
     pub(crate) nodes: Vec<&'a NodeEntry>,
     pub(crate) host_targets: HostTargets,
     /// The age of the cluster table from which `nodes` were taken.
@@ -126,7 +129,8 @@ impl MemberSeries<'_> {
     }
 }
 
-/// Returns a window of `up` in which the member was running until it was last heard of.
+/// Generates samples of `up` for `node` over the time range of `read`. The cluster table has no history, so the value
+/// is assumed to be 1 throughout if the member is up. If it is not, the value is 0 from when it was last heard of.
 fn up_window(read: &Read, node: &NodeEntry) -> Vec<Sample> {
     let lost_for = node.in_state.max(node.age.unwrap_or_default());
     let step = ((read.end - read.start) / WINDOW_SAMPLES).max(1);

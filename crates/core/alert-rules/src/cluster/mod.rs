@@ -1,6 +1,6 @@
-//! What a node knows about the time and the other members.
+//! What a node knows about the other members and their clocks.
 //!
-//! This module takes the cluster table. It returns the agreed time, and series about the members that rules can select.
+//! From the cluster table, this module computes the agreed time, and series about the members that rules can select.
 
 pub mod clock;
 pub mod members;

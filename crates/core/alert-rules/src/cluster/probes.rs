@@ -1,6 +1,7 @@
 //! Attributes a failing self-probe to its node or, if most running nodes fail it, to the cluster.
 //!
-//! Every node derives this from the findings in the cluster table, so it needs no query.
+//! Nodes gossip their failed probes in their records, so every node can decide this from the cluster table without a
+//! query.
 
 use super::snapshot::{NodeSnapshot, is_live};
 use peermon_model::names::{JOB, NAME_LABEL, NODE_JOB};
@@ -10,13 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 pub(crate) const PROBE_LABEL: &str = "probe";
-/// Time in which a starting node has the first result of each probe: 10 s to discover its targets, and
-/// 20 s for the longest timeout.
+/// How long a starting node can take to get the first result of every probe: 10 s to discover what to probe, and 20 s
+/// for the longest timeout of a probe.
 const FIRST_RESULTS: Duration = Duration::from_secs(30);
 /// A sample that neither opens nor resolves an alert.
 const UNDECIDED: f64 = f64::NAN;
 
-/// The failures of self-probes, with one series for each fault.
+/// The metric of failing self-probes. A failure is reported in the series of the failing node or, if most running nodes
+/// fail the same probe, in one series for the whole cluster.
 pub static PROBE_FAILING: Metric = Metric::gauge(
     "peermon_probe_failing_nodes",
     Unit::Count,
@@ -32,7 +34,8 @@ pub fn own_failures<'a>(snapshot: &NodeSnapshot<'a>) -> BTreeMap<&'a str, f64> {
     };
     for probe in failed_probes(me) {
         let tally = Tally::of(snapshot, probe);
-        // A laptop on another network is not expected to reach the site's servers.
+        // If this node is away, like a laptop on another network, its probes of the site's servers are expected to
+        // fail. `UNDECIDED` keeps such a failure from raising an alert.
         let is_away = snapshot.table.is_away();
         values.insert(
             probe,
@@ -46,7 +49,8 @@ pub fn own_failures<'a>(snapshot: &NodeSnapshot<'a>) -> BTreeMap<&'a str, f64> {
     values
 }
 
-/// Returns the findings of `probe` on `node`. If `node` is `None`, uses the first running node that fails the probe.
+/// Returns the messages that `node` gossips about its `probe`, joined by semicolons. If `node` is `None`, uses the
+/// first running node that fails the probe.
 pub(crate) fn describe(
     snapshot: &NodeSnapshot<'_>,
     node: Option<&NodeEntry>,
@@ -63,7 +67,8 @@ pub(crate) fn describe(
 /// Serves the series of [`PROBE_FAILING`] that are about the whole cluster.
 pub(crate) struct SharedFailures<'a> {
     pub(crate) snapshot: &'a NodeSnapshot<'a>,
-    /// The probes that have an alert, which needs a 0 to resolve.
+    /// The probes that have a cluster-wide alert. They get a series even if no node fails them, because the alert needs
+    /// a sample of 0 to resolve.
     pub(crate) alerting: BTreeSet<&'a str>,
 }
 
@@ -95,7 +100,8 @@ impl Storage for SharedFailures<'_> {
     }
 }
 
-/// The results of one probe. A node that has just started is neither failing nor passing.
+/// How many running nodes fail and pass one probe. A node that reports no failure counts as passing only after
+/// [`FIRST_RESULTS`], because until then it may not have run the probe.
 #[derive(Default)]
 struct Tally {
     running: u32,
@@ -121,8 +127,9 @@ impl Tally {
         self.failing > 1 && 2 * self.failing > self.running
     }
 
-    /// Returns the cluster-wide value of [`PROBE_FAILING`]. The value is 0 only once half the running nodes pass, so
-    /// that rebooting the failing nodes does not resolve the alert.
+    /// Returns the cluster-wide value of [`PROBE_FAILING`]: the number of failing nodes if most running nodes fail, 0
+    /// if at least half pass, and otherwise [`UNDECIDED`]. A node that has just started does not count as passing, so
+    /// rebooting the failing nodes does not resolve the alert.
     fn shared_value(&self) -> f64 {
         if self.is_shared() {
             self.failing.into()
@@ -138,8 +145,8 @@ fn running<'a>(snapshot: &NodeSnapshot<'a>) -> impl Iterator<Item = &'a NodeEntr
     snapshot.members().filter(|node| is_live(node))
 }
 
-/// Lists the probes that `node` fails. `write` is left out if the disk is full, because `filesystem-full` reports that
-/// cause.
+/// Lists the probes that `node` fails. If the probe `space` fails, the probe `write` is left out: the full disk
+/// explains the failed write, and the rule `filesystem-full` already alerts on it.
 fn failed_probes(node: &NodeEntry) -> impl Iterator<Item = &str> {
     let failed = || {
         let findings = node.record.findings().filter(|finding| !finding.is_slow);

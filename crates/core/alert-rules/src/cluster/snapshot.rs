@@ -1,4 +1,4 @@
-//! The time and the cluster table at one step.
+//! A node's clock readings and cluster table at one step of alerting.
 
 use super::members::is_lost;
 use peermon_api::hardware::FaultView;
@@ -24,7 +24,7 @@ pub struct NodeSnapshot<'a> {
     pub name: &'a str,
     /// The cluster table, without the former installations of reinstalled machines.
     pub table: &'a Snapshot,
-    /// The node's top processes.
+    /// The processes that use the most resources on this node.
     pub usage: Option<&'a Usage>,
     /// The text of each problem in the node's status, by component.
     pub problems: Option<&'a BTreeMap<String, String>>,
@@ -33,8 +33,8 @@ pub struct NodeSnapshot<'a> {
 }
 
 impl<'a> NodeSnapshot<'a> {
-    /// Lists the members, except listen-only nodes and nodes that may still be booting, which should raise no alert
-    /// yet.
+    /// Lists the members that alerting considers. This leaves out nodes that only observe the cluster (`listen_only`),
+    /// and nodes that this node has not heard of since its own recent start (`awaited`), which may still be booting.
     pub fn members(&self) -> impl Iterator<Item = &'a NodeEntry> + Clone + use<'a> {
         self.table
             .nodes
@@ -42,7 +42,8 @@ impl<'a> NodeSnapshot<'a> {
             .filter(|node| !node.record.listen_only && !node.awaited)
     }
 
-    /// Returns whether this node is in safe mode. It then cannot tell which series it lacks, so every result is
+    /// Returns whether this node is in safe mode, in which the daemon runs without history and sources because it has
+    /// died repeatedly. The node then cannot tell which series it lacks, so every result of a rule counts as
     /// incomplete.
     pub fn is_in_safe_mode(&self) -> bool {
         self.table
@@ -68,7 +69,8 @@ impl<'a> NodeSnapshot<'a> {
         chosen.iter().map(|node| node.record.id).collect()
     }
 
-    /// Returns one member per name. A reinstalled machine replaces its former identity.
+    /// Returns one member per name. If several share a name, as after a machine was reinstalled, prefers one that is
+    /// up, and then the one whose state changed most recently.
     pub fn members_by_name(&self) -> BTreeMap<&'a str, &'a NodeEntry> {
         let mut by_name = BTreeMap::new();
         for node in self.members() {
@@ -80,7 +82,7 @@ impl<'a> NodeSnapshot<'a> {
         by_name
     }
 
-    /// Returns whether this node sees no more members up than it has lost. It may then be on the
+    /// Returns whether at least as many members are lost (down or stale) as are up. If so, this node may be on the
     /// smaller side of a partition.
     pub fn is_minority(&self) -> bool {
         let nodes = self
@@ -93,21 +95,24 @@ impl<'a> NodeSnapshot<'a> {
         if lost.clone().count() < live.clone().count().max(1) {
             return false;
         }
-        // A former installation of a machine that is up does not count.
+        // Do not count a lost member that has the same name as a member that is up: it is a former installation of that
+        // machine.
         let names = BTreeSet::from_iter(live.map(|node| node.record.name.as_str()));
         lost.filter(|node| !names.contains(node.record.name.as_str()))
             .count()
             >= names.len().max(1)
     }
 
-    /// Returns whether this node is not alone, and sees as many members up as it has lost.
+    /// Returns whether this node may be in one half of an evenly split cluster: at least two members are up, and
+    /// exactly as many are lost.
     pub fn is_half(&self) -> bool {
         let live = self.members().filter(|node| is_live(node)).count();
         live > 1 && live == self.members().filter(|node| is_lost(node)).count()
     }
 
-    /// Returns the names of the nodes that this node lost together, if it is now alone. Its own
-    /// network is then the likely cause. The loss of a single node, or only of ephemeral ones, does not count.
+    /// If this node is isolated, returns the names of the peers that it lost last, within [`SAME_CAUSE`] of each other.
+    /// Such a simultaneous loss suggests a fault in this node's own network. Returns an empty set if any peer is alive,
+    /// or if that loss was of a single peer or only of ephemeral peers.
     pub(crate) fn isolated_from(&self) -> BTreeSet<&'a str> {
         let others = self.members().filter(|node| {
             node.record.id != self.table.me && node.state != MemberState::Left && !node.record.left

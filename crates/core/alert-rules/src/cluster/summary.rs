@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// Nodes per zone that publish their clock. The median of five tolerates two wrong clocks.
 const REFERENCE_CLOCKS: usize = 5;
-/// The drift after which a reference clock is published again.
+/// A node that is a reference clock updates its gossiped [`Summary::clock`] once its actual offset differs from that
+/// value by this many milliseconds.
 const CLOCK_TOLERANCE_MS: u64 = 500;
 
 /// A node's gossiped alert state, in [`Extension::ALERTS`]. A node without this extension has not loaded its alerts
@@ -17,13 +18,16 @@ pub struct Summary {
     pub digest: u32,
     /// Whether the node has a firing alert. Alerts of rules over the cluster table do not count.
     pub firing: bool,
-    /// Whether an alert was pending recently. Pending alerts change too often to be gossiped.
+    /// Whether the node has had a pending alert recently. The flag stays set for some minutes, because pending alerts
+    /// come and go too often to gossip each change.
     pub pending: bool,
-    /// Counts the imports of history since the node started, after which rules read their windows again.
+    /// The number of imports of history into the node since it started. When peers see it grow, they refill their
+    /// rules' windows, to include the imported samples.
     pub imports: u16,
     /// Whether an alert's action has drained the node, or is waiting to do so.
     pub drain: DrainState,
-    /// Wall-clock time minus cluster time in milliseconds, if the node is a reference clock.
+    /// If the node is a reference clock: its wall-clock time minus the cluster time (the clock that nodes share by
+    /// gossip), in milliseconds.
     pub clock: Option<i64>,
 }
 
@@ -66,7 +70,8 @@ pub(crate) fn reference_times(snapshot: &NodeSnapshot<'_>) -> Vec<Timestamp> {
     let Some(own) = clock_offset(snapshot) else {
         return Vec::new();
     };
-    // A former installation of this machine seems alive for a moment, and had the same clock.
+    // Skip this node, and any member with this node's name. Such a member is a former installation of this machine that
+    // briefly still seems alive. It used the same hardware clock, so it is no independent reference.
     let others = references(snapshot).filter(|node| {
         node.record.id != snapshot.table.me && node.record.name.as_str() != snapshot.name
     });
@@ -77,7 +82,8 @@ pub(crate) fn reference_times(snapshot: &NodeSnapshot<'_>) -> Vec<Timestamp> {
         .collect()
 }
 
-/// Returns the next value of [`Summary::clock`].
+/// Returns the value that this node should gossip as [`Summary::clock`], or `None` if it is not a reference clock. To
+/// limit gossip, the `published` value is kept while it is close to `offset`, the current [`clock_offset`].
 pub fn reference_clock(
     snapshot: &NodeSnapshot<'_>,
     offset: i64,
@@ -100,7 +106,8 @@ fn references<'a>(snapshot: &NodeSnapshot<'a>) -> impl Iterator<Item = &'a NodeE
         .take(REFERENCE_CLOCKS)
 }
 
-/// Returns the wall-clock time minus the cluster time, in milliseconds.
+/// Returns `snapshot.wall` minus the cluster time (the clock that nodes share by gossip), in milliseconds. Returns
+/// `None` if the cluster table has no cluster time yet.
 pub fn clock_offset(snapshot: &NodeSnapshot<'_>) -> Option<i64> {
     let cluster_time = snapshot.table.clock + (snapshot.now - snapshot.table.taken);
     (!snapshot.table.clock.is_zero()).then(|| (snapshot.wall - cluster_time).0 / 1000)

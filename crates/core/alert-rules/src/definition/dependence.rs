@@ -4,8 +4,8 @@ use super::compiled::CompiledRule;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Time for the results of a recording rule to appear on every node: each looks at its schedule about once a
-/// second, and may then have to run a query.
+/// The time allowed after a tick for every node to publish its results of a recording rule. A node checks for due rules
+/// about once a second, and may then have to run a query.
 const RECORDING_TIME: Duration = Duration::from_secs(2);
 
 /// How a rule depends on the recording rules that it reads, directly or indirectly.
@@ -13,7 +13,8 @@ const RECORDING_TIME: Duration = Duration::from_secs(2);
 pub struct Dependence {
     /// The longest window of the rule and of the recording rules that it depends on.
     pub reach: Duration,
-    /// The length of the longest chain of recording rules that leads to the rule, ignoring cycles.
+    /// The number of recording rules in the longest chain that feeds this rule, ignoring cycles. For example, it is 2
+    /// if this rule reads the output of rule `b`, and `b` reads the output of rule `c`.
     depth: u32,
 }
 
@@ -31,14 +32,15 @@ impl Dependence {
         self.depth > 0
     }
 
-    /// Returns how long after its tick the rule is evaluated, which is less than `interval`. The delay lets the
-    /// recording rules that it reads run first, as in a Prometheus rule group, even on other nodes.
+    /// Returns how long after a tick the rule is evaluated. The delay is less than `interval`. It lets the recording
+    /// rules that this rule reads run first, as in a Prometheus rule group, even if they run on other nodes.
     pub(crate) fn delay(self, interval: Duration) -> Duration {
         RECORDING_TIME.min(interval / (self.depth + 1)) * self.depth
     }
 }
 
-/// Returns the dependence of each rule, by name. It visits them in topological order (Kahn's algorithm).
+/// Returns the [`Dependence`] of each rule, by rule name. A recording rule is visited before the rules that read its
+/// output (Kahn's algorithm for topological order).
 pub(crate) fn of_rules(rules: &[&CompiledRule]) -> BTreeMap<String, Dependence> {
     let readers = Vec::from_iter(rules.iter().map(|rule| readers_of(rule, rules)));
     let mut unvisited_inputs = BTreeMap::from_iter((0..rules.len()).map(|index| (index, 0)));
@@ -47,7 +49,8 @@ pub(crate) fn of_rules(rules: &[&CompiledRule]) -> BTreeMap<String, Dependence> 
     }
 
     let mut all = Vec::from_iter(rules.iter().map(|rule| Dependence::none(rule)));
-    // Visit the rule with the fewest unvisited inputs. That count is zero unless the rules form a cycle.
+    // The inputs of a rule are the recording rules that it reads. Visit the rule with the fewest unvisited inputs,
+    // which is a rule with none unless the rules form a cycle.
     while let Some((&next, _)) = unvisited_inputs.iter().min_by_key(|(_, count)| **count) {
         unvisited_inputs.remove(&next);
         let input = all[next];
@@ -66,7 +69,7 @@ pub(crate) fn of_rules(rules: &[&CompiledRule]) -> BTreeMap<String, Dependence> 
         .collect()
 }
 
-/// Returns the positions of the other rules that select what `input` records.
+/// Returns the indices in `rules` of the rules that select the metric recorded by `input`, except `input` itself.
 fn readers_of(input: &CompiledRule, rules: &[&CompiledRule]) -> Vec<usize> {
     let Some(metric) = &input.rule().record else {
         return Vec::new();

@@ -29,7 +29,7 @@ impl RuleError {
     }
 }
 
-/// What is wrong with a rule. The message names the problem and the next step.
+/// What is wrong with a rule. The error message names the problem and how to correct it.
 #[derive(Debug, thiserror::Error)]
 pub enum RuleMistake {
     /// A value cannot work, or contradicts another.
@@ -38,10 +38,10 @@ pub enum RuleMistake {
     /// The rule's name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// A query is invalid. The message starts with the position.
+    /// A query is invalid. The error message starts with the position of the mistake in the query.
     #[error(transparent)]
     Query(#[from] peermon_promql::Error),
-    /// A selector cannot take the matchers that a rule adds.
+    /// A selector no longer parses after compilation has added an implicit matcher, such as `pushed_by=""`.
     #[error(transparent)]
     Selector(#[from] ParseSelectorError),
     /// The name of a label is malformed or reserved.
@@ -59,7 +59,7 @@ pub enum RuleMistake {
     /// The annotations exceed this many bytes.
     #[error("the annotations exceed {0} bytes; link to a runbook")]
     AnnotationsTooLarge(usize),
-    /// The rule records this built-in metric.
+    /// The rule's `record` field has this name, which is reserved for a built-in metric.
     #[error("{0} belongs to peermon; record under another name")]
     ReservedMetric(String),
 }
@@ -75,7 +75,7 @@ pub struct NameError {
 ///
 /// # Errors
 ///
-/// Fails if it is empty, is too long, or has a character that is not allowed.
+/// Fails if the name is empty, is too long, or has a character other than ASCII letters, digits and `-_.:`.
 pub fn check_name(name: &str) -> Result<(), NameError> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.:".contains(c);
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_allowed) {

@@ -27,7 +27,8 @@ const INFO: &[&str] = &[
     "notice",
 ];
 
-/// Explains why the label `severity` of a rule does not have the effect that it seems to have.
+/// Returns a warning if the rule's label `severity` is misleading: either the label contradicts the rule's field
+/// `severity`, or it looks like a misspelling of `critical`, `warning` or `info`.
 pub fn severity_mistake(rule: &AlertRule) -> Option<String> {
     let label = rule.labels.get("severity");
     let label = label.filter(|label| rule.record.is_none() && !label.contains("{{"))?;
@@ -48,7 +49,7 @@ pub fn severity_mistake(rule: &AlertRule) -> Option<String> {
     ))
 }
 
-/// Returns the severity that a value of the label `severity` counts as. An unknown one is a warning.
+/// Returns the severity that a value of the label `severity` counts as. An unknown value counts as `warning`.
 pub fn severity(label: &str) -> AlertSeverity {
     let label = label.to_lowercase();
     if CRITICAL.contains(&label.as_str()) {

@@ -13,16 +13,19 @@ use peermon_promql::{Budget, Buffer, Error, Storage, series_labels};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The memory limit of one query's buffer: about 25,000 series, or fewer with a window.
+/// The memory limit of one query's buffer. It fits about 25,000 series if the query needs only the latest sample of
+/// each, and fewer if the query reads a window such as `[5m]`.
 const BUFFER_BYTES_MAX: usize = 12 << 20;
 
-/// The unit in which a rule reserves memory from the ledger. A buffer gets one unit even if the pool is full.
+/// A rule reserves buffer memory from the ledger in multiples of this size. A buffer may use this much even if the
+/// ledger refuses the reservation.
 const STEP_BYTES: usize = 16 << 10;
 
-/// The ID of a series that is only from history. The bus never assigns it.
+/// The placeholder ID of a series that was loaded from history instead of arriving on the bus. The bus never assigns
+/// this ID.
 const STORED_ID: SeriesId = SeriesId(u64::MAX - 1);
 
-/// A window to fill from history.
+/// The time range of one selector for which a rule's buffer must load stored samples.
 #[derive(Clone, Debug)]
 pub struct Window {
     /// The request for the store.
@@ -34,8 +37,8 @@ pub struct Window {
 }
 
 impl Window {
-    /// Returns the window's full selector in `rule`. The selector in `request` lacks the matchers for this node's
-    /// labels.
+    /// Returns the selector of `rule` that this window belongs to, with all its matchers. In contrast,
+    /// `self.request.selector` omits the matchers on this node's labels.
     pub fn selector_in<'a>(&self, rule: &'a CompiledRule) -> &'a Selector {
         let condition = rule
             .clear()
@@ -45,7 +48,7 @@ impl Window {
     }
 }
 
-/// The series whose samples a rule keeps in memory. It reads the others from the store, by queries.
+/// Which series a rule keeps in its buffers. The rule queries the store for any other series that it selects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Buffered {
     Nothing,
@@ -72,12 +75,13 @@ pub(crate) struct LiveSeries {
     /// The node's name and labels.
     node: (String, LabelSet),
     memory: Reservation,
-    /// Whether the ledger has refused more memory since the last evaluation.
+    /// Whether the ledger refused the most recent request to resize `memory`.
     is_short: bool,
     buffered: Buffered,
     /// Whether the rule can fall back to querying the store when its windows do not fit in memory.
     can_spill: bool,
-    /// The number of series that the buffers dropped without loss, because the rule queries the store for them.
+    /// How many of the series drops counted by the buffers are harmless, because the rule has switched to querying the
+    /// store for those series. [`LiveSeries::dropped`] subtracts this number.
     spilled: u64,
 }
 
@@ -134,7 +138,8 @@ impl LiveSeries {
         self.buffered
     }
 
-    /// Tries again to keep all series. Their windows must then be filled.
+    /// Undoes [`LiveSeries::spill`], so that the buffers accept all selected series. The caller must then load the past
+    /// samples of the spilled series from the store.
     pub(crate) fn buffer_all(&mut self) {
         self.buffered = Buffered::All;
     }
@@ -145,13 +150,13 @@ impl LiveSeries {
         self.buffer_all();
     }
 
-    /// Returns whether the rule has a window, and this node a store.
+    /// Returns whether the rule reads a window of past samples and this node has a store that can supply them.
     pub(crate) fn has_stored_windows(&self) -> bool {
         self.can_spill
     }
 
-    /// Evicts all series except `kept`, so that the rule queries the store for them. Does nothing without a window or a
-    /// store.
+    /// Evicts the series that `kept` does not include. The rule then queries the store for the evicted series. Does
+    /// nothing if the rule has no window or this node has no store.
     pub(crate) fn spill(&mut self, kept: Buffered) {
         if self.can_spill {
             self.buffered = self.buffered.min(kept);
@@ -161,8 +166,8 @@ impl LiveSeries {
         }
     }
 
-    /// Falls back to the store once a buffer has dropped a series. Otherwise the series would return with its next
-    /// sample, but with an incomplete window.
+    /// Switches to querying the store if a buffer has dropped a series for lack of memory. Without the switch, the next
+    /// sample would put the series back in the buffer, and the rule would evaluate it over an incomplete window.
     fn spill_if_full(&mut self) {
         if self.can_spill && self.dropped() > 0 {
             let mut kept = Buffered::BuiltIn;
@@ -198,8 +203,8 @@ impl LiveSeries {
         self.buffers.iter().map(Buffer::memory_bytes).sum()
     }
 
-    /// Reserves what the buffers use. If the ledger refuses, the other producers' series get only
-    /// what the rule already has, while the host's series are always kept.
+    /// Reserves the buffers' current memory use in the ledger. If the ledger refuses, each buffer is limited to its
+    /// part of the existing reservation, but still gets room for the series of the host and the daemon.
     fn reserve(&mut self) {
         let needed = self.used_bytes().next_multiple_of(STEP_BYTES);
         self.is_short = self.memory.resize(needed).is_err();
@@ -240,7 +245,8 @@ impl LiveSeries {
         windows
     }
 
-    /// Adds stored samples to a window. `taken` returns when this node took over a series from another node.
+    /// Adds the samples in `stored` to the buffer that `window` belongs to. If this node took over a series from
+    /// another node, `taken` returns the time of that takeover.
     pub(crate) fn restore(
         &mut self,
         rule: &CompiledRule,
@@ -255,14 +261,15 @@ impl LiveSeries {
             if !self.buffered.includes(&series) {
                 continue;
             }
-            // Skip counter samples from just before the takeover. The two pollers' clocks could put them in the wrong
-            // order, which would look like a counter reset.
+            // Skip stored counter samples from just before the takeover onwards. If the previous poller's clock was
+            // ahead of this node's, they could sort after this node's first samples, and look like a counter reset.
             let end = taken(&series)
                 .filter(|_| series.kind == Kind::Counter)
                 .map_or(i64::MAX, |time| (time - 2 * TOLERANCE).as_millis());
             let samples =
                 &stored.samples[..stored.samples.partition_point(|(time, _)| *time < end)];
-            // Rules share reads, so the samples may cover another rule's longer window.
+            // One read of the store can serve several rules, and another rule may have a longer window. Skip the
+            // samples from before the start of this rule's window.
             let too_old = samples.partition_point(|(time, _)| *time < window.request.start);
             buffer.restore(
                 window.selector,
@@ -274,8 +281,8 @@ impl LiveSeries {
         self.reserve();
     }
 
-    /// Evaluates the rule over the buffers. `is_active` means that the rule has alerts. `needs_operand` requests the
-    /// operand even without alerts.
+    /// Evaluates the rule over the buffers. `is_active` means that the rule has pending or firing alerts. If
+    /// `needs_operand` is set, the operand of `when` is evaluated even if the rule has no alerts.
     pub(crate) fn observe(
         &mut self,
         rule: &CompiledRule,
@@ -315,8 +322,8 @@ impl LiveSeries {
         Ok(observation)
     }
 
-    /// Sets the producer of each result from the input series with the same labels, or else with the same `job` and
-    /// `pushed_by`.
+    /// Gives each result the producer of the input series that has the same labels as the result. If there is no such
+    /// series, uses an input series with the same `job` and `pushed_by` labels.
     fn assign_producers(&self, results: &mut [Element]) {
         let all = || self.buffers[0].series();
         let first = all().next().and_then(|series| share(series));
@@ -337,7 +344,7 @@ impl LiveSeries {
                 series_labels(key, &LabelSet::new())
             };
             labels.remove(NAME_LABEL);
-            // If several producers fit a result, `min` prefers the host, which is `None`.
+            // If series of several producers have the same map key, `min` prefers the host, whose `producer` is `None`.
             let producer = share(series);
             let exact = by_labels.entry(labels).or_insert(producer);
             *exact = producer.min(*exact);
@@ -346,7 +353,8 @@ impl LiveSeries {
             *similar = producer.min(*similar);
         }
 
-        // Attribute a result of unknown origin to some other producer, so that it does not get the host's priority.
+        // If a result matches no input series, charge it to any producer except the host. The host's alerts are kept
+        // first at a limit, and a result of unknown origin must not get that priority.
         let other = all().find_map(|series| share(series));
         for result in results {
             let mut labels = result.labels.clone();
@@ -359,8 +367,9 @@ impl LiveSeries {
     }
 }
 
-/// Marks as untrusted each result that is not in `confirmed`, the evaluation over trusted series only. The result of a
-/// recording rule must also have the same value there, because other rules test the value.
+/// Marks as untrusted each result that is not in `confirmed`, the results of the same query over trusted series only.
+/// For a recording rule (`is_recorded`), a result is also untrusted if its value differs from the value in `confirmed`,
+/// because other rules act on the recorded value.
 fn mark_untrusted(results: &mut [Element], confirmed: Vec<Element>, is_recorded: bool) {
     let confirmed: BTreeMap<_, _> = confirmed
         .into_iter()
@@ -373,7 +382,7 @@ fn mark_untrusted(results: &mut [Element], confirmed: Vec<Element>, is_recorded:
     }
 }
 
-/// Returns the principal whose share of a limit a series takes, or `None` for the host and the daemon.
+/// Returns the producer that is charged for the alerts of `series`, or `None` for series of the host and the daemon.
 fn share(series: &Series) -> Option<&Principal> {
     series
         .producer
@@ -381,7 +390,8 @@ fn share(series: &Series) -> Option<&Principal> {
         .filter(|producer| !producer.is_built_in())
 }
 
-/// Returns a stored series with its producer. Other nodes do not report producers, so their series count as untrusted.
+/// Builds a [`Series`] from `stored`, and sets its producer. Other nodes do not report who produced a series, so a
+/// series read from another node gets the producer `UntrustedRule`, which marks it as untrusted.
 fn with_producer(stored: &WindowSeries, window: &Window, rule: &CompiledRule) -> Arc<Series> {
     let producer = match &stored.producer {
         None | Some(Principal::Peer(_)) if window.is_from_all_nodes => {

@@ -1,4 +1,4 @@
-//! What an evaluation of a rule knows besides its results.
+//! The context needed to turn a rule's query results into alerts, such as the cluster table and template settings.
 
 use crate::cluster::snapshot::{NodeSnapshot, is_live};
 use crate::definition::compiled::series_group::GroupFilter;
@@ -21,7 +21,7 @@ static NO_PLACEMENT: Placement = Placement {
 /// The rule, the cluster state and the settings with which the results of an evaluation are interpreted.
 #[derive(Clone, Copy)]
 pub struct EvalContext<'a> {
-    /// The time and the cluster table.
+    /// This node's view at the evaluation, including its wall-clock time, monotonic time and cluster table.
     pub snapshot: &'a NodeSnapshot<'a>,
     /// The rule that is evaluated.
     pub rule: &'a CompiledRule,
@@ -31,7 +31,7 @@ pub struct EvalContext<'a> {
     pub context: &'a template::Context,
     /// Which polled targets can move, have moved to this node, or have no poller.
     pub placement: &'a Placement,
-    /// The members whose loss may only mean that this node is cut off.
+    /// If this node is isolated, the names of the members that it has lost contact with. They may still be running.
     pub isolated_from: &'a BTreeSet<&'a str>,
     /// The series groups that the evaluation covers. The alerts of other groups stay as they are.
     pub group_filter: &'a GroupFilter,
@@ -39,25 +39,28 @@ pub struct EvalContext<'a> {
     pub is_incomplete: bool,
     /// Whether the previous evaluation lacked series that did not fit in memory.
     pub was_incomplete: bool,
-    /// Whether a past time is being replayed. Templates are then not expanded again for each new value.
+    /// Whether a past time is being replayed. If so, a change of an alert's value alone does not refresh the alert's
+    /// message and annotations.
     pub is_past: bool,
-    /// This node's uptime, if alerts may be backdated. For a member that stopped before this node started, `for` then
-    /// counts from when the member stopped.
+    /// This node's uptime if the rule's alerts may be backdated, and otherwise `None`. Backdating applies to an alert
+    /// about a member that stopped before this node started: the rule's `for` counts from when the member stopped.
     pub uptime: Option<Duration>,
-    /// When this node started.
+    /// The wall-clock time at which this node's daemon started.
     pub started: peermon_model::Timestamp,
 }
 
-/// What the sources know about the placement of targets.
+/// What rules need to know about the assignment of polled targets to nodes. The code that runs sources reports it.
 #[derive(Clone, Debug, Default)]
 pub struct Placement {
     /// The names of the sources whose targets can move between nodes.
     pub movable_sources: BTreeSet<String>,
     /// The instance and job of each target that exists, but that no running node may poll.
     pub unpolled: BTreeSet<(String, String)>,
-    /// The instance and job of each target that has moved to this node. The first poll can be up to an interval later.
+    /// The instance and job of each target that has moved to this node from another poller. This node's first poll can
+    /// come up to one polling interval after the move.
     pub taken: BTreeSet<(String, String)>,
-    /// Whether this node may have lost its network. Other nodes may then be polling the unpolled targets.
+    /// Whether this node may have lost its network. If so, nodes that it cannot reach may be polling the targets in
+    /// `unpolled`.
     pub is_cut_off: bool,
 }
 
@@ -89,7 +92,8 @@ impl<'a> EvalContext<'a> {
         }
     }
 
-    /// Finds the member with a name. A reinstalled machine replaces its former identity.
+    /// Finds the member called `name`. If several members have that name, as after a reinstallation, prefers this node,
+    /// then a live member, and then the member whose state changed most recently.
     pub fn member(&self, name: &str) -> Option<&'a NodeEntry> {
         let table = self.snapshot.table;
         if name == self.snapshot.name && !name.is_empty() {

@@ -10,7 +10,7 @@ use std::time::Duration;
 /// The longest time for which a gap holds an alert open. This covers a reboot, without letting a dead node hide a
 /// recovery forever.
 pub const HOLD_MAX: Duration = Duration::from_mins(15);
-/// How long a sample remains the value of its series, as in Prometheus.
+/// How long after its timestamp a query still uses the latest sample of a series (Prometheus's lookback delta).
 pub const LOOKBACK: Duration = Duration::from_millis(peermon_promql::LOOKBACK as u64);
 
 /// Selected data that a result lacks.
@@ -18,13 +18,13 @@ pub const LOOKBACK: Duration = Duration::from_millis(peermon_promql::LOOKBACK as
 pub struct Gap {
     /// The name of the node or target whose data is missing.
     pub name: String,
-    /// The labels that the missing series are known to have. An empty set affects every result.
+    /// The labels that the missing series are known to have. If the set is empty, the gap affects every result.
     pub(crate) labels: LabelSet,
     /// Why the data is missing.
     pub cause: GapCause,
-    /// Whether the result still has the last values of a node that is down.
+    /// Whether the node is down, but the query could still use the last samples that the node recorded.
     pub(crate) has_last_values: bool,
-    /// Whether only earlier samples in the rule's window are missing, while the series themselves continue.
+    /// Whether the series have current samples, and only past samples within the rule's window are missing.
     pub(crate) is_in_window: bool,
     /// Whether the affected results rest only on stale samples. For example, the poller of `db1` dies just after
     /// recording `up == 0`. Another node may have seen `db1` recover, so that sample must not confirm an alert.
@@ -36,9 +36,10 @@ pub struct Gap {
 /// Why the data of a [`Gap`] is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum GapCause {
-    /// The series have ended with their node, as they would in Prometheus.
+    /// The node that recorded the series is down, so the series have ended, as they would in Prometheus.
     Down,
-    /// The series may continue on a node that did not answer. The result has only their old values, or none.
+    /// A node did not answer the query, but may still be recording the series. The result has only old values of those
+    /// series, or none.
     Unanswered,
     /// No running node may poll the target of the series.
     Unpolled,
@@ -57,15 +58,16 @@ impl Gap {
         let query = &rule.when().query;
         match self.cause {
             _ if self.is_in_record => query.can_follow_from(Missing::RecordedTerms),
-            // Series that have ended are missing in Prometheus too, and `sum(up) < 3` is meant to report that.
+            // If a node is down, Prometheus lacks its current samples too. A match is then a real alert: a rule such as
+            // `sum(up) < 3` is meant to report that loss.
             GapCause::Down if !self.is_in_window || rule.window().is_zero() => false,
             _ if self.is_in_window => query.can_follow_from(Missing::Past),
             _ => query.can_follow_from(Missing::Samples),
         }
     }
 
-    /// Converts a recording rule's gap into a gap for the rules that read its output. Returns `None` if the node is
-    /// down, because Prometheus would lack those series too.
+    /// Converts a recording rule's gap into a gap for the rules that read the recorded output. Returns `None` if the
+    /// data is missing because a node is down: Prometheus would compute the same output in that case.
     pub(crate) fn for_readers(&self) -> Option<Gap> {
         (self.cause != GapCause::Down).then(|| Gap {
             is_in_record: true,
@@ -83,8 +85,8 @@ impl Gap {
         Gap::new(name, NO_INSTANCE, "", GapCause::Unanswered)
     }
 
-    /// Returns a gap, attributed to `name`, for the earlier samples in the windows of `instance`. [`NO_INSTANCE`] means
-    /// all instances.
+    /// Returns a gap which says that the rule's windows lack past samples of `instance`, or of all instances if that is
+    /// [`NO_INSTANCE`]. `name` is the node or target to report as lacking data.
     pub(crate) fn in_windows(name: &str, instance: &str) -> Gap {
         Gap {
             is_in_window: true,
@@ -109,7 +111,8 @@ impl Gap {
     }
 }
 
-/// Returns the text that follows "held open because".
+/// Returns the reason to show on an alert that is held because the nodes or targets in `names` lack data. The text
+/// completes the phrase "held open because".
 pub fn describe<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     format!(
         "the data of {:.200} is missing",

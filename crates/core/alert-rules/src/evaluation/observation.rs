@@ -31,22 +31,24 @@ impl Condition {
 /// The results of a rule's queries at one time.
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
-    /// The time for which the queries ran.
+    /// The evaluation timestamp of the queries, which is in the past during a replay.
     pub time: Timestamp,
     /// The result of `when`.
     pub when: Outcome,
-    /// The result of `clear`. It may be empty while the rule has no alerts.
+    /// The result of `clear`. If the rule has no alerts, that query may be skipped, which leaves this empty.
     pub clear: Outcome,
-    /// The selected data that is missing.
+    /// The data that the rule selects, but that these results lack.
     pub gaps: Vec<Gap>,
     /// Whether it is known that `when` selects no series at all.
     pub lacks_input: bool,
-    /// The results of `when` whose deferred templates are not expanded yet. They wait for the next evaluation.
+    /// The results of `when` whose deferred templates are not expanded yet. The tracker leaves the alerts of these
+    /// series unchanged until the next evaluation.
     pub postponed: Vec<Element>,
 }
 
 impl Observation {
-    /// Evaluates a rule over a storage for `when` and one for `clear`. `is_active` says that the rule has alerts.
+    /// Evaluates `rule` at `time`. Its `when` and `clear` conditions each read their own storage. `is_active` means
+    /// that the rule has pending or firing alerts. If it is false, `clear` is not evaluated.
     pub(crate) fn of(
         rule: &CompiledRule,
         time: Timestamp,
@@ -70,7 +72,7 @@ impl Observation {
         Ok(observation)
     }
 
-    /// Discards the results and fails, if there are more than the rule's `limit`.
+    /// If `when` has more results than the rule's `limit`, discards all of them and returns an error.
     pub(crate) fn apply_limit(&mut self, rule: &CompiledRule) -> Result<(), Error> {
         let count = self.when.matches.len();
         let Some(limit) = rule.rule().limit.filter(|limit| count > limit.get()) else {
@@ -109,11 +111,12 @@ pub struct Element {
     pub unit: Unit,
     /// The value in base units.
     pub value: f64,
-    /// The producer against whose share of the alert limits the series counts, or `None` for the host.
+    /// The producer of the series, or `None` for the host. Limits on alerts are divided among producers, and an alert
+    /// for this series is charged to this producer.
     pub(crate) producer: Option<peermon_model::Principal>,
     /// Whether the result depends on samples from listeners or other nodes, and so must not start an action.
     pub is_untrusted: bool,
-    /// In a replay, whether `ALERTS` shows that the alert of this series was firing at this time.
+    /// In a replay, whether the recorded `ALERTS` series show that this series' alert was firing at the replayed time.
     pub was_firing: bool,
     pub(crate) texts: Option<Arc<Texts>>,
 }

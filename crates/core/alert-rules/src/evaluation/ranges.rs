@@ -38,7 +38,8 @@ pub(crate) fn observations(
             clear: clear.at(time),
             ..Observation::default()
         };
-        // A past step over the rule's `limit` loses its results, but only the present evaluation reports that error.
+        // If this step has more results than the rule's `limit`, `apply_limit` discards them all. Ignore its error,
+        // because an exceeded limit is reported only by live evaluations, and not for past times.
         observation.apply_limit(rule).ok();
         observation
     })

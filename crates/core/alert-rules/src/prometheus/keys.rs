@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The maximum length of a stored name before a suffix such as `.2`. The whole name must fit in 64 bytes.
 const STEM_BYTES_MAX: usize = 58;
 
-/// Returns the name under which to store each rule, and sets `alert_name` where that differs.
+/// Returns the unique name (key) under which to store each rule. If an alerting rule's key differs from its name in the
+/// file, sets `alert_name` to the name in the file.
 ///
-/// A rule is identified by its group and its name, so it replaces the `stored` rule that has both.
-/// Any other rule gets its own name, with a number such as `.2` if that is taken. Stored rules of
-/// other groups keep their names, unless `prune` removes them. `taken` names are never used.
+/// If a rule in `stored` has the same group and name as a new rule, the new rule takes its key. Otherwise the key is
+/// the new rule's name, with a suffix such as `.2` if that name is in use. The keys of stored rules in other groups
+/// count as in use unless `prune` is set, which means that those rules will be removed. Keys in `taken` are never used.
 pub fn assign_keys(
     rules: &mut [FileRule],
     stored: &BTreeMap<String, AlertRule>,
@@ -19,7 +20,8 @@ pub fn assign_keys(
     prune: bool,
 ) -> Vec<String> {
     let mut keys = vec![None; rules.len()];
-    // Unchanged rules go first, so that a new rule with the same name does not take their alerts.
+    // Several rules in a group can share a name, so pair them with stored rules by the strictest test first. An
+    // unchanged rule then keeps its key, and thus its alerts, even if a rule of the same name was added before it.
     for matches in [is_unchanged, has_same_labels, is_same_rule] {
         for (new, key) in rules.iter().zip(&mut keys).filter(|(_, key)| key.is_none()) {
             let old = stored

@@ -18,7 +18,7 @@ pub struct RuleFile {
     pub rules: Vec<FileRule>,
     /// The mistakes. A file that has any must not be applied.
     pub errors: Vec<Problem>,
-    /// What peermon does differently from Prometheus.
+    /// Problems that do not prevent applying the file, such as a Prometheus setting that peermon ignores.
     pub warnings: Vec<Problem>,
 }
 
@@ -31,7 +31,7 @@ pub struct FileRule {
     pub rule: AlertRule,
     /// Where the rule starts.
     pub position: Position,
-    /// Where fields are written, by their names in [`AlertRule`].
+    /// The positions of the rule's fields in the file. The keys are field names of [`AlertRule`], such as `when`.
     pub fields: BTreeMap<String, Position>,
 }
 
@@ -141,7 +141,7 @@ impl RuleFile {
         };
         check_query(expr, &context)?;
 
-        // The rule's own labels come last, so they win.
+        // The rule's labels come after the group's labels, so they override group labels of the same name.
         let labels = || group.labels.iter().chain(&written.labels).flatten();
         let annotations = || written.annotations.iter().flatten();
         let mut rule = AlertRule {
@@ -222,7 +222,7 @@ fn check_recording(rule: &AlertRule, name: &Text, context: &str) -> Result<(), P
     Err(Problem::at(name, format!("{context}: {problem}")))
 }
 
-/// Parses a duration. Zero means the default, as it does in Prometheus.
+/// Parses an optional duration. Returns `None` for zero, because Prometheus treats a zero duration as not set.
 fn seconds(text: Option<&Text>, context: &str) -> Result<Option<Seconds>, Problem> {
     let millis = duration(text, context)?.filter(|millis| *millis > 0);
     Ok(millis.map(|millis| Duration::from_millis(millis.cast_unsigned()).into()))

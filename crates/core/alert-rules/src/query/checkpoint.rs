@@ -1,7 +1,8 @@
-//! What `ALERTS` adds to the samples when a rule is replayed.
+//! Corrects the replay of a rule with the recorded `ALERTS` series, which show which alerts really existed.
 //!
-//! Samples alone cannot tell when a rule was created, or whether `keep_firing_for` or `clear` has kept an
-//! alert firing since before the replay. `ALERTS` is in the same log as the samples, so it survives as they do.
+//! The samples that a rule selects do not show when the rule was created, or whether `keep_firing_for` or `clear` has
+//! kept an alert firing since before the replayed period. `ALERTS` is stored in the same replicated log as those
+//! samples, so it remains readable after its node has failed.
 
 use super::RuleResult;
 use crate::evaluation::context::EvalContext;
@@ -26,8 +27,8 @@ pub(crate) struct Checkpoint<'a> {
     changed: Timestamp,
     /// A replayed result before this time counts only if `ALERTS` shows an alert for it.
     trusted_from: Timestamp,
-    /// The gaps of the present result. A replayed result that a gap makes unreliable also needs confirmation by
-    /// `ALERTS`.
+    /// The gaps in [`RuleResult::present`]. If one of them makes a replayed result unreliable, that result counts only
+    /// if `ALERTS` shows an alert for it.
     gaps: &'a [Gap],
 }
 
@@ -46,7 +47,9 @@ impl<'a> Checkpoint<'a> {
             labels.retain(|name, _| name != NAME_LABEL && name != ALERT_STATE);
             recorded.entry(labels).or_default().push(series);
         }
-        // Unreadable history would make a rule such as `absent(x)` match, so all its past results need confirmation.
+        // If missing series can make the rule match, as with `absent(x)`, a past match may only mean that history is
+        // unreadable. `ALERTS` must then confirm every past match. For other rules, it must confirm the matches from
+        // before the rule's last edit.
         let trusted_from = match eval.rule.when().query.can_follow_from(Missing::Series) {
             true => eval.snapshot.wall,
             false => changed,
@@ -61,8 +64,8 @@ impl<'a> Checkpoint<'a> {
         }
     }
 
-    /// Sets `was_firing` on the results that `ALERTS` shows as firing. Removes the unreliable results that `ALERTS`
-    /// does not confirm.
+    /// Sets `was_firing` on each element of `observation` that `ALERTS` shows as firing at the observation's time.
+    /// Removes each match that is from before `trusted_from` or may be due to a gap, unless `ALERTS` shows its alert.
     pub(crate) fn apply(&mut self, eval: &EvalContext<'_>, observation: &mut Observation) {
         let time = observation.time;
         for element in observation.elements_mut() {
@@ -76,8 +79,9 @@ impl<'a> Checkpoint<'a> {
         }
         let step = self.step;
         observation.when.matches.retain(|element| {
-            // A result caused by a gap appears at every step. Require `ALERTS` at exactly this step, because the
-            // tolerance of `is_recorded` would start the alert one step early.
+            // If a gap alone could cause this match, keep it only if `ALERTS` has the alert at exactly this step.
+            // `is_recorded` also accepts the following step. Since a gap causes a match at every step, that would start
+            // the alert one step early.
             let is_explained =
                 |gap: &Gap| gap.affects(&element.labels) && gap.can_explain(eval.rule);
             if self.gaps.iter().any(is_explained) {
@@ -91,9 +95,9 @@ impl<'a> Checkpoint<'a> {
         });
     }
 
-    /// Returns whether the replayed alert with `labels` may still exist at `time`. Before the rule's last change, or if
-    /// samples are missing, `ALERTS` must confirm the alert. Otherwise `keep_firing_for` could, for example, continue
-    /// an alert through a period in which its rule was removed.
+    /// Returns whether a replay may keep the alert with `labels` at `time`. If `time` is before the rule's last edit,
+    /// or the alert's past samples are missing, `ALERTS` must show the alert at that time. Without this check,
+    /// `keep_firing_for` could continue an alert through a period in which its rule did not exist.
     pub(crate) fn allows(&self, labels: &LabelSet, time: Timestamp) -> bool {
         (time >= self.changed && !self.lacks_past(labels))
             || self

@@ -13,8 +13,8 @@ pub struct StartId(pub u64);
 pub struct EpisodeId {
     /// The node that opened the episode.
     pub origin: NodeId,
-    /// The start of the origin's daemon during which the episode was opened.
+    /// Identifies the daemon process on `origin` that opened the episode.
     pub run: StartId,
-    /// The episode's sequence number since that start of the daemon.
+    /// The episode's sequence number among the episodes opened in `run`.
     pub number: u32,
 }

@@ -1,6 +1,7 @@
 //! Decides whether a query's result lacks data that the rule selects.
 //!
-//! A node that does not answer is no gap by itself: its targets move, and its history has copies.
+//! A node that does not answer does not always cause a gap: other nodes may have taken over its targets, and its
+//! history may be readable from its holders.
 
 use super::EvaluateRule;
 use crate::cluster::clock::TOLERANCE;
@@ -14,11 +15,13 @@ use peermon_targets::{Holdings, Summary};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The evidence for finding gaps: which series a rule has selected since some nodes stopped answering.
+/// The data from which gaps are found: the series that a rule's selectors have matched since the nodes that did not
+/// answer a query stopped, and which of those nodes' logs have copies.
 #[derive(Clone, Debug, Default)]
 pub struct Inputs {
-    /// One list for each of the rule's selectors. Each point is a step and the Unix time of the latest sample at that
-    /// step. The series are aggregated by instance, job and the labels by which the rule groups its results.
+    /// For each of the rule's selectors, the result of a range query. The value at each step is the Unix time of the
+    /// latest selected sample as of that step. The series are aggregated by instance, job and the labels by which the
+    /// rule groups its results.
     pub latest: Vec<Vec<ResultSeries>>,
     /// The names of the stopped nodes whose whole history can be read from a copy.
     pub copied: BTreeSet<String>,
@@ -37,7 +40,8 @@ struct Input<'a> {
     instance: &'a str,
     job: &'a str,
     last_sample: Timestamp,
-    /// The step after the last step at which the series had a value.
+    /// The time by which the series had lost their value: one [`Inputs::STEP`] after their last point in
+    /// [`Inputs::latest`]. If this is after the time of the evaluation, they still have a value.
     until: Timestamp,
 }
 
@@ -57,7 +61,7 @@ pub(crate) fn absence(node: &NodeEntry) -> Option<Duration> {
     (time < HOLD_MAX + LOOKBACK).then_some(time)
 }
 
-/// Returns the gaps in the result of `request`, for which the `unanswered` nodes could not be read.
+/// Returns the gaps in the result of `request`. `unanswered` has the names of the nodes that did not answer its query.
 pub(crate) fn find(
     eval: &EvalContext<'_>,
     request: &EvaluateRule,
@@ -119,7 +123,8 @@ struct StoppedNode<'a> {
     instances: Summary,
     /// Whether a running node has a complete copy of the member's history.
     has_copy: bool,
-    /// The cause of a gap whose series have ended with the member.
+    /// The cause to report for series that stopped with the member: `Down`, or `Unanswered` if this node is isolated
+    /// and so cannot be sure that the member has stopped.
     cause: GapCause,
 }
 
@@ -132,8 +137,9 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Returns whether the selector may match unreadable series of `instance` and `job`. The readable series show which
-    /// jobs have the metric: if all belong to `job="db"`, then `job="web"` is assumed to have none.
+    /// Returns whether the selector may match series of `instance` and `job`, when those series cannot be read to
+    /// check. The answer is estimated from the readable series (`self.inputs`): if all of them have `job="db"`, then
+    /// `job="web"` is assumed not to have the metric.
     fn may_select(&self, instance: &str, job: &str) -> bool {
         self.request
             .instances
@@ -164,8 +170,9 @@ impl Search<'_> {
         })
     }
 
-    /// Returns a gap if the rule reads a recorded aggregate, such as `job:errors:sum`, that has no current value while
-    /// a target is unpolled. The aggregate has no instance, so any unpolled target can be the reason.
+    /// Returns a gap if some target is unpolled, and the rule reads a recorded aggregate, such as `job:errors:sum`,
+    /// that has no current value. The aggregate has no `instance` label to show which target it lacks, so the gap names
+    /// the first unpolled target.
     fn unrecorded(&self) -> Option<Gap> {
         let (instance, _) = self.eval.placement.unpolled.first()?;
         let is_wanted =
@@ -177,8 +184,8 @@ impl Search<'_> {
         (is_wanted && !has_value).then(|| Gap::new(instance, NO_INSTANCE, "", GapCause::Unpolled))
     }
 
-    /// Returns whether the last sample of `input` is no older than the rule's interval and a quarter of its window. The
-    /// quarter follows Prometheus's advice that a window should cover at least four scrapes.
+    /// Returns whether the age of the last sample of `input` is at most the rule's interval and, if the rule has a
+    /// window, at most a quarter of that window. Prometheus advises that a window should cover at least four scrapes.
     fn is_current(&self, input: &Input<'_>) -> bool {
         let rule = self.eval.rule;
         let age = self.request.time.since(input.last_sample);
@@ -210,10 +217,12 @@ impl Search<'_> {
         gaps
     }
 
-    /// Returns whether the nodes that answered have current samples of all selected series of `instance`. A silent
-    /// node's holdings can list the instance anyway, for other metrics or as a Bloom filter's false positive.
+    /// Returns whether the nodes that answered the query have current samples of all selected series of `instance`. If
+    /// so, a node that did not answer causes no gap even if its holdings list the instance: it may store only other
+    /// metrics of the instance, or the entry may be a false positive of the Bloom filter.
     fn is_recorded_elsewhere(&self, instance: &str) -> bool {
-        // An orphaned episode can be about another job of the instance, whose series are all on the silent node.
+        // If the query checks orphaned episodes of a rule that is evaluated per job, current samples of one job prove
+        // nothing. An episode can be about a different job, whose series are all on the node that did not answer.
         if !self.request.episodes.is_empty() && self.eval.rule.is_per_job() {
             return false;
         }
@@ -228,7 +237,8 @@ impl Search<'_> {
     /// Returns gaps for the series that a member recorded until `stopped`, and that no node has continued or ended.
     fn of_stopped(&self, entry: &NodeEntry, stopped: Timestamp, inputs: &Inputs) -> Vec<Gap> {
         let name = entry.record.name.as_str();
-        // A node that has lost all its peers cannot tell whether they have really stopped.
+        // If this node lost the member together with all its other peers, the fault may be in this node's network. The
+        // member may then still be running, so its gaps get the cause `Unanswered` instead of `Down`.
         let is_isolated = self.eval.isolated_from.contains(name);
         let node = StoppedNode {
             entry,
@@ -258,7 +268,8 @@ impl Search<'_> {
         gaps
     }
 
-    /// Returns a gap for the member's own host metrics, unless it was switched off in the normal way.
+    /// Returns a gap for the stopped member's host metrics, if the selector may match them. An ephemeral member that is
+    /// off causes no gap, because its absence is expected.
     fn in_host_series(&self, node: &StoppedNode<'_>) -> Option<Gap> {
         if node.entry.is_off() || !self.may_select(node.name, NODE_JOB) {
             return None;
@@ -266,8 +277,9 @@ impl Search<'_> {
         Some(Gap::new(node.name, node.name, NODE_JOB, node.cause))
     }
 
-    /// Returns a gap in every result of a rule such as `sum(x)`, for one interval after the member has stopped. Nothing
-    /// shows which series the member's targets have, until their next pollers have scraped them.
+    /// For a rule that spans instances, such as `sum(x)`, returns a gap that affects all results if the member stopped
+    /// less than one interval ago and may have polled selected targets. Its history has no copy, so the series of those
+    /// targets are unknown until other nodes have polled them.
     fn in_aggregates(&self, node: &StoppedNode<'_>) -> Vec<Gap> {
         let rule = self.eval.rule;
         if rule.is_per_instance() || self.request.time.since(node.stopped) >= rule.interval() {
@@ -278,9 +290,10 @@ impl Search<'_> {
         gaps
     }
 
-    /// Returns a gap for each of the member's targets that no other node has polled yet.
+    /// Returns a gap for each requested target that the stopped member polled, and that no node has polled since.
     fn in_unscraped_targets(&self, node: &StoppedNode<'_>, inputs: &Inputs) -> Vec<Gap> {
-        // By now, Prometheus would not use the last samples either.
+        // If the member stopped at least `LOOKBACK` ago, its last samples are too old to be the value of a series. The
+        // result would not use them even if they were readable, so they are no gap.
         if self.request.time.since(node.stopped) >= LOOKBACK {
             return Vec::new();
         }
@@ -301,13 +314,14 @@ impl Search<'_> {
         gaps
     }
 
-    /// Returns a gap for each of the member's targets, while the rule's windows reach back to the member's lost
-    /// history.
+    /// Returns a gap for each target of a stopped member whose history has no complete copy, if the rule reads samples
+    /// from before the member stopped (see [`EvaluateRule::reach`]).
     fn in_lost_windows(&self, node: &StoppedNode<'_>, inputs: &Inputs) -> Vec<Gap> {
         if self.request.time.since(node.stopped) >= self.request.reach {
             return Vec::new();
         }
-        // This node did not see the member stop, so a copy that looks incomplete may contain all the member's history.
+        // If the member was already gone when this node started, it may have stopped long before `node.stopped`. A copy
+        // of its history that seems to end too early may then be complete, so report no gap.
         let was_never_seen = node.stopped <= self.eval.started + TOLERANCE;
         if was_never_seen && inputs.partly_copied.contains(node.name) {
             return Vec::new();
@@ -323,9 +337,11 @@ impl Search<'_> {
             .collect()
     }
 
-    /// Returns a gap if the samples of `input` stop when the member did.
+    /// Returns a gap if the samples of `input` ceased at about the time at which the member `node` stopped, and the
+    /// series did not end normally.
     fn in_last_samples(&self, node: &StoppedNode<'_>, input: &Input<'_>) -> Option<Gap> {
-        // A member ends its series some time before the others hear that it has stopped.
+        // The member's stop is not the cause if the series ended before it, or has samples after it. Allow one step of
+        // margin, because `node.stopped` is when gossip reported the stop, which is after the member's last sample.
         let has_ended_earlier = input.until + Inputs::STEP < node.stopped;
         if has_ended_earlier || input.last_sample > node.stopped {
             return None;
@@ -346,13 +362,14 @@ impl Search<'_> {
         })
     }
 
-    /// Says why series about the stopped member itself are missing, unless they have ended normally.
+    /// Returns the cause of the gap in `input`, whose instance is the stopped member itself. Returns `None` if there is
+    /// no gap, because the member is off or the series ended normally.
     fn cause_for_host(&self, node: &StoppedNode<'_>, input: &Input<'_>) -> Option<GapCause> {
         if node.entry.is_off() {
             return None;
         }
-        // Queries add an end marker to the host metrics and recorded series of a lost member, so only the marker of a
-        // scrape job proves an end.
+        // An end marker proves a normal end only in a scraped series. For host metrics (`NODE_JOB`) and the output of
+        // recording rules (no job), the read path adds an end marker itself when their member is lost.
         let is_scraped = ![NODE_JOB, ""].contains(&input.job);
         if is_scraped && self.has_end_marker(input) {
             return None;
@@ -360,7 +377,8 @@ impl Search<'_> {
         Some(node.cause)
     }
 
-    /// Says why series about another instance are missing, if the stopped member is the reason.
+    /// Returns the cause of the gap in `input`, whose instance is not the stopped member itself. Returns `None` if the
+    /// member did not poll that instance, or if the series have ended normally or have a current sample.
     fn cause_for_target(&self, node: &StoppedNode<'_>, input: &Input<'_>) -> Option<GapCause> {
         if input.job == NODE_JOB || !node.instances.may_contain(input.instance) {
             return None;
@@ -374,7 +392,8 @@ impl Search<'_> {
         Some(node.cause)
     }
 
-    /// Returns whether the series lost their value before the lookback of their last sample had passed.
+    /// Returns whether the series of `input` were ended by an end marker. Query results do not show markers, so this is
+    /// inferred: without a marker, a series keeps its value for [`LOOKBACK`] after its last sample.
     fn has_end_marker(&self, input: &Input<'_>) -> bool {
         input.until <= self.request.time && input.until < input.last_sample + LOOKBACK
     }

@@ -20,22 +20,23 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The maximum number of evaluations in one replay. A longer period uses a multiple of the rule's interval as its step.
+/// The maximum number of evaluations in one replay. If the replayed period has more ticks than this, the replay's step
+/// is a multiple of the rule's interval.
 const STEPS_MAX: u32 = 240;
 
 /// A request to evaluate a rule by queries, because the rule needs other nodes' series or past samples.
 #[derive(Clone, Debug)]
 pub struct EvaluateRule {
-    /// The rule.
+    /// The rule to evaluate.
     pub rule: Arc<CompiledRule>,
     /// The instances for which to evaluate the rule, or `None` for all.
     pub instances: Option<BTreeSet<String>>,
-    /// The time of the evaluation.
+    /// The timestamp for which to evaluate the rule.
     pub time: Timestamp,
-    /// The earlier evaluations to replay.
+    /// The times before `time` for which to evaluate the rule as well, for a replay or to make up for missed ticks.
     pub past: Option<Steps>,
-    /// In a takeover, the last steps of `past`. An instance needs no replay if it has no result at these steps or at
-    /// `time`.
+    /// In a takeover, the final part of `past`, in which a match could have left an alert that is still open. If the
+    /// rule matches nothing of an instance at these steps or at `time`, the caller need not read all of `past` for it.
     pub recent: Option<Steps>,
     /// Whether the rule has alerts or a query error. If false, the caller can skip the query for `clear`, and also the
     /// query for the operand if `when` returns nothing.
@@ -49,9 +50,11 @@ pub struct EvaluateRule {
     pub is_from_store: bool,
     /// When this node began to take over the series groups. Equal to `time` outside a takeover.
     pub taken: Timestamp,
-    /// The windows to read first, and to pass to `handle_window`.
+    /// The windows whose stored samples the caller must pass to `ActiveRule::handle_window` before it evaluates the
+    /// rule. They fill the rule's buffer in a takeover.
     pub windows: Vec<Window>,
-    /// The names of the nodes that are down, and are known to have left no gap.
+    /// The names of the stopped nodes that the search for gaps can skip, because a previous query has shown that the
+    /// rule lacks none of their data.
     pub nodes_without_gaps: BTreeSet<String>,
     /// The maximum age of the samples on which the result depends, directly or through recording rules.
     pub reach: Duration,
@@ -66,7 +69,7 @@ pub struct EvaluateRule {
 /// The result of [`EvaluateRule`].
 #[derive(Clone, Debug, Default)]
 pub struct RuleResult {
-    /// The result at the time of the request.
+    /// The results of the rule's queries at [`EvaluateRule::time`].
     pub present: Observation,
     /// The results of `when` and `clear` at the steps of [`EvaluateRule::past`].
     pub past: PastResults,
@@ -80,7 +83,7 @@ pub struct RuleResult {
     pub lacks_past: bool,
     /// Whether the caller skipped [`EvaluateRule::windows`], because their samples do not fit in memory.
     pub are_windows_too_large: bool,
-    /// The names of the nodes whose data was missing from the recorded series that this rule has read.
+    /// If this rule reads the output of recording rules: the names of the nodes whose data those rules lacked.
     pub missing_in_records: BTreeSet<String>,
     /// The evidence for finding gaps, if [`EvaluateRule::input_steps`] asked for it.
     pub inputs: Option<Inputs>,
@@ -91,7 +94,7 @@ pub struct RuleResult {
 /// The times of a range query.
 #[derive(Clone, Copy, Debug)]
 pub struct Steps {
-    /// The first time.
+    /// The time of the first step.
     pub start: Timestamp,
     /// The time between consecutive steps.
     pub step: Duration,
@@ -134,7 +137,8 @@ impl EvaluateRule {
         self.is_from_store || self.rule.window() > SHORT_READ_MAX
     }
 
-    /// Returns whether `result` has a series that can have an alert, or an alert that some node has recorded.
+    /// Returns whether the rule may have alerts according to `result`. It may if `when` matches now or at a past step,
+    /// if an alert may be waiting for `clear`, or if the previous evaluator has written series for the rule.
     pub fn may_have_alerts(&self, result: &RuleResult) -> bool {
         let has_results =
             !result.present.when.matches.is_empty() || !result.past.when.matches.is_empty();
@@ -156,8 +160,8 @@ impl EvaluateRule {
             || self.may_have_alerts(result)
             || self.rule.is_recording()
             || (self.is_takeover && self.instances.is_some());
-        // Nobody takes over the targets of a silent but running node, so even a rule without results must report that
-        // gap.
+        // Even if gaps can affect no alert, search for them if a node that did not answer is still running. No other
+        // node takes over that node's targets, so the rule must report that they go unchecked.
         if !gaps_matter && !nodes.clone().any(is_live) {
             return None;
         }
@@ -198,7 +202,8 @@ impl RuleResult {
 }
 
 impl Steps {
-    /// Returns the scheduled evaluations of `rule` between two times, unless there are none.
+    /// Returns the ticks of `rule` strictly between `after` and `before`, or `None` if there are none. If there would
+    /// be over `STEPS_MAX` ticks, the step is a multiple of the rule's interval.
     pub fn between(rule: &CompiledRule, after: Timestamp, before: Timestamp) -> Option<Steps> {
         let after = after.max(Timestamp(0));
         let step = rule.interval()
@@ -208,7 +213,7 @@ impl Steps {
         (count > 0).then_some(Steps { start, step, count })
     }
 
-    /// Lists the times.
+    /// Returns the time of each step, in ascending order.
     pub fn times(self) -> impl Iterator<Item = Timestamp> {
         (0..self.count).map(move |index| self.start + self.step * index)
     }

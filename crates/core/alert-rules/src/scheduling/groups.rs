@@ -1,8 +1,8 @@
 //! The series groups for which this node evaluates one rule.
 //!
-//! A node takes a series group when the group is assigned to it or its first series arrives, whether the node has
-//! started, joined or replaced another node. It then reads the past once, and evaluates the rule by queries until its
-//! own samples give the same result.
+//! A node takes a series group over when the group is assigned to the node, or when the group's first series appears on
+//! the node's bus. The procedure is the same after a start, a join or another node's failure. The node reads the
+//! group's history, and evaluates the rule by queries until its own samples give the same result as the queries.
 //!
 //! This *takeover* asks the previous evaluator for no state, because that node may be dead. The state of
 //! an alert follows from its rule and the samples, and history already replicates the samples.
@@ -40,7 +40,8 @@ pub(crate) struct SeriesGroups {
     awaited: BTreeMap<SeriesGroup, BTreeSet<String>>,
     /// The series on the bus that the rule selects, and the `source.up` series of the relevant targets.
     live: BTreeSet<SeriesId>,
-    /// [`Sharing::version`] at the last review, or `None` after a change of the series groups.
+    /// The value of [`Sharing::version`] at the last [`SeriesGroups::review`], or `None` if the series groups have
+    /// changed since that call.
     reviewed: Option<u64>,
     is_querying: bool,
     /// Whether any series group needs a query, now or later.
@@ -57,7 +58,7 @@ pub(crate) struct Progress {
     jobs: BTreeSet<String>,
     pub(crate) producer: Option<Principal>,
     pub(crate) can_move: bool,
-    /// Whether other nodes also record selected series of the group.
+    /// Whether another node records series of this group that the rule may select.
     is_shared: bool,
     /// Whether `is_shared` is up to date. False while this node waits for a peer to list its jobs.
     is_certain: bool,
@@ -75,7 +76,8 @@ pub(crate) struct Progress {
     asked: Option<Timestamp>,
     is_in_query: bool,
     takeover: Option<Takeover>,
-    /// Whether the group was taken or has gained a job since the last [`SeriesGroups::review`].
+    /// Whether the next [`SeriesGroups::review`] should start a takeover of the group. Set, for example, by
+    /// [`SeriesGroups::take`], and when this node begins to record one of the group's jobs.
     is_new: bool,
     /// Whether a job of the group has moved to another node since the last [`SeriesGroups::review`].
     has_left: bool,
@@ -88,13 +90,13 @@ struct Takeover {
     retry_at: Option<Timestamp>,
 }
 
-/// The queries that a rule may make in one step.
+/// Which kinds of query (takeover or scheduled evaluation) a rule may start in the current step.
 #[derive(Clone, Copy)]
 pub(crate) struct Turn {
     /// The time of the last scheduled evaluation that is due.
     pub(crate) tick: Timestamp,
     pub(crate) takeover: TakeoverTurn,
-    /// Whether scheduled evaluations are skipped.
+    /// Whether the rule must skip scheduled queries in this step, because it has been slowed down for their cost.
     pub(crate) is_resting: bool,
 }
 
@@ -103,7 +105,7 @@ pub(crate) struct Turn {
 pub(crate) enum TakeoverTurn {
     Later,
     Now,
-    /// Now, in place of the scheduled evaluation.
+    /// The takeover may begin now. It evaluates the rule for the current tick, and so replaces that tick's query.
     AsScheduled,
 }
 
@@ -112,8 +114,9 @@ pub(crate) enum TakeoverTurn {
 pub(crate) struct Review {
     /// The series groups that another node now evaluates.
     pub(crate) released: BTreeSet<SeriesGroup>,
-    /// The series groups of which another node now records a part. Their series that are no longer on this node's bus
-    /// must leave the buffer, which would miss their new samples.
+    /// The series groups that this node still evaluates, but in which another node has begun to record series. The
+    /// caller must drop those of their buffered series that have left this node's bus, because the buffer will get no
+    /// new samples of them.
     pub(crate) outdated: BTreeSet<SeriesGroup>,
 }
 
@@ -142,7 +145,8 @@ impl SeriesGroups {
             - usize::from(is_selected && has_ended);
         progress.has_other_producer |= is_selected && !series.is_built_in();
 
-        // A series with its own timestamps always ends with the "moved" marker, so its marker does not prove a move.
+        // A "moved" end marker normally means that another node now polls the target. The exception is a series whose
+        // producer supplies the timestamps (`has_own_time`): it gets that marker whatever ended it.
         if point.is_moved() && can_move && !series.has_own_time {
             progress.has_left = true;
             progress.is_new |= is_selected;
@@ -165,8 +169,8 @@ impl SeriesGroups {
         self.reviewed = None;
     }
 
-    /// If `is_awaited`, takes over `group` because this node is about to poll its `job`. Otherwise gives the group up,
-    /// unless the job has been polled in the meantime.
+    /// Sets whether this node expects to begin polling `job` of `group`. If `is_awaited`, starts a takeover of the
+    /// group. If not, and the job's first poll was still awaited, marks the group as having moved to another node.
     pub(crate) fn set_awaited(&mut self, group: SeriesGroup, job: &str, is_awaited: bool) {
         if is_awaited {
             let progress = self.all.entry(group.clone()).or_default();
@@ -208,7 +212,8 @@ impl SeriesGroups {
         has_changed
     }
 
-    /// Repeats the takeover of all series groups, so that their history is read again.
+    /// Makes the next [`SeriesGroups::review`] treat every series group as new, and so restart the takeovers that read
+    /// the groups' history.
     pub(crate) fn take_all(&mut self) {
         self.all
             .values_mut()
@@ -236,12 +241,12 @@ impl SeriesGroups {
         self.all.get(group)
     }
 
-    /// Returns whether series groups or series have come or gone since the last review.
+    /// Returns whether the series groups or their series have changed since the last [`SeriesGroups::review`].
     pub(crate) fn has_changed(&self) -> bool {
         self.reviewed.is_none()
     }
 
-    /// Returns whether [`SeriesGroups::poll_query`] can have a result.
+    /// Returns whether a series group may need a query. If false, [`SeriesGroups::poll_query`] would return `None`.
     pub(crate) fn has_work(&self) -> bool {
         self.has_work
     }
@@ -318,7 +323,8 @@ impl SeriesGroups {
         review
     }
 
-    /// Returns the next query, if one is due. Takeovers go first.
+    /// Returns the rule's next query, if one is due and none is in progress. If both a takeover and a scheduled
+    /// evaluation are due, the takeover has priority.
     pub(crate) fn poll_query(
         &mut self,
         eval: &EvalContext<'_>,
@@ -470,9 +476,9 @@ fn request(
         return request;
     }
 
-    // Replay two extra intervals, to include the evaluation that started the oldest timer. The margin also finds the
-    // real start of an alert raised by the previous poller's last sample, which would otherwise look like a new
-    // episode.
+    // To restore a timer such as `for`, replay its duration plus two intervals, so that the replay includes the
+    // evaluation that started the timer. The margin matters without timers too: if the previous poller's last sample
+    // raised an alert, the replay finds that start, so the alert is not mistaken for a new episode.
     let with_margin = |timer: Duration| steps(timer.saturating_add(2 * rule.interval()));
     let keep = rule.rule().keep_firing_for.get();
     request.recent = if keep.is_zero() {
@@ -523,13 +529,15 @@ impl Progress {
         self.is_in_query && !self.is_shared && !self.is_from_store
     }
 
-    /// Returns whether the first attempt of the series group's takeover is unfinished.
+    /// Returns whether the series group is waiting for the first query of its takeover to start or finish. False once
+    /// that query has ended, even if it must be retried.
     pub(crate) fn is_waiting(&self) -> bool {
         self.takeover
             .is_some_and(|takeover| takeover.retry_at.is_none())
     }
 
-    /// Returns whether the series group has no series on the bus and needs no query. Old samples and alerts may remain.
+    /// Returns whether the series group has no series on the bus and needs no query. An idle group can still have
+    /// buffered samples and alerts.
     pub(crate) fn is_idle(&self) -> bool {
         self.series == 0 && !self.by_query && self.takeover.is_none()
     }

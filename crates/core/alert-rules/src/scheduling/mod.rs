@@ -1,7 +1,7 @@
 //! Decides which series this node evaluates, when, and whether from its own samples or by queries.
 //!
-//! This module takes samples, the time and the results of queries. It returns changes of alerts, and work for the
-//! caller. [`Rules`](rules::Rules) is the entry point.
+//! The inputs of this module are samples, clock readings and the results of queries. Its outputs are changes of alerts,
+//! and work for the caller. [`Rules`](rules::Rules) is the entry point.
 
 pub mod active;
 pub(crate) mod groups;

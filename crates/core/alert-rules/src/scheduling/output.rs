@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// Work that the rules ask their caller to do.
 #[derive(Clone, Debug)]
 pub enum RuleOutput {
-    /// Read the past of a rule's windows from this node's store.
+    /// Read the samples that lie within a rule's windows from this node's store, to fill the rule's buffer.
     FillWindows(FillWindows),
     /// Evaluate a rule over the whole cluster.
     Evaluate(Box<EvaluateRule>),
@@ -27,7 +27,7 @@ pub enum RuleOutput {
 /// The stored samples that a rule needs before its first evaluation.
 #[derive(Clone, Debug)]
 pub struct FillWindows {
-    /// The rule.
+    /// The rule whose buffer is to be filled.
     pub rule: Arc<CompiledRule>,
     /// The windows to read from the store.
     pub windows: Vec<Window>,

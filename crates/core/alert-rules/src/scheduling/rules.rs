@@ -22,14 +22,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Out-of-order samples are ignored if they are at most this much older than the latest sample. An even older sample
-/// means that the clock was set back, and is used.
+/// A sample is ignored as out of order if it precedes the latest sample of its series by at most this much. If it
+/// precedes that sample by more, the wall clock is assumed to have been set back, and the sample is used.
 const REORDER_MAX: Duration = Duration::from_secs(5);
-/// Time after a start by which the table has all members that the node remembers.
+/// How long a node counts as starting. By this uptime, its cluster table has all the members that it knew before the
+/// restart.
 const STARTING: Duration = Duration::from_secs(90);
 /// The time between samples of [`ISOLATED`] while it does not change.
 const ISOLATED_INTERVAL: Duration = Duration::from_secs(15);
-/// The minimum time between takeovers. All rules take over the series groups that arrive during the pause in one batch.
+/// The minimum time between two steps in which local rules begin takeovers. Series groups that arrive during the pause
+/// are collected, and are taken over together when it ends.
 const TAKEOVER_PAUSE: Duration = Duration::from_secs(1);
 /// The series ID of [`ISOLATED`]. The bus never assigns this ID.
 const ISOLATED_ID: SeriesId = SeriesId(u64::MAX);
@@ -51,30 +53,34 @@ pub struct Rules {
     pub sharing: Sharing,
     /// Which polled targets can move, have moved to this node, or have no poller.
     pub placement: Arc<Placement>,
-    /// The route of each series whose metric is in `names`. Most scraped series need no entry.
+    /// Which rules get the samples of each series. Only series whose metric name is in `names` have an entry, which
+    /// excludes most scraped series.
     routes: BTreeMap<SeriesId, Route>,
     /// The node's name and labels.
     node: (String, LabelSet),
     site: Arc<Site>,
-    /// The members and their states. A change here triggers the rules over the cluster table at once.
+    /// The members and their states in the last cluster table. If `handle_table_change` finds a difference, it makes
+    /// the alerting rules over the cluster table due for evaluation.
     members: Vec<(NodeId, MemberState)>,
     /// Since when each live member has been alive or suspect.
     live_since: BTreeMap<NodeId, Instant>,
-    /// Whether the rules may lack the latest sample of a series.
+    /// Whether the rules may lack the latest sample of a series, for example because their selectors have changed. See
+    /// [`Rules::take_needs_samples`].
     needs_samples: bool,
     /// The owner and the standby of the rules that span nodes.
     evaluators: Vec<NodeId>,
-    /// The sum of the other nodes' [`Summary::imports`].
+    /// The sum of the other nodes' [`Summary::imports`]. An increase shows that one of them has imported history.
     imports: u64,
     /// No rule is evaluated before this time.
     paused_until: Instant,
-    /// Whether this node [is away](peermon_model::Snapshot::is_away), in which case no rule is evaluated.
+    /// Whether this node [is away](peermon_model::Snapshot::is_away): it is ephemeral, and seems to be on a different
+    /// network from the cluster. No rule is evaluated while it is away.
     is_away: bool,
     /// The earliest time for the next takeover. See [`TAKEOVER_PAUSE`].
     next_takeover: Instant,
     /// Whether this node has lost all its peers at once since it started.
     was_isolated: bool,
-    /// The last value of [`ISOLATED`], and when the next is due.
+    /// The value of the last sample of [`ISOLATED`] that the rules were given, and when the next sample is due.
     isolation: Option<(bool, Instant)>,
     /// The outputs and alert changes that the next step will return.
     effects: Effects,
@@ -85,7 +91,8 @@ pub struct Rules {
 struct Route {
     series: Arc<Series>,
     latest: Timestamp,
-    /// The indices of the rules that select the series, or `None` after the rules changed.
+    /// The indices in `Rules::rules` of the rules that read the series. `None` if they must be determined at the next
+    /// sample, because the series is new or the rules have changed.
     readers: Option<Box<[usize]>>,
 }
 
@@ -120,7 +127,7 @@ impl SelectedNames {
 }
 
 impl Rules {
-    /// Creates an empty set of rules, whose samples will draw on `ledger`.
+    /// Creates an empty set of rules. The memory of the rules' buffers and alerts will be charged to `ledger`.
     pub fn new(ledger: Ledger) -> Rules {
         Rules {
             ledger,
@@ -128,16 +135,17 @@ impl Rules {
         }
     }
 
-    /// Replaces the rules, and closes the alerts of those that were removed. Returns the errors of
-    /// rules that do not compile, by name. Their previous versions stay active.
+    /// Replaces the rules, and closes the alerts of the rules that were removed. Returns the error of each rule that
+    /// does not compile, by rule name. If such a rule has a previous version, that version stays active.
     pub fn configure(&mut self, rules: &BTreeMap<String, AlertRule>) -> BTreeMap<String, String> {
         let previous = self.rules.drain(..).map(|old| (old.key(), old));
         let mut previous: BTreeMap<_, _> = previous.collect();
 
         let mut errors = BTreeMap::new();
         for (name, rule) in rules.iter().filter(|(_, rule)| rule.enabled) {
-            // This finds the rule itself, which sorts before its `table_part`. The table part has no action, so it
-            // could compare as changed.
+            // `previous` can have two entries with this name: the rule and its table part. `find` returns the rule,
+            // whose key sorts first. The table part would not do for the comparison below: it lacks the rule's action,
+            // so an unchanged rule could look changed.
             let old = previous.values().find(|old| old.rule().name() == name);
             let is_unchanged = old.is_some_and(|old| old.rule().rule() == rule);
             let rule = match (!is_unchanged)
@@ -179,7 +187,7 @@ impl Rules {
         errors
     }
 
-    /// Takes the cluster settings that evaluations need. `rule_times` says when each rule was last changed.
+    /// Stores the cluster settings that evaluations need. `rule_times` says when each rule was last changed.
     pub fn set_site(
         &mut self,
         context: template::Context,
@@ -215,7 +223,8 @@ impl Rules {
         self.rules.iter_mut()
     }
 
-    /// Returns the active rule that a request is about, unless it has been replaced.
+    /// Returns the active rule that holds this very `Arc`. Returns `None` if the rule has been edited or removed since
+    /// the caller obtained `rule`.
     pub fn find(&mut self, rule: &Arc<CompiledRule>) -> Option<&mut ActiveRule> {
         self.rules
             .iter_mut()
@@ -229,7 +238,7 @@ impl Rules {
             .filter(move |active| active.rule().alert_name() == alert_name)
     }
 
-    /// Returns the node that owns the rules that span nodes, if there are any.
+    /// Returns the owner of the rules that span nodes. Returns `None` if no rule needs an owner, or no node is chosen.
     pub fn owner(&self) -> Option<NodeId> {
         let has_owner = |rule: &CompiledRule| {
             rule.scope() == Scope::Cluster
@@ -248,14 +257,15 @@ impl Rules {
         since.map_or(node.in_state, |since| node.in_state.max(now - *since))
     }
 
-    /// Keeps the timers of all alerts running across a jump of the wall clock.
+    /// Shifts the timestamps in all alerts' timers by `step`, a jump of the wall clock, so that the jump does not
+    /// change how long a timer such as `for` has run.
     pub fn handle_clock_step(&mut self, step: ClockStep) {
         for (_, tracker) in self.rules.iter_mut().map(ActiveRule::parts) {
             tracker.handle_clock_step(step);
         }
     }
 
-    /// Moves the alerts about this node from the name `old` to its present one.
+    /// Updates the alerts of local rules after this node was renamed from `old` to `snapshot.name`.
     pub fn handle_rename(&mut self, snapshot: &NodeSnapshot<'_>, old: &str) {
         let mut closed = Vec::new();
         for (rule, tracker) in self.rules.iter_mut().map(ActiveRule::parts) {
@@ -266,8 +276,9 @@ impl Rules {
         self.effects.add_changes(Scope::Local, closed);
     }
 
-    /// Closes the cluster-table alerts about departed members. `cause` gets a member's ID and name, and returns why the
-    /// member has departed, or `None` to keep its alerts.
+    /// Closes the alerts that rules over the cluster table have raised about members that no longer belong to the
+    /// cluster. `cause` gets a member's ID and name, and returns the reason to close its alerts, or `None` to keep
+    /// them.
     pub fn close_departed(&mut self, cause: &dyn Fn(NodeId, &str) -> Option<Cause>) {
         let mut closed = Vec::new();
         for (rule, tracker) in self.rules.iter_mut().map(ActiveRule::parts) {
@@ -278,7 +289,8 @@ impl Rules {
         self.effects.add_changes(Scope::Members, closed);
     }
 
-    /// Returns whether the caller must push the latest sample of each series again, and resets that flag.
+    /// Returns whether the rules may lack samples, and resets that flag. If true, the caller must pass the latest
+    /// sample of each selected series to [`Rules::push`], even if it has passed that sample before.
     pub fn take_needs_samples(&mut self) -> bool {
         std::mem::take(&mut self.needs_samples)
     }
@@ -294,7 +306,8 @@ impl Rules {
             latest: point.time,
             readers: None,
         });
-        // After the caller has pushed the latest samples, older samples can still arrive from its queue.
+        // Ignore a sample that is slightly older than the latest of its series. This happens when the caller has pushed
+        // the bus's latest samples for `take_needs_samples` while their predecessors were still queued.
         if !point.is_end() && (route.latest - REORDER_MAX..route.latest).contains(&point.time) {
             return false;
         }
@@ -323,13 +336,15 @@ impl Rules {
         has_news
     }
 
-    /// Ends the series whose end markers were lost.
+    /// Keeps the series for which `exists` is true, and passes the rules an end marker for every other series. This
+    /// makes up for end markers that were lost on their way from the bus.
     pub fn retain(&mut self, now: Timestamp, exists: &dyn Fn(SeriesId) -> bool) {
         let routes = self.routes.iter();
         let ended = routes.filter(|(id, _)| **id != ISOLATED_ID && !exists(**id));
         let ended: Vec<_> = ended.map(|(_, route)| Arc::clone(&route.series)).collect();
         for series in ended {
-            // The end marker also ends any newer series with the same key, so the rules need the latest samples again.
+            // The bus may have recreated this series with the same key and a new ID, and the end marker below would end
+            // that one too. So if any rule may read the series, ask the caller for the bus's latest samples.
             self.needs_samples |= self.routes[&series.id].readers.as_deref() != Some(&[]);
             self.push(&Point::end(series, now));
         }
@@ -374,7 +389,9 @@ impl Rules {
         }
     }
 
-    /// Pauses the rules until `time`, after this node has not run for a while.
+    /// Handles this node's return after it was suspended or on another network. Its data is out of date, so no rule is
+    /// evaluated until `time`. If there are other members, they may have evaluated this node's movable series groups in
+    /// the meantime, so the takeover of those groups is repeated.
     pub fn handle_resume(&mut self, snapshot: &NodeSnapshot<'_>, time: Instant) {
         self.paused_until = time;
         if snapshot.members().nth(1).is_some() {
@@ -384,7 +401,8 @@ impl Rules {
         }
     }
 
-    /// Takes the result of a query for this node's series groups.
+    /// Passes the result or error of the query `request` to the rule that made it. Does nothing if that rule has since
+    /// been edited or removed.
     pub fn handle_evaluation(
         &mut self,
         round: &Round<'_>,
@@ -434,7 +452,8 @@ impl Rules {
         }
     }
 
-    /// Returns whether the node has only just resumed.
+    /// Returns whether the evaluation of rules is paused. [`Rules::handle_resume`] starts such a pause, to give this
+    /// node time to receive current data.
     pub fn is_paused(&self, now: Instant) -> bool {
         now < self.paused_until
     }
@@ -460,11 +479,11 @@ impl Rules {
         std::mem::take(&mut self.effects)
     }
 
-    /// Keeps the alert changes that this node should write to history.
+    /// Removes from `changes` those that this node is not responsible for writing to history.
     ///
-    /// Every node sees the changes of rules over the cluster table, unless it has just started. Such a change is
-    /// therefore written by all nodes that store the alert log, except the node that the alert is about. Queries merge
-    /// the copies.
+    /// A change from a rule over the cluster table is computed by every node, but a node that has just started can miss
+    /// it. So several nodes write it: all that store the alert log, except the node that the alert is about. Queries of
+    /// the history merge the duplicates.
     pub fn keep_own_changes(
         snapshot: &NodeSnapshot<'_>,
         stores_alert_log: bool,
@@ -483,7 +502,8 @@ impl Rules {
         });
     }
 
-    /// Makes the rules choose their series again.
+    /// Rebuilds the set of selected metric names, and forgets which rules read each series, so that [`Rules::push`]
+    /// determines that anew. Call this after a change of the rules, or of the names and labels that they match.
     fn reroute(&mut self) {
         for rule in &mut self.rules {
             rule.set_node(&self.node.0, &self.node.1, &self.site.host_targets);
@@ -506,7 +526,8 @@ impl Rules {
         if self.isolation.is_some_and(is_current) {
             return;
         }
-        // A node that knows no peers yet cannot tell whether it is isolated.
+        // If this node knows no peers and has never produced a sample of `ISOLATED`, produce none: the node cannot tell
+        // yet whether it is isolated.
         if snapshot.members().nth(1).is_none() && !self.routes.contains_key(&ISOLATED_ID) {
             return;
         }

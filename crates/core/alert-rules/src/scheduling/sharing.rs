@@ -14,7 +14,8 @@ use peermon_targets::{HeldJob, Holdings, ListHeld, Summary};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The least time between two requests to one node, whose targets change one by one in a failover.
+/// The minimum time between two [`ListHeld`] requests to the same peer. In a failover, a peer gains targets one by one,
+/// and each change of its holdings would otherwise cause a request.
 const REQUEST_PAUSE: Duration = Duration::from_secs(2);
 
 /// Whether another node records series of a series group that a rule may select.
@@ -22,7 +23,7 @@ const REQUEST_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) enum Overlap {
     Shared,
     Exclusive,
-    /// A peer that may record selected series has not answered.
+    /// Not known yet: a peer's holdings suggest that it records the instance, but it has not answered [`ListHeld`].
     Unknown,
 }
 
@@ -54,7 +55,7 @@ struct Answer {
 }
 
 impl Sharing {
-    /// Returns a number that changes whenever a result of [`Sharing::overlap`] may.
+    /// Returns a counter that increases whenever the results of [`Sharing::overlap`] may have changed.
     pub(crate) fn version(&self) -> u64 {
         self.version
     }
@@ -95,8 +96,9 @@ impl Sharing {
         let rule = eval.rule;
         let is_own = group.instance == eval.snapshot.name;
         let is_host = group.job.as_deref() == Some(NODE_JOB);
-        // A group about another member needs queries if the rule may combine it with that member's host metrics, or if
-        // the member has node labels, which only queries attach.
+        // If the group's instance is another member, treat the group as shared (evaluated by queries) in two cases.
+        // Either the rule may combine the group's series with that member's host metrics, which are not on this node's
+        // bus. Or the member has node labels, which queries add to its series but this node's buffer does not.
         if let Some(member) = eval.member(&group.instance).filter(|_| !is_own)
             && ((!rule.is_per_series() && (is_host || group.job.is_none()))
                 || !member.record.target_labels().is_empty())
@@ -116,8 +118,9 @@ impl Sharing {
             match holder.overlap(group, &selectors) {
                 Overlap::Shared => return Overlap::Shared,
                 Overlap::Unknown if !holder.has_failed => overlap = Overlap::Unknown,
-                // The request to the peer failed, so assume that the group is shared. The exceptions are this node's
-                // own instance, whose alerts must not depend on a peer, and a single job, which has only one poller.
+                // The request to this peer has failed, so assume that the group is shared, with two exceptions. Alerts
+                // about this node itself must not depend on a peer. And a group that is limited to one job has only one
+                // poller, so the peer is unlikely to record it.
                 Overlap::Unknown if !is_own && group.job.is_none() => return Overlap::Shared,
                 Overlap::Unknown | Overlap::Exclusive => {}
             }
@@ -125,7 +128,8 @@ impl Sharing {
         overlap
     }
 
-    /// Asks the nodes whose answers are missing or out of date.
+    /// Adds a [`RuleOutput::ListHeld`] request to `outputs` for each peer that has not yet listed its jobs for the
+    /// instances that rules need, or whose holdings have changed since it did.
     pub(crate) fn poll(&mut self, now: Instant, outputs: &mut Vec<RuleOutput>) {
         for (id, holder) in &mut self.holders {
             let is_answered = holder.answer.as_ref().is_some_and(|answer| {
@@ -144,7 +148,7 @@ impl Sharing {
         }
     }
 
-    /// Takes the result of [`RuleOutput::ListHeld`].
+    /// Stores the answer of peer `from` to a [`RuleOutput::ListHeld`] request, or notes that the request failed.
     pub fn handle_held(
         &mut self,
         from: NodeId,

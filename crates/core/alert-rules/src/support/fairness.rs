@@ -21,8 +21,8 @@ impl<'a> From<&'a Alert> for Claim<'a> {
     }
 }
 
-/// Puts the host's items first, and then lets the other producers take turns, so that each has an
-/// equal weight in any prefix. The items of one producer keep their order.
+/// Orders `items` so that the list can be cut off fairly at any point. The host's items come first. The other producers
+/// then take turns, so that their total weights stay about equal. The items of one producer keep their order.
 pub fn interleave<T>(items: Vec<T>, claim: impl Fn(&T) -> Claim<'_>) -> Vec<T> {
     let mut used = BTreeMap::<_, usize>::new();
     let mut turns = Vec::with_capacity(items.len());

@@ -8,7 +8,8 @@ pub fn stable_hash<T: AsRef<str>>(parts: impl IntoIterator<Item = T>) -> u64 {
     let mut hasher = FnvHasher::default();
     for part in parts {
         hasher.write(part.as_ref().as_bytes());
-        // No text has this byte, so `["ab", "c"]` and `["a", "bc"]` differ.
+        // End each part with a byte that never occurs in UTF-8, so that `["ab", "c"]` and `["a", "bc"]` hash
+        // differently.
         hasher.write_u8(0xff);
     }
     hasher.finish()

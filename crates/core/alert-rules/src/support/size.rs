@@ -6,13 +6,13 @@ use peermon_api::Alert;
 const ALERT_BASE_BYTES: usize = 256;
 /// The size of a number as JSON.
 const NUMBER_BYTES: usize = 20;
-/// The number of labels and annotations up to which only their text counts towards an alert's size.
+/// An alert can have this many labels and annotations before [`LABEL_BYTES`] is added to its size for each further one.
 const USUAL_LABELS: usize = 16;
 /// The extra size of each label or annotation beyond [`USUAL_LABELS`].
 const LABEL_BYTES: usize = 64;
 
-/// Returns about how many bytes an alert takes as JSON. Unusually many labels count more, because
-/// short ones take far more memory than text.
+/// Estimates the size of an alert as JSON, in bytes. Adds [`LABEL_BYTES`] for each label or annotation beyond
+/// [`USUAL_LABELS`], because the estimate also limits memory, where a short label takes far more than its text.
 pub fn alert_size(alert: &Alert) -> usize {
     let pairs = alert
         .labels
@@ -42,8 +42,8 @@ pub fn alert_size(alert: &Alert) -> usize {
         + NUMBER_BYTES * alert.evidence.trend.len()
 }
 
-/// Estimates the size of `texts` in bytes. The overhead per string exceeds JSON's quotes and separators, because short
-/// strings take more room in memory.
+/// Estimates the size of `texts` in bytes. Adds 12 bytes per string, which is more than JSON's quotes and separators
+/// need, because the estimate must also cover the overhead of a string in memory.
 pub fn text_size(texts: impl Iterator<Item = impl AsRef<str>>) -> usize {
     texts.map(|text| text.as_ref().len() + 12).sum()
 }

@@ -16,12 +16,13 @@ use std::sync::Arc;
 /// The annotation that says why an alert ended without a recovery.
 pub const CLOSED_BECAUSE: &str = "closed_because";
 
-/// The annotation that says why an alert is not resolved, although its query does not return it.
+/// The annotation that says why an alert is held open although the rule's query no longer returns the alert's series.
 pub const HELD_BECAUSE: &str = "held_because";
-/// A synthetic label in an alert's identity. Its value is a hash of the rule's labels, if any uses `$value` or a query.
+/// An internal label that is added to an alert's identity if a label template of the rule uses `$value` or is deferred.
+/// Its value is a hash of the rule's expanded labels, so that a change in any of them makes a new alert.
 const COMPUTED_LABEL: &str = "__computed__";
 
-/// Processes listed as evidence for each resource.
+/// The number of processes that an alert lists as evidence for each resource (CPU or memory) that its rule is about.
 const TOP_PROCESSES: usize = 3;
 /// The name prefixes of the host's CPU metrics.
 const CPU_METRICS: &[&str] = &[
@@ -52,9 +53,10 @@ const CONDITION_BYTES_MAX: usize = 200;
 const ALERT_BYTES: usize = 2_048;
 /// The estimated memory overhead of each label or annotation.
 pub(crate) const LABEL_BYTES: usize = 160;
-/// The labels that peermon sets on an alert. A series label with one of these names gets the prefix `exported_`.
+/// The labels that peermon sets on a native alert. If the series has a label with one of these names, `alert_labels`
+/// renames that label with the prefix `exported_`.
 const OWN_LABELS: [&str; 3] = ["alertname", "node", "severity"];
-/// The advice of an alert whose action was not taken.
+/// The advice that an alert shows if the rule's action is not run because the result is untrusted.
 const ACTION_WITHHELD: &str = "The rule's action was not taken, because it depends on series of other \
                                nodes, or on one that anyone can send to a listener. To allow a \
                                listener, select the series' job in the rule.";
@@ -84,7 +86,7 @@ impl From<Arc<Alert>> for Transition {
     }
 }
 
-/// Why an alert ends without a recovery. List each variant in [`Cause::ALL`].
+/// Why an alert ends without a recovery. If you add a variant, also add it to [`Cause::ALL`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cause {
     /// The alert's series has ended.
@@ -127,8 +129,8 @@ impl Cause {
         Cause::CutOff,
     ];
 
-    /// Returns the text that follows "closed because". It is also the encoding in the log, so it
-    /// must not change.
+    /// Returns the text that completes the phrase "closed because" in an alert's message. The alert log stores a cause
+    /// as this text, so the wording must not change.
     pub fn reason(self) -> &'static str {
         match self {
             Cause::MissingData => "its data is missing",
@@ -160,8 +162,8 @@ pub(crate) fn series_identity(eval: &EvalContext<'_>, labels: &LabelSet) -> Labe
     labels.iter().filter(is_own).collect()
 }
 
-/// Returns the labels that identify the alert of a result. A new value of a computed label makes a new
-/// alert, as in Prometheus.
+/// Returns the labels that identify the alert of a result. If a label template of the rule uses `$value` or is
+/// deferred, they include a hash of the expanded labels. A changed label then makes a new alert, as in Prometheus.
 pub(crate) fn identity(eval: &EvalContext<'_>, element: &Element) -> LabelSet {
     let mut labels = series_identity(eval, &element.labels);
     let templates = &eval.rule.rule().labels;
@@ -182,7 +184,7 @@ pub(crate) fn series_of(identity: &LabelSet) -> LabelSet {
     labels
 }
 
-/// Returns the ID of the alert with an identity.
+/// Returns an alert's ID: a hash of the rule's name and of `labels`, which are the alert's [`identity`].
 pub(crate) fn id(rule: &CompiledRule, labels: &LabelSet) -> String {
     let identity = labels.iter().flat_map(|(name, value)| [name, value]);
     let hash = stable_hash(std::iter::once(rule.name()).chain(identity));
@@ -195,11 +197,12 @@ pub(crate) fn memory_bytes(rule: &CompiledRule, series: &LabelSet) -> usize {
     let text = series.memory_bytes();
     let templates = rule.labels.values().chain(rule.annotations.values());
     let expanded = templates.map(|one| LABEL_BYTES + (one.len() + text).min(ANNOTATION_BYTES_MAX));
-    // The alert, its identity, its operand and its last result each have the labels.
+    // `text` counts four times, because the tracker keeps four copies of the series' labels: in the alert, in its map
+    // key, for the operand's series and in the last query result.
     ALERT_BYTES + LABEL_BYTES * series.len() + 4 * text + expanded.sum::<usize>()
 }
 
-/// Returns a pending alert, without its start and producer.
+/// Builds a pending alert for `occurrence`. The caller must set the fields `since` and `producer`.
 pub(crate) fn alert(eval: &EvalContext<'_>, occurrence: Occurrence<'_>) -> Alert {
     let EvalContext { snapshot, rule, .. } = eval;
     let Element { value, unit, .. } = *occurrence.element;
@@ -228,7 +231,7 @@ pub(crate) fn alert(eval: &EvalContext<'_>, occurrence: Occurrence<'_>) -> Alert
         labels: alert_labels(rule, &expander.series, own_labels),
         advice: advice.into(),
         annotations,
-        // JSON has no infinities, so only the message shows them.
+        // JSON cannot represent infinity or NaN, so omit such a value here. The alert's message can still show it.
         value: Some(value).filter(|value| value.is_finite()),
         unit: Some(unit),
         evidence: AlertEvidence {
@@ -246,7 +249,7 @@ pub(crate) fn alert(eval: &EvalContext<'_>, occurrence: Occurrence<'_>) -> Alert
     alert
 }
 
-/// Returns the end of an alert that did not recover, or `None` if it was not firing.
+/// Returns the transition that closes `alert` because of `cause`, or `None` if the alert was not firing.
 pub(crate) fn close(alert: &Alert, cause: Cause) -> Option<Transition> {
     alert.state.is_firing().then(|| {
         let mut closed = alert.clone();
@@ -273,7 +276,8 @@ fn labelling_node<'a>(eval: &'a EvalContext<'_>, labels: &LabelSet) -> Option<&'
         .filter(|_| !eval.rule.ignores_daemons())
 }
 
-/// Returns the labels of the node and of the series, which take precedence.
+/// Returns the series' `labels` together with the node labels of the member that the series is about. If both have a
+/// label of the same name, the series' value wins.
 fn series_labels(eval: &EvalContext<'_>, labels: &LabelSet) -> Labels {
     let mut all = Labels::new();
     if let Some(node) = labelling_node(eval, labels) {
@@ -286,7 +290,8 @@ fn series_labels(eval: &EvalContext<'_>, labels: &LabelSet) -> Labels {
     all
 }
 
-/// Returns the severity of one alert. If the rule's label `severity` is a template, its value decides.
+/// Returns the severity of one alert. If the rule's label `severity` is a template, the expanded value in `own_labels`
+/// decides. Otherwise the rule's field `severity` does.
 fn severity_of_alert(rule: &CompiledRule, own_labels: &Labels) -> peermon_api::AlertSeverity {
     let template = rule.rule().labels.get("severity");
     match own_labels.get("severity") {
@@ -297,7 +302,8 @@ fn severity_of_alert(rule: &CompiledRule, own_labels: &Labels) -> peermon_api::A
 
 /// Adds the rule's labels to those of the series.
 fn alert_labels(rule: &CompiledRule, series: &Labels, own: Labels) -> Labels {
-    // The routes that go with a Prometheus rule file expect the labels that Prometheus gives.
+    // A rule with a `group` comes from a Prometheus file. Its alerts get no automatic `node` or `severity` label,
+    // because the routes written for that file expect exactly the labels that Prometheus would set.
     let is_from_prometheus = rule.rule().group.is_some();
     let mut labels = Labels::new();
     for (name, value) in series {
@@ -322,8 +328,8 @@ fn alert_labels(rule: &CompiledRule, series: &Labels, own: Labels) -> Labels {
     labels
 }
 
-/// Returns the rule's expanded `message`, or else its summary or condition. An error in the `message` template is
-/// appended.
+/// Returns the rule's expanded `message`. If that is missing, blank or fails to expand, returns the annotation
+/// `summary`, or else a text that quotes `when`. If the expansion failed, its error is appended to that fallback.
 fn message(rule: &CompiledRule, alert: &Alert, series: &LabelSet, expander: &Expander) -> String {
     let expanded = rule
         .rule()
@@ -384,8 +390,8 @@ impl Expander {
         }
     }
 
-    /// Expands a deferred template. Expand the labels' templates into `texts` first, because the message can use those
-    /// labels.
+    /// Expands the deferred template `text`. Before passing the rule's `message`, the caller must store the results of
+    /// the deferred label templates in `self.texts`, because the message can read those labels.
     pub(crate) fn run_deferred(
         &self,
         rule: &CompiledRule,
@@ -487,7 +493,8 @@ pub(crate) fn truncate(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
 }
 
-/// Describes the processes that use most of the resources that the rule is about.
+/// Returns one line for each of the top processes: by CPU use if the rule selects CPU metrics, and by memory use if it
+/// selects memory metrics.
 fn top_processes(usage: &Usage, rule: &CompiledRule) -> Vec<String> {
     let selectors = rule.when().query.selectors().into_iter();
     let names = Vec::from_iter(selectors.filter_map(|selector| selector.name()));

@@ -22,7 +22,8 @@ const RESULTS_BYTES_MAX: usize = 16 << 20;
 const QUERIES_MAX: usize = 2_000;
 /// The longest chain of template queries in which each query depends on the result of the previous query.
 const LEVELS_MAX: usize = 5;
-/// The work that all alerts of one evaluation share, as a multiple of a template's usual limits.
+/// The total work and output allowed for deferred templates in one evaluation, as a multiple of the limits of an
+/// ordinary template. It is divided equally among the evaluation's alerts.
 const SCALE_TOTAL: usize = 512;
 /// The largest share of [`SCALE_TOTAL`] for one alert, which is enough for a loop over 10,000 series.
 const SCALE_MAX: usize = 32;
@@ -32,7 +33,7 @@ const SCALE_MAX: usize = 32;
 pub struct Expansion {
     /// The rule.
     pub rule: Arc<CompiledRule>,
-    /// The time for which the queries are to run.
+    /// The timestamp at which the caller must evaluate the templates' queries. The template function `now` returns it.
     pub time: Timestamp,
     waiting: Vec<Waiting>,
     expanded: Expanded,
@@ -42,7 +43,7 @@ pub struct Expansion {
     level: usize,
 }
 
-/// The result of an [`Expansion`]: the texts of each series.
+/// The result of an [`Expansion`]: the output of the deferred templates for each series, by the series' labels.
 #[derive(Clone, Debug, Default)]
 pub struct Expanded(BTreeMap<LabelSet, Arc<Texts>>);
 
@@ -50,7 +51,7 @@ pub struct Expanded(BTreeMap<LabelSet, Arc<Texts>>);
 struct Waiting {
     series: LabelSet,
     expander: Expander,
-    /// The texts of the last evaluation.
+    /// The output of this alert's deferred templates in the previous evaluation, if any.
     previous: Option<Arc<Texts>>,
 }
 
@@ -146,7 +147,7 @@ impl Expansion {
         );
     }
 
-    /// Takes the error of a query.
+    /// Records that `query` failed. Templates that call this query then fail with `error`.
     pub fn handle_failure(&mut self, query: String, error: &dyn std::fmt::Display) {
         let samples = Err(TemplateError::Query(error.to_string()));
         self.answers.insert(
@@ -192,8 +193,9 @@ impl Expansion {
             );
             result = result.map(|text| describe::truncate(&text, ANNOTATION_BYTES_MAX).into());
 
-            // A label keeps its previous value if its query failed or was incomplete, because a new value would create
-            // a new alert.
+            // If this template is the value of a label, and its query failed or some nodes did not answer, reuse the
+            // value from the previous evaluation. Labels identify an alert, so a changed value would create a new
+            // alert.
             if rule
                 .rule()
                 .labels
@@ -234,7 +236,7 @@ impl Expansion {
         if wanted.contains_key(text) {
             return Ok(());
         }
-        // A parsed query is many times as large as its text.
+        // Estimate the memory of the parsed query as 32 times the length of its text.
         self.bytes += 32 * text.len();
         if self.level >= LEVELS_MAX
             || self.answers.len() + wanted.len() >= QUERIES_MAX
@@ -259,8 +261,8 @@ impl Expanded {
         }
     }
 
-    /// Returns whether `element` appeared after the templates were expanded. Always false for a failed (empty)
-    /// expansion.
+    /// Returns whether this expansion has no texts for `element`, which means that it ran before the series appeared in
+    /// the rule's result. Returns false if the expansion is empty, which is how a failed expansion is represented.
     pub(crate) fn is_older_than(&self, element: &Element) -> bool {
         !self.0.is_empty() && !self.0.contains_key(&element.labels)
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// The period in which firings count towards a rule's `flap_limit`.
 const FLAP_WINDOW: Duration = Duration::from_mins(10);
-/// How long the condition must stay the same before an alert stops flapping.
+/// How long the condition must keep matching, or keep not matching, before an alert stops flapping.
 const FLAP_QUIET: Duration = Duration::from_mins(5);
 
 /// What a rule's queries say about one series.
@@ -19,7 +19,7 @@ pub(crate) enum Reading {
     Matched,
     /// The evaluation shows neither a fault nor a recovery, for example because neither `when` nor `clear` matches.
     Undecided,
-    /// The alert can be resolved.
+    /// The series has recovered: `when` no longer matches, and `clear` matches if the rule has one.
     Cleared,
     /// The series has ended, which ends the alert too.
     SeriesEnded,
@@ -70,7 +70,8 @@ impl Lifecycle {
         }
     }
 
-    /// Skips the rest of `for`, because the alert is known to have fired already.
+    /// Makes the alert fire without waiting for the rule's `for`. A replay calls this if the recorded `ALERTS` series
+    /// show that the alert was already firing.
     pub(crate) fn resume(&mut self, now: Timestamp) {
         if self.state.is_none() {
             self.begin_at(now);
@@ -126,7 +127,7 @@ impl Lifecycle {
         };
     }
 
-    /// Keeps the timers running across a jump of the wall clock.
+    /// Shifts the timers' start times by a jump of the wall clock, so that the jump does not count as elapsed time.
     pub(crate) fn handle_clock_step(&mut self, step: ClockStep) {
         step.apply(&mut self.changed);
         for time in self.last_attempt.iter_mut().chain(&mut self.firings) {
@@ -134,7 +135,7 @@ impl Lifecycle {
         }
     }
 
-    /// Records a run of the action's command if one is due, and returns its number.
+    /// If the action's command is due to run, records an attempt and returns the attempt's number, counted from 1.
     pub(crate) fn start_attempt(&mut self, now: Timestamp, action: &AlertAction) -> Option<u32> {
         let is_due = self.is_firing() && self.is_matched && self.last_attempt.is_none();
         (is_due && self.attempts < action.attempts).then(|| {
@@ -144,14 +145,16 @@ impl Lifecycle {
         })
     }
 
-    /// Returns whether notifications wait for the action's command to fix the problem.
+    /// Returns whether an action with `escalate` is still trying to fix the problem: it has attempts left, or the
+    /// cooldown of its last attempt has not ended. The alert's notifications are suppressed during that time.
     pub(crate) fn is_remediating(&self, action: &AlertAction) -> bool {
         action.escalate
             && self.state == Some(AlertState::Firing)
             && (self.attempts < action.attempts || self.last_attempt.is_some())
     }
 
-    /// Ends old timers, and restarts those that lie in the future after a clock step.
+    /// Forgets firings older than [`FLAP_WINDOW`], and the last action attempt once its cooldown has ended. If the wall
+    /// clock was set back, also drops firings after `now`, and limits the other timestamps to `now`.
     fn expire(&mut self, now: Timestamp, rule: &AlertRule) {
         self.changed = self.changed.min(now);
         self.firings

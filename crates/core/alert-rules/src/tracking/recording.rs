@@ -14,7 +14,7 @@ pub const ALERTS: &str = "ALERTS";
 /// The label of [`ALERTS`] whose value is `pending` or `firing`.
 pub(crate) const ALERT_STATE: &str = "alertstate";
 
-/// The result of a recording rule, or the `ALERTS` of another rule.
+/// Samples for the caller to publish: the result of a recording rule, or the `ALERTS` series of an alerting rule.
 #[derive(Clone, Debug)]
 pub struct Recording {
     /// The rule.
@@ -29,10 +29,11 @@ pub struct Recording {
     pub group_filter: GroupFilter,
     /// Whether another node continues the series that `group_filter` covers.
     pub is_handover: bool,
-    /// The series that another node had written. Those that are not among `elements` must end.
+    /// After a takeover, the series that the rule's previous evaluator wrote. The caller must end those that are not
+    /// among `elements`.
     pub previous: Vec<Element>,
-    /// The names of the nodes and targets whose data the result lacks. `None` after an evaluation without a query, in
-    /// which case the previously reported names still apply.
+    /// The names of the nodes and targets whose data the result lacks. `None` if the evaluation ran no query, in which
+    /// case the names from the rule's last recording that had `Some` still apply.
     pub missing: Option<BTreeSet<String>>,
 }
 
@@ -60,15 +61,16 @@ impl Recording {
         }
     }
 
-    /// Returns a recording that leaves the series of `group_filter` to another node.
+    /// Returns an empty recording which says that this node stops writing the rule's series in `group_filter`, because
+    /// another node will continue them.
     pub(crate) fn handover(
         rule: &Arc<CompiledRule>,
         time: Timestamp,
         group_filter: GroupFilter,
     ) -> Recording {
         Recording {
-            // Every node can evaluate a rule over the cluster table, so the next owner continues the series without a
-            // handover.
+            // A rule with the scope `Members` needs no handover. It reads only the cluster table, which every node has,
+            // so the rule's next owner can write the series on its own.
             is_handover: rule.scope() != Scope::Members,
             missing: Some(BTreeSet::new()),
             ..Recording::new(rule, time, group_filter)
@@ -102,7 +104,8 @@ impl WrittenAlerts {
             .collect()
     }
 
-    /// Returns a recording when the alerts have changed, and regularly while there are any.
+    /// Returns the `ALERTS` samples to publish, if any are due. They are due if the alerts have changed since the last
+    /// recording, after a takeover, and once per recording interval while there are alerts.
     pub(crate) fn poll<'a>(
         &mut self,
         rule: &Arc<CompiledRule>,
@@ -132,8 +135,8 @@ impl WrittenAlerts {
         recording.group_filter = group_filter();
         recording.previous = self.take_previous(rule, &recording.group_filter);
         self.previous = None;
-        // Leave out pending alerts that await a replay, which may show that they are firing. A replay cannot change a
-        // firing alert.
+        // `group_filter` excludes series groups that await a replay. Leave out their pending alerts, because the replay
+        // may show that these are really firing. Write all firing alerts, because a replay cannot change those.
         recording.elements = alerts
             .map(|alert| (alert.state.is_firing(), alert_series(alert)))
             .filter(|(is_firing, element)| {
@@ -145,7 +148,7 @@ impl WrittenAlerts {
     }
 }
 
-/// Returns an alert's series in [`ALERTS`], without the name.
+/// Returns an alert's series in [`ALERTS`]. Its labels do not include the metric name.
 pub(crate) fn alert_series(alert: &Alert) -> Element {
     let state = if alert.state == AlertState::Pending {
         "pending"

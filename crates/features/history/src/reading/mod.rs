@@ -32,7 +32,8 @@ use peermon_api::{Caller, Error};
 use peermon_runtime::{Context, Slots};
 use request::{events, holders, processes, promql, select};
 
-/// The most queries in progress on this node. Most of them wait for other nodes.
+/// The most queries that can be in progress on this node at once. A query spends most of its time waiting for other
+/// nodes, so this limit is higher than the limit on evaluations, which each occupy a thread.
 const QUERIES_MAX: usize = 32;
 /// The most queries in progress for one caller.
 const QUERIES_PER_CALLER_MAX: usize = 6;

@@ -16,7 +16,7 @@ use series_group::SeriesGroup;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The range of a rule's `interval`.
+/// The allowed values of a rule's `interval`.
 const INTERVALS: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_hours(24);
 
@@ -24,11 +24,13 @@ const INTERVALS: std::ops::RangeInclusive<Duration> =
 pub(crate) const QUERY_INTERVAL: Duration = Duration::from_secs(5);
 /// The default `interval` of a recording rule.
 pub(crate) const RECORD_INTERVAL: Duration = Duration::from_secs(15);
-/// A rule with a long window is evaluated this often per window, and not for every sample.
+/// Limits how often new samples trigger a rule with a long window: about this many times per window length. For
+/// example, a rule with a window of one hour waits 6 s between evaluations.
 const EVALUATIONS_PER_WINDOW: u32 = 600;
 /// The longest time between evaluations of a rule without an `interval`.
 pub(crate) const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(30);
-/// The longest window that counts as a short read. Longer reads can take seconds, so they are queued separately.
+/// The longest rule window for which reading stored samples counts as a short read. Reading a longer window can take
+/// seconds, so such reads are queued separately from short reads.
 pub const SHORT_READ_MAX: Duration = Duration::from_hours(1);
 /// The name prefix of the metrics that a node can only report about itself.
 const RESERVED_PREFIX: &str = "peermon_";
@@ -61,18 +63,19 @@ pub struct CompiledRule {
     ignores_daemons: bool,
     is_per_job: bool,
     is_per_series: bool,
-    /// The first selector as it was written.
+    /// The first selector of `when`, as written, which alerts name as the metric to chart. `None` if `when` has no
+    /// selector, or if the rule runs over the cluster table.
     charted_metric: Option<String>,
     deferred_templates: Vec<Arc<str>>,
 }
 
 impl CompiledRule {
-    /// Checks and compiles a rule. A selector that does not mention `pushed_by` is made to ignore
-    /// the series that have that label.
+    /// Checks and compiles a rule. Each selector that does not mention the label `pushed_by` gets the matcher
+    /// `pushed_by=""`, so that by default a rule ignores the series that users have pushed.
     ///
     /// # Errors
     ///
-    /// Fails on an invalid query or template, and on fields that do not suit each other.
+    /// Fails if a query or template is invalid, or if fields of the rule contradict each other.
     pub fn new(name: &str, rule: &AlertRule) -> Result<CompiledRule, RuleError> {
         let error = |field, cause| RuleError::new(name, field, cause);
         let written = Query::parse(&rule.when).ok();
@@ -174,17 +177,20 @@ impl CompiledRule {
         can_cause_action && !selectors.iter().any(|selector| selector.mentions(JOB))
     }
 
-    /// Returns whether [`AlertRule::ignores_daemons`] has an effect.
+    /// Returns whether the rule ignores node labels and the daemons' own series. It does if
+    /// [`AlertRule::ignores_daemons`] is set and `when` names no `peermon_*` metric.
     pub(crate) fn ignores_daemons(&self) -> bool {
         self.ignores_daemons
     }
 
-    /// Returns whether a selector can match several metrics, so that names tell results apart.
+    /// Returns whether the metric name stays among the labels that identify an alert. It does if a selector can match
+    /// several metrics, because two results may then differ only in their names.
     pub(crate) fn keeps_names(&self) -> bool {
         self.keeps_names
     }
 
-    /// Returns whether each alert depends only on the state of its member.
+    /// Returns whether each alert is about one member, and depends only on that member's state, such as down or
+    /// stopped.
     pub(crate) fn follows_member_state(&self) -> bool {
         self.scope == Scope::Members
             && self.window.is_zero()
@@ -192,7 +198,8 @@ impl CompiledRule {
             && self.selectors().all(members::follows_state)
     }
 
-    /// Returns whether the rule can fire because its node cannot reach a target.
+    /// Returns whether the rule can fire because a polling node cannot reach a target. That is so if the rule tests for
+    /// absent series, or selects a metric such as `up`.
     pub fn reads_reachability(&self) -> bool {
         let is_reachability = |name: &str| REACHABILITY.contains(&name);
         self.when.query.is_absence()
@@ -205,7 +212,7 @@ impl CompiledRule {
         self.queries().all(Query::is_per_instance)
     }
 
-    /// Returns whether each result depends only on the series that have its value of `label`.
+    /// Returns whether each result depends only on input series that have the same value of `label` as the result.
     pub fn is_per_label(&self, label: &str) -> bool {
         self.queries().all(|query| query.is_per_label(label))
     }
@@ -239,7 +246,8 @@ impl CompiledRule {
         )
     }
 
-    /// Lists the selectors that can match what a source or a rule reports about an instance.
+    /// Lists the selectors that can match series which a source or a recording rule produces for `instance`. Selectors
+    /// of `peermon_*` metrics are left out, because a node reports those only about itself.
     pub(crate) fn selectors_for<'a>(
         &'a self,
         instance: &'a str,
@@ -257,8 +265,8 @@ impl CompiledRule {
         })
     }
 
-    /// Lists the templates that need an [`Expansion`](crate::tracking::expansion::Expansion), with those of labels
-    /// first.
+    /// Lists the templates that call `query` or `now`, and so need an
+    /// [`Expansion`](crate::tracking::expansion::Expansion). The templates of labels come first in the list.
     pub fn deferred_templates(&self) -> &[Arc<str>] {
         &self.deferred_templates
     }
@@ -281,7 +289,8 @@ impl CompiledRule {
         self.rule.interval.map_or(default, Seconds::get)
     }
 
-    /// Returns the least time between evaluations that new samples cause, in whole seconds.
+    /// Returns the minimum pause after an evaluation before a new sample may trigger the next one. The pause grows with
+    /// the rule's window, and is rounded down to whole seconds.
     pub(crate) fn data_pause(&self) -> Duration {
         Duration::from_secs((self.window / EVALUATIONS_PER_WINDOW).as_secs()).min(IDLE_INTERVAL_MAX)
     }
@@ -311,8 +320,9 @@ impl CompiledRule {
                 .any(|selector| selector.name() == Some(&*PROBE_FAILING.name))
     }
 
-    /// Returns the part of a local rule that is evaluated over the cluster table, because no running node
-    /// has its series: `up` of members that are down, and probes that most nodes fail.
+    /// Returns a copy of this local alerting rule that runs over the cluster table, or `None` if no copy is needed. A
+    /// copy is needed for series that no running node records itself: `up` of a member that is down, and the series of
+    /// a probe that most nodes fail.
     pub(crate) fn table_part(&self) -> Option<CompiledRule> {
         let selects_up =
             self.when.query.selectors().into_iter().any(|selector| {
@@ -358,7 +368,7 @@ impl CompiledRule {
         }
     }
 
-    /// Describes the first pair of fields that do not suit each other.
+    /// Returns an error message for the first invalid field or combination of fields, or `None` if all are valid.
     fn conflict(&self) -> Option<&'static str> {
         let rule = &self.rule;
         let is_in_table = |s: &Selector| members::is_selected(s) || s.name() == Some(UP);
@@ -427,7 +437,8 @@ pub(crate) fn parse(text: &str, ignores_daemons: bool) -> Result<Query, RuleMist
     if let Some(failure) = failure {
         return Err(failure.into());
     }
-    // Other nodes get the query as text, and the added matchers may have made that text too long to parse.
+    // A query that spans instances is sent to other nodes as text. Check that the text still parses, because the
+    // matchers that `without_label` has added may have made it too long.
     if !query.is_per_instance() && Query::parse(&query.to_string()).is_err() {
         return Err(RuleMistake::Invalid(
             "the query is too long; move a part of it to a recording rule",
@@ -477,8 +488,8 @@ fn check_templates(name: &str, rule: &AlertRule) -> Result<Vec<Arc<str>>, RuleEr
             None => error(field, RuleMistake::Message(cause)),
         };
         let checked = template::check(text).map_err(describe)?;
-        // Prometheus accepts such a mistake, so a rule from a Prometheus file only gets a warning when the file is
-        // parsed.
+        // `checked.mistake` is an error that occurs only on expansion, such as an unknown field. Prometheus loads such
+        // rules, so accept a rule from a Prometheus file (which has a `group`). `RuleFile::parse` warns instead.
         if let Some(mistake) = checked.mistake.filter(|_| rule.group.is_none()) {
             return Err(describe(mistake));
         }
@@ -492,8 +503,9 @@ fn check_templates(name: &str, rule: &AlertRule) -> Result<Vec<Arc<str>>, RuleEr
 pub struct Condition {
     /// The query.
     pub query: Query,
-    /// The expression that the query tests, such as `x` in `x > 5`, which tells a recovery from missing data. `None` if
-    /// there is no such expression, or if it filters series itself.
+    /// The expression that the query tests, such as `x` in `x > 5`. If the query stops returning a series that `x`
+    /// still returns, that is a recovery and not missing data. `None` if there is no such expression, or if the
+    /// expression is itself a condition that filters series.
     pub operand: Option<Query>,
 }
 

@@ -19,7 +19,8 @@ const INTERVAL: Millis = 60_000;
 const ROUNDS_MAX: Millis = 100_000;
 /// The maximum number of input samples in one test, which take 160 MB.
 const SAMPLES_MAX: usize = 10_000_000;
-/// The relative difference up to which values are equal. Sums depend on the order of their terms.
+/// The relative difference up to which an expected and an actual value count as equal. An exact comparison would be too
+/// strict, because the rounding of a floating-point sum depends on the order of its terms.
 const TOLERANCE: f64 = 1e-12;
 
 type Text = Spanned<String>;
@@ -122,7 +123,8 @@ pub struct TestFailure {
     pub subject: String,
     /// The time of the evaluation, such as `10m`.
     pub time: String,
-    /// The expected alerts or samples that the result lacks. An alert has a line per annotation.
+    /// The expected alerts or samples that the result lacks, as text. The text of an alert has its labels on the first
+    /// line, and then one line per annotation.
     pub missing: Vec<String>,
     /// The alerts or samples of the result that were not expected.
     pub unexpected: Vec<String>,
@@ -138,7 +140,7 @@ impl TestFile {
         peermon_yaml::from_str(text)
     }
 
-    /// Lists the patterns of the rule files, which are relative to this file.
+    /// Lists the path patterns under `rule_files`, each with its position. The paths are relative to the test file.
     pub fn rule_files(&self) -> impl Iterator<Item = (&str, Position)> {
         let patterns = self.rule_files.iter();
         patterns.map(|pattern| (pattern.value.as_str(), Position::of(pattern)))
@@ -163,7 +165,8 @@ impl TestFile {
         report
     }
 
-    /// Sorts the rules by `group_eval_order`. As in `promtool`, unlisted groups rank with the first listed group.
+    /// Returns the enabled rules, sorted by the position of their group in `group_eval_order`. As in `promtool`, a
+    /// group that is not listed there gets position 0, the same as the first listed group.
     fn order<'a>(&self, rules: &'a [FileRule]) -> Result<Vec<&'a FileRule>, Problem> {
         let mut ranks = BTreeMap::new();
         for (rank, group) in self.group_eval_order.iter().enumerate() {
@@ -331,7 +334,7 @@ impl QueryCase {
     }
 }
 
-/// How two lists differ, in any order.
+/// The differences between a list of expected items and a list of actual items, ignoring their order.
 struct Difference {
     missing: Vec<String>,
     unexpected: Vec<String>,

@@ -124,7 +124,8 @@ impl SimulatedRule {
     fn new(written: &FileRule) -> Result<SimulatedRule, Error> {
         let mut rule = written.rule.clone();
         if rule.group.is_some() {
-            // Tests of Prometheus's rules must have the results that they have in `promtool`.
+            // A rule with a `group` comes from a Prometheus file. Turn off flap detection, which Prometheus lacks, so
+            // that the test gives the same result as in `promtool`.
             rule.flap_limit = 0;
         }
         Ok(SimulatedRule {

@@ -6,8 +6,8 @@ use peermon_model::memory::{Ledger, Reservation};
 use peermon_promql::{Budget, Error, FixedBudget};
 use std::cell::{Cell, RefCell};
 
-/// Memory use is reported to the ledger only after growing by this much, so most evaluations never take the ledger's
-/// lock.
+/// An evaluation reports its memory use to the ledger only when the use exceeds the last reported amount by this many
+/// bytes. Most evaluations stay below that, and never take the ledger's lock.
 const STEP_BYTES: usize = 1 << 20;
 
 /// The memory and sample limits of one evaluation. The limits are fixed, so that clients' queries cannot make a rule

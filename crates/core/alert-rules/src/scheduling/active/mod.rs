@@ -45,13 +45,13 @@ pub(crate) struct Site {
     pub(crate) context: template::Context,
     pub(crate) host_targets: HostTargets,
     pub(crate) rule_times: BTreeMap<String, Timestamp>,
-    /// The dependence of each rule that reads recording rules, by rule name.
+    /// How each rule depends on recording rules, by rule name. A rule that reads no recording rule has no entry.
     pub(crate) dependences: BTreeMap<String, Dependence>,
 }
 
 /// What all rules need to know in one step.
 pub struct Round<'a> {
-    /// The time and the cluster table.
+    /// This node's clock readings and cluster table at this step.
     pub snapshot: &'a NodeSnapshot<'a>,
     pub(crate) members: MemberIndex,
     pub(crate) site: Arc<Site>,
@@ -62,8 +62,8 @@ pub struct Round<'a> {
     pub(crate) duty: Duty,
     /// Whether the rules may begin to take over series groups in this step.
     pub(crate) may_take_over: bool,
-    /// Whether `for` may count from the time at which the cluster table says a member stopped, even if that was before
-    /// this node started.
+    /// Whether an alert about a member's state may count its `for` from when the member entered that state according to
+    /// the cluster table, even if that was before this node started.
     pub(crate) trusts_past: bool,
     /// The metric name and the gaps of each recording rule whose last result on this node was incomplete.
     pub(crate) incomplete_records: Vec<(String, Arc<[Gap]>)>,
@@ -106,14 +106,16 @@ impl Round<'_> {
             .unwrap_or_else(|| Dependence::none(rule))
     }
 
-    /// Returns the time of the rule's last scheduled evaluation that is due. It is the same on every node.
+    /// Returns the latest tick (multiple of the rule's interval) that is due, which is the same on every node. If
+    /// `rule` reads recording rules, a tick becomes due only after a delay that lets those rules write their results.
     pub fn tick(&self, rule: &CompiledRule) -> Timestamp {
         let delay = self.dependence(rule).delay(rule.interval());
         round_down(self.snapshot.wall - delay, rule.interval())
     }
 
-    /// Returns whether this node has started too recently to evaluate rules that span instances. The wait is shorter
-    /// when the node rejoins a running cluster, because the other nodes return its duties at once.
+    /// Returns whether this node has started too recently to evaluate rules that span instances. The wait normally
+    /// lasts [`FULL_TABLE_WAIT`]. It can end after [`FIRST_CONTACT_WAIT`] if this node rejoins a running cluster,
+    /// because the other nodes stop evaluating this node's rules as soon as they see it return.
     fn is_warming_up(&self) -> bool {
         let long_ago = (self.snapshot.wall - self.uptime - FULL_TABLE_WAIT).as_seconds();
         let is_older = |node: &NodeEntry| {
@@ -148,10 +150,11 @@ pub struct Effects {
     pub outputs: Vec<RuleOutput>,
     /// The alerts that fired, began to flap or were resolved.
     pub changes: Vec<(Scope, Transition)>,
-    /// The episodes that began and ended among evaluations that were applied late.
+    /// The episodes that both began and ended in the past. `ActiveRule::catch_up` finds them when it evaluates a rule
+    /// for ticks that were missed.
     pub missed: Vec<MissedEpisode>,
     pub(crate) has_begun_takeover: bool,
-    /// Whether a buffer lacks the latest samples on the bus.
+    /// Whether the caller must push the latest sample of each series on the bus, because a rule's buffer lacks them.
     pub(crate) needs_samples: bool,
 }
 
@@ -183,7 +186,7 @@ pub struct ActiveRule {
     /// Whether this is the [`CompiledRule::table_part`] of a local rule.
     is_table_part: bool,
     tracker: Tracker,
-    /// The samples of a local rule.
+    /// The buffer of recent samples from this node's bus. `None` unless the rule's scope is local.
     live: Option<LiveSeries>,
     groups: SeriesGroups,
     /// This node's role at the last step. Only an owner writes series, and every node owns its local rules.
@@ -196,9 +199,11 @@ pub struct ActiveRule {
     /// Until when the rule's windows lack samples that could not be read or kept. For example, a `[5m]` window is
     /// complete again five minutes after a failed read.
     unread_until: Option<Instant>,
-    /// The names of the stopped nodes that are known to cause no gap, and that later queries need not check again.
+    /// The names of the stopped nodes for which a query has shown that the rule lacks none of their data. The following
+    /// queries skip these nodes when they search for gaps.
     nodes_without_gaps: BTreeSet<String>,
-    /// When a recording rule last had a result without stale inputs, or first began to wait for such a result.
+    /// For a recording rule: the time of its last query result that used no stale samples. If there has been no such
+    /// result yet, the time at which the rule began to wait for one.
     last_current: Option<Timestamp>,
     /// The gaps in a recording rule's last result, which the rules that read its output inherit.
     recorded_gaps: Arc<[Gap]>,
@@ -234,11 +239,12 @@ struct Schedule {
     has_new_data: bool,
     /// The number of samples that have arrived since the last evaluation.
     samples: usize,
-    /// The number of samples that triggers an evaluation: one for each series of other instances. An evaluation reads
-    /// all targets, so evaluating after every scrape would make the cost quadratic in the number of targets.
+    /// The value that `samples` must reach to trigger an evaluation: the number of selected series about instances
+    /// other than this node. An evaluation reads all targets, so evaluating after every scrape would make the cost
+    /// quadratic in the number of targets.
     samples_awaited: usize,
     timers_due: Instant,
-    /// The time of the last evaluation.
+    /// The timestamp for which the rule was last evaluated over the buffer or the cluster table.
     last: Option<Timestamp>,
     /// The value of [`Round::tick`] at the last evaluation.
     tick: Option<Timestamp>,
@@ -311,7 +317,8 @@ impl ActiveRule {
         self.error.clone().or_else(of_query)
     }
 
-    /// Returns the names of the running nodes whose series the last result lacked, if nothing else was wrong.
+    /// Returns the names of the running nodes whose series were missing from the rule's last query result. Returns
+    /// `None` if there are no such nodes, or if the rule has any other error.
     pub fn silent_nodes(&self) -> Option<&BTreeSet<String>> {
         match (&self.error, &self.query_error) {
             (None, Some(QueryError::Incomplete(nodes))) => Some(nodes),
@@ -319,7 +326,8 @@ impl ActiveRule {
         }
     }
 
-    /// Returns the time between the rule's evaluations, if it runs less often than it should because they are costly.
+    /// Returns the lengthened time between the rule's queries, if they are so costly that the rule has been slowed
+    /// down. Returns `None` if the rule runs at its configured interval.
     pub fn slowed_interval(&self) -> Option<Duration> {
         self.pace.slowed()
     }
@@ -341,7 +349,8 @@ impl ActiveRule {
         self.live.as_ref().map_or(0, LiveSeries::dropped) + self.tracker.dropped()
     }
 
-    /// Returns the name under which the alerts are saved. No rule has a `/` in its name.
+    /// Returns the key of the rule's alerts in the saved state: the rule's name, with a suffix unless the scope is
+    /// local. Rule names cannot contain `/`, so a key with a suffix never equals the name of another rule.
     pub fn key(&self) -> String {
         match self.rule.scope() {
             Scope::Local => self.rule.name().into(),
@@ -397,8 +406,9 @@ impl ActiveRule {
         self.schedule.last.is_some()
     }
 
-    /// Takes over the alerts of the rule's previous version, and its windows if they still apply.
-    /// Returns the alerts that end.
+    /// Moves the alerts of `previous`, the version of the rule that `self` replaces, into `self`. The buffer is moved
+    /// too if it is filled and the conditions are unchanged. If the rule has become a recording rule, closes the alerts
+    /// instead and returns those transitions.
     pub(crate) fn inherit(&mut self, previous: ActiveRule) -> Vec<Transition> {
         let old = previous.rule.rule();
         let new = self.rule.rule();
@@ -452,7 +462,8 @@ impl ActiveRule {
         if self.groups.push(&self.rule, point, is_selected, can_move) && is_poll && !can_move() {
             self.tracker.handle_poll(point);
         }
-        // As in Prometheus, polled samples and the results of rules wait for the rule's interval.
+        // If the rule has an explicit `interval`, samples of polled targets and of recording rules trigger no
+        // evaluation. As in Prometheus, they are evaluated at the next tick.
         let waits = self.rule.rule().interval.is_some()
             && match producer {
                 Some(Principal::Source(_)) => !is_own,
@@ -466,13 +477,15 @@ impl ActiveRule {
         true
     }
 
-    /// Returns whether the rule has new samples or series that should be handled before the next regular step.
+    /// Returns whether the rule should run now instead of at the next periodic step, because it is an alerting rule
+    /// with new data, or because its series groups have changed.
     pub(crate) fn has_news(&self) -> bool {
         (self.schedule.has_new_data && !self.rule.is_recording()) || self.groups.has_changed()
     }
 
-    /// Starts takeovers for the targets that have moved to this node, before their first samples arrive. `name` is this
-    /// node's name.
+    /// Starts takeovers for the targets that have moved to this node between the placements `old` and `new`, without
+    /// waiting for their first samples. Cancels the takeover if a target has moved away before its first poll. `name`
+    /// is this node's name.
     pub fn handle_placement(&mut self, name: &str, old: &Placement, new: &Placement) {
         for pair @ (instance, job) in new.taken.symmetric_difference(&old.taken) {
             let may_select = self
@@ -548,8 +561,8 @@ impl ActiveRule {
         self.schedule.expanded = Some(expanded);
     }
 
-    /// Handles the end of [`RuleOutput::FillWindows`]. Returns whether the windows still lack samples that could not be
-    /// read.
+    /// Records the `outcome` of a [`RuleOutput::FillWindows`] request. Returns whether the rule's windows still lack
+    /// stored samples because the read failed.
     pub fn handle_windows_filled(&mut self, now: Instant, outcome: WindowsRead) -> bool {
         if let Some(live) = self
             .live
@@ -573,7 +586,8 @@ impl ActiveRule {
         self.unread_until.is_some_and(|until| now < until)
     }
 
-    /// Makes a local rule read its windows from history again, for example after an import.
+    /// Schedules a read of a local rule's windows from history, even if the buffer is already filled. This is needed
+    /// for a new rule, and when history has gained samples, for example by an import.
     pub fn refill_windows(&mut self) {
         if self.live.is_some() && !self.rule.window().is_zero() {
             self.schedule.phase = Phase::New;
@@ -625,7 +639,8 @@ impl ActiveRule {
         }
     }
 
-    /// Moves the series groups whose windows do not fit in memory to queries, and back.
+    /// Tells `self.groups` which series the buffer keeps, so that series groups whose windows do not fit in memory are
+    /// evaluated by queries. If the rule has spilled, tries to buffer all series whenever `buffer_retry` is due.
     fn follow_buffer(&mut self, round: &Round<'_>, effects: &mut Effects) {
         let Some(live) = &mut self.live else { return };
         if live.buffered() != Buffered::All && self.buffer_retry.poll(round.snapshot.now) {
@@ -670,8 +685,9 @@ impl ActiveRule {
         match (self.rule.scope(), duty) {
             (Scope::Cluster, Duty::None) => self.groups.leave(&SeriesGroup::default()),
             (Scope::Cluster, _) if duty != before && before != Duty::Owner => {
-                // The takeover can wait for the next tick if there is nothing to write: on a standby, or on a newly
-                // promoted owner that is up to date and has no alerts.
+                // This node has become the standby or the owner, so it must take the rule over. That can wait for the
+                // next tick if there are no series to write. A standby writes none, and a new owner has none to write
+                // if it has already evaluated the current tick and has no alerts.
                 let tick = round.tick(&self.rule);
                 let progress = self.groups.get(&SeriesGroup::default());
                 let is_current = progress
@@ -702,7 +718,8 @@ impl ActiveRule {
         }
     }
 
-    /// Forgets series groups without ending their alerts or series.
+    /// Drops the buffered samples and the alerts of `groups`. Neither the alerts nor the series that the rule writes
+    /// are ended, so that the next evaluator can continue them.
     fn release(&mut self, now: Timestamp, groups: &BTreeSet<SeriesGroup>, effects: &mut Effects) {
         if groups.is_empty() {
             return;
@@ -746,8 +763,9 @@ impl ActiveRule {
     }
 }
 
-/// Returns whether `producer` publishes regularly, as sources and rules do. Its next sample then shows that this node
-/// evaluates the series group, so stored samples need not start a takeover.
+/// Returns whether `producer` announces its series by publishing samples on the bus regularly, as rules and sources
+/// (except imports) do. If such a series is still recorded on this node, its next sample starts a takeover, so
+/// `handle_window` need not start one when it finds the series in the store.
 fn is_announced(producer: Option<&Principal>) -> bool {
     match producer {
         Some(Principal::Source(name)) => **name != *IMPORT_SOURCE,

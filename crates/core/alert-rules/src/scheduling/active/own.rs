@@ -19,22 +19,26 @@ use peermon_model::{Instant, Timestamp};
 use peermon_promql::Error;
 use std::time::Duration;
 
-/// How long results count as incomplete after the buffer has dropped a series. If the buffer is still full, it normally
-/// drops the series' next sample within this time.
+/// How long a rule's results count as incomplete after its buffer has dropped a series for lack of memory. If the
+/// buffer stays full, it normally drops another sample of that series within this period, which restarts the period.
 const OVERFLOW_LINGER: Duration = Duration::from_mins(2);
 
 const INCOMPLETE: &str = "it selects more series than fit in its memory, so its result is \
                           incomplete and resolves no alerts; select fewer series";
 
-/// The time between updates of the alerts' timers, which bounds their cost while samples arrive fast.
+/// The time between checks of the alerts' `for` and `keep_firing_for` timers. Without this limit, the timers would be
+/// checked at every step, and steps are frequent while samples arrive fast.
 const TIMER_INTERVAL: Duration = Duration::from_millis(500);
-/// The minimum time between evaluations when no samples arrive. Windows and `time()` can change a result even then.
+/// The minimum time between evaluations while no samples arrive. Such evaluations are needed because a result can
+/// change without new samples: old samples leave the rule's windows, and `time()` advances.
 const IDLE_INTERVAL_MIN: Duration = Duration::from_secs(3);
-/// A rule pauses for this long per [`SAMPLES_PER_PAUSE`] that it read, which bounds its CPU use.
+/// After an evaluation, a rule pauses for this long for every [`SAMPLES_PER_PAUSE`] samples that it has read. This
+/// bounds the rule's CPU use.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The number of samples read that adds one [`PAUSE`].
 const SAMPLES_PER_PAUSE: usize = 200_000;
-/// The number of results over the alert limit that adds one [`PAUSE`]. Each evaluation has to sort these results again.
+/// A rule pauses for one [`PAUSE`] for every this many results that exceed its limit on alerts. Such results raise no
+/// alert, but cost CPU time because every evaluation sorts them.
 const EXCESS_PER_PAUSE: usize = 250;
 
 /// The work that a rule has in one step.
@@ -47,7 +51,8 @@ enum Due {
 }
 
 impl ActiveRule {
-    /// Evaluates the rule over the node's own samples or the table, or else advances its timers.
+    /// Evaluates the rule over this node's own samples or the cluster table, if an evaluation is due. If only the
+    /// alerts' timers (`for` and `keep_firing_for`) are due, advances those.
     pub(super) fn evaluate_if_due(
         &mut self,
         round: &Round<'_>,
@@ -60,8 +65,9 @@ impl ActiveRule {
         let rule = eval.rule;
         self.schedule.timers_due = round.snapshot.now + TIMER_INTERVAL;
 
-        // Skip the series groups that queries evaluate. While queries fail, evaluate this node's own instance from
-        // memory anyway, so that its alerts survive a disk failure.
+        // Skip the series groups that are evaluated by queries. If the last query failed or was incomplete, do not skip
+        // the groups about this node itself: evaluating them from the buffer keeps their alerts working after a disk
+        // failure.
         let mut queried = self.groups.select(|progress| progress.by_query);
         if self.query_error.is_some() {
             queried.retain(|group| group.instance != round.snapshot.name);
@@ -74,7 +80,8 @@ impl ActiveRule {
             return effects.add_changes(rule.scope(), self.tracker.advance(&eval));
         };
 
-        // The queries of templates run once in an interval, however often samples arrive.
+        // If templates have run queries for this evaluation (`expanded` is set), the next evaluation must wait for a
+        // whole interval. Otherwise every new sample could make the templates repeat their queries.
         let query_pause = if self.schedule.expanded.is_some() {
             rule.interval()
         } else {
@@ -102,8 +109,8 @@ impl ActiveRule {
             return Some(Due::Evaluation(wall));
         }
         if now >= schedule.due && schedule.tick != Some(tick) {
-            // Use the current time instead of the tick for the first evaluation, or if the tick is not after the last
-            // evaluation.
+            // Evaluation times must not go backwards, so evaluate for `tick` only if it is after the previous
+            // evaluation's time. If it is not, or if this is the first evaluation, use the current wall-clock time.
             let is_in_order = schedule.last.is_some_and(|last| last < tick);
             return Some(Due::Evaluation(if is_in_order { tick } else { wall }));
         }
@@ -119,16 +126,19 @@ impl ActiveRule {
         has_interval || self.rule.is_recording()
     }
 
-    /// Returns whether the last results still stand, so that an alert may fire or end without another evaluation.
+    /// Returns whether the `for` and `keep_firing_for` timers may advance without a new evaluation. That can fire or
+    /// end an alert, so it is allowed only while the last evaluation's results can be assumed to hold.
     fn may_advance_timers(&self, tick: Timestamp) -> bool {
         if self.tracker.is_empty() || self.error.is_some() {
             return false;
         }
-        // As in Prometheus, nothing changes between two scheduled evaluations.
+        // If the last evaluation was the scheduled one for the current tick, alerts keep their state until the next
+        // evaluation, as in Prometheus.
         if self.has_ticks() && self.schedule.last == Some(tick) {
             return false;
         }
-        // A sample that has not been evaluated may be a recovery.
+        // If some samples have arrived, but too few to trigger an evaluation, the timers must wait. One of those
+        // samples may show a recovery, in which case a pending alert must not fire.
         !(1..self.schedule.samples_awaited).contains(&self.schedule.samples)
     }
 
@@ -183,7 +193,8 @@ impl ActiveRule {
             ),
             None => self.observe_members(round, time, &budget),
         };
-        // The buffer ran out of memory during the evaluation. Discard the result: the next step uses queries.
+        // If `buffered()` has changed, `observe` ran out of memory and made the buffer spill. Discard the result in
+        // that case: from the next step on, the spilled series are evaluated by queries.
         if self.live.as_ref().map(LiveSeries::buffered) != buffered {
             return Duration::ZERO;
         }
@@ -210,8 +221,8 @@ impl ActiveRule {
                 }
                 effects.outputs.push(RuleOutput::Publish(recording));
             }
-            // Apply even an incomplete result, so that a flood of series cannot hide a fault in the series that fit in
-            // memory.
+            // An alerting rule uses its result even if `is_incomplete`. Otherwise a producer that overfills the buffer
+            // with series would also prevent the alerts about the series that do fit.
             Ok(mut observation) => {
                 let matches = &mut observation.when.matches;
                 if let Some(expanded) = expanded {
@@ -249,8 +260,8 @@ impl ActiveRule {
         PAUSE * (samples / SAMPLES_PER_PAUSE + self.excess as usize / EXCESS_PER_PAUSE) as u32
     }
 
-    /// Returns whether this node's own series do not fit in the buffer while queries fail too. The rule is then
-    /// evaluated over the incomplete buffer.
+    /// Returns whether the buffer has to be used in place of the store. That is so if series about this node should be
+    /// read from the store, because they do not fit in the buffer, but the last query failed or was incomplete.
     fn stands_in_for_store(&self, round: &Round<'_>) -> bool {
         self.query_error.is_some() && {
             let groups = self.groups.select(|progress| progress.is_from_store);
@@ -260,8 +271,8 @@ impl ActiveRule {
         }
     }
 
-    /// Returns a gap for each series group that is evaluated from this node's samples, although its past could not be
-    /// read.
+    /// Returns a gap for each series group that is already evaluated from the buffer, although its takeover has not yet
+    /// read all of the group's history. The rule's windows may lack samples of such a group.
     fn gaps_of_unread_groups(&self) -> Vec<Gap> {
         if !self
             .live
@@ -299,7 +310,8 @@ impl ActiveRule {
         self.groups.remove(&idle);
     }
 
-    /// Returns whether series have recently been left out for lack of memory.
+    /// Returns whether the buffer has dropped series for lack of memory within the last [`OVERFLOW_LINGER`]. After a
+    /// new drop, also marks the rule's windows as incomplete for one window length.
     fn has_overflowed(&mut self, now: Instant) -> bool {
         let dropped = self.live.as_ref().map_or(0, LiveSeries::dropped);
         if dropped > self.overflow.map_or(0, |(known, _)| known) {

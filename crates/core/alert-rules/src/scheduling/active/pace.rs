@@ -6,14 +6,15 @@ use std::time::Duration;
 
 /// The ratio of a costly rule's interval to its query time. A query that takes 1 s runs about every 20 s.
 const TIME_DIVISOR: u32 = 20;
-/// Slowing a rule down leaves at least this many evaluations per window length.
+/// A costly rule's interval is lengthened to at most its window divided by this number. For example, a rule with a
+/// `[10m]` window is not slowed to less than one evaluation per minute.
 const EVALUATIONS_PER_WINDOW_MIN: u32 = 10;
 /// The longest interval to which a rule is slowed down, which bounds the delay of its alerts.
 const INTERVAL_MAX: Duration = Duration::from_mins(3);
-/// The first wait before a rule whose windows did not fit in memory tries its buffer again. Each attempt doubles the
-/// wait.
+/// How long a rule that has spilled (its windows did not fit in memory) waits before its first attempt to return to the
+/// buffer. The wait doubles with each attempt.
 const RETRY_MIN: Duration = Duration::from_mins(30);
-/// The longest wait between attempts to use the buffer again.
+/// The longest time that a spilled rule waits between attempts to return to the buffer.
 const RETRY_MAX: Duration = Duration::from_hours(24);
 
 /// How often a rule is evaluated by queries.
@@ -30,7 +31,8 @@ impl Pace {
         self.slowed
     }
 
-    /// Returns whether the rule skips its scheduled queries for now.
+    /// Returns whether the rule must skip its scheduled queries, because it has been slowed down and the lengthened
+    /// interval has not passed since its last query began.
     pub(super) fn is_resting(&self, now: Instant) -> bool {
         self.slowed
             .is_some_and(|interval| now - self.asked < interval)
@@ -40,8 +42,8 @@ impl Pace {
         self.asked = now;
     }
 
-    /// Sets the interval from the duration of the query that has just ended, including the time queued behind other
-    /// rules.
+    /// Decides whether and how much to slow `rule` down, from the duration of its query that has just ended. The
+    /// duration includes the time that the query waited for the queries of other rules.
     pub(super) fn handle_answer(&mut self, rule: &CompiledRule, now: Instant) {
         let took = now - self.asked;
         let longest = INTERVAL_MAX.min(rule.window() / EVALUATIONS_PER_WINDOW_MIN);
@@ -61,8 +63,8 @@ impl Pace {
     }
 }
 
-/// The timer after which a rule whose windows did not fit in memory tries its buffer again. The rule may select fewer
-/// series by then.
+/// The timer for a spilled rule's next attempt to keep its windows in memory. An attempt can succeed if the number of
+/// selected series has fallen since the rule spilled.
 #[derive(Debug, Default)]
 pub(super) struct BufferRetry {
     due: Option<Instant>,
@@ -70,7 +72,8 @@ pub(super) struct BufferRetry {
 }
 
 impl BufferRetry {
-    /// Returns whether to try the buffer again now. Call this only while the rule reads its windows from the store.
+    /// Returns whether the spilled rule should now try to return to the buffer. Starts the timer if it is not running,
+    /// so call this only while the rule is spilled.
     pub(super) fn poll(&mut self, now: Instant) -> bool {
         if self.due.is_none() {
             self.pause = (2 * self.pause).clamp(RETRY_MIN, RETRY_MAX);

@@ -20,16 +20,18 @@ use peermon_model::{MemberState, Principal, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// How the result of a query compares with what this node's own samples give.
+/// How complete a query's result is, and where it differs from an evaluation over this node's own samples. This decides
+/// which series groups can stop using queries.
 struct ResultQuality {
     completeness: Completeness,
     /// Whether a running node did not answer.
     lacks_running_node: bool,
     /// Whether this node's own store did not answer.
     lacks_own_store: bool,
-    /// The series groups for which this node's own samples give another result.
+    /// The series groups in which the rule matches different series over this node's own samples than in the query.
     differing: BTreeSet<SeriesGroup>,
-    /// The gaps that this node's own samples would have too, such as an unpolled target. Only queries can detect gaps.
+    /// The query's gaps that would remain after a switch to this node's own samples, such as an unpolled target. The
+    /// affected series groups must keep using queries, because only queries detect these gaps.
     lasting_gaps: Vec<Gap>,
 }
 
@@ -58,7 +60,8 @@ impl ResultQuality {
         }
     }
 
-    /// Returns whether this node's own samples are as good as the query, so that a series group needs no more queries.
+    /// Returns whether `group` can switch from queries to this node's own samples, because those samples give a result
+    /// at least as complete as that of the query for `request`.
     fn can_use_own_samples(
         &self,
         request: &EvaluateRule,
@@ -82,8 +85,9 @@ impl ResultQuality {
         if !progress.has_series() {
             return false;
         }
-        // A running node did not answer, so the query is incomplete too. Prefer the query only if it could read this
-        // node's store and the buffer lacks part of the window.
+        // The query and the buffer give different results, but the query lacks the data of a running node, so it may be
+        // the wrong one. Keep using queries only if the query could read this node's store and the buffer lacks part of
+        // the window.
         self.lacks_own_store || self.has_full_windows(request, progress)
     }
 
@@ -152,9 +156,11 @@ impl ActiveRule {
             .push(RuleOutput::Evaluate(Box::new(request)));
     }
 
-    /// Slows the rule down if its scheduled query over long windows took too much time.
+    /// Passes the end of `request` to [`Pace`](super::pace::Pace), which lengthens the rule's interval if the query was
+    /// slow. Only an alerting rule's regular queries over many samples count.
     fn note_cost(&mut self, round: &Round<'_>, request: &EvaluateRule) {
-        // Other rules apply their own windows to recorded series, which must therefore keep their interval.
+        // A recording rule is never slowed down: other rules read its output with windows such as `[1m]`, which could
+        // be empty if it wrote samples less often.
         if request.is_long()
             && !request.is_takeover
             && !request.is_settling
@@ -164,8 +170,9 @@ impl ActiveRule {
         }
     }
 
-    /// Handles a failed [`RuleOutput::Evaluate`] by falling back to this node's own samples where possible. In a
-    /// takeover, a rule with a window first waits for one more attempt.
+    /// Handles a failed [`RuleOutput::Evaluate`] by switching the queried series groups to this node's own samples
+    /// where possible. If the rule has a window, a group whose takeover has failed for the first time does not switch
+    /// yet, because the buffer lacks the group's past samples.
     pub(crate) fn handle_failure(
         &mut self,
         round: &Round<'_>,
@@ -190,7 +197,8 @@ impl ActiveRule {
         self.schedule.has_new_data = true;
     }
 
-    /// Prepares the deferred templates for all series of a result that can have an alert.
+    /// Returns the work of expanding the rule's deferred templates for each series in `result`, present or past, that
+    /// can have an alert. Returns `None` if nothing needs to be expanded.
     pub fn expansion(
         &self,
         round: &Round<'_>,
@@ -221,7 +229,8 @@ impl ActiveRule {
         )
     }
 
-    /// Takes the result of [`RuleOutput::Evaluate`].
+    /// Applies the `result` of a successful [`RuleOutput::Evaluate`]: updates the alerts of an alerting rule, or
+    /// publishes the series of a recording rule.
     pub(crate) fn handle_result(
         &mut self,
         round: &Round<'_>,
@@ -235,7 +244,9 @@ impl ActiveRule {
             .apply_limit(rule)
             .err()
             .map(|error| error.to_string());
-        // As in Prometheus, exceeding `limit` ends a rule's alerts, but writes no end markers for recorded series.
+        // If `limit` was exceeded, `apply_limit` has discarded all results. As in Prometheus, an alerting rule
+        // continues with none, which ends its alerts. A recording rule fails here instead, so its series get no end
+        // markers.
         if let Some(excess) = excess.clone()
             && rule.is_recording()
         {
@@ -276,7 +287,8 @@ impl ActiveRule {
         if let Some(excess) = excess {
             self.query_error = Some(QueryError::Failed(excess));
         }
-        // A takeover is about only some of the series groups, so the others may still have gaps.
+        // `note_gaps` has listed the stopped nodes that caused no gap in this result. If the query was a takeover,
+        // forget that list: it covered only some series groups, and those nodes may cause gaps in the other groups.
         if request.is_takeover {
             self.nodes_without_gaps.clear();
         }
@@ -292,8 +304,8 @@ impl ActiveRule {
         } else if let Some(recording) = self.record(&eval, result) {
             effects.outputs.push(RuleOutput::Publish(recording));
         } else {
-            // Nothing was recorded, so repeat the takeover. The rules that read this rule's output depend on its first
-            // result.
+            // `record` withheld the result because it used stale samples. If this query was a takeover, `Partial` makes
+            // `finish_query` schedule a retry, since the rules that read this rule's output need its first result.
             quality.completeness = Completeness::Partial;
         }
         self.groups.finish_query(
@@ -304,7 +316,8 @@ impl ActiveRule {
         );
     }
 
-    /// Applies the result of an alerting rule: first the past, and then the present.
+    /// Updates the alerts from a query's `result`. The results at past ticks are applied first, and then the result at
+    /// `request.time`.
     fn update_alerts(
         &mut self,
         round: &Round<'_>,
@@ -330,8 +343,9 @@ impl ActiveRule {
         }
     }
 
-    /// Returns whether a rule that spans instances needs a replay, because its timers ran while data was missing and
-    /// the data is now back. For example, an unplugged node can miss a short recovery that should have restarted `for`.
+    /// Returns whether the alerts of a cluster-scope rule are outdated and must be recomputed by a replay. They are if
+    /// their timers ran while queries lacked data, and `result` now has no gaps. For example, a node without a network
+    /// can miss a short recovery that should have restarted `for`.
     fn is_outdated(&self, result: &RuleResult) -> bool {
         let has_timers = self.rule.memory().is_some() && self.tracker.is_active();
         let has_lacked_data = self.query_error.is_some() || self.tracker.has_held_alerts();
@@ -356,8 +370,9 @@ impl ActiveRule {
         });
     }
 
-    /// Evaluates the rule over this node's own samples, and returns the series groups whose results differ from
-    /// `queried`. A result that both evaluations have gets its producer and trust from the local evaluation.
+    /// Evaluates the rule over this node's own samples, and returns the series groups in which that evaluation and
+    /// `queried` match different series. If both match a series, copies `producer` and `is_untrusted` from the local
+    /// element to the one in `queried`, because queries do not report producers.
     fn compare(
         &mut self,
         eval: &EvalContext<'_>,
@@ -389,8 +404,9 @@ impl ActiveRule {
         differing
     }
 
-    /// Marks all results of a query as untrusted and as not produced by the host. Queries do not report producers, so
-    /// their results must neither start actions nor get the host's priority under the alert limits.
+    /// Marks all elements of a query's `observation` as untrusted and as not produced by the host, because queries do
+    /// not report who produced a series. The elements then start no actions, and do not get the priority that host
+    /// metrics have when there are too many alerts.
     fn mark_foreign(&self, observation: &mut Observation) {
         for element in observation.elements_mut() {
             let known = self
@@ -406,8 +422,9 @@ impl ActiveRule {
         }
     }
 
-    /// Returns the series that a recording rule should publish for `result`. Publishing pauses while the result rests
-    /// on stale samples: for up to [`LOOKBACK`], or for as long as this node is cut off.
+    /// Returns the series that a recording rule should publish for `result`. If `result` may have been computed from
+    /// stale samples, its values are withheld: for up to [`LOOKBACK`] after the last result without stale samples, or
+    /// for as long as this node seems to have lost its network.
     fn record(&mut self, eval: &EvalContext<'_>, result: RuleResult) -> Option<Recording> {
         let RuleResult {
             mut present,
@@ -415,8 +432,8 @@ impl ActiveRule {
             missing_in_records: mut missing,
             ..
         } = result;
-        // In the minority of a partition, drop results with incomplete windows. The majority records the correct
-        // values, and later queries could not tell which of two values to believe.
+        // If this node is in the minority of a partition, drop the results whose windows lack samples. The majority
+        // records the same series correctly, and a query that later finds both values could not tell which is right.
         if eval.snapshot.is_minority() {
             let lacks_window = |element: &Element| {
                 present
@@ -433,8 +450,9 @@ impl ActiveRule {
             .gaps
             .iter()
             .any(|gap| gap.cause != GapCause::Down && !gap.is_in_window);
-        // A live member may never answer, for example if it keeps no history. A new rule must not wait for such a
-        // member.
+        // `can_wait` decides whether even the first result may be withheld until its gaps close. It may not if the rule
+        // is new (`previous` is empty) and all gaps are due to members that are alive. Such a member may never answer,
+        // for example if it keeps no history.
         let is_alive = |name: &str| {
             eval.member(name)
                 .is_some_and(|node| node.state == MemberState::Alive)
@@ -451,7 +469,8 @@ impl ActiveRule {
             .last_current
             .is_some_and(|time| present.time.since(time) < LOOKBACK);
         if has_old_values && (is_recent || eval.placement.is_cut_off) {
-            // If all inputs are stale, withdraw the recorded series, so that other rules stop using the last value.
+            // Publish no values. If a cluster-scope rule has only stale inputs, also publish a handover. That removes
+            // the rule's series from this node's bus, so that other rules stop using their last values.
             let lacks_all = self.rule.scope() == Scope::Cluster
                 && present.gaps.iter().any(|gap| gap.has_only_stale_samples);
             return lacks_all
@@ -465,7 +484,8 @@ impl ActiveRule {
         })
     }
 
-    /// Returns the time up to which the series groups that wait for the query have been evaluated.
+    /// Returns the latest [`Progress::evaluated`] among the series groups that are evaluated by queries and are part of
+    /// the query in progress. Returns `None` if there are no such groups.
     fn evaluated(&self) -> Option<Timestamp> {
         let groups = self
             .groups
@@ -476,7 +496,8 @@ impl ActiveRule {
             .max()
     }
 
-    /// Computes the state that the alerts of new series groups had when this node began to evaluate them.
+    /// Replays the rule over the past in `result`, to compute the state that the alerts had when this node took their
+    /// series groups over. Covers only the queried groups whose [`Progress::by_query`] equals `by_query`.
     fn replay(
         &mut self,
         round: &Round<'_>,
@@ -527,7 +548,8 @@ impl ActiveRule {
         effects.add_changes(self.rule.scope(), self.tracker.merge(tracker));
     }
 
-    /// Applies the evaluations that were missed since the last result, and then the present one.
+    /// Updates the alerts with the results at those steps of `past` that have not been evaluated yet, and then with
+    /// `result.present`. If an alert both fires and ends during this call, it is added to `effects.missed`.
     fn catch_up(
         &mut self,
         eval: &EvalContext<'_>,

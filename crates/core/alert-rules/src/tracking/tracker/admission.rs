@@ -17,7 +17,8 @@ const BYTES_MIN: usize = 3 << 20;
 /// The most memory that a rule's alerts may use.
 const BYTES_MAX: usize = 48 << 20;
 
-/// The order in which alerts are kept at the limit.
+/// Which alerts are kept if a rule exceeds its limit on their number or memory. The first variant has the highest
+/// priority: `Returned` is an existing alert whose series `when` still returns.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Priority {
     Returned,
@@ -27,8 +28,8 @@ enum Priority {
 }
 
 impl Tracker {
-    /// Returns the memory limit of the alerts: three quarters of what the ledger allows, which leaves room for other
-    /// rules, but no less than the current use.
+    /// Returns the memory limit of this rule's alerts. It is three quarters of what the ledger allows, to leave room
+    /// for other rules, or the memory already reserved if that is more. It is clamped to `BYTES_MIN..=BYTES_MAX`.
     pub(super) fn bytes_max(&self) -> usize {
         self.memory
             .as_ref()
@@ -39,8 +40,9 @@ impl Tracker {
             })
     }
 
-    /// Starts to track new results. At the limit, producers get equal shares, in which the alerts
-    /// that still have a result come first.
+    /// Starts to track the results that have no alert yet. If that would exceed the limit on the number or memory of
+    /// alerts, each producer gets an equal share of the limit, and fills it first with alerts whose series `when`
+    /// returns. Existing alerts that do not fit are closed, and their transitions are added to `changes`.
     pub(super) fn admit(
         &mut self,
         eval: &EvalContext<'_>,
@@ -48,7 +50,8 @@ impl Tracker {
         changes: &mut Vec<Transition>,
     ) {
         let when = &results.when;
-        // A replayed alert that waits for its `clear` condition appears only in the operand, and not in `when`.
+        // In a replay, an alert can be firing although `when` no longer matches, because `clear` has not matched yet.
+        // The series of such an alert appears only in the operand's result, so look for it there.
         let waiting = results
             .operand
             .iter()
@@ -81,8 +84,9 @@ impl Tracker {
                 .map(|(labels, e)| (Priority::New, *labels, e.producer.as_ref()));
             let mut candidates: Vec<_> = old.chain(added).collect();
             candidates.sort_by_key(|(priority, ..)| *priority);
-            // Share each producer's room equally among its instances. Existing alerts and new results rank the same
-            // here.
+            // Let the instances of each producer take turns, so that one instance cannot fill the producer's share of
+            // the limit. `max` ranks `Returned` the same as `New`, so that the existing alerts of one instance cannot
+            // keep out the new alerts of another.
             let mut used = BTreeMap::<_, usize>::new();
             candidates.sort_by_cached_key(|&(priority, labels, producer)| {
                 let turn = used.entry((producer, labels.get(INSTANCE))).or_default();
@@ -100,8 +104,8 @@ impl Tracker {
                 bytes += size(labels);
                 let is_refused = match producer {
                     Some(_) => index >= ALERTS_MAX || bytes > bytes_max,
-                    // No producer normally means the host, which is exempt. Query results have no producer either, so
-                    // check the instance.
+                    // Alerts about this host or from the cluster table have no producer, and are never refused. Results
+                    // of queries also have no producer, so apply the memory limit if they are about another instance.
                     None => {
                         bytes > bytes_max
                             && eval.rule.scope() != Scope::Members

@@ -1,12 +1,12 @@
-//! Finds the series of a result that belongs to an alert.
+//! Finds an alert's series in the result of a query.
 
 use crate::evaluation::observation::Element;
 use peermon_model::LabelSet;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-/// The maximum number of label sets that [`Lookup::related`] scans for one query result, which bounds its quadratic
-/// cost.
+/// The maximum number of label sets that all calls of [`Lookup::related`] on one query result scan in total. Without a
+/// limit, the cost could be the number of alerts times the number of series.
 const COMPARISONS_MAX: usize = 200_000;
 
 /// The series of one result, by the labels that identify an alert.
@@ -36,8 +36,8 @@ impl<'a> Lookup<'a> {
         self.elements.get(labels).copied()
     }
 
-    /// Finds the series with exactly `labels`, or else with a subset or superset of them. For example, `a > on (job) b`
-    /// drops labels of `a`, and `group_left` can add labels.
+    /// Finds the series with exactly `labels`, or else with a subset or superset of them. An alert's labels can differ
+    /// from those of its operand: `a > on (job) b` drops labels of `a`, and `group_left` can add labels.
     pub(super) fn related(&self, labels: &LabelSet) -> Option<&LabelSet> {
         if let Some((same, _)) = self.elements.get_key_value(labels) {
             return Some(same);

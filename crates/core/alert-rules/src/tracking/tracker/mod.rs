@@ -42,7 +42,7 @@ pub struct Tracker {
     memory: Option<Reservation>,
     /// In a replay, the memory limit of the tracker into which the alerts will be merged.
     bytes_max: Option<usize>,
-    /// The alerts that have been removed since the last save.
+    /// The labels of the alerts removed since the last call of [`Tracker::take_unsaved`], which reports the removals.
     removed: Vec<LabelSet>,
 }
 
@@ -68,7 +68,7 @@ struct Tracked {
     /// Whether the alert depends on series from a listener or another node, and so must not start the rule's action.
     #[serde(rename = "is_from_listener")]
     is_untrusted: bool,
-    /// The labels of the alert's series in the rule's operand.
+    /// The labels of the operand's series that this alert tests. For the rule `x > 5`, that is a series of `x`.
     #[serde(rename = "subject")]
     operand: Option<LabelSet>,
     /// The member that the alert is about.
@@ -90,22 +90,23 @@ struct Tracked {
     /// Whether another node can take over the alert. Such an alert is not saved, because a replay recomputes its state.
     #[serde(skip)]
     can_move: bool,
-    /// The alert's series in the last result that contained it.
+    /// The labels and value of the alert's series, from the most recent evaluation that returned the series.
     #[serde(skip)]
     element: Option<Element>,
     /// Whether `element` has a value or texts that `alert` does not show yet.
     #[serde(skip)]
     has_new_value: bool,
-    /// The names of the gaps that are older than the alert, and so do not hold it open.
+    /// The names of the nodes and targets whose data was already missing when the alert began. The alert matched
+    /// without that data, so these gaps do not hold it open.
     #[serde(skip)]
     old_gaps: BTreeSet<String>,
-    /// Since when a gap or a failed query has kept the alert from being judged.
+    /// If the alert is held because of a gap or a failed query, when the hold began.
     #[serde(skip)]
     held_since: Option<Timestamp>,
     /// Whether the alert lacks data because no node polls one of its targets.
     #[serde(skip)]
     is_unpolled: bool,
-    /// Whether `alert` describes an earlier version of the rule.
+    /// Whether `alert` must be rebuilt at the next match, for example because the rule was edited after it was built.
     #[serde(skip)]
     is_outdated: bool,
     #[serde(skip)]
@@ -117,11 +118,12 @@ struct Tracked {
 struct Verdict {
     reading: Reading,
     value: Option<f64>,
-    /// Why the alert would end without a recovery.
+    /// The cause to report if this verdict ends the alert. `None` for a recovery, or if the reading ends no alert.
     cause: Option<Cause>,
 }
 
-/// The state of one alert across a restart, or its removal.
+/// An entry in a node's saved state, which is loaded after a restart. It has the state of one alert, or says that the
+/// alert was removed if `tracked` is `None`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SavedAlert {
     labels: LabelSet,
@@ -160,7 +162,8 @@ impl Tracker {
         }
     }
 
-    /// Returns an empty tracker with the same limit, for [`Tracker::merge`].
+    /// Returns an empty tracker for a replay, with the same memory limit as `self`. After the replay,
+    /// [`Tracker::merge`] moves the replayed alerts into `self`.
     pub(crate) fn for_replay(&self) -> Tracker {
         Tracker {
             bytes_max: Some(self.bytes_max()),
@@ -183,8 +186,8 @@ impl Tracker {
             .filter_map(|tracked| tracked.alert.as_ref())
     }
 
-    /// Returns the alerts to write to `ALERTS`. Alerts of unpolled targets and unconfirmed restored pending alerts are
-    /// left out.
+    /// Returns the alerts to write to the `ALERTS` series. Leaves out alerts whose state is unknown: those of unpolled
+    /// targets, and pending alerts that were restored after a restart and have had no data since.
     pub(crate) fn recorded_alerts(&self) -> impl Iterator<Item = &Arc<Alert>> + Clone {
         let is_known = |tracked: &&Tracked| {
             !tracked.is_unpolled && (tracked.restored.is_none() || tracked.lifecycle.is_firing())
@@ -202,7 +205,7 @@ impl Tracker {
             .filter_map(|(labels, tracked)| Some((labels, tracked.alert.as_ref()?)))
     }
 
-    /// Returns the results of the last evaluation.
+    /// Returns the latest query result of each alert, except for alerts whose last verdict was not a match.
     pub(crate) fn last_results(&self) -> impl Iterator<Item = &Element> {
         let current = self
             .alerts
@@ -246,7 +249,7 @@ impl Tracker {
         self.alerts().next().is_some()
     }
 
-    /// Returns whether a gap or a failed query has kept an alert from being judged.
+    /// Returns whether any alert is held, which means that a gap or a failed query keeps its state from being updated.
     pub(crate) fn has_held_alerts(&self) -> bool {
         self.alerts
             .values()
@@ -296,13 +299,15 @@ impl Tracker {
                 return None;
             }
             if let Some(time) = tracked.restored.take() {
-                // `keep_firing_for` includes the wait for data.
+                // This restored alert has waited for data since `time`. If it no longer matches, date the recovery at
+                // `time`, so that the wait counts towards `keep_firing_for`.
                 if matches!(verdict.reading, Reading::Cleared | Reading::SeriesEnded) {
                     tracked.lifecycle.recover_at(time);
                 }
                 tracked.resumed = tracked.lifecycle.is_firing().then_some(now);
             }
-            // Keep an earlier, more specific cause, such as `Limit`, instead of `MissingData`.
+            // If the alert's previous verdict had a cause, such as `Limit`, keep that cause. It explains why the series
+            // is gone, which `MissingData` does not.
             if let (Some(Cause::MissingData), Some(last)) = (verdict.cause, tracked.last) {
                 verdict.cause = last.cause.or(verdict.cause);
             }
@@ -315,7 +320,8 @@ impl Tracker {
         changes
     }
 
-    /// Advances the timers with the last verdicts. Returns the alerts that fired, began to flap or were resolved.
+    /// Repeats each alert's last verdict at the current wall-clock time, so that `for` and `keep_firing_for` can expire
+    /// between evaluations. Skips held alerts. Returns the alerts that fired, began to flap or were resolved.
     pub(crate) fn advance(&mut self, eval: &EvalContext<'_>) -> Vec<Transition> {
         let mut changes = Vec::new();
         self.update_all(eval, eval.snapshot.wall, &mut changes, |_, tracked| {
@@ -355,7 +361,8 @@ impl Tracker {
             .map(|(labels, tracked)| (labels, tracked.can_move))
     }
 
-    /// Forgets the alerts of a replay whose labels `keep` rejects.
+    /// Keeps only the alerts whose labels `keep` accepts. Use this only on the tracker of a replay, because the other
+    /// alerts are dropped without a transition or a saved removal.
     pub(crate) fn retain(&mut self, keep: impl Fn(&LabelSet) -> bool) {
         self.alerts.retain(|labels, _| keep(labels));
     }
@@ -384,8 +391,9 @@ impl Tracker {
         }
     }
 
-    /// Adopts each replayed alert, unless this tracker's alert is already firing, or both are pending and the replayed
-    /// alert is no older. Returns the alerts that now fire.
+    /// Moves the alerts of `replayed` into this tracker. If both trackers have an alert, the replayed one wins only if
+    /// the existing one is not firing, and the replayed one is firing or became pending first. Returns a transition for
+    /// each firing alert that was moved.
     pub(crate) fn merge(&mut self, replayed: Tracker) -> Vec<Transition> {
         let mut fired = Vec::new();
         for (labels, new) in replayed
@@ -406,7 +414,8 @@ impl Tracker {
         fired
     }
 
-    /// Returns the alerts whose command should run now, with the number of the attempt.
+    /// Returns the alerts for which the caller should now run the command of the rule's action, each with the number of
+    /// the attempt, counted from 1. Records those attempts as started.
     pub fn start_attempts(
         &mut self,
         rule: &CompiledRule,
@@ -430,8 +439,11 @@ impl Tracker {
         }
     }
 
-    /// Handles the first sample or the end marker of `source.up` for a target that cannot move. The target's alerts
-    /// wait for data while its source restarts, until shortly after the next poll.
+    /// Handles a point of `source.up` for a target that no other node can take over.
+    ///
+    /// An end marker (`is_moved`) means that the target's source is restarting. The target's alerts are then marked as
+    /// restored, so that `Tracked::awaits_data` keeps them open. The first sample after the restart sets `polled`,
+    /// which makes that wait end soon.
     pub(crate) fn handle_poll(&mut self, up: &Point) {
         for (labels, tracked) in &mut self.alerts {
             if labels.get(INSTANCE).unwrap_or(NO_INSTANCE) != up.series.key.target
@@ -460,7 +472,7 @@ impl Tracker {
         }
     }
 
-    /// Keeps the timers running across a jump of the wall clock.
+    /// Shifts the alerts' timestamps by a jump of the wall clock, so that the jump does not count as elapsed time.
     pub(crate) fn handle_clock_step(&mut self, step: ClockStep) {
         for tracked in self.alerts.values_mut() {
             tracked.lifecycle.handle_clock_step(step);
@@ -477,9 +489,9 @@ impl Tracker {
         }
     }
 
-    /// Continues the alerts about the instance `old` under this node's present name, with their
-    /// timers and attempts, if the rule selects that name. Returns the ends of the alerts under the
-    /// old name.
+    /// Handles the renaming of this node from `old` to `snapshot.name`. Closes the alerts about the instance `old`, and
+    /// returns those transitions. If the rule also selects the new name, each alert continues under the new name, with
+    /// its timers and its count of action attempts.
     pub(crate) fn rename(
         &mut self,
         snapshot: &NodeSnapshot<'_>,
@@ -572,8 +584,8 @@ impl Tracker {
         SAVED_BASE_BYTES * self.alerts.len() + TYPICAL_ALERT_BYTES * self.alerts().count()
     }
 
-    /// Takes all changes that were saved, oldest first. Unless `keeps_pending` is set, pending alerts
-    /// start again.
+    /// Rebuilds the alerts after a restart from `saved`, the entries from [`Tracker::take_unsaved`], oldest first.
+    /// Unless `keeps_pending` is set, pending alerts are dropped, so their `for` counts from zero at the next match.
     pub fn restore(&mut self, now: Timestamp, saved: Vec<SavedAlert>, keeps_pending: bool) {
         let is_kept = |tracked: &Tracked| {
             keeps_pending || tracked.lifecycle.state() != Some(AlertState::Pending)

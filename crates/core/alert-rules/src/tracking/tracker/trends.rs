@@ -22,7 +22,8 @@ impl Trends {
             .is_none_or(|time| !(time..time + INTERVAL).contains(&now))
     }
 
-    /// Adds a point if one is due, and forgets the series that have ended.
+    /// If a new point is due, appends the value of each series in `operand` to its trend, and drops the trends of the
+    /// series that `operand` lacks.
     pub(super) fn record(&mut self, now: Timestamp, operand: &Lookup<'_>) {
         if !self.is_due(now) {
             return;
@@ -39,7 +40,8 @@ impl Trends {
         self.recorded = Some(now);
     }
 
-    /// Returns the trend of a series, which ends with `value`.
+    /// Returns the recorded values of `series`, oldest first. Appends the current `value` if it is finite, unless a
+    /// point was already recorded at `now`.
     pub(super) fn get(&self, series: Option<&LabelSet>, now: Timestamp, value: f64) -> Vec<f64> {
         let recorded = series.and_then(|labels| self.values.get(labels));
         let mut values = recorded.cloned().unwrap_or_default();

@@ -16,7 +16,7 @@ use peermon_promql::Missing;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The least time that a restored alert waits for its data to return.
+/// How long a restored alert waits for its missing series to reappear, in addition to the rule's window.
 const RESTORE_GRACE: Duration = Duration::from_mins(5);
 /// How long a restored alert waits for data after the first poll of its target, in addition to the rule's window.
 const RESTORE_GRACE_POLLED: Duration = Duration::from_secs(5);
@@ -25,7 +25,8 @@ const RESTORE_GRACE_MEMBER: Duration = Duration::from_hours(24);
 /// How long a restored alert waits for data if there is no operand to tell missing data from a recovery.
 const RESTORE_GRACE_WITHOUT_OPERAND: Duration = Duration::from_mins(1);
 
-/// Keeps a firing alert firing, and restarts a pending one.
+/// The verdict if an evaluation shows neither a match nor a recovery. With it, `Lifecycle::update` keeps a firing alert
+/// firing, but drops a pending alert, so that `for` counts from zero at the next match.
 const UNDECIDED: Verdict = Verdict {
     reading: Reading::Undecided,
     value: None,
@@ -38,19 +39,20 @@ impl Tracked {
     }
 
     pub(super) fn is_observed(&self) -> bool {
-        // An alert without a last verdict counts as observed, because editing a rule clears the verdicts.
+        // `reading()` is `None` just after the rule was edited, because `Tracker::handle_rule_change` clears the
+        // verdicts. No data is missing in that case, so `None` counts as observed.
         self.restored.is_none()
             && self.held_since.is_none()
             && (self.can_move || self.reading() != Some(Reading::SeriesEnded))
     }
 
-    /// Returns since when the alert has been active, if the last evaluation has confirmed that.
+    /// Returns when the alert became active, or `None` if the last evaluation did not confirm that it still is.
     pub(super) fn active_since(&self) -> Option<Timestamp> {
         if self.can_move {
             return self.is_observed().then(|| self.lifecycle.since());
         }
-        // A restored start time may belong to an earlier episode whose end was not saved, so count from `resumed` at
-        // the earliest.
+        // If the alert was restored after a restart, it may have ended and begun anew since its start time was saved.
+        // So return no time before `resumed`, which is when data first arrived after the restart.
         let since = self
             .lifecycle
             .matches_since()
@@ -72,8 +74,8 @@ impl Tracked {
         let gaps = Vec::from_iter(results.gaps.iter().filter(|gap| gap.affects(labels)));
         self.old_gaps
             .retain(|name| gaps.iter().any(|gap| gap.name == *name));
-        // A match on stale samples confirms nothing, because the other side of a partition may have seen the target
-        // recover.
+        // If only stale samples are available, treat a match as missing data. A node that this node cannot reach may
+        // have newer samples, which show that the target has recovered.
         let is_stale = gaps.iter().any(|gap| gap.has_only_stale_samples);
         match results.when.get(labels) {
             Some(element) if !is_stale => {
@@ -146,7 +148,8 @@ impl Tracked {
         }
         let reading = self.read_absence(rule, labels, operand, results);
 
-        // If `absent` returns nothing, the series is back, whatever else is missing.
+        // If a query such as `absent(x)` no longer matches, then `x` exists. Missing data cannot change that answer, so
+        // no gap may hold the alert open.
         if rule.when().query.is_absence() && results.when.get(labels).is_none() {
             gaps.clear();
         }
@@ -182,24 +185,28 @@ impl Tracked {
         })
     }
 
-    /// Returns whether the alert should stay as it is, because `gap` may be why its series has left the result.
+    /// Returns whether `gap` should keep the alert in its current state, because the missing data may be the reason
+    /// that `when` no longer returns the alert's series.
     fn is_held_by(&self, gap: &Gap) -> bool {
-        // This data was already missing when the alert began, so the alert does not depend on it.
+        // If the gap already existed when the alert began, the alert matched without that data and does not need it.
         if self.old_gaps.contains(&gap.name) {
             return false;
         }
         if self.lifecycle.is_firing() || gap.has_only_stale_samples {
             return true;
         }
-        // The alert is pending. As in Prometheus, `for` starts again if the host is down.
+        // From here on, the alert is pending. If the data is missing because a node is down, do not hold the alert: as
+        // in Prometheus, it is dropped, and `for` counts from zero at the next match.
         if gap.cause == GapCause::Down {
             return false;
         }
-        // `for` also starts again if the query has seen the last samples, and they did not match.
+        // If the query had the missing node's last samples, they did not match, so the gap is not why the pending alert
+        // has lost its result. Hold the alert only if the query lacked those samples.
         !gap.has_last_values
     }
 
-    /// Returns false once the alert has been held for [`HOLD_MAX`]. The gap of an unpolled target has no time limit.
+    /// Returns whether `gap` may still hold the alert open. It may until the alert has been held for [`HOLD_MAX`], or
+    /// without a time limit if the gap is that of an unpolled target.
     fn may_wait_for(&self, gap: &Gap, now: Timestamp) -> bool {
         gap.cause == GapCause::Unpolled
             || self
@@ -207,7 +214,8 @@ impl Tracked {
                 .is_none_or(|since| now.since(since) < HOLD_MAX)
     }
 
-    /// Says why the alert would end, unless the reason is a recovery.
+    /// Returns the cause to report if `reading` ends the alert. Returns `None` if the reading is a recovery, or does
+    /// not end alerts.
     fn cause_of_end(
         &self,
         eval: &EvalContext<'_>,
@@ -243,7 +251,7 @@ impl Tracked {
         }
     }
 
-    /// Remembers the alert's result, and where it came from.
+    /// Stores `element` as the alert's latest result, with its member, producer and operand series. Ends any hold.
     fn note_result(
         &mut self,
         eval: &EvalContext<'_>,
@@ -290,14 +298,15 @@ impl Tracked {
         operand: Option<&Element>,
         results: &Results<'_>,
     ) -> Reading {
-        // A sample of NaN is a failed measurement, whereas `errors / requests` is NaN when idle.
+        // Find out whether the operand is a plain selector. If so, a NaN value means a failed measurement. In a
+        // computed operand, NaN can be normal: `errors / requests` is NaN while there are no requests.
         let is_measured = rule
             .when()
             .operand
             .as_ref()
             .is_some_and(|s| s.as_selector().is_some());
-        // NaN does not resolve an alert, except in a rule from a Prometheus file (which has a `group`), for
-        // compatibility.
+        // A measured NaN is no evidence of a recovery, so it does not resolve the alert. A rule from a Prometheus file
+        // (which has a `group`) is exempt, because Prometheus would resolve the alert.
         if is_measured
             && rule.rule().group.is_none()
             && operand.is_some_and(|element| element.value.is_nan())
@@ -319,8 +328,8 @@ impl Tracked {
         }
     }
 
-    /// Returns whether the alert was matching before a restart, and should ignore `verdict` because its data may still
-    /// arrive.
+    /// Returns whether this restored alert is still waiting for its data, in which case the caller ignores `verdict`.
+    /// An alert waits for a limited time, if it matched before the restart and `verdict` may be due to missing data.
     pub(super) fn awaits_data(&self, eval: &EvalContext<'_>, verdict: &Verdict) -> bool {
         let grace = match (verdict.reading, eval.rule.scope()) {
             (Reading::SeriesEnded, Scope::Members) => RESTORE_GRACE_MEMBER,
@@ -368,7 +377,8 @@ impl Tracked {
             .map(Transition::from)
     }
 
-    /// Starts `for` at the time when the alert's member stopped, if that was before this node started.
+    /// If the alert is about a member that stopped before this node started, makes the rule's `for` count from when the
+    /// member stopped. Does nothing if `eval.uptime` is `None`, which turns backdating off.
     fn backdate(&mut self, eval: &EvalContext<'_>, labels: &LabelSet) {
         let node = eval.uptime.and_then(|uptime| {
             let node = eval.member(labels.get(INSTANCE)?)?;
@@ -379,7 +389,7 @@ impl Tracked {
         }
     }
 
-    /// Removes the alert, and returns its end if it was firing.
+    /// Removes the alert. If it was firing, returns its transition to resolved.
     fn resolve(&mut self, now: Timestamp, verdict: Verdict, trends: &Trends) -> Option<Transition> {
         self.end_hold();
         let mut alert = self.alert.take().filter(|alert| alert.state.is_firing())?;
@@ -439,7 +449,8 @@ impl Tracked {
     }
 }
 
-/// Returns whether an alert from the cluster table, such as `node-down`, may only show that this node is cut off.
+/// Returns whether this node is isolated, and the alert depends on the cluster table's state of a member that this node
+/// cannot reach. Such an alert, for example `node-down`, may be caused by a fault in this node's own network.
 fn is_about_unreachable_member(eval: &EvalContext<'_>, labels: &LabelSet) -> bool {
     let unreachable = eval.isolated_from;
     if eval.rule.scope() != Scope::Members || unreachable.is_empty() {
@@ -451,7 +462,9 @@ fn is_about_unreachable_member(eval: &EvalContext<'_>, labels: &LabelSet) -> boo
     unreachable.contains(labels.get(INSTANCE).unwrap_or_default())
 }
 
-/// Returns true in safe mode, in which a node cannot tell which series it lacks. Its cluster table is still complete.
+/// Returns whether any series that the rule selects could be missing without a known gap. That is so in safe mode, in
+/// which a daemon that has crashed repeatedly runs without history and sources. Rules with the scope `Members` are not
+/// affected, because they read only the cluster table.
 fn may_lack_any_series(eval: &EvalContext<'_>) -> bool {
     eval.rule.scope() != Scope::Members && eval.snapshot.is_in_safe_mode()
 }

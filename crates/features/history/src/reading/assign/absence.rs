@@ -1,8 +1,8 @@
 //! Finds out what is known about members that are not running.
 //!
-//! A member may have run on after the last sample in the copies of its log. A time is therefore *known* only if a
-//! copy covers it, or if a running node saw that the member was gone. For any other time, queries must not show the
-//! member as down or idle.
+//! A member may have kept running after the last sample that the copies of its log contain. The member's state at a
+//! given time is therefore *known* only if a copy covers that time, or if a running node saw then that the member was
+//! gone. For any other time, queries must not show the member as down or idle.
 //!
 //! A node that saw the member gone is a *witness*. A member that is stopped or off is assumed to stay gone while
 //! the witness reboots.
@@ -34,11 +34,13 @@ use std::time::Duration;
 
 /// The largest factor by which a witness can underestimate how long a member has been gone.
 ///
-/// A witness saves that duration after a minute, and then whenever it has doubled, so a crash can lose half of it.
-/// This factor allows for two crashes.
+/// A witness writes that duration to disk after a minute, and then whenever the duration has doubled. If the witness
+/// crashes, it continues from the saved value, which can be only half of the true one. This factor allows for two
+/// such crashes.
 const UNDERCOUNT_MAX: Millis = 3;
 
-/// Asks a node what it knows about the members with these names.
+/// Asks a node for its [`Evidence`] about each member in `names` that is not running: which periods the node's copy
+/// of the member's log covers, and when the node saw that the member was gone.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ListAbsences {
     names: BTreeSet<String>,
@@ -49,7 +51,8 @@ pub(crate) struct Evidence {
     copy: Coverage,
     /// For how long the answering node has seen, without a break, that the member is gone.
     gone_for: Duration,
-    /// The periods in which the answering node saw the member gone, including those before its own last outage.
+    /// The periods in which the answering node saw that the member was gone, including periods before the answering
+    /// node last restarted or slept. Empty if [`Watch::if_interrupted`] returns `None` for the member.
     #[serde(default)]
     watched: Coverage,
 }
@@ -77,7 +80,9 @@ pub(crate) async fn serve_node(
             Some(watch.earliest_start(&store.coverage(name)))
         });
         let running = match starts.min() {
-            // A crash loses the last heartbeats, so the run before a reboot can end before the start.
+            // Begin `REBOOT_MAX` before `start`, the earliest time at which one of the members can have stopped. If
+            // this node crashed soon after `start`, its last saved heartbeat can be older than `start`.
+            // `Watch::periods` needs that heartbeat to recognise the gap after it as a reboot.
             Some(start) => running_periods(store, Timestamp::from_millis(start) - REBOOT_MAX)?,
             None => Coverage::default(),
         };
@@ -110,15 +115,17 @@ struct Watch {
 }
 
 impl Watch {
-    /// Returns `None` unless `node` was already stopped or off when this node last started or woke up. In other
-    /// cases, [`gone_for`] is all the evidence that this node has.
+    /// Returns a `Watch` if the member `node` was already stopped or off when the local node last started or woke up,
+    /// and the local node is not ephemeral. Otherwise returns `None`, and [`gone_for`] alone says for how long the
+    /// local node has seen that the member is gone.
     fn if_interrupted(evaluator: &Evaluator, table: &Snapshot, node: &NodeEntry) -> Option<Watch> {
         let counted = node.in_state + (evaluator.cx.host.now() - table.taken);
-        // `present_since` is rounded down to the second, so allow one more.
+        // `present_since` is when this node last started or woke up, rounded down to a whole second. Add a second, so
+        // that the rounding does not overstate how long this node has been running.
         let present_since = *evaluator.present_since.lock() + Duration::from_secs(1);
         let is_interrupted = counted > now().since(present_since);
-        // An ephemeral node is no witness, because it may have run on a network from which it could not see the
-        // member.
+        // If the local node is ephemeral, it does not count as a witness: it may have been on another network, from
+        // which even a running member would have seemed gone.
         let is_witness = !is_ephemeral(table) && (node.is_off() || node.record.left);
         (is_interrupted && is_witness).then(|| Watch {
             now: now().as_millis(),
@@ -126,11 +133,13 @@ impl Watch {
         })
     }
 
-    /// Returns the periods in which the member was gone, given the witness's `copy` of its log and when the witness
-    /// was `running`.
+    /// Returns the periods in which the witness can confirm that the member was gone. `copy` is what the witness's
+    /// copy of the member's log covers, and `running` lists the periods in which the witness itself ran.
     fn periods(&self, copy: &Coverage, running: &[Range<Millis>]) -> Vec<Range<Millis>> {
-        // If the witness has run for much longer since the end of the copy than it has `counted`, the copy is
-        // incomplete. Example: the copy ended 100 minutes ago, but the member has been gone for only 10.
+        // Decide whether the copy reaches up to the time at which the member stopped (`is_whole`). If it does, the
+        // witness's running time since the end of the copy should be close to `counted`, the time for which the
+        // witness has seen the member gone. If the two are, say, 100 and 10 minutes, the member must have kept
+        // running after the copy ended, and only the last 10 minutes are confirmed.
         let earliest = self.earliest_start(copy);
         let lengths = running
             .iter()
@@ -156,8 +165,8 @@ impl Watch {
             .collect()
     }
 
-    /// Returns the earliest time at which the member can have stopped: the end of the `copy` of its log, or the
-    /// start of the witness's count if that is earlier.
+    /// Returns the earliest time at which the member can have stopped. That is the earlier of two times: the end of
+    /// the `copy` of the member's log, and `now` minus the duration for which the witness has seen the member gone.
     fn earliest_start(&self, copy: &Coverage) -> Millis {
         let counted_since = self.now - self.counted;
         let last = copy.periods.last();
@@ -165,8 +174,9 @@ impl Watch {
     }
 }
 
-/// Returns the periods since `start` in which this node ran. The value of a heartbeat is its Unix time, so the
-/// minimum and maximum of a bucket give the period that the bucket covers.
+/// Returns the periods since `start` in which this node ran. They are read from the [`HEARTBEAT`] series, in which a
+/// running daemon records the Unix time every second. The minimum and maximum of a bucket of that series are
+/// therefore the first and last second of the bucket in which the daemon ran.
 fn running_periods(
     store: &mut Store,
     start: Timestamp,
@@ -195,8 +205,8 @@ fn running_periods(
 
 /// Finds out since when the members in `entries` have been gone, and which periods after `start` are unknown.
 ///
-/// Asks the holders of their logs and the nodes in `others`. A member that was already gone at `start` needs no
-/// request.
+/// Asks the holders of those members' logs, and the nodes in `others`. If this node has itself seen a member gone
+/// since `start` or earlier, no period after `start` can be unknown, so no node is asked about that member.
 pub(super) async fn find(
     scope: &Scope,
     entries: &[UnansweredNode],
@@ -229,7 +239,8 @@ pub(super) async fn find(
         };
         collect_evidence(scope, &request, &others, &mut all).await;
 
-        // A node without a copy can still have seen that the member was gone.
+        // If some period is still unknown, also ask the `witnesses`, which were skipped because they have no copy of
+        // the members' logs. They may still have seen that a member was gone during that period.
         if all.values().any(|found| found.is_unknown_after(start)) {
             collect_evidence(scope, &request, &(&witnesses - &others), &mut all).await;
         }
@@ -313,8 +324,9 @@ impl<'a> Findings<'a> {
             ..
         } = *self;
         let mut known = self.watched.clone();
-        // Even a complete copy ends shortly before the member is seen to be gone, so gaps up to `delay` are
-        // ignored. A clean stop is announced at once, whereas gossip needs several periods to detect a crash.
+        // `delay` is how long after a member's last sample other nodes may first see that it is gone. Even a complete
+        // copy of its log leaves such a gap, so gaps up to `delay` do not count as unknown. The delay is short after
+        // a clean stop (`left`), which the member announces, and longer after a crash, which gossip must detect.
         let delay = if node.record.left {
             UP_INTERVAL
         } else {
@@ -342,8 +354,9 @@ impl<'a> Findings<'a> {
 
 /// Returns for how long this node has seen, without a break, that `node` is gone.
 ///
-/// If either node is ephemeral, only the time since this node started or woke up counts. For example, a laptop may
-/// have run unseen while this node was off.
+/// If `node` is off (and so ephemeral), or if the local node is ephemeral, the result is at most the time since the
+/// local node last started or woke up. For example, if `node` is a laptop, it may have run and stopped again while
+/// the local node was not there to see it.
 fn gone_for(evaluator: &Evaluator, table: &Snapshot, node: &NodeEntry) -> Duration {
     let time = node.in_state + (evaluator.cx.host.now() - table.taken);
     if node.is_off() || is_ephemeral(table) {

@@ -1,4 +1,5 @@
-//! Finds the nodes that have the series of a query without asking them each time.
+//! Finds the nodes that store the series of a query. It uses cached catalogues where possible, to avoid sending every
+//! node a request for every query.
 
 use super::choice::Choice;
 use crate::reading::context::catalogue_cache::{Asker, Consulted};
@@ -24,25 +25,27 @@ pub(super) struct Places {
     pub(super) sole: BTreeMap<NodeId, Vec<String>>,
     /// For each instance that is not in `sole`, the stores that recorded it within the times of the query.
     pub(super) holders: BTreeMap<String, BTreeSet<Holder>>,
-    /// The instances in `holders` whose job has a metric that the query selects.
+    /// The instances in `holders` that may have series matching the query, because a catalogue lists one of the
+    /// selected metrics for their job.
     pub(super) with_series: BTreeSet<String>,
-    /// The instances that each node must survey, or `None` for all.
+    /// The nodes that must be sent a survey, each with the instances to check. `None` means all instances.
     pub(super) surveys: BTreeMap<NodeId, Option<Vec<String>>>,
-    /// The nodes whose catalogues have anything for the query.
+    /// The nodes whose catalogues list at least one instance that the query may need to read.
     pub(super) nodes: BTreeSet<NodeId>,
-    /// The instances of [`Choice::named`] that appear in some catalogue.
+    /// The instances that the query names, that are not members ([`Choice::named`]), and that some catalogue lists.
     pub(super) listed: BTreeSet<String>,
     consulted: Consulted,
 }
 
-/// An instance in one job of a catalogue.
+/// One entry of the catalogue of `node`, which says that the node stores series of `instance` for `job`.
 struct Listed<'a> {
     instance: &'a String,
     job: &'a str,
     node: NodeId,
     is_copy: bool,
-    /// Whether the instance has samples within the times of the query. Older samples matter only for a series with
-    /// a long interval, such as an hourly poll.
+    /// Whether the node's samples of the instance reach the start of the query's range, less [`runs::MARGIN`]. If
+    /// they end before that, they can still matter for a series with a long interval: the last sample of an hourly
+    /// poll, for example, may still be its current value.
     is_recent: bool,
 }
 
@@ -58,7 +61,9 @@ impl Places {
         let catalogues = &scope.evaluator.catalogues;
         let holders = choice.holders(scope);
         if holders.len() > DIRECT_NODES_MAX {
-            // Use surveys instead of catalogues. Surveys take one connection per zone, and catalogues one per node.
+            // There are too many nodes to fetch each one's catalogue, which takes a connection per node. Passing
+            // `None` as a node's catalogue makes `Places::new` plan a survey of that node instead. Surveys can be
+            // relayed, and then take only one connection to each other zone.
             return Places::new(
                 scope,
                 choice,
@@ -67,7 +72,9 @@ impl Places {
             );
         }
 
-        // Any node may have begun to record a series that gossip has not announced yet.
+        // Consult all live nodes and not only `holders`, because a node may have begun to record an instance that its
+        // gossiped holdings do not show yet. To save requests in a large cluster, or if the query selects only
+        // members' built-in metrics, limit these additional nodes to those whose catalogues are cached.
         let mut nodes = BTreeSet::from_iter(ring::live_nodes(&scope.table));
         if nodes.len() > DIRECT_NODES_MAX || (choice.is_about_hosts && !choice.has_others()) {
             catalogues.retain_cached(&mut nodes);
@@ -112,8 +119,9 @@ impl Places {
             .map(|one| one.instance)
             .filter(|name| choice.named.contains(*name));
         places.listed.extend(named.cloned());
-        // Keep every poller of a matching job, even a poller that lacks the metric: its polls show that the series
-        // of the previous poller has ended.
+        // `jobs` has the jobs for which any node stores a selected metric. Keep all pollers of those jobs, even one
+        // that lacks the metric: if it took over a target, its polls show that the previous poller's series has
+        // ended. Also keep instances that a node without an available catalogue may store (`unlisted`).
         all.retain(|one| jobs.contains(one.job) || unlisted.may_contain(one.instance));
         all.sort_by_key(|one| one.instance);
 
@@ -126,8 +134,10 @@ impl Places {
                 places.sole.entry(node).or_default().push(instance.clone());
                 continue;
             }
-            // A target with recent samples is read without a survey, which would cost as much as the read. Running
-            // members are surveyed, because one survey of a store usually saves each member a read of that store.
+            // Divide the stores of this instance into those to read without a check (`known`) and those to survey
+            // first (`doubtful`). If a store has recent samples of a target, a survey would cost as much as simply
+            // reading them. If the instance is a running member, a survey pays off: a single one usually shows that
+            // the store has no matching series of any member, which each member would otherwise find by a read.
             let is_member = choice.live.contains_key(instance);
             let (known, doubtful): (Vec<_>, Vec<_>) =
                 group.iter().partition(|one| one.is_recent && !is_member);
@@ -159,8 +169,9 @@ impl Places {
     }
 }
 
-/// Lists the chosen instances that can have samples for the query, in order of their nodes, and
-/// the jobs in which any node has a matching metric.
+/// Returns two things from the `consulted` catalogues. The first is the entries for instances that the query can
+/// match and whose samples are recent enough to matter, sorted by the node that stores them. The second is the names
+/// of the jobs for which any node stores a metric that the query selects.
 fn list<'a>(
     consulted: &'a Consulted,
     choice: &Choice,

@@ -10,9 +10,9 @@ use peermon_targets::Holdings;
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The instances of a query.
+/// The instances that the scope of a query allows and that its selectors can match. These are called *chosen*.
 pub(crate) struct Choice {
-    /// The chosen members that can be asked, by name.
+    /// The running members that the query can match, as a map from name to ID.
     pub(crate) live: BTreeMap<String, NodeId>,
     /// The chosen members that are not running.
     pub(crate) down: Vec<UnansweredNode>,
@@ -21,18 +21,20 @@ pub(crate) struct Choice {
     /// Whether the query can match non-members that it does not name, such as polled targets and former members.
     /// True for `up`, and false for `up{instance="db1"}`.
     pub(crate) is_open: bool,
-    /// Whether only built-in metrics are selected, and no source of the cluster could also supply them.
+    /// Whether the query can match only what members measure about their own hosts. This is true if it selects only
+    /// built-in metrics, and the cluster has no movable source (one that another node can take over), which could
+    /// supply metrics with the same names.
     pub(crate) is_about_hosts: bool,
-    /// The names of all members in the scope, chosen or not.
+    /// The names of all members in the scope, whether or not the query's selectors can match them.
     members: BTreeSet<String>,
-    /// The time of the oldest sample that matters.
+    /// The timestamp of the oldest sample that can affect the result of the query.
     pub(crate) since: Timestamp,
 }
 
 impl Choice {
     pub(crate) fn new(scope: &Scope, selectors: &[Selector], since: Timestamp) -> Choice {
         let builtin = scope.cx.bus.builtin();
-        // Most queries have no matcher for the label of a node.
+        // Collect the members' labels, such as `zone`, only on first use, because most queries do not match on them.
         let labels = LazyCell::new(|| NodeLabels::new(&scope.table, |_| true));
         let is_chosen = |name: &str| {
             selectors.iter().any(|selector| {
@@ -89,7 +91,8 @@ impl Choice {
             .chain(self.down.iter().map(|entry| &entry.node))
     }
 
-    /// Returns whether `node` may have series of a chosen instance other than itself.
+    /// Returns whether the holdings of `node` say that it may store series of an instance that the query can match.
+    /// The series that `node` records about itself do not count.
     pub(crate) fn may_hold(&self, node: &NodeEntry) -> bool {
         let held = Holdings::since(node, self.since);
         let mut names = self.chosen_members().chain(&self.named);
@@ -100,7 +103,8 @@ impl Choice {
     pub(crate) fn holders(&self, scope: &Scope) -> BTreeSet<NodeId> {
         let nodes = scope.table.nodes.iter();
         let nodes = nodes.filter(|node| is_live(node) && self.may_hold(node));
-        // The table shows this node's holdings a little late.
+        // Check this node's holdings directly too, because a change to them takes a moment to reach the cluster
+        // table.
         let me = scope.evaluator.held.has_any() && self.has_others();
         let me = me.then_some(scope.table.me);
         nodes.map(|node| node.record.id).chain(me).collect()

@@ -30,12 +30,13 @@ use tokio::time::{Instant, timeout_at};
 
 /// The number of instances that the asking node evaluates at once from replicas and the external store.
 const BATCH_INSTANCES: usize = 1000;
-/// The time for which every node can be expected to keep its history, however many targets it polls.
+/// How much history every node is assumed to keep, however many targets it polls. If a query reaches back further,
+/// `archived_instances` also asks the external store for instances, because the nodes may have evicted some.
 const RETENTION_MIN: promql::Millis = 6 * HOUR;
-/// The share of the remaining time that a survey may take.
+/// The fraction of the time left until the query's deadline that a survey may take.
 const SURVEY_SHARE: f64 = 0.25;
-/// The share of the remaining time that evaluators may take. The rest is for reading replicas if an evaluator
-/// fails.
+/// The fraction of the time left until the query's deadline that evaluators may take. The remainder is kept for
+/// reading replicas if an evaluator fails.
 const EVALUATION_SHARE: f64 = 0.7;
 
 /// Does the work of `task` for the instances of `scope`.
@@ -86,7 +87,8 @@ pub(crate) async fn distribute(
 
 /// Divides `nodes` into groups that each get one request. The first node of a group relays it to the others.
 ///
-/// Above [`DIRECT_NODES_MAX`] nodes, each other zone is one group. Otherwise each node is its own group.
+/// If `nodes` has more than [`DIRECT_NODES_MAX`] entries, the nodes of each remote zone form one group, and each node
+/// in the local zone is a group by itself. Otherwise every node is a group by itself.
 pub(crate) fn group_by_zone(table: &Snapshot, nodes: &[NodeId]) -> Vec<Vec<NodeId>> {
     let own_zone = table.node(&table.me).map(|node| &node.record.zone);
     let mut groups = Vec::new();
@@ -100,9 +102,12 @@ pub(crate) fn group_by_zone(table: &Snapshot, nodes: &[NodeId]) -> Vec<Vec<NodeI
         }
     }
 
-    // Zones come first because they take longest.
+    // Put the groups for whole zones before the single nodes, so that their requests are sent first. A relayed
+    // request takes longer than a direct one.
     let zones = zones.into_values().map(|mut members| {
-        // Choose the relay by this node's ID. That spreads the load, and lets later queries reuse the connections.
+        // The first node of the group is the relay. Choose the first alive member whose ID comes after this node's
+        // ID, wrapping around. Different asking nodes thus tend to use different relays, which spreads the load,
+        // while each asking node keeps the same relay and can reuse its connection.
         let own = members.partition_point(|node| node.record.id < table.me) % members.len();
         members.rotate_left(own);
         members.sort_by_key(|node| node.state != MemberState::Alive);
@@ -111,10 +116,12 @@ pub(crate) fn group_by_zone(table: &Snapshot, nodes: &[NodeId]) -> Vec<Vec<NodeI
     zones.chain(groups).collect()
 }
 
-/// How much a node stores of the samples that a query needs of one instance. The best evaluator sorts first.
+/// An estimate of how many of the needed samples of one instance a node stores. The variants are ordered from most to
+/// fewest, so the node with the lowest variant is the best evaluator.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Share {
-    /// The node polled or imported the instance until the middle of the query's range or later.
+    /// The node polled or imported the instance in the past, and those samples may reach the middle of the query's
+    /// range or beyond. It therefore probably has at least the first half of the range.
     FirstHalf,
     /// The node records the instance now.
     Present,
@@ -132,9 +139,12 @@ struct Distribution<'a> {
     places: Places,
     /// The stores that catalogues and surveys found, by instance. A member's own store is not listed.
     holders: BTreeMap<String, BTreeSet<Holder>>,
-    /// The instances for which some store has series that match the query, rather than only a record of polls.
+    /// The instances for which some store may have series that match the query. This excludes instances for which
+    /// only series like `up` were found, which show that the instance was polled, but which the query does not
+    /// select.
     with_series: BTreeSet<String>,
-    /// The nodes that have failed, and are not asked again.
+    /// The nodes that are silent or have failed a request of this query, each with its error. This query sends them
+    /// no further assignments.
     failed: BTreeMap<NodeId, String>,
     /// The instances whose results have been added to `total`.
     done: HashSet<String>,
@@ -162,8 +172,9 @@ impl Distribution<'_> {
 
     /// Finds replicas of the targets that were recorded by nodes that are down or have failed.
     ///
-    /// Returns all such missing nodes. A later call passes them as `known`, to avoid surveying their replicas
-    /// again.
+    /// Returns the IDs of the down or failed nodes that may have had data for the query. [`distribute`] calls this
+    /// method before and after the evaluation, and passes the first result to the second call as `known`. The
+    /// replicas of the nodes in `known` are not surveyed a second time.
     async fn survey_replicas(
         &mut self,
         known: &BTreeSet<NodeId>,
@@ -187,8 +198,9 @@ impl Distribution<'_> {
 
         let earlier = self.holders.clone();
         let mut holders = ring::holders(table, &names);
-        // Skip a holder whose catalogue already lists the contents of these replicas, because `locate` has covered
-        // it.
+        // Survey a holder only if its catalogue is unavailable, or if it has a copy of a missing node's log (one of
+        // `authors`) whose contents the catalogue omits. Otherwise, `locate` has already learnt from the catalogue
+        // what the holder's copies contain.
         holders.retain(|node| {
             self.places
                 .catalogue(*node)
@@ -198,7 +210,9 @@ impl Distribution<'_> {
         let surveys = holders.into_iter().map(|node| (node, only.clone()));
         self.survey(surveys.collect(), Origin::Any).await?;
 
-        // The surveys also found replicas of members and of running pollers. Keep only the missing nodes' targets.
+        // A survey covers all logs on a holder, so it also adds instances to `self.holders` that have nothing to do
+        // with the missing nodes. Keep only the non-members that a missing node may have recorded, and then restore
+        // the entries from before the survey (`earlier`).
         let since = need::since(&self.needs);
         let held = Vec::from_iter(missing.iter().map(|node| Holdings::since(node, since)));
         let is_affected = |name: &String| held.iter().any(|held| held.may_contain(name));
@@ -210,14 +224,15 @@ impl Distribution<'_> {
         Ok(ids)
     }
 
-    /// Has each member evaluate its own instance, and each other instance evaluated by a node that
-    /// recorded it.
+    /// Chooses the evaluators and runs their assignments. Each running member evaluates its own instance. An instance
+    /// that is not a member, such as a target, is evaluated by one of the nodes that recorded it.
     async fn evaluate_at_holders(&mut self) -> Result<(), Error> {
         let mut assignments = BTreeMap::new();
         let origin = Origin::Own;
         for (node, mut names) in std::mem::take(&mut self.places.sole) {
-            // Treat an instance like those with several stores if its only recorder has failed, or if a survey
-            // found a second store that gossip had not announced yet.
+            // According to the catalogues, only `node` recorded the instances in `names`. An instance still cannot be
+            // left to `node` alone if `node` has failed, or if a survey found the instance in a second store. Move
+            // such instances to `self.holders`, so that their evaluator is chosen with all stores in view.
             for name in names
                 .extract_if(.., |name| {
                     self.failed.contains_key(&node) || self.holders.contains_key(name)
@@ -255,8 +270,9 @@ impl Distribution<'_> {
             .filter(|name| self.choice.is_other(name))
         {
             let holders = self.holders_of(name);
-            // Choose the recorder with the most samples, because the other stores must send theirs to the
-            // evaluator. Holding a replica is no advantage: an evaluator streams only its own log.
+            // Choose as evaluator the node that has probably recorded the most samples of the instance, because all
+            // other samples must be fetched into the evaluator's memory. Replicas do not count here: an evaluator
+            // reads only its own log directly, and fetches even a replica on its own disk like a remote store.
             let recorders = holders.iter().filter(|holder| holder.origin == Origin::Own);
             let best = recorders.min_by_key(|holder| self.share_of(holder.node, name));
             if let Some(&Holder { node, .. }) = best {
@@ -267,8 +283,9 @@ impl Distribution<'_> {
         self.evaluate(assignments).await
     }
 
-    /// Finds out since when the missing nodes have been gone. The task keeps the results of the probes, so that
-    /// reading replicas does not wait again for a holder that hangs.
+    /// Finds out since when each needed node that is not running has been gone, and stores that in `task.absences`.
+    /// Holders are pinged before they are asked, and the results stay in `task.probes`. If a holder hangs,
+    /// `evaluate_remaining` can then skip it without waiting for a second timeout.
     async fn find_absences(&mut self) {
         let missing = self.missing();
         if missing.is_empty() {
@@ -297,8 +314,9 @@ impl Distribution<'_> {
 
     /// Returns the period in which missing data of the member `name` could affect the result.
     ///
-    /// For a poller, the period includes the lookback, because the last sample of a target stays valid after the
-    /// poller stops. A member's own series end when the member stops.
+    /// If the member was polling targets, the period includes the PromQL lookback before the query's start, because a
+    /// target's last sample stays valid after its poller stops. Otherwise the lookback is left out, because a
+    /// member's own series end as soon as the member stops.
     fn times_of(&self, name: &str) -> Range<promql::Millis> {
         let is_poller = !self.last_targets(name).is_empty();
         let starts = self.needs.iter().map(|need| {
@@ -315,7 +333,8 @@ impl Distribution<'_> {
         starts.min().unwrap_or(0)..ends.max().unwrap_or(0)
     }
 
-    /// Returns the instances that a member was recording when it stopped, unless the query cannot select their series.
+    /// Returns a Bloom filter of the other instances, such as targets, that the member `name` was recording according
+    /// to its last gossiped holdings. The filter is empty if the query selects only members' built-in series.
     fn last_targets(&self, name: &str) -> Summary {
         let mut targets = Summary::default();
         for node in self
@@ -349,7 +368,8 @@ impl Distribution<'_> {
             || (has_unpolled && !self.task.absences.is_off_since(&entry.node, times.start))
     }
 
-    /// Guesses how much of the query's samples of an instance a node has.
+    /// Estimates, from the gossiped holdings of `node`, how much of the query's range `node` has recorded for
+    /// `instance`.
     fn share_of(&self, node: NodeId, instance: &str) -> Share {
         let Some(holdings) = self.scope.table.node(&node).and_then(Holdings::of) else {
             return Share::Little;
@@ -390,8 +410,9 @@ impl Distribution<'_> {
                 }
                 Err(error @ Error::Conflict(_)) => return Err(error),
                 Err(error) if self.task.source == HistorySource::Archive => return Err(error),
-                // Fail the query of a rule. Rules detect missing data by the names of unanswered nodes, so they
-                // would overlook a warning about a target and conclude that the target has no series.
+                // If a rule made the query (there is no client) and the batch includes a non-member such as a target,
+                // fail instead of warning. The warning would name the target, but rules detect missing data only by
+                // the names of unanswered nodes. The rule would wrongly conclude that the target has no series.
                 Err(error)
                     if self.task.caller.client().is_none()
                         && batch.iter().any(|name| self.choice.is_other(name)) =>
@@ -419,8 +440,9 @@ impl Distribution<'_> {
                 .any(|node| self.places.nodes.contains(node))
     }
 
-    /// Returns whether `node` may store series of the instances that still lack a result. That is ruled out if its
-    /// catalogue has nothing for the query, and it holds replicas only of nodes that have answered.
+    /// Returns whether `node` may store series of the instances that no evaluator has answered for. Returns false
+    /// only if the catalogue of `node` lists nothing for the query, and every log that `node` has a copy of belongs
+    /// to a node that has supplied its own catalogue and has not failed.
     fn may_have_remaining(&self, node: NodeId) -> bool {
         let is_missing = |author: &NodeId| {
             self.places.catalogue(*author).is_none() || self.failed.contains_key(author)
@@ -459,7 +481,9 @@ impl Distribution<'_> {
         assignment
     }
 
-    /// Lists the instances in the external store that are not members, if the nodes may lack some.
+    /// Asks the external store for the instances that match the query and are not members, such as former targets.
+    /// Returns an empty set without asking if the query names all its instances, if the external store is not used,
+    /// or if the query reads the nodes' own stores and those can be expected to have every instance.
     async fn archived_instances(&mut self) -> Result<BTreeSet<String>, Error> {
         let start = self
             .needs
@@ -514,7 +538,8 @@ impl Distribution<'_> {
         Ok(names.into_iter().collect())
     }
 
-    /// Asks each of `nodes` which instances it has data of. A node checks the given instances, or all for `None`.
+    /// Sends a survey to each of `nodes` that has not failed, to learn of which instances it has data for the query.
+    /// The value in `nodes` lists the instances that the node should check, or is `None` for all instances.
     async fn survey(
         &mut self,
         nodes: BTreeMap<NodeId, Option<Vec<String>>>,
@@ -548,7 +573,8 @@ impl Distribution<'_> {
         let nodes: Vec<_> = assignments.keys().copied().collect();
         self.run(assignments, deadline).await?;
 
-        // If no node finishes in time, not even this one, the query is too large.
+        // If the deadline has passed and every evaluator has failed, including this node, the likely cause is the
+        // cost of the query and not the network. Report a timeout instead of falling back to replicas.
         let have_all_failed = nodes.iter().all(|node| self.failed.contains_key(node));
         if nodes.contains(&me) && have_all_failed && Instant::now() >= deadline {
             return Err(api_error(promql::Error::Timeout));
@@ -565,7 +591,8 @@ impl Distribution<'_> {
         let nodes: Vec<_> = assignments.keys().copied().collect();
         let groups = match *self.task.work {
             Work::Parts(_) => group_by_zone(&self.scope.table, &nodes),
-            // A relay could not reduce raw samples, so each node is asked directly.
+            // Ask each node directly. A relay helps by combining its zone's PromQL results into a smaller one, but
+            // these kinds of work return samples, which a relay could only forward.
             Work::Samples(_) | Work::Inputs(_) => nodes.iter().map(|node| vec![*node]).collect(),
         };
         let groups = groups
@@ -616,7 +643,9 @@ impl Distribution<'_> {
             missing.clone_from(&self.choice.down);
             let chosen: BTreeSet<_> = self.choice.live.values().collect();
             for node in &self.scope.table.nodes {
-                // A node in safe mode has not opened its store, which may have the history of any target.
+                // Report a node in safe mode as missing if the query reads the history of non-members, such as
+                // targets. In safe mode the daemon runs without opening its store, so nobody can tell which targets
+                // that store has.
                 if is_live(node)
                     && node.record.is_in_safe_mode()
                     && self.choice.has_others()
@@ -651,8 +680,9 @@ impl Distribution<'_> {
         let mut missing = self.missing();
         missing.retain_mut(|entry| self.explain(entry));
 
-        // Warn about unknown names in the `nodes` parameter. An `instance` matcher that finds nothing is no
-        // mistake.
+        // Warn about each name in the request's `nodes` parameter that is not a member and for which no data was
+        // found, because it may be misspelt. Names that appear only in an `instance` matcher get no warning, since it
+        // is normal in PromQL for a matcher to find nothing.
         let report = &mut self.total.report;
         for name in &self.scope.unknown {
             let is_found = self.done.contains(name)
@@ -668,7 +698,8 @@ impl Distribution<'_> {
         }
         for entry in &mut report.unanswered {
             let holders = report.covered.remove(&entry.node).unwrap_or_default();
-            // The external store does not report its gaps, so assume that it covers the unknown periods.
+            // If the external store supplied data about this node, assume that the data also covers the periods that
+            // the replicas lack (`unknown`). This cannot be checked, because that store does not report its gaps.
             if holders.contains(archive::NAME) {
                 entry.unknown.clear();
             }

@@ -43,8 +43,9 @@ struct Kept {
     catalogue: Option<Arc<Catalogue>>,
     /// The stream on which the catalogue arrived. `None` once the peer has ended the stream to signal a change.
     stream: Option<Stream<Option<Arc<Catalogue>>>>,
-    /// The version of the peer's gossiped holdings before the request. A different version invalidates the
-    /// catalogue, even if the connection hangs and `stream` never ends.
+    /// The version of the peer's gossiped holdings just before the catalogue was requested. If gossip later shows
+    /// another version, `is_valid` rejects the cached catalogue. This detects a change even if the connection hangs
+    /// and `stream` never ends.
     version: Option<u32>,
     _memory: Reservation,
     _expiry: AbortOnDropHandle<()>,
@@ -96,8 +97,8 @@ impl Catalogues {
             if answer.is_err() {
                 self.0.lock().remove(&node);
             }
-            // Only an unreachable node counts as failed. After an error such as a lack of memory, a survey can
-            // succeed.
+            // Add the node to `failed` only if it is unreachable. After any other error, such as too little memory
+            // for its catalogue, the node is returned without a catalogue, and `Places::new` plans a survey of it.
             if let Err(error @ Error::Unavailable(_)) = &answer {
                 failed.insert(node, error.to_string());
             }
@@ -147,8 +148,9 @@ impl Catalogues {
 
 impl Kept {
     fn is_valid(&mut self, version: Option<u32>) -> bool {
-        // Without `unconstrained`, tokio reports an ended stream as pending once this task has used up its
-        // cooperative budget.
+        // Check without waiting whether the peer has ended the stream, which means that its catalogue has changed.
+        // `unconstrained` turns off tokio's cooperative scheduling for this poll. Otherwise tokio could report an
+        // ended stream as pending to make a busy task yield, and an outdated catalogue would seem valid.
         self.stream.take_if(|stream| {
             tokio::task::unconstrained(stream.next())
                 .now_or_never()

@@ -16,7 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// The time limit of a query. It is shorter than that of the endpoint, so that the caller gets the engine's error.
+/// The time limit of a query. It is 2 s shorter than the API endpoint's [`QUERY_TIMEOUT`], so that the caller of a
+/// slow query gets the PromQL engine's timeout error before the API call itself times out.
 pub(crate) const TIMEOUT_MAX: Duration = QUERY_TIMEOUT.saturating_sub(Duration::from_secs(2));
 /// The most concurrent evaluations on this node. Each occupies a thread.
 const EVALUATIONS_MAX: usize = 11;
@@ -24,7 +25,8 @@ const EVALUATIONS_MAX: usize = 11;
 const EVALUATIONS_PER_CALLER_MAX: usize = 3;
 /// The most concurrent reads of samples on this node.
 const SCANS_MAX: usize = 16;
-/// The most concurrent reads of samples for one caller or peer. A SQL join needs one for each use of the table.
+/// The most concurrent scans (reads of samples) for one caller or peer. A single SQL query can need several at once:
+/// a join runs one scan for each time that it names the table of samples.
 const SCANS_PER_CALLER_MAX: usize = 6;
 /// The most queries that this node relays to its zone at once.
 const RELAYS_MAX: usize = 32;
@@ -48,13 +50,15 @@ pub(crate) struct Evaluator {
     pub(crate) evaluations: Slots,
     pub(crate) scans: Slots,
     pub(crate) relays: Slots,
-    /// Lets each caller retry one query at a time after running out of memory.
+    /// The slots for retrying a query that exceeded a limit, such as that on memory. Each caller has one slot, so a
+    /// caller's retries do not compete with each other for memory.
     pub(crate) retries: Slots,
     /// The cached result of [`Evaluator::store_start`], and when it was cached.
     start: Arc<Mutex<Option<(Instant, Start)>>>,
 }
 
-/// How far back this node's store reaches. Both times are the present if that is unknown.
+/// How far back the history in this node's store reaches. If the store cannot be read, [`Evaluator::store_start`]
+/// sets both fields to the current time, as if the store were empty.
 #[derive(Clone, Copy)]
 pub(crate) struct Start {
     /// The time from which the store has the host's own series.

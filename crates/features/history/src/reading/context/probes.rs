@@ -1,7 +1,7 @@
 //! Checks once per query whether a peer responds.
 //!
-//! A failed peer counts as live until gossip declares it down. A query that consists of several
-//! reads would otherwise wait for it in each of them.
+//! A peer that has crashed still counts as live until gossip declares it down. Without this check, a query that
+//! consists of several reads would wait for that peer to time out in each read.
 
 use peermon_api::{Call, Error, Route};
 use peermon_model::NodeId;
@@ -12,14 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, OnceCell};
 
-/// The probe timeout of interactive reads. It is enough to connect to another continent, or to have a peer dial
-/// back.
+/// How long an interactive read waits for a peer to answer a ping. This is enough to connect to another continent, or
+/// for a peer that cannot be dialled to open the connection from its side.
 pub(crate) const QUICK_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time in which a holder of replicas must respond. It is short, because most holders that are asked have
 /// nothing for the query.
 pub(crate) const HOLDER_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Shows that a node responds, without reading its store.
+/// A request that tests whether a node responds. The node answers without reading its store.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Ping {}
 
@@ -52,7 +52,8 @@ impl Probes {
     }
 
     async fn probe(&self, cx: &Context, peer: NodeId) -> Result<(), Error> {
-        // The task outlives the timeout, so that a slow connection is ready for the next query.
+        // Ping in a separate task, which keeps running if the timeout below expires. A connection that is slow to
+        // open is then still completed, and is ready for the next query.
         let cx = cx.clone();
         let ping = peermon_platform::spawn(async move { cx.peer_call(peer, &Ping {}).await });
         match tokio::time::timeout(self.timeout, ping).await {

@@ -15,16 +15,17 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Nodes that are called at the same time. Each answer can be a megabyte.
+/// The most nodes that [`Scope::fan_out`] calls at once. This bounds memory, because each answer can be a megabyte.
 const CONCURRENT_CALLS_MAX: usize = 16;
-/// The memory of a selected node name, besides its text.
+/// The estimated memory overhead, in bytes, of each node name in a [`Scope`], in addition to the name's characters.
 const NAME_BYTES: usize = 48;
-/// The number of copies that a query makes of each selected name.
+/// How many copies of each node name in its [`Scope`] a query is assumed to make. Memory is reserved for all copies.
 const NAME_COPIES: usize = 6;
-/// Up to this many nodes that did not answer each get a warning of their own.
+/// If at most this many nodes did not answer, [`warnings`] writes one warning for each. Otherwise it groups them.
 const SEPARATE_WARNINGS_MAX: usize = 2;
 
-/// Resolves the `from`, `to` and `last` parameters.
+/// Converts a request's parameters to a time range. The range ends at `to`, by default now. It begins at `from`, or
+/// `last` seconds before its end, by default an hour.
 pub(crate) fn time_range(
     from: Option<Timestamp>,
     to: Option<Timestamp>,
@@ -59,30 +60,32 @@ pub(crate) fn duration(name: &str, seconds: f64) -> Result<Duration, Error> {
     )))
 }
 
-/// The targets of a query, and the stores to read.
+/// The instances (members and others) that a request allows a query to cover, and the stores that the query may read.
 #[derive(Clone)]
 pub(crate) struct Scope {
     pub(crate) cx: Context,
     pub(crate) table: Arc<Snapshot>,
     pub(crate) source: HistorySource,
-    /// The names of the targets, or `None` for all.
+    /// The names of the instances to which the query is limited, or `None` if all instances are allowed.
     pub(crate) targets: Option<Vec<String>>,
-    /// Whether the request has a `nodes` parameter. If so, the members' built-in series are shown even where a
-    /// scraped target, such as a node_exporter, supplies them too.
+    /// Whether the request has a `nodes` parameter. Without it, a member's built-in series are hidden if a scraped
+    /// target on the same machine, such as a node_exporter, supplies them too. With it, they are always shown.
     pub(crate) has_nodes: bool,
-    /// The selected members that can be asked.
+    /// The members in the scope that are running.
     pub(crate) live: Vec<NodeId>,
     /// The selected members that are not running.
     pub(crate) down: Vec<UnansweredNode>,
-    /// Selected names that are not members: former nodes, polled devices or mistakes. Sorted.
+    /// The names in the scope that are not members, sorted. Each may be a former member, a polled target or a typo.
     pub(crate) unknown: Vec<String>,
     /// If set, peers are probed before they are read.
     pub(crate) probes: Option<Probes>,
-    /// Whether to ignore the latest values of nodes whose history is off.
+    /// Whether to read only stored samples. If false, a node that has history disabled supplies the latest values
+    /// from its bus instead.
     pub(crate) stored_only: bool,
     pub(crate) evaluator: Evaluator,
     pub(crate) owner: Principal,
-    /// The caller's slot, and the memory of the names above.
+    /// The caller's query slot, and the memory reserved for the node names in this scope. Both are released when the
+    /// last clone of the scope is dropped.
     _held: Arc<(Slot, Reservation)>,
 }
 
@@ -103,7 +106,8 @@ impl Scope {
         }
         let mut selected = selector.select(&table);
         if nodes.is_none() {
-            // Listings hide nodes that have been down for long, but their history still matters.
+            // `select` omits `hidden` nodes, such as those that have been down for a long time. Add them, because a
+            // query over all nodes should include their history.
             let hidden = table
                 .nodes
                 .iter()
@@ -147,12 +151,12 @@ impl Scope {
         })
     }
 
-    /// Returns an empty reservation that counts against the caller.
+    /// Returns an empty memory reservation. Whatever is added to it is charged to the principal that made the query.
     pub(crate) fn reservation(&self) -> Reservation {
         self.cx.memory.for_request(&self.owner)
     }
 
-    /// Returns the part of this scope that concerns one target.
+    /// Returns this scope narrowed to the one instance named `target`, or `None` if the scope excludes that instance.
     pub(crate) fn only(&self, target: &str) -> Option<Scope> {
         let scope = self.intersect([target.to_string()].into());
         let is_empty = scope.targets.as_ref().is_some_and(Vec::is_empty);
@@ -164,7 +168,7 @@ impl Scope {
         let lists = selectors.iter().map(|s| s.possible_values(INSTANCE));
         match lists.collect::<Option<Vec<_>>>() {
             Some(lists) => self.intersect(lists.into_iter().flatten().cloned().collect()),
-            // Any node may poll a target that matches a pattern.
+            // Some selector does not limit `instance` to a fixed list of names, so the scope cannot be narrowed.
             None => self.clone(),
         }
     }
@@ -189,7 +193,7 @@ impl Scope {
         scope
     }
 
-    /// Fails if the scope has probes and they find that `id` is unreachable.
+    /// Fails if the node `id` does not answer a ping. Does nothing if `self.probes` is `None` or `id` is this node.
     pub(crate) async fn probe(&self, id: NodeId) -> Result<(), Error> {
         match &self.probes {
             Some(probes) if id != self.table.me => probes.check(&self.cx, id).await,
@@ -231,8 +235,9 @@ impl Scope {
     }
 }
 
-/// Returns warnings about the nodes that did not answer. One or two nodes get a line each. More nodes are grouped
-/// by whether copies supplied all their data.
+/// Returns warnings about the nodes that did not answer. If there are at most [`SEPARATE_WARNINGS_MAX`] such nodes,
+/// each gets its own warning. Otherwise there is one warning for the nodes whose data was fully supplied by copies,
+/// and one for the remaining nodes.
 pub fn warnings(entries: &[UnansweredNode]) -> Vec<String> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for entry in entries {

@@ -1,4 +1,5 @@
-//! Evaluates the parts of a rule once, although its owner, its standby and similar rules all ask for them.
+//! Lets identical requests from rules share one evaluation on this node. A rule's owner and its standby ask for the
+//! same parts of a query at about the same time, and different rules can also have parts in common.
 
 use crate::reading::types::assignment::{Assignment, Work};
 use crate::reading::types::budget::{QueryBudget, api_error};
@@ -16,8 +17,9 @@ use std::time::Duration;
 use tokio::sync::broadcast::error::TryRecvError;
 use tokio::sync::watch;
 
-/// How long a result is shared. Nodes evaluate a rule at the same time by their own clocks, and a clock that is
-/// further off than this is corrected.
+/// How long after an evaluation begins other requests can reuse its result. Each node evaluates a rule when its own
+/// clock reaches the rule's tick, so their requests arrive about as far apart as their clocks are. A node corrects
+/// its time once it is this far from the agreed time.
 const LIFETIME: Duration = Duration::from_secs(2);
 /// The most evaluations that are kept for sharing.
 const ENTRIES_MAX: usize = 64;
@@ -42,7 +44,8 @@ pub(crate) struct Waiting(Option<watch::Sender<Option<Kept>>>);
 struct Entry {
     work: Arc<Work>,
     assignment: Assignment,
-    /// The samples published since the evaluation began. `None` once a sample may have made the result outdated.
+    /// A subscription to the samples published on the bus since the evaluation began. `is_valid` sets it to `None` if
+    /// one of those samples may change the result, and the result is then no longer reused.
     batches: Option<BatchReceiver>,
     result: watch::Receiver<Option<Kept>>,
 }
@@ -54,7 +57,8 @@ struct Kept {
 }
 
 impl SharedResults {
-    /// Waits for the result of the same work, if another request has begun that work.
+    /// If another request has recently begun the same `work` and `assignment`, waits for that request's result and
+    /// returns it as [`Turn::Done`]. If there is no such result to reuse, returns [`Turn::Evaluate`].
     ///
     /// `batches` is a subscription to the bus, which shows when a new sample makes the result outdated.
     /// It is `None` if the result must not be shared.
@@ -164,8 +168,8 @@ impl Entry {
     }
 }
 
-/// Returns whether `need` may select `point`. Only the time and the metric name are compared, because regular
-/// expressions are too slow for the runtime's thread.
+/// Returns whether `need` may select `point`. Only the point's timestamp and metric name are checked. Label matchers
+/// are skipped, because they can be regular expressions, which are too slow to run on the async runtime's thread.
 fn may_read(need: &Need, point: &Point) -> bool {
     let mut names = need.selectors.iter().map(|selector| selector.name());
     point.time.as_millis() <= *need.times.end()

@@ -1,7 +1,8 @@
 //! Remembers the members that gossip shows as running, but whose calls hang, as behind a blocked port.
 //!
-//! Every query would otherwise wait for them until its timeout, and a rule makes several queries in a row. This is a
-//! circuit breaker whose trial request is always in progress, so that a node is used again as soon as it answers.
+//! Without this list, every query would wait for such a member until a timeout, and a rule makes several queries in a
+//! row. Queries skip a listed member, while a background task pings it continuously. The member is removed from the
+//! list as soon as it answers a ping.
 
 use super::probes::{Ping, QUICK_PROBE_TIMEOUT};
 use parking_lot::Mutex;
@@ -13,18 +14,20 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The nodes that are watched at once. Each takes a connection.
+/// The most nodes that [`SilentPeers`] pings at once. Each takes a connection.
 const NODES_MAX: usize = 64;
 /// Pinging a node stops after this time, so that a daemon without queries sends nothing.
 const LIFETIME: Duration = Duration::from_mins(5);
 
-/// The nodes that have failed a query. Clones share the list.
+/// The nodes that failed to answer a query, and that are being pinged to see whether their calls hang. Clones share
+/// the list.
 #[derive(Clone, Default)]
 pub(crate) struct SilentPeers(Arc<Mutex<BTreeMap<NodeId, Watch>>>);
 
 struct Watch {
     since: Instant,
-    /// The error of the last ping, once one has hung.
+    /// The error of the latest ping that hung. While this is `None`, no ping has hung, and queries still use the
+    /// node.
     error: Option<String>,
 }
 
@@ -33,7 +36,8 @@ impl SilentPeers {
     pub(crate) fn list(&self, cx: &Context, table: &Snapshot) -> BTreeMap<NodeId, String> {
         let mut silent = BTreeMap::new();
         for (id, watch) in self.0.lock().iter() {
-            // Ask a node again if it has been down since the pings began, because a restart may have fixed it.
+            // Report a node as silent only if it has been up ever since the pings began (`watch.since`). If it was
+            // down in between, a restart may have fixed it, so queries should try it.
             let has_stayed_up = table.node(id).is_some_and(|node| {
                 is_live(node)
                     && node.in_state + (cx.host.now() - table.taken) >= watch.since.elapsed()
@@ -45,7 +49,8 @@ impl SilentPeers {
         silent
     }
 
-    /// Pings a `node` that has failed a query, for as long as its calls hang.
+    /// Starts a background task that pings `node`, which has failed to answer a query. The task ends when a ping does
+    /// not hang, when the node is no longer live, or after [`LIFETIME`].
     pub(crate) fn watch(&self, cx: &Context, node: NodeId) {
         let mut all = self.0.lock();
         if node == cx.host.id() || all.len() >= NODES_MAX || all.contains_key(&node) {

@@ -26,7 +26,8 @@ pub(crate) struct Task {
     pub(crate) has_nodes: bool,
     /// If set, peers are probed before they are asked.
     pub(crate) probes: Option<Probes>,
-    /// The members that are not running. Only the asking node evaluates them.
+    /// The absences of the members that the query needs and that are not running. This is empty except on the asking
+    /// node, which evaluates those members itself from copies of their logs.
     pub(crate) absences: Arc<Absences>,
     /// Receives the series of [`Work::Samples`] and [`Work::Inputs`].
     pub(crate) output: Option<mpsc::Sender<TieredSeries>>,
@@ -46,15 +47,16 @@ impl Task {
         }
     }
 
-    /// Yields, so that the recorder and the holdings can process the samples that this thread has just published. A
-    /// rule then sees the results of the rule before it. A client's query needs no yield.
+    /// If the query is not from a client, yields to the other tasks of this thread, so that they can record the
+    /// samples just published on the bus and update this node's holdings. A rule's query then sees the series that
+    /// the preceding recording rule has just published. Does nothing for a client's query.
     pub(crate) async fn catch_up(&self) {
         if self.caller.client().is_none() {
             tokio::task::yield_now().await;
         }
     }
 
-    /// Sends a part of a series to the consumer, waiting while the queue is full.
+    /// Sends some samples of one series to the `output` channel, waiting while the channel is full.
     pub(crate) async fn emit(&self, data: TieredSeries) -> Result<(), Error> {
         let output = self.output.as_ref();
         let output = output.ok_or_else(|| invalid("it has samples that were not asked for"))?;

@@ -1,4 +1,5 @@
-//! Has nodes carry out their assignments, directly or through a node of their zone.
+//! Sends assignments to their evaluators, directly or through a relay in the evaluator's zone, and collects the
+//! results.
 //!
 //! A node says at intervals that it is still working, so that a hung node is noticed long before
 //! the query's deadline.
@@ -32,24 +33,27 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// Requests of one query that are in progress at the same time.
+/// The most requests to evaluators that one PromQL query has in progress at once.
 const CONCURRENT_REQUESTS_MAX: usize = 64;
-/// Concurrent requests of one read of samples. The limit is lower, because each request fills buffers while it
-/// waits.
+/// The most requests to evaluators that one read of samples has in progress at once. This is lower than
+/// [`CONCURRENT_REQUESTS_MAX`], because each request buffers samples in memory until the consumer takes them.
 const CONCURRENT_SCANS_MAX: usize = 24;
-/// A node that is working or waiting for its turn says so at this interval.
+/// While an evaluator has nothing else to send, it sends [`Progress::Working`] at this interval, so that the
+/// requesting node can tell a busy evaluator from a hung one.
 const KEEPALIVE: Duration = Duration::from_secs(1);
-/// Queries warn if two nodes' clocks differ by more than this, which can move samples out of a query's windows. The
-/// limit is well above the time that a request can take to arrive.
+/// A query gets a warning if an evaluator's clock and the requesting node's clock differ by more than this, because
+/// the evaluator's samples may then fall outside the query's windows. The measured difference includes the request's
+/// time in transit, so the limit is well above any normal network delay.
 const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(15);
-/// The number of messages of samples that can wait for their consumer. Without a queue, each short series would
-/// cost a switch between threads.
+/// The capacity, in messages, of the channel from the thread that reads samples to the task that consumes them.
+/// Without this buffer, the two threads would have to wake each other for every series, however short.
 pub(crate) const QUEUE_LENGTH: usize = 8;
-/// The size of the messages of a result.
+/// An evaluator splits a partial result into [`Progress::Piece`] messages of about this many bytes.
 const PIECE_BYTES: usize = 256 << 10;
 /// The most parts in a request. A query has at most 64 selectors, and `avg` needs two parts: a sum and a count.
 const PARTS_MAX: usize = 128;
-/// The share of its time that a node may work. The rest is for sending the result.
+/// The fraction of a request's timeout that the receiving node may spend on evaluation. The remainder is kept for
+/// sending the result back.
 const WORK_SHARE: f64 = 0.9;
 
 /// Asks a node for the combined result of some assignments. The node relays the assignments that are for other
@@ -61,7 +65,8 @@ pub(crate) struct Assignments {
     has_nodes: bool,
     assignments: Vec<Assignment>,
     timeout: Duration,
-    /// The time on the sender's clock.
+    /// When the request was sent, by the sending node's clock. The receiver compares this with its own clock in
+    /// [`clock_warning`].
     sent: Timestamp,
 }
 
@@ -76,7 +81,7 @@ impl Subscribe for Assignments {
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Progress {
     Working,
-    /// Some series of the part with this index.
+    /// A piece of a partial result: the index of a part of the query, and some of the series that the part produced.
     Piece(usize, Partial),
     /// The result is complete.
     Done(Report),
@@ -90,7 +95,8 @@ impl Task {
     ///
     /// # Errors
     ///
-    /// Fails if the query is at fault: it exceeds a limit, or does not suit the data.
+    /// Fails only for errors that reading a replica would not avoid: `TooMany` if the query exceeds a limit, and
+    /// `Conflict` if the PromQL engine cannot evaluate it over the series that were found.
     pub(crate) async fn run(
         &self,
         groups: Vec<Vec<Assignment>>,
@@ -140,8 +146,9 @@ impl Task {
         timeout_at(deadline, outcome).await.map_err(timed_out)?
     }
 
-    /// Receives and checks the whole answer of a peer, so that a partial result is never used.
-    /// Samples are passed on at once.
+    /// Sends the assignments in `group` to the group's first node, and returns that node's answer. PromQL results are
+    /// returned only after the whole answer has arrived and been checked, so a truncated answer is never used. For a
+    /// read of samples, each message is instead passed to [`Task::emit`] as it arrives.
     async fn ask(&self, group: &[Assignment], deadline: Instant) -> Result<Outcome, Error> {
         if let Some(probes) = &self.probes {
             probes.check(&self.evaluator.cx, group[0].node).await?;
@@ -267,7 +274,9 @@ pub(crate) async fn serve(
     Ok(batches.flatten().boxed())
 }
 
-/// Returns a warning if the clock of `node`, which stamps its samples, disagrees with the asking node's clock.
+/// Returns a warning about `node` if its clock differs from the asking node's by more than [`CLOCK_DIFFERENCE_MAX`].
+/// `sent` is when a request was sent, by the sender's clock, and `received` is when it arrived, by the clock of
+/// `node`.
 fn clock_warning(node: String, sent: Timestamp, received: Timestamp) -> Option<UnansweredNode> {
     let difference = Duration::from_millis(sent.as_millis().abs_diff(received.as_millis()));
     (difference > CLOCK_DIFFERENCE_MAX).then(|| UnansweredNode {
@@ -292,7 +301,9 @@ async fn combine(
             .await;
     }
     let mut total = task.combination(deadline);
-    // Each relayed request has a single assignment and takes no relay slot, so two relays cannot deadlock.
+    // This node acts as a relay, and holds a relay slot while it waits for other nodes. That cannot deadlock with
+    // another relay: each forwarded request has a single assignment, so its receiver takes the early return above and
+    // needs no relay slot.
     let _slot = task.evaluator.relays.acquire(&task.caller).await;
     let groups = assignments.into_iter().map(|one| vec![one]).collect();
     task.run(groups, before(deadline, WORK_SHARE), &mut total)

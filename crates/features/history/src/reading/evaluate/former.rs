@@ -1,4 +1,4 @@
-//! Finds the parts of a re-imaged machine's earlier history that no running node has.
+//! Finds the periods from before a machine was re-imaged for which no running node has a copy of that machine's log.
 
 use crate::reading::context::evaluator::Evaluator;
 use crate::reading::context::probes::HOLDER_PROBE_TIMEOUT;
@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// Gaps up to this length are ignored. Even a complete copy of a log can end this long before gossip detects that
-/// its author is gone.
+/// [`find_gaps`] does not report a gap of up to this length in the copies of a log. Even a complete copy can end this
+/// long before gossip detects that the node that wrote the log is gone.
 const DELAY_MAX: Millis = 4 * UP_INTERVAL.as_millis() as Millis;
 
-/// Asks a node what its copies of these authors' logs cover.
+/// Asks a node which periods are covered by its copies of the logs that the nodes in `authors` wrote.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ListCoverage {
     authors: Vec<NodeId>,

@@ -1,4 +1,4 @@
-//! Carries out an assignment on this node, over its store and what other stores add to it.
+//! Carries out an assignment on this node, using the series in the local store and those fetched from other stores.
 
 use super::former;
 use crate::host_selector;
@@ -36,16 +36,20 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// The memory of a latest value and of its entry in an index.
+/// The estimated memory, in bytes, of one sample taken from the bus, including its entry in a lookup table.
 const POINT_BYTES: usize = 64;
-/// The share of the remaining time that one read of the other stores may take.
+/// The fraction of the time left until the evaluation's deadline that fetching one portion from other stores may
+/// take.
 const FETCH_SHARE: f64 = 0.5;
-/// The longest time between two checks of the budget while a read finds nothing.
+/// How long one step of reading the local store may take. `scan` checks for a timeout or cancellation between steps,
+/// so a read can be stopped even while it finds no matching series.
 const READ_SLICE: Duration = Duration::from_millis(5);
-/// The longest read that finds outages from single heartbeats. A longer read uses their one-minute rollups, and
-/// misses an outage that begins and ends within one minute.
+/// `find_outages` detects a member's outages as gaps in its [`HEARTBEAT`] series, which has a sample for each second
+/// in which the daemon ran. If a query's range is at most this long, the raw samples are read. For a longer range,
+/// one-minute rollups are read, which hide an outage that begins and ends within one minute.
 const EXACT_OUTAGES_SPAN_MAX: Millis = 3 * HOUR;
-/// A read of the external store up to this length never falls back from samples to summaries.
+/// If the period read from the external store is at most this long, its samples are never replaced by summaries to
+/// save memory. For a longer period, summaries may be read if there are too many samples.
 const EXACT_ARCHIVE_SPAN_MAX: Millis = 72 * HOUR;
 pub(crate) const SAFE_MODE: &str = "it is in safe mode";
 const DAMAGED: &str = "a page of its history was damaged";
@@ -67,7 +71,9 @@ impl Task {
         let budget = self.budget(deadline);
         self.evaluator.cx.count("query.assignments", 1);
 
-        // Subscribe before the recorder catches up, so that each sample is in the store or in `batches`.
+        // If the result may be shared with other requests, subscribe to the bus to notice samples that make it
+        // outdated. Subscribe before `catch_up` lets pending samples reach the store, so that no sample is missed:
+        // each is either in the store when the evaluation reads it, or arrives in `batches`.
         let cx = &self.evaluator.cx;
         let batches = is_shareable(self, &assignment).then(|| cx.bus.subscribe());
         self.catch_up().await;
@@ -141,7 +147,8 @@ struct NodeStorage<'a> {
     budget: &'a QueryBudget,
     wanted: Arc<Wanted>,
     lost: Lost,
-    /// The store's record of damaged pages before the first read, to detect changes during the evaluation.
+    /// The store's record of damaged pages when the evaluation began. `is_damaged` compares it with the record at the
+    /// end, to detect pages that were lost or replaced in between.
     damage: Damage,
     fetcher: RefCell<Fetcher<'a>>,
     metrics: RefCell<BTreeSet<String>>,
@@ -234,7 +241,8 @@ impl<'a> NodeStorage<'a> {
         messages(data).try_for_each(|message| self.budget.wait(self.task.emit(message)))
     }
 
-    /// Makes the survey, if one was asked for, and returns the report.
+    /// Returns the report of the evaluation, which says what data was missing. If the assignment asks for a survey,
+    /// also carries out the survey and adds its result to the report.
     fn finish(self) -> Result<Report, promql::Error> {
         let needs = self.task.work.needs()?;
         let survey = self.assignment.survey;
@@ -281,7 +289,8 @@ impl<'a> NodeStorage<'a> {
 
     /// Returns whether the store has lost a page that the reads may have needed.
     fn is_damaged(&self, needs: &[Need]) -> Result<bool, promql::Error> {
-        // A page may have been lost or replaced between two reads.
+        // `self.damage` is the store's record of damaged pages from the start of the evaluation. If the record has
+        // changed since, a page was lost or replaced while the reads ran, so assume that they were affected.
         let damage = self.task.evaluator.worker.damage();
         if damage != self.damage || damage.missing == 0 {
             return Ok(damage != self.damage);
@@ -291,7 +300,8 @@ impl<'a> NodeStorage<'a> {
         self.wait_for_store(self.task.evaluator.worker.run(has_lost))
     }
 
-    /// Lists the instances of which this node stores matching series or polls, without reading samples.
+    /// Lists the instances for which this node stores series that match `needs`, or series such as `up` that show
+    /// when the instance was polled. Reads no samples.
     fn survey(&self, needs: &[Need], origin: Origin) -> Result<Survey, promql::Error> {
         let evaluator = &self.task.evaluator;
         let labels = NodeLabels::new(&evaluator.cx.host.table(), |_| true);
@@ -342,8 +352,8 @@ impl<'a> NodeStorage<'a> {
         Ok(survey)
     }
 
-    /// Lists the instances that have series matching `filter`. Uses the bus if `lookback` is `None` or history is
-    /// off.
+    /// Lists the instances that have series matching `filter` in the local store. If `lookback` is `None` or history
+    /// is disabled on this node, searches the latest values on the bus instead.
     ///
     /// A stored series counts if it has samples after `lookback.end`. For a series with a long interval, such as an
     /// hourly poll, a sample within `lookback` is enough.
@@ -375,8 +385,8 @@ impl<'a> NodeStorage<'a> {
         Ok(found)
     }
 
-    /// Waits for a job on the store's thread. Each asking node runs one job at a time, so that none can fill the
-    /// queue.
+    /// Blocks until `job`, which runs on the store's thread, has finished. The job first waits for the asking node's
+    /// turn (`Worker::turn`), so that the queries of one node cannot fill the store's queue.
     fn wait_for_store<T>(
         &self,
         job: impl Future<Output = Result<T, Error>>,
@@ -397,7 +407,8 @@ impl<'a> NodeStorage<'a> {
         self.task.evaluator.cx.memory.for_request(&owner)
     }
 
-    /// Passes each matching series to `visit` once, with its runs chosen and its copies merged.
+    /// Calls `visit` once for each series that `need` selects, after merging all recordings and copies of that
+    /// series.
     fn visit(&self, need: &Need, visit: &mut Visit<'_, Found>) -> Result<(), promql::Error> {
         let mut portions = self.portions(need, &self.wanted.instances)?;
         let uncertain = self.visit_in_portions(need, &mut portions, visit)?;
@@ -451,8 +462,9 @@ impl<'a> NodeStorage<'a> {
 
     /// Reads `portions` one at a time, and passes each series to `visit`.
     ///
-    /// Returns the series that were skipped because their rollups give no [exact extremes](extremes::are_certain).
-    /// After a limit is exceeded, `portions` has what remains to be read.
+    /// Returns the keys of the series that were not passed to `visit`, because their rollups may not give the [exact
+    /// minimum and maximum](extremes::are_certain). If the read fails by exceeding a limit, the unfinished portions
+    /// stay in `portions`, so that the caller can retry them.
     fn visit_in_portions(
         &self,
         need: &Need,
@@ -482,7 +494,9 @@ impl<'a> NodeStorage<'a> {
         portion.contains(key) && self.wanted.matches(&need.selectors, key)
     }
 
-    /// Returns what to ask the stores for.
+    /// Builds the storage query that reads `need` for the instances in `targets`. If other stores have recordings
+    /// too, the range is widened by [`runs::MARGIN`], because choosing among recordings needs the polls just outside
+    /// it.
     fn tier_query(&self, need: &Need, targets: Vec<String>) -> TierQuery {
         let evaluator = &self.task.evaluator;
         let selectors = need.selectors.iter();
@@ -490,7 +504,8 @@ impl<'a> NodeStorage<'a> {
             true => runs::MARGIN,
             false => 0,
         };
-        // Without a store, add no margin at the end: the latest values on the bus are read as of the end of `need`.
+        // Extend the end by `margin` only if this node's store is enabled. If it is disabled, this node's values come
+        // from the bus, and `Self::latest` takes none from after the end of `need`.
         let end = need
             .times
             .end()
@@ -516,7 +531,8 @@ impl<'a> NodeStorage<'a> {
     /// Reads a portion from the local store, merges each series with its `copies`, and passes the result to
     /// `visit`.
     ///
-    /// Returns the series that were skipped because their rollups give no [exact extremes](extremes::are_certain).
+    /// Returns the keys of the series that were not passed to `visit`, because their rollups may not give the [exact
+    /// minimum and maximum](extremes::are_certain). The caller must read those series from raw samples.
     fn visit_portion(
         &self,
         need: &Need,
@@ -542,7 +558,8 @@ impl<'a> NodeStorage<'a> {
             .up_series()
             .filter(|_| need.latest != Latest::Only);
         let mut lost_up = Vec::from_iter(lost_up.filter(|series| is_wanted(&series.key)));
-        // This node's `up` needs zeros for its past outages, even if the store has no sample of `up` in the range.
+        // Add this node's own `up` to `lost_up`, the series that are produced even if no store has a sample of them.
+        // If this node was down for the whole range, `Lost::complete` can then still fill its `up` with zeros.
         let own_up = lost::up_series(&own_name);
         let mut own_start = None;
         if self.has_store(need) && !need.is_present() && is_wanted(&own_up.key) {
@@ -617,7 +634,9 @@ impl<'a> NodeStorage<'a> {
         for (key, recordings) in copies {
             emit(&key, None, recordings)?;
         }
-        // Iterate over `points` and not the hash map `latest`, because the order of a sum affects its last digits.
+        // Emit the series that exist only on the bus (`emit` skips those that it has already handled). Iterate over
+        // `points` and not the hash map `latest`, whose random order would make floating-point sums vary between
+        // queries.
         for point in &points {
             emit(&point.series.key, None, Recordings::new())?;
         }
@@ -637,10 +656,12 @@ impl<'a> NodeStorage<'a> {
         Ok(uncertain)
     }
 
-    /// Returns the time before which missing heartbeats of the member `name` mean an outage.
+    /// Returns the time up to which a gap in the [`HEARTBEAT`] series of the member `name` shows that the member was
+    /// not running.
     ///
-    /// For this node, that is its last start. For a lost member, it is the time of the loss. Other members give
-    /// `None`, because their replicas may merely be lagging.
+    /// If `name` is this node, that is when it last started or woke up. If `name` is a lost member, it is when the
+    /// member was lost. For any other member the result is `None`, because heartbeats may be missing from a replica
+    /// only because they have not been copied yet.
     fn outages_until(&self, name: &str) -> Option<Millis> {
         let evaluator = &self.task.evaluator;
         match name == evaluator.cx.host.name() {
@@ -653,13 +674,16 @@ impl<'a> NodeStorage<'a> {
     /// the member that recorded it.
     fn may_have_outage(&self, found: &Found, need: &Need) -> bool {
         let series = &found.data.series;
-        // Rules restore their state from `ALERTS`, so an outage must not end it. `end_abandoned_alerts` does that.
+        // `ALERTS` is exempt, because rules restore the state of their alerts from it after a restart, and an end
+        // marker would make those alerts look resolved. `runs::end_abandoned_alerts` ends it after a long pause
+        // instead.
         let can_end =
             found.stops_with_member && !series.has_own_time && series.key.metric != "ALERTS";
         can_end && self.outages_until(&series.key.target) > Some(*need.times.start())
     }
 
-    /// Finds the outages that members have had within a read, from their heartbeats.
+    /// Returns, for each member, the periods within `need.times` in which it was not running. These are the gaps in
+    /// its [`HEARTBEAT`] series, which a running daemon records every second.
     fn find_outages(&self, need: &Need) -> Result<Gaps, promql::Error> {
         let is_long = need.times.end() - need.times.start() > EXACT_OUTAGES_SPAN_MAX;
         let resolution = if is_long { MINUTE } else { 0 };
@@ -674,8 +698,8 @@ impl<'a> NodeStorage<'a> {
         let mut all = Gaps::new();
         self.visit(&heartbeats, &mut |found| {
             let key = &found.data.series.key;
-            // Only the heartbeat without labels is the daemon's. An administrator can push other series with its
-            // name.
+            // Use the series only if it has no labels, like the heartbeat that the daemon records. An administrator
+            // can push series with the same metric name and additional labels, and their gaps are not outages.
             let until = self.outages_until(&key.target);
             if let Some(until) = until.filter(|_| key.labels.is_empty()) {
                 let mut outages = lost::outages(&found.data, until);
@@ -688,8 +712,9 @@ impl<'a> NodeStorage<'a> {
         Ok(all)
     }
 
-    /// Merges the local recording (`own`) of a series with its other `recordings`, and adds outages and imports.
-    /// Returns `None` if the result is empty.
+    /// Merges the local recording (`own`) of a series with its other `recordings`, including imported history. Adds
+    /// end markers, or zeros for `up`, where the member that the series describes was not running. Returns `None` if
+    /// the result is empty.
     fn combine(
         &self,
         need: &Need,
@@ -701,7 +726,8 @@ impl<'a> NodeStorage<'a> {
         let end = *need.times.end();
         let imported = imported::take(&mut recordings)
             .filter(|_| self.task.source != HistorySource::Collected);
-        // Most series have one recording, and so there are no runs to choose.
+        // Move `own` into `recordings`, for `runs::combine` to choose among them, only if there is another recording
+        // or several nodes polled the series' target. Usually neither is the case, and `own` is used directly.
         if let Some(own) = own.take_if(|_| !recordings.is_empty() || !targets.is_empty()) {
             add_recording(&mut recordings, Recorder::Node(self.assignment.node), own);
         }
@@ -735,8 +761,9 @@ impl<'a> NodeStorage<'a> {
             && need.latest != Latest::Only
     }
 
-    /// Fetches a portion from the other stores. For each target that other nodes have polled, also reads this
-    /// node's `up`, which is needed to choose the runs.
+    /// Fetches a portion from the other stores. For each target that other nodes have polled, also reads the target's
+    /// `up` series from the local store. The `up` of every poller is needed to choose whose samples to use at each
+    /// time.
     fn fetch<'w>(
         &self,
         need: &Need,
@@ -770,7 +797,8 @@ impl<'a> NodeStorage<'a> {
         Ok(copies)
     }
 
-    /// Returns the values on the bus, if the read needs them.
+    /// Returns the latest samples on this node's bus that `need` selects. Returns none if `need.latest` says not to
+    /// use the bus, or if this node does not record the assigned instances.
     fn latest(&self, need: &Need, query: &TierQuery) -> Vec<Point> {
         let evaluator = &self.task.evaluator;
         let is_needed = match need.latest {
@@ -789,8 +817,9 @@ impl<'a> NodeStorage<'a> {
 
         let end = Timestamp::from_millis(*need.times.end());
         if need.is_present() && !evaluator.worker.is_enabled() {
-            // The bus keeps only the newest sample. Backdate a sample that arrived after the time of the query, or
-            // its series would be missing from the result.
+            // With history disabled, the newest sample on the bus is the only sample of its series. If it is later
+            // than the query's evaluation time (`end`), backdate it to `end`. Otherwise the filter below would drop
+            // it, and the series would be missing from the result.
             points.iter_mut().for_each(|p| p.time = p.time.min(end));
         }
         points.retain(|point| point.time <= end);
@@ -815,7 +844,7 @@ impl<'a> NodeStorage<'a> {
                 Err(error) => self.wait_for_store(worker.handle_failed_read(error))?,
             };
             let bytes: usize = page.iter().map(TieredSeries::memory_bytes).sum();
-            // Count the page twice, because `visit` converts each series to another form.
+            // Reserve twice the size of the page, because `visit` makes a converted copy of each series.
             let bytes = 2 * bytes + cursor.memory_bytes();
             if bytes > memory.bytes() {
                 memory.resize(bytes).map_err(engine_error)?;
@@ -833,13 +862,15 @@ impl<'a> NodeStorage<'a> {
 impl Storage for NodeStorage<'_> {
     fn select(&self, read: &Read, visit: &mut Visitor<'_>) -> Result<(), promql::Error> {
         let mut need = Need::of_selector(read);
-        // Use hourly rollups only with the source `Auto`. Other sources discard some recordings, whose values could
-        // wrongly make a minimum or maximum seem exact.
+        // `hours_within` lets `min_over_time` and `max_over_time` read hourly rollups. Allow that only if the request
+        // reads all history (`Auto`). Otherwise some recordings, such as imports, may be discarded after
+        // `extremes::are_certain` has relied on their values to decide that the rollups give an exact result.
         need.hours_within
             .take_if(|_| self.task.source != HistorySource::Auto);
         let mut is_found = false;
-        // Only clients see outages. Rules keep the last values, so that a reboot neither resolves an alert nor
-        // resets its `for`.
+        // For an instant selector in a client's query, end a member's series wherever the member had an outage. For a
+        // rule's query, let the last value before the outage stay valid, so that a reboot neither resolves an alert
+        // nor restarts its `for` timer.
         let shows_outages = read.detail == Detail::Latest && self.task.caller.client().is_some();
         let mut outages: Option<Gaps> = None;
         self.visit(&need, &mut |found| {
@@ -891,7 +922,8 @@ fn span(needs: &[Need]) -> Range<Millis> {
     starts.min().unwrap_or(0)..ends.max().unwrap_or(0)
 }
 
-/// Removes the data after `end`, which was read only to choose the runs. See [`runs::MARGIN`].
+/// Removes the data after `end`, the end of the requested range. `tier_query` reads up to [`runs::MARGIN`] beyond it,
+/// but that data serves only to choose among the recordings of different pollers.
 fn up_to(mut data: TieredSeries, end: promql::Millis) -> TieredSeries {
     if data.samples.is_empty() {
         let kept = data
@@ -910,10 +942,11 @@ fn add_recording(recordings: &mut Recordings, recorder: Recorder, data: TieredSe
     recordings.insert(recorder, copy.iter().fold(data, merge));
 }
 
-/// Cuts off other recorders' versions of a built-in series where the host's `own` samples begin.
+/// For a built-in series about this node (`me`), trims the `recordings` of other nodes and imports to the time before
+/// the first sample of `own`, which this node recorded itself.
 ///
-/// Earlier samples can be genuine: they come from a former installation of the machine, or from an import. Later
-/// samples would let another node falsify the host's measurements.
+/// Samples from before `own` begins can be genuine: they may come from a former installation of the machine, or from
+/// an import. Accepting samples from after that would let another node falsify this node's measurements.
 fn keep_former_installations(recordings: &mut Recordings, me: Recorder, own: &TieredSeries) {
     let start = own
         .buckets()
@@ -928,7 +961,8 @@ fn keep_former_installations(recordings: &mut Recordings, me: Recorder, own: &Ti
     });
 }
 
-/// Adds a series' value on the bus to what the store has of it.
+/// Appends `point`, the latest sample of a series on the bus, to the `stored` data of that series, unless the stored
+/// data already reaches the point's timestamp.
 fn with_point(stored: Option<TieredSeries>, point: Option<&Point>) -> Option<TieredSeries> {
     let Some(point) = point else {
         return stored;

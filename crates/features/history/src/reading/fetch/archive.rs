@@ -14,10 +14,12 @@ use peermon_timeseries::Bucket;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The name of the external store in lists of nodes.
+/// The name that stands for the external store where a node name is expected, such as in the list of unanswered
+/// nodes.
 pub(crate) const NAME: &str = "archive";
 
-/// Returns whether `source` requires the external store, or allows it and some node has one.
+/// Returns whether a query with this `source` reads the external store. It does if `source` is `Archive`, or if
+/// `source` includes the external store and some node advertises that it has one configured.
 pub(crate) fn is_used(cx: &Context, source: HistorySource) -> bool {
     let table = cx.host.table();
     let exists = table
@@ -27,8 +29,9 @@ pub(crate) fn is_used(cx: &Context, source: HistorySource) -> bool {
     source == HistorySource::Archive || (source.has_archive() && exists)
 }
 
-/// Sends a request if `source` allows it. Unless the external store is the only source, a failure
-/// is added to `failures` and the result is empty. A request that is too large always fails.
+/// Sends `request` to the external store, or returns an empty list if a query with this `source` does not use that
+/// store. An error is returned only if `source` is `Archive`, or if the request exceeds a limit (`TooMany`). After
+/// any other failure, the result is empty and the failure is added to `failures`.
 pub(crate) async fn call<T>(
     cx: &Context,
     source: HistorySource,
@@ -54,7 +57,9 @@ pub(crate) async fn call<T>(
     }
 }
 
-/// Reads series, under the present names of their nodes. The result can have some that were not asked for.
+/// Reads series from the external store. If a node was renamed, what it exported under a former name is returned
+/// under its present name. The result can include series that `request` does not select, so the caller must filter
+/// it.
 pub(crate) async fn samples(
     cx: &Context,
     source: HistorySource,
@@ -92,7 +97,8 @@ fn under_former_names(request: &ReadArchive, renames: &Renames) -> Option<ReadAr
     (!targets.is_empty()).then_some(ReadArchive {
         selectors,
         targets,
-        // The shard of a series depends on its present name.
+        // Read all shards. A series' shard is computed from its key, which includes the node's name, so under a
+        // former name the external store could put the series in a different shard than the requested one.
         shard: Shard::ALL,
         ..*request
     })
@@ -163,7 +169,8 @@ fn bucket(archived: &ArchivedBucket, kind: Kind, step: i64, interval: f64) -> Bu
 
     let first = match kind {
         _ if last >= max => min,
-        // The counter was reset within the step, after reaching `max`.
+        // The last value is below `max`, so the counter was reset within the step. Take `max`, the value just before
+        // the reset, as the estimate of the first sample.
         Kind::Counter => max,
         Kind::Gauge => last,
     };

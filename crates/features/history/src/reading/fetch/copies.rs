@@ -31,7 +31,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
-/// Stores that are read at the same time.
+/// The most stores that one evaluation reads at once.
 const CONCURRENT_READS_MAX: usize = 16;
 /// The number of summaries per series to request when the external store has too many samples to send.
 const ARCHIVE_SUMMARIES: Millis = 1000;
@@ -39,7 +39,8 @@ const ARCHIVE_SUMMARIES: Millis = 1000;
 /// The series that were fetched for one read, with the copies of each recording merged.
 pub(crate) struct Copies<'a> {
     series: BTreeMap<SeriesKey, Recordings>,
-    /// The recordings of `up`, by the instance and the other labels of the target.
+    /// The recordings of each target's `up` series, which show when each node polled the target. The outer key is the
+    /// instance, and the inner key is the target's remaining labels, such as `job`.
     polls: BTreeMap<String, BTreeMap<LabelSet, Recordings>>,
     memory: Reservation,
     /// The part of `memory` that is for series from the external store.
@@ -52,9 +53,12 @@ pub(crate) struct Copies<'a> {
 pub(crate) struct TargetRuns(BTreeMap<String, Vec<(LabelSet, Option<Runs>)>>);
 
 impl TargetRuns {
-    /// Returns the runs of the targets that a series can be from.
+    /// Returns the runs of each target whose polls may have produced the series `key`.
     ///
-    /// Relabelling can remove labels of the target from a series, so only the job must be the same.
+    /// The candidates are the targets with the same instance and job as the series. Other labels need not match,
+    /// because relabelling can remove them from a series. If the series does have all labels of some candidates, the
+    /// one with the most labels comes first. Of the others, only gateways are then kept: targets that report about
+    /// other instances, and are marked by [`VIA_LABEL`].
     pub(crate) fn of(&self, key: &SeriesKey) -> Vec<&Runs> {
         let Some(targets) = self.0.get(&key.target) else {
             return Vec::new();
@@ -91,7 +95,7 @@ impl<'a> Copies<'a> {
         }
     }
 
-    /// Returns the series and their memory.
+    /// Returns the fetched series, and the reservation that accounts for their memory.
     pub(crate) fn into_parts(self) -> (BTreeMap<SeriesKey, Recordings>, Reservation) {
         (self.series, self.memory)
     }
@@ -103,7 +107,8 @@ impl<'a> Copies<'a> {
         }
     }
 
-    /// Fails if fewer instances or series should be read at a time.
+    /// Fails with `TooMany` if the copies take more than [`portions::BYTES_MAX`], so that the read is retried in
+    /// smaller portions. A single series is allowed to exceed the limit, because it cannot be divided.
     fn check_size(&self) -> Result<(), Error> {
         let is_divisible = self.series.len() > 1 || self.polls.len() > 1;
         if is_divisible && self.memory.bytes() > portions::BYTES_MAX {
@@ -126,7 +131,7 @@ impl<'a> Copies<'a> {
         TargetRuns(all)
     }
 
-    /// Adds a recording of `up`.
+    /// Adds the `up` series that `recorder` recorded for a target. `take_runs` chooses the target's runs from these.
     pub(crate) fn add_polls(&mut self, recorder: Recorder, up: TieredSeries) -> Result<(), Error> {
         let key = &up.series.key;
         let mut labels = key.labels.clone();
@@ -138,7 +143,8 @@ impl<'a> Copies<'a> {
         insert(recordings, recorder, up, &mut self.memory)
     }
 
-    /// Adds a recording, and returns its instance if the series was wanted.
+    /// Adds a recording of a series, and returns the name of the series' instance. Returns `None` if the recording is
+    /// empty or `is_wanted` rejects the series. A target's `up` is passed to `add_polls` even if it is not wanted.
     fn add(&mut self, recorder: Recorder, data: TieredSeries) -> Result<Option<String>, Error> {
         let series = Arc::clone(&data.series);
         let key = &series.key;
@@ -157,14 +163,16 @@ impl<'a> Copies<'a> {
     }
 }
 
-/// Adds a recording, or completes it from a further copy.
+/// Inserts `data` as the recording of `recorder`, and charges it to `memory`. If `recordings` already has a copy from
+/// that recorder, the two copies are merged.
 fn insert(
     recordings: &mut Recordings,
     recorder: Recorder,
     mut data: TieredSeries,
     memory: &mut Reservation,
 ) -> Result<(), Error> {
-    // Count the name and labels twice, because the map's key repeats them.
+    // Count the series' name and labels twice, because they are stored both in `data` and in the key under which
+    // `Copies` keeps these recordings.
     let bytes = |data: &TieredSeries| data.memory_bytes() + data.series.memory_bytes();
     if let Some(earlier) = recordings.remove(&recorder) {
         memory.shrink(bytes(&earlier));
@@ -196,7 +204,7 @@ impl<'a> Fetcher<'a> {
         }
     }
 
-    /// Returns whether other stores have series of the instances.
+    /// Returns whether any store besides this node's own log is to be read. The external store does not count.
     pub(crate) fn has_holders(&self) -> bool {
         !self.holders.is_empty()
     }
@@ -210,7 +218,8 @@ impl<'a> Fetcher<'a> {
         self.report
     }
 
-    /// Adds the answers of the holders to `copies`, and then that of the external store.
+    /// Reads the series of `portion` into `copies`, first from the stores in `self.holders` and then, if needed, from
+    /// the external store.
     pub(crate) async fn fetch(
         &mut self,
         need: &Need,
@@ -317,13 +326,15 @@ impl<'a> Fetcher<'a> {
                             .covered
                             .values()
                             .any(|names| names.contains(&name));
-                    // The deadline passed in the middle of an answer. No replica could send the rest in time, and a
-                    // truncated series would give wrong results, so the read fails.
+                    // If the deadline passed after this holder had sent part of its data, fail the whole read. No
+                    // time is left to get the remainder from a replica, and a truncated series would give wrong
+                    // results.
                     if has_sent && Instant::now() >= deadline {
                         return Err(api_error(peermon_promql::Error::Timeout));
                     }
                     substitutes.extend(self.replace(&table, holder, &name));
-                    // Do not warn about a replica holder that sent nothing, because most have no data for the
+                    // Warn about the failed holder only if it recorded the instances itself (`Own`) or has sent some
+                    // data. Other holders were asked only in case they have a replica, and most have nothing for the
                     // query.
                     if holder.origin == Origin::Own || has_sent {
                         let entry = unanswered(&name, error.to_string());
@@ -340,7 +351,9 @@ impl<'a> Fetcher<'a> {
         Ok(substitutes.into_iter().collect())
     }
 
-    /// Reassigns the instances of the `failed` holder to the nodes that keep its replicas, and returns those nodes.
+    /// Removes the `failed` holder from the stores to read. If its own log was being read, assigns its instances to
+    /// the nodes that keep copies of that log, and returns those nodes. If it was being read for replicas, returns
+    /// none.
     fn replace(&mut self, table: &Snapshot, failed: Holder, name: &str) -> Vec<Holder> {
         let instances = self.holders.remove(&failed).unwrap_or_default();
         if failed.origin == Origin::Any {
@@ -435,8 +448,9 @@ fn archive_request(
 }
 
 impl Task {
-    /// Returns what the external store has found. `answer` is `None` after a timeout. Unless the store is the only
-    /// source, its failures are added to `report`.
+    /// Returns the items in the external store's `answer`, and adds `failures` to `report` as warnings. An `answer`
+    /// of `None` means a timeout. That is an error if the query reads only the external store, and otherwise gives a
+    /// warning and an empty list.
     pub(crate) fn accept_archive_answer<T>(
         &self,
         answer: Option<Result<Vec<T>, Error>>,

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Reads events, including replicas.
+/// Asks a node for the stored events that match a filter, from its own log and from its copies of other nodes' logs.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReadEvents(pub(crate) EventFilter);
 
@@ -22,7 +22,7 @@ impl Call for ReadEvents {
     const ROUTE: Route = Route::peer("history/events").costly().timeout(READ_TIMEOUT);
 }
 
-/// Reads the process list of a node that is closest to a time.
+/// Asks for the stored process list of `node` that was recorded closest to the time `at`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReadProcesses {
     pub(crate) node: String,
@@ -64,8 +64,9 @@ async fn scan_events(
     };
     let page = events(worker, from, ReadEvents(filter)).await?;
 
-    // More events may have the same time as the last event. The next page includes that time again, unless its
-    // range would then be the same as this page's.
+    // Events come newest first. If the page was truncated, `next` is the exclusive end of the next page's range. It
+    // lies just after the last returned event, because events with the same timestamp may have been cut off. It is
+    // also kept below `request.to`, so that the caller never repeats the same request.
     let tick = Duration::from_micros(1);
     let last = page.events.last().filter(|_| page.truncated);
     let next = last.map(|last| (last.event.time + tick).min(request.to - tick));

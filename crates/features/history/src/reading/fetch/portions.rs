@@ -1,7 +1,8 @@
 //! Divides a read into portions whose copies fit in memory.
 //!
-//! An evaluator streams its own store one series at a time, but must hold what the other stores have until it reaches
-//! that series. For a week of 300 targets, that would be 200 MB.
+//! An evaluator reads its own store one series at a time. What it fetches from other stores (the *copies*) must stay
+//! in memory until the local read reaches the same series and the two can be merged. Fetching all copies at once
+//! would take 200 MB for a week of 300 targets.
 
 use crate::reading::types::time::MINUTE;
 use peermon_api::archive::Shard;
@@ -9,22 +10,24 @@ use peermon_model::SeriesKey;
 use peermon_promql::Millis;
 use std::collections::VecDeque;
 
-/// The most memory for the copies of one portion, unless it has a single series. Portions are sized for half of
-/// this.
+/// The most memory that the series fetched from other nodes for one portion may take. A portion with a single series
+/// is exempt. [`Portions::handle_fetched`] sizes portions to take about half of this limit.
 pub(crate) const BYTES_MAX: usize = 8 << 20;
-/// The bytes that a portion should take from the external store, where each read has a high fixed cost. A read of
-/// about twice this size is refused.
+/// How many bytes one portion should fetch from the external store. Large portions are better, because each request
+/// to that store has a high fixed cost, but a request for about twice this size would be refused as too large.
 const ARCHIVE_BYTES: usize = 10 << 20;
-/// The most bytes that one read takes from the external store before using summaries. This is about 100 million
-/// samples, as many as that store can send within the time limit of a query.
+/// If the remaining portions of a read are expected to fetch more bytes than this from the external store, a read
+/// that allows summaries switches from samples to summaries. This is about 100 million samples, as many as that store
+/// can send within the time limit of a query.
 const ARCHIVE_TOTAL_BYTES_MAX: usize = 1600 << 20;
-/// Divided by the length of a read, this gives the number of instances in its first portion: 256 for a read of 15
-/// minutes, and 64 for an hour.
+/// Sets the size of a read's first portion: the number of instances is this value divided by the length of the read's
+/// time range. That gives 256 instances for a range of 15 minutes, and 64 for an hour.
 const FIRST_SPAN: Millis = 256 * 15 * MINUTE;
-/// The factor by which a portion that is too large shrinks, and the most by which the next one grows.
+/// If a portion does not fit in memory, its size is divided by this factor. If it fits, the size of the next portion
+/// is multiplied by at most this factor.
 const FACTOR: usize = 4;
-/// The most shards into which the series of one instance are divided. If a shard still does not fit, something else
-/// has taken the memory.
+/// The most shards into which the series of one instance are divided. If even so small a shard does not fit, the
+/// memory is probably in use by other work, so the read fails instead of dividing further.
 const SHARDS_MAX: u64 = 1024;
 
 /// The series that are fetched together: those of several instances, or one shard of the series of one instance.
@@ -46,12 +49,13 @@ pub(crate) struct Fetched {
     pub(crate) from_archive: usize,
 }
 
-/// What to do if the copies of a single instance do not fit.
+/// What to do if the series fetched from other stores for a single instance do not fit in memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Overflow {
     /// Divide the series of the instance into shards, and read one shard at a time.
     Shard,
-    /// Read summaries from the external store. This also applies if all instances together have too many samples.
+    /// Ask the external store for summaries instead of samples. With this variant, a read also switches to summaries
+    /// if its remaining instances together are expected to exceed [`ARCHIVE_TOTAL_BYTES_MAX`].
     Summarise,
     /// Fail, so that the caller reads a shorter period.
     Fail,
@@ -62,14 +66,15 @@ pub(crate) enum Overflow {
 pub(crate) struct Portions {
     instances: VecDeque<String>,
     shards: Vec<Portion>,
-    /// The number of instances with copies that the next portion gets.
+    /// The most instances that the next portion may have, counting only those that have series in other stores.
     size: usize,
     overflow: Overflow,
     is_summarised: bool,
 }
 
 impl Portions {
-    /// Begins a read of the sorted `instances`, whose samples cover `span`.
+    /// Plans a read of `instances`, which must be sorted. `span` is the length of the time range to read: the longer
+    /// it is, the fewer instances the first portion gets.
     pub(crate) fn new(instances: Vec<String>, span: Millis, overflow: Overflow) -> Portions {
         Portions {
             instances: instances.into(),
@@ -100,7 +105,7 @@ impl Portions {
         (!portion.instances.is_empty()).then_some(portion)
     }
 
-    /// Sizes the next portion by the memory that the copies of `portion` have taken.
+    /// Adjusts the size of the next portion, given that the series fetched for `portion` took `bytes` of memory.
     pub(crate) fn handle_fetched(&mut self, portion: &Portion, bytes: Fetched) {
         if portion.shard != Shard::ALL {
             return;
@@ -115,7 +120,7 @@ impl Portions {
         }
     }
 
-    /// Takes back a portion that was not read.
+    /// Returns an unfinished `portion` to the queue, so that [`Portions::take`] hands out its series next.
     pub(crate) fn put_back(&mut self, portion: Portion) {
         if portion.shard != Shard::ALL {
             self.shards.push(portion);
@@ -126,8 +131,8 @@ impl Portions {
         }
     }
 
-    /// Takes back a portion that is too large, to retry it in smaller parts. Returns false if it cannot be made
-    /// smaller.
+    /// Returns a `portion` that did not fit in memory to the queue, to be retried with fewer instances, in shards or
+    /// as summaries. Returns false if none of these is possible.
     pub(crate) fn divide(&mut self, portion: Portion) -> bool {
         tracing::debug!(
             portion.copied,
@@ -159,7 +164,8 @@ impl Portions {
 
     fn split_shards(&mut self, portion: Portion) {
         let count = portion.shard.count;
-        // The shards that remain are of the same size, so they would not fit either.
+        // Split not only `portion`, which did not fit in memory, but also the shards still waiting in `self.shards`.
+        // They are about as large as `portion`, so they would probably not fit either.
         self.shards.push(portion);
         for large in std::mem::take(&mut self.shards) {
             self.shards.extend((0..FACTOR as u64).map(|part| Portion {

@@ -23,15 +23,17 @@ use std::sync::Arc;
 
 type Pages = Stream<Vec<TieredSeries>>;
 
-/// Reads series for an evaluation on another node, summarised as far as the resolution allows. A
-/// key can appear several times.
+/// Asks a node for its stored series, on behalf of an evaluator. The node sends rollups instead of samples if
+/// `query.resolution` allows that. The answer can have several items for one series, for example one per recorder.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ReadTiers {
     pub(crate) query: TierQuery,
     pub(crate) latest: Latest,
-    /// The shard of the series to read. Series that record polls, such as `up`, are sent whatever their shard.
+    /// The shard of the series to read. Series that show when a target was polled, such as `up`, are sent even if
+    /// they are in another shard, because the evaluator needs them to choose the runs for every shard.
     pub(crate) shard: Shard,
-    /// The period for which rollups of an hour are enough.
+    /// If set, the node may send hourly rollups instead of samples within this period, because the query needs only
+    /// the minimum or maximum there.
     pub(crate) hours_within: Option<RangeInclusive<Millis>>,
 }
 
@@ -90,7 +92,7 @@ pub(crate) async fn serve_window(
     if !evaluator.worker.is_enabled() {
         return Err(Error::NotFound(HISTORY_OFF.into()));
     }
-    // Let the recorder queue what has just been published.
+    // Yield, so that the recorder task can pass the samples just published on the bus to the store before it is read.
     tokio::task::yield_now().await;
     let query = TierQuery {
         filter: SeriesFilter {
@@ -134,8 +136,8 @@ pub(crate) fn window_series(data: TieredSeries) -> WindowSeries {
     }
 }
 
-/// Streams the converted series of `pages` to `peer`. Only one page is in memory at a time, and is charged to
-/// `peer`.
+/// Returns a stream of the series in `pages`, each passed through `convert`, as the answer to `peer`. Only one page
+/// is in memory at a time, and that memory is charged to `peer`.
 fn send<T: Send + 'static>(
     evaluator: Evaluator,
     peer: NodeId,

@@ -2,11 +2,12 @@
 
 use peermon_promql::Millis;
 
-/// The largest usual difference between two nodes' clocks. With three or more nodes, each corrects its time once it
-/// is 2 s from the cluster's agreed time.
+/// The largest difference between two nodes' clocks in normal operation. In a cluster of three or more, a node
+/// corrects its time once it is 2 s from the agreed time, so one node can be 2 s ahead while another is 2 s behind.
 pub(super) const CLOCK_SPREAD: Millis = 4_000;
 
-/// Returns the time within which the polls of two nodes count as the same poll of a target with this `interval`.
+/// Returns how far apart the timestamps of two nodes' polls of a target can be, and still count as duplicates of one
+/// scheduled poll. `interval` is the target's polling interval.
 pub(super) fn same_poll(interval: Millis) -> Millis {
     CLOCK_SPREAD.min(interval / 2)
 }

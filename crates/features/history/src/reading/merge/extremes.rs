@@ -6,12 +6,12 @@ use peermon_storage::TieredSeries;
 use peermon_timeseries::Bucket;
 use std::ops::RangeInclusive;
 
-/// Returns whether the `recordings` of one series, with rollups in `period`, have the extremes that their samples
-/// would give.
+/// Returns whether the `recordings` of one series, which were read as rollups within `period`, are certain to give
+/// the same minimum and maximum as their raw samples would.
 ///
-/// Where two recordings overlap, only some samples of each count, but a rollup cannot be divided. Example: if a
-/// rollup in the overlap has the maximum 9, and the rest of the period only reaches 8, the samples must be read to
-/// see whether the 9 counts.
+/// Where two recordings overlap, a query uses only one of them at each time, so it may use only some of the samples
+/// behind a rollup. Example: a rollup in the overlap has the maximum 9, and the rest of the period only reaches 8.
+/// The result is then false, because only the raw samples show whether the 9 is among those used.
 pub(crate) fn are_certain(recordings: &[&TieredSeries], period: &RangeInclusive<Millis>) -> bool {
     let all = Vec::from_iter(recordings.iter().map(|data| Vec::from_iter(data.buckets())));
     let mut min = f64::INFINITY;
@@ -34,8 +34,8 @@ pub(crate) fn are_certain(recordings: &[&TieredSeries], period: &RangeInclusive<
         .all(|bucket| bucket.min >= min && bucket.max <= max)
 }
 
-/// Returns the sorted `buckets` within [`MARGIN`] of `bucket`. Only these can compete with it in the choice of
-/// runs.
+/// Returns those of `buckets`, which must be sorted by time, that lie within [`MARGIN`] of `bucket`. Buckets of
+/// another recording that are further away cannot affect whether a query uses the samples in `bucket`.
 fn near<'a>(buckets: &'a [(Millis, Bucket)], bucket: &Bucket) -> &'a [(Millis, Bucket)] {
     let rest =
         &buckets[buckets.partition_point(|(_, one)| one.time < bucket.first_time - MARGIN)..];

@@ -12,16 +12,18 @@ use peermon_timeseries::Bucket;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-/// Removes the imported recordings, and returns them as one.
+/// Removes the imported recordings from `recordings`, and returns them merged into one series, or `None` if there are
+/// none.
 pub(crate) fn take(recordings: &mut Recordings) -> Option<TieredSeries> {
     let imported = recordings.extract_if(.., |recorder, _| matches!(recorder, Recorder::Import(_)));
     let imported = imported.map(|(_, data)| data);
     imported.reduce(|preferred, other| prefer(preferred, &other))
 }
 
-/// Returns the one series that a read of `times` sees, from an import and the cluster's `own` data.
+/// Merges the `imported` recording of a series with the cluster's `own` recording, and trims the result to `times`.
 ///
-/// The import is preferred, except for built-in series: no other node may override what a host measured itself.
+/// Where both have data, `imported` is used. For a built-in series `own` is used instead, so that an import cannot
+/// override what a host measured itself.
 pub(crate) fn combine(
     imported: TieredSeries,
     own: TieredSeries,
@@ -34,15 +36,17 @@ pub(crate) fn combine(
     trim(data, times)
 }
 
-/// Returns `preferred`, with what `other` has about the times before and after it and in its gaps.
+/// Returns `preferred`, extended with the data of `other` for the times that `preferred` does not cover: before its
+/// start, after its end and in its gaps.
 fn prefer(mut preferred: TieredSeries, other: &TieredSeries) -> TieredSeries {
     if other.is_empty() {
         return preferred;
     }
     let (stretches, interval) = stretches(&preferred);
     let is_free = |(_, bucket): &(Millis, Bucket)| {
-        // A sample within half an interval of a stretch would count the same poll twice. End markers need no
-        // margin.
+        // Use a bucket of `other` only if it is more than half an interval away from every stretch of `preferred`. A
+        // closer sample probably duplicates a poll that `preferred` has. An end marker is not a measurement and
+        // cannot be a duplicate, so no margin applies to one.
         let margin = if bucket.is_end() { 0 } else { interval / 2 };
         let after = |stretch: &Stretch| if stretch.has_ended { 0 } else { margin };
         let next = stretches.partition_point(|one| one.last + after(one) < bucket.first_time);
@@ -50,7 +54,8 @@ fn prefer(mut preferred: TieredSeries, other: &TieredSeries) -> TieredSeries {
             .get(next)
             .is_none_or(|one| bucket.time < one.first - margin)
     };
-    // Without rollups, avoid converting the samples to buckets, which is slow and takes five times the memory.
+    // If neither series has rollups, merge the samples directly. The general path below collects them as buckets,
+    // which is slow and takes five times as much memory.
     if preferred.rollups.is_empty() && other.rollups.is_empty() {
         let free = other.buckets().filter(is_free);
         preferred
@@ -96,7 +101,8 @@ fn stretches(data: &TieredSeries) -> (Vec<Stretch>, Millis) {
         false => (*pauses.select_nth_unstable(middle).1).max(0),
     };
 
-    // A series with an interval beyond the lookback, such as an hourly poll, may pause for 1.5 intervals.
+    // A pause longer than `pause_max` ends a stretch. The limit is normally the PromQL lookback. It is raised to 1.5
+    // intervals for a slow series, such as an hourly poll, whose regular pauses would otherwise count as gaps.
     let pause_max = LOOKBACK.max(interval * 3 / 2);
     let mut all: Vec<Stretch> = Vec::new();
     for (_, bucket) in data.buckets() {

@@ -2,7 +2,8 @@
 //! end, and `up` is 0. The member could not record that, so reads add the end markers and zeros. In a period for
 //! which its history is unknown, the member has no series at all, not even `up`.
 //!
-//! After the member has returned, the gaps in its heartbeats show where its series ended.
+//! Once the member is running again, its past outages are found as gaps in its *heartbeats*, a series that a running
+//! daemon records every second.
 
 use super::runs::{Recorder, Recordings};
 use crate::reading::types::downtime::{self, Absences, Gaps};
@@ -23,18 +24,22 @@ use std::sync::Arc;
 
 /// The time between the zeros that are added to `up`. A running member records `up` at the same interval.
 const INTERVAL: Millis = UP_INTERVAL.as_millis() as Millis;
-/// The most zeros that one read adds to a series of `up`. A longer read gets rollups of a minute instead, or of an
-/// hour if those would exceed this number too.
+/// The most zero samples that one read adds to a member's `up` for its outages. If the range has room for more,
+/// `push_zeros` adds one-minute rollups of zeros instead, or hourly rollups if the range has more minutes than this.
 const ZEROS_MAX: Millis = 100_000;
-/// A gap in `up` that is longer than this is an outage. A busy node can be late by a few seconds.
+/// A gap between two samples of a member's `up` counts as an outage if it is longer than this. The limit is several
+/// intervals, because a busy node can record a sample a few seconds late.
 const OUTAGE_MIN: Millis = 3 * INTERVAL;
-/// A member can have samples from this long after its last heartbeat, and from this long before its first.
+/// A member's other series can have samples up to this long after the last heartbeat before an outage, and this long
+/// before the first heartbeat after it. [`outages`] therefore shortens each gap in the heartbeats by this at both
+/// ends.
 const HEARTBEAT_LAG: Millis = 4_000;
 
 /// The members that are not running, and since when.
 pub(crate) struct Lost {
     since: BTreeMap<String, Millis>,
-    /// The lost members that may still be booting. They get no `up == 0` yet.
+    /// The members that count as lost only because this node has just started and has not heard from them yet. They
+    /// may be booting or running, so no zeros are added to their `up`.
     without_up: BTreeSet<String>,
     absences: Arc<Absences>,
     /// For each re-imaged member, running or not, the periods for which no node has the log of its former
@@ -71,7 +76,7 @@ impl Lost {
         }
     }
 
-    /// Lists the `up` of the lost members.
+    /// Lists the descriptions, without samples, of the `up` series of the lost members, except those in `without_up`.
     pub(crate) fn up_series(&self) -> impl Iterator<Item = Arc<Series>> {
         let names = self
             .since
@@ -80,10 +85,11 @@ impl Lost {
         names.map(|name| up_series(name))
     }
 
-    /// Returns whether some assigned member is lost, and none of the `recorders` of a series is running.
+    /// Returns whether a series is left without a running recorder: none of its `recorders` is a live node. Always
+    /// returns false if no member in this evaluation is lost.
     ///
-    /// Only such a series ends with a lost member. For example, `ALERTS` that a running node records about the
-    /// member continues.
+    /// [`Lost::complete`] ends a series about a lost member only if this is true. For example, an `ALERTS` series
+    /// that a running node records about the lost member must continue.
     pub(crate) fn is_orphan<'a>(&self, recorders: impl Iterator<Item = &'a Recorder>) -> bool {
         let mut nodes = recorders.filter_map(|recorder| self.table.node(recorder.node()?));
         !self.since.is_empty() && nodes.all(|node| !node.state.is_live())
@@ -113,8 +119,9 @@ impl Lost {
         (!node.state.is_live()).then(|| self.now - node.in_state.as_millis() as Millis)
     }
 
-    /// Adds an end marker wherever the series of a recording rule pauses, while any node is down. That node may
-    /// have the missing results, so the lookback must not fill the pause with an old value.
+    /// If `data` was written by a rule and any node is currently down, adds an end marker at each long pause in
+    /// `data`. The node that is down may have the results for the pause, so PromQL's lookback must not fill the pause
+    /// with an old value.
     ///
     /// Example: a rule runs every minute, its last known result is from 10:00, and its recorder was `lost_at`
     /// 10:04. The series then ends at 10:01.
@@ -130,8 +137,9 @@ impl Lost {
             let after = time(index + 2)
                 .zip(time(index + 1))
                 .map_or(0, |(b, a)| b - a);
-            // Assume an interval of at least a minute, because the first two results after a rule moves can be
-            // closer.
+            // The next result is `overdue` one rule interval after `last`, plus a tolerance. The interval is
+            // estimated from the spacing of the samples `before` and `after` this pause, but as at least a minute:
+            // when a rule moves to another node, two results can be much less than an interval apart.
             let overdue = last + before.max(after).max(MINUTE) + OUTAGE_MIN;
             if !value.is_nan() && time(index + 1).or(lost_at) > Some(overdue) {
                 ends.push((last + before, STALE));
@@ -158,12 +166,14 @@ impl Lost {
         let series = Arc::clone(&data.series);
         let key = &series.key;
         let is_up = key.metric == UP;
-        // A series is from a polled target if its job is neither `node` nor empty, as for the result of a rule. A
-        // member's own `up` has no labels, so an `up` with labels is from a target too.
+        // Decide whether the series comes from a polled target. A member's own series have the job `node`, and a
+        // rule's result may have no job, so any other job means a target. So does an `up` with labels, because a
+        // member's own `up` is stored without any.
         let is_of_target =
             ![NODE_JOB, ""].contains(&key.label(JOB)) || (is_up && !key.labels.is_empty());
-        // A target's series normally continue on another poller, but not those that a machine that is off polled
-        // about itself.
+        // Decide whether the series ends when the member that it describes is lost. A polled series normally does
+        // not, because another node takes over the polling. It does end if the member is an ephemeral node that is
+        // off, such as a laptop that was polling an exporter on itself.
         let absence = self.absences.get(&key.target);
         let ends_with_node = is_orphan && (!is_of_target || absence.is_some_and(|one| one.is_off));
         let is_up = is_up && !is_of_target;
@@ -201,7 +211,8 @@ impl Lost {
             return end_before(data, unknown);
         }
 
-        // Begin the zeros at the first missed sample, because the member failed before gossip noticed at `since`.
+        // Begin the zeros where the next sample of `up` was due after the `last` one, because a member fails a little
+        // before gossip reports it lost at `since`. If that is `LOOKBACK` or more before `since`, begin at `since`.
         let next = last.map(|last| (last + INTERVAL).min(since).max(last + 1));
         let start = next.filter(|next| since - next < LOOKBACK).unwrap_or(since);
         let mut data = fill_outages(
@@ -233,7 +244,8 @@ pub(crate) fn up_series(name: &str) -> Arc<Series> {
     })
 }
 
-/// Returns the periods without `heartbeats` in which a member was certainly not running, up to the time `until`.
+/// Returns the periods before `until` in which a member was not running. These are the gaps in `heartbeats`, the
+/// series that its daemon records every second, each shortened by [`HEARTBEAT_LAG`] at both ends.
 pub(crate) fn outages(heartbeats: &TieredSeries, until: Millis) -> Vec<Range<Millis>> {
     let beats = heartbeats.buckets().filter(|(_, bucket)| !bucket.is_end());
     let next_times = beats.clone().skip(1).map(|(_, next)| next.first_time);
@@ -244,7 +256,8 @@ pub(crate) fn outages(heartbeats: &TieredSeries, until: Millis) -> Vec<Range<Mil
         .collect()
 }
 
-/// Ends a member's series at each of its `outages`. Its `up` becomes 0 instead.
+/// Inserts an end marker into `data`, a series of a member, at the start of each of the member's `outages`. If `data`
+/// is the member's `up`, inserts a 0 instead.
 pub(crate) fn end_at_outages(data: TieredSeries, outages: &[Range<Millis>]) -> TieredSeries {
     let key = &data.series.key;
     let is_up = key.metric == UP && key.labels.is_empty();
@@ -256,7 +269,8 @@ fn end_before(data: TieredSeries, unknown: &[Range<Millis>]) -> TieredSeries {
     interrupt(data, unknown, STALE)
 }
 
-/// Inserts `value` at the start of each of the `periods` in which a series exists but has no sample.
+/// Inserts a sample with `value` just after the start of each of the `periods`. A period is skipped if the series has
+/// data within it, or if the series had not begun or had already ended when the period started.
 fn interrupt(data: TieredSeries, periods: &[Range<Millis>], value: f64) -> TieredSeries {
     if periods.is_empty() {
         return data;
@@ -278,7 +292,8 @@ fn interrupt(data: TieredSeries, periods: &[Range<Millis>], value: f64) -> Tiere
     TieredSeries::from_buckets(data.series, buckets)
 }
 
-/// Fills the gaps in a member's `up` with zeros, except in `unknown` periods and before its history `began`.
+/// Fills the gaps in a member's `up` series with zeros, within `times`. Adds no zeros in the `unknown` periods, or
+/// before `began`, the start of the member's history.
 fn fill_outages(
     up: &TieredSeries,
     times: &Range<Millis>,
@@ -298,7 +313,8 @@ fn fill_outages(
         }
     }
     while let Some((width, bucket)) = buckets.next() {
-        // Drop the end marker of a clean stop, because `up` continues with zeros.
+        // Copy everything but end markers. A member that stops cleanly writes one, but its `up` should continue with
+        // the zeros that are added below.
         if !bucket.is_end() {
             filled.push(width, bucket);
         }

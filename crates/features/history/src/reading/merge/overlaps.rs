@@ -20,11 +20,13 @@ struct Candidate {
     is_chosen: bool,
 }
 
-/// Builds a series from the `chosen` buckets, and adds the data from `others` that was left out only because it
-/// overlaps a rollup. Each bucket comes with its width, which is 0 for a sample.
+/// Builds one series from several recordings. `chosen` has the buckets that the caller has selected, and `others` has
+/// buckets that may fill in for them. A rollup cannot be selected in part, so `chosen` can lack samples where a
+/// rollup overlaps another recording; those are added from `others`. Each bucket is paired with its width.
 ///
-/// `interval` is the usual time between samples. It shows whether a rollup lacks samples that another recording can
-/// supply. With `None`, rollups are assumed to have no pauses.
+/// `interval` is the usual time between samples, from which the expected number of samples in a rollup is computed. A
+/// rollup with fewer can be completed from another recording. If `interval` is `None`, each rollup is assumed to lack
+/// no samples between its first and its last.
 pub(super) fn unite(
     series: Arc<Series>,
     chosen: Vec<(Millis, Bucket)>,
@@ -76,8 +78,10 @@ pub(super) fn unite(
 
 /// Returns whether `next` begins after `previous` ends, so that the two buckets can stay separate.
 ///
-/// Next to a rollup, two times within [`same_poll`] count as one poll by two recorders, and so as an overlap. Two
-/// rollups in different minutes are exempt, or all rollups of a long partition could chain into one.
+/// If either bucket is a rollup, the distance between them must also exceed [`same_poll`]. Otherwise the end of one
+/// and the start of the other may be the same poll, made by two nodes. This margin does not apply between two rollups
+/// that meet across a minute boundary. If it did, and two nodes polled a target throughout a long partition, each
+/// rollup could overlap the next, and [`unite`] would merge them all into one.
 fn follows(previous: (Millis, Bucket), next: (Millis, Bucket), interval: Option<Millis>) -> bool {
     let are_samples = previous.0 == 0 && next.0 == 0;
     let (previous, next) = (previous.1, next.1);
@@ -92,7 +96,8 @@ fn follows(previous: (Millis, Bucket), next: (Millis, Bucket), interval: Option<
     next.first_time > previous.time + margin
 }
 
-/// Lists the unchosen samples in `all` that fill a pause in `united` next to a rollup.
+/// Returns the samples in `all` that were not chosen, but that fall in a gap of more than 1.5 intervals in the merged
+/// series `united`. A sample qualifies only if it is stored as a rollup, or if a rollup borders the gap.
 ///
 /// Example: node B makes one poll while node A restarts. A's rollup of `up` spans the restart, so the choice of
 /// runs does not see the pause, and leaves out B's sample.
@@ -155,7 +160,9 @@ fn replacement(
     }
     let interval = largest.interval().into_iter().chain(interval).min()?;
 
-    // Earlier buckets take precedence: for `up` the successful polls, and then the bucket with the most samples.
+    // Sort by priority, because the merge below keeps the first bucket whole and adds from each following one only
+    // the samples that still fit. For `up`, buckets with a successful poll come first. After that, buckets with more
+    // samples come first, and then the chosen ones.
     group.sort_by_key(|one| {
         (
             is_up && one.bucket.max == 0.0,
@@ -179,7 +186,9 @@ fn replacement(
     (has_more || !are_apart).then_some((width, total))
 }
 
-/// Adds to `total` as many samples of `more` as fit in their combined period, each with the mean value of `more`.
+/// Merges the bucket `more` into the overlapping bucket `total`, without counting a poll twice. The period that the
+/// two span has room for one sample per `interval`, and samples of `more` are added only until it is full. Their
+/// individual values are unknown, so each adds the mean of `more` to the sum.
 ///
 /// Example: a minute has room for 4 samples at an `interval` of 15 s. If both buckets have 3, one sample is added,
 /// and the other two count as duplicates.

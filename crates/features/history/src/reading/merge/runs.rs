@@ -1,9 +1,9 @@
 //! Chooses one recording of a series for each time.
 //!
-//! A *run* is one node's recording of a target. Runs follow each other after a failover, and overlap
-//! in a partition. Their clocks and their times of polling differ, so mixing them would count samples
-//! twice and make a counter step back. The method resembles Thanos's deduplication, but it decides
-//! for a whole target, from its `up`, so that all series of a target change together.
+//! A *run* is a sequence of consecutive polls of a target by one node. After a failover one run follows another, and
+//! during a partition runs overlap. The pollers' clocks and polling times differ, so mixing their samples would count
+//! polls twice and make a counter seem to fall. The method resembles Thanos's deduplication, but the choice is made
+//! once per target, from the target's `up` series, so that all its series switch poller at the same time.
 
 use super::clocks::{CLOCK_SPREAD, same_poll};
 use super::overlaps::unite;
@@ -19,19 +19,21 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The interval that is assumed if no recording has two samples.
+/// The sampling interval that [`usual_interval`] assumes if no recording has two samples from which to measure it.
 const INTERVAL_DEFAULT: Millis = 15_000;
-/// A sample this close to the time of a poll belongs to that poll. The store can move a sample by a few
-/// milliseconds, to keep samples in order.
+/// A sample belongs to a poll if its timestamp is within this many milliseconds of the poll's `up` sample. The two
+/// can differ, because the store may shift a timestamp by a few milliseconds to keep samples in order.
 const TIME_TOLERANCE: Millis = 10;
-/// The largest difference between two pollers' clocks that is allowed for in a counter. Queries warn about a node
-/// whose clock differs by more.
+/// The largest difference between two pollers' clocks that [`count_repeated`] compensates for when a counter switches
+/// from one poller to the other. If clocks differ by more than this, `dispatch::clock_warning` warns about it.
 const CLOCK_ERROR_MAX: Millis = 15_000;
-/// A read of several recordings begins this much earlier and ends this much later, so that the choice of runs does
-/// not depend on the range of the read. The margin covers the longest practical scrape interval.
+/// If a series may have several recordings, the range read from the stores is extended by this much at both ends.
+/// Whether a poll is chosen depends on the polls around it, so without the margin the choice near either end would
+/// vary with the requested range. The margin covers the longest practical scrape interval.
 pub(crate) const MARGIN: Millis = peermon_promql::LOOKBACK;
-/// The longest pause in `ALERTS` through which an alert still counts as active. Rules write a sample at least every
-/// [`INTERVAL_DEFAULT`], but a failover loses unsaved samples and takes time to detect.
+/// The longest gap in an `ALERTS` series during which the alert still counts as active. Rules write a sample at least
+/// every [`INTERVAL_DEFAULT`]. The limit is three times that, because if the evaluating node crashes, its unsaved
+/// samples are lost and another node needs time to take over.
 const ALERTS_PAUSE_MAX: Millis = 3 * INTERVAL_DEFAULT;
 
 /// Selects the series that have a sample for each poll of a target.
@@ -51,7 +53,8 @@ pub(crate) fn polls_selectors() -> Vec<Selector> {
     all.map(select).into()
 }
 
-/// Returns whether one of [`polls_selectors`] matches.
+/// Returns whether the series `key` has a sample for each poll of a target, as a target's `up` does. This is the same
+/// test as matching `key` against [`polls_selectors`].
 pub(crate) fn is_polls(key: &SeriesKey) -> bool {
     let is_of_member = key.label(JOB) == NODE_JOB;
     match key.metric.as_str() {
@@ -73,7 +76,8 @@ pub(crate) enum Recorder {
 }
 
 impl Recorder {
-    /// Returns the recorder of a series that a store has read from the log of `author`.
+    /// Returns who measured `data`, which was read from the log of the node `author`: the imported server if `data`
+    /// is from an import, and otherwise `author`.
     pub(crate) fn of(data: &TieredSeries, author: NodeId) -> Recorder {
         data.import.map_or(Recorder::Node(author), Recorder::Import)
     }
@@ -89,10 +93,11 @@ impl Recorder {
 /// The recordings of one series.
 pub(crate) type Recordings = BTreeMap<Recorder, TieredSeries>;
 
-/// What one log has of a series.
+/// The recordings of one series in one node's log: the node's own, and those imported into the log from other
+/// servers.
 pub(crate) struct Logged {
     pub(crate) series: Arc<Series>,
-    /// The recording of the log's author.
+    /// The samples that the node that wrote the log measured itself, if any.
     pub(crate) own: Option<TieredSeries>,
     pub(crate) imports: Recordings,
 }
@@ -120,7 +125,7 @@ pub(crate) fn by_series(page: Vec<TieredSeries>) -> impl Iterator<Item = Logged>
     })
 }
 
-/// The recorder to read at each time.
+/// For a target or series that several nodes recorded, the choice of whose samples a query uses at each time.
 #[derive(Debug)]
 pub(crate) struct Runs {
     /// The chosen runs, in order of time and without overlaps.
@@ -138,8 +143,8 @@ struct Run {
     last: Millis,
 }
 
-/// The result of a poll. Where recorders disagree, the earlier variant wins: a success proves that the target was
-/// up, whereas a failure may be a fault of the poller's network.
+/// The result of a poll. If two recorders have different results for the same time, the variant declared first is
+/// preferred: a success proves that the target was up, whereas a failure may be a fault of the poller's network.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Finding {
     Success,
@@ -147,7 +152,7 @@ enum Finding {
     End,
 }
 
-/// Polls of one recorder with the same finding and without a gap.
+/// Consecutive polls by one recorder that have no gap between them and all have the same result (`finding`).
 struct Stretch {
     recorder: Recorder,
     finding: Finding,
@@ -155,16 +160,16 @@ struct Stretch {
     times: Vec<Millis>,
     /// The time of the recorder's first poll after this stretch.
     next: Option<Millis>,
-    /// Whether the stretch is only the recorder's first poll after starting or pausing. Such a poll is off the
-    /// regular schedule, so other stretches are preferred.
+    /// Whether the stretch consists only of the first poll that the recorder made after starting or after a gap. Such
+    /// a poll is not aligned with the target's regular schedule, so `Runs::new` prefers other stretches to it.
     is_first_poll: bool,
 }
 
 /// Merges the `recordings` of a series into the one series that queries see. `recordings` must not be empty.
 ///
-/// A polled series follows the runs of its target. It can come from several `targets`, such as two gateways that
-/// expose the same series. For any other series, such as the result of a rule, the runs are chosen from its own
-/// samples.
+/// `targets` has the runs of each target that may have produced the series. There can be several, such as two
+/// gateways that expose the same series. For a polled series, those runs decide which recorder's samples are used at
+/// each time. For any other series, such as the result of a rule, runs are computed from the series' own samples.
 pub(crate) fn combine(mut recordings: Recordings, targets: &[&Runs]) -> TieredSeries {
     for (index, target) in targets.iter().enumerate() {
         let polled = target.take_polled(&mut recordings);
@@ -212,7 +217,8 @@ impl Runs {
             true => Finding::Success,
             false => Finding::Failure,
         };
-        // The external store has the samples of all pollers mixed, and an import is no poller.
+        // Keep only the recordings made by nodes. The external store does not say which poller made each sample, and
+        // imported history is merged separately, by `imported::combine`.
         up.retain(|recorder, _| recorder.node().is_some());
         (up.len() > 1).then(|| Runs::new(&up, finding, until))
     }
@@ -223,8 +229,10 @@ impl Runs {
         for (recorder, data) in recordings {
             all.extend(stretches(*recorder, data, interval, finding));
         }
-        // Sort by preference. Ties between regular stretches go to the lower node ID, not the earlier start: a
-        // stretch may begin before the read, and the choice must not depend on the range of the read.
+        // Sort the stretches so that the preferred ones come first: successful polls before failed ones, known
+        // recorders before unknown ones, and regular polls before a recorder's first poll. Remaining ties go to the
+        // lower node ID. Start times would be a bad tie-breaker for regular polls: a stretch is cut off where the
+        // read begins, so the winner would depend on the range of the read.
         all.sort_by_key(|one| {
             (
                 one.finding,
@@ -256,8 +264,9 @@ impl Runs {
         }
     }
 
-    /// Returns whether `data` has a sample at the time of one of `recorder`'s polls. The result of a rule never
-    /// counts, because its times can match by chance.
+    /// Returns whether `data` came from `recorder`'s polls of this target, judged by whether any sample has the
+    /// timestamp of one of those polls. Always false for a series that a rule wrote, whose timestamps could only
+    /// match by chance.
     fn has_polled(&self, recorder: &Recorder, data: &TieredSeries) -> bool {
         let polls = self
             .polls
@@ -269,7 +278,7 @@ impl Runs {
         })
     }
 
-    /// Removes and returns the samples that the polls of this target have measured.
+    /// Removes from `recordings` the samples that came from polls of this target, and returns them by recorder.
     fn take_polled(&self, recordings: &mut Recordings) -> Recordings {
         let mut polled = Recordings::new();
         if !recordings
@@ -289,8 +298,9 @@ impl Runs {
         polled
     }
 
-    /// Takes each run's samples from that run's recorder. Adds an end marker where the first poll of a run lacks
-    /// the series.
+    /// Builds one series from `recordings`, using for each run the samples of that run's recorder. If the first poll
+    /// of a run produced no sample of the series, adds an end marker there, so that the previous run's value does not
+    /// persist.
     fn select(&self, recordings: &Recordings) -> TieredSeries {
         let first = recordings.values().next().expect("there is a recording");
         let all = recordings.iter();
@@ -320,14 +330,14 @@ impl Runs {
             result.extend(&taken[repeated..]);
         }
 
-        // Only the recordings of nodes may complete rollups. The external store has the samples of all pollers
-        // mixed.
+        // `unite` uses `others` to add samples that the chosen rollups lack. Pass it only recordings made by nodes.
+        // The external store mixes the samples of all pollers, so it could supply the same polls a second time.
         let own = all.iter().filter(|(recorder, _)| recorder.node().is_some());
         let others = own.flat_map(|(_, buckets)| buckets).copied();
         unite(first.series.clone(), result, others, Some(self.interval))
     }
 
-    /// Returns whether the recorder has later polls, which were not chosen.
+    /// Returns whether the recorder of `run` made further polls after the end of `run`.
     fn is_cut_short(&self, run: &Run) -> bool {
         let last = self.polls.get(&run.recorder).and_then(|polls| polls.last());
         last.is_some_and(|last| *last > run.last)
@@ -341,15 +351,18 @@ fn is_poll(polls: &[Millis], time: Millis) -> bool {
         .is_some_and(|poll| *poll <= time + TIME_TOLERANCE)
 }
 
-/// Divides a recording into the samples that have the times of `polls`, and the others.
+/// Splits `data` by whether its samples came from the polls at the times in `polls`. Returns the polled samples first
+/// and the remaining samples second, each as `None` if there are none.
 ///
-/// A single sample between polls stays with the polled samples: it can be the backdated baseline of a counter, or a
-/// crash may have lost the `up` of its poll. Two or more such samples in a row are split off.
+/// A lone sample that matches no poll still counts as polled. It may be the initial value of a counter, which is
+/// recorded with an earlier timestamp than its poll, or a crash may have lost the `up` sample of its poll. Two or
+/// more unmatched samples in a row go to the second result.
 fn split_by_polls(
     data: TieredSeries,
     polls: &[Millis],
 ) -> (Option<TieredSeries>, Option<TieredSeries>) {
-    // Timestamps that the target supplied say nothing about polls, even if they match by chance.
+    // If the target supplied the series' timestamps (`has_own_time`), they do not show which poll a sample came from,
+    // so return the whole series as not polled.
     if data.series.has_own_time {
         return (None, Some(data));
     }
@@ -360,7 +373,9 @@ fn split_by_polls(
         return (None, Some(data));
     }
 
-    // Count only raw samples. A rollup's time can differ from that of `up` because the series paused within it.
+    // A sequence of buckets that match no poll is *foreign*, meaning not from these polls, if it has at least two raw
+    // samples (width 0). Rollups are not counted: a rollup has the time of its last sample, so even a polled one
+    // matches no rollup of `up` if its series paused before the end of the minute or hour.
     let stretches = values.chunk_by(|a, b| a.2 == b.2);
     let is_foreign = |stretch: &&[(Millis, Millis, bool)]| {
         !stretch[0].2 && stretch.iter().filter(|(_, width, _)| *width == 0).count() > 1
@@ -383,25 +398,29 @@ fn split_by_polls(
     (Some(own), Some(others))
 }
 
-/// The polls that have been chosen so far.
+/// The working state of `Runs::new`: the polls that it has selected so far, as it goes through the stretches of all
+/// recorders from most to least preferred.
 #[derive(Default)]
 struct Chosen {
     polls: BTreeMap<Millis, Recorder>,
-    /// The periods that the chosen polls cover, keyed by their last time. Each value has the period, the result of
-    /// its polls, and the time of the recorder's next poll after the stretch (or `until`).
+    /// The periods that the chosen polls cover, keyed by the time of each period's last poll. A value has the period,
+    /// the result of its polls, and the time of the recorder's first poll after the stretch that contains the period.
+    /// If there is no such poll, that time is `until`.
     periods: BTreeMap<Millis, (Run, Finding, Millis)>,
     /// The recordings are complete up to this time. Later polls may exist, but were not read.
     until: Millis,
 }
 
 impl Chosen {
-    /// Chooses the polls of a stretch for whose times no other recorder has been chosen.
+    /// Adds to the chosen polls each poll of `stretch` that is not too close to an already chosen poll of another
+    /// recorder, as decided by [`Chosen::is_free`].
     fn fill_gaps(&mut self, stretch: &Stretch, interval: Millis) {
         let times = stretch.times.iter();
         let is_free =
             Vec::from_iter(times.map(|time| (*time, self.is_free(stretch, *time, interval))));
-        // Also split the stretch around each poll that is already chosen. `is_free` searches `periods` in order, so
-        // one period must not enclose another.
+        // Group consecutive polls by whether they are free to be chosen, and also start a new group wherever an
+        // already chosen poll lies between two of them. Each free group becomes an entry of `self.periods`. No entry
+        // may enclose another, because `Self::is_free` assumes that entries sorted by end are also sorted by start.
         let parts = is_free.chunk_by(|a, b| {
             a.1 == b.1
                 && self
@@ -428,22 +447,25 @@ impl Chosen {
     /// Returns whether the poll of `stretch` at `time` is far enough from the chosen polls of other recorders to be
     /// used.
     fn is_free(&self, stretch: &Stretch, time: Millis, interval: Millis) -> bool {
-        // A failed poll counts only once the recorder with successful polls has missed a poll, that is, after 1.5
-        // intervals.
+        // `wide`, 1.5 intervals, is the greatest distance at which a chosen period can suppress this poll. For
+        // example, a failed poll is ignored while another recorder polls successfully, and it takes 1.5 intervals
+        // without a poll to be sure that the other recorder has stopped.
         let wide = interval + interval / 2;
         let near = self.periods.range(time - wide..).map(|(_, period)| period);
         let mut near = near.take_while(|(run, ..)| run.first <= time + wide);
         !near.any(|(run, finding, silent_until)| {
-            // Failures just before another recorder's successes are ignored as a sign of a partition. Failures that
-            // began much earlier are a real outage, and count until half an interval before `run`.
+            // `lead` is for how long before the successful polls of `run` the failed polls of `stretch` are ignored.
+            // If the failures began more than `wide` before `run`, the target was probably down, so only the last
+            // half interval is ignored. Otherwise the failing poller was probably just cut off from the target, so
+            // all its failures before `run` are ignored.
             let lead = if stretch.start < run.first - wide {
                 interval / 2
             } else {
                 wide
             };
             let (before, after) = match stretch.finding {
-                // An end marker counts right after another recorder's run, because a new recorder writes it at
-                // once.
+                // Ignore an end marker shortly before or during another recorder's run, but accept one right after
+                // that run, because a node that takes over writes its end marker without waiting for an interval.
                 Finding::End => (wide, 0),
                 same if same == *finding => (same_poll(interval), same_poll(interval)),
                 _ if *silent_until > run.last + wide => (lead, interval / 2),
@@ -490,7 +512,8 @@ fn stretches(
             true => Finding::End,
             false => finding(&bucket),
         };
-        // Even one missed poll ends the stretch, because another recorder may have made that poll.
+        // A pause of more than 1.2 intervals means that this recorder missed a poll. Start a new stretch then, so
+        // that another recorder's poll can be chosen for the gap.
         let has_gap = bucket.first_time - previous > interval * 6 / 5;
         match all.last_mut() {
             Some(last)
@@ -523,7 +546,8 @@ fn stretches(
 
 /// Returns the interval at which the recorders have polled for most of the time.
 ///
-/// Each change of poller adds a poll or a pause, so only intervals that repeat count, if there are any.
+/// A change of poller causes one unusually short or long interval. To exclude those, an interval counts only if the
+/// next one is within 5% of it. If no interval qualifies, the result is the median of all intervals.
 fn usual_interval(recordings: &Recordings) -> Millis {
     let mut all = Vec::new();
     let mut regular = Vec::new();
@@ -560,7 +584,9 @@ fn usual_interval(recordings: &Recordings) -> Millis {
 /// `104, 106, 108`, the run `105, 107, 109` begins with two repeats, which would look like a counter reset. The run
 /// `1, 3` is below all recent values, and so is a real reset.
 fn count_repeated(previous: &[(Millis, Bucket)], next: &[(Millis, Bucket)], kind: Kind) -> usize {
-    // A gauge can really return to a recent value, so a smaller clock error is assumed for gauges.
+    // `error_max` is how far apart the two recorders' clocks are assumed to be at most. It is smaller for a gauge
+    // than for a counter, because a gauge can really return to a recent value, and such a sample should not be
+    // dropped.
     let error_max = if kind == Kind::Counter {
         CLOCK_ERROR_MAX
     } else {
@@ -576,14 +602,16 @@ fn count_repeated(previous: &[(Millis, Bucket)], next: &[(Millis, Bucket)], kind
     }
     let passed = recent[0].1.first..last.last;
     let is_repeat = |(_, bucket): &&(Millis, Bucket)| {
-        // A repeat must exceed the oldest recent value. Otherwise the last 0 of an `up` of `0, 1, 0` would be
-        // dropped.
+        // A sample of `next` is a repeat if it comes soon after the end of `previous`, and its value lies strictly
+        // within the range through which `previous` has just risen (`passed`). The lower bound is excluded so that,
+        // if `up` goes `0, 1` and the next run begins with 0, that real failure is not dropped as a repeat.
         bucket.time - last.time <= error_max
             && passed.contains(&bucket.last)
             && bucket.last > passed.start
     };
     let count = next.iter().take_while(is_repeat).count();
-    // Repeats must keep rising. A gauge that has passed its peak also returns to recent values, but falls.
+    // Treat these `count` samples as repeats only if they and the sample after them never decrease, as is expected of
+    // a second recording of the same rise. If they decrease, the series is really falling from a peak.
     let following = &next[..next.len().min(count + 1)];
     let is_rising = following.is_sorted_by(|(_, a), (_, b)| a.last <= b.first || b.is_end());
     if is_rising { count } else { 0 }

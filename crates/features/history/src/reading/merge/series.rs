@@ -7,7 +7,8 @@ use peermon_promql::{Millis, StoredSeries};
 use peermon_storage::TieredSeries;
 use peermon_timeseries::{Bucket, Mode, Resampler};
 
-/// The limit on times and widths in a peer's data, so that their sums cannot overflow. About 30,000 years.
+/// The upper limit that [`checked`] puts on timestamps and bucket widths received from a peer, so that adding them
+/// cannot overflow. About 30,000 years.
 const SAMPLE_TIME_MAX: Millis = 1_000_000_000_000_000;
 
 /// Converts a series to the engine's form.
@@ -15,9 +16,10 @@ pub(crate) fn to_stored(data: TieredSeries, labels: LabelSet) -> StoredSeries {
     StoredSeries::from_parts(labels, &data.rollups, data.samples).described_by(&data.series)
 }
 
-/// Adds what `copy` has about the times that `data` lacks, so that no sample counts twice.
+/// Merges two copies of one recording. Keeps all of `data`, and takes from `copy` only what `data` does not cover, so
+/// that no sample counts twice.
 pub(crate) fn merge(data: TieredSeries, copy: &TieredSeries) -> TieredSeries {
-    // The copies of two holders are usually identical.
+    // Return early if both copies have the same rollups and sample times, as two holders' copies usually do.
     if data.rollups == copy.rollups
         && data
             .samples
@@ -42,13 +44,15 @@ pub(crate) fn merge(data: TieredSeries, copy: &TieredSeries) -> TieredSeries {
     unite(data.series, buckets, copy.buckets(), None)
 }
 
-/// Returns the width of the rollups in which data is sent to another node, or zero for samples.
+/// Returns the width of the rollups in which to send data to another node: `resolution` rounded down to whole hours,
+/// or to whole minutes if it is below an hour. Zero means that raw samples are sent.
 pub(crate) fn transfer_width(resolution: Millis) -> Millis {
     let unit = if resolution >= HOUR { HOUR } else { MINUTE };
     resolution.clamp(0, SAMPLE_TIME_MAX) / unit * unit
 }
 
-/// Combines what is finer than `width` into rollups, as the store does.
+/// Combines the samples of `data`, and its rollups narrower than `width`, into rollups of `width`, by the same method
+/// as the store uses. A `width` of zero leaves `data` unchanged.
 pub(crate) fn summarise(data: TieredSeries, width: Millis) -> TieredSeries {
     if width == 0 {
         return data;

@@ -1,7 +1,9 @@
-//! The `chart` option of a query: the choice of its steps, and the summaries of a plain selector.
+//! Implements the `chart` option of a query. It chooses the chart's step. If the query is only a selector, it also
+//! summarises each series per step, as the mean, minimum and maximum of a gauge's values or a counter's rates.
 //!
-//! PromQL cannot express these summaries. A bare selector repeats a value across a gap, functions
-//! drop the names that a wildcard matches, and only the stores know which series are counters.
+//! PromQL cannot express these summaries. A bare selector would repeat the last value across a gap. A function such
+//! as `avg_over_time` drops the metric name, which is needed if the selector matches several metrics. And whether to
+//! apply `rate` depends on which series are counters, which only the stores know.
 
 use super::select::{Selected, select};
 use crate::reading::Queries;
@@ -20,9 +22,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 const DEFAULT_POINTS: u32 = 1000;
-/// An automatic step keeps the points of all series together below this number, so that they fit in memory.
+/// If a request gives no step, [`window`] chooses one with which all series together are expected to have at most
+/// this many points, so that they fit in memory.
 const AUTOMATIC_POINTS_MAX: usize = 200_000;
-/// The longest range that counts as a poll for new values.
+/// If a chart request with a fixed step covers at most this long up to the present, [`read`] assumes that it comes
+/// from a client that asks repeatedly for new values, such as `history --follow`.
 const POLL_SPAN_MAX: Duration = Duration::from_mins(2);
 
 /// Chooses the range and the step of a chart. Choosing a step automatically waits for one of the caller's query
@@ -54,7 +58,8 @@ pub(super) async fn window(
         let wanted = request.points.unwrap_or(DEFAULT_POINTS) as usize;
         let points = wanted.min(AUTOMATIC_POINTS_MAX / expected_series(query, &scope));
         let span = range.end.since(range.start).as_secs();
-        // Rounding the start down adds a step.
+        // Stay one below `STEPS_MAX`, because the start of the range is rounded down to a multiple of the step below,
+        // which can add one step.
         automatic_step(span, points.min(STEPS_MAX - 1)) as i64
     };
     Ok(Window {
@@ -73,14 +78,17 @@ fn expected_series(query: &Query, scope: &Scope) -> usize {
     (scope.live.len() + scope.down.len()).max(1)
 }
 
-/// Has the nodes summarise a plain selector, from rollups where the step allows.
+/// Reads the series for the chart of a query that is only a selector. Each evaluator summarises its series per step
+/// of `window`, and uses stored rollups if the step is a whole number of minutes or hours.
 pub(super) async fn read(
     scope: &mut Scope,
     request: &Evaluate,
     selectors: Vec<Selector>,
     window: Window,
 ) -> Result<Selected, Error> {
-    // Skip slow peers for a client that polls, such as `history --follow`. Its next request gets their samples.
+    // A request with a fixed step for a short range up to the present probably comes from a client that asks
+    // repeatedly, such as `history --follow`. For such a request, skip peers that do not answer a ping quickly. The
+    // client can get their samples with a later request.
     let has_fixed_step = request.step.is_some() || window.step.is_zero();
     let is_recent = |from| window.range.end.since(from) <= POLL_SPAN_MAX;
     if has_fixed_step && request.to.is_none() && request.from.is_some_and(is_recent) {

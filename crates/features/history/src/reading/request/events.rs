@@ -34,18 +34,20 @@ const OBSERVED_KINDS: [&str; 8] = [
     "member.restarted",
     "member.stale",
 ];
-/// The number of nodes that are asked for [`OBSERVED_KINDS`]. With their replicas, they hold up to 12 nodes'
-/// events.
+/// How many nodes must answer for events of [`OBSERVED_KINDS`]. Every node records those events, so a few nodes are
+/// enough. Each also holds copies of about two other logs, so four answers cover up to 12 nodes' observations.
 const OBSERVERS_MAX: usize = 4;
-/// Observations by different nodes within this time are one event.
+/// If different nodes record an event with the same kind, node and message within this time, it is shown only once.
 const MERGE_WINDOW: Duration = Duration::from_secs(15);
 /// The prefix of the kinds of events about alerts.
 const ALERT_EVENTS: &str = "alert.";
 const JOINED: &str = "member.joined";
-/// Replaces [`MERGE_WINDOW`] for alerts and joins, which a node that has just started records late.
+/// Used instead of [`MERGE_WINDOW`] for events about alerts and joins. It is longer, because a node that has just
+/// started learns of these events, and records them, later than the other nodes did.
 const LATE_MERGE_WINDOW: Duration = Duration::from_mins(2);
-/// Replaces [`MERGE_WINDOW`] for alerts from the external store. That store does not name the observer, so a longer
-/// window would hide an alert that really fired twice.
+/// Used instead of [`LATE_MERGE_WINDOW`] for alert events from the external store. That store does not say which node
+/// recorded an event, so two nodes' records of one firing look the same as two firings. The window is short, so that
+/// an alert that really fired twice is not shown as one.
 const ARCHIVED_ALERT_MERGE_WINDOW: Duration = Duration::from_secs(5);
 
 pub(crate) async fn serve(
@@ -82,7 +84,8 @@ pub(crate) async fn read(scope: &Scope, query: StoredEventsQuery) -> Result<Stor
         nodes: scope.targets.as_ref().map(with_former_names),
         contains: query.contains,
         brief: query.brief,
-        // A store also holds two other nodes' observations of the same events.
+        // Ask for three times the limit, because a store can have each event three times: in its own log, and in its
+        // copies of two other nodes' logs. `Collector::finish` removes the duplicates.
         limit: limit * 3,
     };
 
@@ -100,7 +103,8 @@ pub(crate) async fn read(scope: &Scope, query: StoredEventsQuery) -> Result<Stor
 }
 
 struct Collector {
-    /// Events and their origins. The key (time, kind, node and message) removes exact copies.
+    /// The events found so far, each with the name of the node that recorded it. The key is the event's time, kind,
+    /// node and message, so an event that arrives from several stores is kept once.
     found: BTreeMap<(Timestamp, [String; 3]), (String, JournalEvent)>,
     result: StoredEvents,
     memory: Reservation,
@@ -159,7 +163,9 @@ impl Collector {
     }
 
     async fn read_archive(&mut self, scope: &Scope, filter: &EventFilter) -> Result<(), Error> {
-        // The external store cannot search text, so fetch more events and filter them here.
+        // The external store cannot search text, so this function applies `filter.contains` to the fetched events.
+        // For such a search, fetch at least `DEFAULT_LIMIT` events even if `filter.limit` is lower, since few may
+        // match.
         let least = if filter.contains.is_empty() {
             1
         } else {
@@ -195,7 +201,8 @@ impl Collector {
         Ok(())
     }
 
-    /// Gives an event the present name of its node, and returns whether `scope` has that name.
+    /// Updates `event.node` to the node's present name, in case it was renamed after the event. Returns whether
+    /// `scope` includes the node under that name.
     fn follow_rename(&self, scope: &Scope, event: &mut JournalEvent) -> bool {
         event.node = self.renames.present_name(&event.node, event.time).into();
         scope
@@ -210,7 +217,8 @@ impl Collector {
             [&event.kind, &event.node, &event.message].map(String::clone),
         );
         if let Some((old_origin, old)) = self.found.get(&key) {
-            // The original is better evidence than a copy.
+            // This event was already found. Replace the `old` entry only if it came from a replica and the new one
+            // comes directly from the node that recorded it, which is the more trustworthy source.
             let is_copy = |event: &JournalEvent| event.data.get(COPY_FROM).is_some();
             if !is_copy(old) || is_copy(&event) || origin == archive::NAME {
                 return;
@@ -232,7 +240,8 @@ impl Collector {
         self.found.insert(key, (origin.into(), event));
     }
 
-    /// Keeps the first observation of each event. A repeat by one observer is a new event.
+    /// Returns the newest `limit` events. If several nodes recorded the same event within its [`merge_window`], only
+    /// the earliest record is kept. If one node recorded it twice, it happened twice, and both records are kept.
     fn finish(self, limit: usize) -> StoredEvents {
         let mut result = self.result;
         let mut recent: HashMap<_, (Timestamp, BTreeSet<String>)> = HashMap::new();
@@ -258,8 +267,8 @@ impl Collector {
 
 /// Notes in the data of an event which node recorded it (`origin`), and which node supplied the copy (`holder`).
 ///
-/// Any member can claim anything about another, so users need these names. Neither is added if the event comes
-/// directly from the node that it is about.
+/// A member can record or supply a false event about another member, so users need these names to judge an event.
+/// Neither name is added if the event comes directly from the node that it is about.
 fn attribute(event: &mut JournalEvent, origin: &str, holder: &str) {
     let claims = [
         (REPORTED_BY, (origin != event.node).then_some(origin)),

@@ -1,6 +1,8 @@
-//! Finds out whether a query reads what a rule recorded from an incomplete answer.
+//! Finds out whether a query reads results that a recording rule computed while some node did not answer. Such
+//! results are called *incomplete*.
 //!
-//! The rule's node records [`RULE_INCOMPLETE`] beside each such result, and says so in its holdings.
+//! For each incomplete result, the node that evaluates the rule records a sample of [`RULE_INCOMPLETE`]. It also
+//! lists the rule's metric name in its gossiped holdings.
 
 use peermon_api::query::{Evaluate, Evaluation, IncompleteRecord};
 use peermon_model::names::{
@@ -12,7 +14,7 @@ use peermon_runtime::Context;
 use peermon_targets::Holdings;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The selectors of a query that may match recorded series, and the times that they cover.
+/// The selectors of a query that may match incomplete results of recording rules, and the period that they read.
 pub(super) struct Check {
     selectors: Vec<Selector>,
     start: Millis,
@@ -20,7 +22,8 @@ pub(super) struct Check {
 }
 
 impl Check {
-    /// Returns `None` if no node has an incomplete result that the `reads` could select.
+    /// Creates a check for those `reads` that, according to the nodes' holdings, may select a result that a recording
+    /// rule computed from incomplete data. Returns `None` if there are no such reads.
     pub(super) fn new(cx: &Context, reads: impl FnOnce() -> Vec<Read>) -> Option<Check> {
         let table = cx.host.table();
         let holdings = table.nodes.iter().filter_map(Holdings::of);
@@ -31,7 +34,9 @@ impl Check {
 
         let mut reads = reads();
         reads.retain(|read| holdings.iter().any(|one| may_have(one, read)));
-        // An instant selector sees only the rule's latest result, so earlier results in the lookback do not matter.
+        // For an instant selector, `read.start` includes the PromQL lookback. Leave the lookback out: the selector
+        // uses only the newest result at each step, so it does not matter whether results before that one were
+        // incomplete.
         let start = |read: &Read| match read.detail {
             Detail::Latest => (read.start + LOOKBACK).min(read.end),
             _ => read.start,
@@ -43,7 +48,8 @@ impl Check {
         })
     }
 
-    /// Returns the query for the series of [`RULE_INCOMPLETE`] that exist at any of the times.
+    /// Returns a query for the series of [`RULE_INCOMPLETE`] that have a value at any time from `self.start` to
+    /// `self.end`.
     pub(super) fn request(&self) -> Evaluate {
         let mut selector = Selector::named(RULE_INCOMPLETE);
         selector = selector.with_one_of(INSTANCE, [RULES_INSTANCE].into_iter());
@@ -61,7 +67,8 @@ impl Check {
         }
     }
 
-    /// Interprets the answer to [`Check::request`].
+    /// Converts the `answer` to the query of [`Check::request`] into one entry for each selected metric that a rule
+    /// recorded from incomplete data. The entry names the nodes whose data the rule lacked.
     pub(super) fn records(&self, answer: &Evaluation) -> Vec<IncompleteRecord> {
         let mut missing = BTreeMap::<&String, BTreeSet<&str>>::new();
         for labels in answer.series.iter().map(|series| &series.labels) {
@@ -80,7 +87,8 @@ impl Check {
     }
 }
 
-/// Returns whether a node may have an incomplete result that `read` selects.
+/// Returns whether, according to a node's `holdings`, `read` may select a result that one of the node's recording
+/// rules computed from incomplete data.
 fn may_have(holdings: &Holdings, read: &Read) -> bool {
     let is_recorded = |name: &String| holdings.incomplete.may_contain(name);
     let names = read.selector.possible_values(NAME_LABEL);
@@ -88,7 +96,7 @@ fn may_have(holdings: &Holdings, read: &Read) -> bool {
         && names.is_none_or(|names| names.iter().any(is_recorded))
 }
 
-/// Describes a record for the warnings of an answer.
+/// Returns the text that warns a user that a rule recorded `record.metric` without the data of `record.nodes`.
 pub(crate) fn warning(record: &IncompleteRecord) -> String {
     format!(
         "{} did not answer when {} was recorded, so the result may be incomplete",

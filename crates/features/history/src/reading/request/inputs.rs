@@ -1,4 +1,5 @@
-//! Serves [`ReadInputs`], with which the rules of a node take over targets.
+//! Serves [`ReadInputs`], which streams the past samples that rules select. A node that takes over a target requests
+//! them to replay its rules over the target's history.
 
 use crate::reading::Queries;
 use crate::reading::assign::distribute::distribute;
@@ -18,8 +19,8 @@ use peermon_storage::TieredSeries;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// Returns the stream of inputs at once. The read runs while the stream is polled, and ends when the stream is
-/// dropped.
+/// Returns a stream of the samples that `request` selects, without waiting for any to be read. The read makes
+/// progress only while the stream is polled, and is cancelled when the stream is dropped.
 pub(super) async fn serve(
     queries: Queries,
     from: NodeId,
@@ -38,7 +39,8 @@ pub(super) async fn serve(
             .await?
             .report;
 
-        // A node in safe mode has not opened its store, which may have the history of any target.
+        // Report every node in safe mode as lacking history. In safe mode the daemon runs without opening its store,
+        // so nobody can tell whether that store has samples that this read needs.
         let running = scope.table.nodes.iter().filter(|node| is_live(node));
         let in_safe_mode = running.filter(|node| node.record.is_in_safe_mode());
         report

@@ -25,12 +25,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// The most entries in a list. That many series fill most of a message between nodes.
+/// The most entries that a listing of series, labels or metrics returns. A list of this many series comes close to
+/// the size limit of a message between nodes.
 const ENTRIES_MAX: usize = 50_000;
-/// The memory of an entry besides its text.
+/// The estimated memory overhead, in bytes, of one [`Entry`] of a listing, in addition to its text.
 const ENTRY_BYTES: usize = 160;
 
-/// Asks a node for its share of a [`ListLabels`].
+/// Asks one node to list the matching series, labels or metrics in its store. The asking node merges these lists to
+/// answer a [`ListLabels`] request.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ListNode {
     list: LabelListing,
@@ -165,7 +167,7 @@ impl ListNode {
         if selectors.is_empty() {
             selectors.push(Selector::all());
         }
-        // As in Prometheus, zero means no limit.
+        // As in Prometheus, a limit of zero is the same as giving no limit. `ENTRIES_MAX` still applies.
         let limit = request.limit.filter(|limit| *limit > 0);
         Ok(ListNode {
             list: request.list,
@@ -246,7 +248,9 @@ impl Lister {
         self
     }
 
-    /// Reads one slice of the store, with the cheapest listing that can answer the request.
+    /// Continues the listing of `store` until `deadline`, and adds what it finds to `lister`. If the request needs
+    /// only metric names or metadata, and no selector matches on a node's labels, lists metrics instead of all
+    /// series, which is cheaper.
     fn advance(
         store: &Store,
         lister: &mut Lister,

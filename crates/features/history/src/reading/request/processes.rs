@@ -29,7 +29,8 @@ pub(crate) async fn find(
     let member = find_node(table, &name).ok();
     let name = member.map_or(name, |node| node.record.name.to_string());
 
-    // Replicas are asked even if the node is up, because they have the last seconds before a crash.
+    // Ask the holders of the node's log even if the node is up. If it has crashed in the past, their copies may have
+    // the last seconds before the crash, which the node itself had not yet written to disk.
     let mut nodes = ring::holders(table, std::slice::from_ref(&name));
     nodes.extend(
         member
@@ -64,7 +65,7 @@ pub(crate) async fn find(
         .iter()
         .find_map(|list| {
             let mut usage = list.decode()?;
-            // The node may have been renamed since.
+            // Use the node's present name, because it may have been renamed since the list was recorded.
             usage.name.clone_from(&name);
             Some(StoredProcesses {
                 time: timestamp(list.time),

@@ -33,9 +33,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// A longer query is parsed on a blocking thread.
+/// A query text of up to this many bytes is parsed on the current thread. A longer one is parsed on a blocking
+/// thread.
 const INLINE_QUERY_BYTES_MAX: usize = 512;
-/// The metric names on the bus among which a misspelt one is looked for.
+/// The most metric names that [`misspelling`] takes from the bus as possible corrections of an unknown name.
 const KNOWN_NAMES_MAX: usize = 10_000;
 
 pub(crate) fn register(queries: &Queries) {
@@ -51,12 +52,12 @@ pub(crate) fn register(queries: &Queries) {
     router.peer_subscribe(queries, inputs::serve);
 }
 
-/// Evaluates a query over the cluster, after waiting for the caller's turn.
+/// Evaluates a query over the cluster. First waits until one of the caller's query slots is free.
 ///
 /// # Errors
 ///
-/// Returns `BadRequest` for an invalid query or range, `Conflict` if it does not suit the data,
-/// `TooMany` if it exceeds a limit, and `Unavailable` if it runs out of time.
+/// Returns `BadRequest` for an invalid query or range, `Conflict` if the PromQL engine cannot evaluate the query over
+/// the series that were found, `TooMany` if the query exceeds a limit, and `Unavailable` if it runs out of time.
 pub(crate) async fn evaluate(
     queries: Queries,
     caller: Caller,
@@ -138,7 +139,8 @@ async fn summarise<T: Send + 'static>(
     let selectors = Vec::from_iter(query.as_selector().cloned());
     let range = window.range.clone();
     let step = window.step.as_secs() as i64;
-    // `incomplete_within` takes a query slot too, so it must finish before `begin` takes another.
+    // Call `incomplete_within` before `begin`, because each takes one of the caller's query slots. Requests that held
+    // one slot while waiting for a second could deadlock.
     let incomplete = incomplete_within(queries, caller, selectors.clone(), range.clone()).await?;
     let nodes = request.nodes.as_deref();
     let mut scope = queries.begin(caller, nodes, request.source).await?;
@@ -148,9 +150,10 @@ async fn summarise<T: Send + 'static>(
     blocking(move || {
         let stored = found.series.into_values();
         let mut series = Vec::from_iter(stored.map(|data| chart::series(&data, step, has_bands)));
-        // A series may have only an end marker in the range.
+        // Drop series without points. That happens if a series has nothing but an end marker in the range.
         series.retain(|one| !one.points.is_empty());
-        // Points are smaller than buckets, which leaves memory for the encoded response.
+        // The stored buckets have been replaced by chart points, which take less memory. Shrink the reservation to
+        // match, so that the freed memory is available for encoding the response.
         found.memory.resize(series.iter().map(chart::bytes).sum())?;
 
         let mut infos = Vec::new();
@@ -206,7 +209,8 @@ pub(crate) async fn incomplete_within(
     records.map_err(|_| api_error(promql::Error::Timeout))?
 }
 
-/// Lists the selected metrics that a rule has recorded from an incomplete answer.
+/// Runs the query of `check`, and returns the metrics that a recording rule computed while some node did not answer.
+/// Returns an empty list if `check` is `None`.
 async fn find_incomplete(
     queries: &Queries,
     caller: &Caller,
@@ -236,7 +240,8 @@ async fn run_prepared<T: Send + 'static>(
     let task = Task::new(&scope, Work::Parts(prepared.plan.parts().to_vec()));
 
     match attempt(&task, &scope, &prepared, deadline, output).await {
-        // The caller's other queries may have taken the memory. Retry once, with one retry per caller at a time.
+        // The query exceeded a limit, perhaps only because the caller's other queries were using its memory quota.
+        // Retry once. A caller's retries run one at a time, so that they do not compete with each other for memory.
         Err(Error::TooMany(_)) => {
             let _turn = queries.evaluator.retries.acquire(&caller.principal).await;
             attempt(&task, &scope, &prepared, deadline, output).await
@@ -267,8 +272,9 @@ async fn attempt<T: Send + 'static>(
     let cx = scope.cx.clone();
     let prepared = Arc::clone(prepared);
     let memory = scope.reservation();
-    // A client's request is on a worker thread already. Only long work moves to a blocking thread, where it can be
-    // cancelled.
+    // Finish on the current thread if little work remains and the query is from a client, whose requests already run
+    // on a worker thread where they cannot delay the daemon's other tasks. Otherwise use `budget.run`, which moves
+    // the work to a blocking thread and can cancel it.
     let is_quick =
         scope.owner.is_client() && !prepared.plan.has_rest() && budget.used() <= INLINE_BYTES_MAX;
     let finish = move |budget: &QueryBudget| {
@@ -288,7 +294,8 @@ struct Prepared {
     query: Query,
     grid: Grid,
     plan: Plan,
-    /// The end of the requested range. For a chart, this is just after the end of `grid`.
+    /// The end of the requested range, as reported in the response. A chart's range excludes its end, so for a chart
+    /// this is later than the last evaluation time in `grid`.
     end: Timestamp,
     /// Seconds between the steps of a range.
     step: Option<f64>,
@@ -392,7 +399,8 @@ impl Prepared {
     }
 }
 
-/// Suggests a name for a metric that this node does not know and that no node has `found`.
+/// Returns a hint with a similar metric name, if `query` has a name that seems misspelt: one that is not built in,
+/// not on this node's bus, and not among the names for which the evaluators `found` series.
 fn misspelling(query: &Query, cx: &Context, found: &BTreeSet<String>) -> Option<String> {
     let builtin = cx.bus.builtin();
     let selectors = query.selectors();

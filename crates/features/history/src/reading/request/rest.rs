@@ -1,4 +1,5 @@
-//! Reads the samples that the asking node evaluates itself. See [`Plan::reads`].
+//! Reads the samples for the *rest* of a query: the expressions that cannot be evaluated for each instance
+//! separately, and that the asking node therefore evaluates itself. See [`Plan::reads`].
 
 use super::select::Scan;
 use crate::reading::context::scope::Scope;
@@ -15,7 +16,8 @@ use peermon_storage::TieredSeries;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The series of all instances, by the index of their selector.
+/// The series that the asking node has fetched to evaluate the rest of a query itself. They are grouped by the index,
+/// within the query, of the selector that matched them.
 pub(super) struct Rest {
     series: BTreeMap<usize, BTreeMap<SeriesKey, TieredSeries>>,
     labels: NodeLabels,
@@ -23,7 +25,8 @@ pub(super) struct Rest {
 }
 
 impl Rest {
-    /// Makes the reads of `plan`, and adds the nodes that did not answer to `report`.
+    /// Fetches from the cluster the samples that [`Plan::reads`] asks for. Adds the nodes that did not answer to
+    /// `report`.
     pub(super) async fn read(
         plan: &Plan,
         scope: &Scope,
@@ -56,7 +59,7 @@ impl Rest {
     }
 
     fn add(&mut self, index: usize, part: &TieredSeries) -> Result<(), Error> {
-        // Count the samples twice, because `select` clones them for the engine.
+        // Reserve twice the size of the samples, because `Rest::select` clones them for the PromQL engine.
         self.memory.grow(2 * part.memory_bytes())?;
         let all = self.series.entry(index).or_default();
         let data = all.entry(part.series.key.clone());

@@ -1,6 +1,7 @@
 //! Reads the samples of the cluster, for every reader that does not use the PromQL engine.
 //!
-//! The nodes that would evaluate a query send their series instead, so these readers see the same data as PromQL.
+//! Evaluators are chosen and merge their series just as for a PromQL query, but then send the samples instead of
+//! evaluating an expression. These readers therefore see the same data as PromQL does.
 
 use crate::reading::Queries;
 use crate::reading::assign::distribute::distribute;
@@ -24,7 +25,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The memory of a bucket and of the point that it becomes in a response.
+/// The estimated memory, in bytes, of one bucket that was read, plus the point that is made from it for the response.
 const POINT_BYTES: usize = 96;
 /// The memory of one entry in [`Scan::positions`].
 const POSITION_BYTES: usize = 40;
@@ -74,7 +75,8 @@ pub(crate) async fn select(
         memory.grow(part.len() * POINT_BYTES)?;
         let entry = series.entry(part.series.key.clone());
         if matches!(entry, Entry::Vacant(_)) {
-            // Count the name and labels twice, because the map's key repeats them.
+            // Reserve memory for the series' name and labels twice: they are in both the key and the value of
+            // `series`.
             memory.grow(2 * part.series.memory_bytes())?;
         }
         let data = entry.or_insert_with(|| SeriesData {
@@ -114,14 +116,15 @@ impl Selected {
     }
 }
 
-/// A read whose samples need not fit in memory, because the nodes wait for the consumer. Dropping
-/// it stops the read on all nodes.
+/// A read that streams samples from the evaluators. They send only as fast as [`Scan::next`] is called, so the whole
+/// result need not fit in memory. Dropping the scan stops the read on all nodes.
 pub(crate) struct Scan {
     /// The nodes that did not answer. It is complete once [`Scan::next`] has returned `None`.
     pub(crate) unanswered: Vec<UnansweredNode>,
     parts: mpsc::Receiver<TieredSeries>,
     task: Option<AbortOnDropHandle<Result<Vec<UnansweredNode>, Error>>>,
-    /// The time of the last sample that was returned, by the hash of its series.
+    /// For each series, the timestamp of the last sample that [`Scan::next`] has returned. The key is a hash of the
+    /// series' key. `without_repeats` uses this to drop samples that arrive twice.
     positions: HashMap<u64, Millis>,
     hasher: RandomState,
     memory: Reservation,
@@ -171,8 +174,8 @@ impl Scan {
         })
     }
 
-    /// Returns the next part of any series. The parts of one series come in order of time, and no
-    /// sample comes twice.
+    /// Returns the next chunk of samples of one series, or `None` at the end of the read. Chunks of different series
+    /// can be interleaved, but those of one series come in order of time, and no sample comes twice.
     pub(crate) async fn next(&mut self) -> Result<Option<TieredSeries>, Error> {
         while let Some(part) = self.parts.recv().await {
             if let Some(part) = self.without_repeats(part)? {

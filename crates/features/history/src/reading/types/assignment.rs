@@ -20,7 +20,8 @@ pub(crate) struct Assignment {
     pub(crate) is_recorder: bool,
     /// The other stores that have series of `instances`.
     pub(crate) holders: Holders,
-    /// If set, the node also makes a survey: it lists the instances that have matching series in these logs.
+    /// If set, the node also makes a survey: it lists the instances of which it stores matching series. The value
+    /// says whether to search its own log, or all its copies of other nodes' logs too.
     pub(crate) survey: Option<Origin>,
     /// The sorted instances to survey, or `None` for all.
     pub(crate) survey_only: Option<Vec<String>>,
@@ -70,7 +71,8 @@ pub(crate) enum Work {
     Parts(Vec<Part>),
     /// Send the samples or summaries of the series.
     Samples(SampleRead),
-    /// Send the series with all that the engine needs to evaluate rules over them on the asking node.
+    /// Send the samples of the series to the asking node, which evaluates rules over them. Unlike `Samples`, this
+    /// includes what an instant selector needs from before the range, such as the last sample of an hourly poll.
     Inputs(ReadInputs),
 }
 
@@ -82,7 +84,9 @@ impl Work {
         }
     }
 
-    /// Returns whether the query is to see no labels of nodes.
+    /// Returns whether any selector has a matcher for the special label that
+    /// [`peermon_model::Selector::ignores_daemons`] checks. If so, the evaluator does not attach members' labels,
+    /// such as `zone`, to their series.
     pub(crate) fn ignores_daemons(&self) -> bool {
         if let Work::Inputs(read) = self {
             return read

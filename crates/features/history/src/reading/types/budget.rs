@@ -12,13 +12,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// Memory is reserved in multiples of this, because all queries share the lock of the ledger.
+/// A query reserves memory in multiples of this many bytes, so that it rarely has to lock the daemon's memory ledger,
+/// which all queries share.
 const STEP_BYTES: usize = 64 << 10;
-/// The number of samples that are processed between two calls of [`QueryBudget::check`]. One check costs as much as
-/// a hundred samples.
+/// The number of samples that are processed between two calls of [`QueryBudget::check`]. Checking at every sample
+/// would be too slow, because one check takes as long as processing a hundred samples.
 const UNCHECKED_WORK_MAX: usize = 4096;
 
-/// A [`Budget`] that counts against the daemon's memory until its last clone is dropped.
+/// The memory and time limits of one evaluation. Memory reserved through this [`Budget`] is charged to the caller in
+/// the daemon's ledger, and whatever remains reserved is released when the last clone is dropped.
 #[derive(Clone)]
 pub(crate) struct QueryBudget {
     memory: Arc<Mutex<Memory>>,
@@ -61,7 +63,7 @@ impl QueryBudget {
         self.memory.lock().used
     }
 
-    /// Fails if the time is over, the caller has gone, or the daemon is short of memory.
+    /// Fails if the deadline has passed, the evaluation was cancelled, or the daemon is short of memory.
     pub(crate) fn check(&self) -> Result<(), promql::Error> {
         if Instant::now() >= self.deadline || self.cancelled.is_cancelled() {
             return Err(promql::Error::Timeout);
@@ -81,7 +83,8 @@ impl QueryBudget {
         result?.map_err(api_error)
     }
 
-    /// Waits for `future` within [`QueryBudget::run`], until the deadline or a cancellation.
+    /// Blocks the thread until `future` completes. Fails with `Timeout` if the deadline passes or the evaluation is
+    /// cancelled first. Call this only from the `work` that [`QueryBudget::run`] runs on a blocking thread.
     pub(crate) fn wait<T>(
         &self,
         future: impl Future<Output = Result<T, Error>>,
@@ -137,8 +140,8 @@ impl Memory {
     }
 }
 
-/// Returns the time at which `share` of what remains until `deadline` has passed. A step that may
-/// fail ends then, so that its fallback still has time.
+/// Returns the instant at which the fraction `share` of the time from now to `deadline` will have passed. Callers use
+/// it as the deadline of a step that may hang, so that time is left for a fallback such as reading replicas.
 pub(crate) fn before(deadline: Instant, share: f64) -> Instant {
     let now = Instant::now();
     now + deadline.saturating_duration_since(now).mul_f64(share)
@@ -156,7 +159,7 @@ pub(crate) fn api_error(error: promql::Error) -> Error {
     }
 }
 
-/// Converts the error of a store or a reservation.
+/// Converts an API error, such as one from reading a store or reserving memory, to the PromQL engine's error type.
 pub(crate) fn engine_error(error: impl Into<Error>) -> promql::Error {
     match error.into() {
         Error::TooMany(message) => promql::Error::Limit(message),

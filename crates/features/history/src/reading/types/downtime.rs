@@ -9,7 +9,7 @@ use std::ops::Range;
 /// For each instance, the periods in which it has no data, in order of time.
 pub(crate) type Gaps = BTreeMap<String, Vec<Range<Millis>>>;
 
-/// The members of one query that are not running, by name.
+/// The absence of each member that a query needs and that is not running, by the member's name.
 #[derive(Default)]
 pub(crate) struct Absences(BTreeMap<String, Absence>);
 

@@ -12,11 +12,12 @@ use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// A read that ends this close to the local time is about the present. This allows for the asking node's clock
-/// error.
+/// A read can count as asking for current values if its range ends within this many milliseconds of now, by this
+/// node's clock. The tolerance is needed because the asking node, whose clock may differ, chose the end of the range.
 const PRESENT_TOLERANCE: Millis = 10_000;
-/// This much of each end of a `min_over_time` or `max_over_time` window is read as samples, so that a recent change
-/// of poller needs no second read.
+/// A long `min_over_time` or `max_over_time` window is read as hourly rollups, except for this much at each end,
+/// which is read as raw samples. Where a target changed poller, rollups may not give an exact result, and the series
+/// must then be read a second time as samples. The raw ends avoid that second read if the change was recent.
 const EXTREMES_EDGE: Millis = HOUR;
 /// The shortest period for which reading hourly rollups instead of samples is worthwhile.
 const EXTREMES_PERIOD_MIN: Millis = 3 * HOUR;
@@ -27,14 +28,15 @@ pub(crate) struct Need {
     /// A series is read if it matches any of these selectors, once the labels of its node are attached.
     pub(crate) selectors: Vec<Selector>,
     pub(crate) times: RangeInclusive<Millis>,
-    /// The start of `times`, without the lookback of an instant selector. A series that has ended by then does not
-    /// affect the result.
+    /// The start of `times`, but for an instant selector the first evaluation time, which is later by the PromQL
+    /// lookback. A series that has ended before `first` does not affect the result.
     pub(crate) first: Millis,
-    /// The width of the widest rollups that give the same result as the samples, or zero.
+    /// The width of the widest rollups that give the same result as raw samples. Zero if raw samples are required.
     pub(crate) resolution: Millis,
     /// What the external store can send in place of all samples, without changing the result.
     pub(crate) reduction: Reduction,
-    /// The period for which rollups of an hour are enough. See [`extremes_period`].
+    /// If set, hourly rollups may be read instead of samples within this period, because the query needs only the
+    /// minimum or maximum there. See [`extremes_period`].
     pub(crate) hours_within: Option<RangeInclusive<Millis>>,
     /// How far before `times` to look for the last sample of a series with a long interval, such as an hourly poll.
     pub(crate) lookback: Millis,
@@ -48,9 +50,10 @@ pub(crate) struct Need {
 pub(crate) enum Latest {
     /// Only the store is read.
     Never,
-    /// The bus is read only if history is off.
+    /// The store is read if the node has history enabled. Otherwise the bus is read instead.
     WithoutStore,
-    /// Both the bus and the store are read. The read is about the present, so the bus is enough if history is off.
+    /// Both the bus and the store are read. This is for reads of current values, so if the node has history disabled,
+    /// the bus alone gives a complete answer.
     Also,
     /// Only the bus is read.
     Only,
@@ -109,7 +112,9 @@ impl Need {
         }
     }
 
-    /// Returns for how much time the read has samples, as opposed to rollups of an hour.
+    /// Returns a length of time that estimates how much data the read returns per series, for sizing its portions. It
+    /// is the length of `times` without `hours_within`, the period read as hourly rollups. If the whole read has a
+    /// resolution of an hour or more, the length is divided by 60, because such a read returns far fewer buckets.
     pub(crate) fn detailed_span(&self) -> Millis {
         let length = |times: &RangeInclusive<Millis>| times.end() - times.start();
         let span = length(&self.times) - self.hours_within.as_ref().map_or(0, length);
@@ -130,7 +135,9 @@ impl Need {
             times: window.map_or(present..=present, Window::times_to_read),
             first: window.map_or(present, |window| window.range.start.as_millis()),
             resolution,
-            // A summary of more than an hour from the external store could not be merged with the nodes' rollups.
+            // Ask the external store for one summary per step. If the step exceeds an hour, use `resolution` as the
+            // width instead: the nodes' rollups span at most an hour, and wider summaries could not be merged with
+            // them.
             reduction: reduction_to_buckets(if step <= HOUR { step } else { resolution }),
             hours_within: None,
             lookback: if window.is_some_and(Window::has_rates) {
@@ -147,7 +154,7 @@ impl Need {
         }
     }
 
-    /// Returns the time of the oldest sample that can matter.
+    /// Returns the timestamp of the oldest sample that can affect the result of this read.
     pub(crate) fn since(&self) -> Timestamp {
         Timestamp::from_millis(self.times.start() - self.lookback)
     }
@@ -169,7 +176,8 @@ pub(crate) fn since(needs: &[Need]) -> Timestamp {
     needs.iter().map(Need::since).min().unwrap_or_else(now)
 }
 
-/// Asks for buckets of this width, or for all samples if it is zero.
+/// Returns the reduction that asks the external store for summaries of `width`, or for raw samples if `width` is
+/// zero.
 pub(crate) fn reduction_to_buckets(width: Millis) -> Reduction {
     match width {
         0 => Reduction::None,
@@ -181,7 +189,8 @@ pub(crate) fn reduction_to_buckets(width: Millis) -> Reduction {
 /// `max_over_time`.
 fn extremes_period(read: &Read) -> Option<RangeInclusive<Millis>> {
     let (start, end) = read.extremes_within?;
-    // The zeros of a member's `up` are not stored. They follow from the pauses between its samples.
+    // Use no hourly rollups if the selector can match a member's `up`. Its zeros are not stored: `merge::lost`
+    // derives them from the gaps between samples. A rollup would hide such a gap, and the minimum would wrongly be 1.
     if read.selector.matches_name(UP) && read.selector.matches_label(JOB, NODE_JOB) {
         return None;
     }
@@ -198,7 +207,8 @@ fn reduction_to_steps(read: &Read) -> Reduction {
     }
     let end = Timestamp::from_millis(read.end);
     match (read.detail, read.step) {
-        // With a shorter step, grouping the samples costs more than sending them.
+        // An instant selector needs only the latest sample at each step. Ask for that only if the step is at least a
+        // minute. Below that, picking those samples costs the external store more than sending all of them.
         (Detail::Latest, Some(step)) if step >= MINUTE => Reduction::Latest {
             end,
             step: duration(step),

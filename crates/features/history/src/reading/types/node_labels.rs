@@ -43,7 +43,8 @@ impl NodeLabels {
         self.names.contains(label)
     }
 
-    /// Returns false if `matcher` is for a label of nodes, and rejects the member `instance`.
+    /// Returns whether the labels of the member `instance`, such as `zone`, satisfy `matcher`. Also returns true if
+    /// they cannot decide: `instance` is not a known member, or no member has the label that `matcher` tests.
     pub(crate) fn allows(&self, instance: &str, matcher: &Matcher) -> bool {
         match self.by_instance.get(instance) {
             Some(labels) if self.has(matcher.label()) => {
@@ -53,8 +54,9 @@ impl NodeLabels {
         }
     }
 
-    /// Removes the matchers for labels of nodes, which stores do not have. Filter the result of the read with
-    /// [`NodeLabels::matches`].
+    /// Returns `selector` without its matchers for members' labels, such as `zone`, because those labels are not
+    /// stored with the series. The returned selector can match too much, so the caller must filter the series that it
+    /// reads with [`NodeLabels::matches`].
     pub(crate) fn for_store(&self, selector: &Selector) -> Selector {
         selector.filtered(|matcher| !self.has(matcher.label()))
     }

@@ -8,7 +8,8 @@ use peermon_promql::{self as promql, Budget, Combiner, Part, Partial};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Results up to this size are combined on the runtime thread, which is faster than changing threads.
+/// Results of up to this many bytes are combined on the current thread, because handing so little work to a blocking
+/// thread would take longer than doing it.
 pub(crate) const INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// Which logs in a node's store to read.
@@ -16,7 +17,7 @@ pub(crate) const INLINE_BYTES_MAX: usize = 256 << 10;
 pub(crate) enum Origin {
     /// Only the log that the node recorded itself.
     Own,
-    /// The node's replicas of other logs too.
+    /// The node's own log, and its copies of other nodes' logs.
     Any,
 }
 
@@ -25,7 +26,7 @@ pub(crate) struct Outcome {
     /// One partial result for each part of the query.
     pub(crate) partials: Vec<Partial>,
     pub(crate) report: Report,
-    /// Holds the memory of the partials.
+    /// Keeps the memory of `partials` reserved until the outcome is dropped.
     pub(crate) budget: QueryBudget,
 }
 
@@ -34,16 +35,17 @@ pub(crate) struct Outcome {
 pub(crate) struct Report {
     /// The nodes whose assignments are not in the result, and why.
     pub(crate) failed: BTreeMap<NodeId, String>,
-    /// The other stores that could not be read, and the nodes whose history is off.
+    /// The nodes and stores to warn about because their data may be missing from the result, for example because they
+    /// could not be read or have history disabled. Sorted by name.
     pub(crate) unanswered: Vec<UnansweredNode>,
-    /// The names of the replicas that supplied data, by instance.
+    /// For each instance, the names of the nodes (or the external store) from which its evaluator fetched data.
     pub(crate) covered: BTreeMap<String, BTreeSet<String>>,
     /// What each surveyed node holds.
     pub(crate) surveyed: BTreeMap<NodeId, Survey>,
     /// The metric names in the selectors that matched a series.
     pub(crate) metrics: BTreeSet<String>,
-    /// The names of the needed nodes whose history is off. They are also `unanswered`, unless the query is about
-    /// the present.
+    /// The names of the nodes that the query needed, but that have history disabled. They are also listed in
+    /// `unanswered`, unless the query asks only for current values, which such a node supplies from its bus.
     pub(crate) without_history: BTreeSet<String>,
 }
 
@@ -52,10 +54,12 @@ pub(crate) type Survey = BTreeMap<String, Finding>;
 
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Finding {
-    /// Whether the series or polls of the instance are in the node's own log, its replicas, or both.
+    /// Where the surveyed node found data of the instance: in its own log, in a search that included its replicas, or
+    /// both.
     pub(crate) origins: BTreeSet<Origin>,
-    /// Whether a series matches the query. If not, the node only has polls of the instance, which can show that
-    /// another poller's series has ended.
+    /// Whether the node has a series of the instance that matches the query. If false, it has only series such as
+    /// `up` that show when the instance was polled. Those still matter: a poll that did not return a series shows
+    /// that the series, as recorded by the previous poller, has ended.
     pub(crate) has_series: bool,
 }
 
@@ -91,7 +95,7 @@ impl Report {
 
     /// Estimates the memory of the report, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        /// The memory of a text besides its characters.
+        /// The estimated memory overhead, in bytes, of each string in the report, in addition to its characters.
         const ENTRY_BYTES: usize = 64;
         let texts = self
             .surveyed
@@ -112,7 +116,7 @@ pub(crate) struct Combination {
     /// One combiner for each part of the query.
     pub(crate) combiners: Vec<Combiner>,
     pub(crate) report: Report,
-    /// Holds the memory of the combiners.
+    /// Keeps the memory of `combiners` reserved.
     pub(crate) budget: QueryBudget,
 }
 
@@ -125,7 +129,8 @@ impl Combination {
         }
     }
 
-    /// Adds the result of all parts. After an error, the combination is unusable.
+    /// Merges the partial results and the report of `outcome` into this combination. If this fails, the results
+    /// combined so far may be lost, so the combination must not be used further.
     pub(crate) async fn add(&mut self, outcome: Outcome) -> Result<(), Error> {
         drop(outcome.budget);
         let report_bytes = outcome.report.memory_bytes();

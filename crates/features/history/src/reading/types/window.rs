@@ -12,7 +12,8 @@ use std::time::Duration;
 
 /// The limit on times and durations in seconds, so that their sums cannot overflow. About a century.
 pub(crate) const SECONDS_MAX: i64 = 3600 << 20;
-/// Points per message, which bounds the buffers of a query that reads many nodes.
+/// The most samples or rollups in one message from an evaluator. Small messages limit the memory that the asking node
+/// needs for buffers when it reads from many nodes at once.
 const MESSAGE_POINTS: usize = 4096;
 /// The limit on times and steps in a peer's request, so that their sums cannot overflow. About two centuries.
 pub(crate) const REQUEST_TIME_MAX: Millis = 2 * 1000 * SECONDS_MAX;
@@ -22,9 +23,11 @@ pub(crate) const REQUEST_TIME_MAX: Millis = 2 * 1000 * SECONDS_MAX;
 pub(crate) struct SampleRead {
     #[serde(deserialize_with = "peermon_api::select::deserialize_selectors")]
     pub(crate) selectors: Vec<Selector>,
-    /// `None` asks for the latest sample of each series that has not ended.
+    /// The time range to read and how to summarise it. `None` asks for the latest sample of each series that has not
+    /// ended.
     pub(crate) window: Option<Window>,
-    /// Whether to ignore the latest values of nodes whose history is off.
+    /// Whether to read only stored samples. If false, a node that has history disabled supplies the latest values
+    /// from its bus instead.
     pub(crate) stored_only: bool,
 }
 
@@ -32,7 +35,7 @@ pub(crate) struct SampleRead {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Window {
     pub(crate) range: Range<Timestamp>,
-    /// The width of a bucket, or zero for samples and end markers.
+    /// The length of time that each summary covers. Zero asks for the raw samples, including end markers.
     pub(crate) step: Duration,
     /// Whether the buckets of a counter summarise its values instead of its rates.
     pub(crate) totals: bool,
@@ -58,7 +61,7 @@ impl Window {
             .map_or(REQUEST_TIME_MAX, |step| step.min(REQUEST_TIME_MAX))
     }
 
-    /// Returns the times of the samples in the result.
+    /// Returns `range` in milliseconds, with both ends rounded up and limited to [`REQUEST_TIME_MAX`].
     pub(crate) fn millis(&self) -> Range<Millis> {
         let ceil = |time: Timestamp| {
             let millis = (time + Duration::from_micros(999)).as_millis();
@@ -67,8 +70,8 @@ impl Window {
         ceil(self.range.start)..ceil(self.range.end)
     }
 
-    /// Returns the times to read. For rates, they begin before the window, because the first rate needs an earlier
-    /// sample.
+    /// Returns the time range to read from the stores. If rates are computed, it begins before `self.range`, because
+    /// the first rate needs a sample from before the start of the range.
     pub(crate) fn times_to_read(&self) -> RangeInclusive<Millis> {
         let Range { start, end } = self.millis();
         let margin = if self.has_rates() {
@@ -137,10 +140,12 @@ pub(crate) fn messages(data: &TieredSeries) -> impl Iterator<Item = TieredSeries
     }))
 }
 
-/// Returns where to divide a range that has too many samples, unless it is short already.
+/// Returns the time at which to split `range` in two, for a read whose samples did not fit in memory. Returns `None`
+/// if the range is a minute or shorter.
 ///
-/// A range often starts in 1970, long before the first sample, so halving it would take many steps. Such a range is
-/// divided at the geometric mean of the ages of its ends.
+/// The split is normally in the middle. But a range often starts in 1970, long before the first sample, and many
+/// halvings would then be needed to reach the data. So if the start is more than four times as old as the end, the
+/// age of the split is the geometric mean of those two ages. The end counts as at least an hour old.
 pub(crate) fn dividing_time(range: &Range<Millis>, now: Millis) -> Option<Millis> {
     let end = range.end.min(now.max(range.start + 2 * HOUR));
     let oldest = (now - range.start).max(0) as f64;
