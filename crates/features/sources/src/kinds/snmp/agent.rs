@@ -17,7 +17,6 @@ const ROWS_MAX: usize = 10_000;
 const TEXT_BYTES_MAX: usize = 255;
 const SYS_UP_TIME: &[u32] = &[1, 3, 6, 1, 2, 1, 1, 3, 0];
 const RETRIES: u32 = 2;
-const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
 /// The values below an OID, by the rest of their OID.
 pub(super) type Column = BTreeMap<Vec<u32>, Value>;
@@ -123,7 +122,7 @@ impl Device {
         stage: &mut Stage,
     ) -> Result<(Agent, Option<u32>), Box<Error>> {
         let mut builder = Client::builder(address, login.auth.clone())
-            .request_timeout((timeout / (RETRIES + 2)).min(REQUEST_TIMEOUT_MAX))
+            .request_timeout(timeout / (RETRIES + 2))
             // The library would repeat a bulk request without making it smaller.
             .retry(Retry::none());
         if let Some(salt) = &login.des_salt {

@@ -26,6 +26,10 @@ const SPEED_MARGIN: f64 = 100.0;
 const SPEED_MIN: f64 = 125e6;
 /// The speed that is assumed of a port that states none.
 const SPEED_UNKNOWN: f64 = 1.25e9;
+/// An increase is sudden if it is this many times what the counter's previous rate would give.
+const SUDDEN_FACTOR: f64 = 10.0;
+/// A fast port can explain any value of a 32-bit counter, so a sudden increase above this must be confirmed.
+const NARROW_JUMP_MIN: f64 = (1 << 28) as f64;
 /// The bytes that the smallest Ethernet frame takes on the wire.
 const FRAME_BYTES_MIN: f64 = 84.0;
 
@@ -54,10 +58,12 @@ pub(super) struct Counters {
 }
 
 struct Counter {
-    /// The last reading that was possible.
+    /// The last reading that was accepted.
     last: Reading,
     /// A later one that was not. The next reading shows which of the two the device continues from.
     doubtful: Option<Reading>,
+    /// The increase per second up to `last`.
+    rate: f64,
     is_wide: bool,
     total: u64,
     poll: u64,
@@ -152,7 +158,8 @@ impl Counters {
 
     /// Returns the total of a counter, to which an impossible reading adds nothing.
     ///
-    /// Returns `None` for a placeholder, and for a 32-bit value if the same counter recently had 64 bits.
+    /// Returns `None` for a placeholder, for a jump that the next reading must confirm, and for a 32-bit value if
+    /// the same counter recently had 64 bits.
     pub(super) fn total(
         &mut self,
         (metric, row): (&str, &str),
@@ -175,6 +182,7 @@ impl Counters {
         let counter = self.known.entry(key).or_insert(Counter {
             last: reading,
             doubtful: None,
+            rate: 0.0,
             is_wide,
             total: raw % EXACT_MAX,
             poll: self.poll,
@@ -187,6 +195,17 @@ impl Counters {
             counter.accept(reading, counter.total);
         } else if self.restart > counter.poll && raw < counter.last.raw {
             counter.accept(reading, raw);
+        } else if counter.doubtful.is_none() && counter.is_jump(reading, growth) {
+            tracing::debug!(
+                metric,
+                row,
+                raw,
+                last = counter.last.raw,
+                "a counter has jumped; the next reading decides"
+            );
+            counter.doubtful = Some(reading);
+            counter.poll = self.poll;
+            return None;
         } else if !counter.advance(reading, growth) {
             tracing::debug!(
                 metric,
@@ -202,8 +221,29 @@ impl Counters {
 }
 
 impl Counter {
+    /// Returns whether the increase up to `reading` is possible, but so large and sudden that the reading may be wrong.
+    fn is_jump(&self, reading: Reading, growth: Growth) -> bool {
+        let Some(increase) = growth.increase(self.last, reading, self.is_wide) else {
+            return false;
+        };
+        let elapsed = reading.time - self.last.time;
+        let large = match growth {
+            Growth::Unknown => return false,
+            _ if self.is_wide => growth.usual_max(elapsed),
+            _ => NARROW_JUMP_MIN,
+        };
+        increase as f64 > large.max(SUDDEN_FACTOR * self.rate * elapsed.as_secs_f64())
+    }
+
     /// Adds the increase up to `reading`. Returns `false` if it is impossible.
     fn advance(&mut self, reading: Reading, growth: Growth) -> bool {
+        if let Some(doubtful) = self.doubtful {
+            // Some agents report zero for several polls, while a line card restarts.
+            if matches!(growth, Growth::Bytes(_)) && doubtful.raw == 0 && reading.raw == 0 {
+                return false;
+            }
+            self.confirm_jump(doubtful, reading, growth);
+        }
         let increase_from = |earlier| growth.increase(earlier, reading, self.is_wide);
         let from_last = increase_from(self.last);
         let from_doubtful = self.doubtful.and_then(increase_from);
@@ -221,8 +261,28 @@ impl Counter {
         } else {
             self.total + increase % EXACT_MAX
         };
+        self.rate = increase as f64 / (reading.time - self.last.time).as_secs_f64();
         self.accept(reading, total);
         true
+    }
+
+    /// Accepts the `jump` if the `next` reading continues from there, and is not back near the reading before it.
+    fn confirm_jump(&mut self, jump: Reading, next: Reading, growth: Growth) {
+        let Some(increase) = growth.increase(self.last, jump, self.is_wide) else {
+            return;
+        };
+        let continues = growth.increase(jump, next, self.is_wide).is_some();
+        // A 32-bit counter can also get back there by wrapping, which would look like a second jump.
+        let has_returned = !self.is_wide
+            && growth
+                .increase(self.last, next, false)
+                .is_some_and(|total| total < increase)
+            && !self.is_jump(next, growth);
+        if continues && !has_returned {
+            self.accept(jump, self.total + increase);
+        } else {
+            self.doubtful = None;
+        }
     }
 
     fn accept(&mut self, reading: Reading, total: u64) {
@@ -301,11 +361,6 @@ mod tests {
             ("jumps once", [TB, 9 * TB, TB + 5], [TB, TB, TB + 5]),
             ("jumps for good", [TB, 9 * TB, 9 * TB + 5], [TB, TB, TB + 5]),
             ("is cleared", [TB, 7, 12], [TB, TB, 12]),
-            (
-                "understates its speed",
-                [0, TB / 9, TB / 5],
-                [0, TB / 9, TB / 5],
-            ),
         ] {
             let mut counters = Counters::default();
             let mut now = Instant::now();
@@ -315,6 +370,53 @@ mod tests {
                 counters.total(("m", "row"), &Counter64(raw), Growth::Bytes(Some(1.25e6)))
             });
             assert_eq!(found, totals.map(|total| Some(total as f64)), "it {case}");
+        }
+    }
+
+    #[test]
+    fn jump_of_a_port_counts_only_if_the_next_reading_confirms_it() {
+        const GB: u64 = 1_000_000_000;
+        let wide: fn(u64) -> Value = Counter64;
+        let narrow: fn(u64) -> Value = |raw| Counter32(raw as u32);
+        for (case, value, readings, total) in [
+            ("spikes once", wide, &[GB, 100 * GB, GB + 5][..], GB + 5),
+            (
+                "understates its speed",
+                wide,
+                &[0, 90 * GB, 180 * GB, 270 * GB],
+                270 * GB,
+            ),
+            (
+                "is zero twice",
+                wide,
+                &[900 * GB, 0, 0, 900 * GB + 5],
+                900 * GB + 5,
+            ),
+            ("is zero once", narrow, &[3 * GB, 0, 3 * GB + 5], 3 * GB + 5),
+            ("spikes once", narrow, &[7, 3 * GB, 12], 12),
+            ("steps back", narrow, &[GB, GB - 9, GB + 5], GB + 5),
+            (
+                "has one burst",
+                narrow,
+                &[4 * GB, 5 * GB, 5 * GB + 5],
+                5 * GB + 5,
+            ),
+            ("becomes busy", narrow, &[0, 3 * GB, 6 * GB, 9 * GB], 9 * GB),
+        ] {
+            let mut counters = Counters::default();
+            let mut now = Instant::now();
+            let mut totals = Vec::new();
+            for raw in readings {
+                now += Duration::from_mins(1);
+                counters.begin(None, now);
+                totals.extend(counters.total(
+                    ("m", "row"),
+                    &value(*raw),
+                    Growth::Bytes(Some(125e6)),
+                ));
+            }
+            assert!(totals.is_sorted(), "it {case}: {totals:?}");
+            assert_eq!(totals.last(), Some(&(total as f64)), "it {case}");
         }
     }
 
