@@ -1,6 +1,7 @@
 //! Predicts the duration of a transfer.
 
 use crate::api::{EstimateTransfer, TransferEstimate};
+use crate::link::name_and_address;
 use crate::store::{Store, carried_data, median};
 use peermon_api::{Caller, ChooseAddress, Error, find_node};
 use peermon_runtime::{Context, is_live, now};
@@ -22,8 +23,14 @@ pub(crate) async fn estimate(
         ));
     }
 
+    let table = cx.host.table();
+    let (a_name, a_address) = name_and_address(&table, &a);
+    let (b_name, mut b_address) = name_and_address(&table, &b);
+    if a_address.is_none() && b_address.is_none() {
+        b_address = destination(&cx, &a, &b).await;
+    }
     let tests = store
-        .between(&a, &b, [None, destination(&cx, &a, &b).await])
+        .between(&a_name, &b_name, [a_address, b_address])
         .await;
     let measured = || tests.iter().filter_map(|test| test.forward_bits_per_second);
     if measured().next().is_some_and(|rate| !carried_data(rate)) {
@@ -39,8 +46,7 @@ pub(crate) async fn estimate(
     })?;
     let latest = tests[0].time;
 
-    let table = cx.host.table();
-    let other = [(&a, "net.tx.rate"), (&b, "net.rx.rate")]
+    let other = [(&a_name, "net.tx.rate"), (&b_name, "net.rx.rate")]
         .into_iter()
         .filter_map(|(name, vital)| {
             let node = find_node(&table, name).ok().filter(|node| is_live(node))?;

@@ -113,10 +113,11 @@ pub(crate) async fn between(
         }
     }
     if let Some(given) = b.given {
-        return Ok([a.end_towards(cx, given).await?, given].map(fixed));
+        return towards_given(cx, a, b, given).await;
     }
     if let Some(given) = a.given {
-        return Ok([given, b.end_towards(cx, given).await?].map(fixed));
+        let [of_b, of_a] = towards_given(cx, b, a, given).await?;
+        return Ok([of_a, of_b]);
     }
 
     let request = ChooseAddress {
@@ -169,7 +170,7 @@ fn owner(table: &Snapshot, address: IpAddr) -> Result<&NodeEntry, Error> {
     match owners[..] {
         [node] => Ok(node),
         [] => Err(Error::NotFound(format!(
-            "no node has the address {address}; `peermon status NODE --info` lists a node's addresses"
+            "no node has the address {address}, or its link is down; `peermon status NODE --info` lists a node's addresses"
         ))),
         [first, second, ..] => Err(Error::Ambiguous(format!(
             "both {} and {} have the address {address}; give a name or another address",
@@ -178,10 +179,41 @@ fn owner(table: &Snapshot, address: IpAddr) -> Result<&NodeEntry, Error> {
     }
 }
 
-fn fixed(address: IpAddr) -> ChosenAddress {
-    ChosenAddress {
-        address,
-        unanswered: None,
+/// Returns the addresses of `from` and `to`, where the user has given the latter.
+async fn towards_given(
+    cx: &Context,
+    from: Member<'_>,
+    to: Member<'_>,
+    given: IpAddr,
+) -> Result<[ChosenAddress; 2], Error> {
+    let source = from.end_towards(cx, given).await?;
+    let request = ChooseAddress {
+        node: to.record.id,
+        prefer: Some(given),
+        ip_version: None,
+    };
+    // The test runs anyway, because a storage network may be open for nothing but the test port.
+    let unanswered = cx.peer_call(from.record.id, &request).await?.unanswered;
+    Ok([
+        ChosenAddress {
+            address: source,
+            unanswered: None,
+        },
+        ChosenAddress {
+            address: given,
+            unanswered,
+        },
+    ])
+}
+
+/// Returns the name under which the tests of a host are stored, and the address if `text` is that of a member.
+pub(crate) fn name_and_address(table: &Snapshot, text: &str) -> (String, Option<IpAddr>) {
+    match Member::find(table, text) {
+        Ok(Member {
+            record,
+            given: given @ Some(_),
+        }) => (record.name.to_string(), given),
+        _ => (text.into(), None),
     }
 }
 

@@ -3,7 +3,9 @@
 use crate::local::{Local, Reflectors, TEST_PORT, listen};
 use crate::measure::{Pattern, on_thread, probe};
 use crate::permit::can_be_peer;
+use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesOrdered;
 use peermon_api::doctor::{Check, CheckNetwork, NetworkChecks};
 use peermon_api::{Call, ChooseAddress, Error, Route};
 use peermon_diagnosis::tuning;
@@ -138,11 +140,8 @@ async fn check_peer(cx: &Context, peer: &Record) -> Check {
     }
 }
 
-/// Says which of a peer's addresses this node uses, if it has several.
+/// Says which of a peer's addresses this node uses, if it has several or its name leads to another.
 async fn check_name(cx: &Context, peer: &Record) -> Option<Check> {
-    if peer.addresses.len() < 2 {
-        return None;
-    }
     let request = ChooseAddress {
         node: peer.id,
         prefer: None,
@@ -154,6 +153,7 @@ async fn check_name(cx: &Context, peer: &Record) -> Option<Check> {
             "{}, because it does not answer at {named}, the address of its name",
             chosen.address
         ),
+        None if peer.addresses.len() < 2 => return None,
         None => chosen.address.to_string(),
     };
     Some(Check {
@@ -243,17 +243,36 @@ fn open_test_port(local: &Local) -> Result<(Vec<TcpListener>, Reflectors), Strin
     Ok((tcp, udp))
 }
 
-/// Tries the ports of `caller`, at an address that it advertises and no other.
+/// Tries the ports of `caller`, at the addresses that it advertises and no others.
 async fn connect_back(cx: Context, caller: NodeId, request: ConnectBack) -> Result<Blocked, Error> {
     let table = cx.host.table();
     let own = table.node(&table.me).map(|node| &node.record.addresses);
-    let address = table
+    let addresses = table
         .node(&caller)
-        .and_then(|node| node.record.address())
+        .into_iter()
+        .flat_map(|node| &node.record.addresses)
         .filter(|to| can_be_peer(&table, to.ip()))
-        .filter(|to| own.is_some_and(|own| own.iter().any(|a| a.is_ipv4() == to.is_ipv4())))
-        .ok_or_else(|| Error::NotFound("the nodes have no IP version in common".into()))?;
+        .filter(|to| own.is_some_and(|own| own.iter().any(|a| a.is_ipv4() == to.is_ipv4())));
+    let mut attempts = Vec::new();
+    for address in addresses {
+        attempts.push(try_ports(*address, &request));
+    }
 
+    // If nothing at all answers at one address, but does at the next, that is a broken network and not a firewall.
+    let mut attempts = FuturesOrdered::from_iter(attempts);
+    let mut first = None;
+    while let Some(blocked) = attempts.next().await {
+        let has_open_test_port =
+            request.test_ports.is_some() && !(blocked.test_tcp && blocked.test_udp);
+        if !blocked.gossip_tcp || has_open_test_port {
+            return Ok(blocked);
+        }
+        first.get_or_insert(blocked);
+    }
+    first.ok_or_else(|| Error::NotFound("the nodes have no IP version in common".into()))
+}
+
+async fn try_ports(address: SocketAddr, request: &ConnectBack) -> Blocked {
     let tcp_blocked = |port: u16| async move {
         let connect = TcpStream::connect((address.ip(), port));
         !matches!(
@@ -278,10 +297,10 @@ async fn connect_back(cx: Context, caller: NodeId, request: ConnectBack) -> Resu
     };
     let (gossip_tcp, test_tcp, test_udp) =
         tokio::join!(tcp_blocked(address.port()), test_tcp, test_udp);
-    Ok(Blocked {
+    Blocked {
         address: address.ip(),
         gossip_tcp,
         test_tcp,
         test_udp,
-    })
+    }
 }

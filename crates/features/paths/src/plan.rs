@@ -112,7 +112,11 @@ impl Plan {
                     a.record.name
                 )));
             }
-            let ends = link::between(cx, a, b, request.ip_version).await?;
+            let ends = match link::between(cx, a, b, request.ip_version).await {
+                // The open connection may have been on a network that has just failed. A new one tries all addresses.
+                Err(Error::Unavailable(_)) => link::between(cx, a, b, request.ip_version).await?,
+                ends => ends?,
+            };
             return Ok(Plan {
                 nodes: [Some(a.record.id), Some(b.record.id)],
                 addresses: ends.map(|end| (end.address, 0).into()),

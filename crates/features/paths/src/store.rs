@@ -122,7 +122,18 @@ impl Store {
     }
 
     async fn list(self: Arc<Self>, _: Caller, request: ListPathTests) -> Result<PathTests, Error> {
-        let mut found = self.search(&request.host).await;
+        let table = self.cx.host.table();
+        let (names, addresses): (Vec<_>, Vec<_>) = request
+            .host
+            .iter()
+            .map(|host| crate::link::name_and_address(&table, host))
+            .unzip();
+        let mut found = self.search(&names).await;
+        for address in addresses.into_iter().filter(Option::is_some) {
+            found
+                .tests
+                .retain(|test| test.a_address == address || test.b_address == address);
+        }
         found.tests.truncate(request.limit.unwrap_or(50));
         Ok(found)
     }

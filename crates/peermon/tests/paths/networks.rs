@@ -37,6 +37,16 @@ fn site_with_two_networks_uses_the_one_that_names_lead_to() -> Result<()> {
     );
     assert_fails(site.lab.test("a 10.78.0.3"), "no node has the address");
     assert_fails(site.lab.test("10.78.0.1 10.79.0.2"), "only one end");
+    site.lab.cli(A, "path estimate a 10.78.0.2 --size 1G")?;
+
+    site.lab.path.hosts[B].shell("ip address flush dev data0; ip link set data0 down")?;
+    eventually("the doctor to report the lost address", || {
+        let info = site.lab.cli(A, "status b --info")?;
+        ensure!(!info.contains("10.79.0.2:"), "{info}");
+        let report = site.run("peermon status --doctor --json || true")?;
+        ensure!(report.contains("does not answer at 10.79.0.2"), "{report}");
+        Ok(())
+    })?;
     Ok(())
 }
 

@@ -149,7 +149,15 @@ impl Chooser {
         };
         let table = self.cx.host.table();
         let node = table.node(&request.node);
-        preferred.retain(|ip| node.is_some_and(|node| node.record.has_address(*ip)));
+        let is_unlisted = |ip: &mut IpAddr| !node.is_some_and(|node| node.record.has_address(*ip));
+        let unlisted = Vec::from_iter(preferred.extract_if(.., is_unlisted));
+        // A member stops listing an address when its cable is unplugged, but its name still leads there.
+        let mut lost = None;
+        if preferred.is_empty() && request.prefer.is_none() {
+            lost = self
+                .find_silent(request.node, &target.addresses, unlisted)
+                .await;
+        }
 
         let mut candidates = Candidates::new(&target.addresses, &preferred);
         if let Some(version) = request.ip_version {
@@ -175,8 +183,25 @@ impl Chooser {
                 .preferred
                 .first()
                 .filter(|_| !is_preferred)
-                .map(SocketAddr::ip),
+                .map(SocketAddr::ip)
+                .or(lost),
         })
+    }
+
+    /// Returns one of the addresses of a member's name, if the member answers at none of them.
+    async fn find_silent(
+        &self,
+        node: NodeId,
+        advertised: &[SocketAddr],
+        mut named: Vec<IpAddr>,
+    ) -> Option<IpAddr> {
+        named.retain(|ip| !ip.is_loopback());
+        let mut candidates = Candidates::new(advertised, &named);
+        candidates.others.clear();
+        match self.choose(node, &candidates).await {
+            Some(_) => None,
+            None => named.first().copied(),
+        }
     }
 }
 

@@ -175,13 +175,21 @@ impl Members {
     /// Returns this node's addresses: that of its name, and then those from which it reaches the most peers.
     fn own_order(&self, table: &Snapshot) -> Option<Vec<SocketAddr>> {
         let me = table.node(&table.me).filter(|_| self.own.len() > 1)?;
-        let sources = Vec::from_iter(live_peers(table).take(ROUTES_MAX).filter_map(|peer| {
+        let mut sources = Vec::new();
+        let mut other_sources = Vec::new();
+        for peer in live_peers(table).take(ROUTES_MAX) {
             let order = self
                 .orders
                 .get(&peer.record.id)
                 .unwrap_or(&peer.record.addresses);
-            source_address(*order.first()?)
-        }));
+            let Some(first) = order.first() else { continue };
+            sources.extend(source_address(*first));
+            // DNS also hands out the best address of the other IP version.
+            let other = order
+                .iter()
+                .find(|address| address.is_ipv4() != first.is_ipv4());
+            other_sources.extend(other.copied().and_then(source_address));
+        }
         let mut order = me.record.addresses.clone();
         order.sort_by_key(|address| {
             let is_named = self.own_name.iter().flatten().any(|ip| *ip == address.ip());
@@ -189,7 +197,7 @@ impl Members {
                 .iter()
                 .filter(|source| **source == address.ip())
                 .count();
-            std::cmp::Reverse((is_named, peers))
+            std::cmp::Reverse((is_named, peers, other_sources.contains(&address.ip())))
         });
         Some(order)
     }

@@ -13,6 +13,24 @@ pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
     };
 
     let host = &flow.receiver.name;
+    let address = flow.receiver.address?.ip();
+    let are_both_blocked = flow.leg.connect_error.is_some() && udp_blocked;
+    if are_both_blocked && flow.receiver.unanswered_address == Some(address) {
+        let summary = format!("{} cannot reach {host} at {address}.", flow.sender.name);
+        let finding = flow
+            .finding(crate::Domain::Network, summary)
+            .evidence(format!(
+                "No port answers there, although {host} answers at another address."
+            ))
+            .advice("Check the cables, switches and routes of that network.");
+        return Some(finding.severity(Severity::Critical));
+    }
+    // The finding about the other direction covers this one.
+    let source = flow.sender.address.map(|source| source.ip());
+    if are_both_blocked && source.is_some() && flow.sender.unanswered_address == source {
+        return None;
+    }
+
     let port = flow.receiver.address?.port();
     let mut finding = flow.finding(
         flow.receiver_domain,

@@ -6,6 +6,9 @@ use crate::{Domain, Finding, Severity};
 pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
     let expected = flow.receiver.unanswered_address?;
     let tested = flow.receiver.address?.ip();
+    if tested == expected {
+        return None;
+    }
     let sender = &flow.sender.name;
 
     let summary = format!("{flow} was tested at {tested} instead of {expected}.");
