@@ -119,7 +119,8 @@ impl<'a> View<'a> {
         Some(&self.router.routes()[*index])
     }
 
-    /// Like [`View::route`], but falls back to default timing if the alert is no longer routed to the destination.
+    /// Returns the route whose grouping and intervals apply to messages about `alert` for the destination `to`. If the
+    /// alert is no longer routed there, returns a route with default settings, so that it can still be resolved.
     pub(crate) fn timing(&self, to: &Destination, alert: &Arc<Alert>) -> &'a ResolvedRoute {
         self.route(to, alert).unwrap_or(ResolvedRoute::former())
     }
@@ -166,7 +167,8 @@ impl<'a> View<'a> {
     }
 
     /// Returns the silence that covers an alert. `origin` is the node that raised the alert, or `None` for an alert
-    /// from the cluster table.
+    /// from the cluster table. `member` is the member that the alert is about, and is used only if no member has the
+    /// name `alert.node`.
     pub fn silence(
         &self,
         alert: &Alert,

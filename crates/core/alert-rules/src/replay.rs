@@ -53,7 +53,8 @@ pub fn interval(rule: &CompiledRule) -> Duration {
     Duration::from_secs(interval.as_secs().max(1))
 }
 
-/// Replays a rule over a storage at each of `times`.
+/// Evaluates `rule` over the samples in `storage` at each of `times`, and returns the episodes that the rule would have
+/// had. Node labels come from the cluster table `table`.
 ///
 /// # Errors
 ///
@@ -74,7 +75,8 @@ pub fn over_storage(
     Ok(replay.episodes)
 }
 
-/// Replays a rule over changes of membership, given oldest first as time, node name and new state.
+/// Returns the episodes that `rule`, a rule about the state of members, would have had during `range`. `table` lists
+/// the members. `changes` has their changes of state, oldest first, as time, node name and new state.
 ///
 /// # Errors
 ///

@@ -185,7 +185,8 @@ fn common(run: &mut Run<'_>, name: &str, arguments: &[Value]) -> Outcome {
     })
 }
 
-/// Reads the only argument of a function as a number. A duration counts in seconds.
+/// Reads the only argument of the template function `name` as a number. A duration is converted to seconds. `name` is
+/// used only in the error message.
 pub(super) fn number(name: &str, arguments: &[Value]) -> Outcome<f64> {
     match arguments {
         [Value::Text(text)] => text

@@ -107,7 +107,7 @@ impl Time {
         text
     }
 
-    /// Parses a time, which is in UTC unless it has an offset.
+    /// Parses `text` with the Go format string `layout`. The time is taken as UTC unless `text` has an offset.
     pub(super) fn parse(layout: &str, text: &str) -> Option<Time> {
         // Build a `strptime` format and a matching input, for one call to jiff's parser. Both start with a default
         // date, time and offset. The loop appends the fields found in `text`, which override those defaults.

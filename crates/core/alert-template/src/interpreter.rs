@@ -69,13 +69,15 @@ struct Interpreter<'t, 'r> {
     run: Run<'r>,
     /// The variables in scope, innermost last.
     variables: Vec<(&'t str, Value)>,
-    /// The templates that are running, innermost last.
+    /// The names of the templates that are running: the top-level text, then each included template down to the current
+    /// one.
     callers: Vec<&'t str>,
     depth: usize,
     output: String,
 }
 
-/// How a block ends.
+/// Where execution continues after a block: with the next node, or as a `{{break}}` or `{{continue}}` in the block
+/// directs.
 #[derive(PartialEq, Eq)]
 enum Flow {
     Next,

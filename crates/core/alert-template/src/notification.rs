@@ -84,7 +84,7 @@ pub struct Data {
     pub receiver: String,
     /// Whether any alert of the group fires.
     pub is_firing: bool,
-    /// The alerts.
+    /// The firing and resolved alerts that the message lists, which templates read as `.Alerts`.
     pub alerts: Vec<AlertData>,
     /// Why the message is sent.
     pub reason: Reason,
@@ -107,9 +107,9 @@ pub struct Data {
 /// One alert of [`Data`].
 #[derive(Clone, Debug, Default)]
 pub struct AlertData {
-    /// The labels.
+    /// The labels that identify the alert, which templates read as `.Labels`.
     pub labels: Labels,
-    /// The annotations.
+    /// The alert's descriptive texts, such as `summary`, which templates read as `.Annotations`.
     pub annotations: Labels,
     /// When the alert began.
     pub start: Timestamp,
@@ -196,7 +196,8 @@ impl Templates {
         })
     }
 
-    /// Expands a field of a message.
+    /// Expands `text`, the template of one field of a message such as its title, with the message's `data`. `markup`
+    /// says whether inserted values are escaped for HTML.
     ///
     /// # Errors
     ///

@@ -72,7 +72,8 @@ pub struct Checked {
     pub is_deferred: bool,
 }
 
-/// Checks all branches of a template.
+/// Parses `text`, a template of a rule, and runs all its branches on example data to find mistakes before an alert
+/// fires.
 ///
 /// # Errors
 ///

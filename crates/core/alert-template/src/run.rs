@@ -106,7 +106,8 @@ pub(super) struct Findings {
     /// The variables that a template assigns with `=` after declaring them. An assignment can change a variable's type,
     /// so checks treat their values as unknown.
     pub(super) reassigned: BTreeSet<String>,
-    /// Whether `query` or `now` is called.
+    /// Whether a template calls `query` or `now`. A rule's template that does so is deferred: it is expanded
+    /// separately, with `Queries` to supply those results.
     pub(super) is_deferred: bool,
     /// The first error found that does not depend on the data, such as an unknown field.
     pub(super) mistake: Option<TemplateError>,
@@ -118,7 +119,7 @@ pub(super) struct Run<'a> {
     pub(super) mode: Mode,
     pub(super) budget: Budget,
     pub(super) findings: Findings,
-    /// Whether values are escaped as they are printed.
+    /// Whether the output is HTML, so that values must be escaped as they are written to it.
     pub(super) is_html: bool,
     pub(super) now: Timestamp,
     pub(super) locations: &'a [Arc<Location>],
@@ -127,7 +128,7 @@ pub(super) struct Run<'a> {
     pub(super) query: Option<&'a mut Lookup<'a>>,
 }
 
-/// Returns the result of a query.
+/// The callback behind the template function `query`. It takes the text of a PromQL query, and returns the result.
 type Lookup<'a> = dyn FnMut(&str) -> Outcome + 'a;
 
 impl Run<'_> {
@@ -170,7 +171,7 @@ pub(super) fn take(left: &mut usize, amount: usize) -> Outcome<()> {
     Ok(())
 }
 
-/// A text, and the most bytes that it may have.
+/// A string buffer and its maximum length in bytes. A write that would exceed that length fails.
 struct Limited(String, usize);
 
 impl Write for Limited {

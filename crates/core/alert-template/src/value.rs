@@ -20,9 +20,10 @@ pub(super) enum Value {
     Int(i64),
     Float(f64),
     Text(Arc<str>),
-    /// The result of `safeHtml`.
+    /// Text that is marked as safe HTML, as by the template function `safeHtml`, so that its tags are not escaped.
     Html(Arc<str>),
-    /// The result of `safeUrl`.
+    /// Text that is marked as a safe URL, as by the template function `safeUrl`, so that a link may use it whatever its
+    /// scheme.
     Url(Arc<str>),
     Time(Time),
     Location(Arc<Location>),

@@ -55,7 +55,7 @@ const PENDING_SAVE_INTERVAL: Duration = Duration::from_secs(30);
 /// Call [`Alerter::step`] about once a second, and soon after any `handle_*` method.
 #[derive(Debug)]
 pub struct Alerter {
-    /// The node's last known name, to detect a rename.
+    /// This node's name when `follow_name_and_clock` last ran, kept to detect a rename.
     name: String,
     /// The last readings of the monotonic and wall clocks, to detect a clock jump.
     seen_at: (Instant, Timestamp),
@@ -157,7 +157,8 @@ impl Alerter {
         alerter
     }
 
-    /// Applies new settings. Call [`Alerter::handle_table_change`] next.
+    /// Replaces the cluster settings for alerting with `policy`, and rebuilds the rules and routes from it. Call
+    /// [`Alerter::handle_table_change`] next, which chooses the senders of any new receivers.
     pub fn handle_policy(&mut self, policy: Policy) {
         let old = &self.view_inputs.policy;
         if policy.rules != old.rules {
@@ -202,7 +203,8 @@ impl Alerter {
         self.delivery.take_rejected()
     }
 
-    /// Reacts to a change of membership. `eligible` returns the nodes that may send to a receiver.
+    /// Passes a changed cluster table to the rules, notes whether this node is in a minority, and chooses the senders
+    /// and keepers. Given a receiver's name, `eligible` returns the nodes that may send to it.
     pub fn handle_table_change<'a>(
         &mut self,
         snapshot: &NodeSnapshot<'a>,
@@ -377,7 +379,8 @@ impl Alerter {
         self.rules.retain(now, exists);
     }
 
-    /// Answers another node's [`Output::Sync`].
+    /// Merges the alert log changes that the peer `from` sent in an [`Output::Sync`] request. Returns the response,
+    /// which carries this node's changes for that peer.
     pub fn handle_sync(
         &mut self,
         snapshot: &NodeSnapshot<'_>,
@@ -400,7 +403,8 @@ impl Alerter {
             .handle_sync_reply(&self.view_inputs.view(snapshot), from, reply)
     }
 
-    /// Answers another node's [`Output::Claim`].
+    /// Answers an [`Output::Claim`], with which the peer `from` asks for permission to send some alerts. The reply
+    /// names the alerts that the peer must leave out of its message.
     pub fn handle_claim(
         &mut self,
         snapshot: &NodeSnapshot<'_>,
@@ -465,7 +469,8 @@ impl Alerter {
         outputs
     }
 
-    /// Returns what to store, if the state has changed since the last call.
+    /// Returns what the caller must write to the state file: changes to append, or the whole state to replace the file.
+    /// Returns `None` if nothing has changed since the last call.
     pub fn poll_save(&mut self) -> Option<Save> {
         let log = self.delivery.log();
         if log.take_has_removals() {
@@ -529,7 +534,7 @@ impl Alerter {
         self.rules.owner()
     }
 
-    /// Returns a receiver's owner, followed by its standbys.
+    /// Returns the nodes that send notifications to `receiver`: its owner, followed by its standbys.
     pub fn notifiers(&self, receiver: &str) -> Vec<NodeId> {
         self.delivery.roles().senders(receiver).to_vec()
     }

@@ -58,7 +58,8 @@ pub struct Delivery {
     next_round: Instant,
     /// When old records were last removed, and the log's serial number then.
     expired: (Instant, u64),
-    /// When this node last needed other nodes' episodes: as a sender, as a keeper, or to list alerts.
+    /// When this node last had a reason to keep other nodes' episodes: being a sender or a keeper, or listing alerts.
+    /// `drop_handed_over` removes those episodes only after [`roles::HANDOVER`] has passed since this time.
     kept_at: Instant,
     started: Instant,
 }
@@ -152,7 +153,7 @@ impl Delivery {
             .for_each(Notifier::handle_new_settings);
     }
 
-    /// Adds, renews or ends an alert that was posted to Alertmanager's API.
+    /// Adds, renews or ends an alert that the client `sender` has posted to Alertmanager's API.
     ///
     /// # Errors
     ///
@@ -194,7 +195,8 @@ impl Delivery {
         self.roles.assign(snapshot, eligible);
     }
 
-    /// Ends the episodes of the `resolved` alerts, and opens or updates the episodes of firing alerts.
+    /// Ends the episodes of the `resolved` alerts, and opens or updates the episodes of firing alerts. `missed` are
+    /// alerts that fired and ended while no node could evaluate their rule, which are recorded as ended episodes.
     ///
     /// Returns the IDs of resolved alerts whose episodes stay open, because they may still fire on another node.
     pub fn follow_rules(
@@ -255,7 +257,9 @@ impl Delivery {
         released
     }
 
-    /// Reviews episodes, sends due messages and replicates the log. No message is sent unless `is_ready`.
+    /// Reviews episodes, sends due messages and replicates the log. The caller sets `is_ready` to false while this node
+    /// must not send messages, for example because it has just started and does not yet know what other senders have
+    /// sent.
     pub fn step(
         &mut self,
         view: &View<'_>,
@@ -418,7 +422,8 @@ impl Delivery {
         reply
     }
 
-    /// Handles the reply to [`Output::Claim`], which is `None` on failure.
+    /// Handles the `reply` of `peer` to the [`Output::Claim`] for `attempt`: merges the log records in the reply, and
+    /// tells the attempt which alerts the peer refused. `reply` is `None` if the request failed.
     pub fn handle_claim_reply(
         &mut self,
         view: &View<'_>,
@@ -435,7 +440,8 @@ impl Delivery {
         }
     }
 
-    /// Handles the outcome of [`Output::Send`].
+    /// Ends the `attempt` that an [`Output::Send`] asked for. Depending on `outcome`, the attempt's notifier records
+    /// the delivery in the log or schedules a retry.
     pub fn handle_sent(
         &mut self,
         view: &View<'_>,
@@ -456,14 +462,16 @@ impl Delivery {
         }
     }
 
-    /// Handles the outcome of [`Output::Probe`].
+    /// Tells the notifiers of `receiver` whether an [`Output::Probe`] reached it. If this node is in a minority, they
+    /// use that to decide whether they may send.
     pub fn handle_probe(&mut self, now: Instant, receiver: &str, outcome: SendOutcome) {
         for notifier in self.notifiers_of(receiver) {
             notifier.handle_probe(now, outcome);
         }
     }
 
-    /// Returns the requests that bring [`Delivery::list`] up to date. `is_new_list` also fetches pending alerts.
+    /// Returns the requests to peers that bring [`Delivery::list`] up to date. Preparing one listing can take several
+    /// calls. Set `is_new_list` in the first of them, to fetch the peers' pending alerts too.
     pub fn refresh(&mut self, view: &View<'_>, is_new_list: bool) -> Vec<Output> {
         self.roles.start_reading(view.now());
         if is_new_list {
@@ -498,7 +506,8 @@ impl Delivery {
         statuses
     }
 
-    /// Describes the alerts that have no room in the log.
+    /// Returns warnings for the user about the alerts, from this node or from peers, that are not sent because the
+    /// log's memory limit is reached.
     pub fn exceeded_limits(&self, view: &View<'_>) -> Vec<String> {
         let own = self.opener.refused().describe();
         let peers = self.links.incomplete().filter_map(|id| view.node(id));
@@ -637,7 +646,9 @@ impl Delivery {
         }
     }
 
-    /// Removes the records that this node needed for a role that it no longer has.
+    /// Removes the entries and other nodes' episodes that this node stored for a role, such as sender, that it no
+    /// longer has. Does nothing until the current senders and keepers have received the records that they want from
+    /// this node.
     fn drop_handed_over(&mut self, view: &View<'_>) {
         let now = view.now();
         let own = Own {

@@ -74,8 +74,9 @@ impl Closer {
         self.removed_rules = names;
     }
 
-    /// Returns the unobserved episodes that can be closed now, each with its end. Other nodes' episodes are included
-    /// only if `follows_others` is set.
+    /// Returns the unobserved episodes that can be closed now, each with its end, and adds the due queries for orphans
+    /// to `outputs`. `follows_others` says whether this node keeps fetching other nodes' episodes. If not, its copies
+    /// may be outdated, so it judges only its own episodes.
     pub(crate) fn judge(
         &mut self,
         evidence: &Evidence<'_, '_>,
@@ -201,7 +202,8 @@ impl Evidence<'_, '_> {
             .any(|other| other.is_open() && self.is_observed(other))
     }
 
-    /// Returns whether this node must decide the state of an unobserved episode by a query.
+    /// Returns whether the unobserved `episode` is an orphan that this node, as a sender or keeper, must check: no node
+    /// is known to evaluate its alert, but its rule can be run as a query.
     fn is_orphan(&self, episode: &Episode) -> bool {
         matches!(episode.kind, Kind::Target | Kind::Cluster)
             && self.stores_alert_log

@@ -53,7 +53,8 @@ pub(crate) struct Opener {
     unreachable: BTreeMap<NodeId, Arc<Alert>>,
     /// The alerts that did not fit in the log at the last step.
     refused: Excess,
-    /// Counts the changes that other nodes must fetch.
+    /// Counts the changes to this node's episodes. The gossiped digest is derived from this count, so each change makes
+    /// senders and keepers fetch from this node.
     changes: u32,
     pass: u64,
     /// When the current values of the firing alerts were last written to their episodes. All are written in the same
@@ -77,15 +78,17 @@ struct Open {
     /// The longest completed period for which the alert was unmuted. It excludes the running period that began at
     /// `unmuted_since`.
     unmuted_before: Duration,
-    /// Since when the alert has kept firing after the end of the partition in which its episode was recorded. If that
-    /// lasts, the alert is real, and [`Open::review_unreachable_peers`] keeps the episode from counting as refuted.
+    /// Since when this node has doubted that a partition caused the alert, because the partition has ended and the
+    /// alert still fires. If that lasts, [`Open::review_unreachable_peers`] treats the alert as real, and keeps the
+    /// episode from counting as refuted.
     doubted_since: Option<Instant>,
     /// The value of [`Opener::pass`], which counts the calls of [`Opener::follow_rules`], when the alert was last seen
     /// firing.
     pass: u64,
 }
 
-/// A firing alert, and what its rule says about who can observe it.
+/// A firing alert for which an episode may need to be opened or updated. `rule` and `is_posted` say where the alert
+/// comes from, which decides the episode's [`Kind`].
 struct Candidate<'a> {
     firing: Firing<'a>,
     rule: Option<&'a CompiledRule>,
@@ -112,7 +115,8 @@ impl Opener {
 
     /// Ends the episodes of the alerts in `changes`, which were resolved or closed. If an alert disappeared only
     /// because its member is missing from this node's cluster table, its episode stays open and is marked as
-    /// unobserved. Returns the IDs of those alerts.
+    /// unobserved. Returns the IDs of those alerts. `stated_ends` has, by alert ID, the end times that clients gave for
+    /// posted alerts.
     pub(crate) fn end(
         &mut self,
         view: &View<'_>,
@@ -489,7 +493,9 @@ impl Open {
         self.muting = muting;
     }
 
-    /// Returns an updated copy of `episode`, or `None` if no update is needed.
+    /// Returns a copy of `episode` updated from `candidate`, the current state of its alert, or `None` if no update is
+    /// needed. `resends` says that the periodic write of alert values is due, so that a new value alone causes an
+    /// update.
     fn revise(
         &mut self,
         view: &View<'_>,

@@ -88,7 +88,7 @@ impl Orphans {
         self.all.get(id)?.end
     }
 
-    /// Returns why an episode is held open.
+    /// If missing data is keeping the orphan `id` open, returns a description of the missing data for the alert list.
     pub(crate) fn held_because(&self, id: &EpisodeId) -> Option<&String> {
         self.all.get(id)?.held.as_ref().map(|(_, reason)| reason)
     }

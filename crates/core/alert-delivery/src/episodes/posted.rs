@@ -28,7 +28,7 @@ const MESSAGE_BYTES_MAX: usize = 400;
 pub struct PostedAlert {
     /// The labels, which identify the alert.
     pub labels: Labels,
-    /// The annotations.
+    /// The alert's descriptive texts, such as `summary`. Unlike labels, they do not identify the alert.
     pub annotations: Labels,
     /// When the alert began to fire. The default is when it is first sent.
     pub start: Option<Timestamp>,
@@ -57,7 +57,7 @@ pub enum PostError {
 
 #[derive(Debug, Default)]
 pub(crate) struct Posted {
-    /// Each alert and its end, by its ID.
+    /// The posted alerts by ID, each with the time at which it ends unless its client renews it.
     alerts: BTreeMap<String, (Arc<Alert>, Instant)>,
     bytes: usize,
     /// The alerts that have begun since the last call to [`Posted::take_changes`].

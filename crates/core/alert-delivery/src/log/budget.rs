@@ -67,7 +67,8 @@ impl Budget {
         self.total
     }
 
-    /// Replaces a record of `removed` bytes by one of `added` bytes. Only episodes have a share.
+    /// Updates the counts of used memory after a record's size has changed from `removed` to `added` bytes. `share` is
+    /// the share to charge if the record is an episode, and `None` for other records.
     pub(super) fn change(&mut self, share: Option<Share>, removed: usize, added: usize) {
         self.total = self.total + added - removed;
         if let Some(share) = share {
@@ -109,7 +110,8 @@ impl Budget {
                 <= self.memory.guaranteed_part(self.shares.len())
     }
 
-    /// Returns whether a share should give up its oldest episodes, to leave room for new ones.
+    /// Returns whether `share` is crowding out other shares: the memory for episodes is nearly full, and `share` uses
+    /// more than `1 / SMALL_SHARE` of it. Its oldest ended episodes should then be dropped.
     pub(super) fn is_crowding(&self, share: &Share) -> bool {
         let soft_limit = self.soft_limit();
         self.episodes > soft_limit - soft_limit / SMALL_SHARE

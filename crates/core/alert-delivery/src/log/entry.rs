@@ -106,13 +106,16 @@ impl Entry {
         }
     }
 
-    /// Returns a number that grows with each write.
+    /// Returns the highest write count in this entry's version vector, including its own version. Each write of the
+    /// entry raises this count.
     pub(crate) fn count(&self) -> u64 {
         let counts = self.seen.iter().map(|version| version.count);
         counts.fold(self.version.count, u64::max)
     }
 
-    /// Starts a new version of the entry, which replaces every version that the entry has seen.
+    /// Starts a new version of the entry, which supersedes every version that the entry has seen. `writer` is the
+    /// daemon run that writes it, `time` is that daemon's wall-clock time, and `is_time_confirmed` says whether another
+    /// node has confirmed that clock.
     pub(crate) fn advance(&mut self, writer: StartId, time: Timestamp, is_time_confirmed: bool) {
         let count = self.count().saturating_add(1);
         let previous = std::mem::replace(&mut self.version, Version { count, writer });
@@ -172,7 +175,7 @@ impl Entry {
         })
     }
 
-    /// Returns the first end after `time` that the receiver has been told of.
+    /// Returns the earliest end after `time` among the episodes whose resolutions were delivered to the receiver.
     pub(crate) fn end_after(&self, time: Timestamp) -> Option<Timestamp> {
         self.past
             .iter()
@@ -296,7 +299,8 @@ impl Entry {
     }
 }
 
-/// Returns the part of an episode that an entry keeps.
+/// Returns the copy of `episode` to store in [`Entry::firing`]. It has no end, settled receivers or relaying nodes, and
+/// has version 0, so that any version from the origin replaces it.
 pub(super) fn copy_of(episode: &Episode) -> Episode {
     Episode {
         version: 0,

@@ -41,7 +41,7 @@ pub(crate) struct Trust<'a> {
     pub(crate) sends_to: &'a BTreeSet<String>,
     /// The receivers whose entries this node keeps.
     pub(crate) receivers: &'a BTreeSet<String>,
-    /// Whether this node keeps the episodes of others.
+    /// Whether this node stores the episodes of other nodes. If not, it accepts only copies of its own episodes.
     pub(crate) keeps_episodes: bool,
     pub(crate) revoked: &'a BTreeSet<NodeId>,
 }
@@ -60,7 +60,7 @@ impl Trust<'_> {
     }
 }
 
-/// Counts the records that were not stored.
+/// Counts the records from a peer that [`Log::merge`] did not store, by the reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rejected {
     pub(crate) invalid: usize,
@@ -466,7 +466,8 @@ fn is_valid(episode: &Episode) -> bool {
         && times.all(|time| (Timestamp(0)..TIME_MAX).contains(&time))
 }
 
-/// Returns whether the alert names a member whose name differs from the origin's.
+/// Returns whether the episode's origin has raised an alert in another member's name: the alert's `node` is the name of
+/// a member, but not the name of the origin.
 fn speaks_for_another(snapshot: &NodeSnapshot<'_>, episode: &Episode) -> bool {
     let name = episode.alert.node.as_str();
     let origin = snapshot.table.node(&episode.id.origin);

@@ -80,7 +80,7 @@ pub(crate) struct LogItem<T> {
     pub(crate) value: T,
     pub(crate) changed: Instant,
     serial: u64,
-    /// The peer that sent exactly this value, and need not get it back.
+    /// If a peer sent exactly this value: that peer, so that this node does not send the value back to it.
     source: Option<Stream>,
     bytes: usize,
 }
@@ -132,7 +132,8 @@ impl Changes {
     }
 }
 
-/// Some of the changes after a serial number.
+/// The records that changed after a given serial number of the log, up to a size limit. [`Log::delta`] collects them
+/// for a peer or for the state file.
 #[derive(Debug, Default)]
 pub struct Delta {
     /// The changed records.
@@ -156,7 +157,8 @@ pub struct Audience<'a> {
 }
 
 impl Log {
-    /// Creates the log from all changes that were saved, oldest first.
+    /// Creates the log of this node, `me`, from the records of the state file, which `saved` lists oldest first. `run`
+    /// identifies this start of the daemon. The log's memory is charged to `ledger`.
     pub(crate) fn new(
         now: Instant,
         me: NodeId,
@@ -233,7 +235,7 @@ impl Log {
         finished.is_some_and(|item| item.value.numbers.contains(&id.number))
     }
 
-    /// Returns whether the log has anything from this origin.
+    /// Returns whether the log has an episode from the node `origin`, or a record of that node's finished episodes.
     pub(crate) fn knows_of(&self, origin: NodeId) -> bool {
         self.episodes_from(origin).next().is_some() || self.runs_of(origin).next().is_some()
     }
@@ -247,7 +249,8 @@ impl Log {
         entries.map(|(_, item)| &item.value)
     }
 
-    /// Returns the alerts that a receiver may count as firing.
+    /// Returns the IDs of the alerts that may have been announced to `receiver` as firing, and whose resolutions are
+    /// not known to have been delivered.
     pub(crate) fn announced(&self, receiver: &str) -> impl Iterator<Item = &String> {
         let entries = self.entries.get(receiver).into_iter().flatten();
         entries.filter_map(|(alert, item)| item.value.firing.as_ref().map(|_| alert))
@@ -282,7 +285,8 @@ impl Log {
         is_admitted
     }
 
-    /// Changes an episode, unless it is finished. Returns whether that made a difference.
+    /// Applies `change` to the episode `id`, and returns whether the episode changed. Does nothing if the episode is
+    /// not in the log, for example because it is finished.
     pub(crate) fn update_episode(
         &mut self,
         now: Instant,
@@ -310,7 +314,8 @@ impl Log {
         has_changed
     }
 
-    /// Changes or creates an entry.
+    /// Applies `change` to the entry of what `receiver` was told about the alert with the ID `alert`, starting from a
+    /// blank entry if there is none. Stores the result only if `change` modified the entry.
     pub(crate) fn update_entry(
         &mut self,
         now: Instant,
@@ -341,7 +346,8 @@ impl Log {
         self.remove_episode(&id);
     }
 
-    /// Returns whether the episode's producer should give up its oldest episodes.
+    /// Returns whether the memory for episodes is nearly full, and the share to which `episode` is charged uses a large
+    /// part of it. That share's oldest ended episodes should then be dropped to make room.
     pub(crate) fn is_crowding(&self, episode: &Episode) -> bool {
         self.budget.is_crowding(&Share::of(episode, self.me))
     }
@@ -351,15 +357,16 @@ impl Log {
         self.budget.update();
     }
 
-    /// Returns the first serial number after `after` whose record the audience gets.
+    /// Returns the serial number of the next record to send to a peer: the first that changed after the serial number
+    /// `after`, and that `audience` selects.
     pub(crate) fn next_change(&self, after: u64, audience: &Audience<'_>) -> Option<u64> {
         let mut later = self.order.range((Bound::Excluded(after), Bound::Unbounded));
         let first = later.find(|(_, key)| self.is_for(key, audience));
         first.map(|(serial, _)| *serial)
     }
 
-    /// Returns the changes after a serial number, until they reach `bytes_max`. Without an audience, all kinds of
-    /// record are included.
+    /// Returns the records that changed after the serial number `after`, stopping once their size reaches `bytes_max`.
+    /// `audience` selects the records for one peer. `None` selects all records, for the state file.
     pub fn delta(&self, after: u64, audience: Option<&Audience<'_>>, bytes_max: usize) -> Delta {
         let mut delta = Delta {
             changes: Changes::default(),
@@ -427,7 +434,7 @@ impl Log {
         has_news
     }
 
-    /// Returns whether the log has episodes of other nodes, or entries.
+    /// Returns whether the log has any entry, or any episode whose origin is another node.
     pub(crate) fn has_foreign_records(&self) -> bool {
         let ends = [
             self.episodes.first_key_value(),
@@ -477,7 +484,9 @@ impl Log {
         }
     }
 
-    /// Removes old entries and `Finished` records. This visits all entries, so call it rarely.
+    /// Removes old entries and `Finished` records. This visits all entries, so call it rarely. `is_listed` says whether
+    /// the cluster table has a node. If it does not, all that node's `Finished` records are removed once they have been
+    /// unchanged for [`RETENTION`].
     pub(crate) fn expire(&mut self, now: Instant, is_listed: &dyn Fn(NodeId) -> bool) {
         let entries = self.entries.values().flat_map(BTreeMap::values);
         let mut past: Vec<_> = entries
@@ -645,7 +654,8 @@ impl Log {
         }
     }
 
-    /// Gives a new value the next serial number.
+    /// Wraps the record `value` in a [`LogItem`] for the caller to store. Lists `key` under the next serial number, and
+    /// charges `bytes` to the budget. `source` is the peer that sent exactly this value, if any.
     fn new_item<T>(
         &mut self,
         now: Instant,
@@ -680,7 +690,8 @@ pub(crate) struct MessageSubject<'a> {
     pub(crate) alert: &'a str,
     pub(crate) episode: EpisodeId,
     pub(crate) is_firing: bool,
-    /// [`Entry::count`] of the peer's entry.
+    /// The write count ([`Entry::count`]) of the peer's entry for this receiver and alert. If this node's entry has a
+    /// higher count, the peer's entry is outdated.
     pub(crate) count: u64,
 }
 

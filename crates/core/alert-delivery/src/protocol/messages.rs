@@ -101,7 +101,7 @@ pub struct ClaimReply {
     pub(crate) news: Changes,
 }
 
-/// What a message is about.
+/// The message that a sender intends to send in one attempt: its receiver and its alerts. Claims and leases carry this.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Intent {
     pub(crate) receiver: String,

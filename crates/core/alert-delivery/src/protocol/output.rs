@@ -16,11 +16,12 @@ use std::sync::Arc;
 /// Work for the caller of `Alerter`. Every request must get a result.
 #[derive(Clone, Debug)]
 pub enum Output {
-    /// Set or remove an extension of the node's record.
+    /// Set an extension field of this node's gossiped record to the given bytes, or remove the field if they are
+    /// `None`.
     Advertise(Extension, Option<Vec<u8>>),
-    /// Send the request to a node, then call `handle_sync_reply`.
+    /// Send this request for an exchange of alert log changes to the given peer, then call `handle_sync_reply`.
     Sync(NodeId, Box<SyncLog>),
-    /// Send the request to a node, then call `handle_claim_reply`.
+    /// Send this claim to the given sender, so that it does not send the same alerts. Then call `handle_claim_reply`.
     Claim(NodeId, Arc<ClaimAlerts>),
     /// Deliver a message within [`SEND_TIMEOUT`](crate::attempt::SEND_TIMEOUT), then call `handle_sent`.
     Send(AttemptId, Notification),
@@ -29,7 +30,7 @@ pub enum Output {
     Probe(String),
     /// Record in history that an alert fired, began to flap or was resolved.
     Record(Arc<Alert>),
-    /// Record in history something else that happened to an alert.
+    /// Record in history an event of an alert that is not a change of its state, such as being muted.
     Note(Arc<Alert>, Note),
     /// Run an action's command. The number counts attempts from 1.
     Run(AlertAction, Arc<Alert>, u32),
@@ -40,7 +41,7 @@ pub enum Output {
     Evaluate(Box<EvaluateRule>),
     /// Expand templates on another thread, then call `handle_expanded`, even after a failure.
     Expand(Box<Expansion>),
-    /// Send the request to a node, then call `handle_held`.
+    /// Ask the given peer which jobs and metrics it records, then call `handle_held` with the answer.
     ListHeld(NodeId, ListHeld),
     /// Publish a rule's results on the bus, and end the series that the rule published before but no longer returns.
     Publish(Recording),
@@ -100,7 +101,8 @@ pub enum DropReason {
 }
 
 impl DropReason {
-    /// Returns the text that follows "because".
+    /// Returns the reason as a clause for the user, worded to complete a sentence such as "The alert was not sent,
+    /// because ...".
     pub fn describe(self) -> &'static str {
         match self {
             DropReason::Refuted => "only a part of the cluster that was cut off saw it",
@@ -150,7 +152,7 @@ pub struct Notification {
 /// One episode in a message.
 #[derive(Clone, Debug)]
 pub struct NotifiedAlert {
-    /// The alert, whose `since` is the start.
+    /// The alert. Its field `since` is the start time of the episode.
     pub alert: Arc<Alert>,
     /// The end, if the alert is resolved.
     pub end: Option<Timestamp>,

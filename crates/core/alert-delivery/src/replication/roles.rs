@@ -75,7 +75,8 @@ impl Roles {
         }
     }
 
-    /// Chooses the senders of each receiver among the nodes that may send to it.
+    /// Chooses the keepers, and the senders of each receiver. `eligible` has, by receiver, the nodes that may send to
+    /// it. If the roles change, the previous senders are remembered for [`HANDOVER`].
     pub(crate) fn assign(
         &mut self,
         snapshot: &NodeSnapshot<'_>,
@@ -176,7 +177,7 @@ impl Roles {
         self.stores_alert_log() || self.reading_until.is_some()
     }
 
-    /// Returns whether this node sends to any receiver, or has recently.
+    /// Returns whether this node is a sender of any receiver, or was one within the last [`HANDOVER`].
     pub(crate) fn has_sent(&self) -> bool {
         let former = self.former.keys().map(|(id, _)| id);
         self.senders

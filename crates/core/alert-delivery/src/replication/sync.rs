@@ -54,13 +54,14 @@ const IDLE_MAX: Duration = Duration::from_mins(10);
 const RECEIVERS_MAX: usize = 1_024;
 
 impl SyncLog {
-    /// Adds as many pending alerts as fit.
+    /// Puts those of `alerts` that are pending into this response, up to [`PENDING_BYTES_MAX`], for a peer that has
+    /// asked for them.
     pub(crate) fn add_pending<'a>(&mut self, alerts: impl Iterator<Item = &'a Arc<Alert>>) {
         self.pending = Some(pending_within_limit(alerts));
     }
 }
 
-/// The exchanges with all peers.
+/// The state of this node's exchanges of alert log changes, with one [`Link`] for each peer.
 #[derive(Debug)]
 pub(crate) struct Links {
     links: BTreeMap<NodeId, Link>,
@@ -95,9 +96,11 @@ struct Link {
     /// When this node last had all of the peer's changes.
     synced_at: Option<Instant>,
     behind_since: Option<Instant>,
-    /// The digest of this node's episodes at the last exchange with the peer.
+    /// The digest that this node's episodes had at the last exchange with the peer. If the current digest differs, this
+    /// node has changes that the peer has not fetched.
     fetched: Option<u32>,
-    /// Since when `fetched` has differed from this node's current digest.
+    /// Since when this node has had changes that the peer has not fetched, meaning that `fetched` differs from this
+    /// node's current digest.
     unfetched_since: Option<Instant>,
     /// Whether an exchange is needed although no digest has changed.
     is_prompted: bool,
@@ -132,7 +135,7 @@ impl Advertised {
     }
 }
 
-/// What a node needs to write its side of an exchange.
+/// This node's own state, from which it builds the request or response that it sends in an exchange.
 #[derive(Clone, Copy)]
 pub(crate) struct Own<'a> {
     pub(crate) log: &'a Log,
@@ -182,7 +185,8 @@ impl Links {
         std::mem::take(&mut self.rejected)
     }
 
-    /// Starts the exchanges that are due, those with other senders first.
+    /// Adds a request to `outputs` for each peer with which an exchange is due, starting with senders and keepers.
+    /// `own` is this node's log and other state, from which the requests are built.
     pub(crate) fn step(&mut self, view: &View<'_>, own: Own<'_>, outputs: &mut Vec<Output>) {
         let now = view.now();
         if !own.roles.keeps_episodes() {
@@ -213,7 +217,8 @@ impl Links {
         }
     }
 
-    /// Merges a peer's request or response. Returns whether all its changes have now arrived.
+    /// Merges the changes in `message`, a request or response from `peer`, into `log`, and notes which records the peer
+    /// wants. Returns whether this node has now read the peer's log to the end.
     pub(crate) fn receive(
         &mut self,
         view: &View<'_>,
@@ -285,12 +290,15 @@ impl Links {
         self.followed.contains(&origin)
     }
 
-    /// Returns the response to a peer's request.
+    /// Returns the response to an exchange that `peer` has started. It carries the next page of changes from this
+    /// node's log, `own.log`.
     pub(crate) fn reply(&mut self, now: Instant, peer: NodeId, own: Own<'_>) -> SyncLog {
         self.link(now, peer, own.roles).message(peer, own)
     }
 
-    /// Ends this node's request. Returns the next one if more pages remain.
+    /// Records that this node's request to `peer` is over. `progress` says whether it failed, or read part or all of
+    /// the peer's log. If either node has pages left to send, returns the next request, built from this node's state
+    /// `own`.
     pub(crate) fn finish(
         &mut self,
         view: &View<'_>,
@@ -394,7 +402,8 @@ impl Links {
             .unwrap_or_default()
     }
 
-    /// Returns whether this node has the present episodes of a node that is up.
+    /// Returns whether this node's copy of the episodes of `node`, a running member, is up to date. It is if the digest
+    /// that `node` gossips shows nothing to fetch, or if an exchange completed within the last [`RECENT`].
     pub(crate) fn is_current(&self, view: &View<'_>, node: &NodeEntry) -> bool {
         let advertised = Advertised::of(node);
         let link = self.links.get(&node.record.id);
@@ -490,7 +499,8 @@ impl Links {
         })
     }
 
-    /// Returns the pending alerts of a node that has been asked for them.
+    /// Returns the pending alerts that this node last fetched from the peer `node`, or `None` if it has no recent
+    /// answer from that peer.
     pub(crate) fn pending_of(&self, node: NodeId) -> Option<&[Arc<Alert>]> {
         Some(&self.links.get(&node)?.pending.as_ref()?.1)
     }
@@ -520,7 +530,8 @@ impl Links {
         })
     }
 
-    /// Returns whether all senders and keepers have received all the records that they want from this node.
+    /// Returns whether all senders and keepers have received all the records that they want from this node. `me` is
+    /// this node's ID, and `own` has its log and roles.
     pub(crate) fn has_handed_over(&mut self, me: NodeId, own: Own<'_>) -> bool {
         let mut others = own.roles.log_nodes().into_iter().filter(|id| *id != me);
         others.all(|id| {
@@ -529,7 +540,8 @@ impl Links {
         })
     }
 
-    /// Returns the nodes with which this node exchanges log changes.
+    /// Returns the running peers with which this node should exchange log changes. `own` has this node's log and roles,
+    /// and `log_nodes` are the senders and keepers.
     fn peers<'a>(
         &self,
         view: &View<'a>,

@@ -32,7 +32,8 @@ pub struct Router {
     destinations: BTreeMap<String, Destination>,
 }
 
-/// A route with all that it inherits.
+/// A route in which the options that it does not set, such as the receiver and the timing, have been filled in from its
+/// ancestors or from the defaults.
 #[derive(Clone, Debug)]
 pub struct ResolvedRoute {
     /// The receiver's name in the route tree. For a receiver's own route, the name of that receiver.
@@ -59,7 +60,8 @@ pub struct ResolvedRoute {
     pub active_time_intervals: Vec<String>,
     /// The labels of each route from the root down. They are shared, because thousands of routes can inherit them.
     labels: Vec<Arc<Labels>>,
-    /// The matchers from the root down, as in Alertmanager's group keys.
+    /// The route's part of an Alertmanager group key: the matchers of each route from the root down to this one, joined
+    /// by `/`.
     key: String,
     children: Vec<usize>,
     /// How many routes to the same receiver an alert can have matched, through `continue`, before it reaches this
@@ -83,7 +85,8 @@ pub struct Destination {
 type Counts = BTreeMap<String, usize>;
 
 impl Router {
-    /// Combines a tree, which [`RoutingConfig::check`] accepts, with the routing of each receiver.
+    /// Builds a router from the route tree in `config`, which must have passed [`RoutingConfig::check`]. `receivers`
+    /// has, by receiver name, either the receiver's name in the tree or a separate route for it.
     pub fn new(config: &RoutingConfig, receivers: &BTreeMap<String, Routing>) -> Router {
         let mut router = Router::default();
         if let Some(root) = &config.route {
@@ -115,7 +118,7 @@ impl Router {
         found
     }
 
-    /// Returns the receivers to which the route at a position sends.
+    /// Returns the names of the receivers to which a route sends. `route` is an index into [`Router::routes`].
     pub fn receivers_of(&self, route: usize) -> impl Iterator<Item = &str> {
         let destinations = self.destinations.iter();
         let reached = destinations.filter(move |(_, destination)| destination.has(route));
@@ -223,7 +226,7 @@ impl ResolvedRoute {
         &FORMER
     }
 
-    /// Returns the labels that the alerts of one group share.
+    /// Returns those of an alert's `labels` that this route's `group_by` selects. They identify the alert's group.
     pub fn group(&self, labels: &Labels) -> Labels {
         let pairs = self.group_pairs(labels);
         pairs

@@ -30,7 +30,9 @@ pub(crate) struct Sent {
     pub(crate) listed: Vec<String>,
 }
 
-/// Returns the message for a batch, or `None` if the batch has only resolutions that the receiver does not want.
+/// Builds the message for `batch`, and returns it with the facts needed to record its outcome. The message also lists
+/// the group's unchanged firing alerts, as far as they fit in `bytes_max`. Returns `None` if the batch has only
+/// resolutions that the receiver does not want.
 pub(crate) fn compose(
     planner: &Planner<'_, '_>,
     batch: &Batch,
@@ -132,7 +134,8 @@ fn reason(batch: &Batch, changes: &[NotifiedAlert], has_others: bool) -> Reason 
     }
 }
 
-/// Returns the ID of the message, and the changes that the receiver wants.
+/// Returns the ID of the message for `batch`, and the batch's notices in the form that the receiver gets. If
+/// `send_resolved` is off, resolutions are left out, except for episodes that were due to be announced but never were.
 fn changes(
     planner: &Planner<'_, '_>,
     route: &ResolvedRoute,
@@ -171,13 +174,15 @@ fn changes(
     (stable_hash(parts.chain([planner.receiver])), alerts)
 }
 
-/// Returns whether an episode fired for so long that a message about it must have been due.
+/// Returns whether the episode of `notice` fired for longer than both the `group_wait` and the `group_interval` of
+/// `route`. If so, a message about it must have become due while it fired.
 fn has_outlasted(notice: &Notice, route: &ResolvedRoute) -> bool {
     let wait = route.group_wait.max(route.group_interval);
     notice.time().since(notice.episode.fired) > wait
 }
 
-/// Returns the alert as the receiver gets it.
+/// Converts `notice` to the alert that the receiver gets. If `is_shortened`, annotations and evidence are left out.
+/// `sequence` is the position of this update among all that the receiver has been sent about the alert.
 fn notified(notice: &Notice, is_shortened: bool, sequence: u32) -> NotifiedAlert {
     let episode = &notice.episode;
     let mut alert = Arc::clone(&episode.alert);

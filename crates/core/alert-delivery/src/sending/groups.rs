@@ -116,7 +116,8 @@ impl Change<'_> {
     }
 }
 
-/// Returns the time until the next multiple of `interval`.
+/// Returns the time from `elapsed` until the next multiple of `interval`, such as 3 minutes if 7 minutes have elapsed
+/// and the interval is 5 minutes.
 fn until_next(elapsed: Duration, interval: Duration) -> Duration {
     let past = elapsed.as_millis() % interval.as_millis().max(1);
     interval.saturating_sub(Duration::from_millis(past as u64))

@@ -63,7 +63,7 @@ pub(crate) struct Leases {
     run: StartId,
     own: InProgress,
     leases: BTreeMap<LeaseId, Lease>,
-    /// The leases that were saved, and have ended since.
+    /// The leases that have ended since they were written to the state file. The next save must record their ends.
     ended: Vec<LeaseId>,
 }
 
@@ -92,7 +92,8 @@ impl Leases {
         &self.own
     }
 
-    /// Returns the alerts that other nodes are sending to a receiver.
+    /// Returns the IDs of the alerts on which other nodes hold a lease for sending to `receiver`. The leases of the
+    /// node `except` are ignored.
     pub(crate) fn leased(&self, receiver: &str, except: Option<NodeId>) -> BTreeSet<&str> {
         let leases = self.leases.iter().filter(|(id, lease)| {
             id.holder != self.me && Some(id.holder) != except && lease.intent.receiver == receiver
@@ -101,7 +102,8 @@ impl Leases {
         alerts.map(|claimed| claimed.alert.as_str()).collect()
     }
 
-    /// Begins an attempt of this node.
+    /// Registers a new attempt by this node to send the alerts in `intent`, and returns its ID. Also records a lease,
+    /// so that a restart can tell from the state file that the attempt was interrupted.
     pub(crate) fn begin(&mut self, now: Instant, intent: Arc<Intent>) -> AttemptId {
         let attempt = AttemptId(self.own.next);
         self.own.next += 1;
@@ -115,7 +117,7 @@ impl Leases {
         self.remove(self.own_id(attempt));
     }
 
-    /// Gives a peer a lease on the alerts of its claim that were not refused.
+    /// Gives the peer `holder` a lease on the alerts in its `claim`, except for those that this node's `reply` refuses.
     pub(crate) fn grant(
         &mut self,
         now: Instant,
@@ -165,7 +167,8 @@ impl Leases {
         }
     }
 
-    /// Ends the leases of peers that have failed or taken too long.
+    /// Ends the peers' leases that have run out, or whose holder is no longer up. Their messages may or may not have
+    /// arrived, so `abandon` marks the entries of their alerts as in doubt.
     pub(crate) fn expire(&mut self, view: &View<'_>, log: &mut Log) {
         let expired = self.leases.iter().filter(|(id, lease)| {
             id.holder != self.me && (view.now() >= lease.until || !view.is_up(id.holder))

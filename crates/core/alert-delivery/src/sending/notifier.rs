@@ -44,7 +44,8 @@ pub(crate) struct Notifier {
     stepped_at: Instant,
 }
 
-/// What all notifiers of a node work on.
+/// The parts of `Delivery` that this node's notifiers, one for each destination, borrow in turn to plan and send
+/// messages.
 pub(crate) struct Shared<'a> {
     pub(crate) log: &'a mut Log,
     pub(crate) leases: &'a mut Leases,
@@ -78,7 +79,8 @@ struct Attempt {
 }
 
 impl ReceiverStatus {
-    /// Adds the state of another destination of the same receiver.
+    /// Merges `other`, the status of another destination of the same receiver, into this status, so that one status can
+    /// be reported for the whole receiver.
     pub(crate) fn add(&mut self, other: ReceiverStatus) {
         self.owed += other.owed;
         self.overdue = self.overdue.max(other.overdue);
@@ -214,8 +216,8 @@ impl Notifier {
         }
     }
 
-    /// Starts attempts, and sends the messages whose claims have been answered. `senders` is empty
-    /// unless this node is among them.
+    /// Claims the alerts whose messages are due, and sends the messages whose claims have been answered. `senders` is
+    /// the receiver's owner followed by its standbys, or is empty if this node must not start any attempt.
     pub(crate) fn step(&mut self, view: &View<'_>, senders: &[NodeId], shared: &mut Shared<'_>) {
         let now = view.now();
         let elapsed = now - std::mem::replace(&mut self.stepped_at, now);
@@ -607,13 +609,14 @@ impl Attempt {
         self.batch.blocked_for.as_secs() as u32
     }
 
-    /// Returns whether the attempt goes ahead whatever the other senders answer.
+    /// Returns whether other senders have blocked an alert of this attempt for at least [`BLOCKED_MAX`]. If so, the
+    /// message is sent even if they refuse the claim.
     fn is_forced(&self) -> bool {
         self.batch.blocked_for >= BLOCKED_MAX
     }
 }
 
-/// Returns the alerts that are in an attempt.
+/// Returns the IDs of the alerts that this node is busy claiming or sending in one of `attempts`.
 fn busy(attempts: &BTreeMap<AttemptId, Attempt>) -> BTreeSet<&str> {
     let alerts = attempts.values().flat_map(|attempt| &attempt.batch.alerts);
     alerts.map(|(alert, _)| alert.as_str()).collect()

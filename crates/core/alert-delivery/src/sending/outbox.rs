@@ -43,7 +43,8 @@ pub(crate) struct Outbox {
     /// Like `served`, but for each producer of each origin. It decides which of an origin's producers goes next.
     served_producers: BTreeMap<(NodeId, Option<Principal>), u64>,
     turns: u64,
-    /// Counts the accepted messages.
+    /// The number of messages from this outbox that the receiver has accepted. If it grows while one alert keeps
+    /// failing, the receiver works, and that alert may be the cause.
     accepted: u64,
 }
 
@@ -75,7 +76,7 @@ pub(crate) struct Due {
 /// The alerts of one message.
 #[derive(Debug)]
 pub(crate) struct Batch {
-    /// Each alert's ID, and those of its notices that fit.
+    /// Each alert's ID, with as many of the alert's waiting notices as fit in the message.
     pub(crate) alerts: Vec<(String, Vec<Notice>)>,
     /// The longest time for which other senders have blocked this node from sending any of `alerts`.
     pub(crate) blocked_for: Duration,
@@ -113,8 +114,9 @@ impl Outbox {
         self.due.iter()
     }
 
-    /// Replaces the next message about an alert. The message keeps its retry state unless it changes between firing and
-    /// resolved.
+    /// Makes `notices` the next message about `alert` and computes when it is due, or removes the message if `notices`
+    /// is empty. A waiting message keeps its retry state unless it changes between firing and resolved. `is_standby`
+    /// says whether this node is a standby for the receiver.
     pub(crate) fn update(
         &mut self,
         planner: &Planner<'_, '_>,
@@ -236,7 +238,8 @@ impl Outbox {
         batches
     }
 
-    /// Notes that another sender has refused the claim to an alert.
+    /// Delays `alert` by [`CLAIM_RETRY`], because another sender has refused the claim that this node made at
+    /// `claimed_at`. The time from that claim until the retry counts towards [`BLOCKED_MAX`].
     pub(crate) fn handle_refused_claim(&mut self, now: Instant, alert: &str, claimed_at: Instant) {
         if let Some(due) = self.due.get_mut(alert) {
             due.retry_at = now + CLAIM_RETRY;
@@ -355,7 +358,8 @@ impl Due {
     }
 
     /// Schedules a retry after a refusal, and returns whether to drop the alert instead. Only an ended alert is
-    /// dropped, and only if the receiver has accepted other messages since the first refusal.
+    /// dropped, and only if the receiver has accepted other messages since the first refusal. `accepted` is the number
+    /// of messages that it has accepted so far.
     fn handle_refusal(&mut self, now: Instant, accepted: u64) -> bool {
         let (count, accepted_before) = self.refusals.get_or_insert((0, accepted));
         let wait = REFUSED_RETRY.saturating_mul(2_u32.saturating_pow(*count));

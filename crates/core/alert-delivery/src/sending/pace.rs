@@ -127,7 +127,8 @@ impl Pace {
 pub(crate) struct PathCheck {
     is_probing: bool,
     next_probe: Instant,
-    /// When messages may be sent.
+    /// The period in which the path to the receiver counts as open, so that this node may send although it is in a
+    /// minority. Each probe that reaches the receiver sets a new end.
     open: Range<Instant>,
     unreachable_since: Option<Instant>,
     /// Whether the last probe was answered with an error.
@@ -187,7 +188,8 @@ impl PathCheck {
             };
     }
 
-    /// Notes that a probe or a message got no answer.
+    /// Notes that the receiver did not answer a probe or a message. This ends the period (`open`) in which this node
+    /// may send despite being in a minority.
     pub(crate) fn handle_unreachable(&mut self, now: Instant) {
         self.open.end = now;
         self.unreachable_since.get_or_insert(now);

@@ -36,12 +36,14 @@ const HANDOVER_WAIT: Duration = Duration::from_secs(20);
 /// How long after its start a node may still be fetching the log changes that were made while it was down.
 const CATCHING_UP: Duration = Duration::from_mins(5);
 
-/// The next steps for one alert.
+/// What a sender must do next about one alert for one receiver: the notices to send, and the changes to make to the
+/// log.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     /// The next message: one firing episode, or all episodes that have ended.
     pub(crate) notices: Vec<Notice>,
-    /// The episodes that need no message, each with a drop reason if the episode was owed.
+    /// The ended episodes to mark as settled for the receiver without sending a message. If an episode was owed, it
+    /// comes with the reason why it is dropped.
     pub(crate) settled: Vec<(EpisodeId, Option<DropReason>)>,
     /// If the announced episode has ended but another node's episode of the same event is still open: that open
     /// episode, which the entry should name from now on.
@@ -69,7 +71,7 @@ pub(crate) struct Planner<'a, 'v> {
     pub(crate) groups: OnceCell<Groups>,
 }
 
-/// The records about one alert.
+/// The episodes of one alert, and one receiver's entry for that alert, from which a [`Plan`] is derived.
 struct Records<'a> {
     entry: Option<&'a LogItem<Entry>>,
     /// The episode that the receiver may count as firing.
@@ -273,7 +275,8 @@ impl<'a> Planner<'a, '_> {
     }
 
     /// Checks that an ended event that was never announced still needs a message. Returns `Err(None)` if no message is
-    /// owed, and `Err(Some(reason))` if an owed message is dropped.
+    /// owed, and `Err(Some(reason))` if an owed message is dropped. `copies` are the episodes that different origins
+    /// recorded of the event.
     fn check_owed(
         &self,
         records: &Records<'a>,
@@ -301,8 +304,9 @@ impl<'a> Planner<'a, '_> {
         }
     }
 
-    /// Returns the notice that resolves an event. `copies` are the event's episodes from different origins. The notice
-    /// has the labels and start time of `known`, and the latest end among `copies`.
+    /// Returns the notice that resolves an event. `copies` are the event's episodes from different origins, and the
+    /// notice has the latest of their ends. Its labels and start time come from `known`: the episode that was announced
+    /// to the receiver, or one of `copies` if none was.
     fn resolution(&self, known: &Episode, copies: &[&Episode]) -> Notice {
         let ends = copies.iter().filter_map(|copy| copy.end.as_ref());
         let mut end = ends.max_by_key(|end| end.time).cloned();

@@ -28,7 +28,8 @@ pub struct AgreedClock {
     /// What the Unix time may be if this machine's unconfirmed wall clock is wrong, as a pair of a monotonic time and
     /// the estimated Unix time at that moment. It comes from the time saved before the restart, or from a peer's clock.
     alternative: Option<(Instant, Timestamp)>,
-    /// The deadline for using `alternative`. `None` once the deadline has passed or the agreed time is confirmed.
+    /// Until when this node doubts its unconfirmed wall clock, and so also uses the time in `alternative`. `None` once
+    /// this deadline has passed or the agreed time is confirmed.
     doubted_until: Option<Instant>,
     offsets: Offsets,
 }

@@ -40,7 +40,7 @@ static AGE: Metric = Metric::gauge(
 /// The metrics about members that rules read from the cluster table.
 pub static MEMBER_METRICS: [&Metric; 3] = [&STATE, &STATE_AGE, &AGE];
 
-/// Returns whether the selector names one of [`MEMBER_METRICS`].
+/// Returns whether `selector` names one of [`MEMBER_METRICS`], which exist only in the cluster table.
 pub(crate) fn is_selected(selector: &Selector) -> bool {
     MEMBER_METRICS
         .iter()
@@ -66,7 +66,8 @@ pub(crate) struct MemberSeries<'a> {
     /// The members for which to generate series. No two of them have the same name.
     pub(crate) nodes: Vec<&'a NodeEntry>,
     pub(crate) host_targets: HostTargets,
-    /// The age of the cluster table from which `nodes` were taken.
+    /// The time that has elapsed since `nodes` were copied from the cluster table. It is added to the ages in `nodes`,
+    /// to make them current.
     pub(crate) elapsed: Duration,
 }
 

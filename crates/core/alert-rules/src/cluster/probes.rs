@@ -64,7 +64,8 @@ pub(crate) fn describe(
     Vec::from_iter(texts).join("; ")
 }
 
-/// Serves the series of [`PROBE_FAILING`] that are about the whole cluster.
+/// A PromQL storage that generates the cluster-wide series of [`PROBE_FAILING`] from the cluster table. They report
+/// shared failures: probes that most running nodes fail.
 pub(crate) struct SharedFailures<'a> {
     pub(crate) snapshot: &'a NodeSnapshot<'a>,
     /// The probes that have a cluster-wide alert. They get a series even if no node fails them, because the alert needs

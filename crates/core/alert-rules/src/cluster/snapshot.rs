@@ -13,22 +13,22 @@ pub const FULL_TABLE_WAIT: Duration = Duration::from_secs(10);
 /// Nodes that are lost within this time of each other were probably lost for the same reason.
 pub const SAME_CAUSE: Duration = Duration::from_secs(10);
 
-/// What a node knows at one point in time.
+/// What this node knows about itself and the cluster at one point in time.
 #[derive(Clone, Copy, Debug)]
 pub struct NodeSnapshot<'a> {
-    /// The monotonic time.
+    /// The reading of this node's monotonic clock.
     pub now: Instant,
-    /// The wall-clock time.
+    /// This node's wall-clock time at `now`.
     pub wall: Timestamp,
-    /// The node's name.
+    /// This node's name.
     pub name: &'a str,
     /// The cluster table, without the former installations of reinstalled machines.
     pub table: &'a Snapshot,
     /// The processes that use the most resources on this node.
     pub usage: Option<&'a Usage>,
-    /// The text of each problem in the node's status, by component.
+    /// The text of each problem that this node reports about itself, by the name of the affected component.
     pub problems: Option<&'a BTreeMap<String, String>>,
-    /// The node's hardware faults.
+    /// This node's hardware faults.
     pub faults: &'a [FaultView],
 }
 
@@ -51,7 +51,8 @@ impl<'a> NodeSnapshot<'a> {
             .is_some_and(|me| me.record.is_in_safe_mode())
     }
 
-    /// Chooses up to `count` of `nodes` for alerting work: the owner, and then its standbys.
+    /// Chooses up to `count` of `nodes` for alerting work, among those that are up. Returns the owner's ID first, and
+    /// then the IDs of the standbys. Chooses none if this node is away from the cluster's network.
     pub fn assign<'n>(
         &self,
         count: usize,

@@ -55,7 +55,8 @@ impl Summary {
     }
 }
 
-/// Returns how many seconds a clock with this [`clock_offset`] is ahead of the median of the reference clocks.
+/// Returns how many seconds a wall clock is ahead of the median of the zone's reference clocks. `offset` is that wall
+/// clock's [`clock_offset`], in milliseconds. Returns `None` if no reference clock has been published.
 pub fn clock_skew(snapshot: &NodeSnapshot<'_>, offset: i64) -> Option<f64> {
     let mut offsets: Vec<_> = references(snapshot)
         .filter_map(|node| Summary::of(node)?.clock)

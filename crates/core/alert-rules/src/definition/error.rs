@@ -19,7 +19,8 @@ pub struct RuleError {
 }
 
 impl RuleError {
-    /// Attributes a mistake to a rule.
+    /// Creates the error for the mistake `cause` in the rule named `rule`. `field` names the field at fault, if there
+    /// is one.
     pub fn new(rule: &str, field: Option<&'static str>, cause: RuleMistake) -> RuleError {
         RuleError {
             rule: rule.into(),

@@ -68,14 +68,15 @@ impl Buffered {
     }
 }
 
-/// A buffer for a rule's `when`, and one for its `clear`.
+/// The recent samples of the series that one rule selects on this node. There is one buffer for the rule's `when`, and
+/// a second if the rule has a `clear`.
 #[derive(Debug)]
 pub(crate) struct LiveSeries {
     buffers: Vec<Buffer>,
-    /// The node's name and labels.
+    /// This node's name and labels.
     node: (String, LabelSet),
     memory: Reservation,
-    /// Whether the ledger refused the most recent request to resize `memory`.
+    /// Whether the buffers are short of memory, because the ledger refused the most recent request to resize `memory`.
     is_short: bool,
     buffered: Buffered,
     /// Whether the rule can fall back to querying the store when its windows do not fit in memory.

@@ -69,7 +69,8 @@ pub struct Placement {
 pub struct MemberIndex(OnceCell<Vec<usize>>);
 
 impl<'a> EvalContext<'a> {
-    /// Returns the context of an evaluation that covers all series groups and lacks no data.
+    /// Returns the context of an evaluation of `rule` that covers all series groups and lacks no data. `context` has
+    /// the settings that templates can read, such as the external URL.
     pub(crate) fn new(
         snapshot: &'a NodeSnapshot<'a>,
         rule: &'a CompiledRule,

@@ -22,7 +22,7 @@ pub struct Gap {
     pub(crate) labels: LabelSet,
     /// Why the data is missing.
     pub cause: GapCause,
-    /// Whether the node is down, but the query could still use the last samples that the node recorded.
+    /// Whether the node whose data is missing is down, but the query could still use the last samples that it recorded.
     pub(crate) has_last_values: bool,
     /// Whether the series have current samples, and only past samples within the rule's window are missing.
     pub(crate) is_in_window: bool,
@@ -80,7 +80,8 @@ impl Gap {
         self.labels.get(INSTANCE).is_none_or(|own| own == instance)
     }
 
-    /// Returns a gap for anything that the node `name` has recorded.
+    /// Returns a gap which says that the node `name` did not answer a query. The gap affects every result, because it
+    /// is not known which series that node has.
     pub(crate) fn of_node(name: &str) -> Gap {
         Gap::new(name, NO_INSTANCE, "", GapCause::Unanswered)
     }

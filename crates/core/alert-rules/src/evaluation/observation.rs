@@ -105,7 +105,7 @@ pub struct Outcome {
 /// One series of an instant vector.
 #[derive(Clone, Debug)]
 pub struct Element {
-    /// All labels.
+    /// All labels of the series, as the query returned them.
     pub labels: LabelSet,
     /// The unit of the value.
     pub unit: Unit,
@@ -139,7 +139,7 @@ impl Element {
     }
 }
 
-/// Evaluates an instant query.
+/// Evaluates `query` over `storage` at `time`, and returns one element for each series of the result.
 pub(crate) fn elements(
     query: &Query,
     time: Timestamp,

@@ -23,7 +23,8 @@ pub struct Ranges {
     pub operand: Option<Vec<ResultSeries>>,
 }
 
-/// Lists what the range queries for `when` and `clear` have returned at each of `times`.
+/// Splits `ranges`, the results of range queries for the `when` and `clear` of `rule`, into one observation for each of
+/// `times`.
 pub(crate) fn observations(
     rule: &CompiledRule,
     ranges: &PastResults,

@@ -15,7 +15,8 @@ pub use unit_test::{TestFailure, TestFile, TestReport};
 use peermon_promql::{Millis, notation};
 use peermon_yaml::Spanned;
 
-/// Parses an optional duration. `context` starts the error message.
+/// Parses `text`, if present, as a duration such as `5m`. `context` names the field, and is the prefix of the error
+/// message.
 fn duration(text: Option<&Spanned<String>>, context: &str) -> Result<Option<Millis>, Problem> {
     let parse = |text: &Spanned<String>| {
         notation::duration(&text.value)

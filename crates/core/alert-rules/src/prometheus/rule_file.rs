@@ -11,7 +11,7 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The rules of a file.
+/// The result of parsing a rule file: its valid rules, and the problems found in it.
 #[derive(Clone, Debug, Default)]
 pub struct RuleFile {
     /// The valid rules, in the order of the file.
@@ -27,9 +27,9 @@ pub struct RuleFile {
 pub struct FileRule {
     /// The name as written. In a Prometheus file, it is any text and need not be unique.
     pub name: String,
-    /// The definition.
+    /// The rule's definition, converted to peermon's format.
     pub rule: AlertRule,
-    /// Where the rule starts.
+    /// Where the rule starts in its file.
     pub position: Position,
     /// The positions of the rule's fields in the file. The keys are field names of [`AlertRule`], such as `when`.
     pub fields: BTreeMap<String, Position>,

@@ -137,8 +137,8 @@ impl<'a> Checkpoint<'a> {
     }
 }
 
-/// Returns whether `ALERTS` shows the alert at `time` or one step later. The later step counts because `ALERTS` is
-/// written just after the evaluation.
+/// Returns whether any of `states`, the pending and firing `ALERTS` series of one alert, has a point at `time` or at
+/// `time + step`. The second time counts because `ALERTS` is written just after the evaluation.
 fn is_recorded(states: &[&ResultSeries], time: Timestamp, step: Duration) -> bool {
     states
         .iter()

@@ -62,6 +62,7 @@ pub(crate) fn absence(node: &NodeEntry) -> Option<Duration> {
 }
 
 /// Returns the gaps in the result of `request`. `unanswered` has the names of the nodes that did not answer its query.
+/// `inputs` shows when the selected series had their last samples, and which of those nodes' logs have copies.
 pub(crate) fn find(
     eval: &EvalContext<'_>,
     request: &EvaluateRule,
@@ -234,7 +235,8 @@ impl Search<'_> {
         inputs.peek().is_some() && inputs.all(|input| self.is_current(input))
     }
 
-    /// Returns gaps for the series that a member recorded until `stopped`, and that no node has continued or ended.
+    /// Returns gaps for the series that the member `entry` recorded until it stopped at the time `stopped`, and that no
+    /// node has continued or ended.
     fn of_stopped(&self, entry: &NodeEntry, stopped: Timestamp, inputs: &Inputs) -> Vec<Gap> {
         let name = entry.record.name.as_str();
         // If this node lost the member together with all its other peers, the fault may be in this node's network. The

@@ -44,9 +44,10 @@ pub struct EvaluateRule {
     /// Whether another node may have evaluated these instances until now. The result must then include the series that
     /// the rule wrote on that node.
     pub is_takeover: bool,
-    /// Whether the series groups were just taken over, and need queries only until this node has polled their targets.
+    /// Whether the series groups are settling after a takeover: they need queries only until this node has polled their
+    /// targets.
     pub is_settling: bool,
-    /// Whether the rule needs queries because its windows do not fit in memory.
+    /// Whether the rule reads its windows from the store by queries, because they do not fit in memory.
     pub is_from_store: bool,
     /// When this node began to take over the series groups. Equal to `time` outside a takeover.
     pub taken: Timestamp,
@@ -85,7 +86,8 @@ pub struct RuleResult {
     pub are_windows_too_large: bool,
     /// If this rule reads the output of recording rules: the names of the nodes whose data those rules lacked.
     pub missing_in_records: BTreeSet<String>,
-    /// The evidence for finding gaps, if [`EvaluateRule::input_steps`] asked for it.
+    /// The times of the latest samples of the rule's input series, from which gaps are found. `None` unless
+    /// [`EvaluateRule::input_steps`] told the caller to read them.
     pub inputs: Option<Inputs>,
     /// The expanded texts of the rule's templates that call `query` or `now`.
     pub expanded: Expanded,
@@ -106,7 +108,8 @@ impl EvaluateRule {
     /// The maximum number of instances that one query lists by name. Takeovers run in batches of this size.
     pub const INSTANCES_NAMED_MAX: usize = 100;
 
-    /// Returns a request to evaluate `rule` at `time`, without a replay.
+    /// Returns a request to evaluate `rule` at `time`, without a replay. A local rule is evaluated only for
+    /// `instances`. Rules of other scopes ignore that argument.
     pub fn present(
         rule: &Arc<CompiledRule>,
         instances: BTreeSet<String>,

@@ -60,7 +60,8 @@ pub(crate) struct Progress {
     pub(crate) can_move: bool,
     /// Whether another node records series of this group that the rule may select.
     is_shared: bool,
-    /// Whether `is_shared` is up to date. False while this node waits for a peer to list its jobs.
+    /// Whether it is certain that `is_shared` is correct. False while this node waits for a peer to list the jobs that
+    /// the peer records.
     is_certain: bool,
     /// Whether the group has had a selected series from a producer other than the host or the daemon.
     has_other_producer: bool,
@@ -72,12 +73,13 @@ pub(crate) struct Progress {
     pub(crate) by_query: bool,
     /// The time up to which queries have evaluated the group.
     pub(crate) evaluated: Timestamp,
-    /// The tick that was due when the group's last query began.
+    /// The tick that was due when this node last asked for a query of the group. It keeps the scheduled query from
+    /// running twice for one tick.
     asked: Option<Timestamp>,
     is_in_query: bool,
     takeover: Option<Takeover>,
-    /// Whether the next [`SeriesGroups::review`] should start a takeover of the group. Set, for example, by
-    /// [`SeriesGroups::take`], and when this node begins to record one of the group's jobs.
+    /// Whether the group counts as new on this node, so that the next [`SeriesGroups::review`] starts its takeover.
+    /// Set, for example, by [`SeriesGroups::take`], and when this node begins to record one of the group's jobs.
     is_new: bool,
     /// Whether a job of the group has moved to another node since the last [`SeriesGroups::review`].
     has_left: bool,
@@ -121,8 +123,9 @@ pub(crate) struct Review {
 }
 
 impl SeriesGroups {
-    /// Notes a sample or an end marker. `point` belongs to a selected series, or to the `source.up` of a target that
-    /// may have selected series. Returns whether `point` begins or ends its series.
+    /// Updates the series count and jobs of a series group if `point`, a sample or an end marker, begins or ends its
+    /// series. Returns whether it does. `is_selected` is true if `rule` selects the series, and false if the series is
+    /// only the `source.up` of a relevant target. `can_move` returns whether another node can take the group over.
     pub(crate) fn push(
         &mut self,
         rule: &CompiledRule,
@@ -161,7 +164,8 @@ impl SeriesGroups {
         true
     }
 
-    /// Starts or repeats the takeover of `group`, without waiting for a sample.
+    /// Starts or repeats the takeover of `group`, without waiting for a sample. If `can_move` is set, also marks the
+    /// group as one that another node can take over.
     pub(crate) fn take(&mut self, group: SeriesGroup, can_move: bool) {
         let progress = self.all.entry(group).or_default();
         progress.is_new = true;
@@ -401,8 +405,9 @@ impl SeriesGroups {
         ))
     }
 
-    /// Ends the query in progress. `is_settled` says which series groups can switch from queries to this node's own
-    /// samples.
+    /// Updates the series groups that were part of the query `request`, which has ended. If it was a recent takeover
+    /// and `completeness` shows that it lacked data, schedules a retry. `is_settled` returns whether a group can switch
+    /// from queries to this node's own samples.
     pub(crate) fn finish_query(
         &mut self,
         request: &EvaluateRule,
@@ -451,6 +456,7 @@ impl SeriesGroups {
 }
 
 /// Returns the request that evaluates the `due` series groups at the end of `period`, and at the ticks within `period`.
+/// If `is_takeover` is set, the request can also cover ticks before `period`, to replay the state of the alerts.
 fn request(
     eval: &EvalContext<'_>,
     rule: &Arc<CompiledRule>,
@@ -568,8 +574,9 @@ impl Progress {
         self.is_from_store = !is_buffered && self.may_have_samples(eval.rule, now);
     }
 
-    /// Decides whether the series group needs a takeover and queries. `is_own` means that the group is about this node
-    /// and cannot move, so no other node can have evaluated it.
+    /// Decides whether the series group needs a takeover and queries. `overlap` says whether another node also records
+    /// series of the group. `is_own` means that the group is about this node and cannot move, so no other node can have
+    /// evaluated it.
     fn update(&mut self, eval: &EvalContext<'_>, overlap: Overlap, is_own: bool) {
         let now = eval.snapshot.wall.whole_millis();
         let was_by_query = self.by_query;

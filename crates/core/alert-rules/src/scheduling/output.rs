@@ -24,7 +24,8 @@ pub enum RuleOutput {
     Publish(Recording),
 }
 
-/// The stored samples that a rule needs before its first evaluation.
+/// A request to read past samples from this node's store into a rule's buffer, so that windows such as `[5m]` are
+/// complete before the rule is evaluated.
 #[derive(Clone, Debug)]
 pub struct FillWindows {
     /// The rule whose buffer is to be filled.

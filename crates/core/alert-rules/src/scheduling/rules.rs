@@ -56,7 +56,7 @@ pub struct Rules {
     /// Which rules get the samples of each series. Only series whose metric name is in `names` have an entry, which
     /// excludes most scraped series.
     routes: BTreeMap<SeriesId, Route>,
-    /// The node's name and labels.
+    /// This node's name and labels.
     node: (String, LabelSet),
     site: Arc<Site>,
     /// The members and their states in the last cluster table. If `handle_table_change` finds a difference, it makes
@@ -71,7 +71,8 @@ pub struct Rules {
     evaluators: Vec<NodeId>,
     /// The sum of the other nodes' [`Summary::imports`]. An increase shows that one of them has imported history.
     imports: u64,
-    /// No rule is evaluated before this time.
+    /// The end of the pause that [`Rules::handle_resume`] starts, in which this node waits for current data. No rule is
+    /// evaluated before this time.
     paused_until: Instant,
     /// Whether this node [is away](peermon_model::Snapshot::is_away): it is ephemeral, and seems to be on a different
     /// network from the cluster. No rule is evaluated while it is away.
@@ -187,7 +188,9 @@ impl Rules {
         errors
     }
 
-    /// Stores the cluster settings that evaluations need. `rule_times` says when each rule was last changed.
+    /// Stores the cluster settings that evaluations need in `self.site`, and recomputes how the rules depend on
+    /// recording rules. `context` has the settings that templates read. `host_targets` lists the scrape targets that
+    /// duplicate a member's host metrics. `rule_times` says when each rule was last changed.
     pub fn set_site(
         &mut self,
         context: template::Context,
@@ -265,7 +268,8 @@ impl Rules {
         }
     }
 
-    /// Updates the alerts of local rules after this node was renamed from `old` to `snapshot.name`.
+    /// Handles the renaming of this node from `old` to `snapshot.name`. Each local rule closes its alerts about the old
+    /// name, and continues them under the new name if it selects that name too.
     pub fn handle_rename(&mut self, snapshot: &NodeSnapshot<'_>, old: &str) {
         let mut closed = Vec::new();
         for (rule, tracker) in self.rules.iter_mut().map(ActiveRule::parts) {
@@ -350,7 +354,8 @@ impl Rules {
         }
     }
 
-    /// Updates the owner, the standby, the members and this node's labels from a changed cluster table.
+    /// Updates what the rules derive from the cluster table, after the table has changed: the owner and standby of the
+    /// rules that span nodes, the members' states, and this node's name and labels.
     pub fn handle_table_change(&mut self, snapshot: &NodeSnapshot<'_>) {
         self.sharing.handle_table_change(snapshot);
         self.evaluators = evaluators(snapshot);
@@ -422,7 +427,8 @@ impl Rules {
         }
     }
 
-    /// Collects what all rules need to know in one step.
+    /// Collects what all rules need to know in one step, such as this node's duty and whether it is isolated. `uptime`
+    /// is how long this node's daemon has been running.
     pub fn round<'a>(&self, snapshot: &'a NodeSnapshot<'a>, uptime: Duration) -> Round<'a> {
         let isolated_from = snapshot.isolated_from();
         let duty = match self
@@ -458,7 +464,8 @@ impl Rules {
         now < self.paused_until
     }
 
-    /// Evaluates the rules that are due.
+    /// Evaluates the rules that are due. Returns the work for the caller and the changes of alerts that have
+    /// accumulated since the previous step. `uptime` is how long this node's daemon has been running.
     pub fn step(&mut self, snapshot: &NodeSnapshot<'_>, uptime: Duration) -> Effects {
         if std::mem::replace(&mut self.is_away, snapshot.table.is_away()) && !self.is_away {
             self.handle_resume(snapshot, snapshot.now + FIRST_CONTACT_WAIT);
@@ -479,7 +486,8 @@ impl Rules {
         std::mem::take(&mut self.effects)
     }
 
-    /// Removes from `changes` those that this node is not responsible for writing to history.
+    /// Removes from `changes` those that this node is not responsible for writing to history. `stores_alert_log` says
+    /// whether this node is a sender or keeper.
     ///
     /// A change from a rule over the cluster table is computed by every node, but a node that has just started can miss
     /// it. So several nodes write it: all that store the alert log, except the node that the alert is about. Queries of

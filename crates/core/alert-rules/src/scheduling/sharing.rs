@@ -40,9 +40,11 @@ struct Holder {
     version: u32,
     answer: Option<Answer>,
     has_failed: bool,
-    /// The instances that rules have asked about since the peer's holdings last changed.
+    /// The instances for which rules want to know which jobs this peer records. Cleared when the peer's holdings
+    /// change.
     wanted: BTreeSet<String>,
-    /// The version of the peer's holdings when the request in progress was sent.
+    /// While this node is asking the peer for its jobs ([`ListHeld`]): the version of the peer's holdings when the
+    /// request was sent. `None` if no request is in progress.
     asking: Option<u32>,
     next_request: Instant,
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 /// How much of a limited resource one item needs, and which producer is charged.
 #[derive(Clone, Copy, Debug)]
 pub struct Claim<'a> {
-    /// [`Alert::producer`], which is `None` for the host.
+    /// The producer that is charged for the item, or `None` for the host. See [`Alert::producer`].
     pub(crate) producer: Option<&'a Principal>,
     pub(crate) weight: usize,
 }
@@ -22,7 +22,8 @@ impl<'a> From<&'a Alert> for Claim<'a> {
 }
 
 /// Orders `items` so that the list can be cut off fairly at any point. The host's items come first. The other producers
-/// then take turns, so that their total weights stay about equal. The items of one producer keep their order.
+/// then take turns, so that their total weights stay about equal. The items of one producer keep their order. `claim`
+/// returns an item's producer and weight.
 pub fn interleave<T>(items: Vec<T>, claim: impl Fn(&T) -> Claim<'_>) -> Vec<T> {
     let mut used = BTreeMap::<_, usize>::new();
     let mut turns = Vec::with_capacity(items.len());
@@ -47,12 +48,12 @@ pub fn interleave<T>(items: Vec<T>, claim: impl Fn(&T) -> Claim<'_>) -> Vec<T> {
 pub struct Excess(BTreeMap<Option<Principal>, usize>);
 
 impl Excess {
-    /// Counts `alert` as left out.
+    /// Adds one to the count for the producer of `alert`, an alert that a limit has left out.
     pub fn add(&mut self, alert: &Alert) {
         *self.0.entry(alert.producer.clone()).or_default() += 1;
     }
 
-    /// Returns texts such as `12 alerts of user ann`.
+    /// Returns one text per producer that says how many of its alerts were left out, such as `12 alerts of user ann`.
     pub fn describe(&self) -> impl Iterator<Item = String> {
         self.0.iter().map(|(producer, count)| {
             let producer = producer.as_ref().unwrap_or(&Principal::Host).describe();

@@ -61,13 +61,13 @@ const ACTION_WITHHELD: &str = "The rule's action was not taken, because it depen
                                nodes, or on one that anyone can send to a listener. To allow a \
                                listener, select the series' job in the rule.";
 
-/// A series that a rule's query has returned.
+/// A series that a rule's query has returned, with the details that [`alert`] needs to build its alert.
 pub(crate) struct Occurrence<'a> {
-    /// The labels of the series, without the node's labels.
+    /// The labels that identify the alert: those of the series, without the node labels of the member that it is about.
     pub(crate) labels: &'a LabelSet,
     pub(crate) element: &'a Element,
     pub(crate) trend: Vec<f64>,
-    /// Whether the rule's action is forbidden, because the series is untrusted.
+    /// Whether the rule's action is withheld (not run) for this alert, because the series is untrusted.
     pub(crate) is_withheld: bool,
 }
 
@@ -177,7 +177,8 @@ pub(crate) fn identity(eval: &EvalContext<'_>, element: &Element) -> LabelSet {
     labels
 }
 
-/// Converts an [`identity`] to a [`series_identity`].
+/// Converts the labels that identify an alert ([`identity`]) to those that identify its series ([`series_identity`]),
+/// by removing the hash of the rule's expanded labels.
 pub(crate) fn series_of(identity: &LabelSet) -> LabelSet {
     let mut labels = identity.clone();
     labels.remove(COMPUTED_LABEL);
@@ -191,7 +192,8 @@ pub(crate) fn id(rule: &CompiledRule, labels: &LabelSet) -> String {
     format!("{hash:016x}")
 }
 
-/// Estimates the memory that tracking the alert of a series takes, in bytes.
+/// Estimates the memory that tracking one alert of `rule` takes, in bytes. `series` has the labels of the alert's
+/// series.
 pub(crate) fn memory_bytes(rule: &CompiledRule, series: &LabelSet) -> usize {
     let rule = rule.rule();
     let text = series.memory_bytes();
@@ -261,7 +263,8 @@ pub(crate) fn close(alert: &Alert, cause: Cause) -> Option<Transition> {
     })
 }
 
-/// Resolves an alert, and says in its message and annotations that it did not recover.
+/// Marks `alert` as ended without a recovery: sets its state to resolved, and adds `reason` to its message and
+/// annotations. `reason` must complete the phrase "closed because".
 pub fn mark_closed(alert: &mut Alert, reason: &str) {
     let reason = truncate(reason, CONDITION_BYTES_MAX).replace(char::is_control, " ");
     alert.state = AlertState::Resolved;
@@ -300,7 +303,9 @@ fn severity_of_alert(rule: &CompiledRule, own_labels: &Labels) -> peermon_api::A
     }
 }
 
-/// Adds the rule's labels to those of the series.
+/// Returns all labels of an alert. `series` has the labels of the alert's series. `own` has the rule's `labels` with
+/// their templates expanded, which override those in `series`. Also sets `alertname` and, for a native alert, `node`
+/// and `severity`.
 fn alert_labels(rule: &CompiledRule, series: &Labels, own: Labels) -> Labels {
     // A rule with a `group` comes from a Prometheus file. Its alerts get no automatic `node` or `severity` label,
     // because the routes written for that file expect exactly the labels that Prometheus would set.
@@ -330,6 +335,7 @@ fn alert_labels(rule: &CompiledRule, series: &Labels, own: Labels) -> Labels {
 
 /// Returns the rule's expanded `message`. If that is missing, blank or fails to expand, returns the annotation
 /// `summary`, or else a text that quotes `when`. If the expansion failed, its error is appended to that fallback.
+/// `series` has the labels of the alert's series, which the text that quotes `when` lists.
 fn message(rule: &CompiledRule, alert: &Alert, series: &LabelSet, expander: &Expander) -> String {
     let expanded = rule
         .rule()
@@ -350,7 +356,7 @@ fn message(rule: &CompiledRule, alert: &Alert, series: &LabelSet, expander: &Exp
 /// Expands the templates of one alert.
 #[derive(Clone, Debug)]
 pub(crate) struct Expander {
-    /// The labels of the node and of the series.
+    /// The labels of the alert's series, including the node labels of the member that the series is about.
     series: Labels,
     /// The value of `$labels` in templates.
     variables: Labels,
@@ -427,7 +433,8 @@ impl Expander {
         }
     }
 
-    /// Expands each of `templates`. A template that fails gets the error text as its value, as in Prometheus.
+    /// Returns the expanded value of each of `templates` (a rule's labels or annotations), truncated to `bytes_max`
+    /// bytes. A template that fails gets the error text as its value, as in Prometheus.
     fn values(&self, rule: &CompiledRule, templates: &Labels, bytes_max: usize) -> Labels {
         let mut expanded = Labels::new();
         for (name, text) in templates {
@@ -472,7 +479,8 @@ fn explain(eval: &EvalContext<'_>, labels: &LabelSet) -> Option<(String, String)
     })
 }
 
-/// Returns a text such as `errors > 0 on node7, job=web`.
+/// Returns the message for an alert whose rule supplies none, such as `errors > 0 on node7, job=web`. `condition` is
+/// the text of the rule's `when`, and `labels` are those of the alert's series.
 fn default_message(condition: &str, labels: &LabelSet) -> String {
     let mut text = truncate(condition, CONDITION_BYTES_MAX).to_string();
     if text.len() < condition.len() {

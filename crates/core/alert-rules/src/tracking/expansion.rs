@@ -28,10 +28,10 @@ const SCALE_TOTAL: usize = 512;
 /// The largest share of [`SCALE_TOTAL`] for one alert, which is enough for a loop over 10,000 series.
 const SCALE_MAX: usize = 32;
 
-/// The deferred templates of one evaluation.
+/// The work in progress of expanding a rule's deferred templates (those that call `query` or `now`) for one evaluation.
 #[derive(Clone, Debug)]
 pub struct Expansion {
-    /// The rule.
+    /// The rule whose templates are expanded.
     pub rule: Arc<CompiledRule>,
     /// The timestamp at which the caller must evaluate the templates' queries. The template function `now` returns it.
     pub time: Timestamp,
@@ -63,7 +63,9 @@ struct Answer {
 }
 
 impl Expansion {
-    /// Prepares the deferred templates for `results`. Returns `None` if there is nothing to expand.
+    /// Starts an expansion of the deferred templates of `rule` for each series in `results`, the results of the rule's
+    /// evaluation for `time`. `tracker` supplies each alert's previous texts, which a label keeps if its query fails.
+    /// Returns `None` if there is nothing to expand.
     pub(crate) fn new(
         eval: &EvalContext<'_>,
         rule: &Arc<CompiledRule>,
@@ -123,7 +125,9 @@ impl Expansion {
         wanted.into_iter().collect()
     }
 
-    /// Accepts the result of a query, and the names of the running nodes that did not answer.
+    /// Stores `series` as the result of the template query with the text `query`, for the next
+    /// [`Expansion::poll_queries`] to use. `unanswered` has the names of the running nodes that did not answer the
+    /// query.
     pub fn handle_result(&mut self, query: String, series: Vec<Element>, unanswered: Vec<String>) {
         let sizes = series
             .iter()
@@ -159,7 +163,8 @@ impl Expansion {
         );
     }
 
-    /// Returns the expanded texts of each series.
+    /// Ends the expansion, and returns the expanded texts of each series. Call this once [`Expansion::poll_queries`]
+    /// has returned no queries.
     pub fn finish(self) -> Expanded {
         self.expanded
     }

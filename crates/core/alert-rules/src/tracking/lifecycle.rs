@@ -27,7 +27,7 @@ pub(crate) enum Reading {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Lifecycle {
-    /// `None` while there is no alert.
+    /// Whether the alert is pending, firing or flapping. `None` before it begins and after it ends.
     state: Option<AlertState>,
     since: Timestamp,
     /// Whether the condition counts as matching. An undecided reading keeps this true only for a firing alert.

@@ -17,17 +17,18 @@ pub(crate) const ALERT_STATE: &str = "alertstate";
 /// Samples for the caller to publish: the result of a recording rule, or the `ALERTS` series of an alerting rule.
 #[derive(Clone, Debug)]
 pub struct Recording {
-    /// The rule.
+    /// The rule that produced the samples.
     pub rule: Arc<CompiledRule>,
     /// The time of the samples.
     pub time: Timestamp,
-    /// The time until the next result.
+    /// The expected time until the rule next writes samples of these series.
     pub interval: Duration,
-    /// The series.
+    /// The labels and value of each series to publish.
     pub elements: Vec<Element>,
     /// The series groups that this recording covers. The rule's series in other groups stay as they are.
     pub group_filter: GroupFilter,
-    /// Whether another node continues the series that `group_filter` covers.
+    /// Whether this node hands over the series that `group_filter` covers: it stops writing them, and another node
+    /// continues them.
     pub is_handover: bool,
     /// After a takeover, the series that the rule's previous evaluator wrote. The caller must end those that are not
     /// among `elements`.
@@ -81,7 +82,7 @@ impl Recording {
 /// What a rule has written to [`ALERTS`].
 #[derive(Debug, Default)]
 pub(crate) struct WrittenAlerts {
-    /// The IDs of the alerts, and whether each is firing.
+    /// The ID of each alert at the last write of `ALERTS`, and whether the alert was firing then.
     states: Vec<(String, bool)>,
     time: Timestamp,
     /// After a takeover, the series that the previous evaluator wrote. This node must continue or end them.
@@ -105,7 +106,8 @@ impl WrittenAlerts {
     }
 
     /// Returns the `ALERTS` samples to publish, if any are due. They are due if the alerts have changed since the last
-    /// recording, after a takeover, and once per recording interval while there are alerts.
+    /// recording, after a takeover, and once per recording interval while there are alerts. `alerts` are the rule's
+    /// current alerts, and `group_filter` returns the series groups that the recording should cover.
     pub(crate) fn poll<'a>(
         &mut self,
         rule: &Arc<CompiledRule>,

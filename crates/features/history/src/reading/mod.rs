@@ -78,6 +78,9 @@ pub(crate) struct Queries {
 impl Queries {
     /// Waits for a free query slot, and returns the scope of the query. The slot is held until the scope and its
     /// clones are dropped.
+    ///
+    /// `nodes` is the request's node selector, such as `n[1-8]`, or `None` for all instances. `source` says which
+    /// stores the query may read.
     pub(crate) async fn begin(
         &self,
         caller: &Caller,

@@ -50,7 +50,7 @@ pub enum Scope {
     Cluster,
 }
 
-/// A checked rule.
+/// A rule that is ready to be evaluated: its fields are validated, its queries are parsed and its scope is chosen.
 #[derive(Clone, Debug)]
 pub struct CompiledRule {
     name: String,
@@ -149,22 +149,22 @@ impl CompiledRule {
         self.rule.alert_name.as_ref().unwrap_or(&self.name)
     }
 
-    /// Returns the definition.
+    /// Returns the definition from which this rule was compiled.
     pub fn rule(&self) -> &AlertRule {
         &self.rule
     }
 
-    /// Returns the compiled `when`.
+    /// Returns the condition `when`, whose results are the rule's alerts or recorded series.
     pub fn when(&self) -> &Condition {
         &self.when
     }
 
-    /// Returns the compiled `clear`.
+    /// Returns the condition `clear`, if the rule has one. It must match before an alert counts as recovered.
     pub fn clear(&self) -> Option<&Condition> {
         self.clear.as_ref()
     }
 
-    /// Returns how far back the queries read.
+    /// Returns how far back the rule's queries read, such as five minutes for `rate(x[5m])`.
     pub fn window(&self) -> Duration {
         self.window
     }
@@ -227,7 +227,7 @@ impl CompiledRule {
         self.is_per_job
     }
 
-    /// Returns the series group to which a series or a result belongs.
+    /// Returns this rule's series group for a series or result whose labels `instance` and `job` have the given values.
     pub(crate) fn series_group(&self, instance: &str, job: &str) -> SeriesGroup {
         match self.scope {
             Scope::Local => SeriesGroup {
@@ -295,8 +295,8 @@ impl CompiledRule {
         Duration::from_secs((self.window / EVALUATIONS_PER_WINDOW).as_secs()).min(IDLE_INTERVAL_MAX)
     }
 
-    /// Returns how long past results affect an alert's state: `for` plus `keep_firing_for`. Returns `None` if only the
-    /// latest result matters.
+    /// Returns how long the rule remembers past results, in that they affect an alert's state: `for` plus
+    /// `keep_firing_for`. Returns `None` if only the latest result matters.
     pub fn memory(&self) -> Option<Duration> {
         let timers = self
             .rule
@@ -413,7 +413,9 @@ impl CompiledRule {
     }
 }
 
-/// Parses the query of a rule's field or template.
+/// Parses `text`, the query of a rule's field or template. Adds a matcher to each selector that excludes series pushed
+/// by users and, if `ignores_daemons` is set, one that excludes the daemons' own series. A matcher is not added if the
+/// selector already mentions the matcher's label.
 pub(crate) fn parse(text: &str, ignores_daemons: bool) -> Result<Query, RuleMistake> {
     let written = Query::parse(text)?;
     if !matches!(written.value_type(), ValueType::Vector | ValueType::Scalar) {
@@ -462,7 +464,8 @@ fn without_label(
     }
 }
 
-/// Checks the templates of a rule, and returns those that are deferred.
+/// Checks the templates of `rule`, and returns the text of those that are deferred (that call `query` or `now`). `name`
+/// is the rule's name, for error messages.
 fn check_templates(name: &str, rule: &AlertRule) -> Result<Vec<Arc<str>>, RuleError> {
     let error = |field, cause| RuleError::new(name, Some(field), cause);
     if rule
@@ -501,7 +504,7 @@ fn check_templates(name: &str, rule: &AlertRule) -> Result<Vec<Arc<str>>, RuleEr
 /// A rule's `when` or `clear`.
 #[derive(Clone, Debug)]
 pub struct Condition {
-    /// The query.
+    /// The whole condition as a parsed query, such as `x > 5`.
     pub query: Query,
     /// The expression that the query tests, such as `x` in `x > 5`. If the query stops returning a series that `x`
     /// still returns, that is a recovery and not missing data. `None` if there is no such expression, or if the

@@ -114,12 +114,12 @@ pub struct TestReport {
 /// A case whose result differs from what it expects.
 #[derive(Clone, Debug, Serialize)]
 pub struct TestFailure {
-    /// Where the case is.
+    /// Where the failed case is in the test file.
     #[serde(flatten)]
     pub position: Position,
     /// The name of the test that contains the case, if the test is named.
     pub test: Option<String>,
-    /// The alert's name or the query.
+    /// What the case tests: the name of an alert, or the text of a query.
     pub subject: String,
     /// The time of the evaluation, such as `10m`.
     pub time: String,
@@ -131,7 +131,7 @@ pub struct TestFailure {
 }
 
 impl TestFile {
-    /// Parses a file.
+    /// Parses `text`, the contents of a test file in the format of `promtool test rules`.
     ///
     /// # Errors
     ///
@@ -146,7 +146,7 @@ impl TestFile {
         patterns.map(|pattern| (pattern.value.as_str(), Position::of(pattern)))
     }
 
-    /// Runs the tests on the rules of all the rule files.
+    /// Runs each test in this file against `rules`, which the caller has loaded from [`TestFile::rule_files`].
     pub fn run(&self, rules: &[FileRule]) -> TestReport {
         let mut report = TestReport::default();
         let rules = match self.order(rules) {

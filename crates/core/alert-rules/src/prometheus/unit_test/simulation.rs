@@ -38,7 +38,7 @@ pub(super) enum Error {
     },
 }
 
-/// An alert as a test describes it.
+/// The parts of a firing alert that a unit test compares with its `exp_alerts`.
 #[derive(PartialEq)]
 pub(super) struct FiringAlert {
     pub(super) labels: Labels,
@@ -78,7 +78,7 @@ impl Simulation {
         })
     }
 
-    /// Performs the evaluations up to and including `time`.
+    /// Advances the simulation to `time`, by evaluating every rule at each remaining step up to and including `time`.
     pub(super) fn advance(&mut self, time: Millis) -> Result<(), Error> {
         while self.next <= time {
             for rule in &mut self.rules {

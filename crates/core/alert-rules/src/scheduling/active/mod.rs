@@ -62,8 +62,8 @@ pub struct Round<'a> {
     pub(crate) duty: Duty,
     /// Whether the rules may begin to take over series groups in this step.
     pub(crate) may_take_over: bool,
-    /// Whether an alert about a member's state may count its `for` from when the member entered that state according to
-    /// the cluster table, even if that was before this node started.
+    /// Whether this node trusts what the cluster table says about the time before this node started. If so, an alert
+    /// about a member that had already stopped then counts its `for` from when the member stopped.
     pub(crate) trusts_past: bool,
     /// The metric name and the gaps of each recording rule whose last result on this node was incomplete.
     pub(crate) incomplete_records: Vec<(String, Arc<[Gap]>)>,
@@ -129,7 +129,8 @@ impl Round<'_> {
                 || !self.snapshot.members().any(is_older))
     }
 
-    /// Returns whether this node has yet to hear from members that may be running.
+    /// Returns whether this node is still joining the cluster: it started less than [`FULL_TABLE_WAIT`] ago, and has
+    /// yet to hear from some members that may be running.
     fn is_joining(&self) -> bool {
         self.uptime < FULL_TABLE_WAIT && self.snapshot.table.nodes.iter().any(|node| node.awaited)
     }
@@ -143,7 +144,8 @@ pub(crate) enum Duty {
     None,
 }
 
-/// What the rules have produced.
+/// The results of running the rules that the caller of `Rules::step` must handle, such as queries to run and changes of
+/// alerts.
 #[derive(Debug, Default)]
 pub struct Effects {
     /// The work for the caller to do.
@@ -194,7 +196,8 @@ pub struct ActiveRule {
     written: WrittenAlerts,
     /// Whether the last evaluation lacked series that did not fit in memory.
     was_incomplete: bool,
-    /// The latest count of [`LiveSeries::dropped`], and when that count last grew.
+    /// How often the buffer has overflowed and dropped a series ([`LiveSeries::dropped`]), and when that count last
+    /// grew.
     overflow: Option<(u64, Instant)>,
     /// Until when the rule's windows lack samples that could not be read or kept. For example, a `[5m]` window is
     /// complete again five minutes after a failed read.
@@ -210,13 +213,15 @@ pub struct ActiveRule {
     schedule: Schedule,
     pace: Pace,
     buffer_retry: BufferRetry,
-    /// For a rule that spans instances: the takeover is postponed while [`Round::tick`] has this value.
+    /// For a rule that spans instances: the tick during which this node defers its takeover of the rule. The takeover
+    /// can begin once [`Round::tick`] returns another value.
     deferred: Option<Timestamp>,
     /// Why the last evaluation over this node's own data failed or was incomplete.
     error: Option<String>,
     /// Why the last query failed or was incomplete.
     query_error: Option<QueryError>,
-    /// The number of alerts that the last evaluation left out, because the rule has too many.
+    /// The number of alerts that the last evaluation left out, because they exceeded the rule's limit on the number or
+    /// memory of alerts.
     excess: u64,
 }
 
@@ -294,7 +299,7 @@ impl ActiveRule {
         active
     }
 
-    /// Returns the rule.
+    /// Returns the compiled rule that this `ActiveRule` evaluates.
     pub fn rule(&self) -> &Arc<CompiledRule> {
         &self.rule
     }
@@ -311,7 +316,7 @@ impl ActiveRule {
             .map_or_else(Vec::new, LiveSeries::selectors)
     }
 
-    /// Returns why this node's last evaluation failed or was incomplete.
+    /// Returns why this node's last evaluation of the rule failed or was incomplete, or `None` if it fully succeeded.
     pub fn error(&self) -> Option<String> {
         let of_query = || self.query_error.as_ref().map(ToString::to_string);
         self.error.clone().or_else(of_query)
@@ -339,7 +344,8 @@ impl ActiveRule {
             .is_some_and(|live| live.buffered() != Buffered::All)
     }
 
-    /// Returns how many alerts the last evaluation left out, because the rule has too many.
+    /// Returns how many alerts the last evaluation left out, because they exceeded the rule's limit on the number or
+    /// memory of alerts.
     pub fn excess(&self) -> u64 {
         self.excess
     }
@@ -375,7 +381,8 @@ impl ActiveRule {
         &self.tracker
     }
 
-    /// Borrows the rule and its mutable tracker at the same time.
+    /// Returns the rule together with its mutable tracker, so that the caller can pass the rule to a method of the
+    /// tracker without a conflict of borrows.
     pub fn parts(&mut self) -> (&CompiledRule, &mut Tracker) {
         (&self.rule, &mut self.tracker)
     }
@@ -502,8 +509,8 @@ impl ActiveRule {
         }
     }
 
-    /// Takes over series groups that have alerts but no evaluator. A node that later polls a group's target replaces
-    /// this node as the evaluator.
+    /// Starts a takeover of each of `groups` that this node does not evaluate yet. The caller passes series groups that
+    /// have alerts but no evaluator. A node that later polls a group's target replaces this node as the evaluator.
     pub fn take_unclaimed(&mut self, groups: BTreeSet<SeriesGroup>) {
         for group in groups {
             if self.groups.get(&group).is_none() {
@@ -524,7 +531,8 @@ impl ActiveRule {
         }
     }
 
-    /// Adds the stored samples that were read for `window` to the rule's buffer.
+    /// Adds the samples in `series`, which the caller has read from history for `window`, to the rule's buffer. Skips
+    /// the series whose series group does not need them.
     pub fn handle_window(&mut self, window: &Window, series: &[&WindowSeries]) {
         let Some(live) = &mut self.live else { return };
         let mut wanted = Vec::new();
@@ -555,7 +563,8 @@ impl ActiveRule {
         });
     }
 
-    /// Accepts the result of [`RuleOutput::Expand`], so that the waiting evaluation can continue.
+    /// Stores `expanded`, the template texts that the rule requested with [`RuleOutput::Expand`], so that the
+    /// evaluation that waits for them can continue.
     pub fn handle_expanded(&mut self, expanded: Expanded) {
         self.schedule.is_expanding = false;
         self.schedule.expanded = Some(expanded);

@@ -1,4 +1,4 @@
-//! Evaluates a rule over the node's own samples, or over the cluster table.
+//! Evaluates a rule over this node's own samples, or over the cluster table.
 
 use super::budget::RuleBudget;
 use super::{ActiveRule, EVALUATION_SAMPLES_MAX, Effects, Round, series_group_of};

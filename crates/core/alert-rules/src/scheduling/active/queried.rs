@@ -24,9 +24,9 @@ use std::sync::Arc;
 /// which series groups can stop using queries.
 struct ResultQuality {
     completeness: Completeness,
-    /// Whether a running node did not answer.
+    /// Whether the result lacks the data of a running node, because that node did not answer the query.
     lacks_running_node: bool,
-    /// Whether this node's own store did not answer.
+    /// Whether the result lacks the data in this node's own store, because the store did not answer the query.
     lacks_own_store: bool,
     /// The series groups in which the rule matches different series over this node's own samples than in the query.
     differing: BTreeSet<SeriesGroup>,
@@ -91,7 +91,8 @@ impl ResultQuality {
         self.lacks_own_store || self.has_full_windows(request, progress)
     }
 
-    /// Returns whether the buffer has all the past samples that the rule reads of a series group.
+    /// Returns whether the buffer has all the past samples that the rule reads of one series group. `progress` is the
+    /// state of that group, and `request` is the query that has just ended.
     fn has_full_windows(&self, request: &EvaluateRule, progress: &Progress) -> bool {
         if request.rule.window().is_zero() {
             return true;
@@ -104,7 +105,8 @@ impl ResultQuality {
 }
 
 impl ActiveRule {
-    /// Starts the next query, if one is due.
+    /// If a takeover or a scheduled evaluation by queries is due for this rule, adds a [`RuleOutput::Evaluate`] to
+    /// `effects`, which asks the caller to run the queries.
     pub(super) fn query_if_due(
         &mut self,
         round: &Round<'_>,
@@ -156,8 +158,8 @@ impl ActiveRule {
             .push(RuleOutput::Evaluate(Box::new(request)));
     }
 
-    /// Passes the end of `request` to [`Pace`](super::pace::Pace), which lengthens the rule's interval if the query was
-    /// slow. Only an alerting rule's regular queries over many samples count.
+    /// Tells [`Pace`](super::pace::Pace) that the query `request` has ended, so that it can lengthen the rule's
+    /// interval if the query was slow. Does so only for an alerting rule's regular queries over many samples.
     fn note_cost(&mut self, round: &Round<'_>, request: &EvaluateRule) {
         // A recording rule is never slowed down: other rules read its output with windows such as `[1m]`, which could
         // be empty if it wrote samples less often.
@@ -484,8 +486,9 @@ impl ActiveRule {
         })
     }
 
-    /// Returns the latest [`Progress::evaluated`] among the series groups that are evaluated by queries and are part of
-    /// the query in progress. Returns `None` if there are no such groups.
+    /// Returns the time up to which queries have already evaluated the series groups of the query in progress. Only
+    /// groups with `by_query` count, and the latest of their times is returned. Returns `None` if there are no such
+    /// groups.
     fn evaluated(&self) -> Option<Timestamp> {
         let groups = self
             .groups

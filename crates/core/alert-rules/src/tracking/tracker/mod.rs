@@ -46,7 +46,7 @@ pub struct Tracker {
     removed: Vec<LabelSet>,
 }
 
-/// An alert that fires.
+/// A firing or flapping alert, with the details that are needed to record its episode.
 #[derive(Clone, Copy)]
 pub struct Firing<'a> {
     /// The alert's labels, state and texts.
@@ -78,13 +78,15 @@ struct Tracked {
     alert: Option<Arc<Alert>>,
     #[serde(skip)]
     last: Option<Verdict>,
-    /// When the alert was restored, if no data has arrived since.
+    /// When the alert was restored from saved state, or began a similar wait for data because its source restarted or
+    /// this node was renamed. `None` if the alert is not waiting for data.
     #[serde(skip)]
     restored: Option<Timestamp>,
     /// When the alert's target was first polled after the alert was restored.
     #[serde(skip)]
     polled: Option<Timestamp>,
-    /// When data first arrived after the alert was restored, if the alert was firing then.
+    /// When the evaluation of this restored alert resumed, because its first data arrived. `None` unless the alert was
+    /// firing then.
     #[serde(skip)]
     resumed: Option<Timestamp>,
     /// Whether another node can take over the alert. Such an alert is not saved, because a replay recomputes its state.
@@ -142,7 +144,7 @@ impl SavedAlert {
     }
 }
 
-/// The results of one evaluation.
+/// The query results of one evaluation, indexed by labels so that each alert can find its series.
 struct Results<'a> {
     when: Lookup<'a>,
     operand: Option<Lookup<'a>>,
@@ -214,7 +216,8 @@ impl Tracker {
         current.filter_map(|tracked| tracked.element.as_ref())
     }
 
-    /// Returns the firing and flapping alerts.
+    /// Returns the firing and flapping alerts. `now` is the wall-clock time up to which [`Firing::active_for`] is
+    /// measured.
     pub fn firing(&self, now: Timestamp) -> impl Iterator<Item = Firing<'_>> {
         self.alerts.values().filter_map(move |tracked| {
             Some(Firing {
@@ -236,7 +239,8 @@ impl Tracker {
         observed.filter_map(|tracked| tracked.alert.as_ref())
     }
 
-    /// Returns the alerts for which the rule's action may be taken.
+    /// Returns the alerts that may start the rule's action (a command or a drain): those that depend on no untrusted
+    /// series.
     pub fn actionable_alerts(&self) -> impl Iterator<Item = &Arc<Alert>> {
         self.alerts
             .values()
@@ -272,7 +276,8 @@ impl Tracker {
         self.trends.is_due(now)
     }
 
-    /// Applies an evaluation, and returns the alerts that fired, began to flap or were resolved.
+    /// Starts, updates and ends alerts according to `observation`, the results of one evaluation of the rule. Returns
+    /// the alerts that fired, began to flap or were resolved.
     pub fn apply(&mut self, eval: &EvalContext<'_>, observation: &Observation) -> Vec<Transition> {
         let results = Results::new(eval, observation);
         let now = observation.time;
@@ -367,7 +372,8 @@ impl Tracker {
         self.alerts.retain(|labels, _| keep(labels));
     }
 
-    /// Forgets the alerts in `groups` without ending them.
+    /// Forgets the alerts in the series groups `groups` without ending them, so that the next node to evaluate those
+    /// groups can continue them.
     pub(crate) fn release(&mut self, rule: &CompiledRule, groups: &GroupFilter) {
         let released = self
             .alerts
@@ -415,7 +421,8 @@ impl Tracker {
     }
 
     /// Returns the alerts for which the caller should now run the command of the rule's action, each with the number of
-    /// the attempt, counted from 1. Records those attempts as started.
+    /// the attempt, counted from 1. Records those attempts as started. Skips alerts for which `is_allowed` returns
+    /// false, such as silenced ones.
     pub fn start_attempts(
         &mut self,
         rule: &CompiledRule,
@@ -458,7 +465,9 @@ impl Tracker {
         }
     }
 
-    /// Prepares the alerts for a new version of their rule.
+    /// Handles an edit of the rule: forgets each alert's last verdict, and marks its labels and texts to be rebuilt at
+    /// the next match. `has_new_query` means that the rule's `when` has changed. If so, also forgets the operand's
+    /// series and trends, which came from the old query.
     pub(crate) fn handle_rule_change(&mut self, has_new_query: bool) {
         for tracked in self.alerts.values_mut() {
             tracked.is_outdated = true;
@@ -559,8 +568,9 @@ impl Tracker {
         closed
     }
 
-    /// Returns the alerts to save: all if `is_complete`, or else the changes since the last call. Movable alerts are
-    /// never saved.
+    /// Returns the entries to write to this node's saved state, and marks their alerts as saved. If `is_complete`, the
+    /// caller is rewriting the whole state and gets all alerts. Otherwise it gets the changes and removals since the
+    /// last call. Movable alerts are never saved.
     pub fn take_unsaved(&mut self, is_complete: bool) -> Vec<SavedAlert> {
         let removed = self.removed.drain(..).filter(|_| !is_complete);
         let mut saved = Vec::from_iter(removed.map(|labels| SavedAlert {

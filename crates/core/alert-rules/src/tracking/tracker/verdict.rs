@@ -60,7 +60,8 @@ impl Tracked {
         Some(since.max(self.resumed.unwrap_or(since)))
     }
 
-    /// Decides what an evaluation means for the alert. `None` leaves the alert and its timers as they are.
+    /// Returns the verdict of one evaluation's `results` on this alert, which `labels` identify. Returns `None` if
+    /// missing data prevents a verdict, in which case the caller leaves the alert's state and timers as they are.
     pub(super) fn judge(
         &mut self,
         eval: &EvalContext<'_>,
@@ -89,7 +90,9 @@ impl Tracked {
         }
     }
 
-    /// Judges an evaluation in which `when` has returned the alert's series.
+    /// Returns the verdict if `when` has returned `element`, the alert's series. `gaps` are the gaps that affect the
+    /// alert. The verdict is `Matched`, or `None` if the alert has not fired yet and missing data alone could have
+    /// caused the match.
     fn judge_match(
         &mut self,
         eval: &EvalContext<'_>,
@@ -123,7 +126,8 @@ impl Tracked {
         })
     }
 
-    /// Judges an evaluation in which `when` has not returned the alert's series, or only from stale samples.
+    /// Returns the verdict if `when` has not returned the alert's series, or only from stale samples. `gaps` are the
+    /// gaps that affect the alert. Returns `None` if one of them holds the alert open.
     fn judge_no_match(
         &mut self,
         eval: &EvalContext<'_>,
@@ -215,7 +219,7 @@ impl Tracked {
     }
 
     /// Returns the cause to report if `reading` ends the alert. Returns `None` if the reading is a recovery, or does
-    /// not end alerts.
+    /// not end alerts. `operand` is the alert's series in the operand's result, if it is there.
     fn cause_of_end(
         &self,
         eval: &EvalContext<'_>,
@@ -290,7 +294,9 @@ impl Tracked {
         }
     }
 
-    /// Decides what it means that `when` did not return the alert's series.
+    /// Returns the reading for an alert whose series is absent from the result of `when`: cleared, series ended or
+    /// undecided. `labels` identify the alert. `operand` is the alert's series in the operand's result (of `x` in
+    /// `x > 5`), if it is there.
     fn read_absence(
         &self,
         rule: &CompiledRule,
@@ -347,7 +353,8 @@ impl Tracked {
             && self.polled.is_none_or(|time| now < time + grace_polled)
     }
 
-    /// Applies a verdict. Returns a transition if the alert has fired, begun to flap or ended.
+    /// Updates the alert's state, timers and texts according to `verdict`, from the evaluation for the time `now`.
+    /// Returns a transition if the alert has fired, begun to flap or ended.
     pub(super) fn update(
         &mut self,
         eval: &EvalContext<'_>,
@@ -389,7 +396,8 @@ impl Tracked {
         }
     }
 
-    /// Removes the alert. If it was firing, returns its transition to resolved.
+    /// Removes the alert. If it was firing, returns its transition to resolved. That transition reports the cause in
+    /// `verdict` or, for a recovery, the final value and trend.
     fn resolve(&mut self, now: Timestamp, verdict: Verdict, trends: &Trends) -> Option<Transition> {
         self.end_hold();
         let mut alert = self.alert.take().filter(|alert| alert.state.is_firing())?;
@@ -405,7 +413,8 @@ impl Tracked {
         Some(alert.into())
     }
 
-    /// Brings the alert's state, value and texts up to date.
+    /// Rebuilds `self.alert`, the description of the alert that users see, from `state` and the latest query result.
+    /// Does nothing if the description is already up to date. `labels` identify the alert.
     fn describe(
         &mut self,
         eval: &EvalContext<'_>,

@@ -203,7 +203,8 @@ fn running_periods(
     Ok(running)
 }
 
-/// Finds out since when the members in `entries` have been gone, and which periods after `start` are unknown.
+/// Finds out since when the members in `entries` have been gone, and for which periods after `start` their history is
+/// unknown. `places` has the catalogues that the query has fetched, which show who has copies of their logs.
 ///
 /// Asks the holders of those members' logs, and the nodes in `others`. If this node has itself seen a member gone
 /// since `start` or earlier, no period after `start` can be unknown, so no node is asked about that member.
@@ -250,8 +251,9 @@ pub(super) async fn find(
     Absences::new(all.collect())
 }
 
-/// Finds the absences of the members in `entries`, and keeps only the entries that need a warning. See
-/// [`Absences::explain`].
+/// `entries` lists the nodes that did not answer a read of the period `times`. For each one that is not running,
+/// fills in the parts of `times` for which its history is unknown. Removes the entries of ephemeral members that are
+/// off and have no such parts, because they need no warning. See [`Absences::explain`].
 pub(crate) async fn explain_all(
     scope: &Scope,
     entries: &mut Vec<UnansweredNode>,
@@ -269,7 +271,7 @@ pub(crate) async fn explain_all(
     entries.retain_mut(|entry| absences.explain(entry, &times));
 }
 
-/// The combined evidence about one member.
+/// The [`Evidence`] about one member that is not running, merged from all nodes that have answered so far.
 struct Findings<'a> {
     node: &'a NodeEntry,
     /// The earliest time since which any witness has seen that the member is gone.

@@ -21,7 +21,8 @@ use tokio::time::Instant;
 /// The nodes that store the series of a query. The series that a member records about itself are not listed.
 #[derive(Default)]
 pub(super) struct Places {
-    /// For each node, the instances that no other node has recorded.
+    /// For each node, the non-member instances of which it is the sole recorder. It can evaluate those without
+    /// fetching from other nodes.
     pub(super) sole: BTreeMap<NodeId, Vec<String>>,
     /// For each instance that is not in `sole`, the stores that recorded it within the times of the query.
     pub(super) holders: BTreeMap<String, BTreeSet<Holder>>,
@@ -50,7 +51,8 @@ struct Listed<'a> {
 }
 
 impl Places {
-    /// Consults the running nodes' catalogues, and adds the nodes that do not answer to `failed`.
+    /// Finds out, from the running nodes' catalogues, which nodes store the series that `needs` select for the
+    /// instances in `choice`. Nodes that do not answer in time are added to `failed`, each with its error.
     pub(super) async fn find(
         scope: &Scope,
         choice: &Choice,

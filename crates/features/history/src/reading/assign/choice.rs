@@ -14,12 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) struct Choice {
     /// The running members that the query can match, as a map from name to ID.
     pub(crate) live: BTreeMap<String, NodeId>,
-    /// The chosen members that are not running.
+    /// The members that the query can match, but that are not running.
     pub(crate) down: Vec<UnansweredNode>,
     /// The instances that the query names and that are not members.
     pub(crate) named: BTreeSet<String>,
-    /// Whether the query can match non-members that it does not name, such as polled targets and former members.
-    /// True for `up`, and false for `up{instance="db1"}`.
+    /// Whether the set of instances is open-ended: the query can match non-members that it does not name, such as
+    /// polled targets and former members. True for `up`, and false for `up{instance="db1"}`.
     pub(crate) is_open: bool,
     /// Whether the query can match only what members measure about their own hosts. This is true if it selects only
     /// built-in metrics, and the cluster has no movable source (one that another node can take over), which could
@@ -74,7 +74,7 @@ impl Choice {
         }
     }
 
-    /// Returns whether instances that are not members can match.
+    /// Returns whether the query can match instances other than members, such as polled targets.
     pub(crate) fn has_others(&self) -> bool {
         self.is_open || !self.named.is_empty()
     }
@@ -84,7 +84,7 @@ impl Choice {
         self.named.contains(name) || (self.is_open && !self.members.contains(name))
     }
 
-    /// Lists the names of the chosen members.
+    /// Lists the names of the members that the query can match, whether or not they are running.
     pub(crate) fn chosen_members(&self) -> impl Iterator<Item = &String> {
         self.live
             .keys()
@@ -99,7 +99,8 @@ impl Choice {
         !held.is_empty() && (self.is_open || names.any(|name| held.may_contain(name)))
     }
 
-    /// Returns the live nodes that may have series of a chosen instance other than themselves.
+    /// Returns the live nodes whose holdings say that they may store series of an instance that the query can match.
+    /// The series that a node records about itself do not count.
     pub(crate) fn holders(&self, scope: &Scope) -> BTreeSet<NodeId> {
         let nodes = scope.table.nodes.iter();
         let nodes = nodes.filter(|node| is_live(node) && self.may_hold(node));

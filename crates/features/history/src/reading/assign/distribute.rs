@@ -39,7 +39,9 @@ const SURVEY_SHARE: f64 = 0.25;
 /// reading replicas if an evaluator fails.
 const EVALUATION_SHARE: f64 = 0.7;
 
-/// Does the work of `task` for the instances of `scope`.
+/// Runs `task` across the cluster: assigns each instance in `scope` that the query can match to one evaluator, and
+/// returns the evaluators' combined results. Instances without a working evaluator are evaluated on this node, from
+/// replicas and the external store.
 ///
 /// [`Report::unanswered`](crate::reading::types::outcome::Report::unanswered) of the result names every node that
 /// the query needed and that did not answer.
@@ -137,7 +139,8 @@ struct Distribution<'a> {
     choice: Choice,
     total: Combination,
     places: Places,
-    /// The stores that catalogues and surveys found, by instance. A member's own store is not listed.
+    /// For each instance, the stores that have data about it according to catalogues and surveys. If the instance is
+    /// a member, its own store is not listed.
     holders: BTreeMap<String, BTreeSet<Holder>>,
     /// The instances for which some store may have series that match the query. This excludes instances for which
     /// only series like `up` were found, which show that the instance was polled, but which the query does not
@@ -349,8 +352,8 @@ impl Distribution<'_> {
         targets
     }
 
-    /// Adds the unknown periods of a missing node to `entry`, and returns whether the query should warn about the
-    /// node.
+    /// `entry` names a node that did not answer. Sets `entry.unknown` to the periods of the query for which that
+    /// node's history is unknown, and returns whether the query should warn about that node.
     ///
     /// An ephemeral node that is off usually needs no warning. The exception is a node that ran within the times of
     /// the query, and polled a target that no other node has taken over.
@@ -385,7 +388,8 @@ impl Distribution<'_> {
         }
     }
 
-    /// Evaluates the instances that no node has answered for, from replicas and the external store.
+    /// Evaluates on this node the instances for which no evaluator has returned a result, such as members that are
+    /// down. Their series are read from replicas and the external store.
     async fn evaluate_remaining(&mut self) -> Result<(), Error> {
         let mut remaining = self.archived_instances().await?;
         let found = self
@@ -430,7 +434,8 @@ impl Distribution<'_> {
         Ok(())
     }
 
-    /// Returns whether a catalogue lists the instance `name`, but no node has a matching series of that instance.
+    /// Returns whether the instance `name` is known to have no series that match the query: a catalogue lists the
+    /// instance, no store was found to have such series, and no node with data for the query has failed.
     fn lacks_series(&self, name: &str) -> bool {
         self.places.listed.contains(name)
             && !self.with_series.contains(name)
@@ -540,6 +545,8 @@ impl Distribution<'_> {
 
     /// Sends a survey to each of `nodes` that has not failed, to learn of which instances it has data for the query.
     /// The value in `nodes` lists the instances that the node should check, or is `None` for all instances.
+    ///
+    /// `origin` says whether each node searches only its own log, or all its replicas too.
     async fn survey(
         &mut self,
         nodes: BTreeMap<NodeId, Option<Vec<String>>>,
@@ -671,7 +678,8 @@ impl Distribution<'_> {
         missing
     }
 
-    /// Completes the list of the nodes that did not answer.
+    /// Returns the combined result, after adding to its report the nodes that the user should be warned about. Also
+    /// starts pinging the nodes that failed, so that later queries can skip those that hang.
     fn finish(mut self) -> Combination {
         for node in self.failed.keys() {
             self.scope.evaluator.silent.watch(&self.scope.cx, *node);

@@ -22,10 +22,11 @@ use tokio_util::task::AbortOnDropHandle;
 /// A cached catalogue is dropped after this time, so that a node without queries keeps no connections open.
 const LIFETIME: Duration = Duration::from_mins(5);
 
-/// The nodes that a query has consulted, each with its catalogue if it has one.
+/// The nodes whose catalogues a query has looked up, each with its catalogue. The value is `None` if that node has no
+/// catalogue, or if fetching it failed.
 pub(crate) type Consulted = BTreeMap<NodeId, Option<Arc<Catalogue>>>;
 
-/// The node that consults catalogues for a query, and its view of the cluster.
+/// What [`Catalogues::consult`] needs from this node, the asking node of a query, to ask peers for their catalogues.
 pub(crate) struct Asker<'a> {
     pub(crate) cx: &'a Context,
     pub(crate) table: &'a Snapshot,
@@ -52,13 +53,15 @@ struct Kept {
 }
 
 impl Catalogues {
-    /// Removes the `nodes` whose catalogues are not in the cache.
+    /// Keeps in `nodes` only those whose catalogues are in this cache.
     pub(crate) fn retain_cached(&self, nodes: &mut BTreeSet<NodeId>) {
         let kept = self.0.lock();
         nodes.retain(|node| kept.contains_key(node));
     }
 
-    /// Returns the catalogues of `nodes`, from the cache if still valid. Adds unreachable nodes to `failed`.
+    /// Returns the catalogues of `nodes`. Those without a valid cached copy are fetched, waiting until `deadline` at
+    /// most. `failed` has the nodes that the query could not reach, with their errors: they are not contacted, and
+    /// nodes that prove unreachable here are added.
     pub(crate) async fn consult(
         &self,
         asker: &Asker<'_>,

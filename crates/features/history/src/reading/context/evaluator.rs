@@ -37,7 +37,8 @@ const START_TTL: Duration = Duration::from_mins(1);
 /// How long [`Evaluator::store_start`] waits for the store.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What the evaluations on one node share.
+/// The state that all queries share on this node: access to the store, caches, and the slots that limit how much work
+/// runs at once.
 #[derive(Clone)]
 pub(crate) struct Evaluator {
     pub(crate) cx: Context,

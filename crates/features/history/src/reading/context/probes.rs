@@ -15,8 +15,8 @@ use tokio::sync::{Mutex, OnceCell};
 /// How long an interactive read waits for a peer to answer a ping. This is enough to connect to another continent, or
 /// for a peer that cannot be dialled to open the connection from its side.
 pub(crate) const QUICK_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time in which a holder of replicas must respond. It is short, because most holders that are asked have
-/// nothing for the query.
+/// How long a query waits for a holder of replicas to answer a ping or another small request. The wait is short,
+/// because most holders that are asked have nothing for the query.
 pub(crate) const HOLDER_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A request that tests whether a node responds. The node answers without reading its store.
@@ -30,7 +30,8 @@ impl Call for Ping {
 
 type Outcome = OnceCell<Result<(), Error>>;
 
-/// The peers that a query has probed. Clones share the results.
+/// The result of each ping that one query has sent, kept so that the query pings each peer only once. Clones share
+/// the results.
 #[derive(Clone)]
 pub(crate) struct Probes {
     timeout: Duration,
@@ -45,7 +46,8 @@ impl Probes {
         }
     }
 
-    /// Fails if `peer` is unreachable. Only the first call for a peer sends a request.
+    /// Pings `peer`, and fails if it is unreachable or does not answer within `self.timeout`. Further calls for the
+    /// same peer return the result of the first ping.
     pub(crate) async fn check(&self, cx: &Context, peer: NodeId) -> Result<(), Error> {
         let outcome = Arc::clone(self.outcomes.lock().await.entry(peer).or_default());
         outcome.get_or_init(|| self.probe(cx, peer)).await.clone()

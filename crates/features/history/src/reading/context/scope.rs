@@ -50,7 +50,8 @@ pub(crate) fn time_range(
     Ok(range)
 }
 
-/// Validates a parameter that is a number of seconds.
+/// Converts `seconds`, the value of the request parameter called `name`, to a `Duration`. Fails with `BadRequest`
+/// unless the value is positive and at most [`SECONDS_MAX`].
 pub(crate) fn duration(name: &str, seconds: f64) -> Result<Duration, Error> {
     if seconds > 0.0 && seconds <= SECONDS_MAX as f64 {
         return Ok(Duration::from_secs_f64(seconds));
@@ -73,11 +74,11 @@ pub(crate) struct Scope {
     pub(crate) has_nodes: bool,
     /// The members in the scope that are running.
     pub(crate) live: Vec<NodeId>,
-    /// The selected members that are not running.
+    /// The members in the scope that are not running, each as an entry for the query's list of unanswered nodes.
     pub(crate) down: Vec<UnansweredNode>,
     /// The names in the scope that are not members, sorted. Each may be a former member, a polled target or a typo.
     pub(crate) unknown: Vec<String>,
-    /// If set, peers are probed before they are read.
+    /// If set, each peer is pinged before it is read, so that an unreachable peer delays the query only briefly.
     pub(crate) probes: Option<Probes>,
     /// Whether to read only stored samples. If false, a node that has history disabled supplies the latest values
     /// from its bus instead.
@@ -201,7 +202,8 @@ impl Scope {
         }
     }
 
-    /// Calls the `nodes` concurrently, except for those that fail [`Scope::probe`].
+    /// Sends `request` to `nodes` concurrently, and yields their answers as they arrive. If a node fails the ping of
+    /// [`Scope::probe`], it is not sent the request, and the ping's error is yielded for it.
     pub(crate) fn fan_out<R: Call>(
         &self,
         nodes: Vec<NodeId>,
@@ -217,7 +219,7 @@ impl Scope {
         answers.buffer_unordered(CONCURRENT_CALLS_MAX)
     }
 
-    /// Returns the name of a member or of the local node.
+    /// Returns the name of the node `id`. If the cluster table has no such node, returns this node's name.
     pub(crate) fn name(&self, id: NodeId) -> String {
         let node = self.table.node(&id);
         node.map_or_else(|| self.cx.host.name(), |node| node.record.name.to_string())
@@ -289,7 +291,8 @@ pub(crate) fn unanswered(node: &str, error: String) -> UnansweredNode {
     }
 }
 
-/// Records that `holder` supplied data about `target`, if the target did not answer itself.
+/// If the node named `target` is listed in `unanswered`, adds `holder` to its `covered_by`: the sorted names of the
+/// nodes that supplied data in its place.
 pub(crate) fn mark_covered(unanswered: &mut [UnansweredNode], target: &str, holder: &str) {
     if let Some(entry) = unanswered.iter_mut().find(|entry| entry.node == target)
         && let Err(position) = entry

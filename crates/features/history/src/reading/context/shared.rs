@@ -30,7 +30,8 @@ const BYTES_MAX: usize = 64 << 10;
 #[derive(Clone, Default)]
 pub(crate) struct SharedResults(Arc<Mutex<VecDeque<Entry>>>);
 
-/// Whether an assignment got a shared result, or must be evaluated by the caller.
+/// The result of [`SharedResults::join`]. Either an identical request has already produced the outcome (`Done`), or
+/// it is the caller's turn to evaluate the assignment (`Evaluate`).
 pub(crate) enum Turn {
     Done(Box<Outcome>),
     Evaluate(Waiting),

@@ -32,7 +32,8 @@ struct Watch {
 }
 
 impl SilentPeers {
-    /// Returns the nodes that a query should not wait for, each with its error.
+    /// Returns the silent peers: the members that `table` shows as running, but whose latest ping hung. Each comes
+    /// with the error of that ping. Queries skip these members.
     pub(crate) fn list(&self, cx: &Context, table: &Snapshot) -> BTreeMap<NodeId, String> {
         let mut silent = BTreeMap::new();
         for (id, watch) in self.0.lock().iter() {

@@ -22,14 +22,17 @@ pub(crate) struct Task {
     pub(crate) caller: Principal,
     pub(crate) work: Arc<Work>,
     pub(crate) source: HistorySource,
-    /// See [`Scope::has_nodes`].
+    /// Whether the request has a `nodes` parameter. If so, a member's built-in series are shown even if a scraped
+    /// target on the same machine supplies them too. Copied from [`Scope::has_nodes`].
     pub(crate) has_nodes: bool,
-    /// If set, peers are probed before they are asked.
+    /// If set, each peer is pinged before it is sent a request, so that an unreachable peer delays the query only
+    /// briefly.
     pub(crate) probes: Option<Probes>,
     /// The absences of the members that the query needs and that are not running. This is empty except on the asking
     /// node, which evaluates those members itself from copies of their logs.
     pub(crate) absences: Arc<Absences>,
-    /// Receives the series of [`Work::Samples`] and [`Work::Inputs`].
+    /// The channel through which [`Task::emit`] passes samples on to whoever requested them. Only [`Work::Samples`]
+    /// and [`Work::Inputs`] use it.
     pub(crate) output: Option<mpsc::Sender<TieredSeries>>,
 }
 

@@ -83,15 +83,17 @@ pub(crate) enum Progress {
     Working,
     /// A piece of a partial result: the index of a part of the query, and some of the series that the part produced.
     Piece(usize, Partial),
-    /// The result is complete.
+    /// The last message of an answer. All pieces and samples have been sent, and the report says what data was
+    /// missing.
     Done(Report),
-    /// Some samples of one series.
+    /// A chunk of the samples of one series, in answer to a request for samples instead of a PromQL result.
     Samples(TieredSeries),
 }
 
 impl Task {
-    /// Adds the results of groups of assignments to `total`. Each group is sent to the node of its
-    /// first assignment. The nodes that fail or miss the deadline are added to [`Report::failed`].
+    /// Runs the assignments in `groups`, and adds their results to `total`. Each group is sent as one request to the
+    /// node of its first assignment, which relays the others. The nodes that fail or miss the deadline are added to
+    /// [`Report::failed`].
     ///
     /// # Errors
     ///
@@ -200,7 +202,9 @@ impl Task {
     }
 }
 
-/// Checks that an answer is only about the nodes and instances that were assigned.
+/// Fails if a peer's answer covers nodes or instances outside `group`, the assignments that the peer was sent. A peer
+/// has no authority to speak for those. `report` is the answer's report, and `instances` has the `instance` labels of
+/// the answer's series.
 fn check_authority(
     group: &[Assignment],
     report: &Report,

@@ -125,8 +125,8 @@ impl Task {
     }
 }
 
-/// Returns whether other requests may reuse the result: the work is a rule's instant query, and reads only this
-/// node's store.
+/// Returns whether identical requests may reuse the result of `assignment`. That requires that `task` is a rule's
+/// instant query, and that the assignment reads no other node's store and includes no survey.
 fn is_shareable(task: &Task, assignment: &Assignment) -> bool {
     let is_instant = matches!(&*task.work, Work::Parts(parts) if parts.iter().all(|part| part.grid.step().is_none()));
     let is_of_rule =
@@ -160,7 +160,7 @@ struct Wanted {
     labels: NodeLabels,
 }
 
-/// One series, after its recordings have been merged.
+/// One series that a read has found, with all its recordings merged into `data`.
 struct Found {
     data: TieredSeries,
     /// Whether the series was recorded only by the member that it describes, like `cpu.busy`. Such a series stops
@@ -192,7 +192,8 @@ impl<'a> NodeStorage<'a> {
         }
     }
 
-    /// Evaluates the parts of a PromQL query. For a read of samples, sends the samples and returns no results.
+    /// Does the task's work over the assigned instances. For a PromQL query, returns one partial result per part. For
+    /// a read of samples, sends the samples to the task's `output` channel and returns an empty list.
     fn work(&self) -> Result<Vec<Partial>, promql::Error> {
         match &*self.task.work {
             Work::Parts(parts) => parts
@@ -207,8 +208,8 @@ impl<'a> NodeStorage<'a> {
         }
     }
 
-    /// Sends the series of `read` to the consumer. If raw samples exceed the memory limit, splits the time range in
-    /// two and tries again.
+    /// Sends the series that `read` selects to the task's `output` channel. If raw samples exceed the memory limit,
+    /// splits the time range in two and reads each piece separately.
     fn send_samples(&self, read: &SampleRead) -> Result<(), promql::Error> {
         let whole = Need::of_samples(read, read.window.as_ref());
         let mut windows = vec![(
@@ -287,7 +288,7 @@ impl<'a> NodeStorage<'a> {
         Ok(report)
     }
 
-    /// Returns whether the store has lost a page that the reads may have needed.
+    /// Returns whether this node's store has lost, through damage, a page that may have had samples for `needs`.
     fn is_damaged(&self, needs: &[Need]) -> Result<bool, promql::Error> {
         // `self.damage` is the store's record of damaged pages from the start of the evaluation. If the record has
         // changed since, a page was lost or replaced while the reads ran, so assume that they were affected.
@@ -302,6 +303,8 @@ impl<'a> NodeStorage<'a> {
 
     /// Lists the instances for which this node stores series that match `needs`, or series such as `up` that show
     /// when the instance was polled. Reads no samples.
+    ///
+    /// With `Origin::Any`, all replicas on this node are searched as well as its own log.
     fn survey(&self, needs: &[Need], origin: Origin) -> Result<Survey, promql::Error> {
         let evaluator = &self.task.evaluator;
         let labels = NodeLabels::new(&evaluator.cx.host.table(), |_| true);
@@ -435,7 +438,8 @@ impl<'a> NodeStorage<'a> {
         Ok(())
     }
 
-    /// Plans the portions in which to read the `instances` that `need` selects.
+    /// Returns a queue that hands out, in portions, those of `instances` that `need` selects. Reading one portion at
+    /// a time keeps the series fetched from other stores within the memory limit.
     fn portions(
         &self,
         need: &Need,
@@ -452,7 +456,7 @@ impl<'a> NodeStorage<'a> {
         Ok(Portions::new(selected.cloned().collect(), span, overflow))
     }
 
-    /// Returns the length of the period that is read from the external store.
+    /// Returns how many milliseconds of the range of `need` must be read from the external store, or 0 if none.
     fn archive_span(&self, need: &Need) -> Result<Millis, promql::Error> {
         let fetcher = self.fetcher.borrow();
         let times = fetcher.archive_times(need, self.assignment.is_recorder);
@@ -715,6 +719,9 @@ impl<'a> NodeStorage<'a> {
     /// Merges the local recording (`own`) of a series with its other `recordings`, including imported history. Adds
     /// end markers, or zeros for `up`, where the member that the series describes was not running. Returns `None` if
     /// the result is empty.
+    ///
+    /// `targets` has the runs of the targets that may have produced the series, which decide whose recording is used
+    /// at each time. `own_start` is when the history in this node's store begins, if known.
     fn combine(
         &self,
         need: &Need,
@@ -764,6 +771,9 @@ impl<'a> NodeStorage<'a> {
     /// Fetches a portion from the other stores. For each target that other nodes have polled, also reads the target's
     /// `up` series from the local store. The `up` of every poller is needed to choose whose samples to use at each
     /// time.
+    ///
+    /// `query` is the storage query for `need` and `portion`. Of the fetched series, only those that `is_wanted`
+    /// accepts are kept for the result.
     fn fetch<'w>(
         &self,
         need: &Need,
@@ -826,7 +836,8 @@ impl<'a> NodeStorage<'a> {
         points
     }
 
-    /// Passes series of the local store to `visit`, one at a time.
+    /// Reads the series that `cursor` selects from this node's store, and passes them to `visit` one at a time. Of
+    /// `need`, only `hours_within` is used: the period in which hourly rollups may replace samples.
     fn scan(
         &self,
         need: &Need,
@@ -936,7 +947,8 @@ fn up_to(mut data: TieredSeries, end: promql::Millis) -> TieredSeries {
     data
 }
 
-/// Adds a recording, merging it with any copy from the same recorder that `recordings` already has.
+/// Inserts `data`, the samples that `recorder` measured, into `recordings`. If `recordings` already has a copy from
+/// that recorder, the two copies are merged.
 fn add_recording(recordings: &mut Recordings, recorder: Recorder, data: TieredSeries) {
     let copy = recordings.remove(&recorder);
     recordings.insert(recorder, copy.iter().fold(data, merge));

@@ -60,6 +60,9 @@ pub(crate) async fn call<T>(
 /// Reads series from the external store. If a node was renamed, what it exported under a former name is returned
 /// under its present name. The result can include series that `request` does not select, so the caller must filter
 /// it.
+///
+/// `source` is the query's choice of stores. Errors that should only cause a warning are added to `failures`, as in
+/// [`call`].
 pub(crate) async fn samples(
     cx: &Context,
     source: HistorySource,
@@ -151,8 +154,9 @@ fn convert(archived: ArchivedSeries, reduction: Reduction) -> TieredSeries {
     checked(data)
 }
 
-/// Converts the external store's summary of one step to a bucket. The summary lacks the first sample, which is
-/// estimated from the extremes and the sampling `interval`. Times are in milliseconds.
+/// Converts `archived`, the external store's summary of a period of length `step`, to a bucket. The summary lacks the
+/// first sample, so that sample's value is estimated from the minimum, maximum and last value, and its timestamp from
+/// `interval`, the time between samples. Both durations are in milliseconds.
 fn bucket(archived: &ArchivedBucket, kind: Kind, step: i64, interval: f64) -> Bucket {
     let ArchivedBucket {
         last,

@@ -36,7 +36,8 @@ const CONCURRENT_READS_MAX: usize = 16;
 /// The number of summaries per series to request when the external store has too many samples to send.
 const ARCHIVE_SUMMARIES: Millis = 1000;
 
-/// The series that were fetched for one read, with the copies of each recording merged.
+/// The series that an evaluator has fetched from other stores for one portion of a read. If several stores sent
+/// copies of the same recording, those are merged.
 pub(crate) struct Copies<'a> {
     series: BTreeMap<SeriesKey, Recordings>,
     /// The recordings of each target's `up` series, which show when each node polled the target. The outer key is the
@@ -183,7 +184,8 @@ fn insert(
     Ok(())
 }
 
-/// Reads other stores for one evaluation. A store that has failed is not read again.
+/// Fetches the series that one evaluation needs from outside this node's own log: from other nodes, replicas and the
+/// external store. Once a store has failed, the remaining reads of the evaluation skip it.
 pub(crate) struct Fetcher<'a> {
     task: &'a Task,
     holders: Holders,
@@ -209,7 +211,8 @@ impl<'a> Fetcher<'a> {
         !self.holders.is_empty()
     }
 
-    /// Returns whether other stores have series of `instance`.
+    /// Returns whether `instance` is to be read from any store besides this node's own log. The external store does
+    /// not count.
     pub(crate) fn has_holders_of(&self, instance: &str) -> bool {
         self.holders.values().any(|names| names.contains(instance))
     }
@@ -220,6 +223,9 @@ impl<'a> Fetcher<'a> {
 
     /// Reads the series of `portion` into `copies`, first from the stores in `self.holders` and then, if needed, from
     /// the external store.
+    ///
+    /// `query` is the storage query for `need` and `portion`. `is_holder` says whether this node has itself recorded
+    /// the instances, in which case the external store is normally read only for times before the local store begins.
     pub(crate) async fn fetch(
         &mut self,
         need: &Need,
@@ -291,7 +297,8 @@ impl<'a> Fetcher<'a> {
         (*need.times.start()).max(0)..end
     }
 
-    /// Reads `holders` into `copies`. Returns the stores to read instead of the holders that failed.
+    /// Sends `request` to `holders` concurrently, and adds the series that they return to `copies`. If reading a
+    /// holder's own log fails, the result lists the stores with replicas of that log, for the caller to read instead.
     async fn read_holders(
         &mut self,
         holders: Vec<Holder>,
@@ -351,9 +358,9 @@ impl<'a> Fetcher<'a> {
         Ok(substitutes.into_iter().collect())
     }
 
-    /// Removes the `failed` holder from the stores to read. If its own log was being read, assigns its instances to
-    /// the nodes that keep copies of that log, and returns those nodes. If it was being read for replicas, returns
-    /// none.
+    /// Removes the `failed` holder, whose node is called `name`, from the stores to read. If that node's own log was
+    /// being read, assigns its instances to the nodes that keep copies of the log, and returns those nodes. If it was
+    /// being read for replicas, returns none.
     fn replace(&mut self, table: &Snapshot, failed: Holder, name: &str) -> Vec<Holder> {
         let instances = self.holders.remove(&failed).unwrap_or_default();
         if failed.origin == Origin::Any {
@@ -370,7 +377,9 @@ impl<'a> Fetcher<'a> {
         substitutes
     }
 
-    /// Reads one holder into `copies`, and adds the instances for which it sent series to `instances`.
+    /// Sends `request` to `holder`, narrowed to the instances that `self.holders` lists for it, and adds the returned
+    /// series to `copies`. The instance of each series that is kept is added to `instances`, so that the caller knows
+    /// what arrived even if the read then fails.
     async fn read(
         &self,
         holder: Holder,

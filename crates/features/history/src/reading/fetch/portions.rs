@@ -38,11 +38,12 @@ pub(crate) struct Portion {
     pub(crate) shard: Shard,
     /// Whether the external store should send summaries in place of samples.
     pub(crate) is_summarised: bool,
-    /// How many of `instances` have series in other stores.
+    /// How many of `instances` have series that must be copied from other stores. Only those count towards the
+    /// portion's size.
     copied: usize,
 }
 
-/// The memory of the copies of a portion, in bytes.
+/// How many bytes of memory the series fetched for one portion take, by where they came from.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Fetched {
     pub(crate) from_nodes: usize,
@@ -85,7 +86,9 @@ impl Portions {
         }
     }
 
-    /// Takes the next portion. `has_copies` returns whether other stores have series of an instance.
+    /// Removes the next portion to read from the queue and returns it, or `None` if the queue is empty. `has_copies`
+    /// returns whether other stores have series of an instance. Only such instances count towards the limit
+    /// `self.size`, because the others need nothing fetched.
     pub(crate) fn take(&mut self, has_copies: impl Fn(&str) -> bool) -> Option<Portion> {
         if let Some(shard) = self.shards.pop() {
             return Some(shard);

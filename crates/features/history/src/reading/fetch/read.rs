@@ -41,7 +41,8 @@ pub(crate) struct ReadTiers {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Recording {
     pub(crate) recorder: Recorder,
-    /// Whether the series is the result of a rule.
+    /// Whether the series is the result of a rule. The evaluator needs to know, so that it does not mistake the
+    /// samples for those of a target's polls when it merges recordings.
     #[serde(default)]
     pub(crate) is_result: bool,
     pub(crate) data: TieredSeries,

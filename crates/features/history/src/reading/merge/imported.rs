@@ -74,7 +74,7 @@ fn prefer(mut preferred: TieredSeries, other: &TieredSeries) -> TieredSeries {
     unite(series, buckets.collect(), at_edges.copied(), None)
 }
 
-/// Removes what is outside `times`.
+/// Removes from `data` the samples outside `times`, and the rollups that do not overlap `times`.
 fn trim(mut data: TieredSeries, times: &RangeInclusive<Millis>) -> TieredSeries {
     let overlaps = |b: &Bucket| b.time >= *times.start() && b.first_time <= *times.end();
     data.rollups.retain(|(_, bucket)| overlaps(bucket));
@@ -82,7 +82,7 @@ fn trim(mut data: TieredSeries, times: &RangeInclusive<Millis>) -> TieredSeries 
     data
 }
 
-/// A period in which a series always has a value.
+/// Consecutive samples of a series without a gap. `first` and `last` are the timestamps at the two ends.
 struct Stretch {
     first: Millis,
     last: Millis,
@@ -90,7 +90,8 @@ struct Stretch {
     has_ended: bool,
 }
 
-/// Returns the stretches in order of time, and the median time between two samples.
+/// Splits the series `data` into stretches at its end markers and long pauses. Returns the stretches in order of
+/// time, and the median time between consecutive samples.
 fn stretches(data: &TieredSeries) -> (Vec<Stretch>, Millis) {
     let pairs = data.buckets().zip(data.buckets().skip(1));
     let pairs = pairs.filter(|((_, a), (_, b))| !a.is_end() && !b.is_end());

@@ -35,7 +35,8 @@ const OUTAGE_MIN: Millis = 3 * INTERVAL;
 /// ends.
 const HEARTBEAT_LAG: Millis = 4_000;
 
-/// The members that are not running, and since when.
+/// The lost members (those not running) among the instances of one evaluation, and when each was lost. It is used to
+/// add the end markers and the zeros of `up` that they could not record themselves.
 pub(crate) struct Lost {
     since: BTreeMap<String, Millis>,
     /// The members that count as lost only because this node has just started and has not heard from them yet. They
@@ -50,7 +51,8 @@ pub(crate) struct Lost {
 }
 
 impl Lost {
-    /// Finds the lost members among `instances`.
+    /// Finds the members among `instances` that `table` shows as not running. The time at which each was lost comes
+    /// from `absences`, which includes what other nodes saw, or from `table` if `absences` lacks the member.
     pub(crate) fn new(
         table: Arc<Snapshot>,
         instances: &BTreeSet<String>,
@@ -149,10 +151,11 @@ impl Lost {
         data.samples.sort_by_key(|(time, _)| *time);
     }
 
-    /// Adds what a member could not record while it was not running: end markers for its series, and zeros for its
-    /// `up`.
+    /// Adds to the series `data`, which was read for the range `times`, what the member that it describes could not
+    /// record while not running: zeros if `data` is the member's `up`, and otherwise end markers.
     ///
-    /// `is_orphan` is the result of [`Lost::is_orphan`]. `own_start` is when this node's history begins, if known.
+    /// `is_orphan` says that no running node records the series (see [`Lost::is_orphan`]). `own_start` is when this
+    /// node's history begins, if known. No zeros are added to this node's `up` before then.
     pub(crate) fn complete(
         &self,
         mut data: TieredSeries,
@@ -264,7 +267,9 @@ pub(crate) fn end_at_outages(data: TieredSeries, outages: &[Range<Millis>]) -> T
     interrupt(data, outages, if is_up { 0.0 } else { STALE })
 }
 
-/// Ends a series at the start of each `unknown` period in which the series has no samples.
+/// Inserts an end marker into `data`, a series of a member, at the start of each period for which the member's
+/// history is `unknown`, so that queries do not carry the last value into that period. Skips periods in which `data`
+/// has samples.
 fn end_before(data: TieredSeries, unknown: &[Range<Millis>]) -> TieredSeries {
     interrupt(data, unknown, STALE)
 }

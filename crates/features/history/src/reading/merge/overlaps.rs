@@ -141,8 +141,10 @@ fn chosen_of(group: &[Candidate]) -> impl Iterator<Item = (Millis, Bucket)> {
         .map(|one| (one.width, one.bucket))
 }
 
-/// Merges a `group` of overlapping buckets into one rollup. Returns `None` if the chosen buckets can stay, because
-/// they do not overlap each other and the merged rollup would add no samples.
+/// Returns one rollup, with its width, to replace a `group` of overlapping buckets. Returns `None` if the buckets
+/// marked `is_chosen` can stay, because they do not overlap each other and the rollup would add no samples.
+/// `interval` is the usual time between samples, if known. `is_up` says that the series records the success of polls,
+/// like `up`, in which case successful polls are preferred.
 fn replacement(
     group: &mut [Candidate],
     interval: Option<Millis>,

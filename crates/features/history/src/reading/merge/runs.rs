@@ -64,7 +64,7 @@ pub(crate) fn is_polls(key: &SeriesKey) -> bool {
     }
 }
 
-/// Who measured some samples.
+/// The node or imported server that measured the samples of a recording, as opposed to one that only stores a copy.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) enum Recorder {
     /// The data does not name its recorder, as in the external store.
@@ -90,7 +90,7 @@ impl Recorder {
     }
 }
 
-/// The recordings of one series.
+/// The recordings of one series, keyed by the node or imported server that measured each.
 pub(crate) type Recordings = BTreeMap<Recorder, TieredSeries>;
 
 /// The recordings of one series in one node's log: the node's own, and those imported into the log from other
@@ -102,7 +102,8 @@ pub(crate) struct Logged {
     pub(crate) imports: Recordings,
 }
 
-/// Groups the results of a read of one log by their series.
+/// Groups `page`, a batch of recordings read from one node's log, into one [`Logged`] per series, which separates
+/// that node's own recording from imported ones. The recordings of a series must be adjacent in `page`.
 pub(crate) fn by_series(page: Vec<TieredSeries>) -> impl Iterator<Item = Logged> {
     let mut page = page.into_iter().peekable();
     std::iter::from_fn(move || {
@@ -135,7 +136,7 @@ pub(crate) struct Runs {
     interval: Millis,
 }
 
-/// Consecutive polls of one recorder.
+/// Consecutive polls of a target by `recorder`. `first` and `last` are the times of the first and last poll.
 #[derive(Clone, Copy, Debug)]
 struct Run {
     recorder: Recorder,
@@ -210,8 +211,9 @@ pub(crate) fn end_abandoned_alerts(data: TieredSeries, until: Millis) -> TieredS
 }
 
 impl Runs {
-    /// Finds the runs of a target from the recordings of its `up`, which must be complete up to `until`. Returns
-    /// `None` if fewer than two nodes have polled the target.
+    /// Chooses which poller's samples of a target to use at each time. `up` has each poller's recording of the
+    /// target's `up` series, and must include all polls up to the time `until`. Returns `None` if fewer than two
+    /// nodes have polled the target, since there is then nothing to choose.
     pub(crate) fn of_target(mut up: Recordings, until: Millis) -> Option<Runs> {
         let finding = |bucket: &Bucket| match bucket.max > 0.0 {
             true => Finding::Success,
@@ -337,7 +339,8 @@ impl Runs {
         unite(first.series.clone(), result, others, Some(self.interval))
     }
 
-    /// Returns whether the recorder of `run` made further polls after the end of `run`.
+    /// Returns whether `run` ends before its recorder's last poll, which means that the recorder's later polls were
+    /// left out of the run.
     fn is_cut_short(&self, run: &Run) -> bool {
         let last = self.polls.get(&run.recorder).and_then(|polls| polls.last());
         last.is_some_and(|last| *last > run.last)
@@ -414,6 +417,8 @@ struct Chosen {
 impl Chosen {
     /// Adds to the chosen polls each poll of `stretch` that is not too close to an already chosen poll of another
     /// recorder, as decided by [`Chosen::is_free`].
+    ///
+    /// `interval` is the target's usual time between polls.
     fn fill_gaps(&mut self, stretch: &Stretch, interval: Millis) {
         let times = stretch.times.iter();
         let is_free =
@@ -444,8 +449,8 @@ impl Chosen {
         }
     }
 
-    /// Returns whether the poll of `stretch` at `time` is far enough from the chosen polls of other recorders to be
-    /// used.
+    /// Returns whether the poll of `stretch` at `time` is free to be chosen: no poll already chosen from another
+    /// recorder is close enough to duplicate or overrule it. `interval` is the target's usual time between polls.
     fn is_free(&self, stretch: &Stretch, time: Millis, interval: Millis) -> bool {
         // `wide`, 1.5 intervals, is the greatest distance at which a chosen period can suppress this poll. For
         // example, a failed poll is ignored while another recorder polls successfully, and it takes 1.5 intervals

@@ -11,7 +11,8 @@ use peermon_timeseries::{Bucket, Mode, Resampler};
 /// cannot overflow. About 30,000 years.
 const SAMPLE_TIME_MAX: Millis = 1_000_000_000_000_000;
 
-/// Converts a series to the engine's form.
+/// Converts `data` to the [`StoredSeries`] that the PromQL engine reads. `labels` are all the labels that the query
+/// should see on the series, including its member's labels, such as `zone`.
 pub(crate) fn to_stored(data: TieredSeries, labels: LabelSet) -> StoredSeries {
     StoredSeries::from_parts(labels, &data.rollups, data.samples).described_by(&data.series)
 }
@@ -70,8 +71,9 @@ pub(crate) fn summarise(data: TieredSeries, width: Millis) -> TieredSeries {
     summary
 }
 
-/// Sorts data from another node or system, and removes buckets with invalid times or counts. A rollup without a
-/// width gets the width of a minute, or of an hour if it spans a minute or more.
+/// Makes a series received from a peer or the external store safe to merge: sorts it by time, and removes buckets
+/// with invalid times or counts. A rollup without a width gets the width of a minute, or of an hour if it spans a
+/// minute or more.
 pub(crate) fn checked(data: TieredSeries) -> TieredSeries {
     let times = 0..SAMPLE_TIME_MAX;
     let is_sorted = data.samples.is_sorted_by(|a, b| a.0 < b.0);

@@ -29,8 +29,9 @@ const AUTOMATIC_POINTS_MAX: usize = 200_000;
 /// from a client that asks repeatedly for new values, such as `history --follow`.
 const POLL_SPAN_MAX: Duration = Duration::from_mins(2);
 
-/// Chooses the range and the step of a chart. Choosing a step automatically waits for one of the caller's query
-/// slots.
+/// Returns the time range and step of the chart that `request` asks for. `query` is the request's parsed PromQL. If
+/// the request neither gives a step nor asks for raw samples, the step depends on how many members the query covers,
+/// and counting them waits for one of the caller's query slots.
 pub(super) async fn window(
     queries: &Queries,
     caller: &Caller,
@@ -69,7 +70,8 @@ pub(super) async fn window(
     })
 }
 
-/// Estimates the number of series in the result, assuming one series per node. Returns at least 1.
+/// Estimates how many series `query` returns: one for each matching member in `scope` if the query has separate
+/// results per instance, and otherwise one in total. Returns at least 1.
 fn expected_series(query: &Query, scope: &Scope) -> usize {
     if !query.is_per_instance() {
         return 1;
@@ -103,6 +105,8 @@ pub(super) async fn read(
 }
 
 /// Converts stored buckets to a chart series with one point per `step` seconds. A `step` of 0 keeps raw samples.
+///
+/// Each point is the mean of its step. If `has_bands` is true, each step's minimum and maximum are included too.
 pub(super) fn series(data: &SeriesData, step: i64, has_bands: bool) -> ResultSeries {
     let mut series = ResultSeries {
         labels: series_labels(&data.series.key, &LabelSet::new()).to_map(),
@@ -137,7 +141,7 @@ pub(super) fn series(data: &SeriesData, step: i64, has_bands: bool) -> ResultSer
     series
 }
 
-/// Returns the memory of a series.
+/// Estimates the bytes of memory that the labels, points and bands of a chart's `series` take.
 pub(super) fn bytes(series: &ResultSeries) -> usize {
     let pairs = series.points.capacity() + series.bands.capacity();
     labels_bytes(&series.labels) + pairs * size_of::<(f64, f64)>()

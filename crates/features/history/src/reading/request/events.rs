@@ -1,4 +1,5 @@
-//! Event queries.
+//! Answers queries for past events: collects them from the nodes' stores and the external store, and removes
+//! duplicates.
 
 use crate::api::{COPY_FROM, REPORTED_BY};
 use crate::reading::Queries;
@@ -68,7 +69,8 @@ pub(crate) async fn serve(
     Ok(stored)
 }
 
-/// Runs `query` on the targets and stores of `scope`.
+/// Returns the newest stored events that match `query`, without duplicates. `scope` says which nodes the events may
+/// be about, and whether to read the nodes' stores, the external store or both.
 pub(crate) async fn read(scope: &Scope, query: StoredEventsQuery) -> Result<StoredEvents, Error> {
     let limit = query.limit.unwrap_or(DEFAULT_LIMIT).min(EVENTS_MAX) as usize;
     let hidden = query.kind.is_empty().then(|| JOB_EVENTS.to_string());
@@ -128,7 +130,8 @@ impl Collector {
         }
     }
 
-    /// Adds the events of `nodes`, and returns how many of them answered.
+    /// Asks `nodes` for their stored events that match `filter`, and adds those to `self.found`. Returns how many
+    /// nodes answered. The others are added to `self.result.unanswered`.
     async fn ask(&mut self, scope: &Scope, nodes: Vec<NodeId>, filter: &EventFilter) -> usize {
         let mut answered = 0;
         let request = ReadEvents(filter.clone());
@@ -286,6 +289,8 @@ fn attribute(event: &mut JournalEvent, origin: &str, holder: &str) {
 
 /// Returns the time within which equal events from different nodes count as one, or `None` if only one node records
 /// this kind.
+///
+/// `origin` is the name of the node that recorded the event, or [`archive::NAME`] for the external store.
 fn merge_window(kind: &str, origin: &str) -> Option<Duration> {
     if kind == JOINED {
         Some(LATE_MERGE_WINDOW)

@@ -57,8 +57,8 @@ pub(crate) async fn serve(
     Ok(all)
 }
 
-/// Combines what several nodes say about one log. A copy counts as complete only if no node reports it as
-/// incomplete.
+/// Merges `views`, each of which is one node's report of who has copies of the same log. A copy counts as complete
+/// only if no node reports it as incomplete. Returns `None` if `views` is empty.
 fn combine(views: Vec<CopiesView>) -> Option<CopiesView> {
     let incomplete = BTreeSet::from_iter(views.iter().flat_map(|view| view.incomplete.clone()));
     let stand_ins = BTreeSet::from_iter(views.iter().flat_map(|view| view.stand_ins.clone()));

@@ -14,7 +14,8 @@ use peermon_runtime::Context;
 use peermon_targets::Holdings;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The selectors of a query that may match incomplete results of recording rules, and the period that they read.
+/// A check of whether a query reads results that a recording rule computed while some node did not answer. It has the
+/// query's selectors that may match such results, and the period that those selectors read.
 pub(super) struct Check {
     selectors: Vec<Selector>,
     start: Millis,

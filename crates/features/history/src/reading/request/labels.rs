@@ -107,7 +107,8 @@ pub(super) async fn serve(
     blocking(move || entries.into_list(&missing)).await
 }
 
-/// Adds the answers of `nodes` to `entries`, and returns the errors of those that failed.
+/// Sends `request` to `nodes`, and merges the series, labels or metrics that they list into `entries`. Returns the
+/// error of each node that failed. If a limit is exceeded (`TooMany`), the whole call fails instead.
 async fn ask(
     scope: &Scope,
     nodes: Vec<NodeId>,
@@ -211,7 +212,8 @@ pub(super) async fn serve_node(
     Ok(lister.entries.all.into_iter().collect())
 }
 
-/// A listing in progress on one node.
+/// This node's progress in answering a [`ListNode`] request. The store is searched in steps: `listing` is the
+/// position reached, and `entries` has what was found so far.
 struct Lister {
     request: ListNode,
     labels: NodeLabels,
@@ -239,7 +241,8 @@ impl Lister {
         }
     }
 
-    /// Adds the matching series on the bus. Unlike the store, the bus has their help texts.
+    /// Adds to `self.entries` the matching series that have a latest sample on this node's bus. Unlike the store, the
+    /// bus has their help texts.
     fn with_latest(mut self, cx: &Context) -> Lister {
         for point in cx.bus.select(&self.filter.selectors) {
             let help = cx.bus.help(point.series.id).unwrap_or_default();
@@ -328,7 +331,9 @@ impl Entries {
         }
     }
 
-    /// Adds an entry. Among duplicate entries for a metric, the first with a help text is kept.
+    /// Adds `entry`, and drops the entry that sorts last if there are then more than `limit + 1`. `metadata` is set
+    /// only in a listing of metrics' metadata. If `entry` is already present, it is replaced only to gain a help
+    /// text.
     fn insert(&mut self, entry: Entry, metadata: Option<MetricMetadata>) {
         let has_help = |one: &Option<MetricMetadata>| one.iter().any(|m| !m.help.is_empty());
         match self.all.get(&entry) {
@@ -346,7 +351,8 @@ impl Entries {
         }
     }
 
-    /// Reserves memory for the entries inserted so far.
+    /// Charges the current size of the entries to the daemon's memory ledger, which `insert` does not do. Fails if
+    /// that exceeds a memory limit.
     fn reserve(&mut self) -> Result<(), Error> {
         Ok(self.memory.resize(self.bytes)?)
     }

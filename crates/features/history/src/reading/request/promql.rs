@@ -127,7 +127,9 @@ async fn run<T: Send + 'static>(
     result.map_err(|_| api_error(promql::Error::Timeout))?
 }
 
-/// Answers a request for the chart of a plain selector.
+/// Answers a chart request whose `query` is only a selector, without the PromQL engine. Each matching series is
+/// summarised per step of `window`, or keeps its raw samples if the step is zero. `output` converts the result to the
+/// response, for example by encoding it as JSON.
 async fn summarise<T: Send + 'static>(
     queries: &Queries,
     caller: &Caller,
@@ -289,7 +291,7 @@ async fn attempt<T: Send + 'static>(
     }
 }
 
-/// A query that is ready to run.
+/// A parsed query, with its evaluation times (`grid`) and its division into parts for the evaluators (`plan`).
 struct Prepared {
     query: Query,
     grid: Grid,
@@ -297,7 +299,7 @@ struct Prepared {
     /// The end of the requested range, as reported in the response. A chart's range excludes its end, so for a chart
     /// this is later than the last evaluation time in `grid`.
     end: Timestamp,
-    /// Seconds between the steps of a range.
+    /// The seconds between the evaluation times of a range query, or `None` for an instant query.
     step: Option<f64>,
     brief: bool,
     incomplete: Vec<IncompleteRecord>,

@@ -27,10 +27,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// The estimated memory, in bytes, of one bucket that was read, plus the point that is made from it for the response.
 const POINT_BYTES: usize = 96;
-/// The memory of one entry in [`Scan::positions`].
+/// The estimated memory, in bytes, of one entry in [`Scan::positions`], which has an entry for each series read.
 const POSITION_BYTES: usize = 40;
 
-/// The series of one read.
+/// The result of [`select`]: all matching series with their samples, and the nodes that did not answer.
 pub(crate) struct Selected {
     pub(crate) series: BTreeMap<SeriesKey, SeriesData>,
     pub(crate) unanswered: Vec<UnansweredNode>,
@@ -61,8 +61,8 @@ pub(crate) async fn serve(
     blocking(move || found.into_response()).await
 }
 
-/// Returns the matching series of the targets of `scope` that have samples in `window`. Without a
-/// window, it returns the latest sample of each series that has not ended.
+/// Reads into memory the series that match `selectors`, for the instances in `scope`. `window` gives the time range
+/// and how to summarise it. If it is `None`, returns the latest sample of each series that has not ended.
 pub(crate) async fn select(
     scope: &Scope,
     selectors: Vec<Selector>,
@@ -131,7 +131,8 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
-    /// Starts a read. The arguments are those of [`select`].
+    /// Starts a background task that reads the series that match `selectors`, for the instances in `scope`. `window`
+    /// gives the time range and how to summarise it, or is `None` for only the latest sample of each series.
     pub(crate) fn start(
         scope: &Scope,
         selectors: Vec<Selector>,
@@ -189,8 +190,9 @@ impl Scan {
         Ok(None)
     }
 
-    /// Removes the samples that the scan has already returned. If a node fails in the middle of its answer, its
-    /// replicas send the series again from the start.
+    /// Removes from `part`, a chunk of one series, the samples that the scan has already returned, and returns `None`
+    /// if none remain. Repeats occur if a node fails in the middle of its answer, because the series is then read
+    /// from a replica, from the start of the range.
     fn without_repeats(&mut self, mut part: TieredSeries) -> Result<Option<TieredSeries>, Error> {
         let hash = self.hasher.hash_one(&part.series.key);
         let position = self.positions.entry(hash).or_insert(Millis::MIN);

@@ -28,7 +28,7 @@ pub(crate) struct Assignment {
 }
 
 impl Assignment {
-    /// Creates an assignment with nothing to do.
+    /// Creates an assignment for `node` with no instances to evaluate and no survey.
     pub(crate) fn new(node: NodeId) -> Assignment {
         Assignment {
             node,
@@ -54,7 +54,7 @@ impl Assignment {
     }
 }
 
-/// The instances to read from each store.
+/// For each store that an evaluator must fetch from, the names of the instances to fetch.
 pub(crate) type Holders = BTreeMap<Holder, BTreeSet<String>>;
 
 /// A store to read: a node, and whether to include its replicas of other logs.
@@ -64,12 +64,12 @@ pub(crate) struct Holder {
     pub(crate) node: NodeId,
 }
 
-/// What to do with the series of each instance.
+/// What an evaluator does with the series of the instances assigned to it.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Work {
     /// Evaluate these parts of a PromQL query over the series.
     Parts(Vec<Part>),
-    /// Send the samples or summaries of the series.
+    /// Send the samples of the series, or summaries of them, to the asking node without evaluating PromQL.
     Samples(SampleRead),
     /// Send the samples of the series to the asking node, which evaluates rules over them. Unlike `Samples`, this
     /// includes what an instant selector needs from before the range, such as the last sample of an hourly poll.

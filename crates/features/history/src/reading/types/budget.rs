@@ -58,7 +58,7 @@ impl QueryBudget {
         self.deadline
     }
 
-    /// Returns the memory that is in use, in bytes.
+    /// Returns how many bytes the evaluation has reserved through this budget and not yet released.
     pub(crate) fn used(&self) -> usize {
         self.memory.lock().used
     }

@@ -33,13 +33,14 @@ impl Absences {
         self.0.get(name)
     }
 
-    /// Returns whether a member is off, and has recorded nothing since `time`.
+    /// Returns whether `name` is an ephemeral member that is off, and has not run since `time`.
     pub(crate) fn is_off_since(&self, name: &str, time: Millis) -> bool {
         self.get(name)
             .is_some_and(|one| one.is_off && one.since <= time)
     }
 
-    /// Sets `entry.unknown` to the parts of `times` for which the member's history is unknown.
+    /// Sets `entry.unknown` to the parts of `times`, the query's range, for which the history of the member
+    /// `entry.node` is unknown.
     ///
     /// Returns whether the query should warn about the member. An ephemeral member that is off needs no warning if
     /// its history is complete.

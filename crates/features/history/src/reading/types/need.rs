@@ -22,14 +22,15 @@ const EXTREMES_EDGE: Millis = HOUR;
 /// The shortest period for which reading hourly rollups instead of samples is worthwhile.
 const EXTREMES_PERIOD_MIN: Millis = 3 * HOUR;
 
-/// The series and times of one read.
+/// What one read asks of the stores: which series, for which times, and at what resolution.
 #[derive(Clone, Debug)]
 pub(crate) struct Need {
     /// A series is read if it matches any of these selectors, once the labels of its node are attached.
     pub(crate) selectors: Vec<Selector>,
     pub(crate) times: RangeInclusive<Millis>,
-    /// The start of `times`, but for an instant selector the first evaluation time, which is later by the PromQL
-    /// lookback. A series that has ended before `first` does not affect the result.
+    /// The first time for which the query needs a value. This is normally the start of `times`. For an instant
+    /// selector it is the first evaluation time, since `times` then begins one PromQL lookback before that. A series
+    /// that has ended before `first` does not affect the result.
     pub(crate) first: Millis,
     /// The width of the widest rollups that give the same result as raw samples. Zero if raw samples are required.
     pub(crate) resolution: Millis,
@@ -125,7 +126,9 @@ impl Need {
         }
     }
 
-    /// Returns the need of `read`, with `window` in place of `read.window`.
+    /// Returns what to ask of the stores for `read`, a request for samples. The times come from `window` instead of
+    /// `read.window`, so that the caller can read a long range in pieces. If `window` is `None`, only the latest
+    /// values on the bus are needed.
     pub(crate) fn of_samples(read: &SampleRead, window: Option<&Window>) -> Need {
         let present = now().as_millis();
         let step = window.map_or(0, Window::step_millis);
@@ -171,7 +174,8 @@ impl Need {
     }
 }
 
-/// Returns the time of the oldest sample that can matter to any of the reads.
+/// Returns the timestamp of the oldest sample that can affect the result of any of `needs`, or the current time if
+/// `needs` is empty.
 pub(crate) fn since(needs: &[Need]) -> Timestamp {
     needs.iter().map(Need::since).min().unwrap_or_else(now)
 }

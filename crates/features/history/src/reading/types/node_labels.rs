@@ -76,7 +76,8 @@ impl NodeLabels {
         }
     }
 
-    /// Returns all labels of a series, as queries see them.
+    /// Returns the labels of the series `key` as queries see them: those in `key` and, if the series is about a
+    /// member, that member's labels, such as `zone`.
     pub(crate) fn of_series(&self, key: &SeriesKey) -> LabelSet {
         series_labels(key, self.of_node(key))
     }
@@ -86,7 +87,8 @@ impl NodeLabels {
     }
 }
 
-/// Returns the wanted members by name. If several members share a name, the most recently live member is used.
+/// Returns the members of `table` whose names `is_wanted` accepts, keyed by name. If several members share a name,
+/// the most recently live one is used.
 fn by_name(table: &Snapshot, is_wanted: impl Fn(&str) -> bool) -> HashMap<&str, &NodeEntry> {
     let mut nodes = HashMap::new();
     for node in table

@@ -21,7 +21,7 @@ pub(crate) enum Origin {
     Any,
 }
 
-/// The complete answer of one node or zone.
+/// An evaluator's complete answer to its assignment, or a relay's combination of the answers from its zone.
 pub(crate) struct Outcome {
     /// One partial result for each part of the query.
     pub(crate) partials: Vec<Partial>,
@@ -30,19 +30,22 @@ pub(crate) struct Outcome {
     pub(crate) budget: QueryBudget,
 }
 
-/// What an evaluation found out besides its result.
+/// What an evaluator tells the asking node besides the result: which data was missing, which stores supplied data,
+/// and what a survey found.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Report {
-    /// The nodes whose assignments are not in the result, and why.
+    /// The evaluators that failed or timed out, each with its error message. The result lacks their instances.
     pub(crate) failed: BTreeMap<NodeId, String>,
     /// The nodes and stores to warn about because their data may be missing from the result, for example because they
     /// could not be read or have history disabled. Sorted by name.
     pub(crate) unanswered: Vec<UnansweredNode>,
-    /// For each instance, the names of the nodes (or the external store) from which its evaluator fetched data.
+    /// Which stores have *covered* each instance, that is, supplied data about it to its evaluator. The key is the
+    /// instance, and the value has the names of those nodes or of the external store.
     pub(crate) covered: BTreeMap<String, BTreeSet<String>>,
-    /// What each surveyed node holds.
+    /// For each node that was sent a survey, the instances of which it has data for the query.
     pub(crate) surveyed: BTreeMap<NodeId, Survey>,
-    /// The metric names in the selectors that matched a series.
+    /// The metric names in the query's selectors for which a series was found. If the result is empty, these names
+    /// are not reported to the user as possible misspellings.
     pub(crate) metrics: BTreeSet<String>,
     /// The names of the nodes that the query needed, but that have history disabled. They are also listed in
     /// `unanswered`, unless the query asks only for current values, which such a node supplies from its bus.
@@ -77,7 +80,8 @@ impl Report {
         }
     }
 
-    /// Adds an unanswered node. If the node is already listed, only its unknown periods are added.
+    /// Inserts `entry` into `self.unanswered`, which stays sorted by node name. If that list already has
+    /// `entry.node`, only adds the periods in `entry.unknown` to the existing entry.
     pub(crate) fn add_unanswered(&mut self, entry: UnansweredNode) {
         let position = self
             .unanswered
@@ -113,7 +117,7 @@ impl Report {
 
 /// The combined outcomes of several assignments.
 pub(crate) struct Combination {
-    /// One combiner for each part of the query.
+    /// For each part of the query, the `Combiner` that accumulates the evaluators' partial results.
     pub(crate) combiners: Vec<Combiner>,
     pub(crate) report: Report,
     /// Keeps the memory of `combiners` reserved.

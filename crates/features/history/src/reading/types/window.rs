@@ -18,7 +18,7 @@ const MESSAGE_POINTS: usize = 4096;
 /// The limit on times and steps in a peer's request, so that their sums cannot overflow. About two centuries.
 pub(crate) const REQUEST_TIME_MAX: Millis = 2 * 1000 * SECONDS_MAX;
 
-/// A request for series.
+/// A request that evaluators send the samples of the series that match `selectors`, or summaries of those samples.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SampleRead {
     #[serde(deserialize_with = "peermon_api::select::deserialize_selectors")]
@@ -37,17 +37,18 @@ pub(crate) struct Window {
     pub(crate) range: Range<Timestamp>,
     /// The length of time that each summary covers. Zero asks for the raw samples, including end markers.
     pub(crate) step: Duration,
-    /// Whether the buckets of a counter summarise its values instead of its rates.
+    /// If true, a counter is summarised by its stored values, which are running totals. If false, it is summarised by
+    /// its rates of increase.
     pub(crate) totals: bool,
 }
 
 impl Window {
-    /// Selects the samples in `range` as they are stored.
+    /// Creates a window that selects the samples in `range` without summarising them.
     pub(crate) fn raw(range: Range<Timestamp>) -> Window {
         Window::summaries(range, 0)
     }
 
-    /// Selects one summary of the values for every `step` seconds.
+    /// Creates a window that summarises the values in `range`, with one bucket for every `step` seconds.
     pub(crate) fn summaries(range: Range<Timestamp>, step: i64) -> Window {
         Window {
             range,
@@ -95,7 +96,8 @@ impl Window {
             .unwrap_or(0)
     }
 
-    /// Returns the samples or summaries of a series that are in the window.
+    /// Trims the series `data` to `self.range`. Unless `self.step` is zero, also replaces the series' samples and
+    /// rollups with one summary per step.
     pub(crate) fn apply(&self, mut data: TieredSeries) -> TieredSeries {
         let range = self.millis();
         let step = self.step_millis();
@@ -122,7 +124,8 @@ impl Window {
     }
 }
 
-/// Divides a series into messages, oldest first.
+/// Splits the series `data` into chunks, oldest first, each of which an evaluator sends to the asking node as one
+/// message. A chunk has at most [`MESSAGE_POINTS`] samples or rollups, to keep that node's buffers small.
 pub(crate) fn messages(data: &TieredSeries) -> impl Iterator<Item = TieredSeries> {
     let empty = || TieredSeries {
         is_live: data.is_live,
