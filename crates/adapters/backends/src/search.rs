@@ -18,6 +18,8 @@ const SERIES_BYTES: usize = 256;
 const SAMPLE_BYTES: usize = size_of::<(Timestamp, f64)>();
 /// Targets in one list, which fit in a message too.
 const TARGETS_MAX: usize = 200_000;
+/// A little less than the interval from which the query engine extends the lookback of a series.
+const RARE_INTERVAL: Duration = Duration::from_mins(4);
 /// The samples from the lookback that a series keeps. They give its last value and its interval.
 const EARLIER_SAMPLES: usize = 3;
 /// Candidates in one statement. ClickHouse limits statements to 256 KiB, and an ID has 19 digits.
@@ -79,7 +81,7 @@ pub async fn read(store: &dyn Store, query: &ReadArchive) -> Result<Vec<Archived
                 &mut room,
             )
             .await?;
-            add_earlier_samples(store, query, &mut matched, &mut room).await?;
+            reread_rare_series(store, query, &mut matched, &mut room).await?;
         }
         for series in matched.into_values() {
             if !series.samples.is_empty() || !series.buckets.is_empty() {
@@ -261,22 +263,24 @@ async fn add_samples(
     Ok(())
 }
 
-/// Reads the lookback for the series that may be rarely measured.
-async fn add_earlier_samples(
+/// Reads the series that may be rarely measured again, without a reduction and with the lookback. How long their
+/// samples stay valid depends on their real interval.
+async fn reread_rare_series(
     store: &dyn Store,
     query: &ReadArchive,
     series: &mut Matched,
     room: &mut Room,
 ) -> Result<(), Error> {
-    let mut sparse: Matched = series.extract_if(|_, one| one.samples.len() < 2).collect();
-    let reduction = Reduction::Latest {
-        end: query.from,
-        step: query.lookback,
-    };
+    if query.lookback.is_zero() {
+        return Ok(());
+    }
+    let mut sparse: Matched = series
+        .extract_if(|_, one| may_be_rare(&one.samples))
+        .collect();
     add_samples(
         store,
-        lookback_start(query)..query.from,
-        reduction,
+        lookback_start(query)..query.to,
+        Reduction::None,
         &mut sparse,
         room,
     )
@@ -291,6 +295,15 @@ async fn add_earlier_samples(
         series.insert(id, one);
     }
     Ok(())
+}
+
+/// Returns false if most of the intervals between the samples are short.
+fn may_be_rare(samples: &[(Timestamp, f64)]) -> bool {
+    let intervals = samples.windows(2).map(|pair| pair[1].0.since(pair[0].0));
+    let long = intervals
+        .clone()
+        .filter(|interval| *interval >= RARE_INTERVAL);
+    2 * long.count() >= intervals.len()
 }
 
 async fn add_buckets(

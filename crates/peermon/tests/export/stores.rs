@@ -327,9 +327,11 @@ async fn check_reductions(store: &dyn Store) -> Result<()> {
     write(
         store,
         vec![SeriesKey::new("old", "hourly")],
-        &[0, 3600].map(point),
+        &[0, 3600, 7200].map(point),
     )
     .await?;
+    let bursts = [250, 260, 270, 2050, 2060, 2070, 3850, 3860, 3870].map(point);
+    write(store, vec![SeriesKey::new("old", "bursts")], &bursts).await?;
 
     let end = at(600);
     let step = Duration::from_mins(5);
@@ -369,6 +371,14 @@ fn check_queries(daemon: &Daemon) -> Result<()> {
             600,
             590.0,
         ),
+        ("sum_over_time(clock[15m:5m])", 710, 300.0),
+        (
+            "sum_over_time(sum_over_time(clock[20s])[15m:5m])",
+            710,
+            590.0,
+        ),
+        ("count_over_time(hourly[100m:10m])", 7200, 10.0),
+        ("count_over_time(bursts[90m:5m])", 5400, 3.0),
         ("hourly", 5000, 3600.0),
     ] {
         let response = daemon.client().call(&Evaluate {

@@ -16,7 +16,8 @@ pub struct Policy {
     /// When each stored rule was last changed, by name. An alert of the rule is not dated back to before that change,
     /// unless the recorded `ALERTS` series shows that it was already active.
     pub rule_times: BTreeMap<String, Timestamp>,
-    /// The routing of each receiver, by name.
+    /// Which alerts each receiver gets and when, by receiver name. A receiver either uses routes of the tree in
+    /// `routing`, or has its own route outside the tree.
     pub receivers: BTreeMap<String, Routing>,
     /// The route tree, the inhibition rules and the time intervals.
     pub routing: RoutingConfig,

@@ -51,8 +51,9 @@ pub(crate) struct Evidence {
     copy: Coverage,
     /// For how long the answering node has seen, without a break, that the member is gone.
     gone_for: Duration,
-    /// The periods in which the answering node saw that the member was gone, including periods before the answering
-    /// node last restarted or slept. Empty if [`Watch::if_interrupted`] returns `None` for the member.
+    /// The periods in which the answering node saw that the member was gone, including those before its own last
+    /// restart or sleep. Filled only if the member was already stopped or off when the answering node last started or
+    /// woke up, and that node is not ephemeral. Otherwise only `gone_for` says what the node saw.
     #[serde(default)]
     watched: Coverage,
 }

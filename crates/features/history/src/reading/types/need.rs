@@ -209,15 +209,20 @@ fn reduction_to_steps(read: &Read) -> Reduction {
     if matches!(read.selector.name(), None | Some(UP | "ALERTS")) {
         return Reduction::None;
     }
-    let end = Timestamp::from_millis(read.end);
-    match (read.detail, read.step) {
+    let Some(step) = read.step else {
+        return Reduction::None;
+    };
+    // The store counts steps back from `end`. A range can end between two steps, so take the next step then.
+    let first_step = read.start + read.window - 1;
+    let end = Timestamp::from_millis(read.end + (first_step - read.end).rem_euclid(step));
+    match read.detail {
         // An instant selector needs only the latest sample at each step. Ask for that only if the step is at least a
         // minute. Below that, picking those samples costs the external store more than sending all of them.
-        (Detail::Latest, Some(step)) if step >= MINUTE => Reduction::Latest {
+        Detail::Latest if step >= MINUTE => Reduction::Latest {
             end,
             step: duration(step),
         },
-        (Detail::Window, Some(step)) if step > read.window => Reduction::Windows {
+        Detail::Window if step > read.window => Reduction::Windows {
             end,
             step: duration(step),
             length: duration(read.window),
