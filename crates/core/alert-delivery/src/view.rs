@@ -41,6 +41,8 @@ pub struct View<'a> {
     pub revoked: &'a BTreeSet<NodeId>,
     /// Since when this node has been in a minority, with at least as many members unreachable as up.
     pub minority_since: Option<Instant>,
+    /// Whether this node's sources suspect that it has lost its network.
+    pub is_cut_off: bool,
 
     /// A cache of the members by name, filled on first use.
     pub by_name: OnceCell<BTreeMap<&'a str, &'a NodeEntry>>,

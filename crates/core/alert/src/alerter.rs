@@ -95,6 +95,7 @@ struct ViewInputs {
     targets: Arc<PolledTargets>,
     revoked: BTreeSet<NodeId>,
     minority_since: Option<Instant>,
+    is_cut_off: bool,
 }
 
 impl Alerter {
@@ -128,6 +129,7 @@ impl Alerter {
                 targets: Arc::default(),
                 revoked: BTreeSet::new(),
                 minority_since: None,
+                is_cut_off: false,
             },
             rules: Rules::new(ledger.clone()),
             rule_errors: BTreeMap::new(),
@@ -262,6 +264,7 @@ impl Alerter {
         for rule in self.rules.iter_mut() {
             rule.handle_placement(&self.name, &old, &placement);
         }
+        self.view_inputs.is_cut_off = placement.is_cut_off;
         self.rules.placement = Arc::new(placement);
     }
 
@@ -795,6 +798,7 @@ impl ViewInputs {
             targets: &self.targets,
             revoked: &self.revoked,
             minority_since: self.minority_since,
+            is_cut_off: self.is_cut_off,
 
             by_name: Default::default(),
             routed: Default::default(),

@@ -52,6 +52,11 @@ fn unplugged_node_does_not_resolve_an_absence() -> Result<()> {
 }
 
 #[test]
+fn workstation_that_is_plugged_in_again_sends_nothing_stale() -> Result<()> {
+    run(&["scenarios/workstation-plugged-in.toml"]).map(drop)
+}
+
+#[test]
 fn rack_without_its_uplink_neither_ends_nor_raises_alerts() -> Result<()> {
     run(&["scenarios/rack-loses-uplink.toml"]).map(drop)
 }

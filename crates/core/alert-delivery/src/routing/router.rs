@@ -85,8 +85,9 @@ pub struct Destination {
 type Counts = BTreeMap<String, usize>;
 
 impl Router {
-    /// Builds a router from the route tree in `config`, which must have passed [`RoutingConfig::check`]. `receivers`
-    /// has, by receiver name, either the receiver's name in the tree or a separate route for it.
+    /// Builds a router from the route tree in `config`, which must have passed [`RoutingConfig::check`]. Each of
+    /// `receivers` gets the routes of the tree whose `receiver` equals its [`Routing::routed_as`]. If that is `None`,
+    /// it gets its own route outside the tree.
     pub fn new(config: &RoutingConfig, receivers: &BTreeMap<String, Routing>) -> Router {
         let mut router = Router::default();
         if let Some(root) = &config.route {

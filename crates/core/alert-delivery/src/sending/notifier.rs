@@ -342,10 +342,8 @@ impl Notifier {
         }
         self.pace
             .handle_outcome(now, outcome, (sent.alerts > 1).then_some(sent.bytes));
-        if view.minority_since.is_some()
-            && matches!(outcome, SendOutcome::Unreachable | SendOutcome::Unconfirmed)
-        {
-            self.path.handle_unreachable(now);
+        if matches!(outcome, SendOutcome::Unreachable | SendOutcome::Unconfirmed) {
+            self.path.handle_unanswered_message(view);
         }
 
         let ids = Vec::from_iter(alerts.iter().map(|(alert, _)| alert.as_str()));

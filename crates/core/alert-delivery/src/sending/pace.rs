@@ -133,27 +133,58 @@ pub(crate) struct PathCheck {
     unreachable_since: Option<Instant>,
     /// Whether the last probe was answered with an error.
     has_error: bool,
+    /// The number of members that were up when a message failed, if this node was then cut off but not in a minority.
+    /// Example: an unplugged workstation takes the other workstations to be switched off, and not lost.
+    cut_off_among: Option<usize>,
 }
 
 impl PathCheck {
     /// Returns whether this node may send alerts for which the other side of a partition could have newer data.
     pub(crate) fn is_open(&self, view: &View<'_>) -> bool {
-        view.minority_since.is_none() || self.open.contains(&view.now())
+        !self.applies(view) || self.open.contains(&view.now())
+    }
+
+    /// Returns whether other nodes may be running out of this node's sight.
+    fn applies(&self, view: &View<'_>) -> bool {
+        if view.minority_since.is_some() {
+            return true;
+        }
+        let has_waited = self.unreachable_since.is_none() && view.now() >= self.open.start;
+        !has_waited
+            && self
+                .cut_off_among
+                .is_some_and(|count| members_up(view) <= count)
+    }
+
+    /// Notes that the receiver did not answer a message, which matters only if this node may have lost its network.
+    pub(crate) fn handle_unanswered_message(&mut self, view: &View<'_>) {
+        if view.minority_since.is_some() {
+            self.handle_unreachable(view.now());
+        } else if view.is_cut_off {
+            tracing::debug!(
+                "this node is cut off; messages that others may have sent wait until it has rejoined"
+            );
+            self.cut_off_among = Some(members_up(view));
+            self.handle_unreachable(view.now());
+        }
     }
 
     /// Returns whether to start a probe. `is_needed` says whether a message depends on the probe.
     pub(crate) fn poll_probe(&mut self, view: &View<'_>, is_needed: impl FnOnce() -> bool) -> bool {
         let now = view.now();
-        let Some(since) = view.minority_since else {
+        if !self.applies(view) {
             *self = PathCheck {
                 is_probing: self.is_probing,
                 ..PathCheck::default()
             };
             return false;
-        };
+        }
+        let is_recent = view
+            .minority_since
+            .is_some_and(|since| now - since < PROBING);
         let is_due = !self.is_probing
             && now >= self.next_probe
-            && (now - since < PROBING || self.unreachable_since.is_some() || is_needed());
+            && (is_recent || self.unreachable_since.is_some() || is_needed());
         if is_due {
             self.is_probing = true;
             self.next_probe = now + PROBE_INTERVAL;
@@ -190,8 +221,13 @@ impl PathCheck {
 
     /// Notes that the receiver did not answer a probe or a message. This ends the period (`open`) in which this node
     /// may send despite being in a minority.
-    pub(crate) fn handle_unreachable(&mut self, now: Instant) {
+    fn handle_unreachable(&mut self, now: Instant) {
         self.open.end = now;
         self.unreachable_since.get_or_insert(now);
     }
+}
+
+fn members_up(view: &View<'_>) -> usize {
+    let nodes = view.snapshot.table.nodes.iter();
+    nodes.filter(|node| node.state.is_live()).count()
 }

@@ -446,8 +446,8 @@ impl ActiveRule {
         Vec::new()
     }
 
-    /// Passes a sample to the rule. Returns whether the rule needs the series: either the rule selects it, or it is the
-    /// `source.up` of a target that may have selected series.
+    /// Passes a sample to the rule. Returns whether the rule needs the sample's series. It needs the series that it
+    /// selects, and `source.up` (the result of each poll) of every target whose instance and job match a selector.
     pub(crate) fn push(&mut self, point: &Point, placement: &Placement) -> bool {
         let Some(live) = &mut self.live else {
             return false;

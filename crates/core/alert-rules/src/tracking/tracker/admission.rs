@@ -104,8 +104,8 @@ impl Tracker {
                 bytes += size(labels);
                 let is_refused = match producer {
                     Some(_) => index >= ALERTS_MAX || bytes > bytes_max,
-                    // Alerts about this host or from the cluster table have no producer, and are never refused. Results
-                    // of queries also have no producer, so apply the memory limit if they are about another instance.
+                    // The alert comes from this node's built-in series, the cluster table or a query. Refuse only a
+                    // query's result that is not about this node, and only if it exceeds the memory limit.
                     None => {
                         bytes > bytes_max
                             && eval.rule.scope() != Scope::Members
