@@ -43,7 +43,7 @@ pub struct Read {
     pub start: Millis,
     /// The last time, inclusive.
     pub end: Millis,
-    /// The time between evaluations, the last of which is at `end`. It is `None` if there is only one.
+    /// The time between evaluations, of which the first reads from `start`. It is `None` if there is only one.
     pub step: Option<Millis>,
     /// How far back each evaluation reads.
     pub window: Millis,
