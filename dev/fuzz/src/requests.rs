@@ -155,9 +155,8 @@ pub(crate) const PEER_MESSAGE: Target = Target {
             rollups: vec![(60_000, Bucket::sample(1, 0.5))],
             samples: vec![(2, 0.25)],
         };
-        let log = r#"{"events": [], "numbers": {"start": 1, "end": 2}, "more": true, "new": [{}],
-            "series": [{"key": {"target": "n1", "metric": "a", "labels": {"b": "c"}},
-                "unit": "volts", "kind": "gauge", "points": [[1.5, "NaN"]]}]}"#;
+        let log = r#"{"run": 1, "attempts": {"open": [], "next": 0}, "new": [{}],
+            "want": {"cursor": {"token": 0, "run": 0, "serial": 0}, "episodes": true, "receivers": []}}"#;
         vec![
             codec::to_binary(&series).expect("series serialise"),
             log.into(),

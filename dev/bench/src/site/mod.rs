@@ -201,7 +201,9 @@ fn measure_failure(sides: &mut Sides, count: usize, quiet: Usage) -> Result<()> 
 }
 
 fn check_alerts(client: &Client, url: &str, count: usize) -> Result<()> {
-    let response = client.json(&format!("{url}/api/v1/alerts"), &[])?;
+    // After a failure, the list rightly warns that the dead node's own alerts are unknown.
+    let response: Value =
+        serde_json::from_slice(&client.get(&format!("{url}/api/v1/alerts"), &[])?)?;
     let alerts = response["data"]["alerts"].as_array().into_iter().flatten();
     let firing = alerts
         .filter(|alert| alert["state"] == "firing" && alert["labels"]["job"] == "site")

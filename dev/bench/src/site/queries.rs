@@ -134,7 +134,7 @@ impl Client {
         Ok(answer)
     }
 
-    fn get(&self, url: &str, parameters: &[(&str, &str)]) -> Result<Vec<u8>> {
+    pub(super) fn get(&self, url: &str, parameters: &[(&str, &str)]) -> Result<Vec<u8>> {
         let request = self.http.get(url).query(parameters).timeout(QUERY_TIMEOUT);
         Ok(self
             .runtime
