@@ -118,6 +118,7 @@ pub struct Element {
     pub is_untrusted: bool,
     /// In a replay, whether the recorded `ALERTS` series show that this series' alert was firing at the replayed time.
     pub was_firing: bool,
+    /// The rule's deferred templates, such as an annotation that calls `query`, expanded for this series.
     pub(crate) texts: Option<Arc<Texts>>,
 }
 

@@ -95,7 +95,7 @@ struct Tracked {
     /// The labels and value of the alert's series, from the most recent evaluation that returned the series.
     #[serde(skip)]
     element: Option<Element>,
-    /// Whether `element` has a value or texts that `alert` does not show yet.
+    /// Whether `element` is newer than the value and annotations in `alert`, which must then be rendered again.
     #[serde(skip)]
     has_new_value: bool,
     /// The names of the nodes and targets whose data was already missing when the alert began. The alert matched
