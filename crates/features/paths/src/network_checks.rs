@@ -196,7 +196,11 @@ async fn check_inbound(local: &Local, table: &Snapshot, peers: &[&Record]) -> Ve
             .next()
             .map_or(address.ip(), |(_, answer)| answer.address);
         let blocked: Vec<_> = blocked.map(|(peer, _)| *peer).collect();
-        let detail = if answers.is_empty() {
+        // Each call that failed is reported by `check_peer`, but proves nothing about this port.
+        let is_untested = answers.is_empty() && !peers.is_empty();
+        let detail = if is_untested {
+            format!("{port} could not be tested, because no peer answered")
+        } else if answers.is_empty() {
             format!("{port} can be opened; no peer has tried it")
         } else if blocked.is_empty() {
             format!("{port} is reachable")
@@ -204,7 +208,7 @@ async fn check_inbound(local: &Local, table: &Snapshot, peers: &[&Record]) -> Ve
             format!("{port} is not reachable from {}", blocked.join(", "))
         };
         let fix = format!("allow incoming {port} on {tried} in the firewall");
-        Check::new(name, blocked.is_empty(), detail, fix)
+        Check::new(name, blocked.is_empty() && !is_untested, detail, fix)
     };
 
     let port = format!("TCP port {}", address.port());
