@@ -2,6 +2,7 @@
 
 use super::Painter;
 use crate::app::{App, Page};
+use crate::text::width;
 use crate::theme::Role;
 use peermon_api::{Alert, AlertSeverity};
 use ratatui::layout::Rect;
@@ -31,12 +32,33 @@ pub(super) fn draw(app: &App, painter: &mut Painter<'_>, area: Rect) {
             AlertSeverity::Warning => Role::Warn,
             AlertSeverity::Info => Role::Dim,
         };
-        let spans = [
-            (format!(" ▲ {}  ", alert.name), role),
+        let room = area.width.saturating_sub(more.len() as u16);
+        let mut x = 0;
+        for (text, role) in [
+            (title(alert, room), role),
             (alert.message.clone(), Role::Text),
-        ]
-        .map(|(text, role)| (text.replace(char::is_control, " "), painter.style(role)));
-        painter.spans(0, y, area.width.saturating_sub(more.len() as u16), &spans);
+        ] {
+            let text = text.replace(char::is_control, " ");
+            x += painter.text(x, y, room.saturating_sub(x), &text, painter.style(role));
+        }
+    }
+}
+
+/// Returns the text before an alert's message. It names the node, unless a line of `room` columns shows that in the message.
+fn title(alert: &Alert, room: u16) -> String {
+    let short = format!(" ▲ {}  ", alert.name);
+    if alert.node.is_empty() {
+        return short;
+    }
+
+    let is_node_visible = alert.message.find(&alert.node).is_some_and(|start| {
+        let up_to_node = &alert.message[..start + alert.node.len()];
+        width(&short) + width(up_to_node) < usize::from(room)
+    });
+    if is_node_visible {
+        short
+    } else {
+        format!(" ▲ {} on {}  ", alert.name, alert.node)
     }
 }
 

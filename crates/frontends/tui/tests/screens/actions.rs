@@ -43,6 +43,21 @@ fn silence_asks_which_alert_and_shows_a_refusal() {
 }
 
 #[test]
+fn long_alert_keeps_its_node_and_the_start_of_its_message() {
+    let mut ui = Harness::with_cluster(12, &Options::default(), (80, 24));
+    let filler = "word ".repeat(20);
+    let mut early = alert("early", "node-2");
+    early.message = format!("node-2 has a fault: {filler}");
+    let mut late = alert("late", "node-3");
+    late.message = format!("A fault: {filler} on node-3");
+    ui.send(Input::Alerts(vec![early, late]));
+
+    let screen = ui.screen();
+    assert!(screen.contains("▲ early  node-2 has a fault"), "{screen}");
+    assert!(screen.contains("▲ late on node-3  A fault"), "{screen}");
+}
+
+#[test]
 fn drain_needs_a_reason_and_fits_any_screen() {
     let mut ui = Harness::with_cluster(12, &Options::default(), (40, 10));
     ui.press("home down d enter");
