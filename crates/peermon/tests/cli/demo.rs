@@ -168,6 +168,10 @@ fn demo_serves_every_command_and_cleans_up() -> Result<()> {
         );
     }
 
+    // The replayed desktop is free, however busy this host is.
+    let best = demo.json(home, &["best", "--json"])?;
+    assert!(best[0]["drawback"].is_null(), "{best}");
+
     let nodes = demo.json(home, &["nodes", "--json"])?;
     let list = nodes.as_array().context("an array")?;
     assert_eq!(list.len(), 5);
@@ -395,18 +399,18 @@ fn demo_suggests_commands_that_have_something_to_show() -> Result<()> {
 
     peermon_testbed::eventually("one ranking", || {
         let best = demo.stdout(dir.path(), &["best", "-n", "5", "--explain"])?;
-        let console = best.find("console in use");
+        let free = best.find("replay-idle-desktop");
         ensure!(
-            console.is_some() && console < best.find("critical alert hardware-fault"),
+            free.is_some() && free < best.find("critical alert hardware-fault"),
             "{best}"
         );
 
         let first = &demo.json(dir.path(), &["best", "--json"])?[0];
         let top = demo.json(dir.path(), &["top", "--json"])?;
         let starred = top["best"].as_array().cloned().unwrap_or_default();
-        // Only the two nodes that measure this host can share the first tier.
+        // Only the two nodes that measure this host can share the first tier with the desktop.
         ensure!(
-            starred.contains(&first["id"]) && starred.len() <= 2,
+            starred.contains(&first["id"]) && starred.len() <= 3,
             "{first}: {starred:?}"
         );
         Ok(())

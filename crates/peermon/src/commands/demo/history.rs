@@ -57,7 +57,7 @@ pub(super) fn write(directory: &Path, node: &str, trace: &str) -> Result<(), Fai
 
 /// Returns the hour before `now`, with one row of the trace for each [`STEP`].
 ///
-/// It includes the GPUs, for their charts and for `peermon compare`.
+/// It includes the GPUs and drives, for their charts and for `peermon compare`.
 fn replayed_hour(node: &str, trace: &str, now: i64) -> Vec<Point> {
     let mut replay = Replay::parse(trace, &super::workloads::trace(trace)).expect("a valid trace");
     let facts = replay.facts();
@@ -72,7 +72,9 @@ fn replayed_hour(node: &str, trace: &str, now: i64) -> Vec<Point> {
             let row = Instant::from_millis((elapsed / STEP) as u64 * 1000);
             for sample in &replay.round(row).list {
                 let metric = &sample.metric;
-                if metric.labels.is_empty() || metric.name.starts_with("peermon_gpu_") {
+                let is_of_device = metric.name.starts_with("peermon_gpu_")
+                    || (metric.labels.contains(&"device") && metric.kind == Kind::Gauge);
+                if metric.labels.is_empty() || is_of_device {
                     values.push((series(sample.key(node), metric.unit), sample.value));
                 }
             }

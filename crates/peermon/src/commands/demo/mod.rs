@@ -4,6 +4,7 @@ mod alerts;
 mod channels;
 mod cluster;
 mod dashboards;
+mod drives;
 mod gpus;
 mod history;
 #[cfg(feature = "wasm")]
@@ -215,7 +216,7 @@ fn print_overview(members: &[Member], token: &str, output: &mut Output<'_>) -> R
     if members.iter().any(|m| m.trace.is_some()) {
         output.paragraph(
             "here-* nodes publish this machine's metrics; replay-* nodes replay recorded traces. \
-             Their history, workloads, GPUs and the locations of the zones are invented.",
+             Their history, workloads, GPUs, drives and the locations of the zones are invented.",
         )?;
     }
 

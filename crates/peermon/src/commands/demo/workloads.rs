@@ -79,9 +79,6 @@ sample node_systemd_unit_state{name="sample-backup.service",state="active",type=
 "#,
 );
 
-/// The trace of the node at whose console somebody is working.
-const DESKTOP: &str = "idle-desktop";
-
 /// The traces of the nodes with a hardware fault, and the faults.
 const FAULTS: [(&str, &str); 2] = [
     (
@@ -101,6 +98,7 @@ pub(super) fn trace(name: &str) -> String {
     let running = RUNNING.iter().filter(|workload| workload.trace == name);
     let mut lines: String = running.map(Running::trace_lines).collect();
     lines += &super::gpus::trace_lines(name);
+    lines += &super::drives::trace_lines(name);
     lines.extend(
         FAULTS
             .iter()
@@ -109,9 +107,6 @@ pub(super) fn trace(name: &str) -> String {
     );
     if name == FAILED_UNIT.0 {
         lines += FAILED_UNIT.1;
-    }
-    if name == DESKTOP {
-        lines += "sample peermon_console_in_use 1 0\n";
     }
 
     let mut traces = peermon_collector::replay::BUILTIN.iter();
