@@ -274,10 +274,10 @@ fn warning(group: &[&UnansweredNode]) -> String {
             "the result may be incomplete".into()
         }
         [one] => format!(
-            "the result has what {} had about it",
+            "its data was read from the copies on {}",
             one.covered_by.join(", ")
         ),
-        _ => "the result has what other nodes had about them".into(),
+        _ => "their data was read from the copies on other nodes".into(),
     };
     format!("{nodes} did not answer ({errors}{more}), so {consequence}")
 }
