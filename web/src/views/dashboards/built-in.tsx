@@ -16,14 +16,20 @@ const heatMap = (title: string, expr: string, options: Partial<Panel> = {}) =>
   chart(title, expr, { type: "heatmap", ...options });
 
 const BUSY_CPUS = "sum(cpu.busy * cpu.threads)";
+const NODES_UP = 'sum(up{job="node"})';
+/** The second term gives 0, instead of no data, if all nodes are ephemeral. */
+const NODES_DOWN = `sum(1 - up{job="node",ephemeral!="true"}) or 0 * ${NODES_UP}`;
 
 const CLUSTER: Dashboard = {
   title: "Cluster",
   rows: [
     {
       panels: [
-        stat("Nodes up", 'sum(up{job="node"})'),
-        stat("Nodes down", 'sum(1 - up{job="node"})', { thresholds: ANY_IS_BAD }),
+        stat("Nodes up", NODES_UP),
+        stat("Nodes down", NODES_DOWN, {
+          description: "Ephemeral nodes that are off are not counted",
+          thresholds: ANY_IS_BAD,
+        }),
         stat("CPUs", "sum(cpu.threads)"),
         stat("Busy CPUs", BUSY_CPUS, { unit: "none", decimals: 0 }),
         stat("Memory", "sum(mem.total)"),

@@ -19,6 +19,7 @@ export function Zones() {
   if (response.length === 0)
     return <Empty title="No zones">This daemon does not belong to a zone.</Empty>;
   // Every zone elects relays, but they have nothing to forward until there is another zone.
+  const hasOffNodes = table.list().some(({ view }) => view.state === "off");
   const hasRelays = response.length > 1;
   const zones = hasRelays ? response : response.map((zone) => ({ ...zone, relays: [] }));
   return (
@@ -35,7 +36,12 @@ export function Zones() {
                 <i class="dot relay" /> relay (forwards updates between zones){" "}
               </>
             )}
-            <i class="dot off" /> not up
+            <i class="dot down" /> not up{" "}
+            {hasOffNodes && (
+              <>
+                <i class="dot off" /> off
+              </>
+            )}
           </span>
         </div>
         <Topology zones={zones} />
@@ -190,7 +196,7 @@ function ZoneCircle({ layout: { zone, x, y, r, nodes, showNames } }: { layout: Z
               </text>
             )}
             <circle
-              class={`dot ${n.up ? (relay ? "relay" : "up") : "off"}`}
+              class={`dot ${dotClass(n, relay)}`}
               cx={cx}
               cy={cy}
               r={relay ? dot + 1.5 : dot}
@@ -206,6 +212,11 @@ function ZoneCircle({ layout: { zone, x, y, r, nodes, showNames } }: { layout: Z
       </text>
     </g>
   );
+}
+
+function dotClass(node: Node, isRelay: boolean): string {
+  if (node.up) return isRelay ? "relay" : "up";
+  return node.view.state === "off" ? "off" : "down";
 }
 
 function Zone({ zone }: { zone: ZoneView }) {
