@@ -8,6 +8,7 @@ const { expandQuery, expandText, timesOf, withMinInterval } = await load(
   "../src/components/panels/variables.ts",
 );
 const lines = await load("../src/components/panels/lines.ts");
+const gossip = await load("../src/components/panels/gossip.ts");
 const { placeMarkers } = await load("../src/components/panels/markers.ts");
 
 test("variables are expanded and escaped as in Grafana", () => {
@@ -125,4 +126,16 @@ test("a chart is fitted only to data that begins late", () => {
   assert.equal(fit([500, 600], [0, 50]), undefined);
   assert.equal(fit([400, 450]), 210, "a gap at the end stays in view");
   assert.equal(fit([600, 600]), 30);
+});
+
+test("used and total memory are derived from gossip", () => {
+  for (const [expr, total, expected] of [
+    [gossip.MEMORY_USED, 100, ["mem.available", 10]],
+    [gossip.MEMORY_TOTAL, 100, ["mem.available", 100]],
+    [gossip.MEMORY_USED, null, undefined],
+    ["swap.used", null, ["swap.used", 90]],
+  ]) {
+    const source = gossip.gossipSource(expr, total);
+    assert.deepEqual(source && [source.metric, source.convert(90)], expected);
+  }
 });

@@ -12,6 +12,9 @@ const steps = ({ warning, critical }: Thresholds) => [
 export const NEARLY_FULL = steps(THRESHOLDS.capacity);
 export const TOO_HOT = steps(THRESHOLDS.temperature);
 
+/** Draws the series "total" as the limit of the others. */
+export const TOTAL_LINE = { series: "total", dashed: true, colour: "grey" };
+
 /** The rate of a counter over the step of the chart. */
 export const rate = (selector: string) => `rate(${selector}[$__rate_interval])`;
 

@@ -7,6 +7,7 @@ import type { Get } from "../../api/types";
 import { table } from "../../cluster/store";
 import { toNumber } from "../../units";
 import { currentRange, LARGE_CLUSTER } from "../history/api";
+import { gossipSource } from "./gossip";
 import { fittedSeconds, namer, styleOf } from "./lines";
 import type { Frame, Line, Panel, Range, Values } from "./types";
 import {
@@ -24,7 +25,7 @@ export interface Scope {
   bindings: Bindings;
   /** Limits every query to a node name, node set or group. */
   nodes?: string;
-  /** If all queries are vitals, the ID of the node whose gossip to draw if it has no history. */
+  /** The ID of the node whose gossip to draw if it has no history. See `gossipSource`. */
   gossipOf?: string;
 }
 
@@ -207,10 +208,10 @@ function warningsOf(results: Result[]): string[] {
   ];
 }
 
-/** Returns the stored samples of a vital, or else the recent ones that gossip has carried. */
+/** Returns the stored samples of a query, or else the recent ones that gossip has carried. */
 async function orGossip(
   stored: Promise<Result>,
-  metric: string,
+  expr: string,
   scope: Scope,
   { from, to, step }: Period,
   signal: AbortSignal,
@@ -219,17 +220,20 @@ async function orGossip(
   const seconds = Math.min(GOSSIP_SECONDS, Math.ceil(daemonTime() - from));
   if (result?.series.length || to < daemonTime() - GOSSIP_SECONDS || seconds < 1) return stored;
 
-  if (table.metricIndex(metric) === undefined) return result ?? { series: [], warnings: [] };
+  const memoryTotal = table.nodes.get(scope.gossipOf!)?.fact("mem.total") ?? null;
+  const source = gossipSource(expr, memoryTotal);
+  if (!source || table.metricIndex(source.metric) === undefined)
+    return result ?? { series: [], warnings: [] };
 
   const points = Math.min(POINTS * 2, Math.ceil(seconds / step));
-  const params = { node: scope.gossipOf, metric, seconds, points };
+  const params = { node: scope.gossipOf, metric: source.metric, seconds, points };
   const response = await inTurn(() => query("series", params, signal));
   const end = ("last" in scope.range ? to : daemonTime()) - response.end_seconds_ago;
   const series = response.series.flatMap(({ values }) => {
     // The steps of the chart can be shorter than those of gossip.
     const points = timesOf({ from, to, step }).flatMap((time) => {
       const value = values[values.length - 1 - Math.round((end - time) / response.step_seconds)];
-      return value == null ? [] : [[time, value]];
+      return value == null ? [] : [[time, source.convert(value)]];
     });
     return points.length ? [{ labels: {}, unit: "none" as const, points }] : [];
   });

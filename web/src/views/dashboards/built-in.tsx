@@ -3,7 +3,14 @@
 import { useQuery } from "../../api/endpoints";
 import { NodesField } from "../../components/history/parts";
 import type { Dashboard, Panel } from "../../components/panels";
-import { chart, NEARLY_FULL, PORT_PANELS, rate, TOO_HOT } from "../../components/panels/common";
+import {
+  chart,
+  NEARLY_FULL,
+  PORT_PANELS,
+  rate,
+  TOO_HOT,
+  TOTAL_LINE,
+} from "../../components/panels/common";
 import { DashboardView } from "../../components/panels/dashboard";
 import { route } from "../../dom";
 import { GpuList } from "./gpu-list";
@@ -42,7 +49,7 @@ const CLUSTER: Dashboard = {
             { expr: "sum(load.1)", legend: "load" },
             { expr: "sum(cpu.threads)", legend: "total" },
           ],
-          overrides: [{ series: "total", dashed: true, colour: "grey" }],
+          overrides: [TOTAL_LINE],
         },
         heatMap("CPU by node", "cpu.busy"),
         {
@@ -51,7 +58,7 @@ const CLUSTER: Dashboard = {
             { expr: "sum(mem.total - mem.available)", legend: "used" },
             { expr: "sum(mem.total)", legend: "total" },
           ],
-          overrides: [{ series: "total", dashed: true, colour: "grey" }],
+          overrides: [TOTAL_LINE],
         },
         heatMap("Memory by node", "1 - mem.available / mem.total", {
           unit: "ratio",

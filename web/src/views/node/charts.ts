@@ -1,7 +1,8 @@
 // The panels of each tab of a node. Panels without data are not shown.
 
 import type { Panel } from "../../components/panels";
-import { NEARLY_FULL, rate, TOO_HOT } from "../../components/panels/common";
+import { NEARLY_FULL, rate, TOO_HOT, TOTAL_LINE } from "../../components/panels/common";
+import { MEMORY_TOTAL, MEMORY_USED } from "../../components/panels/gossip";
 
 const SIZE = { width: 8, height: 6 };
 
@@ -21,10 +22,14 @@ const BYTE_RATE = { unit: "bytes/s" };
 const RATIO = { unit: "ratio", max: 1 };
 const CAPACITY = { ...RATIO, thresholds: NEARLY_FULL };
 
-/** These use only vitals, which are available even for a node that cannot be queried. */
+/** These use only values from gossip, which are available even for a node that cannot be queried. */
 export const SUMMARY: Panel[] = [
   lines("CPU", { busy: "cpu.busy", "I/O wait": "cpu.iowait", steal: "cpu.steal" }, RATIO),
-  lines("Memory", { available: "mem.available", "swap used": "swap.used" }, { unit: "bytes" }),
+  lines(
+    "Memory",
+    { used: MEMORY_USED, "swap used": "swap.used", total: MEMORY_TOTAL },
+    { unit: "bytes", overrides: [TOTAL_LINE] },
+  ),
   lines("Load", { load: "load.1", running: "procs.running" }),
   lines("Network", { received: "net.rx.rate", sent: "net.tx.rate" }, { unit: "bytes/s" }),
   lines(
@@ -60,9 +65,9 @@ export const COMPUTE: Panel[] = [
     {
       used: ["MemTotal", "MemFree", "Cached", "Buffers"].map(memory).join(" - "),
       cache: `${memory("Cached")} + ${memory("Buffers")}`,
-      free: memory("MemFree"),
+      total: memory("MemTotal"),
     },
-    { stacked: true, overrides: [{ series: "free", colour: "grey" }] },
+    { stacked: true, overrides: [{ ...TOTAL_LINE, unstacked: true }] },
   ),
   lines("Paging", {
     "major faults": rate("node_vmstat_pgmajfault"),
