@@ -9,6 +9,7 @@ const { expandQuery, expandText, timesOf, withMinInterval } = await load(
 );
 const lines = await load("../src/components/panels/lines.ts");
 const gossip = await load("../src/components/panels/gossip.ts");
+const { SharedAxis } = await load("../src/components/panels/group.ts");
 const { placeMarkers } = await load("../src/components/panels/markers.ts");
 
 test("variables are expanded and escaped as in Grafana", () => {
@@ -119,13 +120,35 @@ test("only colours reach CSS", () => {
 test("a chart is fitted only to data that begins late", () => {
   const times = Array.from({ length: 61 }, (_, i) => i * 10);
   const line = ([from, to]) => ({ values: times.map((t) => (t >= from && t <= to ? 0 : null)) });
-  const fit = (...periods) => lines.fittedSeconds({ times, lines: periods.map(line) });
-  assert.equal(fit(), undefined);
-  assert.equal(fit([100, 600]), undefined);
-  assert.equal(fit([500, 600]), 110);
-  assert.equal(fit([500, 600], [0, 50]), undefined);
-  assert.equal(fit([400, 450]), 210, "a gap at the end stays in view");
-  assert.equal(fit([600, 600]), 30);
+  const start = (...periods) => lines.dataStart({ times, lines: periods.map(line) });
+  assert.equal(start(), Infinity);
+  assert.equal(start([100, 600]), -Infinity);
+  assert.equal(start([500, 600]), 490);
+  assert.equal(start([500, 600], [0, 50]), -Infinity);
+  assert.equal(lines.fittedSeconds(start([400, 450]), 600), 210, "a gap at the end stays in view");
+  assert.equal(lines.fittedSeconds(start([600, 600]), 600), 30);
+});
+
+test("cropping a frame keeps each value at its time", () => {
+  const frame = { times: [10, 20, 30], lines: [{ values: [1, 2, 3] }] };
+  assert.deepEqual(lines.crop(frame, 15), { times: [20, 30], lines: [{ values: [2, 3] }] });
+});
+
+test("the charts of a page start with the earliest data of any of them", () => {
+  const axis = new SharedAxis();
+  for (const [id, start, expected, reason] of [
+    ["empty", Infinity, undefined, "no chart has data"],
+    ["new", 500, 500, "an empty chart is ignored"],
+    ["older", 400, 400, "the earliest start applies"],
+    ["older", 391, 400, "a change of less than a step is ignored"],
+    ["older", 390, 390, "a change of a step applies"],
+    ["full", -Infinity, undefined, "one chart needs the whole range"],
+  ]) {
+    axis.report(id, start, 10);
+    assert.equal(axis.start.value, expected, reason);
+  }
+  axis.remove("full");
+  assert.equal(axis.start.value, 390);
 });
 
 test("used and total memory are derived from gossip", () => {

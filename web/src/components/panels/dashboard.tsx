@@ -9,7 +9,7 @@ import { route } from "../../dom";
 import { Prose } from "..";
 import { currentRange, setParameters } from "../history/api";
 import { RangePicker } from "../history/parts";
-import { LivePanel, WithMarkers } from ".";
+import { LivePanel, PanelGroup, WithMarkers } from ".";
 import { periodOf, type Scope } from "./load";
 import type { Dashboard, Range, Row, Variable } from "./types";
 import {
@@ -87,13 +87,15 @@ export function DashboardView(props: {
         </p>
       )}
       {!bindings && <p class="dim">Loading…</p>}
-      {props.marksEvents ? (
-        <WithMarkers nodes={nodes} range={range}>
-          {rows}
-        </WithMarkers>
-      ) : (
-        rows
-      )}
+      <PanelGroup>
+        {props.marksEvents ? (
+          <WithMarkers nodes={nodes} range={range}>
+            {rows}
+          </WithMarkers>
+        ) : (
+          rows
+        )}
+      </PanelGroup>
     </div>
   );
 }

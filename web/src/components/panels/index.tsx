@@ -8,6 +8,7 @@ import { daemonTime } from "../../api/client";
 import { age, localTime } from "../../units";
 import { Prose } from "..";
 import { useEvents } from "../history/api";
+import { Axis, SharedAxis } from "./group";
 import { HeatMap } from "./heatmap";
 import { type Loaded, type Scope, usePanelData } from "./load";
 import { Markers } from "./markers";
@@ -50,15 +51,21 @@ export function PanelGrid(
   const { panels, range, nodes, gossipOf, hideEmpty } = props;
   const scope = { range, nodes, gossipOf, bindings: bind(props.variables ?? {}) };
   return (
-    <>
+    <PanelGroup>
       <div class="panel-grid">
         {panels.map((panel) => (
           <LivePanel key={panel.title} panel={panel} scope={scope} hideEmpty={hideEmpty} />
         ))}
       </div>
       {hideEmpty && <p class="dim no-charts">There are no samples to chart in this period.</p>}
-    </>
+    </PanelGroup>
   );
+}
+
+/** Gives the `LivePanel`s inside it one time axis. */
+export function PanelGroup({ children }: { children: ComponentChildren }) {
+  const [axis] = useState(() => new SharedAxis());
+  return <Axis.Provider value={axis}>{children}</Axis.Provider>;
 }
 
 /** Marks the events of `nodes`, or of all nodes, on the charts inside it. */

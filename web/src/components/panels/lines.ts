@@ -178,13 +178,29 @@ export function withOthers(lines: Line[], count: number): Line[] {
 const columnsOf = (lines: Line[]) =>
   lines[0]!.values.map((_, i) => lines.map(({ values }) => valueAt(values, i)).filter(isNumber));
 
-/** A chart keeps its range, and so the axis of its neighbours, if at most this part is empty. */
+/** A chart keeps its whole range if at most this part is empty. */
 const EMPTY_PART_MAX = 0.25;
 const FITTED_SECONDS_MIN = 30;
 
-/** Returns how many seconds at the end of a frame hold all its data, if that is much less than all. */
-export function fittedSeconds({ times, lines }: Frame): number | undefined {
+/**
+ * Returns the time just before the data of a frame, if the data begins late. Returns -Infinity if
+ * the data needs the whole range, and Infinity if there is none.
+ */
+export function dataStart({ times, lines }: Frame): number {
   const first = times.findIndex((_, i) => lines.some(({ values }) => values[i] != null));
-  if (first <= times.length * EMPTY_PART_MAX) return undefined;
-  return Math.max(FITTED_SECONDS_MIN, times.at(-1)! - times[first - 1]!);
+  if (first < 0) return Infinity;
+  return first <= times.length * EMPTY_PART_MAX ? -Infinity : times[first - 1]!;
+}
+
+/** Returns the length of a time axis that is fitted to data from `start` to `end`. */
+export const fittedSeconds = (start: number, end: number) =>
+  Math.max(FITTED_SECONDS_MIN, end - start);
+
+/** Leaves out the part of a frame before `from`. The lines must have no bands. */
+export function crop({ times, lines }: Frame, from: number): Frame {
+  const first = times.findIndex((time) => time >= from);
+  return {
+    times: times.slice(first),
+    lines: lines.map((line) => ({ ...line, values: line.values.slice(first) })),
+  };
 }

@@ -1,6 +1,6 @@
 // Runs the queries of a panel.
 
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useContext, useEffect, useId, useRef, useState } from "preact/hooks";
 import { ApiError, daemonTime, errorMessage } from "../../api/client";
 import { query, repeat } from "../../api/endpoints";
 import type { Get } from "../../api/types";
@@ -8,7 +8,8 @@ import { table } from "../../cluster/store";
 import { toNumber } from "../../units";
 import { currentRange, LARGE_CLUSTER } from "../history/api";
 import { gossipSource } from "./gossip";
-import { fittedSeconds, namer, styleOf } from "./lines";
+import { Axis } from "./group";
+import { crop, dataStart, fittedSeconds, namer, styleOf } from "./lines";
 import type { Frame, Line, Panel, Range, Values } from "./types";
 import {
   type Bindings,
@@ -37,6 +38,12 @@ export interface Loaded {
   endedAt?: number;
 }
 
+interface State extends Loaded {
+  subject?: string;
+  /** The start of the shared axis when the frame was loaded. */
+  start?: number;
+}
+
 type Result = Pick<Get["query"], "series" | "warnings"> & Partial<Get["query"]>;
 
 const STEPS = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 21_600, 43_200];
@@ -61,22 +68,34 @@ export function periodOf(range: Range, points = POINTS) {
 
 /**
  * Loads a panel while it is `active`, and keeps a range that ends now up to date. Unless the reader
- * chose the range, a chart whose data begins late is loaded again from there, in finer steps.
+ * chose the range, if the data of all charts on the page begins late, they are loaded again from
+ * the earliest start, in finer steps.
  */
 export function usePanelData(panel: Panel, scope: Scope, active: boolean): Loaded {
   const { title, description, width, height, ...content } = panel;
   const subject = JSON.stringify([content, [...scope.bindings], scope.nodes]);
   const fits = isOverTime(panel) && !currentRange();
   const key = subject + JSON.stringify([scope.range, fits]);
-  const [state, setState] = useState<Loaded & { subject?: string }>({ warnings: [] });
+  const [state, setState] = useState<State>({ warnings: [] });
   const finished = useRef("");
+
+  const id = useId();
+  const axis = useContext(Axis);
+  useEffect(() => () => axis.remove(id), [key]);
+
+  // A chart that is still loading reads the new start by itself. A drawn one has to load again.
+  const [reloads, setReloads] = useState(0);
+  const sharedStart = fits ? axis.start.value : undefined;
+  useEffect(() => {
+    if (fits && state.frame?.lines.length && state.start !== sharedStart) setReloads(reloads + 1);
+  }, [state, sharedStart]);
 
   useEffect(() => {
     if (!active || finished.current === key) return;
     finished.current = "";
     const isWide = !(scope.nodes || panel.nodes) && table.nodes.size > LARGE_CLUSTER;
     let isFirst = true;
-    let loaded: Loaded | undefined;
+    let shown: State | undefined;
     return repeat(async (signal) => {
       if (document.hidden && !isFirst) return REFRESH_MIN_MS;
       isFirst = false;
@@ -84,20 +103,29 @@ export function usePanelData(panel: Panel, scope: Scope, active: boolean): Loade
       const points = isWide ? POINTS_IN_LARGE_CLUSTER : POINTS;
       let period = periodOf(scope.range, points);
       try {
-        loaded = await loadLatest(panel, scope, period, signal);
-        const last = fits && loaded.frame && fittedSeconds(loaded.frame);
-        if (last) {
+        let loaded = await loadLatest(panel, scope, period, signal);
+        if (signal.aborted) return undefined;
+
+        if (fits) axis.report(id, dataStart(loaded.frame), period.step);
+        const start = fits ? axis.start.peek() : undefined;
+        if (start !== undefined && loaded.frame.lines.length > 0) {
+          // The start can come from a chart that has been off screen for long.
+          const last = fittedSeconds(Math.max(start, period.from), period.to);
           period = periodOf({ last }, points);
           const { frame } = await load(panel, scope, period, signal);
           // The warnings of the whole range can say why its start is missing.
-          if (frame.lines.length > 0) loaded = { ...loaded, frame };
+          loaded = {
+            ...loaded,
+            frame: frame.lines.length ? frame : crop(loaded.frame, period.from),
+          };
         }
         if (signal.aborted) return undefined;
-        setState({ subject, ...loaded });
+        shown = { subject, start, ...loaded };
+        setState(shown);
       } catch (e) {
         if (signal.aborted) return undefined;
         const error = errorMessage(e);
-        if (loaded) setState({ subject, ...loaded, warnings: [`Not up to date: ${error}`] });
+        if (shown) setState({ ...shown, warnings: [`Not up to date: ${error}`] });
         else setState({ subject, error, warnings: [] });
         if (e instanceof ApiError && e.status === 400) return undefined;
         return isWide ? REFRESH_MAX_MS : pause(REFRESH_MIN_MS, started);
@@ -107,7 +135,7 @@ export function usePanelData(panel: Panel, scope: Scope, active: boolean): Loade
       finished.current = key;
       return undefined;
     });
-  }, [key, active]);
+  }, [key, active, reloads]);
 
   // Another range keeps the old picture until it has loaded. Another node must not.
   return state.subject === subject ? state : { warnings: [] };
@@ -127,7 +155,7 @@ async function loadLatest(
   scope: Scope,
   period: Period,
   signal: AbortSignal,
-): Promise<Loaded> {
+): Promise<Loaded & { frame: Frame }> {
   const needsOnlyEnd = !isOverTime(panel) && (panel.reduce ?? "last") === "last";
   const queries = panel.queries.map((one) => ({ ...one, instant: one.instant || needsOnlyEnd }));
   const loaded = await load({ ...panel, queries }, scope, period, signal);

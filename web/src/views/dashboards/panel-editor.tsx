@@ -1,7 +1,13 @@
 // The dialog that edits one panel, beside a preview.
 
 import { useEffect, useRef, useState } from "preact/hooks";
-import { DEFAULT_HEIGHT, DEFAULT_WIDTH, LivePanel, PANEL_TYPES } from "../../components/panels";
+import {
+  DEFAULT_HEIGHT,
+  DEFAULT_WIDTH,
+  LivePanel,
+  PANEL_TYPES,
+  PanelGroup,
+} from "../../components/panels";
 import { NEARLY_FULL } from "../../components/panels/common";
 import { format, NAMED_COLOURS } from "../../components/panels/lines";
 import type { Scope } from "../../components/panels/load";
@@ -58,7 +64,9 @@ export function PanelEditor(props: {
           <Queries panel={panel} update={update} />
           <section class="panel-grid" aria-label="Preview">
             {preview.queries.length > 0 ? (
-              <LivePanel panel={preview} scope={props.scope} />
+              <PanelGroup>
+                <LivePanel panel={preview} scope={props.scope} />
+              </PanelGroup>
             ) : (
               <p class="dim no-preview">Type a query to see a preview.</p>
             )}

@@ -16,7 +16,7 @@ import {
 import { EventList, NodesField, Notices, RangePicker } from "../../components/history/parts";
 import { PANEL_TYPES, type Panel, PanelBox } from "../../components/panels";
 import { rate } from "../../components/panels/common";
-import { fittedSeconds } from "../../components/panels/lines";
+import { dataStart, fittedSeconds } from "../../components/panels/lines";
 import { Markers } from "../../components/panels/markers";
 import type { PanelType } from "../../components/panels/types";
 import { route } from "../../dom";
@@ -40,6 +40,8 @@ export function Explorer() {
   const { data, error } = useHistory(metric, nodes, range);
   const { events } = useEvents(nodes, range);
   const series = data?.series ?? [];
+  const fits = !currentRange();
+  const fitted = useMemo(() => (data && fits ? fittedStart(data) : undefined), [data, fits]);
   const style = query.get("as") || (series.length > COLOURED_LINES_MAX ? "heatmap" : "timeseries");
   const panel: Panel = {
     title: metric,
@@ -84,6 +86,7 @@ export function Explorer() {
               panel={panel}
               history={data}
               series={series}
+              from={fitted ?? data.from}
               live={"last" in range}
             />
           ))}
@@ -125,15 +128,24 @@ function duration(seconds: number): string {
   return `${seconds / size}${unit}`;
 }
 
-function Comparison(props: { panel: Panel; history: History; series: Series[]; live: boolean }) {
-  const { history, series } = props;
-  const fits = !currentRange();
-  const frame = useMemo(() => {
-    const whole = toFrame(history, series);
-    const last = fits && fittedSeconds(whole);
-    const from = last && whole.times.findLast((time) => time <= whole.times.at(-1)! - last);
-    return from ? toFrame({ ...history, from }, series) : whole;
-  }, [history, fits]);
+/** Returns the start of a time axis that is fitted to the series of all charts. */
+function fittedStart(history: History): number {
+  const frame = toFrame(history, history.series);
+  const start = dataStart(frame);
+  if (!Number.isFinite(start)) return history.from;
+  const end = frame.times.at(-1)!;
+  return frame.times.findLast((time) => time <= end - fittedSeconds(start, end)) ?? history.from;
+}
+
+function Comparison(props: {
+  panel: Panel;
+  history: History;
+  series: Series[] /** The start of the time axis. */;
+  from: number;
+  live: boolean;
+}) {
+  const { history, series, from } = props;
+  const frame = useMemo(() => toFrame({ ...history, from }, series), [history, from]);
   const rows = useMemo(() => {
     const label = labeller(series);
     const rows = series.map((one) => ({ name: label(one), ...statistics(one) }));
