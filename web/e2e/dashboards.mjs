@@ -34,7 +34,7 @@ try {
 
   demo.nodes.get("here-1").signal("SIGKILL");
   await viewer.page.reload();
-  await viewer.page.locator(".panel-warnings", { hasText: "here-1" }).first().waitFor();
+  await viewer.page.locator(".group-warnings", { hasText: "here-1" }).waitFor();
   await checkSaved(viewer.page);
   await checkMarker(viewer.page, other);
   assert.deepEqual(viewer.violations, { externalRequests: [], errors: [] });

@@ -80,8 +80,7 @@ try {
   demo.nodes.get("replay-file-server").signal("SIGKILL");
   await page.goto(`${base}/#/node/replay-file-server?last=600`);
   await page
-    .locator(".panel-warnings", { hasText: /replay-file-server.*Showing a copy/ })
-    .first()
+    .locator(".group-warnings", { hasText: /replay-file-server.*Showing a copy/ })
     .waitFor();
   await chart(/^CPU/);
   await page.getByRole("link", { name: "Events" }).click();

@@ -9,7 +9,7 @@ const { expandQuery, expandText, timesOf, withMinInterval } = await load(
 );
 const lines = await load("../src/components/panels/lines.ts");
 const gossip = await load("../src/components/panels/gossip.ts");
-const { SharedAxis } = await load("../src/components/panels/group.ts");
+const { SharedAxis, SharedWarnings } = await load("../src/components/panels/group.ts");
 const { placeMarkers } = await load("../src/components/panels/markers.ts");
 
 test("variables are expanded and escaped as in Grafana", () => {
@@ -161,4 +161,26 @@ test("used and total memory are derived from gossip", () => {
     const source = gossip.gossipSource(expr, total);
     assert.deepEqual(source && [source.metric, source.convert(90)], expected);
   }
+});
+
+test("a warning is shared while several panels have it", () => {
+  const shared = new SharedWarnings();
+  const report = (title, ...warnings) => shared.report(title, { title, warnings, isActive: true });
+  report("CPU", "no answer", "approximate");
+  assert.deepEqual([...shared.titles.value], []);
+  report("Load", "no answer");
+  assert.deepEqual([...shared.titles.value], [["no answer", ["CPU", "Load"]]]);
+  shared.remove("Load");
+  assert.deepEqual([...shared.titles.value], []);
+});
+
+test("panels that are off screen do not keep a warning that has ended", () => {
+  const shared = new SharedWarnings();
+  const report = (title, isActive, ...warnings) =>
+    shared.report(title, { title, warnings, isActive });
+  report("CPU", true, "no answer");
+  report("Load", false, "no answer", "approximate");
+  report("Network", false, "no answer", "approximate");
+  report("CPU", true);
+  assert.deepEqual([...shared.titles.value], [["approximate", ["Load", "Network"]]]);
 });

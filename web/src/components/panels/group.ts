@@ -32,4 +32,48 @@ export class SharedAxis {
   }
 }
 
-export const Axis = createContext(new SharedAxis());
+/** The warnings of one panel. */
+interface PanelWarnings {
+  title: string;
+  warnings: string[];
+  /** Whether the panel is on screen, and so repeats its queries. */
+  isActive: boolean;
+}
+
+/** Finds the warnings that several panels have, so that the page can show them once. */
+export class SharedWarnings {
+  private readonly panels = signal(new Map<PanelId, PanelWarnings>());
+
+  /** The titles of the panels that have each warning, if there are at least two. */
+  readonly titles = computed(() => {
+    const titles = new Map<string, string[]>();
+    for (const { title, warnings } of this.panels.value.values())
+      for (const text of warnings) titles.set(text, [...(titles.get(text) ?? []), title]);
+    return new Map([...titles].filter(([, all]) => all.length > 1));
+  });
+
+  /**
+   * Records the warnings of a panel. One that has ended for it also ends for the panels that are
+   * off screen, because those would not notice until the reader scrolls to them.
+   */
+  report(id: PanelId, report: PanelWarnings): void {
+    const panels = new Map(this.panels.peek());
+    const ended = new Set(panels.get(id)?.warnings);
+    for (const text of report.warnings) ended.delete(text);
+
+    for (const [other, panel] of panels) {
+      if (panel.isActive) continue;
+      panels.set(other, { ...panel, warnings: panel.warnings.filter((text) => !ended.has(text)) });
+    }
+    this.panels.value = panels.set(id, report);
+  }
+
+  remove(id: PanelId): void {
+    const panels = new Map(this.panels.peek());
+    if (panels.delete(id)) this.panels.value = panels;
+  }
+}
+
+export const newGroup = () => ({ axis: new SharedAxis(), warnings: new SharedWarnings() });
+
+export const Group = createContext(newGroup());

@@ -8,7 +8,7 @@ import { daemonTime } from "../../api/client";
 import { age, localTime } from "../../units";
 import { Prose } from "..";
 import { useEvents } from "../history/api";
-import { Axis, SharedAxis } from "./group";
+import { Group, newGroup } from "./group";
 import { HeatMap } from "./heatmap";
 import { type Loaded, type Scope, usePanelData } from "./load";
 import { Markers } from "./markers";
@@ -16,6 +16,7 @@ import { TimeSeries } from "./timeseries";
 import type { Panel, PanelType, Range, ViewProps } from "./types";
 import { Bars, Gauge, Stat, Table } from "./values";
 import { bind, expandText } from "./variables";
+import { GroupWarnings, useOwnWarnings, Warnings } from "./warnings";
 import "./panels.css";
 
 export type { Dashboard, Panel, Range, Row } from "./types";
@@ -26,7 +27,6 @@ export const DEFAULT_HEIGHT = 7;
 const SMALL_WIDTH_MAX = 6;
 /** A lower panel has room only for the symbol of a warning. */
 const WARNING_LINE_HEIGHT_MIN = 4;
-const WARNINGS_MAX = 20;
 
 export const PANEL_TYPES: Record<PanelType, { title: string; view: ComponentType<ViewProps> }> = {
   timeseries: { title: "Time series", view: TimeSeries },
@@ -62,10 +62,15 @@ export function PanelGrid(
   );
 }
 
-/** Gives the `LivePanel`s inside it one time axis. */
+/** Gives the `LivePanel`s inside it one time axis, and shows their common warnings above them. */
 export function PanelGroup({ children }: { children: ComponentChildren }) {
-  const [axis] = useState(() => new SharedAxis());
-  return <Axis.Provider value={axis}>{children}</Axis.Provider>;
+  const [group] = useState(newGroup);
+  return (
+    <Group.Provider value={group}>
+      <GroupWarnings />
+      {children}
+    </Group.Provider>
+  );
 }
 
 /** Marks the events of `nodes`, or of all nodes, on the charts inside it. */
@@ -95,13 +100,16 @@ export function LivePanel(props: {
   }, []);
 
   const loaded = usePanelData(panel, scope, visible);
+  const title = expandText(panel.title, scope.bindings);
+  const hidden = props.hideEmpty && loaded.frame?.lines.length === 0;
+  const warnings = useOwnWarnings(title, hidden ? [] : loaded.warnings, visible);
 
   return (
     <PanelBox
       elementRef={element}
-      panel={{ ...panel, title: expandText(panel.title, scope.bindings) }}
-      loaded={loaded}
-      hidden={props.hideEmpty && loaded.frame?.lines.length === 0}
+      panel={{ ...panel, title }}
+      loaded={{ ...loaded, warnings }}
+      hidden={hidden}
     >
       {props.children}
     </PanelBox>
@@ -156,35 +164,5 @@ export function PanelBox(props: {
         </small>
       )}
     </figure>
-  );
-}
-
-/** Shows why a panel's data is partial or approximate: the first reason, and all on request. */
-function Warnings({ warnings, hasRoom }: { warnings: string[]; hasRoom: boolean }) {
-  const dialog = useRef<HTMLDialogElement>(null);
-  const omitted = warnings.length - WARNINGS_MAX;
-  return (
-    <div class="panel-warnings">
-      <button
-        type="button"
-        class="warn"
-        title={warnings[0]}
-        onClick={() => dialog.current!.showModal()}
-      >
-        ⚠ <span class={hasRoom ? "" : "hidden"}>{warnings[0]}</span>
-      </button>
-      <dialog ref={dialog} aria-label="Warnings">
-        <h2>This panel may be incomplete or approximate</h2>
-        {warnings.slice(0, WARNINGS_MAX).map((text) => (
-          <p key={text}>
-            <Prose text={text} />
-          </p>
-        ))}
-        {omitted > 0 && <p class="dim">and {omitted} more</p>}
-        <button type="button" onClick={() => dialog.current!.close()}>
-          Close
-        </button>
-      </dialog>
-    </div>
   );
 }

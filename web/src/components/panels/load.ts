@@ -8,7 +8,7 @@ import { table } from "../../cluster/store";
 import { toNumber } from "../../units";
 import { currentRange, LARGE_CLUSTER } from "../history/api";
 import { gossipSource } from "./gossip";
-import { Axis } from "./group";
+import { Group } from "./group";
 import { crop, dataStart, fittedSeconds, namer, styleOf } from "./lines";
 import type { Frame, Line, Panel, Range, Values } from "./types";
 import {
@@ -80,7 +80,7 @@ export function usePanelData(panel: Panel, scope: Scope, active: boolean): Loade
   const finished = useRef("");
 
   const id = useId();
-  const axis = useContext(Axis);
+  const { axis } = useContext(Group);
   useEffect(() => () => axis.remove(id), [key]);
 
   // A chart that is still loading reads the new start by itself. A drawn one has to load again.
