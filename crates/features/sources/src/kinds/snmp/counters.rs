@@ -188,12 +188,15 @@ impl Counters {
             poll: self.poll,
         });
 
+        // An agent that has just started may report zero before it has read the hardware, so the next reading decides.
+        let is_reset =
+            self.restart > counter.poll && raw < counter.last.raw && !(is_wide && raw == 0);
         if counter.is_wide && !is_wide {
             return None;
         } else if counter.is_wide != is_wide {
             counter.is_wide = is_wide;
             counter.accept(reading, counter.total);
-        } else if self.restart > counter.poll && raw < counter.last.raw {
+        } else if is_reset {
             counter.accept(reading, raw);
         } else if counter.doubtful.is_none() && counter.is_jump(reading, growth) {
             tracing::debug!(
@@ -278,10 +281,24 @@ impl Counter {
                 .increase(self.last, next, false)
                 .is_some_and(|total| total < increase)
             && !self.is_jump(next, growth);
-        if continues && !has_returned {
-            self.accept(jump, self.total + increase);
-        } else {
+        if !continues || has_returned {
             self.doubtful = None;
+            return;
+        }
+
+        // A port that understates its speed goes on exceeding it. A counter that was wrong for a while jumps only once.
+        let is_above_speed =
+            increase as f64 > growth.possible_max(jump.time - self.last.time) / SPEED_MARGIN;
+        let is_sustained =
+            next.raw.saturating_sub(jump.raw) as f64 * SUDDEN_FACTOR >= increase as f64;
+        if self.is_wide && matches!(growth, Growth::Bytes(_)) && is_above_speed && !is_sustained {
+            tracing::debug!(
+                increase,
+                "a single jump above the port's speed adds nothing to a counter"
+            );
+            self.accept(jump, self.total);
+        } else {
+            self.accept(jump, self.total + increase);
         }
     }
 
@@ -392,6 +409,13 @@ mod tests {
                 &[900 * GB, 0, 0, 900 * GB + 5],
                 900 * GB + 5,
             ),
+            ("is zero at first", wide, &[0, 0, 50 * GB, 50 * GB + 5], 5),
+            (
+                "is too high twice",
+                wide,
+                &[GB, 101 * GB, 101 * GB + 5, GB + 10, GB + 15],
+                GB + 15,
+            ),
             ("is zero once", narrow, &[3 * GB, 0, 3 * GB + 5], 3 * GB + 5),
             ("spikes once", narrow, &[7, 3 * GB, 12], 12),
             ("steps back", narrow, &[GB, GB - 9, GB + 5], GB + 5),
@@ -449,6 +473,18 @@ mod tests {
             (100, Counter32(NEAR_WRAP), Some(start + (1 << 32))),
             // The device restarts.
             (50, Counter32(20), Some(20)),
+        ]);
+    }
+
+    #[test]
+    fn zero_from_an_agent_that_has_just_started_is_not_believed_at_once() {
+        check(&[
+            (90_000, Counter64(5000), Some(5000)),
+            (100, Counter64(0), Some(5000)),
+            (3100, Counter64(5020), Some(5020)),
+            // The device restarts.
+            (100, Counter64(0), Some(5020)),
+            (3100, Counter64(30), Some(30)),
         ]);
     }
 
