@@ -36,6 +36,9 @@ const CONCURRENCY: usize = 4;
 const INTERVALS: RangeInclusive<u32> = 1..=3600;
 /// The longest time before a new peer is probed.
 const RECHECK: Duration = Duration::from_secs(5);
+/// A daemon that has just started needs this long to hear its peers and choose their addresses. A probe of the wrong
+/// address would be recorded as a loss.
+const START_DELAY: Duration = Duration::from_secs(5);
 
 pub(crate) static RTT: Metric = Metric::gauge(
     "peermon_path_rtt_seconds",
@@ -195,6 +198,7 @@ impl Mesh {
         let mut settings = cx.settings.watch();
         let mut configs = cx.host.config();
         let mut reflector = None;
+        let first_round = Instant::now() + START_DELAY;
         loop {
             let config = self.local.config();
             let schedules = self.schedules();
@@ -203,6 +207,11 @@ impl Mesh {
                 &mut reflector,
                 peers.is_some() || (config.enabled && config.reflector),
             );
+
+            if peers.is_some() && Instant::now() < first_round {
+                tokio::time::sleep_until(first_round).await;
+                continue;
+            }
 
             let peers = peers.unwrap_or_default();
             let next = peers
