@@ -19,7 +19,7 @@ fn commands_are_up_to_date() {
     let mut page = String::from(
         "# Commands\n\n\
          This is the help of every command. [Using the command line](cli.md) explains what they \
-         have in common.\nThe options of `peermon` itself, such as `--api`, work with all of them.\n",
+         have in common.\nThe options of `peermon` itself, such as `--api` and `--help`, work with all of them.\n",
     );
     let overview = grouped_command(Listing::All);
     append_help("##", "peermon", overview.term_width(HELP_WIDTH), &mut page);
@@ -149,7 +149,12 @@ fn append_command(level: &str, parent: &str, command: &Command, page: &mut Strin
 
 fn append_help(level: &str, title: &str, mut command: Command, page: &mut String) {
     *page += &format!("\n{level} {title}\n\n```text\n");
-    for line in command.render_long_help().to_string().lines() {
+    let help = command.render_long_help().to_string();
+    // Every command has `--help`, so the page mentions it only once.
+    let paragraphs = help
+        .split("\n\n")
+        .filter(|text| !text.contains("-h, --help"));
+    for line in Vec::from_iter(paragraphs).join("\n\n").lines() {
         *page += line.trim_end();
         *page += "\n";
     }
