@@ -4,7 +4,7 @@ use crate::included::control::Control;
 use crate::included::{budget, frame, read};
 use crate::{Target, block_on, samples, text, texts};
 use peermon_alert::SyncLog;
-use peermon_api::archive::{RawSeries, ReadLog};
+use peermon_api::archive::{RawSeries, ReadLog, RecorderId};
 use peermon_api::channels::{Wait, Watch};
 use peermon_api::query::{ReadWindow, WindowSeries};
 use peermon_api::select::Select;
@@ -176,6 +176,7 @@ pub(crate) const REMOTE_READ: Target = Target {
             unit: point.series.unit,
             kind: point.series.kind,
             points: vec![(point.time, point.value)],
+            recorder: RecorderId::default(),
         });
         let candidates: Vec<_> = candidates.collect();
 

@@ -3,7 +3,9 @@
 use crate::candidates::{Candidates, Points};
 use async_trait::async_trait;
 use peermon_api::JournalEvent;
-use peermon_api::archive::{ArchivedBucket, LogPage, ReadArchivedEvents, Reduction};
+use peermon_api::archive::{
+    ArchivedBucket, KeyPart, LogPage, ReadArchivedEvents, RecorderId, Reduction,
+};
 use peermon_model::escaping::Collision;
 use peermon_model::{Kind, SeriesKey, Timestamp, Unit, float};
 use serde::Serialize;
@@ -13,8 +15,8 @@ use std::time::Duration;
 /// With [`Reduction::Latest`], a store returns the last sample of each period of this length.
 pub(crate) const LATEST_PERIOD: Duration = Duration::from_mins(2);
 
-/// Receives the ID of a series, and the time and value of a sample or an end marker.
-pub type SampleVisitor<'a> = dyn FnMut(i64, Timestamp, f64) + Send + 'a;
+/// Receives the ID of a series, and the time, value and recorder of a sample or an end marker.
+pub type SampleVisitor<'a> = dyn FnMut(i64, Timestamp, f64, RecorderId) + Send + 'a;
 
 /// A destination for samples and events.
 #[async_trait]
@@ -59,8 +61,12 @@ pub trait Store: Writer {
     /// Lists a page of series in the order of their IDs, which may repeat.
     async fn series(&self, candidates: &Candidates<'_>) -> Result<Vec<StoredSeries>, Error>;
 
-    /// Lists the targets of the series, each once.
-    async fn targets(&self, candidates: &Candidates<'_>) -> Result<Vec<String>, Error>;
+    /// Lists each combination of these parts that a series has, in the order of `parts`. Labels are given as JSON.
+    async fn distinct(
+        &self,
+        parts: &[KeyPart],
+        candidates: &Candidates<'_>,
+    ) -> Result<Vec<Vec<String>>, Error>;
 
     /// Visits at least the samples that `reduction` needs, in any order. One that was written twice can come twice.
     async fn samples(
@@ -128,6 +134,15 @@ pub enum Error {
 impl From<serde_json::Error> for Error {
     fn from(error: serde_json::Error) -> Error {
         Error::Unavailable(format!("unexpected data in the store: {error}"))
+    }
+}
+
+/// Returns the column of the table `series` that has this part of a key.
+pub(crate) fn column(part: KeyPart) -> &'static str {
+    match part {
+        KeyPart::Instance => "node",
+        KeyPart::Metric => "metric",
+        KeyPart::Labels => "labels",
     }
 }
 

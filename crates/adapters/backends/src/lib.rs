@@ -21,7 +21,7 @@ pub use candidates::{Candidates, Filter, Points};
 pub use command::Command;
 pub use endpoint::Endpoint;
 pub use otlp::Otlp;
-pub use search::{list_targets, read};
+pub use search::{list_keys, list_targets, read};
 
 use std::sync::Arc;
 

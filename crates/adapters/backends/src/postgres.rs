@@ -1,15 +1,17 @@
 //! The PostgreSQL store.
 
 use crate::backend::{
-    Access, Error, LATEST_PERIOD, SampleVisitor, Store, StoredSeries, WriteReport, Writer, id,
-    json, micros, nullable,
+    Access, Error, LATEST_PERIOD, SampleVisitor, Store, StoredSeries, WriteReport, Writer, column,
+    id, json, micros, nullable,
 };
 use crate::candidates::{Candidates, Points};
 use crate::described::Described;
 use crate::endpoint::Endpoint;
 use async_trait::async_trait;
 use peermon_api::JournalEvent;
-use peermon_api::archive::{ArchivedBucket, LogPage, ReadArchivedEvents, Reduction};
+use peermon_api::archive::{
+    ArchivedBucket, KeyPart, LogPage, ReadArchivedEvents, RecorderId, Reduction,
+};
 use peermon_model::{SeriesKey, Timestamp, float};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::Mutex;
@@ -135,6 +137,7 @@ impl Writer for Postgres {
         let mut ids = Vec::new();
         let mut times = Vec::new();
         let mut values = Vec::new();
+        let mut recorders = Vec::new();
         for series in &page.series {
             let id = id(&series.key);
             if !described.contains(id) {
@@ -150,6 +153,7 @@ impl Writer for Postgres {
                 ids.push(id);
                 times.push(system_time(time));
                 values.push(nullable(value));
+                recorders.push(series.recorder.0.cast_signed());
             }
         }
 
@@ -158,9 +162,11 @@ impl Writer for Postgres {
                    ON CONFLICT DO NOTHING";
         client.execute(sql, &[&json(&definitions)]).await?;
         let sql = "INSERT INTO peermon.points
-                   SELECT * FROM unnest($1::bigint[], $2::timestamptz[], $3::float8[])
+                   SELECT * FROM unnest($1::bigint[], $2::timestamptz[], $3::float8[], $4::integer[])
                    ON CONFLICT DO NOTHING";
-        client.execute(sql, &[&ids, &times, &values]).await?;
+        client
+            .execute(sql, &[&ids, &times, &values, &recorders])
+            .await?;
 
         let sql = "INSERT INTO peermon.events VALUES ($1, $2, $3, $4, $5, $6::text::json)
                    ON CONFLICT DO NOTHING";
@@ -194,9 +200,20 @@ impl Store for Postgres {
         rows.iter().map(stored_series).collect()
     }
 
-    async fn targets(&self, candidates: &Candidates<'_>) -> Result<Vec<String>, Error> {
-        let rows = self.select_series("DISTINCT node", candidates).await?;
-        rows.iter().map(|row| Ok(row.try_get(0)?)).collect()
+    async fn distinct(
+        &self,
+        parts: &[KeyPart],
+        candidates: &Candidates<'_>,
+    ) -> Result<Vec<Vec<String>>, Error> {
+        let columns = parts.iter().map(|part| format!("{}::text", column(*part)));
+        let columns = format!("DISTINCT {}", Vec::from_iter(columns).join(", "));
+        let rows = self.select_series(&columns, candidates).await?;
+        let texts = |row: &Row| {
+            (0..parts.len())
+                .map(|index| Ok(row.try_get(index)?))
+                .collect()
+        };
+        rows.iter().map(texts).collect()
     }
 
     async fn samples(
@@ -205,7 +222,7 @@ impl Store for Postgres {
         reduction: Reduction,
         visit: &mut SampleVisitor<'_>,
     ) -> Result<(), Error> {
-        let all = "id, micros, value
+        let all = "id, micros, value, recorder
                    FROM peermon.points, int8(extract(epoch FROM time) * 1000000) AS micros
                    WHERE id = ANY($1) AND time >= $2 AND time < $3";
         let reduced = match reduction {
@@ -230,7 +247,8 @@ impl Store for Postgres {
         };
         // A row for each sample would take several times the memory.
         let sql = format!(
-            "SELECT id, array_agg(micros), array_agg(value) FROM (SELECT {reduced} LIMIT {}) AS samples GROUP BY id",
+            "SELECT id, array_agg(micros), array_agg(value), array_agg(recorder)
+             FROM (SELECT {reduced} LIMIT {}) AS samples GROUP BY id",
             points.limit
         );
 
@@ -241,8 +259,10 @@ impl Store for Postgres {
             let id = row.try_get(0)?;
             let times: Vec<i64> = row.try_get(1)?;
             let values: Vec<Option<f64>> = row.try_get(2)?;
-            for (time, value) in times.into_iter().zip(values) {
-                visit(id, Timestamp(time), value.unwrap_or(float::STALE));
+            let recorders: Vec<i32> = row.try_get(3)?;
+            for ((time, value), recorder) in times.into_iter().zip(values).zip(recorders) {
+                let recorder = RecorderId(recorder.cast_unsigned());
+                visit(id, Timestamp(time), value.unwrap_or(float::STALE), recorder);
             }
         }
         Ok(())

@@ -21,6 +21,8 @@ CREATE TABLE IF NOT EXISTS peermon.points (
     time timestamptz NOT NULL,
     -- NULL marks the end of the series.
     value double precision,
+    -- The first four bytes of the ID of the node that recorded the sample.
+    recorder integer NOT NULL,
     PRIMARY KEY (id, time)
 );
 

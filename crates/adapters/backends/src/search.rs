@@ -3,10 +3,11 @@
 use crate::backend::{Error, Store, StoredSeries, micros};
 use crate::candidates::{Candidates, Filter, Points};
 use peermon_api::archive::{
-    ArchivedBucket, ArchivedSeries, ListArchivedTargets, ReadArchive, Reduction,
+    ArchivedBucket, ArchivedSeries, KeyPart, ListArchivedKeys, ListArchivedTargets, ReadArchive,
+    RecorderId, Reduction,
 };
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NODE_JOB};
-use peermon_model::{Labels, Selector, Timestamp, float, labels_bytes};
+use peermon_model::{Labels, Matcher, Selector, SeriesKey, Timestamp, float, labels_bytes};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -16,8 +17,12 @@ const RESPONSE_BYTES_MAX: usize = 15 << 20;
 /// What each series counts besides its key, for the memory that decoding it takes.
 const SERIES_BYTES: usize = 256;
 const SAMPLE_BYTES: usize = size_of::<(Timestamp, f64)>();
+/// A recorder and its type's marker in a message.
+const RECORDER_BYTES: usize = size_of::<RecorderId>() + 1;
 /// Targets in one list, which fit in a message too.
 const TARGETS_MAX: usize = 200_000;
+/// Keys in one list, which fit in a message too.
+const KEYS_MAX: usize = 50_000;
 /// A little less than the interval from which the query engine extends the lookback of a series.
 const RARE_INTERVAL: Duration = Duration::from_mins(4);
 /// The samples from the lookback that a series keeps. They give its last value and its interval.
@@ -42,18 +47,9 @@ type Matched = HashMap<i64, ArchivedSeries>;
 /// Returns [`Error::Invalid`] if the result would be too large, or the search too slow.
 pub async fn read(store: &dyn Store, query: &ReadArchive) -> Result<Vec<ArchivedSeries>, Error> {
     let deadline = Instant::now() + SEARCH_TIME_MAX;
-    let targets_bytes: usize = query
-        .targets
-        .iter()
-        .map(|name| name.len() + "'', ".len())
-        .sum();
     let mut candidates = Candidates {
         filters: filters(&query.selectors),
-        targets: if targets_bytes <= TARGETS_BYTES_MAX {
-            &query.targets
-        } else {
-            &[]
-        },
+        targets: fitting_targets(&query.targets),
         times: lookback_start(query)..query.to,
         after: -1,
         limit: CANDIDATES_MAX,
@@ -114,13 +110,123 @@ pub async fn list_targets(
         after: -1,
         limit: TARGETS_MAX + 1,
     };
-    let targets = store.targets(&candidates).await?;
+    let targets = store.distinct(&[KeyPart::Instance], &candidates).await?;
     if targets.len() > TARGETS_MAX {
         return Err(Error::Invalid(format!(
             "more than {TARGETS_MAX} instances match; name the job or the instances"
         )));
     }
-    Ok(targets)
+    Ok(targets.into_iter().flatten().collect())
+}
+
+/// Lists the wanted parts of the keys of the matching series.
+///
+/// # Errors
+///
+/// Returns [`Error::Invalid`] if there are too many.
+pub async fn list_keys(
+    store: &dyn Store,
+    query: &ListArchivedKeys,
+) -> Result<Vec<SeriesKey>, Error> {
+    let filters = filters(std::slice::from_ref(&query.selector));
+    // The parts that only the database's filters need are not fetched, which makes many rows one.
+    let undecided = query
+        .selector
+        .filtered(|matcher| !filters.iter().all(|filter| decides(filter, matcher)));
+    let mut parts = query.parts.clone();
+    parts.extend(
+        undecided
+            .matchers()
+            .iter()
+            .map(|matcher| KeyPart::of(matcher.label())),
+    );
+    if parts.is_empty() {
+        return Ok(Vec::new());
+    }
+    let parts = Vec::from_iter(parts);
+
+    let targets = query
+        .selector
+        .possible_values(INSTANCE)
+        .into_iter()
+        .flatten();
+    let targets = Vec::from_iter(targets.cloned());
+    let candidates = Candidates {
+        filters,
+        targets: fitting_targets(&targets),
+        times: query.from..query.to,
+        after: -1,
+        limit: KEYS_MAX + 1,
+    };
+    let rows = store.distinct(&parts, &candidates).await?;
+    if rows.len() > KEYS_MAX {
+        return Err(Error::Invalid(format!(
+            "more than {KEYS_MAX} series match; name a metric"
+        )));
+    }
+
+    let listing = tokio::task::spawn_blocking(move || matching_keys(rows, &parts, &undecided));
+    listing
+        .await
+        .map_err(|error| Error::Unavailable(error.to_string()))?
+}
+
+/// Returns whether every series that passes `filter` also passes `matcher`.
+fn decides(filter: &Filter<'_>, matcher: &Matcher) -> bool {
+    match (matcher.label(), matcher.required_value()) {
+        (_, None) => false,
+        (NAME_LABEL, Some(name)) => filter.is_whole_name && filter.prefix == name,
+        (label, Some(value)) => filter
+            .labels
+            .get(label)
+            .is_some_and(|required| required == value),
+    }
+}
+
+/// Converts rows of [`Store::distinct`] to keys, and returns those that match.
+fn matching_keys(
+    rows: Vec<Vec<String>>,
+    parts: &[KeyPart],
+    selector: &Selector,
+) -> Result<Vec<SeriesKey>, Error> {
+    let deadline = Instant::now() + SEARCH_TIME_MAX;
+    let mut room = Room(RESPONSE_BYTES_MAX);
+    let mut keys = Vec::new();
+    for row in rows {
+        let mut key = SeriesKey::new("", "");
+        for (part, text) in parts.iter().zip(row) {
+            match part {
+                KeyPart::Instance => key.target = text,
+                KeyPart::Metric => key.metric = text,
+                KeyPart::Labels => key.labels = serde_json::from_str(&text)?,
+            }
+        }
+        check_deadline(deadline)?;
+        if selector.matches(&key) {
+            room.take(key.memory_bytes())?;
+            keys.push(key);
+        }
+    }
+    Ok(keys)
+}
+
+/// Returns `targets` if they fit in a statement, and otherwise an empty list, which selects all targets.
+fn fitting_targets(targets: &[String]) -> &[String] {
+    let bytes: usize = targets.iter().map(|name| name.len() + "'', ".len()).sum();
+    if bytes <= TARGETS_BYTES_MAX {
+        targets
+    } else {
+        &[]
+    }
+}
+
+fn check_deadline(deadline: Instant) -> Result<(), Error> {
+    if Instant::now() < deadline {
+        return Ok(());
+    }
+    Err(Error::Invalid(
+        "searching the external store took too long; name the metric or the nodes, or simplify the patterns".into(),
+    ))
 }
 
 /// The bytes that a response can still take.
@@ -194,13 +300,7 @@ fn matching(
             continue;
         }
         for selector in &query.selectors {
-            if Instant::now() >= deadline {
-                return Err(Error::Invalid(
-                    "searching the external store took too long; name the metric or the nodes, or \
-                     simplify the patterns"
-                        .into(),
-                ));
-            }
+            check_deadline(deadline)?;
             if selector.matches(&stored.key) {
                 let series = ArchivedSeries {
                     key: stored.key,
@@ -208,6 +308,7 @@ fn matching(
                     kind: stored.kind,
                     samples: Vec::new(),
                     buckets: Vec::new(),
+                    recorders: Vec::new(),
                 };
                 matched.insert(stored.id, series);
                 break;
@@ -238,11 +339,11 @@ async fn add_samples(
     let Some(points) = points(series, times, room.0 / SAMPLE_BYTES) else {
         return Ok(());
     };
-    let mut lists = Vec::from_iter(series.iter_mut().map(|(id, one)| (*id, &mut one.samples)));
+    let mut lists = Vec::from_iter(series.keys().map(|id| (*id, Vec::new())));
     lists.sort_unstable_by_key(|(id, _)| *id);
     let mut count = 0;
     let mut current = 0;
-    let mut add = |id, time, value| {
+    let mut add = |id, time, value, recorder| {
         count += 1;
         // Most samples belong to the same series as the one before.
         if lists[current].0 != id {
@@ -251,14 +352,30 @@ async fn add_samples(
                 Err(_) => return,
             }
         }
-        lists[current].1.push((time, value));
+        lists[current].1.push((time, value, recorder));
     };
     store.samples(&points, reduction, &mut add).await?;
     room.take(count * SAMPLE_BYTES)?;
 
-    for (_, samples) in lists {
-        samples.sort_by_key(|(time, _)| *time);
-        samples.dedup_by_key(|(time, _)| *time);
+    // A last value cannot be mistaken for a counter reset, so its recorder does not matter.
+    let needs_recorders = !matches!(reduction, Reduction::Latest { .. });
+    for (id, mut rows) in lists {
+        rows.sort_by_key(|(time, _, recorder)| (*time, *recorder));
+        rows.dedup_by_key(|(time, ..)| *time);
+        let one = series
+            .get_mut(&id)
+            .expect("the lists are those of the series");
+        one.samples = rows
+            .iter()
+            .map(|(time, value, _)| (*time, *value))
+            .collect();
+        one.recorders.clear();
+
+        let recorders = rows.iter().map(|(.., recorder)| *recorder);
+        if needs_recorders && recorders.clone().min() != recorders.clone().max() {
+            room.take(rows.len() * RECORDER_BYTES)?;
+            one.recorders = recorders.collect();
+        }
     }
     Ok(())
 }
@@ -291,7 +408,9 @@ async fn reread_rare_series(
         let last = one.samples[..earlier].last();
         let has_ended = last.is_some_and(|(_, value)| float::is_stale(*value));
         let kept = if has_ended { 0 } else { EARLIER_SAMPLES };
-        one.samples.drain(..earlier.saturating_sub(kept));
+        let dropped = earlier.saturating_sub(kept);
+        one.samples.drain(..dropped);
+        one.recorders.drain(..dropped.min(one.recorders.len()));
         series.insert(id, one);
     }
     Ok(())
@@ -345,7 +464,7 @@ fn push(buckets: &mut Vec<ArchivedBucket>, bucket: ArchivedBucket, step_micros: 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use peermon_model::{Kind, SeriesKey, Unit};
+    use peermon_model::{Kind, Unit};
 
     #[test]
     fn filter_has_only_labels_that_are_stored() {

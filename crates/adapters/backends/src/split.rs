@@ -102,6 +102,7 @@ mod tests {
             unit: Unit::None,
             kind: Kind::Gauge,
             points: vec![(Timestamp(0), 1.0)],
+            recorder: peermon_api::archive::RecorderId::default(),
         };
         (0..count).map(series).collect()
     }

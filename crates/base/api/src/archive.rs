@@ -2,8 +2,10 @@
 
 use crate::select::SelectedSeries;
 use crate::{Call, JournalEvent, Route, Subscribe};
+use peermon_model::names::{INSTANCE, NAME_LABEL};
 use peermon_model::{Kind, Selector, SeriesKey, Timestamp, Unit, rendezvous};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -67,6 +69,23 @@ pub struct RawSeries {
     /// series.
     #[serde(with = "peermon_model::float::points")]
     pub points: Vec<(Timestamp, f64)>,
+    /// The node from whose log the samples are. It is not sent, because the reader of a log knows it.
+    #[serde(skip)]
+    pub recorder: RecorderId,
+}
+
+/// Names the node that recorded a sample in an external store: the first four bytes of its ID, or 0 if it is unknown.
+///
+/// Two nodes poll a target for a moment when it moves. Mixing their samples could make a counter seem to fall.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct RecorderId(pub u32);
+
+impl From<peermon_model::NodeId> for RecorderId {
+    /// Keeps the order of IDs, by which a query chooses between two pollers.
+    fn from(node: peermon_model::NodeId) -> RecorderId {
+        let [a, b, c, d, ..] = node.0;
+        RecorderId(u32::from_be_bytes([a, b, c, d]))
+    }
 }
 
 impl RawSeries {
@@ -87,6 +106,7 @@ impl From<SelectedSeries> for RawSeries {
             unit: series.unit,
             kind: series.kind,
             points: series.points,
+            recorder: RecorderId::default(),
         }
     }
 }
@@ -186,6 +206,9 @@ pub struct ArchivedSeries {
     /// Times and values, oldest first. [`peermon_model::float::STALE`] marks an end of the series.
     #[serde(with = "crate::packed")]
     pub samples: Vec<(Timestamp, f64)>,
+    /// Who recorded each of the samples. It is empty if one node recorded all, and with [`Reduction::Latest`].
+    #[serde(default)]
+    pub recorders: Vec<RecorderId>,
     /// With [`Reduction::Buckets`], the buckets take the place of the samples. None is empty, and the oldest is first.
     #[serde(with = "crate::packed")]
     pub buckets: Vec<ArchivedBucket>,
@@ -226,6 +249,48 @@ impl Call for ListArchivedTargets {
     const ROUTE: Route = Route::peer("archive/targets")
         .costly()
         .timeout(READ_TIMEOUT);
+}
+
+/// Like [`ReadArchive`], but lists some parts of the keys of the matching series. A store may ignore the range.
+///
+/// For example, a list of instances needs only [`KeyPart::Instance`], and so has far fewer entries than there are series.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ListArchivedKeys {
+    /// The series.
+    pub selector: Selector,
+    /// The parts that the caller needs. Others may be empty, and keys that differ only in those may be listed once.
+    pub parts: BTreeSet<KeyPart>,
+    /// The start, inclusive.
+    pub from: Timestamp,
+    /// The end, exclusive.
+    pub to: Timestamp,
+}
+
+/// A part of a [`SeriesKey`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum KeyPart {
+    /// The label `instance`.
+    Instance,
+    /// The name of the metric.
+    Metric,
+    /// All other labels.
+    Labels,
+}
+
+impl KeyPart {
+    /// Returns the part that has this label.
+    pub fn of(label: &str) -> KeyPart {
+        match label {
+            INSTANCE => KeyPart::Instance,
+            NAME_LABEL => KeyPart::Metric,
+            _ => KeyPart::Labels,
+        }
+    }
+}
+
+impl Call for ListArchivedKeys {
+    type Response = Option<Vec<SeriesKey>>;
+    const ROUTE: Route = Route::peer("archive/keys").costly().timeout(READ_TIMEOUT);
 }
 
 /// Like [`ReadArchive`], for events. Returns the newest `limit` events, oldest first.

@@ -116,6 +116,8 @@ impl Extension {
     pub const HOLDINGS: Extension = Extension(15);
     /// A digest of the node's lists of discovered targets.
     pub const DISCOVERY: Extension = Extension(16);
+    /// The Unix millisecond before which the node's full store has deleted samples, as 8 little-endian bytes.
+    pub const EVICTED: Extension = Extension(17);
     /// Hashes of the domain names of targets that the node has found to be its own.
     pub const DOMAIN_NAMES: Extension = Extension(25);
     /// Present while the daemon is in safe mode, in which it polls no targets.

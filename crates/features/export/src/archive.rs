@@ -2,11 +2,13 @@
 
 use crate::readers::Readers;
 use futures_util::future::BoxFuture;
-use peermon_api::archive::{ArchivedSeries, ListArchivedTargets, ReadArchive, ReadArchivedEvents};
+use peermon_api::archive::{
+    ArchivedSeries, ListArchivedKeys, ListArchivedTargets, ReadArchive, ReadArchivedEvents,
+};
 use peermon_api::select::check_selectors;
 use peermon_api::{Call, Error, JournalEvent};
 use peermon_backends::Store;
-use peermon_model::{Extension, NodeId, Selector, rendezvous};
+use peermon_model::{Extension, NodeId, Selector, SeriesKey, rendezvous};
 use peermon_runtime::requester;
 use peermon_runtime::{Context, Slots, is_live};
 use std::sync::Arc;
@@ -35,6 +37,7 @@ impl Archive {
         };
         cx.router.peer_call(&archive, Archive::samples);
         cx.router.peer_call(&archive, Archive::targets);
+        cx.router.peer_call(&archive, Archive::keys);
         cx.router.peer_call(&archive, Archive::events);
         archive
     }
@@ -82,6 +85,23 @@ impl Archive {
             let _slot = self.queries.acquire(&requester(from)).await;
             let targets = peermon_backends::list_targets(&*store, &query).await;
             targets.map(Some).map_err(api_error)
+        };
+        self.read_anywhere(from, &query, Box::pin(read)).await
+    }
+
+    async fn keys(
+        self,
+        from: NodeId,
+        query: ListArchivedKeys,
+    ) -> Result<Option<Vec<SeriesKey>>, Error> {
+        check_selectors(std::slice::from_ref(&query.selector))?;
+        let read = async {
+            let Some(store) = self.store() else {
+                return Ok(None);
+            };
+            let _slot = self.queries.acquire(&requester(from)).await;
+            let keys = peermon_backends::list_keys(&*store, &query).await;
+            keys.map(Some).map_err(api_error)
         };
         self.read_anywhere(from, &query, Box::pin(read)).await
     }

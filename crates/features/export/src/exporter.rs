@@ -142,6 +142,9 @@ impl Exporter {
             let Some(mut piece) = self.accept(name, piece) else {
                 continue;
             };
+            for series in &mut piece.series {
+                series.recorder = (*id).into();
+            }
             insert.append(&mut piece);
             if is_last {
                 is_behind |= piece.more;

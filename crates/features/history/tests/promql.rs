@@ -830,6 +830,7 @@ async fn external_store_supplies_what_the_nodes_lack() -> TestResult {
             kind: Kind::Gauge,
             samples: vec![(time(start), 1.0), (time(start + 10), 1.0)],
             buckets: Vec::new(),
+            recorders: Vec::new(),
         });
         Ok(Some(series.into()))
     }
@@ -863,6 +864,42 @@ async fn external_store_supplies_what_the_nodes_lack() -> TestResult {
 }
 
 #[tokio::test]
+async fn external_store_is_read_for_what_another_poller_has_evicted() -> TestResult {
+    async fn archive(
+        second: i64,
+        _: NodeId,
+        read: ReadArchive,
+    ) -> Result<Option<Vec<ArchivedSeries>>, Error> {
+        let series = (read.to > time(second)).then(|| ArchivedSeries {
+            key: SeriesKey::new("n0", "g"),
+            unit: Unit::Count,
+            kind: Kind::Gauge,
+            samples: vec![(time(second), 1.0)],
+            recorders: Vec::new(),
+            buckets: Vec::new(),
+        });
+        Ok(Some(Vec::from_iter(series)))
+    }
+
+    // This is later than the start of every store.
+    let second = ago(0, 1) + 600;
+    let fixture = Fixture::new(2);
+    let cx = fixture.cluster.node(0);
+    cx.router.peer_call(&second, archive);
+    cx.host
+        .advertise(peermon_model::Extension::ARCHIVE, Some(Vec::new()));
+    let request = instant("g{instance='n0'}", Some(second));
+    assert!(cx.call(&request).await?.series.is_empty());
+
+    let other = fixture.cluster.node(1).host;
+    let until = time(second + 1).as_millis().to_le_bytes();
+    other.advertise(peermon_model::Extension::HOLDINGS, Some(Vec::new()));
+    other.advertise(peermon_model::Extension::EVICTED, Some(until.into()));
+    assert_eq!(values(&cx.call(&request).await?), [1.0]);
+    Ok(())
+}
+
+#[tokio::test]
 async fn read_that_the_external_store_refuses_is_divided() -> TestResult {
     const TARGETS: [(&str, usize); 3] = [("a", 3), ("b", 40), ("c", 7)];
 
@@ -879,6 +916,7 @@ async fn read_that_the_external_store_refuses_is_divided() -> TestResult {
                 kind: Kind::Gauge,
                 samples: vec![(time(second), 1.0)],
                 buckets: Vec::new(),
+                recorders: Vec::new(),
             }));
         }
         found.retain(|one| read.targets.contains(&one.key.target) && read.shard.contains(&one.key));

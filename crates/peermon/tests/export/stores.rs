@@ -3,10 +3,10 @@
 use super::fixture::{METRIC, await_copy, block_on, command, daemon, history, isolated, outage};
 use anyhow::{Result, anyhow, ensure};
 use peermon_api::archive::{
-    ArchivedBucket, LogPage, RawSeries, ReadArchive, ReadArchivedEvents, Reduction,
+    ArchivedBucket, LogPage, RawSeries, ReadArchive, ReadArchivedEvents, RecorderId, Reduction,
 };
 use peermon_api::history::HistorySource;
-use peermon_api::query::Evaluate;
+use peermon_api::query::{Evaluate, LabelListing, ListLabels};
 use peermon_api::{ConnectionExt, JournalEvent};
 use peermon_backends::{Access, Endpoint, Store, read};
 use peermon_model::{Kind, MatchOperator, Selector, SeriesKey, Timestamp, Unit, float};
@@ -92,6 +92,7 @@ fn two_clickhouse_shards_pass_the_store_suite() -> Result<()> {
             ensure!(count.trim() != "0", "the shard on port {port} is empty");
         }
         check_reader("clickhouse://reader@127.0.0.1/metrics")?;
+        check_growth()?;
         check_retention(clickhouse::URL, &[8123, 8124], "DROP PARTITION")
     })
 }
@@ -112,6 +113,31 @@ fn current_clickhouse_passes_the_store_suite() -> Result<()> {
         ensure!(execute(8123, "SHOW CREATE metrics.points")?.contains("ZSTD"));
         check_retention(url, &[8123], "MODIFY TTL")
     })
+}
+
+/// Shards a store that has begun on one server. Writes must fail until its tables are renamed, as the error says.
+fn check_growth() -> Result<()> {
+    let single = open_store("clickhouse://127.0.0.1/grown", Access::ReadWrite)?;
+    block_on(async { Ok(single.write(&page()).await?) })?;
+
+    let url = clickhouse::URL.replace("/metrics", "/grown");
+    let sharded = open_store(&url, Access::ReadWrite)?;
+    let write = || block_on(async { Ok(sharded.write(&page()).await?) });
+    for _table in 0..3 {
+        let error = write()
+            .err()
+            .ok_or(anyhow!("the write succeeded"))?
+            .to_string();
+        let (_, statement) = error.split_once("run there: ").ok_or(anyhow!("{error}"))?;
+        execute(8123, statement)?;
+    }
+    write()?;
+    let found = block_on(async { Ok(read(&*sharded, &query("app.*".parse()?)).await?) })?;
+    ensure!(
+        found.len() == 2 && found[0].samples == page().series[0].points,
+        "{found:?}"
+    );
+    Ok(())
 }
 
 /// Runs those statements of the guide that contain `keyword`. They must delete the samples of 2017, and keep today's.
@@ -196,6 +222,7 @@ fn check_store(directory: &TestDir, url: &str, server: &mut Process) -> Result<(
     block_on(check_special_values(&*open()?))?;
     block_on(check_selectors(&*open()?))?;
     block_on(check_reductions(&*open()?))?;
+    block_on(write_handover(&*open()?))?;
 
     // `member` has no credentials. The repository node writes and reads for it.
     let config = format!("[[export]]\nstore = '{url}'\nnodes = 'all'\ninterval = '1s'");
@@ -204,6 +231,7 @@ fn check_store(directory: &TestDir, url: &str, server: &mut Process) -> Result<(
     let archived = || history(&member, HistorySource::Archive);
     await_copy(&member, Timestamp(0), archived)?;
     check_queries(&member)?;
+    check_label_lists(&member)?;
     await_copy(&member, outage(server, &mut repository)?, archived)
 }
 
@@ -361,6 +389,52 @@ async fn check_reductions(store: &dyn Store) -> Result<()> {
     Ok(())
 }
 
+/// Writes a counter that two nodes poll three times while it moves. The clock of the one that is answered first is ahead.
+async fn write_handover(store: &dyn Store) -> Result<()> {
+    let run = |recorder, polls: std::ops::Range<i64>, lead, error| RawSeries {
+        key: SeriesKey::new("old", "moved_total"),
+        unit: Unit::None,
+        kind: Kind::Counter,
+        points: polls
+            .map(|poll| (at(15 * poll) + lead, (1000 + 15 * poll) as f64 + error))
+            .collect(),
+        recorder: RecorderId(recorder),
+    };
+    let page = LogPage {
+        series: vec![
+            run(u32::MAX, 0..7, Duration::ZERO, 0.0),
+            run(1, 4..12, Duration::from_millis(2), -0.01),
+        ],
+        ..LogPage::default()
+    };
+    store.write(&page).await?;
+    Ok(())
+}
+
+/// Lists labels that only the store has, as a dashboard's variable does.
+fn check_label_lists(daemon: &Daemon) -> Result<()> {
+    for (label, selector, expected) in [
+        ("instance", "many", &["old"][..]),
+        ("instance", r#"{shard="a"}"#, &["old"]),
+        ("instance", r#"many{n="none"}"#, &[]),
+        (
+            "shard",
+            r#"{__name__=~"app.*",instance="old"}"#,
+            &["a", "b"],
+        ),
+        ("__name__", r#"{n=~"1234.?"}"#, &["many"]),
+    ] {
+        let list = daemon.client().call(&ListLabels {
+            list: LabelListing::Values,
+            label: label.into(),
+            selector: vec![selector.into()],
+            ..ListLabels::default()
+        })?;
+        assert_eq!(list.values, expected, "{label} of {selector}: {list:?}");
+    }
+    Ok(())
+}
+
 /// Evaluates queries about a target of which only the store knows.
 fn check_queries(daemon: &Daemon) -> Result<()> {
     for (query, second, expected) in [
@@ -380,6 +454,8 @@ fn check_queries(daemon: &Daemon) -> Result<()> {
         ("count_over_time(hourly[100m:10m])", 7200, 10.0),
         ("count_over_time(bursts[90m:5m])", 5400, 3.0),
         ("hourly", 5000, 3600.0),
+        ("resets(moved_total[5m])", 200, 0.0),
+        ("count_over_time(moved_total[5m])", 200, 12.0),
     ] {
         let response = daemon.client().call(&Evaluate {
             query: query.into(),
@@ -405,6 +481,7 @@ async fn write(store: &dyn Store, keys: Vec<SeriesKey>, points: &[(Timestamp, f6
         unit: Unit::None,
         kind: Kind::Gauge,
         points: points.into(),
+        recorder: RecorderId::default(),
     });
     let page = LogPage {
         series: series.collect(),
@@ -440,6 +517,7 @@ fn page() -> LogPage {
             (at(3), 2.0),
             (at(61), 1e300),
         ],
+        recorder: RecorderId::default(),
     });
     let events =
         [(1, "member.down"), (2, "member.alive"), (3, "alert.firing")].map(|(second, kind)| {

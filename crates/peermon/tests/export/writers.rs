@@ -4,7 +4,7 @@ use super::fixture::{
     METRIC, Points, await_copy, block_on, command, daemon, get, isolated, outage,
 };
 use anyhow::{Context, Result, ensure};
-use peermon_api::archive::{LogPage, RawSeries};
+use peermon_api::archive::{LogPage, RawSeries, RecorderId};
 use peermon_api::{ConnectionExt, GetStatus};
 use peermon_backends::prometheus::RemoteWrite;
 use peermon_backends::{Command, Endpoint, Otlp, Writer};
@@ -257,6 +257,7 @@ fn series(metric: &str, start: Timestamp, values: &[f64]) -> RawSeries {
         unit: Unit::None,
         kind: Kind::Gauge,
         points: times.zip(values.iter().copied()).collect(),
+        recorder: RecorderId::default(),
     }
 }
 

@@ -4,7 +4,7 @@ use super::samples::{self, INTERVAL};
 use super::{DAY, DAY_STEP, Options, median, verdict, wait_until_idle, with_cpu_seconds};
 use anyhow::{Context, Result, ensure};
 use peermon_api::ConnectionExt;
-use peermon_api::archive::RawSeries;
+use peermon_api::archive::{RawSeries, RecorderId};
 use peermon_api::query::{Evaluate, Evaluation};
 use peermon_bench::fleet::{self, Fleet};
 use peermon_bench::table::Table;
@@ -131,6 +131,7 @@ fn fill(store: &Path, index: usize, cpus: usize, end: i64) -> Result<()> {
         unit: Unit::Seconds,
         kind: Kind::Counter,
         points: Vec::new(),
+        recorder: RecorderId::default(),
     };
     let mut rng = Rng::new(index as u64);
     let mut counters = vec![[0; MODES.len()]; cpus];

@@ -7,7 +7,7 @@ use super::server::{Product, Server, size};
 use super::{DAY, DAY_STEP, HOUR, Options, TIMEOUT, median, wait_until_idle};
 use crate::comparison::{Comparison, milliseconds};
 use anyhow::{Context, Result, ensure};
-use peermon_api::archive::{LogPage, RawSeries};
+use peermon_api::archive::{LogPage, RawSeries, RecorderId};
 use peermon_api::select::Select;
 use peermon_api::{ConnectionExt, GetStatus};
 use peermon_bench::process::cpu_seconds;
@@ -184,6 +184,7 @@ fn invent(selector: &Selector, query: &str) -> Option<RawSeries> {
             Kind::Gauge
         },
         points: Vec::new(),
+        recorder: RecorderId::default(),
     })
 }
 

@@ -3,7 +3,7 @@
 use crate::rig;
 use anyhow::{Context, Result};
 use axum::http::{HeaderMap, header};
-use peermon_api::archive::RawSeries;
+use peermon_api::archive::{RawSeries, RecorderId};
 use peermon_model::{Kind, Labels, Selector, SeriesKey, Timestamp, Unit};
 use peermon_runtime::now;
 use peermon_testbed::{find_program, http_body, stdout};
@@ -61,6 +61,7 @@ impl Site {
                     unit: Unit::None,
                     kind: Kind::Gauge,
                     points,
+                    recorder: RecorderId::default(),
                 });
             }
         }

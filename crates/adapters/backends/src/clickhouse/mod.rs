@@ -7,15 +7,15 @@ mod native;
 mod tables;
 
 use crate::backend::{
-    Access, Error, LATEST_PERIOD, SampleVisitor, Store, StoredSeries, WriteReport, Writer, json,
-    micros,
+    Access, Error, LATEST_PERIOD, SampleVisitor, Store, StoredSeries, WriteReport, Writer, column,
+    json, micros,
 };
 use crate::candidates::{Candidates, Filter, Points};
 use crate::described::Described;
 use crate::endpoint::Endpoint;
 use async_trait::async_trait;
 use peermon_api::JournalEvent;
-use peermon_api::archive::{ArchivedBucket, LogPage, ReadArchivedEvents, Reduction};
+use peermon_api::archive::{ArchivedBucket, KeyPart, LogPage, ReadArchivedEvents, Reduction};
 use peermon_model::Timestamp;
 use peermon_outbound::http;
 use serde::Deserialize;
@@ -107,6 +107,9 @@ impl ClickHouse {
             let request = self.endpoint.post(server).await?;
             let major = "SELECT toUInt32(splitByChar('.', version())[1])";
             let version = serde_json::from_slice(&self.fetch(request.body(major)).await?)?;
+            if self.cluster.is_some() {
+                self.check_sharded(server).await?;
+            }
             tracing::debug!(%server, version, "creating the tables that ClickHouse lacks");
             for statement in tables::create(&self.database, self.cluster.as_deref(), version) {
                 let request = self.endpoint.post(server).await?;
@@ -115,6 +118,24 @@ impl ClickHouse {
         }
         self.has_tables.store(true, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Fails if `server` has the tables of an unsharded store, which would go on receiving all data.
+    async fn check_sharded(&self, server: &Url) -> Result<(), Error> {
+        let database = &self.database;
+        let sql = format!(
+            "SELECT name FROM system.tables WHERE database = '{database}'
+             AND name IN ('series', 'points', 'events') AND engine != 'Distributed' LIMIT 1"
+        );
+        let request = self.endpoint.post(server).await?;
+        let found = self.fetch(request.body(sql)).await?;
+        match String::from_utf8_lossy(&found).trim() {
+            "" => Ok(()),
+            table => Err(Error::Unavailable(format!(
+                "{server} has a table from before the store was sharded; \
+                 run there: RENAME TABLE {database}.{table} TO {database}.{table}_local"
+            ))),
+        }
     }
 
     /// Runs a statement, which may be followed by data.
@@ -212,14 +233,18 @@ impl Store for ClickHouse {
         .collect()
     }
 
-    async fn targets(&self, candidates: &Candidates<'_>) -> Result<Vec<String>, Error> {
+    async fn distinct(
+        &self,
+        parts: &[KeyPart],
+        candidates: &Candidates<'_>,
+    ) -> Result<Vec<Vec<String>>, Error> {
         let sql = format!(
-            "SELECT DISTINCT node FROM series WHERE {} LIMIT {}",
+            "SELECT DISTINCT {} FROM series WHERE {} LIMIT {}",
+            Vec::from_iter(parts.iter().copied().map(column)).join(", "),
             series_condition(candidates),
             candidates.limit
         );
-        let rows: Vec<[String; 1]> = self.select(&sql).await?;
-        Ok(rows.into_flattened())
+        self.select(&sql).await
     }
 
     async fn samples(
@@ -348,7 +373,7 @@ fn bucket(row: &[[u8; 8]; BUCKET_COLUMNS]) -> (i64, ArchivedBucket) {
 /// caller removes repeated samples.
 fn select_samples(points: &Points, reduction: Reduction) -> String {
     let wanted = points_condition(points);
-    let all = "SELECT id, time, assumeNotNull(value), isNull(value) FROM points";
+    let all = "SELECT id, time, assumeNotNull(value), isNull(value), recorder FROM points";
     match reduction {
         Reduction::None | Reduction::Buckets(_) => format!("{all} WHERE {wanted}"),
         Reduction::Windows { end, step, length } => {
@@ -364,7 +389,8 @@ fn select_samples(points: &Points, reduction: Reduction) -> String {
             let step = micros(step);
             let period = micros(LATEST_PERIOD);
             format!(
-                "SELECT id, max(time), argMax(assumeNotNull(value), time), argMax(isNull(value), time)
+                "SELECT id, max(time), argMax(assumeNotNull(value), time), argMax(isNull(value), time),
+                        argMax(recorder, time)
                  FROM points WHERE {wanted} GROUP BY id, {age} - {age} % {step} % {period}"
             )
         }

@@ -29,7 +29,8 @@ pub(super) fn create(database: &str, cluster: Option<&str>, version: u32) -> Vec
          ENGINE = ReplacingMergeTree PARTITION BY week ORDER BY (metric, node, id)"
     );
     let points = format!(
-        "(metric_id UInt32 {zstd}, id Int64 {zstd}, time Int64 {delta}, value Nullable(Float64) {zstd})
+        "(metric_id UInt32 {zstd}, id Int64 {zstd}, time Int64 {delta}, value Nullable(Float64) {zstd},
+          recorder UInt32 {zstd})
          ENGINE = ReplacingMergeTree {by_week} ORDER BY (metric_id, id, time)"
     );
     let events = format!(
@@ -91,6 +92,7 @@ impl Inserts {
                     if let Some(value) = value {
                         rows.extend_from_slice(&value.to_le_bytes());
                     }
+                    rows.extend_from_slice(&series.recorder.0.to_le_bytes());
                 }
             }
         }
@@ -181,6 +183,7 @@ mod tests {
                 unit: Unit::None,
                 kind: Kind::Gauge,
                 points: vec![(Timestamp(time), 1.0)],
+                recorder: peermon_api::archive::RecorderId::default(),
             };
             let mut inserts = Inserts::default();
             inserts.add_series(&[series], &described);

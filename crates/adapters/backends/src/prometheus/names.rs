@@ -99,6 +99,7 @@ mod tests {
                 unit: Unit::None,
                 kind: Kind::Gauge,
                 points: Vec::new(),
+                recorder: peermon_api::archive::RecorderId::default(),
             };
             let (keys, found) = names.escape(Escaping::Underscores, &[series], time);
             let expected = SeriesKey::new("n1", expected).with_label("queue", "mail");

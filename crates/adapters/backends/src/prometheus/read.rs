@@ -207,6 +207,7 @@ mod tests {
             unit: Unit::None,
             kind: Kind::Gauge,
             points: values.map(|v| (Timestamp::from_millis(1001), v)).into(),
+            recorder: peermon_api::archive::RecorderId::default(),
         };
         let mut response = ReadResponse::default();
         response.push(&[series], Escaping::Values);

@@ -3,7 +3,7 @@
 use super::{Scan, SeriesFilter, Snapshot, records_of};
 use crate::error::Result;
 use crate::page::Page;
-use peermon_api::archive::{LogPage, RawSeries, ReadLog};
+use peermon_api::archive::{LogPage, RawSeries, ReadLog, RecorderId};
 use peermon_model::{Kind, Principal, Timestamp};
 use peermon_page_log::{Choice, Number};
 use peermon_platform::clock::instant;
@@ -166,6 +166,7 @@ impl ExportCursor {
                 unit: series.unit,
                 kind: series.kind,
                 points,
+                recorder: RecorderId::default(),
             }));
         let is_small = self.points <= POINTS_MAX && self.batch.series.len() <= SERIES_MAX;
         Ok(is_small || self.is_streamed)

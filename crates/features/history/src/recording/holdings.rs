@@ -10,6 +10,7 @@
 //! - There is no catalogue while it would be incomplete, and its stream ends when it changes.
 //! - Versions do not repeat after a restart.
 
+use super::evictions;
 use crate::store::worker::{Arrivals, Worker};
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
@@ -224,6 +225,9 @@ impl Held {
         });
         cx.supervise("history holdings", &state, |(held, worker)| {
             held.follow_arrivals(worker)
+        });
+        cx.supervise("history holdings", &state, |(held, worker)| {
+            evictions::advertise(held.0.cx.clone(), worker)
         });
         held
     }

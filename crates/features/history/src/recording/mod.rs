@@ -1,5 +1,6 @@
 //! Writes what this node measures to its store.
 
+pub(crate) mod evictions;
 pub(crate) mod holdings;
 pub(crate) mod recorder;
 pub(crate) mod renames;

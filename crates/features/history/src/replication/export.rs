@@ -105,6 +105,7 @@ mod tests {
             unit: Unit::None,
             kind: Kind::Gauge,
             points: vec![(Timestamp(0), 1.0)],
+            recorder: peermon_api::archive::RecorderId::default(),
         }));
         let pieces = pieces(series.clone());
 

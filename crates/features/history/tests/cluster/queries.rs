@@ -229,6 +229,7 @@ async fn archive_supplies_what_the_embedded_store_lacks() -> TestResult {
             kind: Kind::Gauge,
             samples: vec![(ago(900), 1.0)],
             buckets: Vec::new(),
+            recorders: Vec::new(),
         }]))
     }
 

@@ -80,6 +80,7 @@ async fn external_store_is_read_under_former_names() {
             kind: Kind::Gauge,
             samples: vec![(earlier, 1.0), (start, 0.5)],
             buckets: Vec::new(),
+            recorders: Vec::new(),
         });
         Ok(Some(Vec::from_iter(series)))
     }

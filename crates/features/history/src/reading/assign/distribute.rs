@@ -510,7 +510,7 @@ impl Distribution<'_> {
                 !self.failed.is_empty()
                     || !self.scope.down.is_empty()
                     || start < peermon_runtime::now().as_millis() - RETENTION_MIN
-                    || start < self.task.evaluator.store_start().await.of_all
+                    || start < self.task.evaluator.complete_since().await
             }
         };
         if !is_needed {

@@ -3,6 +3,7 @@
 use super::catalogue_cache::Catalogues;
 use super::shared::SharedResults;
 use super::silent::SilentPeers;
+use crate::recording::evictions;
 use crate::recording::holdings::Held;
 use crate::recording::recorder::PresentSince;
 use crate::recording::renames::first_heartbeat;
@@ -90,6 +91,12 @@ impl Evaluator {
             retries: Slots::new(EVALUATIONS_MAX, 1),
             start: Arc::default(),
         }
+    }
+
+    /// Returns the time from which the nodes have all series. Before it, a query also reads the external store.
+    pub(crate) async fn complete_since(&self) -> Millis {
+        let own = self.store_start().await.of_all;
+        evictions::latest(&self.cx.host.table()).map_or(own, |other| own.max(other))
     }
 
     pub(crate) async fn store_start(&self) -> Start {

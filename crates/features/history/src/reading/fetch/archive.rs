@@ -1,13 +1,17 @@
 //! Reads the external store.
 
 use crate::reading::context::scope::unanswered;
+use crate::reading::merge::runs::{Recorder, Recordings, combine_archived};
 use crate::reading::merge::series::checked;
+use crate::recording::evictions::has_archive;
 use crate::recording::renames::Renames;
-use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive, Reduction, Shard};
+use peermon_api::archive::{
+    ArchivedBucket, ArchivedSeries, ReadArchive, RecorderId, Reduction, Shard,
+};
 use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_api::{Call, Error};
 use peermon_model::names::INSTANCE;
-use peermon_model::{Extension, Kind, Selector, Series, SeriesId, SeriesKey, Timestamp};
+use peermon_model::{Kind, NodeId, Selector, Series, SeriesId, SeriesKey, Timestamp};
 use peermon_runtime::Context;
 use peermon_storage::TieredSeries;
 use peermon_timeseries::Bucket;
@@ -21,12 +25,7 @@ pub(crate) const NAME: &str = "archive";
 /// Returns whether a query with this `source` reads the external store. It does if `source` is `Archive`, or if
 /// `source` includes the external store and some node advertises that it has one configured.
 pub(crate) fn is_used(cx: &Context, source: HistorySource) -> bool {
-    let table = cx.host.table();
-    let exists = table
-        .nodes
-        .iter()
-        .any(|node| node.record.extensions.contains_key(&Extension::ARCHIVE));
-    source == HistorySource::Archive || (source.has_archive() && exists)
+    source == HistorySource::Archive || (source.has_archive() && has_archive(&cx.host.table()))
 }
 
 /// Sends `request` to the external store, or returns an empty list if a query with this `source` does not use that
@@ -138,6 +137,9 @@ fn convert(archived: ArchivedSeries, reduction: Reduction) -> TieredSeries {
         has_own_time: false,
         producer: None,
     }));
+    if !archived.recorders.is_empty() {
+        return choose_runs(&data.series, archived.samples, &archived.recorders);
+    }
     let samples = archived.samples.into_iter();
     data.samples = samples
         .map(|(time, value)| (time.as_millis(), value))
@@ -152,6 +154,33 @@ fn convert(archived: ArchivedSeries, reduction: Reduction) -> TieredSeries {
         }
     }
     checked(data)
+}
+
+/// Returns a series that has the samples of one recorder at a time. `recorders` has an entry for each sample.
+fn choose_runs(
+    series: &Arc<Series>,
+    samples: Vec<(Timestamp, f64)>,
+    recorders: &[RecorderId],
+) -> TieredSeries {
+    let mut by_recorder = BTreeMap::new();
+    for ((time, value), recorder) in samples.into_iter().zip(recorders) {
+        let data = by_recorder
+            .entry(*recorder)
+            .or_insert_with(|| TieredSeries::new(Arc::clone(series)));
+        data.samples.push((time.as_millis(), value));
+    }
+    if by_recorder.is_empty() {
+        return TieredSeries::new(Arc::clone(series));
+    }
+
+    let mut recordings = Recordings::new();
+    for (RecorderId(prefix), data) in by_recorder {
+        // The choice needs only the order of the nodes' IDs.
+        let mut id = [0; 32];
+        id[..4].copy_from_slice(&prefix.to_be_bytes());
+        recordings.insert(Recorder::Node(NodeId(id)), checked(data));
+    }
+    combine_archived(recordings)
 }
 
 /// Converts `archived`, the external store's summary of a period of length `step`, to a bucket. The summary lacks the

@@ -277,7 +277,7 @@ impl<'a> Fetcher<'a> {
     }
 
     /// Returns the period to read from the external store, which can be empty. If this node has recorded the
-    /// instances (`is_holder`) and no store has failed, the period ends where the local store begins.
+    /// instances (`is_holder`) and no store has failed, the period ends where the nodes have all series.
     pub(crate) async fn archive_times(&self, need: &Need, is_holder: bool) -> Range<Millis> {
         let has_failed = self
             .report
@@ -292,7 +292,7 @@ impl<'a> Fetcher<'a> {
         }
         let mut end = need.times.end() + 1;
         if is_holder && self.report.unanswered.is_empty() {
-            end = end.min(self.task.evaluator.store_start().await.of_all);
+            end = end.min(self.task.evaluator.complete_since().await);
         }
         (*need.times.start()).max(0)..end
     }

@@ -67,7 +67,7 @@ pub(crate) fn is_polls(key: &SeriesKey) -> bool {
 /// The node or imported server that measured the samples of a recording, as opposed to one that only stores a copy.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) enum Recorder {
-    /// The data does not name its recorder, as in the external store.
+    /// The data does not name its recorder, such as what the external store has after its runs were chosen.
     Unknown,
     /// A member, or a former one.
     Node(NodeId),
@@ -192,6 +192,16 @@ pub(crate) fn combine(mut recordings: Recordings, targets: &[&Runs]) -> TieredSe
     only
 }
 
+/// Like [`combine`], for a series of the external store, whose runs are computed from its own samples. Successful
+/// polls are preferred in a target's `up`.
+pub(crate) fn combine_archived(recordings: Recordings) -> TieredSeries {
+    let is_up = recordings.values().any(|data| is_polls(&data.series.key));
+    if is_up && let Some(runs) = Runs::of_target(recordings.clone(), Millis::MAX) {
+        return runs.select(&recordings);
+    }
+    combine(recordings, &[])
+}
+
 /// Adds an end marker wherever a series of `ALERTS` pauses for more than [`ALERTS_PAUSE_MAX`], up to `until`. A
 /// node that crashes while evaluating the rule writes no end marker itself.
 pub(crate) fn end_abandoned_alerts(data: TieredSeries, until: Millis) -> TieredSeries {
@@ -219,7 +229,7 @@ impl Runs {
             true => Finding::Success,
             false => Finding::Failure,
         };
-        // Keep only the recordings made by nodes. The external store does not say which poller made each sample, and
+        // Keep only the recordings made by nodes. The runs in the external store are chosen as they are read, and
         // imported history is merged separately, by `imported::combine`.
         up.retain(|recorder, _| recorder.node().is_some());
         (up.len() > 1).then(|| Runs::new(&up, finding, until))

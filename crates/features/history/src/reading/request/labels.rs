@@ -1,4 +1,4 @@
-//! Lists series, labels and metrics from the stores of the nodes, without reading samples.
+//! Lists series, labels and metrics from the stores of the nodes and the external store, without reading samples.
 
 use crate::reading::Queries;
 use crate::reading::assign::absence;
@@ -6,23 +6,26 @@ use crate::reading::assign::choice::Choice;
 use crate::reading::context::evaluator::Evaluator;
 use crate::reading::context::probes::{HOLDER_PROBE_TIMEOUT, Probes};
 use crate::reading::context::scope::{Scope, unanswered, warnings};
+use crate::reading::fetch::archive;
 use crate::reading::types::budget::api_error;
 use crate::reading::types::node_labels::NodeLabels;
+use crate::recording::renames::Renames;
 use crate::replication::ring;
 use crate::store::worker::READ_TIMEOUT;
 use futures_util::StreamExt;
+use peermon_api::archive::{KeyPart, ListArchivedKeys};
 use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_api::query::{LabelList, LabelListing, ListLabels, MetricMetadata};
 use peermon_api::select::{check_selectors, deserialize_selectors};
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_model::names::NAME_LABEL;
-use peermon_model::{LabelSet, NodeId, Selector, Series, Timestamp};
+use peermon_model::{LabelSet, NodeId, Selector, Series, SeriesKey, Timestamp};
 use peermon_promql::Query;
 use peermon_runtime::is_live;
 use peermon_runtime::{Context, Reservation, blocking, requester};
 use peermon_storage::{self as storage, Listing, SeriesFilter, Store};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 /// The most entries that a listing of series, labels or metrics returns. A list of this many series comes close to
@@ -103,6 +106,11 @@ pub(super) async fn serve(
     }
 
     absence::explain_all(&scope, &mut missing, request.from..peermon_runtime::now()).await;
+    if archive::is_used(&scope.cx, HistorySource::Auto)
+        && request.from.as_millis() < scope.evaluator.complete_since().await
+    {
+        add_archived(&scope, &request, &mut entries, &mut missing).await?;
+    }
     missing.sort_by(|a, b| a.node.cmp(&b.node));
     blocking(move || entries.into_list(&missing)).await
 }
@@ -134,7 +142,72 @@ async fn ask(
     Ok(failed)
 }
 
+/// Adds to `entries` what the external store has. If it fails or has too many series, it is added to `missing`.
+async fn add_archived(
+    scope: &Scope,
+    request: &ListNode,
+    entries: &mut Entries,
+    missing: &mut Vec<UnansweredNode>,
+) -> Result<(), Error> {
+    let labels = NodeLabels::new(&scope.table, |_| true);
+    let renames = Renames::new(&scope.table);
+    let parts = match request.list {
+        LabelListing::Metadata => return Ok(()),
+        LabelListing::Names => BTreeSet::from([KeyPart::Labels]),
+        LabelListing::Values => [KeyPart::of(&request.label)].into(),
+        LabelListing::Series => [KeyPart::Instance, KeyPart::Metric, KeyPart::Labels].into(),
+    };
+    for selector in &request.selectors {
+        let mut listing = ListArchivedKeys {
+            selector: labels.for_store(selector),
+            parts: parts.clone(),
+            from: request.from,
+            to: peermon_runtime::now(),
+        };
+        // The labels of a member, such as `zone`, are not stored, but follow from the instance.
+        if listing.selector != *selector {
+            listing.parts.insert(KeyPart::Instance);
+        }
+        let keys = match archive::call(&scope.cx, HistorySource::Auto, &listing, missing).await {
+            Ok(keys) => keys,
+            Err(error) => {
+                missing.push(unanswered(archive::NAME, error.to_string()));
+                continue;
+            }
+        };
+
+        for mut key in keys {
+            key.target = renames.present_name(&key.target, request.from).into();
+            let mut matchers = selector.matchers().iter();
+            if matchers.all(|matcher| labels.allows(&key.target, matcher)) {
+                request.add_labels(&key, &labels, entries);
+            }
+        }
+        entries.reserve()?;
+    }
+    Ok(())
+}
+
 impl ListNode {
+    /// Adds to `entries` the label names, label value or label set of the series `key` that this request lists.
+    fn add_labels(&self, key: &SeriesKey, node_labels: &NodeLabels, entries: &mut Entries) {
+        let labels = node_labels.of_series(key);
+        match self.list {
+            LabelListing::Names => {
+                for name in labels.keys() {
+                    entries.insert(Entry::Text(name.into()), None);
+                }
+            }
+            LabelListing::Values => {
+                if let Some(value) = labels.get(&self.label) {
+                    entries.insert(Entry::Text(value.into()), None);
+                }
+            }
+            LabelListing::Series => entries.insert(Entry::Series(labels), None),
+            LabelListing::Metadata => {}
+        }
+    }
+
     fn new(request: ListLabels) -> Result<ListNode, Error> {
         let mut selectors = Vec::new();
         for text in &request.selector {
@@ -286,30 +359,19 @@ impl Lister {
         {
             return;
         }
-        let labels = self.labels.of_series(key);
-        match self.request.list {
-            LabelListing::Names => {
-                for name in labels.keys() {
-                    self.entries.insert(Entry::Text(name.into()), None);
-                }
-            }
-            LabelListing::Values => {
-                if let Some(value) = labels.get(&self.request.label) {
-                    self.entries.insert(Entry::Text(value.into()), None);
-                }
-            }
-            LabelListing::Series => self.entries.insert(Entry::Series(labels), None),
-            LabelListing::Metadata => {
-                let metadata = MetricMetadata {
-                    metric: key.metric.clone(),
-                    unit: series.unit,
-                    kind: series.kind,
-                    help: help.into(),
-                };
-                let name = Entry::Text(key.metric.clone());
-                self.entries.insert(name, Some(metadata));
-            }
+        if self.request.list != LabelListing::Metadata {
+            self.request
+                .add_labels(key, &self.labels, &mut self.entries);
+            return;
         }
+        let metadata = MetricMetadata {
+            metric: key.metric.clone(),
+            unit: series.unit,
+            kind: series.kind,
+            help: help.into(),
+        };
+        self.entries
+            .insert(Entry::Text(key.metric.clone()), Some(metadata));
     }
 }
 
