@@ -41,7 +41,7 @@ pub enum GapCause {
     /// A node did not answer the query, but may still be recording the series. The result has only old values of those
     /// series, or none.
     Unanswered,
-    /// No running node may poll the target of the series.
+    /// No running node may poll the target of the series, or this node is cut off and its polls get no answer.
     Unpolled,
 }
 
@@ -86,12 +86,12 @@ impl Gap {
         Gap::new(name, NO_INSTANCE, "", GapCause::Unanswered)
     }
 
-    /// Returns a gap which says that the rule's windows lack past samples of `instance`, or of all instances if that is
-    /// [`NO_INSTANCE`]. `name` is the node or target to report as lacking data.
-    pub(crate) fn in_windows(name: &str, instance: &str) -> Gap {
+    /// Returns a gap which says that the rule's windows lack past samples of `instance` and `job`. [`NO_INSTANCE`]
+    /// stands for all instances, and an empty `job` for all jobs. `name` is the node or target to report as lacking data.
+    pub(crate) fn in_windows(name: &str, instance: &str, job: &str) -> Gap {
         Gap {
             is_in_window: true,
-            ..Gap::new(name, instance, "", GapCause::Unanswered)
+            ..Gap::new(name, instance, job, GapCause::Unanswered)
         }
     }
 

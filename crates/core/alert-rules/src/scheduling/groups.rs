@@ -526,6 +526,11 @@ impl Progress {
         self.takeover.is_some()
     }
 
+    /// Returns when the takeover began, if it has yet to read the series group's history completely.
+    pub(crate) fn taking_since(&self) -> Option<Timestamp> {
+        Some(self.takeover?.since)
+    }
+
     pub(crate) fn has_series(&self) -> bool {
         self.series > 0
     }

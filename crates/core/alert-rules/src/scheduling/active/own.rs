@@ -5,7 +5,7 @@ use super::{ActiveRule, EVALUATION_SAMPLES_MAX, Effects, Round, series_group_of}
 use crate::cluster::members::MemberSeries;
 use crate::cluster::probes::{PROBE_LABEL, SharedFailures};
 use crate::cluster::snapshot::NodeSnapshot;
-use crate::definition::compiled::series_group::GroupFilter;
+use crate::definition::compiled::series_group::{GroupFilter, SeriesGroup};
 use crate::definition::compiled::{IDLE_INTERVAL_MAX, Scope};
 use crate::evaluation::buffer::LiveSeries;
 use crate::evaluation::context::EvalContext;
@@ -207,8 +207,8 @@ impl ActiveRule {
             observation.gaps = round.gaps_in_records(rule);
             observation
                 .gaps
-                .extend(lacks_past.then(|| Gap::in_windows(round.snapshot.name, NO_INSTANCE)));
-            observation.gaps.extend(self.gaps_of_unread_groups());
+                .extend(lacks_past.then(|| Gap::in_windows(round.snapshot.name, NO_INSTANCE, "")));
+            observation.gaps.extend(self.gaps_of_unread_groups(time));
         }
         let expanded = self.schedule.expanded.take();
         match result {
@@ -272,8 +272,9 @@ impl ActiveRule {
     }
 
     /// Returns a gap for each series group that is already evaluated from the buffer, although its takeover has not yet
-    /// read all of the group's history. The rule's windows may lack samples of such a group.
-    fn gaps_of_unread_groups(&self) -> Vec<Gap> {
+    /// read all of the group's history. The rule's windows at `time` may lack samples of such a group, unless they begin
+    /// after this node's first poll of it.
+    fn gaps_of_unread_groups(&self, time: Timestamp) -> Vec<Gap> {
         if !self
             .live
             .as_ref()
@@ -281,13 +282,16 @@ impl ActiveRule {
         {
             return Vec::new();
         }
-        let unread = self
-            .groups
-            .select(|progress| progress.is_taking() && !progress.by_query);
-        unread
-            .iter()
-            .map(|group| Gap::in_windows(&group.instance, &group.instance))
-            .collect()
+        let filled_after = self.rule.window().saturating_add(self.rule.interval());
+        let is_filling = |since: Timestamp| time.since(since) < filled_after;
+        let unread = self.groups.select(|progress| {
+            !progress.by_query && progress.taking_since().is_some_and(is_filling)
+        });
+        let gap = |group: &SeriesGroup| {
+            let job = group.job.as_deref().unwrap_or_default();
+            Gap::in_windows(&group.instance, &group.instance, job)
+        };
+        unread.iter().map(gap).collect()
     }
 
     fn forget_idle_groups(&mut self) {
