@@ -104,11 +104,11 @@ impl<'a> NodeSnapshot<'a> {
             >= names.len().max(1)
     }
 
-    /// Returns whether this node may be in one half of an evenly split cluster: at least two members are up, and
-    /// exactly as many are lost.
+    /// Returns whether this node may be in one half of an evenly split cluster: exactly as many members are lost as
+    /// are up.
     pub fn is_half(&self) -> bool {
         let live = self.members().filter(|node| is_live(node)).count();
-        live > 1 && live == self.members().filter(|node| is_lost(node)).count()
+        live == self.members().filter(|node| is_lost(node)).count()
     }
 
     /// If this node is isolated, returns the names of the peers that it lost last, within [`SAME_CAUSE`] of each other.
