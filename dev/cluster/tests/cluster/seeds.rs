@@ -138,3 +138,18 @@ fn poll_does_not_show_that_a_recorded_series_has_ended() -> Result<()> {
 fn returned_samples_of_a_counter_are_not_taken_for_a_clock_step() -> Result<()> {
     run(&["scenarios/reset-between-restarts.toml"]).map(drop)
 }
+
+#[test]
+fn other_of_two_nodes_reports_a_pulled_cable_to_a_receiver_that_refused() -> Result<()> {
+    run(&["scenarios/unplugged-while-receiver-refuses.toml"]).map(drop)
+}
+
+#[test]
+fn unfinished_takeover_holds_no_alert_of_another_job() -> Result<()> {
+    run(&["scenarios/takeover-of-another-job.toml"]).map(drop)
+}
+
+#[test]
+fn series_of_a_removed_target_may_end_between_two_steps() -> Result<()> {
+    run(&["scenarios/removed-between-steps.toml"]).map(drop)
+}

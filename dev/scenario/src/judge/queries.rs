@@ -1,6 +1,6 @@
 //! Checks the answers to the scenario's queries.
 
-use super::scrapes::Scrapes;
+use super::scrapes::{Scrapes, SeriesEnd};
 use super::{About, Report, second};
 use crate::oracle::Oracle;
 use crate::oracle::store::{Matrix, Store};
@@ -51,14 +51,15 @@ pub(super) fn check(oracle: &Oracle<'_>, round: &Round, report: &mut Report<'_>)
         .filter(|reading| reading.error.is_none())
     {
         let may_be_partial = scenario.may_be_partial(round, reading);
-        let mut early = Store::default();
-        let mut late = Store::default();
+        let mut by_end = [SeriesEnd::Earliest, SeriesEnd::AtRemoval, SeriesEnd::Latest]
+            .map(|end| (end, Store::default()));
         for scrapes in Scrapes::of_all_targets(scenario, reading) {
             is_complete &= scrapes.check(round, questions[0].end, may_be_partial, report);
-            scrapes.add_to(&mut early, scenario, true);
-            scrapes.add_to(&mut late, scenario, false);
+            for (end, store) in &mut by_end {
+                scrapes.add_to(store, scenario, *end);
+            }
         }
-        stores.extend([early, late]);
+        stores.extend(by_end.map(|(_, store)| store));
     }
 
     for (question, answer) in questions.iter().zip(&round.answers).skip(1).take(count) {

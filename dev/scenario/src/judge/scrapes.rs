@@ -19,6 +19,17 @@ const CLOCK_ERROR_MAX: i64 = 3000;
 /// Prometheus's default, in seconds.
 const SCRAPE_TIMEOUT: u32 = 10;
 
+/// When the series of a removed target end. Each of these is right.
+///
+/// The two extremes do not bound every query. `count_over_time(up[60s:30s]) < 2` has a result only if the series ends
+/// between the two steps.
+#[derive(Clone, Copy)]
+pub(super) enum SeriesEnd {
+    Earliest,
+    AtRemoval,
+    Latest,
+}
+
 /// The scrapes of one target.
 pub(super) struct Scrapes<'a> {
     pub(super) job: &'a Job,
@@ -147,9 +158,8 @@ impl<'a> Scrapes<'a> {
         is_complete
     }
 
-    /// Adds the samples of these scrapes to `store`. The series of a removed target end as early or as
-    /// late as they may.
-    pub(super) fn add_to(&self, store: &mut Store, scenario: &Scenario, ends_early: bool) {
+    /// Adds the samples of these scrapes to `store`.
+    pub(super) fn add_to(&self, store: &mut Store, scenario: &Scenario, end: SeriesEnd) {
         let mut scrapes = BTreeMap::new();
         for &time in self.up.keys() {
             let readings = self
@@ -160,10 +170,10 @@ impl<'a> Scrapes<'a> {
         }
 
         let removed = scenario.removal(self.job, self.target);
-        let removed = if ends_early {
-            removed.may.widen(scenario.interval, 0)
-        } else {
-            removed.must
+        let removed = match end {
+            SeriesEnd::Earliest => removed.may.widen(scenario.interval, 0),
+            SeriesEnd::AtRemoval => removed.may,
+            SeriesEnd::Latest => removed.must,
         };
         for span in removed.spans() {
             let span = milliseconds(span.start)..milliseconds(span.end);
