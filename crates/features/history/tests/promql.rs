@@ -1,7 +1,7 @@
 //! PromQL on in-memory clusters, compared with an evaluation in one place.
 
 use futures_util::{StreamExt, TryStreamExt, future, stream};
-use peermon_api::archive::{ArchivedSeries, ListArchivedTargets, ReadArchive};
+use peermon_api::archive::{ArchivedSeries, ListArchivedKeys, ListArchivedTargets, ReadArchive};
 use peermon_api::history::HistorySource;
 use peermon_api::query::{
     Evaluate, Evaluation, Explain, LabelListing, ListLabels, ReadWindow, ResultSeries,
@@ -900,6 +900,30 @@ async fn external_store_is_read_for_what_another_poller_has_evicted() -> TestRes
 }
 
 #[tokio::test]
+async fn node_without_replicas_says_when_its_history_begins() {
+    use peermon_model::Extension;
+
+    let started = now().as_millis();
+    let fixture = Fixture::new(1);
+    let cx = fixture.cluster.add("history.replicate = false");
+    cx.host.advertise(Extension::ARCHIVE, Some(Vec::new()));
+    let until = loop {
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_mins(1)).await;
+        tokio::time::resume();
+        tokio::time::sleep(Duration::from_millis(200)).await;
+
+        let table = cx.host.table();
+        let me = table.node(&table.me).expect("it is a member");
+        if let Some(bytes) = me.record.extensions.get(&Extension::EVICTED) {
+            break i64::from_le_bytes(*bytes.first_chunk().expect("8 bytes"));
+        }
+        assert!(now().as_millis() < started + 60_000, "it never said so");
+    };
+    assert!((started - 1000..=now().as_millis()).contains(&until));
+}
+
+#[tokio::test]
 async fn read_that_the_external_store_refuses_is_divided() -> TestResult {
     const TARGETS: [(&str, usize); 3] = [("a", 3), ("b", 40), ("c", 7)];
 
@@ -938,6 +962,65 @@ async fn read_that_the_external_store_refuses_is_divided() -> TestResult {
         ..instant("sum by (instance) (g)", None)
     };
     assert_eq!(values(&cx.call(&request).await?), [3.0, 40.0, 7.0]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn many_metrics_of_many_instances_are_read_from_the_store_by_metric() -> TestResult {
+    const METRICS: [&str; 4] = ["g_a", "g_b", "g.c", "g_d"];
+
+    fn targets() -> impl Iterator<Item = String> {
+        (0..48).map(|index| format!("t{index}"))
+    }
+
+    async fn archive(
+        second: i64,
+        _: NodeId,
+        read: ReadArchive,
+    ) -> Result<Option<Vec<ArchivedSeries>>, Error> {
+        let names = read.selectors[0].possible_values("__name__");
+        if read.targets.len() > 1 && names.is_none_or(|names| names.len() > 2) {
+            return Err(Error::Invalid("this would scan the whole table".into()));
+        }
+        let keys = targets().flat_map(|name| METRICS.map(|metric| SeriesKey::new(&name, metric)));
+        let found = keys.map(|key| ArchivedSeries {
+            key,
+            unit: Unit::Count,
+            kind: Kind::Gauge,
+            samples: vec![(time(second), 1.0)],
+            buckets: Vec::new(),
+            recorders: Vec::new(),
+        });
+        Ok(Some(found.collect()))
+    }
+
+    let mut fixture = Fixture::new(1);
+    for name in targets() {
+        // The store has the first metric too, and lacks the second.
+        fixture.publish(0, &name, "g_a", [(ago(1, 1), 1.0)]);
+        fixture.publish(0, &name, "g_new", [(ago(1, 1), 1.0)]);
+    }
+    let cx = fixture.cluster.node(0);
+    cx.router.peer_call(&ago(200, 1), archive);
+    cx.router
+        .peer_call(&(), |(), _, _: ListArchivedTargets| async {
+            Ok(Some(targets().collect()))
+        });
+    cx.router
+        .peer_call(&(), |(), _, _: ListArchivedKeys| async {
+            Ok(Some(METRICS.map(|name| SeriesKey::new("", name)).into()))
+        });
+    cx.host
+        .advertise(peermon_model::Extension::ARCHIVE, Some(Vec::new()));
+    for (source, metrics) in [(HistorySource::Archive, 4.0), (HistorySource::Auto, 5.0)] {
+        let request = Evaluate {
+            source,
+            ..instant(r#"count({__name__=~"g.+",instance=~"t.+"})"#, None)
+        };
+        let found = cx.call(&request).await?;
+        assert!(found.warnings.is_empty(), "{:?}", found.warnings);
+        assert_eq!(values(&found), [48.0 * metrics], "{source:?}");
+    }
     Ok(())
 }
 

@@ -1,8 +1,10 @@
-//! Tells other nodes how much of its history this node's full store has deleted.
+//! Tells other nodes before which time this node's samples may exist only in the external store.
 //!
 //! A query reads the external store for the times that the nodes lack. A target's earlier poller may have deleted
-//! more than the node that evaluates the query, so that node cannot judge by its own store alone.
+//! more than the node that evaluates the query, so that node cannot judge by its own store alone. A poller without
+//! replicas may also have lost its disk, so nothing is known about the time before its store begins.
 
+use super::renames::first_heartbeat;
 use crate::store::worker::Worker;
 use peermon_model::{Extension, Snapshot};
 use peermon_promql::Millis;
@@ -18,21 +20,31 @@ const ROUNDING: Millis = 3_600_000;
 /// Keeps [`Extension::EVICTED`] up to date while the cluster has an external store.
 pub(crate) async fn advertise(cx: Context, worker: Worker) {
     let mut advertised = None;
+    let mut start = None;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         if !has_archive(&cx.host.table()) {
             continue;
         }
         // The store's own problem is reported elsewhere, and the last value remains the best guess.
-        let Ok(until) = worker
-            .run(|store: &mut Store| Ok(store.evicted_until()))
-            .await
-        else {
+        let needs_start = start.is_none() && lacks_replicas(&cx.host.table());
+        let read = move |store: &mut Store| {
+            let first = if needs_start {
+                first_heartbeat(store)?
+            } else {
+                None
+            };
+            Ok((first, store.evicted_until()))
+        };
+        let Ok((first, evicted)) = worker.run(read).await else {
             continue;
         };
-        let until = until.map(|time| (time / ROUNDING + 2) * ROUNDING);
+        start = start.or(first.map(|time| time.as_millis()));
+        let until = evicted
+            .map(|time| (time / ROUNDING + 2) * ROUNDING)
+            .max(start);
         if std::mem::replace(&mut advertised, until) != until {
-            tracing::debug!(?until, "advertising how much history was evicted");
+            tracing::debug!(?until, "advertising how much history this node lacks");
             cx.host.advertise(
                 Extension::EVICTED,
                 until.map(|time| time.to_le_bytes().into()),
@@ -41,13 +53,18 @@ pub(crate) async fn advertise(cx: Context, worker: Worker) {
     }
 }
 
+fn lacks_replicas(table: &Snapshot) -> bool {
+    let me = table.node(&table.me);
+    me.is_some_and(|me| me.record.extensions.contains_key(&Extension::NO_REPLICAS))
+}
+
 /// Returns whether any node can read an external store.
 pub(crate) fn has_archive(table: &Snapshot) -> bool {
     let mut nodes = table.nodes.iter();
     nodes.any(|node| node.record.extensions.contains_key(&Extension::ARCHIVE))
 }
 
-/// Returns the latest time before which any node that records other instances has deleted samples.
+/// Returns the latest time before which any node that records other instances has deleted or may have lost samples.
 pub(crate) fn latest(table: &Snapshot) -> Option<Millis> {
     let all = table.nodes.iter().map(|node| &node.record.extensions);
     all.filter(|extensions| extensions.contains_key(&Extension::HOLDINGS))

@@ -6,6 +6,7 @@ use crate::reading::context::scope::unanswered;
 use crate::reading::context::shared::Turn;
 use crate::reading::context::task::Task;
 use crate::reading::fetch::copies::{Copies, Fetcher};
+use crate::reading::fetch::metrics;
 use crate::reading::fetch::portions::{Overflow, Portion, Portions};
 use crate::reading::merge::lost::{self, Lost};
 use crate::reading::merge::runs::{self, Logged, Recorder, Recordings, polls_selectors};
@@ -41,6 +42,8 @@ const POINT_BYTES: usize = 64;
 /// The fraction of the time left until the evaluation's deadline that fetching one portion from other stores may
 /// take.
 const FETCH_SHARE: f64 = 0.5;
+/// The fraction of that time that listing the external store's metrics may take.
+const LISTING_SHARE: f64 = 0.1;
 /// How long one step of reading the local store may take. `scan` checks for a timeout or cancellation between steps,
 /// so a read can be stopped even while it finds no matching series.
 const READ_SLICE: Duration = Duration::from_millis(5);
@@ -413,6 +416,32 @@ impl<'a> NodeStorage<'a> {
     /// Calls `visit` once for each series that `need` selects, after merging all recordings and copies of that
     /// series.
     fn visit(&self, need: &Need, visit: &mut Visit<'_, Found>) -> Result<(), promql::Error> {
+        let needs = self.divide_by_metric(need)?;
+        needs.iter().try_for_each(|one| self.visit_need(one, visit))
+    }
+
+    /// Returns `need` alone, unless it reads many metrics of many instances from the external store.
+    fn divide_by_metric(&self, need: &Need) -> Result<Vec<Need>, promql::Error> {
+        let whole = || Ok(vec![need.clone()]);
+        if self.archive_span(need)? == 0 {
+            return whole();
+        }
+        let instances = self.wanted.instances.iter();
+        let selected = instances.filter(|name| need.selects_instance(name));
+        let Some((selector, groups)) = metrics::plan(need, selected.count()) else {
+            return whole();
+        };
+
+        let selector = self.wanted.labels.for_store(selector);
+        let deadline = before(self.budget.deadline(), LISTING_SHARE);
+        let listing = metrics::list(self.task, need, &selector, deadline);
+        match self.budget.wait(async { Ok(listing.await) })? {
+            Some(archived) => Ok(metrics::divide(need, archived, groups)),
+            None => whole(),
+        }
+    }
+
+    fn visit_need(&self, need: &Need, visit: &mut Visit<'_, Found>) -> Result<(), promql::Error> {
         let mut portions = self.portions(need, &self.wanted.instances)?;
         let uncertain = self.visit_in_portions(need, &mut portions, visit)?;
         if uncertain.is_empty() {
@@ -495,7 +524,9 @@ impl<'a> NodeStorage<'a> {
     }
 
     fn is_wanted(&self, need: &Need, portion: &Portion, key: &SeriesKey) -> bool {
-        portion.contains(key) && self.wanted.matches(&need.selectors, key)
+        portion.contains(key)
+            && need.metrics.contains(&key.metric)
+            && self.wanted.matches(&need.selectors, key)
     }
 
     /// Builds the storage query that reads `need` for the instances in `targets`. If other stores have recordings
@@ -552,7 +583,10 @@ impl<'a> NodeStorage<'a> {
         let (mut copies, mut memory) = copies.into_parts();
 
         let mut points = self.latest(need, &query);
-        points.retain(|point| portion.contains(&point.series.key));
+        points.retain(|point| {
+            let key = &point.series.key;
+            portion.contains(key) && need.metrics.contains(&key.metric)
+        });
         memory
             .grow(points.len() * POINT_BYTES)
             .map_err(engine_error)?;
@@ -619,8 +653,11 @@ impl<'a> NodeStorage<'a> {
             let selectors = need.selectors.clone();
             let wanted = Arc::clone(&self.wanted);
             let shard = portion.shard;
+            let metrics = need.metrics.clone();
             let cursor = TierCursor::new(query, move |key| {
-                shard.contains(key) && wanted.labels.matches_stored(&selectors, key)
+                shard.contains(key)
+                    && metrics.contains(&key.metric)
+                    && wanted.labels.matches_stored(&selectors, key)
             });
             self.scan(need, cursor, &mut |logged| {
                 let Logged {

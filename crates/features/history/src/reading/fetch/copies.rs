@@ -10,7 +10,7 @@ use crate::reading::merge::runs::{Recorder, Recordings, Runs, is_polls, polls_se
 use crate::reading::merge::series::{checked, merge, transfer_width};
 use crate::reading::types::assignment::{Holder, Holders};
 use crate::reading::types::budget::api_error;
-use crate::reading::types::need::{Latest, Need, duration, reduction_to_buckets};
+use crate::reading::types::need::{Latest, Metrics, Need, duration, reduction_to_buckets};
 use crate::reading::types::outcome::{Origin, Report};
 use crate::reading::types::time::MINUTE;
 use crate::replication::ring;
@@ -287,6 +287,7 @@ impl<'a> Fetcher<'a> {
         if !archive::is_used(&self.task.evaluator.cx, self.task.source)
             || has_failed
             || need.latest == Latest::Only
+            || matches!(need.metrics, Metrics::Unarchived(_))
         {
             return 0..0;
         }

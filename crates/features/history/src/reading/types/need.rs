@@ -9,7 +9,9 @@ use peermon_model::{Selector, Timestamp};
 use peermon_promql::{Detail, LOOKBACK, LOOKBACK_MAX, Millis, Read};
 use peermon_runtime::now;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A read can count as asking for current values if its range ends within this many milliseconds of now, by this
@@ -27,6 +29,7 @@ const EXTREMES_PERIOD_MIN: Millis = 3 * HOUR;
 pub(crate) struct Need {
     /// A series is read if it matches any of these selectors, once the labels of its node are attached.
     pub(crate) selectors: Vec<Selector>,
+    pub(crate) metrics: Metrics,
     pub(crate) times: RangeInclusive<Millis>,
     /// The first time for which the query needs a value. This is normally the start of `times`. For an instant
     /// selector it is the first evaluation time, since `times` then begins one PromQL lookback before that. A series
@@ -44,6 +47,25 @@ pub(crate) struct Need {
     /// Whether summaries may replace samples that do not fit in memory. If not, such a read fails.
     pub(crate) accepts_summaries: bool,
     pub(crate) latest: Latest,
+}
+
+/// Which of the selected metrics a read covers, if `fetch::metrics` has divided them among several reads.
+#[derive(Clone, Debug)]
+pub(crate) enum Metrics {
+    All,
+    Only(Arc<BTreeSet<String>>),
+    /// All but these, which are the ones that the external store has. That store is therefore not read.
+    Unarchived(Arc<BTreeSet<String>>),
+}
+
+impl Metrics {
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        match self {
+            Metrics::All => true,
+            Metrics::Only(names) => names.contains(name),
+            Metrics::Unarchived(archived) => !archived.contains(name),
+        }
+    }
 }
 
 /// How a read uses the latest values on a node's bus.
@@ -68,6 +90,7 @@ impl Need {
             && (now().as_millis() - read.end).abs() <= PRESENT_TOLERANCE;
         Need {
             selectors: vec![read.selector.clone()],
+            metrics: Metrics::All,
             times: read.start..=read.end,
             first: if is_instant {
                 (read.start + LOOKBACK).min(read.end)
@@ -98,6 +121,7 @@ impl Need {
         let is_present = (now().as_millis() - end).abs() <= PRESENT_TOLERANCE;
         Need {
             selectors: read.selectors.clone(),
+            metrics: Metrics::All,
             times: start..=end,
             first: start,
             resolution: 0,
@@ -135,6 +159,7 @@ impl Need {
         let resolution = window.map_or(0, Window::resolution);
         Need {
             selectors: read.selectors.clone(),
+            metrics: Metrics::All,
             times: window.map_or(present..=present, Window::times_to_read),
             first: window.map_or(present, |window| window.range.start.as_millis()),
             resolution,
