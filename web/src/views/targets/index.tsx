@@ -2,6 +2,7 @@
 
 import { useState } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
+import { isOnOffNode } from "../../cluster/off";
 import { Command, Empty, Status, Unanswered } from "../../components";
 import { DataTable, numeric, secondary, wideOnly, wrapped } from "../../components/data-table";
 import { route } from "../../dom";
@@ -85,7 +86,11 @@ function TargetTable({ filter, onFilter }: { filter: string; onFilter(text: stri
           ]}
           rows={(showsAll ? targets : targets.slice(0, ROWS_MAX)).map((target) => [
             <a href={targetUrl(target.name)}>{target.name}</a>,
-            target.node ? <UpMark up={target.up} /> : <span class="dim">pending</span>,
+            target.node ? (
+              <UpMark up={target.up} expected={isOnOffNode(target.name)} />
+            ) : (
+              <span class="dim">pending</span>
+            ),
             target.source,
             target.node || u.DASH,
             ...(hasPorts ? [portsUp(target)] : []),

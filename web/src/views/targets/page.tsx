@@ -1,6 +1,7 @@
 // One target: its facts, ports and series.
 
 import { useQuery } from "../../api/endpoints";
+import { isOnOffNode } from "../../cluster/off";
 import { Bar, Command, Prose, Status, shellQuote, Unanswered } from "../../components";
 import { DataTable, numeric, secondary, wideOnly, wrapped } from "../../components/data-table";
 import * as u from "../../units";
@@ -61,7 +62,7 @@ function Summary({ target }: { target: Target }) {
   return (
     <>
       <p>
-        {target.node ? <UpMark up={target.up} /> : "pending"}
+        {target.node ? <UpMark up={target.up} expected={isOnOffNode(target.name)} /> : "pending"}
         {target.node && ` · polled by ${target.node}`} · source {target.source} ({target.kind})
         {target.address && ` · ${target.address}`}
         {!target.up && target.last_seen != null && ` · last seen ${u.localTime(target.last_seen)}`}

@@ -3,6 +3,7 @@
 import { useEffect, useState } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
 import type { ZoneView } from "../../api/types";
+import { withoutExpectedSilence } from "../../cluster/off";
 import { byName, type Node, table, tick } from "../../cluster/store";
 import { Bar, Empty, Status } from "../../components";
 import * as u from "../../units";
@@ -21,7 +22,9 @@ export function Zones() {
   // Every zone elects relays, but they have nothing to forward until there is another zone.
   const hasOffNodes = table.list().some(({ view }) => view.state === "off");
   const hasRelays = response.length > 1;
-  const zones = hasRelays ? response : response.map((zone) => ({ ...zone, relays: [] }));
+  const zones = response
+    .map(withoutExpectedSilence)
+    .map((zone) => (hasRelays ? zone : { ...zone, relays: [] }));
   return (
     <>
       <h1 class="hidden">Zones</h1>

@@ -11,7 +11,7 @@ import * as u from "../../units";
 import { findLinks, type Link, type Site } from "./sites";
 
 /** The size of the map, and the space around the outermost zones for their names. */
-const WIDE = { width: 960, height: 400, margin: 60 };
+const WIDE = { width: 960, height: 400, margin: 90 };
 const NARROW = { width: 340, height: 190, margin: 44 };
 /** Limits the zoom to what the resolution of the coastlines allows. */
 const SCALE_MAX = 1100;
