@@ -61,7 +61,8 @@ pub enum FaultKind {
         #[serde(default = "service_unavailable")]
         status: u16,
     },
-    /// `receiver` takes `delay` seconds to answer.
+    /// `receiver` takes `delay` seconds to answer. Keep it below the 15 s after which a sender gives up and sends
+    /// again, which the oracle reports as a duplicate.
     ReceiverSlow { receiver: String, delay: u32 },
 }
 

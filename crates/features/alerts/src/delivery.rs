@@ -20,8 +20,8 @@ pub(crate) async fn send(cx: &Context, notification: &Notification) -> Result<De
     tracing::debug!(
         receiver = name,
         problem = problem(&result),
-        "{}",
-        message.subject()
+        subject = %message.subject(),
+        "an attempt to send has ended"
     );
     cx.count(
         if result.is_ok() {

@@ -40,7 +40,8 @@ async fn answer_sources(cx: Context) {
             continue;
         }
         let answer = probe_remote_receivers(&cx).await;
-        tracing::debug!(?answer, "looked for a receiver on another machine");
+        let is_reached = answer == ReceiverReach::Answered;
+        tracing::debug!(is_reached, "looked for a receiver on another machine");
         // If the question has been asked anew, the answer is about an earlier time.
         if !question.has_changed().unwrap_or(true) {
             cx.receiver_reach.send_replace(answer);

@@ -88,7 +88,7 @@ impl Recorder {
         });
         let series = Vec::from_iter(ended.map(|(_, old)| old));
         for Recorded { series: old, .. } in &series {
-            tracing::debug!(series = %old.key, instance = old.key.target, recording.is_handover, "a rule leaves a series");
+            tracing::debug!(series = %old.key, instance = old.key.target, recording.is_handover, "no longer recording a series of a rule");
         }
         let marker = if recording.is_handover {
             Point::moved

@@ -218,6 +218,11 @@ impl Leases {
 
     fn abandon(&mut self, now: Instant, id: LeaseId, log: &mut Log) {
         if let Some(lease) = self.remove(id) {
+            tracing::debug!(
+                receiver = lease.intent.receiver,
+                alerts = lease.intent.alerts.len(),
+                "a sender did not report the outcome of its message, so the alerts may be sent again"
+            );
             lease.intent.leave_doubts(now, log);
         }
     }

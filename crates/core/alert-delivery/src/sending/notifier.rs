@@ -491,7 +491,13 @@ impl Notifier {
         };
         attempt.waiting = None;
         attempt.message = message;
-        for (alert, _) in &attempt.batch.alerts {
+        for (alert, notices) in &attempt.batch.alerts {
+            tracing::debug!(
+                receiver = self.receiver,
+                alert,
+                reason = reason_to_send(&notices[0], shared.log, &self.receiver, alert),
+                "sending an alert"
+            );
             self.outbox.handle_attempt(now, alert);
         }
         shared.outputs.push(Output::Send(id, notification));
@@ -556,6 +562,11 @@ impl Notifier {
             return;
         }
 
+        tracing::debug!(
+            receiver = self.receiver,
+            alert,
+            "the receiver did not confirm a message, so the alert will be sent again"
+        );
         let run = log.run();
         log.update_entry(view.now(), &self.receiver, alert, |entry| {
             if notice.is_firing() {
@@ -611,6 +622,20 @@ impl Attempt {
     /// message is sent even if they refuse the claim.
     fn is_forced(&self) -> bool {
         self.batch.blocked_for >= BLOCKED_MAX
+    }
+}
+
+/// Returns, for the debug log, why `notice` about `alert` is due for `receiver`.
+fn reason_to_send(notice: &Notice, log: &Log, receiver: &str, alert: &str) -> &'static str {
+    let certainty = log.entry(receiver, alert).map(|held| held.value.certainty);
+    if !notice.is_firing() {
+        "it has ended"
+    } else if !notice.is_announced {
+        "this node knows of no earlier message"
+    } else if certainty == Some(Certainty::Confirmed) {
+        "a reminder is due"
+    } else {
+        "an earlier message may not have arrived"
     }
 }
 

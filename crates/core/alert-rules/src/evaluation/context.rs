@@ -54,7 +54,8 @@ pub struct EvalContext<'a> {
 pub struct Placement {
     /// The names of the sources whose targets can move between nodes.
     pub movable_sources: BTreeSet<String>,
-    /// The instance and job of each target that exists, but that no running node may poll.
+    /// The instance and job of each target that exists, but that no running node may poll. While this node is cut off,
+    /// the targets that do not answer it are listed too.
     pub unpolled: BTreeSet<(String, String)>,
     /// The instance and job of each target that has moved to this node from another poller. This node's first poll can
     /// come up to one polling interval after the move.

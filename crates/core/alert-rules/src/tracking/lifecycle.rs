@@ -90,6 +90,8 @@ impl Lifecycle {
         self.state.is_none() && self.firings.is_empty() && self.last_attempt.is_none()
     }
 
+    /// Moves the alert to the state that follows from `reading` at the time `now`. This is also called between
+    /// evaluations, with the last reading, so the number of calls means nothing.
     pub(crate) fn update(&mut self, now: Timestamp, reading: Reading, rule: &AlertRule) {
         self.expire(now, rule);
 
@@ -199,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn alert_fires_after_the_hold_and_ends_at_the_clear_condition() {
+    fn alert_fires_after_for_and_ends_at_the_clear_condition() {
         check("for = '2m'", "##-##?###--#.-", "pp.pp.ppFFFF..");
     }
 

@@ -32,7 +32,7 @@ enum Command {
     Explain(explain::Args),
     /// Print a scenario file
     Generate(Selection),
-    /// Print what the daemons log; SIMULATE_LOG=debug gives more
+    /// Print what the daemons log; SIMULATE_LOG=info,peermon_alert=debug adds the decisions of alerting
     Log(Selection),
     /// Simulate the scenario on standard input
     #[command(hide = true)]

@@ -263,7 +263,16 @@ impl Tracker {
     /// Forgets the held, movable alerts in `groups`, so that a replay can replace their state.
     pub(crate) fn forget_held(&mut self, rule: &CompiledRule, groups: &GroupFilter) {
         self.alerts.retain(|labels, tracked| {
-            !(tracked.can_move && tracked.held_since.is_some() && groups.includes(rule, labels))
+            let is_replaced =
+                tracked.can_move && tracked.held_since.is_some() && groups.includes(rule, labels);
+            if is_replaced {
+                tracing::debug!(
+                    rule = rule.name(),
+                    ?labels,
+                    "no longer holding an alert, because a replay replaces it"
+                );
+            }
+            !is_replaced
         });
     }
 
@@ -388,12 +397,18 @@ impl Tracker {
     /// Holds the alerts of the series groups whose query has failed. A held alert is unobserved, so other nodes may end
     /// it.
     pub(crate) fn handle_failure(&mut self, eval: &EvalContext<'_>) {
-        for (_, tracked) in self
+        for (labels, tracked) in self
             .alerts
             .iter_mut()
             .filter(|(labels, _)| eval.group_filter.includes(eval.rule, labels))
+            .filter(|(_, tracked)| tracked.held_since.is_none())
         {
-            tracked.held_since.get_or_insert(eval.snapshot.wall);
+            tracing::debug!(
+                rule = eval.rule.name(),
+                ?labels,
+                "holding an alert, because its query has failed"
+            );
+            tracked.held_since = Some(eval.snapshot.wall);
         }
     }
 

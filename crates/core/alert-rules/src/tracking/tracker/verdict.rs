@@ -163,8 +163,10 @@ impl Tracked {
                 tracing::debug!(
                     rule = rule.name(),
                     ?labels,
+                    state = ?self.lifecycle.state(),
+                    matches_stale_samples = results.when.get(labels).is_some(),
                     ?gaps,
-                    "holding an alert, because its data is missing"
+                    "holding an alert, because its current data is missing"
                 );
             }
             self.hold(
@@ -281,6 +283,13 @@ impl Tracked {
         }
         if element.was_firing {
             self.lifecycle.resume(results.time);
+        }
+        if self.held_since.is_some() {
+            tracing::debug!(
+                rule = eval.rule.name(),
+                ?labels,
+                "no longer holding an alert, because it matches again"
+            );
         }
         self.end_hold();
 
