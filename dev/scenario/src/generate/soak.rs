@@ -1,17 +1,18 @@
 //! Generates the scenario of the soak test, whose faults go on for any length of time.
 
 use super::faults::of_node;
-use super::{QUERIES, SHORT, grammar, jobs, route, rules, some_of};
+use super::{QUERIES, SHORT, grammar, jobs, route, rules};
 use crate::random::Random;
 use crate::{Fault, FaultKind, NodeFault, Receiver, Scenario};
 use anyhow::{Result, ensure};
 
-const NODES_MIN: usize = 8;
+/// The stable nodes, and two that can be killed, so that one of those can always send.
+const NODES_MIN: usize = Soak::STABLE + 2;
 const TARGETS: usize = 8;
 const INTERVAL: u32 = 5;
-/// The seconds from one burst of faults to the next. The oracle's deadlines start again after most
-/// faults, so without a pause no message would ever be due.
-const CYCLE: u32 = 120;
+/// The seconds from one failure to the next. The longest lasts a minute, and the failure budget
+/// gives the cluster another minute to recover.
+const CYCLE: u32 = 150;
 
 /// The parameters of a soak test.
 #[derive(Clone, Copy, Debug)]
@@ -26,9 +27,9 @@ pub struct Soak {
 
 impl Soak {
     /// This many of the first nodes never stop, so that a leak can show.
-    pub const STABLE: usize = 4;
+    pub const STABLE: usize = 2;
 
-    /// Returns the scenario.
+    /// Returns the scenario, which is within the failure budget.
     ///
     /// # Errors
     ///
@@ -56,7 +57,7 @@ impl Soak {
             administrators: Soak::STABLE,
             interval: INTERVAL,
             duration: self.duration.saturating_add(SHORT.quiet_end),
-            is_strict: true,
+            is_strict: false,
             ephemeral: Vec::new(),
             queries: Vec::new(),
             route: route(&SHORT, random),
@@ -95,75 +96,66 @@ impl Soak {
         }
         scenario.queries = (0..QUERIES).map(|_| grammar.query(random).expr).collect();
 
-        let mut victims = random.sample(&scenario.receivers[1].senders, self.nodes);
         for cycle in 0..self.duration / CYCLE {
-            let start = cycle * CYCLE + CYCLE / 4;
-            let outages = outages(&scenario, cycle, start, random);
-            scenario.faults.extend(outages);
-            scenario.faults.extend(kills(&victims, start, random));
-            victims.rotate_left(1);
+            let faults = faults_of_cycle(&scenario, cycle, random);
+            scenario.faults.extend(faults);
         }
-        scenario.faults.sort_by_key(|fault| fault.at);
         scenario.validate()?;
         Ok(scenario)
     }
 }
 
-/// Kills the second and third of `victims` briefly, one after the other, and meanwhile the fourth for
-/// long enough that `node-down` must fire.
+/// Returns one failure, and the restart of a target. The kinds of failure take turns, so that a short
+/// run has each of them.
 ///
-/// The first is spared, because a daemon that never runs for three minutes starts in safe mode.
-fn kills(victims: &[usize], start: u32, random: &mut Random) -> Vec<Fault> {
-    let mut faults = vec![of_node(
-        victims[3],
-        NodeFault::Kill,
-        start,
-        random.integer(45..=60),
-    )];
-    let mut at = start;
-    for &node in &victims[1..3] {
-        at += random.integer(1..=15);
-        let seconds = random.integer(1..=15);
-        faults.push(of_node(node, NodeFault::Kill, at, seconds));
-        at += seconds;
-    }
+/// No two cycles in a row have a kill, because a daemon that never runs for three minutes starts in
+/// safe mode.
+fn faults_of_cycle(scenario: &Scenario, cycle: u32, random: &mut Random) -> Vec<Fault> {
+    let at = cycle * CYCLE + random.integer(30..=45);
+    let seconds = random.integer(10..=40);
+    let victim = *random.pick(&scenario.receivers[1].senders);
+    let fault = |kind| Fault { at, seconds, kind };
+    let kill = |seconds| of_node(victim, NodeFault::Kill, at, seconds);
+
+    let mut faults = match cycle % 5 {
+        // This is long enough that `node-down` must fire.
+        0 => vec![kill(random.integer(45..=60))],
+        1 => vec![fault(partition(scenario, random))],
+        2 => vec![kill(random.integer(1..=15))],
+        3 => vec![fault(FaultKind::PacketLoss {
+            percent: random.integer(5..=30),
+        })],
+        _ => Vec::from_iter(scenario.receivers.iter().map(|receiver| {
+            fault(FaultKind::ReceiverDown {
+                receiver: receiver.name.clone(),
+                status: 503,
+            })
+        })),
+    };
+    faults.push(fault(FaultKind::TargetUpgrade {
+        job: scenario.jobs[0].name.clone(),
+        target: random.integer(1..=TARGETS as u32) as usize,
+    }));
     faults
 }
 
-/// Returns faults of the network or the receivers, and the restart of a target. The kinds take turns,
-/// so that a short run has each of them.
-fn outages(scenario: &Scenario, cycle: u32, start: u32, random: &mut Random) -> Vec<Fault> {
-    let mut kinds = match cycle % 5 {
-        0 | 3 => {
-            let size = random.integer(1..=scenario.nodes as u32 * 3 / 4 - 1);
-            vec![FaultKind::Partition {
-                nodes: some_of(scenario.nodes, size as usize, random),
-                cuts_receivers: true,
-                cuts_targets: false,
-                keeps_targets: Vec::new(),
-            }]
-        }
-        1 | 4 => vec![FaultKind::PacketLoss {
-            percent: random.integer(5..=30),
-        }],
-        _ => Vec::from_iter(
-            scenario
-                .receivers
-                .iter()
-                .map(|receiver| FaultKind::ReceiverDown {
-                    receiver: receiver.name.clone(),
-                    status: 503,
-                }),
-        ),
-    };
-    kinds.push(FaultKind::TargetUpgrade {
-        job: scenario.jobs[0].name.clone(),
-        target: random.integer(1..=TARGETS as u32) as usize,
-    });
+/// Cuts some nodes off from the others and from the receivers, but leaves each receiver a sender.
+fn partition(scenario: &Scenario, random: &mut Random) -> FaultKind {
+    let mut candidates = Vec::from_iter(scenario.all_nodes());
+    for receiver in &scenario.receivers {
+        let spared = *random.pick(&receiver.senders);
+        candidates.retain(|node| *node != spared);
+    }
 
-    let at = start + random.integer(0..=20);
-    let seconds = random.integer(10..=40);
-    Vec::from_iter(kinds.into_iter().map(|kind| Fault { at, seconds, kind }))
+    let count = random.integer(1..=candidates.len() as u32) as usize;
+    let mut nodes = random.sample(&candidates, count);
+    nodes.sort_unstable();
+    FaultKind::Partition {
+        nodes,
+        cuts_receivers: true,
+        cuts_targets: false,
+        keeps_targets: Vec::new(),
+    }
 }
 
 #[cfg(test)]
@@ -172,12 +164,26 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
+    fn soak_is_within_the_failure_budget() {
+        for nodes in [NODES_MIN, 5, 8] {
+            for seed in 1..=10 {
+                let soak = Soak {
+                    seed,
+                    nodes,
+                    duration: 4500,
+                };
+                assert!(soak.scenario().unwrap().is_within_budget(), "{soak:?}");
+            }
+        }
+    }
+
+    #[test]
     fn soak_is_a_valid_file_that_never_stops_a_stable_node() {
         for seed in 1..=10 {
             let soak = Soak {
                 seed,
-                nodes: 7 + seed as usize,
-                duration: 3 * CYCLE,
+                nodes: NODES_MIN - 1 + seed as usize,
+                duration: 5 * CYCLE,
             };
             let scenario = soak.scenario().unwrap();
             assert_eq!(Scenario::parse(&scenario.to_toml()).unwrap(), scenario);

@@ -209,6 +209,7 @@ impl Node {
             .arg("bash")
             .arg(SCRIPT)
             .env("SOAK_NODES", self.cluster_size.to_string())
+            .env("SOAK_STABLE", Soak::STABLE.to_string())
             .env("PEERMON", &self.binary)
             .env("PEERMON_API", self.directory.join("sock"))
             .current_dir(&self.directory)

@@ -67,7 +67,7 @@ check_https() { curl -sSfk https://127.0.0.1:19443/api/v1/nodes | has_nodes "$1"
 check_mesh() { has_metric "$1" peermon_path_rtt_seconds; }
 check_module() { has_metric "$1" module.anomaly.score; }
 check_mount() { { grep -H . cluster/node-*/loadavg || true; } | has_nodes "$1"; }
-check_path() { peermon path "node-$number" "node-$((5 + RANDOM % (SOAK_NODES - 4)))" --quick --rate 10M; }
+check_path() { peermon path "node-$number" "node-$((SOAK_NODES - RANDOM % (SOAK_NODES - SOAK_STABLE)))" --quick --rate 10M; }
 check_query() { peermon query 'sum by (instance) (rate(container_cpu_usage_seconds_total[1m]))' | has_nodes "$1"; }
 check_scrape() { peermon query 'node_load1{scraped="yes"}' | has_nodes "$1"; }
 check_shm() { grep -ao 'node-[0-9]*' sock.table | has_nodes "$1" && has_file "$1" sock.table; }
