@@ -138,7 +138,7 @@ test-release: ## Run the long tests, or some parts of them (root, quiet machine)
 	[ -z "$$failed" ] || { echo "These parts failed:$$failed" >&2; exit 1; }
 
 .PHONY: soak
-soak: ## Run NODES (8) daemons under faults for DURATION (900) seconds (root); PEERMON=FILE SEED=N
+soak: ## Run NODES (two per CPU) daemons under faults for DURATION (900) seconds (root); PEERMON=FILE SEED=N
 	@dev/xtask/release-part.sh soak
 
 .PHONY: fuzz

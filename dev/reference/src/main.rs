@@ -50,9 +50,9 @@ struct SoakArgs {
     /// Seed of the scenario
     #[arg(long)]
     seed: u32,
-    /// Number of daemons
-    #[arg(long, default_value = "8")]
-    nodes: usize,
+    /// Number of daemons [default: two for each CPU, from 4 to 32]
+    #[arg(long)]
+    nodes: Option<usize>,
     /// Time in which there are faults
     #[arg(long, value_name = "SECONDS", default_value = "900")]
     duration: u32,
@@ -100,9 +100,10 @@ fn run(args: RunArgs) -> Result<()> {
 }
 
 fn soak(args: SoakArgs) -> Result<()> {
+    let cpus = std::thread::available_parallelism()?.get();
     let soak = Soak {
         seed: args.seed,
-        nodes: args.nodes,
+        nodes: args.nodes.unwrap_or_else(|| Soak::nodes_for(cpus)),
         duration: args.duration,
     };
     if args.print {

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 
 /// The job whose instances are the nodes. Its series are not scraped, but measured or pushed.
 pub const NODE_JOB: &str = "node";
-const NODES_MAX: usize = 32;
+pub(crate) const NODES_MAX: usize = 32;
 
 /// A site, and what happens to it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

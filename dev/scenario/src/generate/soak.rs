@@ -3,11 +3,14 @@
 use super::faults::of_node;
 use super::{QUERIES, SHORT, grammar, jobs, route, rules};
 use crate::random::Random;
+use crate::scenario::NODES_MAX;
 use crate::{Fault, FaultKind, NodeFault, Receiver, Scenario};
 use anyhow::{Result, ensure};
 
 /// The stable nodes, and two that can be killed, so that one of those can always send.
 const NODES_MIN: usize = Soak::STABLE + 2;
+/// An estimate of what leaves a third of the CPUs idle. Four for each CPU overloaded a machine with two.
+const NODES_PER_CPU: usize = 2;
 const TARGETS: usize = 8;
 const INTERVAL: u32 = 5;
 /// The seconds from one failure to the next. The longest lasts a minute, and the failure budget
@@ -28,6 +31,11 @@ pub struct Soak {
 impl Soak {
     /// This many of the first nodes never stop, so that a leak can show.
     pub const STABLE: usize = 2;
+
+    /// Returns the default number of nodes for a machine with this many CPUs.
+    pub fn nodes_for(cpus: usize) -> usize {
+        (NODES_PER_CPU * cpus).clamp(NODES_MIN, NODES_MAX)
+    }
 
     /// Returns the scenario, which is within the failure budget.
     ///
@@ -162,6 +170,11 @@ fn partition(scenario: &Scenario, random: &mut Random) -> FaultKind {
 mod tests {
     use super::*;
     use std::collections::BTreeSet;
+
+    #[test]
+    fn number_of_nodes_follows_the_cpus() {
+        assert_eq!([1, 2, 4, 64].map(Soak::nodes_for), [4, 4, 8, 32]);
+    }
 
     #[test]
     fn soak_is_within_the_failure_budget() {
