@@ -3,9 +3,7 @@ use anyhow::{Context, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// `MemoryMax=` in the packaged unit.
-const MEMORY_MAX: usize = 256 << 20;
-/// `CPUWeight=` in it. The default of 100 is 1,024 shares in version 1.
+/// `CPUWeight=` in the packaged unit. The default of 100 is 1,024 shares in version 1.
 const CPU_WEIGHT: usize = 200;
 
 /// A cgroup with the memory limit of the packaged unit and no swap, which is removed on drop.
@@ -18,6 +16,9 @@ pub struct MemoryCgroup {
 }
 
 impl MemoryCgroup {
+    /// `MemoryMax=` in the packaged unit, in bytes.
+    pub const MEMORY_MAX: usize = 256 << 20;
+
     /// Creates the cgroup, in version 1 or 2.
     ///
     /// # Errors
@@ -29,7 +30,7 @@ impl MemoryCgroup {
         let version_1 = memberships
             .lines()
             .find_map(|line| line.split_once(":memory:/"));
-        let limit = MEMORY_MAX.to_string();
+        let limit = MemoryCgroup::MEMORY_MAX.to_string();
 
         if let Some((_, own)) = version_1 {
             let path = Path::new("/sys/fs/cgroup/memory").join(own).join(name);

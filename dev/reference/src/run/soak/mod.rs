@@ -87,7 +87,7 @@ impl<'a> Activity<'a> {
             self.workload.check_running()?;
             self.containers.start()?;
             self.containers.keep_newest(CONTAINERS);
-            resources.sample(period, self.daemons, self.workload.mount_pid())?;
+            resources.sample(period, self.daemons, soak.nodes, self.workload.mount_pid())?;
             load.sample(clock.second().into(), period, self.daemons)?;
             std::thread::sleep(TICK);
         }

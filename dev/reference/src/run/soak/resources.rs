@@ -1,16 +1,18 @@
-//! Detects growth in the memory, file descriptors and threads of the processes that never restart.
+//! Checks the memory of all daemons, and detects leaks in the processes that never restart.
 
 use super::{Daemons, PERIODS};
 use crate::http::Endpoint;
 use anyhow::{Context, Result};
 use peermon_scenario::{Soak, node_name};
-use peermon_testbed::{PORT, report};
+use peermon_testbed::{MemoryCgroup, PORT, report};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::{fmt, fs};
 
 /// The first period after the warm-up, with which the last period is compared.
 const BASELINE: usize = 2;
+/// The most anonymous memory that a daemon may have at any time, in KiB.
+const ANONYMOUS_MAX: usize = MemoryCgroup::MEMORY_MAX / 3 / 1024;
 
 /// The samples of each period, by measure and name of the process.
 #[derive(Default)]
@@ -19,8 +21,10 @@ pub(super) struct Resources(BTreeMap<(Measure, String), [Vec<usize>; PERIODS]>);
 /// What is measured. Memory is in KiB.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Measure {
-    /// What the allocator holds, and the stacks.
+    /// What a daemon's allocator holds, and its stacks.
     Anonymous,
+    /// The same for the mount, which does not report its live heap.
+    MountMemory,
     /// What the daemon's Rust code has allocated and not freed.
     Heap,
     /// The part of the heap that a pool of the memory ledger accounts for.
@@ -31,10 +35,19 @@ enum Measure {
 }
 
 impl Measure {
-    /// Returns the limit for the last period.
+    /// Returns the value that must be within the limit.
+    fn checked_value(&self, periods: &[Vec<usize>; PERIODS]) -> usize {
+        match self {
+            Measure::Anonymous => peak(periods),
+            _ => quartile(&periods[PERIODS - 1]),
+        }
+    }
+
+    /// Returns the limit, given the lower quartile of the first period after the warm-up.
     fn limit(&self, baseline: usize, peers: usize) -> usize {
         match self {
-            Measure::Anonymous | Measure::Heap => baseline + 4096,
+            Measure::Anonymous => ANONYMOUS_MAX,
+            Measure::Heap | Measure::MountMemory => baseline + 4096,
             Measure::Pool(_) => usize::MAX,
             Measure::OtherDescriptors => baseline + 3,
             Measure::Threads => baseline + 4,
@@ -47,7 +60,7 @@ impl Measure {
 impl fmt::Display for Measure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Measure::Anonymous => f.pad("anonymous memory, KiB"),
+            Measure::Anonymous | Measure::MountMemory => f.pad("anonymous memory, KiB"),
             Measure::Heap => f.pad("live heap, KiB"),
             Measure::Pool(name) => f.pad(&format!("pool {name}, KiB")),
             Measure::OtherDescriptors => f.pad("other descriptors"),
@@ -62,6 +75,7 @@ impl Resources {
         &mut self,
         period: usize,
         daemons: &Daemons<'_>,
+        nodes: usize,
         mount: u32,
     ) -> Result<()> {
         for node in 1..=Soak::STABLE {
@@ -77,7 +91,19 @@ impl Resources {
                 measure_heap(&daemons.endpoint(node)).context(name.clone())?,
             );
         }
-        self.add(period, "mount", measure_process(mount).context("mount")?);
+        for node in 1..=nodes {
+            // The scenario can kill the process at any time.
+            if let Some(Ok(memory)) = daemons.pid(node).map(anonymous_memory) {
+                self.add(period, &node_name(node), vec![(Measure::Anonymous, memory)]);
+            }
+        }
+
+        let mut values = measure_process(mount).context("mount")?;
+        values.push((
+            Measure::MountMemory,
+            anonymous_memory(mount).context("mount")?,
+        ));
+        self.add(period, "mount", values);
         Ok(())
     }
 
@@ -90,6 +116,15 @@ impl Resources {
                 report(&format!("  {measure:26}{process:8}{}", cells.concat()));
             }
         }
+
+        report(&format!(
+            "highest anonymous memory, of {ANONYMOUS_MAX} KiB allowed:"
+        ));
+        for ((measure, process), periods) in &self.0 {
+            if *measure == Measure::Anonymous {
+                report(&format!("  {process:8}{:7}", peak(periods)));
+            }
+        }
     }
 
     /// Describes the limits that were exceeded.
@@ -97,9 +132,9 @@ impl Resources {
         let mut excesses = Vec::new();
         for ((measure, process), periods) in &self.0 {
             let max = measure.limit(quartile(&periods[BASELINE]), peers);
-            let last = quartile(&periods[PERIODS - 1]);
-            if last > max {
-                excesses.push(format!("{process}: {measure}: {last} exceeds {max}"));
+            let value = measure.checked_value(periods);
+            if value > max {
+                excesses.push(format!("{process}: {measure}: {value} exceeds {max}"));
             }
         }
         excesses
@@ -117,6 +152,10 @@ fn quartile(samples: &[usize]) -> usize {
     let mut values = samples.to_vec();
     values.sort_unstable();
     values.get(values.len() / 4).copied().unwrap_or_default()
+}
+
+fn peak(periods: &[Vec<usize>]) -> usize {
+    periods.iter().flatten().copied().max().unwrap_or_default()
 }
 
 /// Reads the daemon's own counts, which do not depend on the C library.
@@ -137,14 +176,18 @@ fn measure_heap(endpoint: &Endpoint) -> Result<Vec<(Measure, usize)>> {
     Ok(values)
 }
 
-fn measure_process(pid: u32) -> Result<Vec<(Measure, usize)>> {
+/// Returns the anonymous memory of a process in KiB, including what is in swap.
+fn anonymous_memory(pid: u32) -> Result<usize> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
     let field = |name: &str| -> Result<usize> {
         let rest = status.lines().find_map(|line| line.strip_prefix(name));
         let value = rest.and_then(|rest| rest.split_whitespace().next());
         Ok(value.with_context(|| format!("no {name}"))?.parse()?)
     };
+    Ok(field("RssAnon:")? + field("VmSwap:")?)
+}
 
+fn measure_process(pid: u32) -> Result<Vec<(Measure, usize)>> {
     let port = format!(":{PORT:04X}");
     let peer_sockets: BTreeSet<_> = fs::read_to_string(format!("/proc/{pid}/net/tcp"))?
         .lines()
@@ -164,13 +207,11 @@ fn measure_process(pid: u32) -> Result<Vec<(Measure, usize)>> {
         .filter_map(|entry| fs::read_link(entry.ok()?.path()).ok())
         .partition(|target| peer_sockets.contains(&*target.to_string_lossy()));
 
-    let memory = field("RssAnon:")? + field("VmSwap:")?;
     // The pool for blocking work has a limit, and under steady load keeps the size of its last peak.
     let names = fs::read_dir(format!("/proc/{pid}/task"))?
         .filter_map(|task| fs::read_to_string(task.ok()?.path().join("comm")).ok());
     let threads = names.filter(|name| name != "worker\n").count();
     Ok(vec![
-        (Measure::Anonymous, memory),
         (Measure::OtherDescriptors, others.len()),
         (Measure::Threads, threads),
         (Measure::PeerConnections, peers.len()),
@@ -195,6 +236,20 @@ mod tests {
         assert_eq!(
             resources.excesses(7),
             ["leaking: live heap, KiB: 7500 exceeds 7096"]
+        );
+    }
+
+    #[test]
+    fn anonymous_memory_must_always_be_below_a_third_of_the_limit() {
+        let mut resources = Resources::default();
+        for period in 0..PERIODS {
+            resources.add(period, "growing", vec![(Measure::Anonymous, 9000 * period)]);
+            resources.add(period, "bursting", vec![(Measure::Anonymous, 9000)]);
+        }
+        resources.add(1, "bursting", vec![(Measure::Anonymous, 90_000)]);
+        assert_eq!(
+            resources.excesses(3),
+            ["bursting: anonymous memory, KiB: 90000 exceeds 87381"]
         );
     }
 }
