@@ -16,8 +16,7 @@ with a Compose file and a DaemonSet, and needs apt to download its libraries.
   --licences FILE   Licences of the libraries in BINARY
   --fast            Compress as little as possible, for tests
 
-The maintainer of the .deb is $DEBFULLNAME <$DEBEMAIL>. The defaults are Git's user.name and
-user.email. Without them, the package has a placeholder.
+The maintainer of the .deb is $DEBFULLNAME <$DEBEMAIL>, or a placeholder if they are not set.
 END
     exit 2
 }
@@ -79,8 +78,6 @@ maintainer() {
     if [[ $email =~ ^(.*[^\ ])\ *\<(.*)\>$ ]]; then # Debian's tools also accept "NAME <ADDRESS>"
         name=${name:-${BASH_REMATCH[1]}} email=${BASH_REMATCH[2]}
     fi
-    [ -n "$name" ] || name=$(git -C "$here" config user.name 2>/dev/null) || true
-    [ -n "$email" ] || email=$(git -C "$here" config user.email 2>/dev/null) || true
     # The top-level domain .invalid is reserved, so the placeholder is nobody's address.
     echo "${name:-peermon maintainers} <${email:-nobody@peermon.invalid}>"
 }

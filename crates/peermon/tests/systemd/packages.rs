@@ -33,7 +33,9 @@ pub(super) fn package(dist: &Path, formats: &[&str], release: u32) -> Result<()>
             .arg("--fast")
             .arg(binary.unwrap_or_else(|| env!("CARGO_BIN_EXE_peermon").into()))
             .arg(dist)
-            .args(formats),
+            .args(formats)
+            .env_remove("DEBFULLNAME")
+            .env_remove("DEBEMAIL"),
     )?;
     Ok(())
 }
@@ -132,6 +134,8 @@ fn deb_installs_upgrades_and_is_removed() -> Result<()> {
     let container = container_with(&directory, "deb", 2)?;
 
     container.shell("dpkg --install /tmp/1.deb; test -z \"$(dpkg --verify peermon)\"")?;
+    let maintainer = container.shell("dpkg-deb --field /tmp/1.deb Maintainer")?;
+    assert_eq!(maintainer, "peermon maintainers <nobody@peermon.invalid>\n");
     check_installed(&container, "/usr")?;
     check_upgrade(&container, "dpkg --install /tmp/2.deb")?;
 
