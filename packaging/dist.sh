@@ -42,7 +42,7 @@ install_tools() {
 if [ "${1:-}" = --unstripped ]; then
     install_tools
     exec cargo-zigbuild rustc --profile dist --locked -p peermon --bin peermon \
-        --target "$host-unknown-linux-gnu.$glibc" -- -C strip=none "${@:2}"
+        --target "$host-unknown-linux-gnu.$glibc" -- "${@:2}"
 fi
 if [ $# = 0 ]; then
     for arch in x86_64 aarch64; do
@@ -74,6 +74,10 @@ for arch; do
     licences "$arch-unknown-linux-gnu" >"$target/licences.md"
     packaging/package.sh --generator "$(binary "$host")" --licences "$target/licences.md" \
         "$(binary "$arch")" "$target/dist"
+    if ! grep -q -- "-$arch\.debug\$" "$target/dist/SHA256SUMS"; then
+        echo "error: $(binary "$arch") has no symbols" >&2
+        exit 1
+    fi
 done
 for package in "$target"/dist/*_arm64.deb; do
     if [ "$host" = aarch64 ] || [ ! -f "$package" ]; then

@@ -9,7 +9,8 @@ usage() {
 Usage: packaging/package.sh [OPTIONS] BINARY DIRECTORY [deb] [rpm] [tar] [image]
 
 Writes the given formats (by default, all) and SHA256SUMS to DIRECTORY. The container image comes
-with a Compose file and a DaemonSet, and needs apt to download its libraries.
+with a Compose file and a DaemonSet, and needs apt to download its libraries. If BINARY has symbols,
+the packages get a stripped copy, and the symbols go to a .debug file beside them.
 
   --release N       Package release, the part after the version [default: 1]
   --generator FILE  A peermon that runs on this machine, if BINARY does not
@@ -50,6 +51,21 @@ esac
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir -p "$output"
+
+# Moves the symbols to a file of their own. The stripped binary has that file's name and checksum,
+# by which debuggers and Rust's backtraces find it.
+split_symbols() {
+    local symbols=$output/peermon-${version/\~/-}-linux-$arch.debug objcopy=objcopy
+    [ "$arch" = "$(uname -m)" ] || objcopy=$arch-linux-gnu-objcopy
+    if ! command -v "$objcopy" >/dev/null; then
+        echo "error: $objcopy not found: install binutils-${arch/_/-}-linux-gnu" >&2
+        exit 1
+    fi
+    "$objcopy" --only-keep-debug "$binary" "$symbols"
+    chmod 644 "$symbols"
+    "$objcopy" --strip-all --add-gnu-debuglink="$symbols" "$binary" "$work/peermon"
+    binary=$work/peermon
+}
 
 # Installs the files that all formats have under a prefix such as /usr.
 stage() { # PREFIX ZSH_DIRECTORY
@@ -134,6 +150,9 @@ build_image() {
     done
 }
 
+if [[ $(readelf --section-headers --wide "$binary") = *' .symtab '* ]]; then
+    split_symbols
+fi
 for format; do
     declare -F "build_$format" >/dev/null || usage
     "build_$format"

@@ -38,6 +38,7 @@ jobs:
           cp crates/peermon/peermon.cdx.json target/dist/
           (cd web && npx --yes npm@10.9.11 sbom --sbom-format cyclonedx --omit dev) >target/dist/peermon-web.cdx.json
           cd target/dist && sha256sum -- *.cdx.json >>SHA256SUMS
+      # The packages, their symbols (*.debug), the bills of materials and SHA256SUMS.
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: dist

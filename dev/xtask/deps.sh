@@ -48,6 +48,7 @@ if [ "$level" = web ]; then
     need npm "npm ca-certificates"
 fi
 if [ "$level" = dist ] && [ "$(uname -m)" != aarch64 ]; then
+    need aarch64-linux-gnu-objcopy binutils-aarch64-linux-gnu # strips the aarch64 binary
     need qemu-aarch64 qemu-user # tries the aarch64 package
     [ -d /usr/aarch64-linux-gnu/lib ] || missing+=(libc6-arm64-cross libgcc-s1-arm64-cross)
 fi

@@ -2,7 +2,7 @@
 
 use super::features::NEED_DROP_INS;
 use super::{Container, PACKAGING};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use peermon_testbed::{TestDir, Testbed, require_program};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -50,7 +50,9 @@ pub(super) fn build(directory: &TestDir, format: &str, release: u32) -> Result<P
             .args(["--check", "SHA256SUMS"])
             .current_dir(&dist),
     )?;
-    Ok(dist.join(checked.trim_end_matches(": OK\n")))
+    let mut names = checked.lines().map(|line| line.trim_end_matches(": OK"));
+    let name = names.find(|name| !name.ends_with(".debug"));
+    Ok(dist.join(name.context("no package in SHA256SUMS")?))
 }
 
 /// Starts a container that has one package of this format per release, as `/tmp/RELEASE.FORMAT`.
@@ -199,6 +201,37 @@ fn tarball_installs_under_usr_local() -> Result<()> {
         systemctl enable --now peermon",
     )?;
     check_installed(&container, "/usr/local")
+}
+
+#[test]
+#[ignore = "release/packages: slow"]
+fn symbols_are_in_a_file_beside_the_packages() -> Result<()> {
+    if require_program("objcopy", "binutils").is_none() {
+        return Ok(());
+    }
+    // `$PACKAGED_BINARY` may already be stripped.
+    let directory = TestDir::new()?;
+    output(
+        Command::new(Path::new(PACKAGING).join("package.sh"))
+            .args(["--fast", env!("CARGO_BIN_EXE_peermon")])
+            .arg(directory.path())
+            .arg("tar"),
+    )?;
+
+    let shell = |script: &str| {
+        output(
+            Command::new("bash")
+                .args(["-ec", script])
+                .current_dir(directory.path()),
+        )
+    };
+    let symbols = shell("tar -xf *.tar.gz --strip-components 1; printf %s *.debug")?;
+    assert!(shell("sha256sum --check SHA256SUMS")?.contains(&symbols));
+    assert!(shell("readelf --string-dump .gnu_debuglink bin/peermon")?.contains(&symbols));
+    assert!(shell("readelf --section-headers *.debug")?.contains(".symtab"));
+    assert!(!shell("readelf --section-headers bin/peermon")?.contains(".symtab"));
+    shell("bin/peermon --version")?;
+    Ok(())
 }
 
 /// Replaces the enabled drop-ins with those that match a shell pattern, and restarts the daemon.
