@@ -109,6 +109,8 @@ pub(crate) struct Plan {
     pub(crate) loss_max: f64,
     /// Threads per wave simulation.
     pub(crate) threads: usize,
+    /// Number of peers to which PeerMon's protocol sends in each period.
+    pub(crate) fanout: usize,
     /// Shortens all phases, for tests.
     pub(crate) brief: bool,
 }
@@ -137,8 +139,11 @@ impl Case {
         if self.protocol == WAVE {
             self.measure_wave(plan, sink);
         } else {
-            let period = self.protocol.period;
-            let cluster = BaselineCluster::<PeerMon>::new(plan.seed, PeerMonOptions { period });
+            let options = PeerMonOptions {
+                period: self.protocol.period,
+                fanout: plan.fanout,
+            };
+            let cluster = BaselineCluster::<PeerMon>::new(plan.seed, options);
             self.run_scenario(plan, cluster, sink);
         }
     }

@@ -14,6 +14,7 @@ use anyhow::{Context, Result, ensure};
 use cases::{Case, PROTOCOLS, Plan, Protocol, Run};
 use clap::{Parser, ValueEnum};
 use figures::{Figure, Figures};
+use peermon_sim::baseline::PeerMonOptions;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -66,6 +67,7 @@ impl Options {
             watch: Duration::from_secs(self.watch),
             loss_max: f64::from(self.loss) / 100.0,
             threads: self.threads,
+            fanout: PeerMonOptions::PUBLISHED_FANOUT,
             brief: false,
         }
     }

@@ -281,7 +281,7 @@ mod tests {
     use crate::baseline::{PeerMon, PeerMonOptions};
 
     fn peermon(n: usize, period: Duration) -> BaselineCluster<PeerMon> {
-        let mut cluster = BaselineCluster::new(3, PeerMonOptions { period });
+        let mut cluster = BaselineCluster::new(3, PeerMonOptions::new(period));
         cluster.start_cluster(n);
         cluster
     }
@@ -341,12 +341,8 @@ mod tests {
     #[test]
     fn runs_are_deterministic() {
         let run = |seed| {
-            let mut cluster = BaselineCluster::<PeerMon>::new(
-                seed,
-                PeerMonOptions {
-                    period: Duration::from_secs(1),
-                },
-            );
+            let mut cluster =
+                BaselineCluster::<PeerMon>::new(seed, PeerMonOptions::new(Duration::from_secs(1)));
             cluster.network.loss = 0.2;
             cluster.start_cluster(12);
             cluster.run_for(Duration::from_secs(20));

@@ -8,7 +8,7 @@
 //! use peermon_sim::baseline::{BaselineCluster, PeerMon, PeerMonOptions};
 //! use std::time::Duration;
 //!
-//! let options = PeerMonOptions { period: Duration::from_secs(1) };
+//! let options = PeerMonOptions::new(Duration::from_secs(1));
 //! let mut cluster = BaselineCluster::<PeerMon>::new(1, options);
 //! cluster.start_cluster(10);
 //! cluster.run_for(Duration::from_secs(10));

@@ -1,4 +1,4 @@
-//! The original PeerMon protocol: in every period, each node sends its whole table to three peers.
+//! The original PeerMon protocol: in every period, each node sends its whole table to a few peers.
 //!
 //! Implemented from its datagram layout and from Newhall et al., "PeerMon: A Peer-to-Peer Network
 //! Monitoring System".
@@ -9,8 +9,6 @@ use peermon_model::Instant;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Number of peers that receive the table in each period.
-const FANOUT: usize = 3;
 /// Number of periods after which an entry expires unless it is updated.
 const TTL_MAX: u8 = 10;
 /// Seven `u32` fields: address, port, TTL, in-degree, cores, free memory and load.
@@ -26,6 +24,21 @@ pub struct Options {
     /// Interval at which a node samples, decrements TTLs and sends its table. The published figure
     /// of 0.16 Mbit/s at 2,200 nodes corresponds to 10 s.
     pub period: Duration,
+    /// Number of peers that receive the table in each period. It must be at least 1.
+    pub fanout: usize,
+}
+
+impl Options {
+    /// The number of peers that PeerMon's authors chose.
+    pub const PUBLISHED_FANOUT: usize = 3;
+
+    /// Returns the published protocol with the given period.
+    pub fn new(period: Duration) -> Options {
+        Options {
+            period,
+            fanout: Options::PUBLISHED_FANOUT,
+        }
+    }
 }
 
 /// A rule for selecting peers. Nodes cycle through the rules and break ties randomly.
@@ -57,6 +70,7 @@ struct Entry {
 #[derive(Debug)]
 pub struct PeerMon {
     period: Duration,
+    fanout: usize,
     me: Peer,
     seeds: Vec<Peer>,
     table: Vec<Option<Entry>>,
@@ -85,6 +99,7 @@ impl Protocol for PeerMon {
         let period = options.period;
         PeerMon {
             period,
+            fanout: options.fanout,
             me,
             seeds,
             table,
@@ -221,7 +236,7 @@ impl PeerMon {
         }
     }
 
-    /// Selects up to three peers. Uses the seeds in the first period and when no peers are known.
+    /// Selects up to `fanout` peers. Uses the seeds in the first period and when no peers are known.
     fn choose(&mut self, heuristic: Heuristic) -> Vec<Peer> {
         let mut peers = Vec::with_capacity(self.table.len());
         for (i, slot) in self.table.iter().enumerate() {
@@ -237,12 +252,12 @@ impl PeerMon {
         }
 
         if peers.is_empty() || self.periods == 1 && !self.seeds.is_empty() {
-            return self.seeds.iter().copied().take(FANOUT).collect();
+            return self.seeds.iter().copied().take(self.fanout).collect();
         }
-        if peers.len() > FANOUT {
-            peers.select_nth_unstable(FANOUT - 1);
+        if peers.len() > self.fanout {
+            peers.select_nth_unstable(self.fanout - 1);
         }
-        peers.iter().take(FANOUT).map(|p| p.2).collect()
+        peers.iter().take(self.fanout).map(|p| p.2).collect()
     }
 
     /// Encodes the whole table as datagrams.
@@ -276,7 +291,7 @@ mod tests {
 
     fn node(me: Peer, seeds: &[Peer]) -> PeerMon {
         let mut node = PeerMon::new(
-            &Options { period: PERIOD },
+            &Options::new(PERIOD),
             me,
             seeds.to_vec(),
             Rng::new(1),
@@ -358,6 +373,18 @@ mod tests {
         assert_eq!(chosen(Heuristic::LowestInDegree), [1, 4, 5]);
         assert_eq!(chosen(Heuristic::LowestTtl), [4, 5, 6]);
         assert_eq!(chosen(Heuristic::LeastRecentlyContacted), [2, 4, 5]);
+    }
+
+    #[test]
+    fn fanout_sets_the_number_of_peers() {
+        let mut a = node(0, &[]);
+        for peer in 1..=6 {
+            a.handle_datagram(Instant::ZERO, peer, &entry(peer, 10, 0, 0));
+        }
+        for (fanout, expected) in [(1, 1), (5, 5), (10, 6)] {
+            a.fanout = fanout;
+            assert_eq!(a.choose(Heuristic::LowestTtl).len(), expected);
+        }
     }
 
     #[test]
