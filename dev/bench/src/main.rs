@@ -8,24 +8,20 @@
 )]
 
 mod alerts;
-mod channels;
 mod comparison;
 mod diagnosis;
 mod footprint;
 mod gossip;
-mod hybrid;
 mod large;
 mod load;
+mod papers;
 mod path;
 mod placement;
 mod plot;
 mod query;
-mod read;
 mod rig;
 mod scale;
-mod services;
 mod site;
-mod speedup;
 mod synthetic;
 mod working_set;
 
@@ -92,7 +88,7 @@ enum Benchmark {
     /// PeerMon: simulated jobs under each placement policy; updates docs/internals
     Placement(placement::Options),
     /// PeerMon: real jobs placed by `best` and at random (root)
-    Speedup(speedup::Options),
+    Speedup(papers::speedups::Options),
     /// dproc: shared memory, FUSE and the API, against /proc/loadavg (root)
     Read(Length<30>),
     /// dproc: the latency and cost of subscriptions, against bare TCP
@@ -145,17 +141,21 @@ fn main() -> Result<()> {
         Benchmark::Alerts(length) => alerts::run(&peermon, length.get()),
         Benchmark::Path(length) => path::run(&peermon, length.get()),
         Benchmark::Comparisons(Forwarded { args }) => run_comparisons(&peermon, &args),
-        Benchmark::Hybrid { nodes, length } => hybrid::run(&peermon, &nodes, length.get()),
+        Benchmark::Hybrid { nodes, length } => papers::sizes::run(&peermon, &nodes, length.get()),
         Benchmark::Scale { nodes, length } => scale::run(&peermon, nodes, length.get()),
         Benchmark::Gossip(options) => gossip::run(&options),
         Benchmark::Placement(options) => placement::run(&options),
-        Benchmark::Speedup(options) => speedup::run(&options),
-        Benchmark::Read(length) => read::run(&peermon, length.get()),
-        Benchmark::Channels(length) => channels::run(&peermon, length.get()),
+        Benchmark::Speedup(options) => papers::speedups::run(&options),
+        Benchmark::Read(length) => papers::reads::run(&peermon, length.get()),
+        Benchmark::Channels(length) => papers::updates::run(&peermon, length.get()),
         Benchmark::Diagnosis(options) => diagnosis::run(&options),
-        Benchmark::Services { nodes, length } => services::run(&peermon, nodes, length.get()),
+        Benchmark::Services { nodes, length } => {
+            papers::services::run(&peermon, nodes, length.get())
+        }
         Benchmark::Table(options) => synthetic::run(&options),
-        Benchmark::SpeedupWorker(Forwarded { args }) => speedup::run_worker(args.into_iter()),
+        Benchmark::SpeedupWorker(Forwarded { args }) => {
+            papers::speedups::run_worker(args.into_iter())
+        }
     }
 }
 
