@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Number of spinning threads per core.
-pub(crate) const LOOPS_PER_CORE: usize = 8;
+const LOOPS_PER_CORE: usize = 8;
 /// Size of the buffer that another thread rewrites continuously.
 const MEMORY_BYTES: usize = 1 << 30;
 
@@ -12,9 +12,12 @@ const MEMORY_BYTES: usize = 1 << 30;
 pub(crate) struct Load(Arc<AtomicBool>);
 
 impl Load {
-    pub(crate) fn start(loops: usize) -> Self {
+    pub(crate) fn start() -> std::io::Result<Self> {
+        // Writing the buffer first keeps its page faults out of the measurement.
+        let mut memory = std::hint::black_box(vec![1_u8; MEMORY_BYTES]);
+
         let stop = Arc::new(AtomicBool::new(false));
-        for _ in 0..loops {
+        for _ in 0..LOOPS_PER_CORE * std::thread::available_parallelism()?.get() {
             let stop = Arc::clone(&stop);
             std::thread::spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
@@ -25,7 +28,6 @@ impl Load {
 
         let writer_stop = Arc::clone(&stop);
         std::thread::spawn(move || {
-            let mut memory = vec![0_u8; MEMORY_BYTES];
             let mut n = 0_u8;
             while !writer_stop.load(Ordering::Relaxed) {
                 n = n.wrapping_add(1);
@@ -33,7 +35,7 @@ impl Load {
                 std::hint::black_box(&memory);
             }
         });
-        Load(stop)
+        Ok(Load(stop))
     }
 }
 

@@ -50,6 +50,8 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Benchmark {
+    /// The results of PeerMon, CoDeeN, dproc and MonALISA, beside ours (root for some)
+    Papers(papers::Options),
     /// Targets, rules and queries on three daemons, against Prometheus (root)
     Site(site::Options),
     /// CPU and writes of an idle member, against Netdata, gmond and node_exporter (root)
@@ -67,14 +69,6 @@ enum Benchmark {
     /// Gossip of real daemons, against chitchat and Serf (root)
     #[command(disable_help_flag = true)]
     Comparisons(Forwarded),
-    /// One real daemon among thousands of simulated nodes
-    Hybrid {
-        /// Cluster sizes, which run at the same time
-        #[arg(long, value_delimiter = ',', default_value = "500,2200", value_parser = within(2..=10_000))]
-        nodes: Vec<usize>,
-        #[command(flatten)]
-        length: Length<120>,
-    },
     /// Real daemons, against the simulator
     Scale {
         /// Cluster size
@@ -83,26 +77,12 @@ enum Benchmark {
         #[command(flatten)]
         length: Length<30>,
     },
-    /// PeerMon: simulated gossip, against other protocols; updates docs/internals
+    /// Simulated gossip, against other protocols; updates docs/internals
     Gossip(gossip::Options),
-    /// PeerMon: simulated jobs under each placement policy; updates docs/internals
+    /// Simulated jobs under each placement policy; updates docs/internals
     Placement(placement::Options),
-    /// PeerMon: real jobs placed by `best` and at random (root)
-    Speedup(papers::speedups::Options),
-    /// dproc: shared memory, FUSE and the API, against /proc/loadavg (root)
-    Read(Length<30>),
-    /// dproc: the latency and cost of subscriptions, against bare TCP
-    Channels(Length<60>),
-    /// MonALISA: the findings of path tests under random faults (root)
+    /// The findings of path tests under random faults (root)
     Diagnosis(diagnosis::Options),
-    /// MonALISA: the time and traffic of service discovery
-    Services {
-        /// Cluster size
-        #[arg(long, default_value_t = 100, value_parser = within(2..=1000))]
-        nodes: usize,
-        #[command(flatten)]
-        length: Length<30>,
-    },
     /// Serve the API of a large synthetic cluster
     Table(synthetic::Options),
     #[command(hide = true)]
@@ -131,6 +111,7 @@ struct Forwarded {
 fn main() -> Result<()> {
     let Cli { peermon, benchmark } = Cli::parse();
     match benchmark {
+        Benchmark::Papers(options) => papers::run(&options),
         Benchmark::Site(options) => rig::isolated(move || site::run(&peermon, &options)),
         Benchmark::Footprint(options) => rig::isolated(move || footprint::run(&peermon, &options)),
         Benchmark::WorkingSet(options) => {
@@ -141,21 +122,12 @@ fn main() -> Result<()> {
         Benchmark::Alerts(length) => alerts::run(&peermon, length.get()),
         Benchmark::Path(length) => path::run(&peermon, length.get()),
         Benchmark::Comparisons(Forwarded { args }) => run_comparisons(&peermon, &args),
-        Benchmark::Hybrid { nodes, length } => papers::sizes::run(&peermon, &nodes, length.get()),
         Benchmark::Scale { nodes, length } => scale::run(&peermon, nodes, length.get()),
         Benchmark::Gossip(options) => gossip::run(&options),
         Benchmark::Placement(options) => placement::run(&options),
-        Benchmark::Speedup(options) => papers::speedups::run(&options),
-        Benchmark::Read(length) => papers::reads::run(&peermon, length.get()),
-        Benchmark::Channels(length) => papers::updates::run(&peermon, length.get()),
         Benchmark::Diagnosis(options) => diagnosis::run(&options),
-        Benchmark::Services { nodes, length } => {
-            papers::services::run(&peermon, nodes, length.get())
-        }
         Benchmark::Table(options) => synthetic::run(&options),
-        Benchmark::SpeedupWorker(Forwarded { args }) => {
-            papers::speedups::run_worker(args.into_iter())
-        }
+        Benchmark::SpeedupWorker(Forwarded { args }) => papers::run_worker(args.into_iter()),
     }
 }
 

@@ -15,6 +15,9 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// The default number of scenarios that run at once.
+const JOBS: usize = 2;
+
 /// Runs path tests with zero, one or two random faults, and prints a confusion matrix.
 #[derive(Parser)]
 pub(crate) struct Options {
@@ -28,7 +31,7 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 48, value_parser = within(1..=10_000))]
     scenarios: usize,
     /// Scenarios that run at once; each needs most of a core
-    #[arg(long, default_value_t = 2, value_parser = within(1..=64))]
+    #[arg(long, default_value_t = JOBS, value_parser = within(1..=64))]
     jobs: usize,
     /// Inject these one or two faults instead of random ones
     #[arg(long, value_delimiter = ',')]
@@ -60,6 +63,21 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         None => measure(options)?,
     };
     score::summarise(&recordings)
+}
+
+/// Tests `count` scenarios with consecutive seeds, and returns how many meet each criterion.
+pub(crate) fn sample(peermon: &Path, seed: u32, count: usize) -> Result<[score::Share; 4]> {
+    let options = Options {
+        peermon: peermon.into(),
+        seed,
+        scenarios: count,
+        jobs: JOBS,
+        faults: Vec::new(),
+        quick: false,
+        record: None,
+        replay: None,
+    };
+    Ok(score::shares(&measure(&options)?))
 }
 
 fn replay(directory: &Path) -> Result<Vec<Recording>> {
@@ -121,7 +139,7 @@ fn measure_one(peermon: &Path, options: &Options, seed: u64) -> Result<Recording
         seconds: time.as_secs_f64(),
         measurements,
     };
-    println!("{}", score::describe(&recording));
+    eprintln!("{}", score::describe(&recording));
 
     if let Some(directory) = &options.record {
         let mut json = serde_json::to_value(&recording)?;

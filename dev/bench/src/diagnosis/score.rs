@@ -122,6 +122,69 @@ pub(super) fn describe(recording: &Recording) -> String {
     )
 }
 
+/// How many scenarios meet a criterion.
+pub(crate) struct Share {
+    pub(crate) name: &'static str,
+    pub(crate) passed: usize,
+    /// The scenarios to which the criterion applies.
+    pub(crate) total: usize,
+    /// The share that should pass.
+    target: f64,
+}
+
+impl Share {
+    fn count<'a>(
+        name: &'static str,
+        outcomes: &[&Outcome<'a>],
+        target: f64,
+        passes: fn(&Outcome<'a>) -> bool,
+    ) -> Share {
+        Share {
+            name,
+            passed: outcomes.iter().filter(|outcome| passes(outcome)).count(),
+            total: outcomes.len(),
+            target,
+        }
+    }
+
+    fn is_met(&self) -> bool {
+        self.passed as f64 >= self.target * self.total as f64
+    }
+}
+
+/// Returns the share of each criterion.
+pub(super) fn shares(recordings: &[Recording]) -> [Share; 4] {
+    let outcomes: Vec<_> = recordings.iter().map(Outcome::new).collect();
+    let with_faults = |count| -> Vec<_> {
+        let has_count = |outcome: &&Outcome<'_>| outcome.recording.causes.len() == count;
+        outcomes.iter().filter(has_count).collect()
+    };
+    let all: Vec<_> = outcomes.iter().collect();
+    [
+        Share::count(
+            "The first finding is right",
+            &all,
+            0.95,
+            Outcome::is_top_right,
+        ),
+        Share::count(
+            "Both of two faults are named",
+            &with_faults(2),
+            0.85,
+            Outcome::names_all,
+        ),
+        Share::count(
+            "A healthy path gets no warning",
+            &with_faults(0),
+            1.0,
+            |it| it.claims.is_empty(),
+        ),
+        Share::count("The test takes under 40 s", &all, 1.0, |it| {
+            it.recording.seconds < SECONDS_MAX
+        }),
+    ]
+}
+
 /// Prints the confusion matrix and the targets.
 ///
 /// # Errors
@@ -131,36 +194,30 @@ pub(super) fn summarise(recordings: &[Recording]) -> Result<()> {
     let outcomes: Vec<_> = recordings.iter().map(Outcome::new).collect();
     print_matrix(&outcomes);
 
-    let with_faults = |count| -> Vec<_> {
-        let has_count = |outcome: &&Outcome<'_>| outcome.recording.causes.len() == count;
-        outcomes.iter().filter(has_count).collect()
-    };
-    let all: Vec<_> = outcomes.iter().collect();
-    let healthy = with_faults(0);
-    let met = [
-        print_share("top finding right", &all, 0.95, Outcome::is_top_right),
-        print_share(
-            "both faults named",
-            &with_faults(2),
-            0.85,
-            Outcome::names_all,
-        ),
-        print_share("healthy, no warning", &healthy, 1.0, |it| {
-            it.claims.is_empty()
-        }),
-        print_share("under 40 s", &all, 1.0, |it| {
-            it.recording.seconds < SECONDS_MAX
-        }),
-    ];
+    let shares = shares(recordings);
+    for share in &shares {
+        println!(
+            "{:30} {:4} of {:<4} target {:.0}%: {}",
+            share.name,
+            share.passed,
+            share.total,
+            100.0 * share.target,
+            if share.is_met() { "met" } else { "missed" }
+        );
+    }
 
-    let extra = all.iter().filter(|it| it.right_claims() < it.claims.len());
-    let inconclusive = all.iter().filter(|it| it.verdict == Verdict::Inconclusive);
+    let extra = outcomes
+        .iter()
+        .filter(|it| it.right_claims() < it.claims.len());
+    let inconclusive = outcomes
+        .iter()
+        .filter(|it| it.verdict == Verdict::Inconclusive);
     println!(
         "{} had a warning that was not injected, and {} were inconclusive.",
         extra.count(),
         inconclusive.count()
     );
-    ensure!(!met.contains(&false), "a target was missed");
+    ensure!(shares.iter().all(Share::is_met), "a target was missed");
     Ok(())
 }
 
@@ -185,22 +242,4 @@ fn print_matrix(outcomes: &[Outcome<'_>]) {
         );
     }
     println!();
-}
-
-/// Prints how many of `outcomes` pass, and returns whether that meets `target`.
-fn print_share<'a>(
-    name: &str,
-    outcomes: &[&Outcome<'a>],
-    target: f64,
-    passes: fn(&Outcome<'a>) -> bool,
-) -> bool {
-    let passed = outcomes.iter().filter(|outcome| passes(outcome)).count();
-    let is_met = passed as f64 >= target * outcomes.len() as f64;
-    println!(
-        "{name:20} {passed:4} of {:<4} target {:.0}%: {}",
-        outcomes.len(),
-        100.0 * target,
-        if is_met { "met" } else { "missed" }
-    );
-    is_met
 }

@@ -23,17 +23,17 @@ const fn secs(n: u64) -> Duration {
 }
 
 /// The protocol that peermon implements.
-const WAVE: Protocol = Protocol {
+pub(crate) const WAVE: Protocol = Protocol {
     key: "wave",
     name: "wave (this project)",
     period: secs(1),
 };
-const PEERMON_SLOW: Protocol = Protocol {
+pub(crate) const PEERMON_SLOW: Protocol = Protocol {
     key: "peermon-10s",
     name: "PeerMon, 10 s",
     period: secs(10),
 };
-const PEERMON_FAST: Protocol = Protocol {
+pub(crate) const PEERMON_FAST: Protocol = Protocol {
     key: "peermon-1s",
     name: "PeerMon, 1 s",
     period: secs(1),

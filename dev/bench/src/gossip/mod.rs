@@ -15,10 +15,13 @@ use cases::{Case, PROTOCOLS, Plan, Protocol, Run};
 use clap::{Parser, ValueEnum};
 use figures::{Figure, Figures};
 use peermon_sim::baseline::PeerMonOptions;
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+pub(crate) use cases::{PEERMON_FAST, PEERMON_SLOW, WAVE};
 
 /// Measures traffic and data age in simulated clusters, and compares them with PeerMon's protocol.
 ///
@@ -92,6 +95,51 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         options.out.display()
     );
     Ok(())
+}
+
+/// The state of a simulated cluster without faults.
+pub(crate) struct SteadyState {
+    /// The mean age of the rows that nodes have, in seconds.
+    pub(crate) age_mean: f64,
+    /// The share of rows that nodes lack.
+    pub(crate) missing: f64,
+    /// Bytes per second and node.
+    pub(crate) sent: f64,
+}
+
+/// Simulates a cluster without packet loss. `fanout` applies only to PeerMon's protocol.
+pub(crate) fn steady_state(
+    nodes: usize,
+    protocol: Protocol,
+    fanout: usize,
+    seed: u64,
+) -> SteadyState {
+    let case = Case {
+        nodes,
+        protocol,
+        run: Run::Losses,
+    };
+    let plan = Plan {
+        seed,
+        watch: Duration::ZERO,
+        loss_max: 0.0,
+        threads: 1,
+        fanout,
+        brief: false,
+    };
+    let figures = RefCell::new(Vec::new());
+    case.measure(&plan, &|figure| figures.borrow_mut().push(figure));
+
+    let figures = figures.into_inner();
+    let get = |quantity| {
+        let figure = figures.iter().find(|figure| figure.quantity == quantity);
+        figure.expect("the steady state has this quantity").value
+    };
+    SteadyState {
+        age_mean: get("age_mean"),
+        missing: get("rows_missing"),
+        sent: get("sent"),
+    }
 }
 
 fn write(figures: &Figures, out: &Path) -> Result<()> {

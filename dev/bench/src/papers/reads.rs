@@ -1,7 +1,9 @@
 //! Compares the ways of reading a remote node's load with reading the local `/proc/loadavg`.
 
-use crate::load::{LOOPS_PER_CORE, Load};
-use crate::table;
+use super::estimate::Timings;
+use super::{Options, Part};
+use crate::load::Load;
+use crate::table::Table;
 use anyhow::{Context, Result};
 use peermon_api::{ConnectionExt, GetNode};
 use peermon_shm::{Reader, table_path};
@@ -11,14 +13,23 @@ use std::fs::File;
 use std::hint::black_box;
 use std::io::Read;
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
+
+pub(super) const PART: Part = Part {
+    name: "reads",
+    title: "dproc: time to read another node's value",
+    published: "much less than asking a daemon over a socket, and almost unaffected by load.",
+    needs_root: true,
+    run,
+};
 
 /// The network delay of the second cluster.
 const DELAY: Duration = Duration::from_millis(50);
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The methods take turns, so that changes in the machine's speed affect all of them.
-const ROUNDS: u32 = 10;
+const ROUNDS: usize = 10;
+/// The time for each method in a round.
+const ROUND_TIME: Duration = Duration::from_millis(250);
 
 struct Method<'a> {
     name: &'static str,
@@ -27,10 +38,10 @@ struct Method<'a> {
     read: &'a dyn Fn() -> Result<()>,
 }
 
-pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
+fn run(options: &Options) -> Result<Table> {
     let mounts = [
-        Mount::start(peermon, None)?,
-        Mount::start(peermon, Some(DELAY))?,
+        Mount::start(&options.peermon, None)?,
+        Mount::start(&options.peermon, Some(DELAY))?,
     ];
     let [near, far] = mounts
         .each_ref()
@@ -44,27 +55,27 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
     };
     let methods = [
         Method {
-            name: "/proc/loadavg",
+            name: "The local /proc/loadavg",
             batch: 1,
             read: &|| read_file(Path::new("/proc/loadavg")),
         },
         Method {
-            name: "shared memory",
+            name: "Shared memory",
             batch: 16,
             read: &read_shared,
         },
         Method {
-            name: "FUSE, cached",
+            name: "A file in the mount",
             batch: 1,
             read: &|| read_file(&near),
         },
         Method {
-            name: "FUSE, cached, 50 ms delay",
+            name: "The same, with 50 ms of network delay",
             batch: 1,
             read: &|| read_file(&far),
         },
         Method {
-            name: "API",
+            name: "Asking the daemon over its socket",
             batch: 1,
             read: &|| Ok(client.call(&GetNode::new("b")).map(drop)?),
         },
@@ -74,68 +85,46 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
             (method.read)().map_err(|e| format!("{e:#}"))
         })?;
     }
-    for (path, link) in [(&near, "no"), (&far, "50 ms")] {
-        let started = Instant::now();
-        read_file(&path.with_file_name("version"))?;
-        println!(
-            "first read of a file with {link} delay: {:.1?}",
-            started.elapsed()
-        );
-    }
 
-    let idle = measure(&methods, duration / 2)?;
-    let load = Load::start(LOOPS_PER_CORE * thread::available_parallelism()?.get());
-    let loaded = measure(&methods, duration / 2)?;
+    let rounds = options.repetitions(ROUNDS);
+    let idle = measure(&methods, rounds)?;
+    let load = Load::start()?;
+    let loaded = measure(&methods, rounds)?;
     drop(load);
-    print_results(&methods, &idle, &loaded);
-    Ok(())
-}
 
-fn print_results(methods: &[Method<'_>], idle: &[(f64, f64)], loaded: &[(f64, f64)]) {
-    let mut rows = Vec::new();
-    for ((method, idle), loaded) in methods.iter().zip(idle).zip(loaded) {
-        let times = [idle.0, idle.1, loaded.0, loaded.1].map(|s| format!("{:.3} µs", s * 1e6));
-        rows.push([method.name.to_string()].into_iter().chain(times).collect());
-    }
-    println!();
-    table::print(&["", "idle, median", "p99", "loaded, median", "p99"], &rows);
-
-    let [procfs, shared, near, far] = std::array::from_fn(|i| idle[i].0);
-    let ratios = [
-        (
-            "/proc/loadavg : shared memory",
-            procfs / shared,
-            "at least 20",
-        ),
-        (
-            "shared memory p99, loaded : idle",
-            loaded[1].1 / idle[1].1,
-            "at most 3",
-        ),
-        ("FUSE : /proc/loadavg", near / procfs, "at most 15"),
-        ("FUSE, delayed : not delayed", far / near, "about 1"),
+    let headers = [
+        "Time, µs",
+        "Idle, median",
+        "Idle, p99",
+        "Loaded, median",
+        "Loaded, p99",
     ];
-    let rows = ratios.map(|(name, n, target)| vec![name.into(), format!("{n:.2}"), target.into()]);
-    println!();
-    table::print(&["", "ratio", "target"], &rows);
+    let mut table = Table::new(&format!("Rounds: {rounds}."), &headers);
+    for ((method, idle), loaded) in methods.iter().zip(idle).zip(loaded) {
+        let cells = [idle.cells(), loaded.cells()].concat();
+        table.rows.push([vec![method.name.into()], cells].concat());
+    }
+    Ok(table)
 }
 
-/// Returns each method's median and 99th percentile in seconds.
-fn measure(methods: &[Method<'_>], duration: Duration) -> Result<Vec<(f64, f64)>> {
-    let mut timings = vec![Vec::new(); methods.len()];
-    for _ in 0..ROUNDS {
+/// Returns the times of each method.
+fn measure(methods: &[Method<'_>], rounds: usize) -> Result<Vec<Timings>> {
+    let mut timings = vec![Timings::default(); methods.len()];
+    for _ in 0..rounds {
         for (method, timings) in methods.iter().zip(&mut timings) {
-            let end = Instant::now() + duration / ROUNDS / methods.len() as u32;
-            while Instant::now() < end {
+            let mut round = Vec::new();
+            let end = Instant::now() + ROUND_TIME;
+            while round.len() < Timings::ROUND_MIN || Instant::now() < end {
                 let started = Instant::now();
                 (0..method.batch)
                     .try_for_each(|_| (method.read)())
                     .context(method.name)?;
-                timings.push(started.elapsed().as_secs_f64() / f64::from(method.batch));
+                round.push(started.elapsed().as_secs_f64() / f64::from(method.batch));
             }
+            timings.push(round);
         }
     }
-    Ok(timings.into_iter().map(median_and_p99).collect())
+    Ok(timings)
 }
 
 fn read_file(path: &Path) -> Result<()> {
@@ -171,15 +160,4 @@ impl Mount {
             _network: network,
         })
     }
-}
-
-fn median_and_p99(mut values: Vec<f64>) -> (f64, f64) {
-    values.sort_by(f64::total_cmp);
-    let quantile = |q: f64| {
-        values
-            .get(((values.len() as f64 - 1.0) * q).round() as usize)
-            .copied()
-            .unwrap_or(f64::NAN)
-    };
-    (quantile(0.5), quantile(0.99))
 }

@@ -1,35 +1,44 @@
 //! Measures the gossip traffic that services add, and the time for a new one to appear.
 
+use super::estimate::Estimate;
+use super::{Options, Part};
+use crate::table::Table;
 use anyhow::{Result, ensure};
 use peermon_api::ConnectionExt;
 use peermon_bench::fleet::Fleet;
 use peermon_services::api::{ListServices, RegisterService};
 use peermon_testbed::Daemon;
-use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+pub(super) const PART: Part = Part {
+    name: "services",
+    title: "MonALISA: discovery of services",
+    published: "no measurement in the talk.",
+    needs_root: false,
+    run,
+};
+
+const NODES: usize = 20;
 const SERVICES_PER_NODE: u16 = 10;
-const TRAFFIC_TARGET: f64 = 0.10;
-const DELAY_TARGET: Duration = Duration::from_secs(2);
 /// Time for broadcast trees and clocks to stabilise, and for new records to spread.
 const SETTLE: Duration = Duration::from_secs(15);
 /// A third of the default TTL.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-const DELAY_ROUNDS: usize = 10;
+const DELAY_ROUNDS: usize = 20;
 
-pub(crate) fn run(peermon: &Path, nodes: usize, duration: Duration) -> Result<()> {
-    let fleet = Fleet::start(peermon, nodes)?;
+fn run(options: &Options) -> Result<Table> {
+    let fleet = Fleet::start(&options.peermon, NODES)?;
     let daemons = fleet.daemons();
-    let total = nodes * usize::from(SERVICES_PER_NODE);
+    let total = NODES * usize::from(SERVICES_PER_NODE);
     sleep(SETTLE);
-    let before = traffic(&fleet, duration)?;
+    let before = traffic(&fleet)?;
 
     register_all(daemons)?;
-    let (after, delay) = std::thread::scope(|scope| {
+    let (after, delays) = std::thread::scope(|scope| {
         let (running, stopped) = channel::<()>();
         let renewals = scope.spawn(move || {
             while stopped.recv_timeout(RENEWAL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
@@ -39,39 +48,40 @@ pub(crate) fn run(peermon: &Path, nodes: usize, duration: Duration) -> Result<()
         });
 
         sleep(SETTLE);
-        let after = traffic(&fleet, duration)?;
+        let after = traffic(&fleet)?;
         let listed = daemons[0].client().call(&ListServices::default())?;
         let count = listed.instances.len();
         ensure!(count == total, "{count} of {total} services are listed");
-        let delay = worst_delay(daemons)?;
+        let delays = delays(daemons, options.repetitions(DELAY_ROUNDS))?;
 
         drop(running);
         renewals.join().expect("renewals do not panic")?;
-        anyhow::Ok((after, delay))
+        anyhow::Ok((after, delays))
     })?;
 
-    let verdict = |is_met| if is_met { "met" } else { "MISSED" };
-    let increase = after / before - 1.0;
-    println!("mean gossip traffic of {nodes} daemons, with IP and UDP headers:");
-    println!("  without services: {before:.0} B/s");
-    println!("  with {total} services, renewed every {RENEWAL_INTERVAL:?}: {after:.0} B/s");
-    println!(
-        "change: {:+.1} %; target of {:.0} % {}",
-        increase * 100.0,
-        TRAFFIC_TARGET * 100.0,
-        verdict(increase < TRAFFIC_TARGET)
-    );
-    println!(
-        "worst time for a new service to be listed on another node: {delay:.0?}; target of \
-         {DELAY_TARGET:?} {}",
-        verdict(delay <= DELAY_TARGET)
-    );
-    Ok(())
+    let note = format!("Daemons: {NODES}. New services: {}.", delays.len());
+    let mut table = Table::new(&note, &["Measure", "Result"]);
+    table.rows = vec![
+        vec![
+            "Time until another node lists a new service, ms".into(),
+            Estimate::mean(delays).times(1e3).to_string(),
+        ],
+        vec![
+            "Gossip per node without services, kB/s".into(),
+            format!("{:.1}", before / 1e3),
+        ],
+        vec![
+            format!("The same with {total} services, kB/s"),
+            format!("{:.1}", after / 1e3),
+        ],
+    ];
+    Ok(table)
 }
 
-fn traffic(fleet: &Fleet, duration: Duration) -> Result<f64> {
-    let costs = fleet.cost(duration)?;
-    Ok(costs.iter().map(|cost| cost.bytes).sum::<f64>() / costs.len() as f64)
+/// Returns the mean bytes that a node sends per second, over a time that includes one renewal.
+fn traffic(fleet: &Fleet) -> Result<f64> {
+    let costs = fleet.cost(RENEWAL_INTERVAL)?;
+    Ok(Estimate::mean(costs.iter().map(|cost| cost.bytes)).value)
 }
 
 fn register_all(daemons: &[Daemon]) -> Result<()> {
@@ -83,10 +93,11 @@ fn register_all(daemons: &[Daemon]) -> Result<()> {
     Ok(())
 }
 
-fn worst_delay(daemons: &[Daemon]) -> Result<Duration> {
+/// Returns the seconds until each of `rounds` new services is listed on another node.
+fn delays(daemons: &[Daemon], rounds: usize) -> Result<Vec<f64>> {
     let reader = daemons[0].client();
-    let mut worst = Duration::ZERO;
-    let writers = daemons[1..].iter().cycle().step_by(7).take(DELAY_ROUNDS);
+    let mut delays = Vec::new();
+    let writers = daemons[1..].iter().cycle().step_by(7).take(rounds);
     for (round, writer) in writers.enumerate() {
         let name = format!("round-{round}");
         let query = ListServices {
@@ -100,9 +111,9 @@ fn worst_delay(daemons: &[Daemon]) -> Result<Duration> {
             ensure!(started.elapsed() < TIMEOUT, "a service was never listed");
             sleep(POLL_INTERVAL);
         }
-        worst = worst.max(started.elapsed());
+        delays.push(started.elapsed().as_secs_f64());
     }
-    Ok(worst)
+    Ok(delays)
 }
 
 fn request(name: String, port: u16) -> RegisterService {

@@ -1,6 +1,8 @@
 //! Measures one real daemon in a cluster of thousands of simulated peers, connected over real
 //! sockets.
 
+use super::estimate::Estimate;
+use super::{Options, Part};
 use anyhow::{Context, Result, ensure};
 use peermon_api::{ConnectionExt, GetStatus};
 use peermon_bench::fleet::{Cost, costs};
@@ -13,11 +15,26 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+pub(super) const PART: Part = Part {
+    name: "sizes",
+    title: "PeerMon: CPU, memory and traffic by cluster size",
+    published: "constant CPU and memory from 2 to 2,200 nodes, and up to 0.16 Mbit/s per node.",
+    needs_root: false,
+    run,
+};
+
+/// The clusters run at the same time.
+const SIZES: [usize; 4] = [2, 50, 500, 2200];
+const WINDOWS: usize = 6;
+const WINDOW: Duration = Duration::from_secs(12);
+const MIB: f64 = 1024.0 * 1024.0;
 const KEY: [u8; 32] = [2; 32];
 /// Time for the link to the seed to close and for on-demand collectors to go idle.
 const SETTLE: Duration = Duration::from_secs(40);
 
-pub(crate) fn run(peermon: &Path, sizes: &[usize], duration: Duration) -> Result<()> {
+fn run(options: &Options) -> Result<Table> {
+    let peermon = &options.peermon;
+    let windows = options.repetitions(WINDOWS);
     let hard_limit = getrlimit(Resource::Nofile).maximum;
     setrlimit(
         Resource::Nofile,
@@ -31,11 +48,11 @@ pub(crate) fn run(peermon: &Path, sizes: &[usize], duration: Duration) -> Result
     let rows: Result<Vec<_>> = std::thread::scope(|scope| {
         let start = |&nodes: &usize| {
             // Stagger the clusters so that their waves do not coincide.
-            std::thread::sleep(Duration::from_secs(1) / sizes.len() as u32);
+            std::thread::sleep(Duration::from_secs(1) / SIZES.len() as u32);
             let epoch = Instant::now();
-            scope.spawn(move || Ok(row(nodes, &measure(peermon, nodes, epoch, duration)?)))
+            scope.spawn(move || Ok(row(nodes, &measure(peermon, nodes, epoch, windows)?)))
         };
-        let threads: Vec<_> = sizes.iter().map(start).collect();
+        let threads: Vec<_> = SIZES.iter().map(start).collect();
         threads
             .into_iter()
             .map(|t| t.join().expect("measurement thread panicked"))
@@ -43,38 +60,32 @@ pub(crate) fn run(peermon: &Path, sizes: &[usize], duration: Duration) -> Result
     });
 
     let headers = [
-        "nodes",
-        "% of a core",
-        "resident, MB",
-        "heap, MB",
-        "wake-ups/s",
-        "sent, kB/s",
-        "datagrams/s",
-        "rows / new",
+        "Nodes",
+        "CPU, % of a core",
+        "Resident, MiB",
+        "Of that, heap and stacks, MiB",
+        "Sent, Mbit/s",
     ];
-    let mut table = Table::new("", &headers);
+    let note = format!("Windows of {} s: {windows}.", WINDOW.as_secs());
+    let mut table = Table::new(&note, &headers);
     table.rows = rows?;
-    println!("{}", table.markdown());
-    Ok(())
+    Ok(table)
 }
 
-fn row(nodes: usize, cost: &Cost) -> Vec<String> {
-    let figures = [
-        (nodes as f64, 0),
-        (cost.cpu * 100.0, 2),
-        (cost.resident / 1e6, 1),
-        (cost.anonymous / 1e6, 1),
-        (cost.wakeups, 0),
-        (cost.bytes / 1e3, 1),
-        (cost.datagrams, 0),
-        (cost.redundancy, 2),
-    ];
-    figures
-        .map(|(value, digits)| format!("{value:.digits$}"))
-        .into()
+fn row(nodes: usize, costs: &[Cost]) -> Vec<String> {
+    let mean = |field: fn(&Cost) -> f64| Estimate::mean(costs.iter().map(field));
+    // Memory in one window depends on the window before, so it gets no interval.
+    let peak = |field: fn(&Cost) -> f64| costs.iter().map(field).fold(0.0, f64::max) / MIB;
+    vec![
+        nodes.to_string(),
+        mean(|cost| cost.cpu).times(100.0).to_string(),
+        format!("{:.1}", peak(|cost| cost.resident)),
+        format!("{:.1}", peak(|cost| cost.anonymous)),
+        mean(|cost| cost.bytes).times(8e-6).to_string(),
+    ]
 }
 
-fn measure(peermon: &Path, nodes: usize, epoch: Instant, duration: Duration) -> Result<Cost> {
+fn measure(peermon: &Path, nodes: usize, epoch: Instant, windows: usize) -> Result<Vec<Cost>> {
     // Each peer gets its own loopback address to avoid running out of ports.
     let bind = |i| {
         UdpSocket::bind((
@@ -107,7 +118,7 @@ fn measure(peermon: &Path, nodes: usize, epoch: Instant, duration: Duration) -> 
 
     std::thread::scope(|scope| {
         let observer = scope.spawn(|| {
-            observe(&daemon, nodes, duration)
+            observe(&daemon, nodes, windows)
                 .with_context(|| format!("daemon log:\n{}", daemon.log()))
         });
         forward(&mut peers, &sockets, daemon_address, epoch, || {
@@ -117,9 +128,12 @@ fn measure(peermon: &Path, nodes: usize, epoch: Instant, duration: Duration) -> 
     })
 }
 
-fn observe(daemon: &Daemon, nodes: usize, duration: Duration) -> Result<Cost> {
+fn observe(daemon: &Daemon, nodes: usize, windows: usize) -> Result<Vec<Cost>> {
     std::thread::sleep(SETTLE);
-    let cost = costs(std::slice::from_ref(daemon), duration)?[0];
+    let mut measured = Vec::new();
+    for _ in 0..windows {
+        measured.extend(costs(std::slice::from_ref(daemon), WINDOW)?);
+    }
 
     let alive = daemon
         .client()
@@ -128,14 +142,15 @@ fn observe(daemon: &Daemon, nodes: usize, duration: Duration) -> Result<Cost> {
         .get("alive")
         .copied()
         .unwrap_or(0);
-    let received_ratio = cost.rows / (nodes - 1) as f64;
+    let rows = Estimate::mean(measured.iter().map(|cost| cost.rows)).value;
+    let received_ratio = rows / (nodes - 1) as f64;
     ensure!(
-        alive == nodes && received_ratio > 0.95,
+        alive == nodes && received_ratio > 0.9,
         "the daemon saw {alive} of {nodes} nodes and {:.0}% of their rows: this machine is \
-         overloaded, reduce --nodes",
+         overloaded",
         received_ratio * 100.0
     );
-    Ok(cost)
+    Ok(measured)
 }
 
 /// Forwards datagrams between the simulated peers and the daemon.

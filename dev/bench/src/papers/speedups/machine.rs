@@ -3,7 +3,6 @@
 use super::MEMORY;
 use super::task::{Load, Task};
 use anyhow::{Context, Result, ensure};
-use peermon_client::{Client, Target};
 use peermon_testbed::{Daemon, DaemonSpec, TestDir};
 use std::fs;
 use std::io::Read;
@@ -23,7 +22,6 @@ pub(super) struct Machine {
     cpus: f64,
     /// One directory in version 2, and one for each controller in version 1.
     cgroups: Vec<PathBuf>,
-    socket: PathBuf,
     daemon: Option<Daemon>,
     load: Option<Child>,
 }
@@ -40,7 +38,6 @@ impl Machine {
         for index in 0..count {
             let name = format!("m{index}");
             let mut machine = Machine {
-                socket: PathBuf::new(),
                 name,
                 cpus,
                 cgroups: Vec::new(),
@@ -48,16 +45,16 @@ impl Machine {
                 load: None,
             };
             let created = machine.create_cgroups();
-            created.context("cannot create a cgroup; this benchmark needs root")?;
-            let seed = machines.first().and_then(|first| first.daemon.as_ref());
+            created.context("cannot create a cgroup")?;
+            let seed = machines.first().and_then(Machine::daemon);
             machine.start_daemon(peermon, directory, seed)?;
             machines.push(machine);
         }
         Ok(machines)
     }
 
-    pub(super) fn client(&self) -> Result<Client> {
-        Ok(Client::new(Target::Unix(self.socket.clone()), None)?)
+    pub(super) fn daemon(&self) -> Option<&Daemon> {
+        self.daemon.as_ref()
     }
 
     /// Replaces the background load.
@@ -153,7 +150,6 @@ impl Machine {
         spec.is_init = true;
 
         let daemon = Daemon::start(peermon, None, directory, spec)?;
-        self.socket = daemon.socket();
         self.daemon = Some(daemon);
         Ok(())
     }

@@ -17,9 +17,12 @@ use std::hint::black_box;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
+/// The machines that run a job at the same time. With more, they would wait for the disk.
+const CONCURRENT_JOBS: usize = 4;
 const PAGE_BYTES: u64 = 4096;
 /// The period in which a background thread works and then sleeps.
 const DUTY_CYCLE: Duration = Duration::from_millis(100);
@@ -37,14 +40,13 @@ pub(super) struct Job {
     pub(super) accesses: u32,
 }
 
-/// One working set for each process of a job. They are deleted on drop.
+/// One working set for each of the concurrent jobs. They are deleted on drop.
 pub(super) struct Files(Vec<PathBuf>);
 
 /// Creates the files next to `binary`, because the temporary directory can be in memory.
 pub(super) fn create_files(binary: &Path, kinds: &[Kind]) -> Result<Files> {
-    let count = kinds.iter().map(|kind| kind.machines).max().unwrap_or(0);
     let bytes = kinds.iter().map(|kind| kind.job.working_set).max();
-    let paths = (0..count).map(|rank| binary.with_file_name(format!("speedup-{rank}.data")));
+    let paths = (0..CONCURRENT_JOBS).map(|n| binary.with_file_name(format!("speedup-{n}.data")));
     let files = Files(paths.collect());
     for path in &files.0 {
         let mut file = File::create(path).with_context(|| path.display().to_string())?;
@@ -52,36 +54,64 @@ pub(super) fn create_files(binary: &Path, kinds: &[Kind]) -> Result<Files> {
             file.write_all(&vec![1; MIB as usize])?;
         }
         file.sync_all()?;
+        evict(path)?;
     }
     Ok(files)
 }
 
 impl Files {
-    /// Runs a job, and returns the seconds until it has ended on all `machines`.
-    pub(super) fn time(&self, job: &Job, machines: &[&Machine]) -> Result<f64> {
-        // A cached page would stay charged to the machine that read it first.
-        for path in &self.0 {
-            fadvise(File::open(path)?, 0, None, Advice::DontNeed)?;
-        }
+    /// Runs each kind of job on each machine, and returns the seconds by machine and then by kind.
+    pub(super) fn time_everywhere(
+        &self,
+        kinds: &[Kind],
+        machines: &[Machine],
+    ) -> Result<Vec<Vec<f64>>> {
+        let next = AtomicUsize::new(0);
+        let work = |file: &Path| -> Result<Vec<(usize, Vec<f64>)>> {
+            let mut results = Vec::new();
+            loop {
+                let index = next.fetch_add(1, Ordering::Relaxed);
+                let Some(machine) = machines.get(index) else {
+                    return Ok(results);
+                };
+                let seconds = kinds.iter().map(|kind| time(&kind.job, machine, file));
+                results.push((index, seconds.collect::<Result<_>>()?));
+            }
+        };
 
-        let started = Instant::now();
-        let mut processes = Vec::new();
-        for (machine, file) in machines.iter().zip(&self.0) {
-            let task = Task::Job {
-                threads: job.threads,
-                cpu_seconds: job.cpu_time.as_secs_f64(),
-                working_set: job.working_set,
-                accesses: job.accesses,
-                file: file.clone(),
-            };
-            processes.push(machine.worker(&task)?.spawn()?);
-        }
-        for mut process in processes {
-            let status = process.wait()?;
-            ensure!(status.success(), "a job failed: {status}");
-        }
-        Ok(started.elapsed().as_secs_f64())
+        std::thread::scope(|scope| {
+            let workers = Vec::from_iter(self.0.iter().map(|file| scope.spawn(|| work(file))));
+            let mut seconds = vec![Vec::new(); machines.len()];
+            for worker in workers {
+                for (index, times) in worker.join().expect("a worker does not panic")? {
+                    seconds[index] = times;
+                }
+            }
+            Ok(seconds)
+        })
     }
+}
+
+/// Runs one process of a job, and returns the seconds that it took.
+fn time(job: &Job, machine: &Machine, file: &Path) -> Result<f64> {
+    let task = Task::Job {
+        threads: job.threads,
+        cpu_seconds: job.cpu_time.as_secs_f64(),
+        working_set: job.working_set,
+        accesses: job.accesses,
+        file: file.into(),
+    };
+    let started = Instant::now();
+    let status = machine.worker(&task)?.status()?;
+    let seconds = started.elapsed().as_secs_f64();
+    ensure!(status.success(), "a job failed: {status}");
+    evict(file)?;
+    Ok(seconds)
+}
+
+/// Removes a file from the page cache, where it would stay charged to the machine that read it.
+fn evict(file: &Path) -> Result<()> {
+    Ok(fadvise(File::open(file)?, 0, None, Advice::DontNeed)?)
 }
 
 impl Drop for Files {
