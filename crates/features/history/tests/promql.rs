@@ -980,7 +980,7 @@ async fn many_metrics_of_many_instances_are_read_from_the_store_by_metric() -> T
     ) -> Result<Option<Vec<ArchivedSeries>>, Error> {
         let names = read.selectors[0].possible_values("__name__");
         if read.targets.len() > 1 && names.is_none_or(|names| names.len() > 2) {
-            return Err(Error::Invalid("this would scan the whole table".into()));
+            return Err(Error::Unavailable("this would scan the whole table".into()));
         }
         let keys = targets().flat_map(|name| METRICS.map(|metric| SeriesKey::new(&name, metric)));
         let found = keys.map(|key| ArchivedSeries {
