@@ -6,7 +6,7 @@
 
 use super::renames::first_heartbeat;
 use crate::store::worker::Worker;
-use peermon_model::{Extension, Snapshot};
+use peermon_model::{Extension, Snapshot, Timestamp};
 use peermon_promql::Millis;
 use peermon_runtime::Context;
 use peermon_storage::Store;
@@ -39,7 +39,7 @@ pub(crate) async fn advertise(cx: Context, worker: Worker) {
         let Ok((first, evicted)) = worker.run(read).await else {
             continue;
         };
-        start = start.or(first.map(|time| time.as_millis()));
+        start = start.or(first.map(Timestamp::as_millis));
         let until = evicted
             .map(|time| (time / ROUNDING + 2) * ROUNDING)
             .max(start);
