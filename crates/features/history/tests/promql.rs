@@ -883,7 +883,8 @@ async fn external_store_is_read_for_what_another_poller_has_evicted() -> TestRes
 
     // This is later than the start of every store.
     let second = ago(0, 1) + 600;
-    let fixture = Fixture::new(2);
+    let mut fixture = Fixture::new(2);
+    fixture.publish(1, "polled", "other", [(ago(0, 1), 1.0)]);
     let cx = fixture.cluster.node(0);
     cx.router.peer_call(&second, archive);
     cx.host
@@ -893,9 +894,13 @@ async fn external_store_is_read_for_what_another_poller_has_evicted() -> TestRes
 
     let other = fixture.cluster.node(1).host;
     let until = time(second + 1).as_millis().to_le_bytes();
-    other.advertise(peermon_model::Extension::HOLDINGS, Some(Vec::new()));
     other.advertise(peermon_model::Extension::EVICTED, Some(until.into()));
-    assert_eq!(values(&cx.call(&request).await?), [1.0]);
+    // The other node counts only once it has announced that it records a target.
+    let found = eventually("the store is read", async || {
+        let found = cx.call(&request).await.expect("an answer");
+        (!found.series.is_empty()).then_some(found)
+    });
+    assert_eq!(values(&found.await), [1.0]);
     Ok(())
 }
 
