@@ -774,10 +774,20 @@ await step("a killed node is shown as down in the overview and the table", async
   );
 });
 
-await step("a zone whose only node is killed is unreachable on the world map", async () => {
+await step("a zone is unreachable on the world map, unless its nodes are only off", async () => {
   await visit("#/zones");
   demo.nodes.get("replay-idle-desktop").signal("SIGKILL");
-  await page.getByRole("img", { name: /^World map.*tokyo: unreachable.*no updates/ }).waitFor();
+  await page.getByRole("img", { name: /^World map.*tokyo: 0 up/ }).waitFor();
+
+  // The other node in this zone was killed above.
+  const server = demo.nodes.get("replay-file-server");
+  server.signal("SIGSTOP");
+  try {
+    await page.getByRole("img", { name: /^World map.*chicago: unreachable.*no updates/ }).waitFor();
+  } finally {
+    server.signal("SIGCONT");
+  }
+  await page.getByRole("img", { name: /^World map.*chicago: 1 up/ }).waitFor();
 });
 
 await step("a suspended daemon is reported until it resumes", async () => {

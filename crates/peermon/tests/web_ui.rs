@@ -53,7 +53,10 @@ fn run(script: &str) -> Result<()> {
         String::from_utf8_lossy(&out.stdout),
         String::from_utf8_lossy(&out.stderr)
     );
-    ensure!(out.status.success(), "{output}");
+    // The summary of a run shows only the first lines of an error.
+    let failure = output.find("FAILED ").unwrap_or(0);
+    let (before, failure) = output.split_at(failure);
+    ensure!(out.status.success(), "{failure}\nEarlier output:\n{before}");
     report(&output);
     Ok(())
 }

@@ -14,5 +14,7 @@ export function withoutExpectedSilence(zone: ZoneView): ZoneView {
   const nodes = table.list().filter(({ view }) => view.zone === zone.name);
   const isOff =
     !zone.partial && nodes.length > 0 && nodes.every(({ view }) => view.state === "off");
-  return isOff ? { ...zone, stale: false } : zone;
+  if (!isOff) return zone;
+  // The totals are those of the zone's last update, when a node was still up.
+  return { ...zone, stale: false, totals: zone.totals && { ...zone.totals, up: 0, cpu_busy: 0 } };
 }
