@@ -5,12 +5,14 @@ use crate::config::Config;
 use crate::host::DaemonHost;
 use crate::message::Message;
 use crate::peers::{self, Membership, PeerDirectory};
+use crate::realtime::lower_thread_priority;
 use crate::safe_mode::Run;
 use crate::shared::Shared;
 use crate::{clock, daemon_series, journal, panics};
 use peermon_admin::{State, Store};
 use peermon_model::Principal;
 use peermon_model::memory::{Pool, Reservation};
+use peermon_platform::Workers;
 use peermon_platform::thread::Thread;
 use peermon_runtime::{Context, Router, panic};
 use peermon_settings::Token;
@@ -25,10 +27,6 @@ use tokio::sync::oneshot;
 
 /// Maximum threads for blocking work. They start on demand.
 const WORKERS_MAX: usize = 64;
-/// An idle worker ends after this time, so that a burst does not hold its memory for good.
-const WORKER_IDLE_MAX: Duration = Duration::from_secs(10);
-/// The time between the empty jobs that keep one worker.
-const WORKER_PING_INTERVAL: Duration = Duration::from_secs(7);
 /// File descriptors for a connection to and from every node, and for API clients.
 const OPEN_FILES: u64 = 16_384;
 /// Interval between checks for expired series and connections.
@@ -79,16 +77,17 @@ impl Runtime {
         let runtime = Builder::new_current_thread()
             .enable_all()
             .max_blocking_threads(WORKERS_MAX)
-            .thread_keep_alive(WORKER_IDLE_MAX)
-            .thread_name("worker")
-            .on_thread_start(crate::realtime::lower_thread_priority)
+            .thread_name("resolver")
+            .on_thread_start(lower_thread_priority)
             .build()?;
+        let workers = Workers::attach(runtime.handle(), WORKERS_MAX, lower_thread_priority);
 
         let handle = shared
             .features
             .runtime
             .get_or_init(|| runtime.handle().clone());
         let _entered = handle.enter();
+        peermon_platform::spawn(peermon_platform::keep_resolver_thread());
         let mut started = Runtime {
             handle: handle.clone(),
             context: wire(config, shared, membership, cluster, run.as_ref()),
@@ -111,6 +110,7 @@ impl Runtime {
             }
             // Do not wait for hung workers.
             runtime.shutdown_background();
+            drop(workers);
         })?;
         started.running = Some((stop, thread));
         Ok(started)
@@ -199,7 +199,6 @@ fn wire(
 async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport, owns_process: bool) {
     let mut ticker = cx.rounds.ticker(MAINTENANCE_INTERVAL);
     let mut trimmed = clock::now();
-    let mut pinged = None;
     let mut full_pools = crate::memory::FullPools::default();
     let mut vitals = cx.memory.reservation(Pool::Vitals, Principal::Daemon);
     let mut rounds_awake = ROUNDS_BEFORE_EXPIRY;
@@ -211,10 +210,6 @@ async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport, owns_p
             if is_due {
                 trimmed = clock::now();
             }
-        }
-        if pinged.is_none_or(|at| clock::now().since(at) >= WORKER_PING_INTERVAL) {
-            keep_one_worker();
-            pinged = Some(clock::now());
         }
         panics::report(&cx);
         if rounds_awake >= ROUNDS_BEFORE_EXPIRY {
@@ -246,12 +241,6 @@ fn account_for_vitals(shared: &Shared, memory: &mut Reservation) {
     let bytes = history.stats().bytes;
     drop(history);
     memory.set(bytes);
-}
-
-/// Tokio panics if it has no worker and cannot spawn one. Calling this more often than
-/// [`WORKER_IDLE_MAX`] keeps the daemon working on a host that has run out of threads.
-fn keep_one_worker() {
-    drop(peermon_platform::spawn_blocking(|| ()));
 }
 
 fn raise_open_file_limit() {

@@ -1,11 +1,14 @@
 //! Runs tasks on a separate thread.
 
-use crate::{simulated, spawn};
+use crate::{Workers, simulated, spawn};
 use std::io;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_util::context::TokioContext;
+
+/// The most threads for the blocking work of one executor, as in tokio. Its callers have their own, lower limits.
+const WORKERS_MAX: usize = 512;
 
 /// A thread with its own runtime, for tasks that must not delay others. It exits when this is
 /// dropped, so the owner should abort its tasks first.
@@ -53,6 +56,7 @@ fn start_runtime(name: &str, stopped: oneshot::Receiver<()>) -> io::Result<Handl
     // The runtime is created on the thread, because it cannot be dropped within another one.
     let run = move || match Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => {
+            let _workers = Workers::attach(runtime.handle(), WORKERS_MAX, || ());
             sender.send(Ok(runtime.handle().clone())).ok();
             runtime.block_on(stopped).ok();
             // A read from a dead file server may never return.

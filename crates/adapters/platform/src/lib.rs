@@ -11,10 +11,12 @@ pub mod heap;
 mod machine;
 mod task;
 pub mod thread;
+mod workers;
 
 pub use executor::Executor;
 pub use machine::{BoxFuture, HttpRequest, Machine, Stream, enter, simulated};
 pub use task::{spawn, spawn_blocking};
+pub use workers::{Workers, keep_resolver_thread};
 
 use ring::rand::{SecureRandom, SystemRandom};
 

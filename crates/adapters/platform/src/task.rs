@@ -1,9 +1,12 @@
 //! Tasks, which run on a tokio runtime.
 
+use crate::workers::Pool;
 use crate::{BoxFuture, Machine, enter, simulated};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -18,13 +21,14 @@ pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) 
     tokio::spawn(task)
 }
 
-/// Like [`tokio::task::spawn_blocking`]. `work` may wait only through [`crate::thread`].
+/// Like [`tokio::task::spawn_blocking`], but on the runtime's [`crate::Workers`] if it has them. `work` may wait only
+/// through [`crate::thread`].
 pub fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
     let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
     let Some(machine) = simulated() else {
-        return tokio::task::spawn_blocking(work);
+        return spawn_on_worker(work);
     };
     let (sender, result) = oneshot::channel();
     let thread = machine.thread(Box::new(move || drop(sender.send(work()))));
@@ -32,6 +36,26 @@ pub fn spawn_blocking<T: Send + 'static>(
         thread.await;
         result.await.expect("the work has finished")
     })
+}
+
+fn spawn_on_worker<T: Send + 'static>(work: Box<dyn FnOnce() -> T + Send>) -> JoinHandle<T> {
+    let runtime = Handle::current();
+    let Some(pool) = Pool::of(&runtime) else {
+        return runtime.spawn_blocking(work);
+    };
+    let (sender, result) = oneshot::channel();
+    let task = spawn(async move {
+        let result: std::thread::Result<T> = result.await.expect("a pool runs every job");
+        result.unwrap_or_else(|panic| resume_unwind(panic))
+    });
+    pool.run(Box::new(move || {
+        let _entered = runtime.enter();
+        // The receiver is gone if the task was aborted, or the runtime has stopped.
+        if !sender.is_closed() {
+            sender.send(catch_unwind(AssertUnwindSafe(work))).ok();
+        }
+    }));
+    task
 }
 
 /// A future that is polled and dropped on a simulated machine.

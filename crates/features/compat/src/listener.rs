@@ -94,7 +94,7 @@ async fn respond(cx: Context, port: Port, config: Arc<Config>, stream: TcpStream
     let mut client = TcpClient::new(stream);
     let table = cx.host.table();
     let now = cx.host.now();
-    let encoded = tokio::task::spawn_blocking(move || (port.encode)(&table, now, &config));
+    let encoded = peermon_runtime::blocking(move || (port.encode)(&table, now, &config));
     let Ok(bytes) = encoded.await else { return };
 
     let send = async {

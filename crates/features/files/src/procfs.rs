@@ -135,7 +135,9 @@ impl Sampler {
             let _permit = permit;
             read_file(&path)
         };
-        let (text, cost) = tokio::task::spawn_blocking(|| measure_cpu(read)).await?;
+        let (text, cost) = peermon_runtime::blocking(|| measure_cpu(read))
+            .await
+            .map_err(io::Error::other)?;
         Ok((text?, cost))
     }
 }

@@ -39,12 +39,12 @@ impl Reader {
         // The thread holds the permit, so that cancelled requests cannot accumulate work.
         let permit = Arc::clone(&self.reads).acquire_owned().await;
         let root = host_root(&self.cx);
-        let task = tokio::task::spawn_blocking(move || {
+        let task = peermon_runtime::blocking(move || {
             let _permit = permit;
             read(&root)
         });
 
-        let result = task.await.unwrap_or_else(|error| Err(error.into()));
+        let result = task.await?;
         result.map_err(|error| {
             let name = self.cx.host.name();
             Error::Unavailable(format!("{name} cannot read {what}: {error}"))

@@ -50,7 +50,7 @@ impl Measure {
             Measure::Heap | Measure::MountMemory => baseline + 4096,
             Measure::Pool(_) => usize::MAX,
             Measure::OtherDescriptors => baseline + 3,
-            Measure::Threads => baseline + 4,
+            Measure::Threads => baseline + 8,
             // Their number follows the faults, with one in each direction and one closing for each peer.
             Measure::PeerConnections => 3 * peers,
         }
@@ -207,10 +207,7 @@ fn measure_process(pid: u32) -> Result<Vec<(Measure, usize)>> {
         .filter_map(|entry| fs::read_link(entry.ok()?.path()).ok())
         .partition(|target| peer_sockets.contains(&*target.to_string_lossy()));
 
-    // The pool for blocking work has a limit, and under steady load keeps the size of its last peak.
-    let names = fs::read_dir(format!("/proc/{pid}/task"))?
-        .filter_map(|task| fs::read_to_string(task.ok()?.path().join("comm")).ok());
-    let threads = names.filter(|name| name != "worker\n").count();
+    let threads = fs::read_dir(format!("/proc/{pid}/task"))?.count();
     Ok(vec![
         (Measure::OtherDescriptors, others.len()),
         (Measure::Threads, threads),
