@@ -152,13 +152,12 @@ audit: ## Check dependencies against the RustSec advisories (needs internet acce
 
 # Large simulations access gigabytes at random. These settings make glibc use huge pages for the heap.
 HUGE_PAGES := GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.top_pad=0x4000000:glibc.malloc.mmap_threshold=0x1000000
-BENCH_PROFILE := $(if $(filter gossip,$(NAME)),sim,release)
 BENCH_RUNS_DAEMONS := $(filter-out gossip placement,$(NAME))
 .PHONY: bench
 bench: $(if $(BENCH_RUNS_DAEMONS),$(RELEASE_BUILD)) ## Run a benchmark, or list them; NAME=site OPTIONS=--help PEERMON=FILE
 	@dev/xtask/deps.sh $(if $(BENCH_RUNS_DAEMONS),bench,build)
-	@$(CARGO) build --locked --profile $(BENCH_PROFILE) -p peermon-bench
-	@$(if $(filter gossip,$(NAME)),$(HUGE_PAGES)) "$(TARGET)/$(BENCH_PROFILE)/peermon-bench" \
+	@$(CARGO) build --locked --release -p peermon-bench
+	@$(if $(filter gossip,$(NAME)),$(HUGE_PAGES)) "$(TARGET)/release/peermon-bench" \
 		--peermon "$(RELEASE_BINARY)" $(or $(NAME),--help) $(OPTIONS)
 
 .PHONY: deps

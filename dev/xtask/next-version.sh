@@ -16,5 +16,5 @@ patch --quiet --strip 1 --directory "$copy" <dev/xtask/next-version.patch >&2 ||
 
 cd "$copy"
 # With these targets, the dependencies have the same features as in the tests.
-CARGO_TARGET_DIR=target CARGO_INCREMENTAL=0 cargo build --quiet --locked --workspace --bin peermon --examples
+CARGO_TARGET_DIR=target cargo build --quiet --locked --workspace --bin peermon --examples
 echo "$copy/target/debug/peermon"

@@ -1,7 +1,7 @@
 //! Measures bandwidth and row age in a cluster with several zones.
 //!
 //! ```sh
-//! cargo run --profile sim -p peermon-sim --example zones -- ZONE_SIZE ZONES
+//! cargo run --release -p peermon-sim --example zones -- ZONE_SIZE ZONES
 //! ```
 //!
 //! Optional further arguments, in order:
