@@ -16,7 +16,7 @@ DEMO_TARGETS := --workspace --bin peermon --example promqltest
 .PHONY: demo
 demo: web-if-possible ## Build and run a small cluster on loopback; stop it with Ctrl-C
 	@dev/xtask/deps.sh build
-	@[ -x "$(TARGET)/debug/peermon" ] || echo "The first build compiles about 400 crates, which takes about 14 minutes on two cores. Later ones are much faster."
+	@[ -x "$(TARGET)/debug/peermon" ] || echo "The first build compiles about 400 crates, which takes about 8 minutes on two cores. Later ones are much faster."
 	@$(CARGO) build --locked $(DEMO_TARGETS)
 	@exec "$(TARGET)/debug/peermon" demo
 
