@@ -47,8 +47,11 @@ fn expressions(dashboard: &str) -> Result<Vec<String>> {
 fn check_dashboard(dashboard: &str, server: SocketAddr, prefix: &str) -> Result<()> {
     let expressions = expressions(dashboard)?;
     ensure!(!expressions.is_empty());
-    // The machine may have no GPU.
-    for expression in expressions.iter().filter(|e| !e.contains("_gpu_")) {
+    // The machine may have no GPU, and a chroot has no mounted file system.
+    let mounts = std::fs::read_to_string("/proc/self/mounts")?;
+    let has_root = mounts.lines().any(|m| m.split(' ').nth(1) == Some("/"));
+    let applies = |e: &&String| !e.contains("_gpu_") && (has_root || !e.contains("_fs_"));
+    for expression in expressions.iter().filter(applies) {
         wait_for(expression, TIMEOUT, || {
             let series = query(server, prefix, expression)?;
             let is_finite = |series: &Value| {
