@@ -153,3 +153,8 @@ fn unfinished_takeover_holds_no_alert_of_another_job() -> Result<()> {
 fn series_of_a_removed_target_may_end_between_two_steps() -> Result<()> {
     run(&["scenarios/removed-between-steps.toml"]).map(drop)
 }
+
+#[test]
+fn join_holds_its_alert_while_the_other_job_is_unpolled() -> Result<()> {
+    run(&["scenarios/join-with-unpolled-job.toml"]).map(drop)
+}

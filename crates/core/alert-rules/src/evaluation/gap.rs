@@ -18,7 +18,8 @@ pub const LOOKBACK: Duration = Duration::from_millis(peermon_promql::LOOKBACK as
 pub struct Gap {
     /// The name of the node or target whose data is missing.
     pub name: String,
-    /// The labels that the missing series are known to have. If the set is empty, the gap affects every result.
+    /// The labels of the results that can depend on the missing series (see [`Gap::in_results_of`]). If the set is
+    /// empty, the gap affects every result.
     pub(crate) labels: LabelSet,
     /// Why the data is missing.
     pub cause: GapCause,
@@ -51,6 +52,23 @@ impl Gap {
         self.labels
             .iter()
             .all(|(name, own)| labels.get(name).is_none_or(|value| value == own))
+    }
+
+    /// Converts a gap in the series that `rule` selects into a gap in its results, by dropping the labels across which
+    /// the rule combines series. For example, the results of `a{job="app"} * on (instance) b{job="db"}` have
+    /// `job="app"`, but also depend on series with `job="db"`.
+    ///
+    /// A gap in series that have ended keeps its labels. Prometheus lacks those series too, so the other results are
+    /// correct without them.
+    pub(crate) fn in_results_of(mut self, rule: &CompiledRule) -> Gap {
+        let has_ended = self.cause == GapCause::Down && !self.is_in_window;
+        if !has_ended {
+            self.labels.retain(|name, _| match name {
+                JOB => rule.is_per_job(),
+                _ => rule.is_per_label(name),
+            });
+        }
+        self
     }
 
     /// Returns whether this gap alone could make `rule` match, as missing samples can for `sum(x) < 10`.

@@ -96,7 +96,8 @@ pub(crate) fn find(
             }
         }
     }
-    gaps.into_iter().collect()
+    let in_results = gaps.into_iter().map(|gap| gap.in_results_of(eval.rule));
+    Vec::from_iter(BTreeSet::from_iter(in_results))
 }
 
 impl<'a> Input<'a> {

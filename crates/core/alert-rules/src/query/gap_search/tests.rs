@@ -385,3 +385,18 @@ fn window_has_a_gap_while_it_covers_lost_history() {
         &[],
     );
 }
+
+#[test]
+fn gap_affects_all_results_that_the_rule_combines_it_with() {
+    let when = "x > on () group_left avg(x)";
+    check(
+        "the target may still have samples",
+        &Case { when, ..TARGET },
+        &["* Unanswered last-values"],
+    );
+    check(
+        "the series have ended with their host",
+        &Case { when, ..HOST },
+        &["n2 Down last-values"],
+    );
+}

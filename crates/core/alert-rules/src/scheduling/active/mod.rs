@@ -94,7 +94,8 @@ impl Round<'_> {
             .iter()
             .filter(|(metric, _)| is_input(metric));
         let gaps = BTreeSet::from_iter(inputs.flat_map(|(_, gaps)| gaps.iter()));
-        gaps.into_iter().cloned().collect()
+        let in_results = gaps.into_iter().map(|gap| gap.clone().in_results_of(rule));
+        in_results.collect()
     }
 
     /// Returns how `rule` depends on recording rules.
