@@ -158,3 +158,8 @@ fn series_of_a_removed_target_may_end_between_two_steps() -> Result<()> {
 fn join_holds_its_alert_while_the_other_job_is_unpolled() -> Result<()> {
     run(&["scenarios/join-with-unpolled-job.toml"]).map(drop)
 }
+
+#[test]
+fn sender_that_missed_a_reinstallation_agrees_on_the_id_of_an_alert() -> Result<()> {
+    run(&["scenarios/reinstall-while-sender-is-down.toml"]).map(drop)
+}

@@ -132,8 +132,7 @@ impl Orphans {
             };
             let held_since = orphan.held.take().map_or(now, |(since, _)| since);
             let labels = LabelSet::from(episode.alert.rule_labels());
-            // Ignore the `-<origin>` suffix that the log adds to an alert ID that collides with another.
-            if firing.contains(episode.alert.id.split('-').next().unwrap_or_default()) {
+            if firing.contains(&episode.alert.id) {
                 if orphan.was_found
                     && rule.scope() == Scope::Local
                     && result.present.gaps.is_empty()

@@ -7,7 +7,7 @@
 
 use super::budget::Share;
 use super::entry::{PAST_MAX, SEEN_MAX, copy_of, hearsay_of};
-use super::episode::{End, EndReason, Episode, Kind};
+use super::episode::{End, EndReason, Episode};
 use super::finished::Finished;
 use super::{Certainty, Changes, ENTRY_BASE_BYTES, Entry, Log, RETENTION, RUNS_MAX, Stream};
 use peermon_alert_rules::cluster::snapshot::{NodeSnapshot, is_live};
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 /// The maximum size of one episode or entry. Templates expand to much less, unless labels are huge.
 const RECORD_BYTES_MAX: usize = 256 << 10;
-/// The maximum length of an alert ID. An ID normally has 16 bytes and an optional suffix.
+/// The maximum length of an alert ID. An ID normally has 16 bytes.
 const ID_BYTES_MAX: usize = 64;
 /// The maximum length of a record's `via`, the list of the nodes that relayed the record.
 const VIA_MAX: usize = 16;
@@ -241,14 +241,13 @@ impl Log {
         &mut self,
         snapshot: &NodeSnapshot<'_>,
         trust: &Trust<'_>,
-        mut new: Episode,
+        new: Episode,
         rejected: &mut Rejected,
     ) {
         if self.is_finished(&new.id) {
             return;
         }
         let from = trust.stream;
-        self.keep_alerts_apart(snapshot, &mut new);
         let Some(old) = self.episode(&new.id) else {
             if new.id.origin == self.me && new.id.run == self.run {
                 rejected.invalid += 1;
@@ -279,42 +278,6 @@ impl Log {
             add_relays(&mut merged.via, &old_relays);
         }
         self.put_episode(snapshot.now, merged, is_copy.then_some(from));
-    }
-
-    /// Appends the origin to the alert's ID if the ID could collide with a different alert. A node chooses its alert
-    /// IDs, and could otherwise hide or resolve another node's alerts.
-    fn keep_alerts_apart(&self, snapshot: &NodeSnapshot<'_>, episode: &mut Episode) {
-        let origin = episode.id.origin;
-        let suffix = format!("-{}", origin.short());
-        let alert = &episode.alert;
-        if origin == self.me || alert.id.ends_with(&suffix) {
-            return;
-        }
-
-        let is_host_alert = |e: &Episode| e.kind == Kind::Own && e.alert.producer.is_none();
-        let needs_suffix = match self.episode(&episode.id) {
-            // If the log already has this episode, add the suffix only if the stored copy has it. The exception is a
-            // stored copy without the suffix whose alert ID or node differs: the last arm checks that case like a new
-            // episode.
-            Some(old) if old.alert.id.ends_with(&suffix) => true,
-            Some(old) if old.alert.id == alert.id && old.alert.node == alert.node => false,
-            _ => {
-                let differs = |other: &Episode| {
-                    other.id.origin != origin
-                        && (other.alert.name != alert.name
-                            || other.alert.node != alert.node
-                            || (other.kind == Kind::Posted) != (episode.kind == Kind::Posted)
-                            || is_host_alert(other) != is_host_alert(episode))
-                };
-                let is_impostor = is_host_alert(episode) && speaks_for_another(snapshot, episode);
-                is_impostor
-                    || alert.id.contains('-')
-                    || self.episodes_of(&alert.id).any(|item| differs(&item.value))
-            }
-        };
-        if needs_suffix {
-            Arc::make_mut(&mut episode.alert).id += &suffix;
-        }
     }
 
     fn merge_finished(
@@ -464,17 +427,6 @@ fn is_valid(episode: &Episode) -> bool {
         && episode.id.number < u32::MAX
         && episode.size() <= RECORD_BYTES_MAX
         && times.all(|time| (Timestamp(0)..TIME_MAX).contains(&time))
-}
-
-/// Returns whether the episode's origin has raised an alert in another member's name: the alert's `node` is the name of
-/// a member, but not the name of the origin.
-fn speaks_for_another(snapshot: &NodeSnapshot<'_>, episode: &Episode) -> bool {
-    let name = episode.alert.node.as_str();
-    let origin = snapshot.table.node(&episode.id.origin);
-    origin.is_some_and(|origin| origin.record.name.as_str() != name)
-        && snapshot
-            .members()
-            .any(|node| node.record.name.as_str() == name)
 }
 
 /// Returns whether two copies of an entry have the same version and state. The list of relaying nodes (`via`) is

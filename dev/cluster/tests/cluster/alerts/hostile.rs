@@ -80,21 +80,6 @@ fn standby_cannot_keep_the_lease_from_the_owner() {
 
 #[test]
 #[ignore = "system: slow simulation"]
-fn report_cannot_hide_the_alert_of_another_node() {
-    for (liar, victim) in [(PLAIN, VICTIM), (VICTIM, PLAIN)] {
-        run(5, async |sim| {
-            let episode = open_episode(&sim, victim).await;
-            let mut suppressed = episode["alert"].clone();
-            suppressed["suppressed"] = "forged".into();
-            let same_id = other_alert(&episode, suppressed["id"].as_str().expect("an ID"));
-            forge_alerts(&sim, liar, [suppressed, same_id]);
-            assert!(is_delivered_after(&sim, victim, 30).await);
-        });
-    }
-}
-
-#[test]
-#[ignore = "system: slow simulation"]
 fn node_with_many_alerts_takes_turns_with_the_others() {
     run(5, async |sim| {
         sim.receiver().delay = Duration::from_secs(3);
