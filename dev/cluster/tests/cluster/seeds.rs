@@ -163,3 +163,8 @@ fn join_holds_its_alert_while_the_other_job_is_unpolled() -> Result<()> {
 fn sender_that_missed_a_reinstallation_agrees_on_the_id_of_an_alert() -> Result<()> {
     run(&["scenarios/reinstall-while-sender-is-down.toml"]).map(drop)
 }
+
+#[test]
+fn returning_owner_continues_an_alert_that_began_without_it() -> Result<()> {
+    run(&["scenarios/incident-while-unplugged.toml"]).map(drop)
+}

@@ -219,6 +219,8 @@ pub struct ActiveRule {
     deferred: Option<Timestamp>,
     /// Why the last evaluation over this node's own data failed or was incomplete.
     error: Option<String>,
+    /// Whether other nodes may have had samples that the last query could not read, as during a partition.
+    was_out_of_touch: bool,
     /// Why the last query failed or was incomplete.
     query_error: Option<QueryError>,
     /// The number of alerts that the last evaluation left out, because they exceeded the rule's limit on the number or
@@ -293,6 +295,7 @@ impl ActiveRule {
             buffer_retry: BufferRetry::default(),
             deferred: None,
             error: None,
+            was_out_of_touch: false,
             query_error: None,
             excess: 0,
         };

@@ -286,6 +286,7 @@ impl ActiveRule {
             live.spill(Buffered::BuiltIn);
         }
         self.note_gaps(&eval, &result);
+        self.replay_after_lost_contact(&eval, request);
         if let Some(excess) = excess {
             self.query_error = Some(QueryError::Failed(excess));
         }
@@ -355,6 +356,26 @@ impl ActiveRule {
             && has_timers
             && has_lacked_data
             && result.present.gaps.is_empty()
+    }
+
+    /// Repeats the takeover of a cluster-scope rule with timers once this node can read all samples again. An alert may
+    /// have begun meanwhile. For example, the owner of a rule with `for: 1h` is unplugged for two hours. On its return, it
+    /// must not show as pending an alert that the standby has long been firing.
+    fn replay_after_lost_contact(&mut self, eval: &EvalContext<'_>, request: &EvaluateRule) {
+        if self.rule.scope() != Scope::Cluster || self.rule.memory().is_none() {
+            return;
+        }
+        let is_out_of_touch = eval.snapshot.is_minority()
+            || !eval.placement.unpolled.is_empty()
+            || matches!(self.query_error, Some(QueryError::Incomplete(_)));
+        let was_out_of_touch = std::mem::replace(&mut self.was_out_of_touch, is_out_of_touch);
+        if was_out_of_touch && !is_out_of_touch && !request.is_takeover {
+            tracing::debug!(
+                rule = self.rule.name(),
+                "a rule has its data again, and looks for alerts that began without it"
+            );
+            self.groups.take(SeriesGroup::default(), false);
+        }
     }
 
     fn note_gaps(&mut self, eval: &EvalContext<'_>, result: &RuleResult) {
