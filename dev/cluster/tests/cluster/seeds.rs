@@ -168,3 +168,8 @@ fn sender_that_missed_a_reinstallation_agrees_on_the_id_of_an_alert() -> Result<
 fn returning_owner_continues_an_alert_that_began_without_it() -> Result<()> {
     run(&["scenarios/incident-while-unplugged.toml"]).map(drop)
 }
+
+#[test]
+fn irate_of_a_removed_target_keeps_its_last_value() -> Result<()> {
+    run(&["scenarios/removed-after-reboots.toml"]).map(drop)
+}

@@ -86,16 +86,17 @@ pub(crate) fn identity(labels: &Labels) -> Labels {
 impl<'a> Oracle<'a> {
     pub(crate) fn new(scenario: &'a Scenario, record: &Record) -> Oracle<'a> {
         let phase = |number| (number < 8).then_some(number / 2 * scenario.interval / 4);
-        let mut servers =
-            Vec::from_iter((0..SERVERS).map(|number| Server::run(scenario, number, phase(number))));
+        let mut servers = Vec::from_iter((0..SERVERS).map(|number| {
+            let scraping = [Scraping::Complete, Scraping::Lossy][number as usize % 2];
+            Server::run(scenario, number, phase(number), scraping)
+        }));
         // A cluster scrapes a new target at once, as a server with just that phase would.
         for fault in &scenario.faults {
             if matches!(fault.kind, FaultKind::TargetRemoved { .. }) {
-                servers.push(Server::run(
-                    scenario,
-                    0,
-                    Some(fault.end() % scenario.interval),
-                ));
+                let phase = Some(fault.end() % scenario.interval);
+                for scraping in [Scraping::Complete, Scraping::PromptRemoval] {
+                    servers.push(Server::run(scenario, 0, phase, scraping));
+                }
             }
         }
 
@@ -129,6 +130,18 @@ impl<'a> Oracle<'a> {
     }
 }
 
+/// Which scrapes a server makes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scraping {
+    /// It loses no scrape, and notices the removal of a target as late as it may.
+    Complete,
+    /// It loses no scrape, and notices the removal of a target at once. If a counter was rising then, its `irate` stays
+    /// positive for the whole window.
+    PromptRemoval,
+    /// It loses every scrape that a cluster may lose, and notices the removal of a target at once.
+    Lossy,
+}
+
 /// One Prometheus.
 struct Server {
     store: Store,
@@ -137,8 +150,13 @@ struct Server {
 }
 
 impl Server {
-    /// Those with an odd `number` lose scrapes. Without a `common_phase`, each target has its own.
-    fn run(scenario: &Scenario, number: u32, common_phase: Option<u32>) -> Server {
+    /// `number` chooses the phase of the evaluations. Without a `common_phase`, it also gives each target its own.
+    fn run(
+        scenario: &Scenario,
+        number: u32,
+        common_phase: Option<u32>,
+        scraping: Scraping,
+    ) -> Server {
         let random = &mut Random::new(number.into());
         let interval = scenario.interval;
         let first = common_phase.unwrap_or(number / 2 * interval / 4);
@@ -154,7 +172,7 @@ impl Server {
                     job,
                     target,
                     scenario.node_label(job, target),
-                    scrapes(scenario, job, target, phase, number % 2 == 1),
+                    scrapes(scenario, job, target, phase, scraping),
                 );
             }
         }
@@ -208,12 +226,16 @@ fn scrapes<'a>(
     job: &'a Job,
     target: usize,
     phase: u32,
-    is_lossy: bool,
+    scraping: Scraping,
 ) -> BTreeMap<i64, Scrape<'a>> {
+    let is_lossy = scraping == Scraping::Lossy;
     let lost = is_lossy.then(|| scenario.lost_scrapes(job, target));
     let cut_off = scenario.when(|time| scenario.fakes_outage(time));
     let removed = scenario.removal(job, target);
-    let removed = if is_lossy { removed.may } else { removed.must };
+    let removed = match scraping {
+        Scraping::Complete => removed.must,
+        Scraping::PromptRemoval | Scraping::Lossy => removed.may,
+    };
 
     let first = i64::from(phase) - 2 * i64::from(scenario.interval);
     let mut scrapes = BTreeMap::new();
