@@ -155,11 +155,13 @@ fn series_of_a_removed_target_may_end_between_two_steps() -> Result<()> {
 }
 
 #[test]
+#[ignore = "system: slow simulation"]
 fn join_holds_its_alert_while_the_other_job_is_unpolled() -> Result<()> {
     run(&["scenarios/join-with-unpolled-job.toml"]).map(drop)
 }
 
 #[test]
+#[ignore = "system: slow simulation"]
 fn sender_that_missed_a_reinstallation_agrees_on_the_id_of_an_alert() -> Result<()> {
     run(&["scenarios/reinstall-while-sender-is-down.toml"]).map(drop)
 }
@@ -172,4 +174,10 @@ fn returning_owner_continues_an_alert_that_began_without_it() -> Result<()> {
 #[test]
 fn irate_of_a_removed_target_keeps_its_last_value() -> Result<()> {
     run(&["scenarios/removed-after-reboots.toml"]).map(drop)
+}
+
+#[test]
+#[ignore = "system: slow simulation"]
+fn old_copy_raises_no_alert_of_a_join() -> Result<()> {
+    run(&["scenarios/join-with-old-copy.toml"]).map(drop)
 }

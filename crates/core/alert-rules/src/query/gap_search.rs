@@ -215,8 +215,23 @@ impl Search<'_> {
         let hidden = instances
             .iter()
             .filter(|instance| held.may_contain(instance) && !self.is_recorded_elsewhere(instance));
-        gaps.extend(hidden.map(|instance| gap(instance)));
+        gaps.extend(hidden.map(|instance| Gap {
+            has_only_stale_samples: self.is_joined_with_stale_value(instance),
+            ..gap(instance)
+        }));
         gaps
+    }
+
+    /// Returns whether the rule joins several jobs of `instance`, and the selected series have a value that is
+    /// not current. The evaluator may poll only the other job, and the value may be from a copy that ended minutes ago.
+    fn is_joined_with_stale_value(&self, instance: &str) -> bool {
+        let rule = self.eval.rule;
+        if !rule.is_per_instance() || rule.is_per_job() {
+            return false;
+        }
+        self.inputs.iter().any(|input| {
+            input.instance == instance && input.until > self.request.time && !self.is_current(input)
+        })
     }
 
     /// Returns whether the nodes that answered the query have current samples of all selected series of `instance`. If

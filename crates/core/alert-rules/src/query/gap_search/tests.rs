@@ -400,3 +400,25 @@ fn gap_affects_all_results_that_the_rule_combines_it_with() {
         &["n2 Down last-values"],
     );
 }
+
+#[test]
+fn join_is_not_confirmed_by_an_old_copy_of_a_node_that_does_not_answer() {
+    let silent = Case {
+        when: r#"x{job="db"} > 5 and on (instance) x{job="web"}"#,
+        state: MemberState::Alive,
+        ..TARGET
+    };
+    check(
+        "a join",
+        &silent,
+        &["db1 Unanswered", "db1 Unanswered stale"],
+    );
+    check(
+        "one job",
+        &Case {
+            when: TARGET.when,
+            ..silent
+        },
+        &["db1 Unanswered"],
+    );
+}
