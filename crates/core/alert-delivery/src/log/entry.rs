@@ -73,8 +73,10 @@ pub(crate) struct Flush {
     pub(crate) group: u64,
     /// When the attempt began.
     pub(crate) time: Timestamp,
-    /// Whether the message listed all firing alerts of the group, and so served as their reminder.
-    pub(crate) is_complete: bool,
+    /// The time of the latest message, up to this one, that listed all firing alerts of the group, and so served as
+    /// their reminder. Each record carries it on, because it may replace the only record of that message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) last_complete: Option<Timestamp>,
 }
 
 /// Identifies one write of an entry. `count` exceeds the counts of all writes that the writer knew of.

@@ -48,11 +48,8 @@ pub(crate) fn compose(
 
     let group = route.group_id(first);
     let in_batch = BTreeSet::from_iter(batch.alerts.iter().map(|(alert, _)| alert));
-    let announced = planner
-        .groups()
-        .get(group)
-        .into_iter()
-        .flat_map(|group| &group.announced);
+    let known = planner.groups().get(group);
+    let announced = known.into_iter().flat_map(|group| &group.announced);
     let others = announced.filter(|alert| !in_batch.contains(alert));
     let others = Vec::from_iter(others.filter_map(|alert| planner.unchanged(alert)));
 
@@ -93,13 +90,18 @@ pub(crate) fn compose(
     let must_record =
         planner.view.minority_since.is_some() || !others.iter().all(|notice| is_certain(&notice));
     let recorded = unchanged.iter().filter(|_| must_record);
+    let now = planner.view.snapshot.wall;
+    let last_complete = match unlisted {
+        0 => Some(now),
+        _ => known.and_then(|group| group.last_complete),
+    };
     let sent = Sent {
         id,
         listed: recorded.map(|listed| listed.alert.id.clone()).collect(),
         flush: Some(Flush {
             group,
-            time: planner.view.snapshot.wall,
-            is_complete: unlisted == 0,
+            time: now,
+            last_complete,
         }),
         alerts: alerts.len() + unchanged.len(),
         bytes,

@@ -65,9 +65,7 @@ impl Groups {
             if let Some(flush) = entry.flush {
                 let group = groups.entry(flush.group).or_default();
                 group.last = group.last.max(Some(flush.time));
-                group.last_complete = group
-                    .last_complete
-                    .max(flush.is_complete.then_some(flush.time));
+                group.last_complete = group.last_complete.max(flush.last_complete);
             }
         }
         groups.retain(|_, group| !group.announced.is_empty());
