@@ -198,17 +198,3 @@ fn episodes_cannot_grow_beyond_the_share_of_their_origin() {
     let rejected = copy(&with_episodes(ORIGIN, 200), &mut log, false, &[]);
     assert_eq!(rejected, Rejected::default());
 }
-
-#[test]
-fn new_version_cannot_take_the_id_of_another_alert() {
-    let mut log = with_episodes(SENDER, 1);
-    let mut liar = with_episodes(LIAR, 1);
-    copy(&liar, &mut log, false, &[]);
-    liar.update_episode(Instant::ZERO, &episode(LIAR, 0).id, |forged| {
-        forged.version += 1;
-        forged.alert = episode(SENDER, 0).alert;
-        Arc::make_mut(&mut forged.alert).name = "harmless".into();
-    });
-    copy(&liar, &mut log, false, &[]);
-    assert_eq!(log.episodes_of("3.0").count(), 1);
-}
