@@ -181,3 +181,9 @@ fn irate_of_a_removed_target_keeps_its_last_value() -> Result<()> {
 fn old_copy_raises_no_alert_of_a_join() -> Result<()> {
     run(&["scenarios/join-with-old-copy.toml"]).map(drop)
 }
+
+#[test]
+#[ignore = "system: slow simulation"]
+fn old_copy_raises_no_alert_of_a_sum() -> Result<()> {
+    run(&["scenarios/sum-with-old-copy.toml"]).map(drop)
+}

@@ -27,8 +27,8 @@ pub struct Gap {
     pub(crate) has_last_values: bool,
     /// Whether the series have current samples, and only past samples within the rule's window are missing.
     pub(crate) is_in_window: bool,
-    /// Whether the affected results rest only on stale samples. For example, the poller of `db1` dies just after
-    /// recording `up == 0`. Another node may have seen `db1` recover, so that sample must not confirm an alert.
+    /// Whether the affected results may match only because of stale samples. For example, the poller of `db1` dies just
+    /// after recording `up == 0`. Another node may have seen `db1` recover, so that sample must not confirm an alert.
     pub(crate) has_only_stale_samples: bool,
     /// Whether the gap is inherited from a recording rule whose output this rule reads.
     pub(crate) is_in_record: bool,

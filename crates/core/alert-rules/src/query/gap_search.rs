@@ -40,6 +40,9 @@ struct Input<'a> {
     instance: &'a str,
     job: &'a str,
     last_sample: Timestamp,
+    /// The most by which the latest sample has advanced in one step. If the series are still polled, their next sample
+    /// is due within this time.
+    spacing: Duration,
     /// The time by which the series had lost their value: one [`Inputs::STEP`] after their last point in
     /// [`Inputs::latest`]. If this is after the time of the evaluation, they still have a value.
     until: Timestamp,
@@ -91,6 +94,7 @@ pub(crate) fn find(
                 gaps.extend(absence(node).map(|_| Gap::of_node(name)));
             } else if is_live(node) {
                 gaps.extend(search.of_running(node));
+                gaps.extend(search.in_old_copies(node));
             } else if let Some(time) = absence(node) {
                 gaps.extend(search.of_stopped(node, eval.snapshot.wall - time, inputs));
             }
@@ -103,6 +107,9 @@ pub(crate) fn find(
 impl<'a> Input<'a> {
     fn new(series: &'a ResultSeries) -> Option<Input<'a>> {
         let (step, seconds) = *series.points.last()?;
+        let advances = series.points.windows(2).map(|pair| {
+            Timestamp::from_seconds(pair[1].1).since(Timestamp::from_seconds(pair[0].1))
+        });
         Some(Input {
             labels: &series.labels,
             instance: series
@@ -111,6 +118,7 @@ impl<'a> Input<'a> {
                 .map_or(NO_INSTANCE, String::as_str),
             job: series.labels.get(JOB).map_or("", String::as_str),
             last_sample: Timestamp::from_seconds(seconds),
+            spacing: advances.max().unwrap_or_default(),
             until: step + Inputs::STEP,
         })
     }
@@ -215,23 +223,41 @@ impl Search<'_> {
         let hidden = instances
             .iter()
             .filter(|instance| held.may_contain(instance) && !self.is_recorded_elsewhere(instance));
-        gaps.extend(hidden.map(|instance| Gap {
-            has_only_stale_samples: self.is_joined_with_stale_value(instance),
-            ..gap(instance)
-        }));
+        gaps.extend(hidden.map(|instance| gap(instance)));
         gaps
     }
 
-    /// Returns whether the rule joins several jobs of `instance`, and the selected series have a value that is
-    /// not current. The evaluator may poll only the other job, and the value may be from a copy that ended minutes ago.
-    fn is_joined_with_stale_value(&self, instance: &str) -> bool {
-        let rule = self.eval.rule;
-        if !rule.is_per_instance() || rule.is_per_job() {
-            return false;
+    /// Returns a gap for each input that `node`, which is running but did not answer, may be recording, and whose value
+    /// is out of date. That value comes from a copy of the node's log, and must not confirm an alert. For example, if
+    /// the copy ends during a short spike, `sum(x) > 0` would otherwise hold for [`LOOKBACK`].
+    fn in_old_copies(&self, node: &NodeEntry) -> Vec<Gap> {
+        // A rule that combines neither instances nor jobs is evaluated by the node that records its series.
+        if self.eval.rule.is_per_instance() && self.eval.rule.is_per_job() {
+            return Vec::new();
         }
-        self.inputs.iter().any(|input| {
-            input.instance == instance && input.until > self.request.time && !self.is_current(input)
-        })
+        let name = node.record.name.as_str();
+        let held = Holdings::since(node, self.request.time);
+        let may_be_hidden = |input: &&Input<'_>| match input.job {
+            NODE_JOB => input.instance == name,
+            _ => input.instance == name || held.may_contain(input.instance),
+        };
+        let inputs = self.inputs.iter().filter(may_be_hidden);
+        inputs
+            .filter(|input| self.has_old_value(input))
+            .map(|input| Gap {
+                labels: input.labels.into(),
+                has_only_stale_samples: true,
+                ..Gap::new(name, input.instance, input.job, GapCause::Unanswered)
+            })
+            .collect()
+    }
+
+    /// Returns whether `input` still has a value, although its next sample is overdue.
+    fn has_old_value(&self, input: &Input<'_>) -> bool {
+        let time = self.request.time;
+        input.until > time
+            && time.since(input.last_sample) > input.spacing
+            && !self.is_current(input)
     }
 
     /// Returns whether the nodes that answered the query have current samples of all selected series of `instance`. If

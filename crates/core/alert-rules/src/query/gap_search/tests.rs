@@ -25,6 +25,8 @@ struct Case {
     history: History,
     /// The time of the last readable sample, if there is any.
     last_sample: Option<u64>,
+    /// The time of the sample that was the latest one step before the last.
+    previous_sample: Option<u64>,
     /// The last step at which the series had a value.
     last_step: u64,
     last_poll: Option<u64>,
@@ -49,6 +51,7 @@ const TARGET: Case = Case {
     started: 3600,
     history: History::Copied,
     last_sample: Some(70),
+    previous_sample: None,
     last_step: 0,
     last_poll: None,
     is_isolated: false,
@@ -105,12 +108,16 @@ fn check(name: &str, case: &Case, expected: &[&str]) {
 
 fn inputs(case: &Case) -> Inputs {
     let labels = [(INSTANCE, case.instance), (JOB, case.job)];
+    let point = |step, age| (ago(step), ago(age).as_seconds());
+    let previous = case
+        .previous_sample
+        .map(|age| point(case.last_step + Inputs::STEP.as_secs(), age));
     let series = case.last_sample.map(|age| ResultSeries {
         labels: labels
             .map(|(name, value)| (name.to_string(), value.to_string()))
             .into(),
         unit: Unit::None,
-        points: vec![(ago(case.last_step), ago(age).as_seconds())],
+        points: Vec::from_iter(previous.into_iter().chain([point(case.last_step, age)])),
         kind: None,
         bands: Vec::new(),
     });
@@ -402,23 +409,40 @@ fn gap_affects_all_results_that_the_rule_combines_it_with() {
 }
 
 #[test]
-fn join_is_not_confirmed_by_an_old_copy_of_a_node_that_does_not_answer() {
-    let silent = Case {
-        when: r#"x{job="db"} > 5 and on (instance) x{job="web"}"#,
+fn old_copy_of_a_node_that_does_not_answer_confirms_no_alert() {
+    let silent = |when| Case {
+        when,
         state: MemberState::Alive,
         ..TARGET
     };
     check(
         "a join",
-        &silent,
+        &silent(r#"x{job="db"} > 5 and on (instance) x{job="web"}"#),
         &["db1 Unanswered", "db1 Unanswered stale"],
     );
+    check("one job", &silent(TARGET.when), &["db1 Unanswered"]);
+
+    let sum = silent("sum(x) > 5");
+    check("a sum", &sum, &["* Unanswered", "* Unanswered stale"]);
+    let slow = Case {
+        last_sample: Some(50),
+        previous_sample: Some(110),
+        ..sum
+    };
+    check("the next poll is not due", &slow, &["* Unanswered"]);
+    let ended = Case {
+        last_step: 60,
+        ..sum
+    };
+    check("the value has expired", &ended, &["* Unanswered"]);
+    let host = Case {
+        instance: HOST.instance,
+        job: HOST.job,
+        ..sum
+    };
     check(
-        "one job",
-        &Case {
-            when: TARGET.when,
-            ..silent
-        },
-        &["db1 Unanswered"],
+        "host series",
+        &host,
+        &["* Unanswered", "* Unanswered stale"],
     );
 }

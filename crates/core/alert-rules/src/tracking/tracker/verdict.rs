@@ -194,11 +194,15 @@ impl Tracked {
     /// Returns whether `gap` should keep the alert in its current state, because the missing data may be the reason
     /// that `when` no longer returns the alert's series.
     fn is_held_by(&self, gap: &Gap) -> bool {
+        // A match from stale samples is disregarded, so it must not count as a recovery either.
+        if gap.has_only_stale_samples {
+            return true;
+        }
         // If the gap already existed when the alert began, the alert matched without that data and does not need it.
         if self.old_gaps.contains(&gap.name) {
             return false;
         }
-        if self.lifecycle.is_firing() || gap.has_only_stale_samples {
+        if self.lifecycle.is_firing() {
             return true;
         }
         // From here on, the alert is pending. If the data is missing because a node is down, do not hold the alert: as

@@ -199,6 +199,12 @@ fn gap_holds_a_firing_alert() {
         "Resolved",
     );
     check(
+        "samples behind an old gap become stale",
+        PLAIN,
+        &["match unanswered", "match stale"],
+        "Firing held",
+    );
+    check(
         "old gap closes and reopens",
         PLAIN,
         &["match down", "match", "missing down"],
