@@ -11,7 +11,7 @@
 
 use super::episode::{Episode, Kind};
 use crate::attempt::SEND_TIMEOUT;
-use peermon_alert_rules::cluster::clock::distance;
+use peermon_alert_rules::cluster::clock::TOLERANCE;
 use peermon_alert_rules::query::episode_id::StartId;
 use peermon_alert_rules::support::size::encoded_size;
 use peermon_api::{Alert, AlertEvidence};
@@ -266,14 +266,25 @@ impl Entry {
         count == 0 || is_older_than_all || known.any(|v| v.writer == writer && v.count >= count)
     }
 
-    /// Returns whether two concurrent writes disagree about the alert's state, and their clocks cannot order them.
-    fn contradicts(&self, other: &Entry) -> bool {
+    /// Returns whether this entry disagrees about the alert's state with `earlier`, a concurrent write with an earlier
+    /// time, and the receiver may have got their messages in either order.
+    fn contradicts(&self, earlier: &Entry) -> bool {
         let is_order_known = self.is_time_confirmed
-            && other.is_time_confirmed
-            && distance(self.time, other.time) > SEND_TIMEOUT;
-        let agrees = self.firing.is_some() == other.firing.is_some()
-            && other.certainty != Certainty::InDoubt;
+            && earlier.is_time_confirmed
+            && self.attempt_began() > earlier.time;
+        let agrees = self.firing.is_some() == earlier.firing.is_some()
+            && earlier.certainty != Certainty::InDoubt;
         !is_order_known && !agrees
+    }
+
+    /// Returns the earliest time, by any confirmed clock, at which the attempt that this entry records can have begun.
+    fn attempt_began(&self) -> Timestamp {
+        let by_timeout = self.time - SEND_TIMEOUT;
+        // Each of two confirmed clocks can differ from the agreed time, in opposite directions.
+        let recorded = self
+            .flush
+            .map(|flush| flush.time.min(self.time) - 2 * TOLERANCE);
+        recorded.map_or(by_timeout, |time| time.max(by_timeout))
     }
 
     fn add_seen(&mut self, versions: &[Version]) {
@@ -393,6 +404,17 @@ mod tests {
         let resolved = |seconds| write(&Entry::default(), 2, seconds, false);
         check(&fired, &resolved(60), (false, Certainty::Confirmed));
         check(&fired, &resolved(5), (true, Certainty::InDoubt));
+
+        let begun_at = |seconds| Entry {
+            flush: Some(Flush {
+                group: 0,
+                time: NOW + Duration::from_secs(seconds),
+                last_complete: None,
+            }),
+            ..resolved(10)
+        };
+        check(&fired, &begun_at(9), (false, Certainty::Confirmed));
+        check(&fired, &begun_at(1), (true, Certainty::InDoubt));
 
         fired.is_time_confirmed = false;
         check(&fired, &resolved(60), (true, Certainty::InDoubt));
