@@ -187,3 +187,9 @@ fn old_copy_raises_no_alert_of_a_join() -> Result<()> {
 fn old_copy_raises_no_alert_of_a_sum() -> Result<()> {
     run(&["scenarios/sum-with-old-copy.toml"]).map(drop)
 }
+
+#[test]
+#[ignore = "system: slow simulation"]
+fn join_notices_a_recovery_that_a_partition_hid() -> Result<()> {
+    run(&["scenarios/join-recovers-during-partition.toml"]).map(drop)
+}

@@ -59,7 +59,7 @@ pub(crate) struct Progress {
     pub(crate) producer: Option<Principal>,
     pub(crate) can_move: bool,
     /// Whether another node records series of this group that the rule may select.
-    is_shared: bool,
+    pub(crate) is_shared: bool,
     /// Whether it is certain that `is_shared` is correct. False while this node waits for a peer to list the jobs that
     /// the peer records.
     is_certain: bool,

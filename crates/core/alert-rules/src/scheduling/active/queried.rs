@@ -256,10 +256,10 @@ impl ActiveRule {
         }
 
         let asked = GroupFilter::Only(self.groups.select(Progress::is_in_query));
-        let group_filter = &GroupFilter::Only(
-            self.groups
-                .select(|progress| progress.is_in_query() && progress.by_query),
-        );
+        let queried = self
+            .groups
+            .select(|progress| progress.is_in_query() && progress.by_query);
+        let group_filter = &GroupFilter::Only(queried.clone());
         let eval = EvalContext {
             group_filter,
             ..round.eval_context(rule)
@@ -286,7 +286,12 @@ impl ActiveRule {
             live.spill(Buffered::BuiltIn);
         }
         self.note_gaps(&eval, &result);
-        self.replay_after_lost_contact(&eval, request);
+        // This result must not confirm an alert that the repeated takeover may yet replace.
+        let retaken = self.retake_after_lost_contact(&eval, request);
+        let eval = EvalContext {
+            group_filter: &GroupFilter::Only(&queried - &retaken),
+            ..eval
+        };
         if let Some(excess) = excess {
             self.query_error = Some(QueryError::Failed(excess));
         }
@@ -358,24 +363,38 @@ impl ActiveRule {
             && result.present.gaps.is_empty()
     }
 
-    /// Repeats the takeover of a cluster-scope rule with timers once this node can read all samples again. An alert may
-    /// have begun meanwhile. For example, the owner of a rule with `for: 1h` is unplugged for two hours. On its return, it
-    /// must not show as pending an alert that the standby has long been firing.
-    fn replay_after_lost_contact(&mut self, eval: &EvalContext<'_>, request: &EvaluateRule) {
-        if self.rule.scope() != Scope::Cluster || self.rule.memory().is_none() {
-            return;
-        }
+    /// Once a rule with timers can read all samples again, repeats the takeover of the series groups that depend on other
+    /// nodes, and returns those groups.
+    ///
+    /// Their alerts may have begun or ended meanwhile. For example, a node evaluates a join with `for: 1h`, and is
+    /// unplugged for two hours. On its return, it must neither show as pending an alert that has long been firing, nor
+    /// take a new match as the continuation of an alert that has ended.
+    fn retake_after_lost_contact(
+        &mut self,
+        eval: &EvalContext<'_>,
+        request: &EvaluateRule,
+    ) -> BTreeSet<SeriesGroup> {
         let is_out_of_touch = eval.snapshot.is_minority()
             || !eval.placement.unpolled.is_empty()
             || matches!(self.query_error, Some(QueryError::Incomplete(_)));
         let was_out_of_touch = std::mem::replace(&mut self.was_out_of_touch, is_out_of_touch);
-        if was_out_of_touch && !is_out_of_touch && !request.is_takeover {
+        if is_out_of_touch || !was_out_of_touch || self.rule.memory().is_none() {
+            return BTreeSet::new();
+        }
+
+        let groups = self.groups.select(|progress| {
+            let is_being_taken = request.is_takeover && progress.is_in_query();
+            progress.is_shared && progress.can_move && !is_being_taken
+        });
+        for group in &groups {
             tracing::debug!(
                 rule = self.rule.name(),
-                "a rule has its data again, and looks for alerts that began without it"
+                ?group,
+                "a rule has its data again, and looks for alerts that began or ended without it"
             );
-            self.groups.take(SeriesGroup::default(), false);
+            self.groups.take(group.clone(), true);
         }
+        groups
     }
 
     fn note_gaps(&mut self, eval: &EvalContext<'_>, result: &RuleResult) {
