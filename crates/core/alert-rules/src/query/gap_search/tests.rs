@@ -34,7 +34,7 @@ struct Case {
 }
 
 /// What `n1` has found out about the history of `n2`.
-#[derive(PartialEq)]
+#[derive(Clone, Copy, PartialEq)]
 enum History {
     Copied,
     PartlyCopied,
