@@ -9,7 +9,7 @@ use super::budget::Share;
 use super::entry::{PAST_MAX, SEEN_MAX, copy_of, hearsay_of};
 use super::episode::{End, EndReason, Episode};
 use super::finished::Finished;
-use super::{Certainty, Changes, ENTRY_BASE_BYTES, Entry, Log, RETENTION, RUNS_MAX, Stream};
+use super::{Certainty, Changes, ENTRY_BASE_BYTES, Entry, Log, RUNS_MAX, Stream};
 use peermon_alert_rules::cluster::snapshot::{NodeSnapshot, is_live};
 use peermon_alert_rules::tracking::describe::Cause;
 use peermon_api::Alert;
@@ -365,7 +365,7 @@ impl Log {
         let merged = match old {
             // Ignore an unknown entry that is old enough to have expired here. Nodes expire an entry at different
             // times, and would otherwise keep passing it back to each other.
-            None if new.firing.is_none() && snapshot.wall.since(new.time) >= RETENTION => None,
+            None if self.is_expired(snapshot.wall, &new) => None,
             None if self.is_outdated(snapshot.wall, &new) => None,
             _ if !is_believed => Entry::merge_unverified(old, &new),
             Some(old) => Some(old.merged_with(&new)),

@@ -29,7 +29,7 @@ use finished::Finished;
 use peermon_alert_rules::query::episode_id::{EpisodeId, StartId};
 use peermon_alert_rules::support::size::alert_size;
 use peermon_model::memory::Ledger;
-use peermon_model::{Instant, NodeId};
+use peermon_model::{Instant, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -64,6 +64,8 @@ pub struct Log {
     finished: BTreeMap<(NodeId, StartId), LogItem<Finished>>,
     /// The entries, by receiver and then by alert ID.
     entries: BTreeMap<String, BTreeMap<String, LogItem<Entry>>>,
+    /// If the log has [`PAST_ENTRIES_MAX`] entries of ended alerts, when the oldest of them was written.
+    oldest_past_entry: Option<Timestamp>,
     /// All records by the serial number of their last change.
     order: BTreeMap<u64, Key>,
     serial: u64,
@@ -174,6 +176,7 @@ impl Log {
             by_alert: BTreeMap::new(),
             finished: BTreeMap::new(),
             entries: BTreeMap::new(),
+            oldest_past_entry: None,
             order: BTreeMap::new(),
             serial: 0,
             changed: BTreeSet::new(),
@@ -492,7 +495,14 @@ impl Log {
         let mut past: Vec<_> = entries
             .filter(|item| !self.by_alert.contains_key(&item.value.alert))
             .collect();
-        past.sort_by_key(|item| (item.value.firing.is_none(), std::cmp::Reverse(item.serial)));
+        // Order by the writer's time, and not by arrival, so that all nodes keep the same entries.
+        past.sort_by_key(|item| {
+            (
+                item.value.firing.is_none(),
+                std::cmp::Reverse(item.value.time),
+            )
+        });
+        self.oldest_past_entry = past.get(PAST_ENTRIES_MAX - 1).map(|item| item.value.time);
         let expired = past.iter().enumerate().filter(|(rank, item)| {
             let age = now - item.changed;
             let is_needed = item.value.firing.is_some() || age < SHARING;
@@ -520,6 +530,15 @@ impl Log {
         for key in expired {
             self.remove_finished(&key);
         }
+    }
+
+    /// Returns whether [`Log::expire`] would remove `entry`, which this log lacks, at the wall-clock time `now`.
+    fn is_expired(&self, now: Timestamp, entry: &Entry) -> bool {
+        let is_displaced = !self.by_alert.contains_key(&entry.alert)
+            && self
+                .oldest_past_entry
+                .is_some_and(|oldest| entry.time <= oldest);
+        entry.firing.is_none() && (is_displaced || now.since(entry.time) >= RETENTION)
     }
 
     fn runs_of(&self, origin: NodeId) -> impl Iterator<Item = &LogItem<Finished>> {

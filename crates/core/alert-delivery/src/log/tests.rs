@@ -185,6 +185,27 @@ fn entries_of_past_alerts_are_bounded_and_those_of_open_ones_stay() {
 }
 
 #[test]
+fn oldest_entries_of_past_alerts_are_removed_and_do_not_return() {
+    let mut sender = with_episodes(SENDER, 0);
+    for age in 0..=PAST_ENTRIES_MAX {
+        sender.update_entry(Instant::ZERO, "ops", &age.to_string(), |entry| {
+            entry.advance(StartId(1), NOW - Duration::from_secs(age as u64), true);
+            entry.set_resolved(NOW, NOW);
+        });
+    }
+    let oldest = PAST_ENTRIES_MAX.to_string();
+
+    let mut log = with_episodes(ORIGIN, 0);
+    copy(&sender, &mut log, true, &[]);
+    log.expire(Instant::ZERO + SHARING, &|_| true);
+    assert!(log.entry("ops", "0").is_some());
+    assert!(log.entry("ops", &oldest).is_none());
+
+    copy(&sender, &mut log, true, &[]);
+    assert!(log.entry("ops", &oldest).is_none());
+}
+
+#[test]
 fn episodes_cannot_grow_beyond_the_share_of_their_origin() {
     let mut log = empty(SENDER, &Ledger::new(4 << 20));
     let mut liar = with_episodes(LIAR, 100);
