@@ -56,9 +56,11 @@ reference | old-data)
     run_tests
     ;;
 soak)
-    run_make deps test-build
+    run_make deps
     build_binary
-    "$target/debug/peermon-reference" soak --peermon "$binary" --keep "$target/soak" \
+    # Without optimisation, judging a long run is too slow.
+    cargo build --locked --profile simulate -p peermon-reference
+    "$target/simulate/peermon-reference" soak --peermon "$binary" --keep "$target/soak" \
         --seed "${SEED:-$RANDOM}" ${DURATION:+--duration "$DURATION"} ${NODES:+--nodes "$NODES"}
     ;;
 lab)

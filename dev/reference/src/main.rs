@@ -130,16 +130,10 @@ fn suite(paths: Paths, jobs: usize) -> Result<Suite> {
 
 fn judge_again(directory: &Path, prints_timelines: bool) -> Result<()> {
     let (case, outcome) = Case::load(directory)?;
-    for (side, scenario, record) in case.sides(&outcome) {
-        for finding in judge::findings(&scenario, record).list {
-            println!("{side}: {}", finding.difference());
-            if prints_timelines {
-                println!(
-                    "{}",
-                    judge::timeline(&scenario, record, &finding, Vec::new())
-                );
-            }
+    case.verdict(&outcome, |side, scenario, record, finding| {
+        println!("{side}: {}", finding.difference());
+        if prints_timelines {
+            println!("{}", judge::timeline(scenario, record, finding, Vec::new()));
         }
-    }
-    case.verdict(&outcome)
+    })
 }

@@ -4,7 +4,7 @@ use crate::reduce;
 use crate::run::{CLIENTS_LOG, Outcome, run};
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
-use peermon_scenario::judge::{self, SUITE};
+use peermon_scenario::judge::{self, Finding, SUITE};
 use peermon_scenario::record::Record;
 use peermon_scenario::{Length, Scenario, Soak};
 use peermon_testbed::{TestDir, report};
@@ -69,7 +69,7 @@ impl Suite {
             let kept = keep.join(case.name.replace(' ', "-"));
             case.save(outcome.as_ref().ok(), directory.path(), &kept)?;
         }
-        case.verdict(&outcome?)
+        case.verdict(&outcome?, |_, _, _, _| {})
     }
 }
 
@@ -126,7 +126,7 @@ impl Case {
     }
 
     /// Returns the name, scenario and record of the daemons, and then those of Prometheus.
-    pub fn sides<'a>(&self, outcome: &'a Outcome) -> [(&'static str, Scenario, &'a Record); 2] {
+    fn sides<'a>(&self, outcome: &'a Outcome) -> [(&'static str, Scenario, &'a Record); 2] {
         [
             ("peermon", self.scenario.clone(), &outcome.peermon),
             (
@@ -137,22 +137,30 @@ impl Case {
         ]
     }
 
-    /// Reports how much was judged, and which known differences occurred.
+    /// Reports how much was judged, and which known differences occurred. `inspect` gets each difference, after the
+    /// name, scenario and record of its side.
     ///
     /// # Errors
     ///
     /// Fails if the machine was overloaded, if Prometheus and Alertmanager differ from the oracle
     /// at all, if peermon disagrees with the list, or if a check of the soak test has failed.
-    pub fn verdict(&self, outcome: &Outcome) -> Result<()> {
+    pub fn verdict(
+        &self,
+        outcome: &Outcome,
+        inspect: impl Fn(&str, &Scenario, &Record, &Finding),
+    ) -> Result<()> {
         for failure in &outcome.failures {
             report(&format!("{}: {failure}", self.name));
         }
-        outcome.stalls.check()?;
         let [peermon, prometheus] = self.sides(outcome).map(|(side, scenario, record)| {
             let findings = judge::findings(&scenario, record);
             report(&format!("{}, {side}: {}", self.name, findings.coverage));
+            for finding in &findings.list {
+                inspect(side, &scenario, record, finding);
+            }
             findings.differences()
         });
+        outcome.stalls.check()?;
         ensure!(
             prometheus.is_empty(),
             "the oracle is wrong, because Prometheus and Alertmanager differ from it:\n  {}",

@@ -358,13 +358,15 @@ pub(super) fn check_history(record: &Record, round: &Round, report: &mut Report<
         let is_missing = |poll: &&Poll| {
             let margin = milliseconds(scenario.interval) / 2 + 4000;
             let time = milliseconds(poll.time);
-            let is_down = scenario
-                .readings(scrapes.job, scrapes.target, poll.time.into())
-                .is_none();
+            let is_down = || {
+                scenario
+                    .readings(scrapes.job, scrapes.target, poll.time.into())
+                    .is_none()
+            };
             let mut nearby = scrapes.up.range(time - margin..time + margin);
             poll.time > 0
                 && poll.time + UNSAVED < round.time
-                && !nearby.any(|(_, up)| *up == 1.0 || is_down)
+                && !nearby.any(|(_, up)| *up == 1.0 || is_down())
         };
         for &Poll { time, node } in record
             .polls_of(scrapes.job, scrapes.target)

@@ -44,6 +44,7 @@ pub(super) fn check(oracle: &Oracle<'_>, round: &Round, report: &mut Report<'_>)
     // The node is asked for the scrapes twice, because a fault can change what it sees meanwhile.
     let mut readings = vec![&round.answers[0], &round.answers[count + 1]];
     readings.dedup();
+    let ends = SeriesEnd::possible_in(scenario);
     let mut stores = Vec::new();
     let mut is_complete = readings.len() == 1;
     for reading in readings
@@ -51,15 +52,14 @@ pub(super) fn check(oracle: &Oracle<'_>, round: &Round, report: &mut Report<'_>)
         .filter(|reading| reading.error.is_none())
     {
         let may_be_partial = scenario.may_be_partial(round, reading);
-        let mut by_end = [SeriesEnd::Earliest, SeriesEnd::AtRemoval, SeriesEnd::Latest]
-            .map(|end| (end, Store::default()));
+        let mut by_end = Vec::from_iter(ends.iter().map(|end| (*end, Store::default())));
         for scrapes in Scrapes::of_all_targets(scenario, reading) {
             is_complete &= scrapes.check(round, questions[0].end, may_be_partial, report);
             for (end, store) in &mut by_end {
                 scrapes.add_to(store, scenario, *end);
             }
         }
-        stores.extend(by_end.map(|(_, store)| store));
+        stores.extend(by_end.into_iter().map(|(_, store)| store));
     }
 
     for (question, answer) in questions.iter().zip(&round.answers).skip(1).take(count) {

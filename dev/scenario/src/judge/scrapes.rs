@@ -30,6 +30,18 @@ pub(super) enum SeriesEnd {
     Latest,
 }
 
+impl SeriesEnd {
+    /// Returns the ends that can give different answers. They are all alike unless `scenario` removes a target.
+    pub(super) fn possible_in(scenario: &Scenario) -> &'static [SeriesEnd] {
+        let mut faults = scenario.faults.iter();
+        if faults.any(|fault| matches!(fault.kind, FaultKind::TargetRemoved { .. })) {
+            &[SeriesEnd::Earliest, SeriesEnd::AtRemoval, SeriesEnd::Latest]
+        } else {
+            &[SeriesEnd::AtRemoval]
+        }
+    }
+}
+
 /// The scrapes of one target.
 pub(super) struct Scrapes<'a> {
     pub(super) job: &'a Job,
