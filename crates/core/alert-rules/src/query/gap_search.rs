@@ -96,7 +96,12 @@ pub(crate) fn find(
                 gaps.extend(search.of_running(node));
                 gaps.extend(search.in_old_copies(node));
             } else if let Some(time) = absence(node) {
-                gaps.extend(search.of_stopped(node, eval.snapshot.wall - time, inputs));
+                let stopped = eval.snapshot.wall - time;
+                gaps.extend(search.of_stopped(node, stopped, inputs));
+                // If the node was lost while the query waited for it, its series had not ended at the query's time.
+                if stopped > request.time {
+                    gaps.extend(search.in_old_copies(node));
+                }
             }
         }
     }
@@ -227,9 +232,9 @@ impl Search<'_> {
         gaps
     }
 
-    /// Returns a gap for each input that `node`, which is running but did not answer, may be recording, and whose value
-    /// is out of date. That value comes from a copy of the node's log, and must not confirm an alert. For example, if
-    /// the copy ends during a short spike, `sum(x) > 0` would otherwise hold for [`LOOKBACK`].
+    /// Returns a gap for each input that `node`, which did not answer, may have been recording at the query's time, and
+    /// whose value is out of date. That value comes from a copy of the node's log, and must not confirm an alert. For
+    /// example, if the copy ends during a short spike, `sum(x) > 0` would otherwise hold for [`LOOKBACK`].
     fn in_old_copies(&self, node: &NodeEntry) -> Vec<Gap> {
         // A rule that combines neither instances nor jobs is evaluated by the node that records its series.
         if self.eval.rule.is_per_instance() && self.eval.rule.is_per_job() {
@@ -252,12 +257,13 @@ impl Search<'_> {
             .collect()
     }
 
-    /// Returns whether `input` still has a value, although its next sample is overdue.
+    /// Returns whether `input` still has a value, although its next sample is overdue or an earlier evaluation may have
+    /// read a newer one. Copies lag by several seconds, so they can show a fault whose end the rule has already seen.
     fn has_old_value(&self, input: &Input<'_>) -> bool {
         let time = self.request.time;
-        input.until > time
-            && time.since(input.last_sample) > input.spacing
-            && !self.is_current(input)
+        let is_overdue = time.since(input.last_sample) > input.spacing;
+        let may_be_superseded = input.last_sample < self.request.last_complete;
+        input.until > time && (is_overdue || may_be_superseded) && !self.is_current(input)
     }
 
     /// Returns whether the nodes that answered the query have current samples of all selected series of `instance`. If

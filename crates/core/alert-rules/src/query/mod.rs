@@ -57,6 +57,8 @@ pub struct EvaluateRule {
     /// The names of the stopped nodes that the search for gaps can skip, because a previous query has shown that the
     /// rule lacks none of their data.
     pub nodes_without_gaps: BTreeSet<String>,
+    /// The time of the last evaluation that lacked no running node's data. Equal to `time` if there was none.
+    pub last_complete: Timestamp,
     /// The maximum age of the samples on which the result depends, directly or through recording rules.
     pub reach: Duration,
     /// Whether the rule selects the output of a recording rule.
@@ -128,6 +130,7 @@ impl EvaluateRule {
             taken: time.whole_millis(),
             windows: Vec::new(),
             nodes_without_gaps: BTreeSet::new(),
+            last_complete: time.whole_millis(),
             reach: Duration::ZERO,
             reads_records: false,
             has_unpolled: false,

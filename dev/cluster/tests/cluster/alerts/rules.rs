@@ -1,6 +1,6 @@
 //! Rules that span nodes, and actions.
 
-use crate::harness::{ADMIN, OWNER, PLAIN, STANDBY, Sim, pass, run};
+use crate::harness::{ADMIN, OWNER, PLAIN, STANDBY, Sim, pass, run, wait_until};
 use peermon_api::GetNode;
 use peermon_api::channels::{Push, PushSample};
 use peermon_model::Principal;
@@ -46,6 +46,47 @@ fn rule_over_all_nodes_survives_errors_and_its_owner() {
         pass(40).await;
         sim.check_all_resolved(2);
         assert_eq!(sim.last_text("only"), "sum(fault) > 0");
+    });
+}
+
+#[test]
+#[ignore = "system: slow simulation"]
+fn sum_does_not_fire_again_when_a_recovered_node_is_unplugged() {
+    check_failure_after_recovery(|sim, has_failed| {
+        sim.partition(if has_failed { &[STANDBY] } else { &[] });
+    });
+}
+
+#[test]
+#[ignore = "system: slow simulation"]
+fn sum_does_not_fire_again_when_the_calls_of_a_recovered_node_hang() {
+    check_failure_after_recovery(|sim, has_failed| {
+        sim.set_conditions(STANDBY, |now| now.calls_hang = has_failed);
+    });
+}
+
+/// Makes a node fail just after its fault has ended, so that the copies of its log may still show the fault.
+/// `set_failure` begins or ends the failure.
+fn check_failure_after_recovery(set_failure: fn(&Sim, bool)) {
+    run(3, async |sim| {
+        set_only_rule(&sim, "sum(fault) > 0").await;
+        // Each round meets the copying and the evaluations at another point of their cycles. A sixth would be flapping.
+        for round in 1..=5 {
+            sim.host(STANDBY).is_faulty = true;
+            pass(20).await;
+            sim.host(STANDBY).is_faulty = false;
+            wait_until("the resolution", async || sim.told_firing().is_empty()).await;
+            pass(round % 3).await;
+
+            set_failure(&sim, true);
+            pass(25).await;
+            set_failure(&sim, false);
+            pass(40).await;
+            let pages = sim
+                .notices()
+                .filter(|notice| notice.key == "only" && notice.is_firing());
+            assert_eq!(pages.count() as u64, round);
+        }
     });
 }
 

@@ -31,6 +31,10 @@ struct Case {
     last_step: u64,
     last_poll: Option<u64>,
     is_isolated: bool,
+    /// The time of the last evaluation that could read from `n2` itself.
+    last_complete: u64,
+    /// How long the query has waited for `n2`. `stopped` counts from the end of that wait.
+    waited: u64,
 }
 
 /// What `n1` has found out about the history of `n2`.
@@ -55,6 +59,8 @@ const TARGET: Case = Case {
     last_step: 0,
     last_poll: None,
     is_isolated: false,
+    last_complete: 90,
+    waited: 0,
 };
 const HOST: Case = Case {
     when: "x > 5",
@@ -85,7 +91,7 @@ fn check(name: &str, case: &Case, expected: &[&str]) {
         .insert(Extension::HOLDINGS, holdings.encode());
 
     let rule = Arc::new(compile(&format!("when = '{}'", case.when)));
-    let snapshot = snapshot_at(&table, ago(0));
+    let snapshot = snapshot_at(&table, ago(0) + Duration::from_secs(case.waited));
     let members = MemberIndex::default();
     let context = Context::default();
     let isolated_from = BTreeSet::from_iter(case.is_isolated.then_some("n2"));
@@ -96,6 +102,7 @@ fn check(name: &str, case: &Case, expected: &[&str]) {
     };
     let request = EvaluateRule {
         reach: rule.window(),
+        last_complete: ago(case.last_complete),
         ..EvaluateRule::present(&rule, [case.instance.to_string()].into(), ago(0))
     };
 
@@ -430,6 +437,15 @@ fn old_copy_of_a_node_that_does_not_answer_confirms_no_alert() {
         ..sum
     };
     check("the next poll is not due", &slow, &["* Unanswered"]);
+    let superseded = Case {
+        last_complete: 15,
+        ..slow
+    };
+    check(
+        "the rule has read newer samples",
+        &superseded,
+        &["* Unanswered", "* Unanswered stale"],
+    );
     let ended = Case {
         last_step: 60,
         ..sum
@@ -445,4 +461,25 @@ fn old_copy_of_a_node_that_does_not_answer_confirms_no_alert() {
         &host,
         &["* Unanswered", "* Unanswered stale"],
     );
+}
+
+#[test]
+fn old_copy_of_a_node_that_is_lost_during_the_query_confirms_no_alert() {
+    let lost = Case {
+        when: "sum(x) > 5",
+        stopped: 1,
+        waited: 2,
+        ..HOST
+    };
+    check(
+        "a server",
+        &lost,
+        &["* Unanswered stale", "n2 Down last-values"],
+    );
+    let off = Case {
+        state: MemberState::Off,
+        ..lost
+    };
+    check("a workstation", &off, &["* Unanswered stale"]);
+    check("lost before the query", &Case { waited: 0, ..off }, &[]);
 }

@@ -206,6 +206,8 @@ pub struct ActiveRule {
     /// The names of the stopped nodes for which a query has shown that the rule lacks none of their data. The following
     /// queries skip these nodes when they search for gaps.
     nodes_without_gaps: BTreeSet<String>,
+    /// The time of the last query that lacked no running node's data, or of the last takeover if that is later.
+    last_complete: Option<Timestamp>,
     /// For a recording rule: the time of its last query result that used no stale samples. If there has been no such
     /// result yet, the time at which the rule began to wait for one.
     last_current: Option<Timestamp>,
@@ -288,6 +290,7 @@ impl ActiveRule {
             overflow: None,
             unread_until: None,
             nodes_without_gaps: BTreeSet::new(),
+            last_complete: None,
             last_current: None,
             recorded_gaps: Arc::default(),
             schedule: Schedule::default(),

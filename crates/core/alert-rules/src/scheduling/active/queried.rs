@@ -152,6 +152,7 @@ impl ActiveRule {
             request
                 .nodes_without_gaps
                 .clone_from(&self.nodes_without_gaps);
+            request.last_complete = self.last_complete.unwrap_or(request.time);
         }
         effects
             .outputs
@@ -286,6 +287,9 @@ impl ActiveRule {
             live.spill(Buffered::BuiltIn);
         }
         self.note_gaps(&eval, &result);
+        if request.is_takeover || self.query_error.is_none() {
+            self.last_complete = Some(request.time);
+        }
         // This result must not confirm an alert that the repeated takeover may yet replace.
         let retaken = self.retake_after_lost_contact(&eval, request);
         let eval = EvalContext {
