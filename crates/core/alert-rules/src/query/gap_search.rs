@@ -10,7 +10,7 @@ use crate::evaluation::context::EvalContext;
 use crate::evaluation::gap::{Gap, GapCause, HOLD_MAX, LOOKBACK};
 use peermon_api::query::ResultSeries;
 use peermon_model::names::{INSTANCE, JOB, NO_INSTANCE, NODE_JOB};
-use peermon_model::{NodeEntry, Selector, Timestamp};
+use peermon_model::{NodeEntry, Selector, Snapshot, Timestamp};
 use peermon_targets::{Holdings, Summary};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -64,6 +64,19 @@ pub(crate) fn absence(node: &NodeEntry) -> Option<Duration> {
     (time < HOLD_MAX + LOOKBACK).then_some(time)
 }
 
+/// Returns the nodes that were lost between `time` and `now`, as while a query for `time` waited for them. Their series
+/// had not ended at `time`, and were read from copies. The query does not name such a node as unanswered if it is
+/// ephemeral.
+pub(crate) fn lost_since(
+    time: Timestamp,
+    table: &Snapshot,
+    now: Timestamp,
+) -> impl Iterator<Item = &NodeEntry> {
+    let age = now.since(time);
+    let nodes = table.nodes.iter();
+    nodes.filter(move |node| !is_live(node) && !node.awaited && node.in_state < age)
+}
+
 /// Returns the gaps in the result of `request`. `unanswered` has the names of the nodes that did not answer its query.
 /// `inputs` shows when the selected series had their last samples, and which of those nodes' logs have copies.
 pub(crate) fn find(
@@ -96,13 +109,11 @@ pub(crate) fn find(
                 gaps.extend(search.of_running(node));
                 gaps.extend(search.in_old_copies(node));
             } else if let Some(time) = absence(node) {
-                let stopped = eval.snapshot.wall - time;
-                gaps.extend(search.of_stopped(node, stopped, inputs));
-                // If the node was lost while the query waited for it, its series had not ended at the query's time.
-                if stopped > request.time {
-                    gaps.extend(search.in_old_copies(node));
-                }
+                gaps.extend(search.of_stopped(node, eval.snapshot.wall - time, inputs));
             }
+        }
+        for node in lost_since(request.time, eval.snapshot.table, eval.snapshot.wall) {
+            gaps.extend(search.in_old_copies(node));
         }
     }
     let in_results = gaps.into_iter().map(|gap| gap.in_results_of(eval.rule));

@@ -155,8 +155,13 @@ impl EvaluateRule {
     }
 
     /// Returns the times at which the caller must read [`Inputs`] to find the gaps in `result`. Returns `None` if no
-    /// data can be missing, or if a gap would have no effect.
-    pub fn input_steps(&self, table: &Snapshot, result: &RuleResult) -> Option<Steps> {
+    /// data can be missing, or if a gap would have no effect. `now` is the wall-clock time.
+    pub fn input_steps(
+        &self,
+        table: &Snapshot,
+        now: Timestamp,
+        result: &RuleResult,
+    ) -> Option<Steps> {
         let names = &result.unanswered - &self.nodes_without_gaps;
         let nodes = table
             .nodes
@@ -172,6 +177,7 @@ impl EvaluateRule {
             return None;
         }
         let longest = nodes
+            .chain(gap_search::lost_since(self.time, table, now))
             .filter_map(gap_search::absence)
             .chain(self.has_unpolled.then_some(HOLD_MAX))
             .max()?;

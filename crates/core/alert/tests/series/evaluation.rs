@@ -158,9 +158,17 @@ fn rule_without_results_still_looks_for_what_a_running_node_hides() {
     request.is_active = false;
 
     let mut result = RuleResult::default();
-    assert!(request.input_steps(&node.table, &result).is_none());
+    assert!(
+        request
+            .input_steps(&node.table, request.time, &result)
+            .is_none()
+    );
     result.unanswered.insert("n2".into());
-    assert!(request.input_steps(&node.table, &result).is_some());
+    assert!(
+        request
+            .input_steps(&node.table, request.time, &result)
+            .is_some()
+    );
 }
 
 #[test]

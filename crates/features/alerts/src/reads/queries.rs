@@ -129,7 +129,7 @@ impl<'a> Queries<'a> {
             .filter(|record| record.metric != rule_metric(rule.rule()));
         result.missing_in_records = records.flat_map(|record| record.nodes).collect();
 
-        if let Some(steps) = request.input_steps(&self.cx.host.table(), &result) {
+        if let Some(steps) = request.input_steps(&self.cx.host.table(), now(), &result) {
             let inputs = self.inputs(steps, &result).await;
             result.inputs = Some(inputs.unwrap_or_else(|error| {
                 tracing::warn!(rule = rule.name(), %error, "cannot tell what a result lacks");

@@ -52,23 +52,30 @@ fn rule_over_all_nodes_survives_errors_and_its_owner() {
 #[test]
 #[ignore = "system: slow simulation"]
 fn sum_does_not_fire_again_when_a_recovered_node_is_unplugged() {
-    check_failure_after_recovery(|sim, has_failed| {
-        sim.partition(if has_failed { &[STANDBY] } else { &[] });
-    });
+    for is_ephemeral in [false, true] {
+        check_failure_after_recovery(is_ephemeral, |sim, has_failed| {
+            sim.partition(if has_failed { &[STANDBY] } else { &[] });
+        });
+    }
 }
 
 #[test]
 #[ignore = "system: slow simulation"]
 fn sum_does_not_fire_again_when_the_calls_of_a_recovered_node_hang() {
-    check_failure_after_recovery(|sim, has_failed| {
+    check_failure_after_recovery(false, |sim, has_failed| {
         sim.set_conditions(STANDBY, |now| now.calls_hang = has_failed);
     });
 }
 
 /// Makes a node fail just after its fault has ended, so that the copies of its log may still show the fault.
 /// `set_failure` begins or ends the failure.
-fn check_failure_after_recovery(set_failure: fn(&Sim, bool)) {
+fn check_failure_after_recovery(is_ephemeral: bool, set_failure: fn(&Sim, bool)) {
     run(3, async |sim| {
+        if is_ephemeral {
+            sim.host(STANDBY).is_ephemeral = true;
+            sim.stop(STANDBY).await;
+            sim.restart(STANDBY).await;
+        }
         set_only_rule(&sim, "sum(fault) > 0").await;
         // Each round meets the copying and the evaluations at another point of their cycles. A sixth would be flapping.
         for round in 1..=5 {

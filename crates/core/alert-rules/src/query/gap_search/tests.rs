@@ -106,7 +106,9 @@ fn check(name: &str, case: &Case, expected: &[&str]) {
         ..EvaluateRule::present(&rule, [case.instance.to_string()].into(), ago(0))
     };
 
-    let unanswered = BTreeSet::from(["n2".to_string()]);
+    // A query does not name a workstation that is off, if it can read a copy of its history.
+    let is_named = case.state != MemberState::Off || case.history != History::Copied;
+    let unanswered = BTreeSet::from_iter(is_named.then(|| "n2".to_string()));
     let gaps = find(&eval, &request, &unanswered, &inputs(case));
     let mut found = Vec::from_iter(gaps.iter().map(describe));
     found.sort();
