@@ -193,3 +193,8 @@ fn old_copy_raises_no_alert_of_a_sum() -> Result<()> {
 fn join_notices_a_recovery_that_a_partition_hid() -> Result<()> {
     run(&["scenarios/join-recovers-during-partition.toml"]).map(drop)
 }
+
+#[test]
+fn halves_report_a_partition_that_ends_within_the_group_interval() -> Result<()> {
+    run(&["scenarios/halves-wait-for-group.toml"]).map(drop)
+}

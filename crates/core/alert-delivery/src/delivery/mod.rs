@@ -565,16 +565,16 @@ impl Delivery {
         self.links.follow_reinstalled(view, &self.roles, &self.log);
         self.opener.review(view, &mut self.log, outputs);
         // If the cluster splits exactly in half, both halves are minorities, so the episodes of both would be refuted
-        // when the partition ends. If this half has its network and reaches a receiver that is failing, let it act as
-        // the majority: without unreachable peers, its episodes about members cannot be refuted, and are delivered once
-        // the receiver recovers.
+        // when the partition ends. If this half has its network and reaches a receiver, but cannot tell it yet, let it
+        // act as the majority: without unreachable peers, its episodes about members cannot be refuted, and are
+        // delivered later.
         if view.minority_since.is_some()
             && view.snapshot.is_half()
             && !view.is_cut_off
             && self
                 .notifiers
                 .values()
-                .any(|notifier| notifier.is_receiver_down(view))
+                .any(|notifier| notifier.is_held_up(view))
         {
             self.opener.drop_unreachable_peers(view, &mut self.log);
         }

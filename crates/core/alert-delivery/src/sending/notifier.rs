@@ -123,9 +123,14 @@ impl Notifier {
         }
     }
 
-    /// Returns whether the receiver is reachable, but messages to it fail.
-    pub(crate) fn is_receiver_down(&self, view: &View<'_>) -> bool {
-        self.pace.is_failing() && self.path.is_open(view)
+    /// Returns whether the receiver is reachable, but news about members is held up: messages fail, or one about a
+    /// member waits for its route's `group_interval`. A resolution counts, because the alert's next episode waits
+    /// behind it.
+    pub(crate) fn is_held_up(&self, view: &View<'_>) -> bool {
+        let is_waiting = self.outbox.iter().any(|(_, due)| {
+            due.notices[0].episode.kind == Kind::Member && due.waits_for_group_interval(view.now())
+        });
+        (self.pace.is_failing() || is_waiting) && self.path.is_open(view)
     }
 
     pub(crate) fn has_attempt(&self, attempt: AttemptId) -> bool {

@@ -59,6 +59,8 @@ pub(crate) struct Due {
     /// when the replaced message became due.
     owed_since: Option<Instant>,
     ready_at: Instant,
+    /// The route's `group_wait`, which is the longest wait unless the group has had a message.
+    group_wait: Duration,
     retry_at: Instant,
     attempted: Option<Instant>,
     blocked_for: Duration,
@@ -162,6 +164,7 @@ impl Outbox {
 
         let due = Due {
             ready_at: ready_at(now),
+            group_wait: route.group_wait,
             notices,
             group,
             seen: now,
@@ -334,6 +337,11 @@ impl Due {
 
     pub(crate) fn is_ready(&self, now: Instant) -> bool {
         now >= self.ready_at
+    }
+
+    /// Returns whether the message still waits, after its `group_wait`, because its group has had a message recently.
+    pub(crate) fn waits_for_group_interval(&self, now: Instant) -> bool {
+        now - self.seen > self.group_wait && !self.is_ready(now)
     }
 
     /// Returns whether this message replaced another about the same alert that was due but never delivered, as when an
