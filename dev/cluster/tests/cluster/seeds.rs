@@ -198,3 +198,8 @@ fn join_notices_a_recovery_that_a_partition_hid() -> Result<()> {
 fn halves_report_a_partition_that_ends_within_the_group_interval() -> Result<()> {
     run(&["scenarios/halves-wait-for-group.toml"]).map(drop)
 }
+
+#[test]
+fn first_rate_of_a_target_grows_until_its_next_scrape() -> Result<()> {
+    run(&["scenarios/first-rate-of-a-target.toml"]).map(drop)
+}

@@ -90,13 +90,15 @@ impl<'a> Oracle<'a> {
             let scraping = [Scraping::Complete, Scraping::Lossy][number as usize % 2];
             Server::run(scenario, number, phase(number), scraping)
         }));
-        // A cluster scrapes a new target at once, as a server with just that phase would.
+        // A cluster scrapes a new target at once, as a server with just that phase would. The first rate grows
+        // until the next scrape, so it needs both phases of the evaluations, like the other servers.
         for fault in &scenario.faults {
             if matches!(fault.kind, FaultKind::TargetRemoved { .. }) {
                 let phase = Some(fault.end() % scenario.interval);
                 for scraping in [Scraping::Complete, Scraping::PromptRemoval] {
                     servers.push(Server::run(scenario, 0, phase, scraping));
                 }
+                servers.push(Server::run(scenario, 1, phase, Scraping::Complete));
             }
         }
 
