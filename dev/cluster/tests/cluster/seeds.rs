@@ -203,3 +203,8 @@ fn halves_report_a_partition_that_ends_within_the_group_interval() -> Result<()>
 fn first_rate_of_a_target_grows_until_its_next_scrape() -> Result<()> {
     run(&["scenarios/first-rate-of-a-target.toml"]).map(drop)
 }
+
+#[test]
+fn node_that_is_unplugged_after_a_recovery_does_not_raise_the_sum_again() -> Result<()> {
+    run(&["scenarios/unplugged-after-recovery.toml"]).map(drop)
+}

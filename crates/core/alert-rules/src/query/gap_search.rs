@@ -247,8 +247,7 @@ impl Search<'_> {
     /// whose value is out of date. That value comes from a copy of the node's log, and must not confirm an alert. For
     /// example, if the copy ends during a short spike, `sum(x) > 0` would otherwise hold for [`LOOKBACK`].
     fn in_old_copies(&self, node: &NodeEntry) -> Vec<Gap> {
-        // A rule that combines neither instances nor jobs is evaluated by the node that records its series.
-        if self.eval.rule.is_per_instance() && self.eval.rule.is_per_job() {
+        if !self.combines_targets() {
             return Vec::new();
         }
         let name = node.record.name.as_str();
@@ -266,6 +265,12 @@ impl Search<'_> {
                 ..Gap::new(name, input.instance, input.job, GapCause::Unanswered)
             })
             .collect()
+    }
+
+    /// Returns whether the rule combines instances or jobs. If not, the node that records a series evaluates it, and
+    /// needs no copy for its present value.
+    fn combines_targets(&self) -> bool {
+        !(self.eval.rule.is_per_instance() && self.eval.rule.is_per_job())
     }
 
     /// Returns whether `input` still has a value, although its next sample is overdue or an earlier evaluation may have
@@ -414,13 +419,24 @@ impl Search<'_> {
         } else {
             self.cause_for_host(node, input)?
         };
-        let may_be_outdated = has_value && is_polled && !node.has_copy;
+        let may_be_outdated =
+            (!node.has_copy && self.eval.rule.is_per_instance()) || self.may_be_polled_apart(input);
         Some(Gap {
             labels: input.labels.into(),
             has_last_values: has_value,
-            has_only_stale_samples: may_be_outdated && self.eval.rule.is_per_instance(),
+            has_only_stale_samples: has_value && is_polled && may_be_outdated,
             ..Gap::new(node.name, input.instance, input.job, cause)
         })
+    }
+
+    /// Returns whether the other side of a partition may have newer samples of `input`, whose poller this node has
+    /// lost. The copy then confirms no alert until this side has polled the target. If this side may not poll it,
+    /// [`Search::unpolled`] decides.
+    fn may_be_polled_apart(&self, input: &Input<'_>) -> bool {
+        let target = (input.instance.into(), input.job.into());
+        self.combines_targets()
+            && self.eval.snapshot.is_minority()
+            && !self.eval.placement.unpolled.contains(&target)
     }
 
     /// Returns the cause of the gap in `input`, whose instance is the stopped member itself. Returns `None` if there is

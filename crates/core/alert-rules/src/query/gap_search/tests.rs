@@ -6,7 +6,7 @@ use crate::testing::{ago, compile, snapshot_at, two_nodes};
 use peermon_alert_template::Context;
 use peermon_api::query::ResultSeries;
 use peermon_model::names::{INSTANCE, JOB, NODE_JOB};
-use peermon_model::{Extension, MemberState, Unit};
+use peermon_model::{Extension, MemberState, NodeEntry, NodeId, Record, Unit, Vitals};
 use peermon_targets::Holdings;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,6 +31,8 @@ struct Case {
     last_step: u64,
     last_poll: Option<u64>,
     is_isolated: bool,
+    /// Whether a third node is running, so that `n1` is not in a minority.
+    has_majority: bool,
     /// The time of the last evaluation that could read from `n2` itself.
     last_complete: u64,
     /// How long the query has waited for `n2`. `stopped` counts from the end of that wait.
@@ -59,6 +61,7 @@ const TARGET: Case = Case {
     last_step: 0,
     last_poll: None,
     is_isolated: false,
+    has_majority: true,
     last_complete: 90,
     waited: 0,
 };
@@ -89,6 +92,11 @@ fn check(name: &str, case: &Case, expected: &[&str]) {
     Arc::make_mut(&mut node.record)
         .extensions
         .insert(Extension::HOLDINGS, holdings.encode());
+    if case.has_majority {
+        let record = Record::new(NodeId([3; 32]), "n3".parse().expect("a name"));
+        let third = NodeEntry::new(Arc::new(record), Vitals::default());
+        table.nodes.push(third);
+    }
 
     let rule = Arc::new(compile(&format!("when = '{}'", case.when)));
     let snapshot = snapshot_at(&table, ago(0) + Duration::from_secs(case.waited));
@@ -484,4 +492,24 @@ fn old_copy_of_a_node_that_is_lost_during_the_query_confirms_no_alert() {
     };
     check("a workstation", &off, &["* Unanswered stale"]);
     check("lost before the query", &Case { waited: 0, ..off }, &[]);
+}
+
+#[test]
+fn old_copy_of_a_node_that_a_minority_has_lost_confirms_no_alert() {
+    let sum = Case {
+        when: "sum(x) > 5",
+        has_majority: false,
+        ..TARGET
+    };
+    check("a sum", &sum, &["* Unanswered last-values stale"]);
+    let majority = Case {
+        has_majority: true,
+        ..sum
+    };
+    check("a majority", &majority, &["* Unanswered last-values"]);
+    let polled = Case {
+        last_sample: Some(50),
+        ..sum
+    };
+    check("this side has polled the target", &polled, &[]);
 }
