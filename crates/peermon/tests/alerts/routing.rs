@@ -68,11 +68,18 @@ impl Choices {
 pub(super) fn amtool(program: &Path, arguments: &[&str]) -> Result<String> {
     let output = Command::new(program).args(arguments).output()?;
     let errors = String::from_utf8_lossy(&output.stderr);
+    // A node can report only one version, so every other `amtool` warns about it.
+    let other_errors = errors.replace("and alertmanager version (0.25.0) are different", "");
+    let other_errors = other_errors.replace("Warning: amtool version", "");
     ensure!(
-        output.status.success() && !errors.contains("version"),
+        output.status.success() && !other_errors.contains("version"),
         "amtool {arguments:?}: {errors}"
     );
-    Ok(String::from_utf8(output.stdout)?.trim().into())
+
+    // `amtool` 0.33 logs to stdout about each matcher that only its older parser accepts.
+    let text = String::from_utf8(output.stdout)?;
+    let lines = text.lines().filter(|line| !line.starts_with("time="));
+    Ok(Vec::from_iter(lines).join("\n").trim().into())
 }
 
 /// The trees are the children of one root, so that one run of `amtool` tests them all.

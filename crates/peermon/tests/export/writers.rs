@@ -117,17 +117,17 @@ fn remote_read_serves_any_node_under_the_scraped_names() -> Result<()> {
         ensure!(query(9090, "peermon_absent or node_load1{instance='other:9100'}")?.is_empty());
 
         // Prometheus 2 discards a result that has a dotted name, which `query` would report.
-        for matchers in [
-            "",
-            "__name__='app.queue'",
-            "__name__='U__app_2e_queue'",
-            "U__x_2e_y='1'",
-        ] {
+        let (name, label, label_matcher) = match ReferenceServer::prometheus_version()? {
+            2 => ("U__app_2e_queue", "U__x_2e_y", "U__x_2e_y='1'"),
+            _ => ("app.queue", "x.y", "'x.y'='1'"),
+        };
+        let name_matcher = format!("__name__='{name}'");
+        for matchers in ["", "__name__='app.queue'", &name_matcher, label_matcher] {
             eventually("the dotted series", || {
                 let found = query(9090, &format!("{{instance='n1',{matchers}}} == Inf"))?;
                 let mut labels = found.iter().map(|series| &series["metric"]);
                 ensure!(
-                    labels.any(|l| l["__name__"] == "U__app_2e_queue" && l["U__x_2e_y"] == "1"),
+                    labels.any(|l| l["__name__"] == name && l[label] == "1"),
                     "{matchers}: {found:?}"
                 );
                 Ok(())

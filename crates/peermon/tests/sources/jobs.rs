@@ -26,9 +26,10 @@ pub(super) fn serve(respond: impl Fn(String) -> String + Send + 'static) -> Resu
             .find_map(|line| line.strip_prefix("content-length: "));
         let length = length.map_or(Ok(0), str::parse)?;
         reader.take(length).read_to_string(&mut request)?;
+        // Prometheus 3 refuses a page of metrics that has no content type.
         Ok(write!(
             stream,
-            "HTTP/1.0 200 OK\r\n\r\n{}",
+            "HTTP/1.0 200 OK\r\nContent-Type: text/plain\r\n\r\n{}",
             respond(request)
         )?)
     };
