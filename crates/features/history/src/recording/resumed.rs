@@ -66,8 +66,12 @@ async fn end_lacking(
     // Let the recorder queue the samples of those polls.
     tokio::task::yield_now().await;
     let mut resumed = BTreeMap::<String, Vec<Resumed>>::new();
+    let mut all_targets = BTreeMap::<String, Vec<Arc<Series>>>::new();
     let instances = first_polls.keys().map(|key| key.target.clone()).collect();
     read_recent(worker, Selector::named(SOURCE_UP), instances, |polls| {
+        let of_instance = all_targets.entry(polls.series.key.target.clone());
+        of_instance.or_default().push(Arc::clone(&polls.series));
+
         let time = first_polls.get(&polls.series.key).copied();
         let is_later = |time: &Timestamp| polls.samples[0].0 < time.as_millis();
         if let Some(time) = time.filter(is_later) {
@@ -83,8 +87,11 @@ async fn end_lacking(
     let mut markers = Vec::new();
     let instances = resumed.keys().cloned().collect();
     read_recent(worker, Selector::all(), instances, |data| {
-        let mut targets = resumed[&data.series.key.target].iter();
-        let end = targets.find_map(|target| target.end_of(&data));
+        let instance = &data.series.key.target;
+        let end = resumed[instance]
+            .iter()
+            .filter(|target| target.may_have_produced(&data.series, &all_targets[instance]))
+            .find_map(|target| target.end_of(&data));
         markers.extend(end.map(|time| (Series::clone(&data.series), time)));
     })
     .await?;
@@ -127,21 +134,40 @@ async fn read_recent(
 }
 
 impl Resumed {
+    /// Returns whether `series`, which has this target's instance, can be one of its series. `targets` has the
+    /// `source.up` of every target with that instance.
+    ///
+    /// Relabelling and `honor_labels` can remove or replace the target's labels, so they count only if they are needed
+    /// to tell it from another target of the same source and job.
+    fn may_have_produced(&self, series: &Series, targets: &[Arc<Series>]) -> bool {
+        let own = &self.polls.series;
+        let is_of_same_job = |other: &Series| {
+            other.producer == own.producer && other.key.label(JOB) == own.key.label(JOB)
+        };
+        if !is_of_same_job(series) {
+            return false;
+        }
+
+        let has_sibling = targets
+            .iter()
+            .any(|other| other.key != own.key && is_of_same_job(other));
+        // Series with their own instance or job can also have their own values of the other labels.
+        let is_indirect = own.key.labels.contains_key(VIA_LABEL);
+        if is_indirect || !has_sibling {
+            return true;
+        }
+        let mut labels = own.key.labels.iter();
+        labels.all(|(name, value)| name == SOURCE_LABEL || series.key.label(name) == value)
+    }
+
     /// Returns the time of the next poll, if the last sample of a series is from one before the pause. That can
     /// be before an earlier pause, whose marker a crash has lost.
     fn end_of(&self, data: &TieredSeries) -> Option<Timestamp> {
         let (_, last) = data.buckets().next_back()?;
-        let (own, other) = (&self.polls.series, &data.series);
-        // Series with their own instance or job can also have their own values of the other labels.
-        let is_indirect = own.key.labels.contains_key(VIA_LABEL);
-        let is_shared = |name: &str| name == JOB || !(is_indirect || name == SOURCE_LABEL);
-        let mut labels = own.key.labels.iter().filter(|(name, _)| is_shared(name));
         let mut polls = self.polls.samples.iter().map(|(time, _)| *time);
         let is_lacking = !last.is_end()
-            && !other.has_own_time
+            && !data.series.has_own_time
             && last.time < self.time.as_millis()
-            && other.producer == own.producer
-            && labels.all(|(name, value)| other.key.label(name) == value)
             && polls.any(|time| time == last.time);
         is_lacking.then(|| polls.next().map_or(self.time, Timestamp::from_millis))
     }

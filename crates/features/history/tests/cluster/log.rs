@@ -159,7 +159,14 @@ async fn batch_is_not_repeated_before_a_lost_store_has_been_restored() -> TestRe
 #[tokio::test]
 async fn series_that_a_target_lacks_after_a_restart_of_its_poller_ends() -> TestResult {
     let poll = |cx: &Context, time: Timestamp, metrics: &[&str]| {
-        let key = |name: &str| SeriesKey::new("web", name).with_label("job", "app");
+        // Relabelling has removed the target's label `rack` from one series.
+        let key = |name: &str| {
+            let key = SeriesKey::new("web", name).with_label("job", "app");
+            match name {
+                "app_relabelled" => key,
+                _ => key.with_label("rack", "a"),
+            }
+        };
         let point = |name: &&str| {
             let spec = SeriesSpec {
                 key: key(name),
@@ -184,7 +191,8 @@ async fn series_that_a_target_lacks_after_a_restart_of_its_poller_ends() -> Test
     };
 
     let cluster = Cluster::new(1, &[FEATURE]);
-    poll(&cluster.node(0), ago(20), &["app_kept", "app_gone"]);
+    let metrics = ["app_kept", "app_gone", "app_relabelled"];
+    poll(&cluster.node(0), ago(20), &metrics);
     tokio::task::yield_now().await;
     cluster.stop(0).await;
     let cx = cluster.restart(0);
@@ -194,7 +202,7 @@ async fn series_that_a_target_lacks_after_a_restart_of_its_poller_ends() -> Test
         query: "{__name__=~'app_.*'}".into(),
         ..Evaluate::default()
     };
-    let answer = eventually("the end of one series", async || {
+    let answer = eventually("the end of two series", async || {
         let answer = cx.call(&request).await.ok()?;
         (answer.series.len() == 1).then_some(answer)
     });
