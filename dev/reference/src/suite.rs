@@ -8,6 +8,7 @@ use peermon_scenario::judge::{self, Finding, SUITE};
 use peermon_scenario::record::Record;
 use peermon_scenario::{Length, Scenario, Soak};
 use peermon_testbed::{TestDir, report};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -152,15 +153,22 @@ impl Case {
         for failure in &outcome.failures {
             report(&format!("{}: {failure}", self.name));
         }
-        let [peermon, prometheus] = self.sides(outcome).map(|(side, scenario, record)| {
+        let [peermon, mut prometheus] = self.sides(outcome).map(|(side, scenario, record)| {
             let findings = judge::findings(&scenario, record);
             report(&format!("{}, {side}: {}", self.name, findings.coverage));
             for finding in &findings.list {
                 inspect(side, &scenario, record, finding);
             }
-            findings.differences()
+            findings
         });
         outcome.stalls.check()?;
+
+        let unlike = unlike_peermons_messages(&outcome.prometheus);
+        prometheus.list.retain(|finding| {
+            let is_needless = ["false-message", "duplicate-message"].contains(&&*finding.check);
+            !(is_needless && unlike.contains(&finding.time))
+        });
+        let (peermon, prometheus) = (peermon.differences(), prometheus.differences());
         ensure!(
             prometheus.is_empty(),
             "the oracle is wrong, because Prometheus and Alertmanager differ from it:\n  {}",
@@ -233,4 +241,27 @@ pub fn find_peermon() -> Result<PathBuf> {
     let mut candidates = directories.map(|directory| directory.join("peermon"));
     let found = candidates.find(|path| path.is_file());
     found.context("peermon not found: run `cargo build`, or set PEERMON")
+}
+
+/// Returns the times of Alertmanager's messages that the oracle may take for needless, because of a deliberate difference:
+///
+/// - `resolutions-are-sent-once`: the message repeats a resolution.
+/// - `announced-alerts-are-resolved`: the message has a new episode of an alert whose end a silence has hidden.
+fn unlike_peermons_messages(record: &Record) -> BTreeSet<u32> {
+    let mut last_mentions = BTreeMap::new();
+    let mut times = BTreeSet::new();
+    for message in &record.notifications {
+        for alert in &message.alerts {
+            let Some(last) = last_mentions.insert((&message.receiver, &alert.labels), alert) else {
+                continue;
+            };
+            let is_same_episode = last.starts_at == alert.starts_at;
+            let repeats_end = is_same_episode && !last.is_firing && !alert.is_firing;
+            let skips_end = !is_same_episode && last.is_firing && alert.is_firing;
+            if repeats_end || skips_end {
+                times.insert(message.time);
+            }
+        }
+    }
+    times
 }
