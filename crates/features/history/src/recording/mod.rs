@@ -5,4 +5,5 @@ pub(crate) mod holdings;
 pub(crate) mod recorder;
 pub(crate) mod renames;
 pub(crate) mod resumed;
+pub(crate) mod targets;
 mod thinning;

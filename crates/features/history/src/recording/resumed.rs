@@ -4,10 +4,11 @@
 //! read sees where its run begins. If the same node does, its log looks like one run, so it must
 //! have the markers itself.
 
+use super::targets::possible_sources;
 use crate::store::worker::Worker;
 use peermon_api::Error;
-use peermon_model::names::{JOB, SOURCE_LABEL, SOURCE_UP, VIA_LABEL};
-use peermon_model::{Selector, Series, SeriesKey, Timestamp};
+use peermon_model::names::{SOURCE_LABEL, SOURCE_UP};
+use peermon_model::{LabelSet, Selector, Series, SeriesKey, Timestamp};
 use peermon_promql::{LOOKBACK, Millis};
 use peermon_runtime::{Context, FirstPoll, now};
 use peermon_storage::{SeriesFilter, TierCursor, TierQuery, TieredSeries};
@@ -20,12 +21,12 @@ use tokio::time::{Instant, sleep};
 /// The pause after a search, as a multiple of its duration. Targets that start meanwhile share one.
 const PAUSE_FACTOR: u32 = 4;
 
-/// A target that this node has polled before.
-struct Resumed {
-    /// The earlier polls, and perhaps later ones.
+/// A target that this node has polled within the lookback.
+struct Target {
+    /// Its `source.up`.
     polls: TieredSeries,
-    /// The first poll since the pause.
-    time: Timestamp,
+    /// The first poll after a pause, if the target has just been resumed. The store may not have that poll yet.
+    resumed: Option<Millis>,
 }
 
 /// Follows [`Context::first_polls`].
@@ -65,33 +66,27 @@ async fn end_lacking(
 ) -> Result<(), Error> {
     // Let the recorder queue the samples of those polls.
     tokio::task::yield_now().await;
-    let mut resumed = BTreeMap::<String, Vec<Resumed>>::new();
-    let mut all_targets = BTreeMap::<String, Vec<Arc<Series>>>::new();
+    let mut targets = BTreeMap::<String, Vec<(LabelSet, Target)>>::new();
     let instances = first_polls.keys().map(|key| key.target.clone()).collect();
     read_recent(worker, Selector::named(SOURCE_UP), instances, |polls| {
-        let of_instance = all_targets.entry(polls.series.key.target.clone());
-        of_instance.or_default().push(Arc::clone(&polls.series));
-
-        let time = first_polls.get(&polls.series.key).copied();
-        let is_later = |time: &Timestamp| polls.samples[0].0 < time.as_millis();
-        if let Some(time) = time.filter(is_later) {
-            let targets = resumed.entry(polls.series.key.target.clone());
-            targets.or_default().push(Resumed { polls, time });
-        }
+        let key = &polls.series.key;
+        let first_poll = first_polls.get(key).map(|time| time.as_millis());
+        let resumed = first_poll.filter(|time| polls.samples[0].0 < *time);
+        let mut labels = key.labels.clone();
+        labels.remove(SOURCE_LABEL);
+        let of_instance = targets.entry(key.target.clone()).or_default();
+        of_instance.push((labels, Target { polls, resumed }));
     })
     .await?;
-    if resumed.is_empty() {
+    targets.retain(|_, all| all.iter().any(|(_, target)| target.resumed.is_some()));
+    if targets.is_empty() {
         return Ok(());
     }
 
     let mut markers = Vec::new();
-    let instances = resumed.keys().cloned().collect();
+    let instances = targets.keys().cloned().collect();
     read_recent(worker, Selector::all(), instances, |data| {
-        let instance = &data.series.key.target;
-        let end = resumed[instance]
-            .iter()
-            .filter(|target| target.may_have_produced(&data.series, &all_targets[instance]))
-            .find_map(|target| target.end_of(&data));
+        let end = end_of(&data, &targets[&data.series.key.target]);
         markers.extend(end.map(|time| (Series::clone(&data.series), time)));
     })
     .await?;
@@ -133,42 +128,38 @@ async fn read_recent(
     Ok(())
 }
 
-impl Resumed {
-    /// Returns whether `series`, which has this target's instance, can be one of its series. `targets` has the
-    /// `source.up` of every target with that instance.
-    ///
-    /// Relabelling and `honor_labels` can remove or replace the target's labels, so they count only if they are needed
-    /// to tell it from another target of the same source and job.
-    fn may_have_produced(&self, series: &Series, targets: &[Arc<Series>]) -> bool {
-        let own = &self.polls.series;
-        let is_of_same_job = |other: &Series| {
-            other.producer == own.producer && other.key.label(JOB) == own.key.label(JOB)
-        };
-        if !is_of_same_job(series) {
-            return false;
-        }
-
-        let has_sibling = targets
-            .iter()
-            .any(|other| other.key != own.key && is_of_same_job(other));
-        // Series with their own instance or job can also have their own values of the other labels.
-        let is_indirect = own.key.labels.contains_key(VIA_LABEL);
-        if is_indirect || !has_sibling {
-            return true;
-        }
-        let mut labels = own.key.labels.iter();
-        labels.all(|(name, value)| name == SOURCE_LABEL || series.key.label(name) == value)
+/// Returns when a series ended, if its last sample is from before the pause of a resumed target. `targets` are those
+/// with the series' instance.
+///
+/// If several targets can have produced the series, it ends only once each of them has been polled again. The end can
+/// be before an earlier pause, whose marker a crash has lost.
+fn end_of(data: &TieredSeries, targets: &[(LabelSet, Target)]) -> Option<Timestamp> {
+    let (_, last) = data.buckets().next_back()?;
+    if last.is_end() || data.series.has_own_time {
+        return None;
     }
 
-    /// Returns the time of the next poll, if the last sample of a series is from one before the pause. That can
-    /// be before an earlier pause, whose marker a crash has lost.
-    fn end_of(&self, data: &TieredSeries) -> Option<Timestamp> {
-        let (_, last) = data.buckets().next_back()?;
-        let mut polls = self.polls.samples.iter().map(|(time, _)| *time);
-        let is_lacking = !last.is_end()
-            && !data.series.has_own_time
-            && last.time < self.time.as_millis()
-            && polls.any(|time| time == last.time);
-        is_lacking.then(|| polls.next().map_or(self.time, Timestamp::from_millis))
+    let polled_then = targets.iter().filter(|(_, target)| {
+        target.polls.series.producer == data.series.producer && target.was_polled_at(last.time)
+    });
+    let sources = possible_sources(&data.series.key, polled_then);
+    let is_resumed_since = |target: &&Target| target.resumed.is_some_and(|time| time > last.time);
+    if !sources.iter().any(is_resumed_since) {
+        return None;
+    }
+
+    let next_polls = sources.iter().map(|target| target.poll_after(last.time));
+    let next_polls: Vec<_> = next_polls.collect::<Option<_>>()?;
+    next_polls.into_iter().max().map(Timestamp::from_millis)
+}
+
+impl Target {
+    fn was_polled_at(&self, time: Millis) -> bool {
+        self.polls.samples.iter().any(|(poll, _)| *poll == time)
+    }
+
+    fn poll_after(&self, time: Millis) -> Option<Millis> {
+        let stored = self.polls.samples.iter().map(|(poll, _)| *poll);
+        stored.chain(self.resumed).find(|poll| *poll > time)
     }
 }

@@ -156,56 +156,97 @@ async fn batch_is_not_repeated_before_a_lost_store_has_been_restored() -> TestRe
     Ok(())
 }
 
-#[tokio::test]
-async fn series_that_a_target_lacks_after_a_restart_of_its_poller_ends() -> TestResult {
-    let poll = |cx: &Context, time: Timestamp, metrics: &[&str]| {
-        // Relabelling has removed the target's label `rack` from one series.
-        let key = |name: &str| {
-            let key = SeriesKey::new("web", name).with_label("job", "app");
-            match name {
-                "app_relabelled" => key,
-                _ => key.with_label("rack", "a"),
-            }
-        };
-        let point = |name: &&str| {
-            let spec = SeriesSpec {
-                key: key(name),
-                unit: Unit::None,
-                kind: Kind::Gauge,
-                has_own_time: false,
-                help: "".into(),
-                ttl: Duration::from_hours(1),
-            };
-            let series = cx.bus.register(&Principal::Source("app".into()), spec);
-            let (series, value) = (series.expect("a new series"), 1.0);
-            Point {
-                series,
-                time,
-                value,
-            }
-        };
-        cx.bus
-            .publish([SOURCE_UP].iter().chain(metrics).map(point).collect());
-        let key = key(SOURCE_UP);
-        cx.first_polls.send(FirstPoll { key, time }.into()).ok();
+/// Publishes the first poll of the target `web` in `rack`. Relabelling removes that label from the metrics whose names
+/// end in `_relabelled`.
+fn first_poll(cx: &Context, rack: Option<&str>, time: Timestamp, metrics: &[&str]) {
+    let key = |name: &str| {
+        let key = SeriesKey::new("web", name).with_label("job", "app");
+        match rack {
+            Some(rack) if !name.ends_with("_relabelled") => key.with_label("rack", rack),
+            _ => key,
+        }
     };
+    let point = |name: &&str| {
+        let spec = SeriesSpec {
+            key: key(name),
+            unit: Unit::None,
+            kind: Kind::Gauge,
+            has_own_time: false,
+            help: "".into(),
+            ttl: Duration::from_hours(1),
+        };
+        let series = cx.bus.register(&Principal::Source("app".into()), spec);
+        let (series, value) = (series.expect("a new series"), 1.0);
+        Point {
+            series,
+            time,
+            value,
+        }
+    };
+    cx.bus
+        .publish([SOURCE_UP].iter().chain(metrics).map(point).collect());
+    let key = key(SOURCE_UP);
+    cx.first_polls.send(FirstPoll { key, time }.into()).ok();
+}
 
-    let cluster = Cluster::new(1, &[FEATURE]);
-    let metrics = ["app_kept", "app_gone", "app_relabelled"];
-    poll(&cluster.node(0), ago(20), &metrics);
-    tokio::task::yield_now().await;
-    cluster.stop(0).await;
-    let cx = cluster.restart(0);
-    poll(&cx, ago(10), &["app_kept"]);
-
+/// Waits until the metric `ended` has no value, and returns the sorted names of the `app_` metrics that have one.
+async fn metrics_without(cx: &Context, ended: &str) -> Vec<String> {
     let request = Evaluate {
         query: "{__name__=~'app_.*'}".into(),
         ..Evaluate::default()
     };
-    let answer = eventually("the end of two series", async || {
-        let answer = cx.call(&request).await.ok()?;
-        (answer.series.len() == 1).then_some(answer)
-    });
-    assert_eq!(answer.await.series[0].labels["__name__"], "app_kept");
-    Ok(())
+    eventually("the end of a series", async || {
+        let series = cx.call(&request).await.ok()?.series;
+        let names = series.iter().map(|one| one.labels["__name__"].to_string());
+        let mut names = Vec::from_iter(names);
+        names.sort();
+        (!names.is_empty() && names.iter().all(|name| name != ended)).then_some(names)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn series_that_a_target_lacks_after_a_restart_of_its_poller_ends() {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    let metrics = ["app_kept", "app_gone", "app_relabelled"];
+    first_poll(&cluster.node(0), Some("a"), ago(20), &metrics);
+    tokio::task::yield_now().await;
+    cluster.stop(0).await;
+
+    let cx = cluster.restart(0);
+    first_poll(&cx, Some("a"), ago(10), &["app_kept"]);
+    assert_eq!(metrics_without(&cx, "app_gone").await, ["app_kept"]);
+}
+
+#[tokio::test]
+async fn series_of_either_of_two_targets_ends_once_both_are_resumed() {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    let (cx, time) = (cluster.node(0), ago(20));
+    first_poll(&cx, Some("a"), time, &["app_gone", "app_gone_relabelled"]);
+    first_poll(&cx, Some("b"), time, &["app_kept_relabelled"]);
+    tokio::task::yield_now().await;
+    cluster.stop(0).await;
+
+    let cx = cluster.restart(0);
+    first_poll(&cx, Some("a"), ago(10), &[]);
+    let undecided = ["app_gone_relabelled", "app_kept_relabelled"];
+    assert_eq!(metrics_without(&cx, "app_gone").await, undecided);
+
+    first_poll(&cx, Some("b"), ago(5), &["app_kept_relabelled"]);
+    let metrics = metrics_without(&cx, "app_gone_relabelled").await;
+    assert_eq!(metrics, ["app_kept_relabelled"]);
+}
+
+#[tokio::test]
+async fn resumed_target_ends_no_series_of_a_slower_target_with_more_labels() {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    let (cx, time) = (cluster.node(0), ago(20));
+    first_poll(&cx, None, time, &["app_gone"]);
+    first_poll(&cx, Some("b"), time, &["app_slow"]);
+    tokio::task::yield_now().await;
+    cluster.stop(0).await;
+
+    let cx = cluster.restart(0);
+    first_poll(&cx, None, ago(10), &[]);
+    assert_eq!(metrics_without(&cx, "app_gone").await, ["app_slow"]);
 }

@@ -13,6 +13,7 @@ use crate::reading::types::budget::api_error;
 use crate::reading::types::need::{Latest, Metrics, Need, duration, reduction_to_buckets};
 use crate::reading::types::outcome::{Origin, Report};
 use crate::reading::types::time::MINUTE;
+use crate::recording::targets::possible_sources;
 use crate::replication::ring;
 use crate::store::worker::READ_TIMEOUT;
 use futures_util::{StreamExt, stream};
@@ -21,7 +22,7 @@ use peermon_api::Error;
 use peermon_api::archive::{ReadArchive, Reduction};
 use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_api::select::SELECTORS_MAX;
-use peermon_model::names::{JOB, SOURCE_LABEL, SOURCE_UP, VIA_LABEL};
+use peermon_model::names::{SOURCE_LABEL, SOURCE_UP};
 use peermon_model::{LabelSet, Principal, SeriesKey, Snapshot, Timestamp};
 use peermon_promql::Millis;
 use peermon_runtime::Reservation;
@@ -54,31 +55,11 @@ pub(crate) struct Copies<'a> {
 pub(crate) struct TargetRuns(BTreeMap<String, Vec<(LabelSet, Option<Runs>)>>);
 
 impl TargetRuns {
-    /// Returns the runs of each target whose polls may have produced the series `key`.
-    ///
-    /// The candidates are the targets with the same instance and job as the series. Other labels need not match,
-    /// because relabelling can remove them from a series. If the series does have all labels of some candidates, the
-    /// one with the most labels comes first. Of the others, only gateways are then kept: targets that report about
-    /// other instances, and are marked by [`VIA_LABEL`].
+    /// Returns the runs of each target whose polls may have produced the series `key`, the likeliest first.
     pub(crate) fn of(&self, key: &SeriesKey) -> Vec<&Runs> {
-        let Some(targets) = self.0.get(&key.target) else {
-            return Vec::new();
-        };
-        let of_job = targets
-            .iter()
-            .filter(|(labels, _)| labels.get(JOB) == key.labels.get(JOB));
-        let mut of_job = Vec::from_iter(of_job);
-        let has_all =
-            |labels: &LabelSet| labels.iter().all(|(name, value)| key.label(name) == value);
-        let closest = of_job.iter().filter(|(labels, _)| has_all(labels));
-        if let Some(&closest) = closest.max_by_key(|(labels, _)| labels.len()) {
-            of_job.retain(|(labels, _)| labels.contains_key(VIA_LABEL));
-            of_job.insert(0, closest);
-        }
-        of_job
-            .iter()
-            .filter_map(|(_, runs)| runs.as_ref())
-            .collect()
+        let targets = self.0.get(&key.target).into_iter().flatten();
+        let runs = possible_sources(key, targets);
+        runs.into_iter().flatten().collect()
     }
 }
 
