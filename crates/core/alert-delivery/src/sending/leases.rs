@@ -8,7 +8,7 @@
 //!
 //! - A peer's lease is released normally only after the results of its attempt are in this node's log.
 //! - A lease that expires, or whose sender fails or restarts, leaves its alerts in doubt.
-//! - One peer holds at most [`CLAIMED_MAX`] alerts.
+//! - One peer holds at most `CLAIMED_MAX` alerts.
 
 use crate::attempt::AttemptId;
 use crate::log::Log;

@@ -60,7 +60,7 @@ impl AgreedClock {
     /// Creates the clock of a starting node, from the last result of [`AgreedClock::to_save`].
     ///
     /// If the wall clock is far ahead of `saved`, either it is wrong or the node was off for long. So until a peer
-    /// confirms the wall clock, and for at most [`UNCONFIRMED_MAX`], a silence also counts as active if it is active at
+    /// confirms the wall clock, and for at most `UNCONFIRMED_MAX`, a silence also counts as active if it is active at
     /// `saved` plus the uptime. If `saved` is `None`, the first peer's clock that becomes known is used for this.
     ///
     /// The wall clock is corrected by the saved `offsets`, unless the corrected time would be before `saved`, which

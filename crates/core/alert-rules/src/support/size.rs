@@ -11,8 +11,8 @@ const USUAL_LABELS: usize = 16;
 /// The extra size of each label or annotation beyond [`USUAL_LABELS`].
 const LABEL_BYTES: usize = 64;
 
-/// Estimates the size of an alert as JSON, in bytes. Adds [`LABEL_BYTES`] for each label or annotation beyond
-/// [`USUAL_LABELS`], because the estimate also limits memory, where a short label takes far more than its text.
+/// Estimates the size of an alert as JSON, in bytes. Adds `LABEL_BYTES` for each label or annotation beyond
+/// `USUAL_LABELS`, because the estimate also limits memory, where a short label takes far more than its text.
 pub fn alert_size(alert: &Alert) -> usize {
     let pairs = alert
         .labels

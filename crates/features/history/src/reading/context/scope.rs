@@ -237,7 +237,7 @@ impl Scope {
     }
 }
 
-/// Returns warnings about the nodes that did not answer. If there are at most [`SEPARATE_WARNINGS_MAX`] such nodes,
+/// Returns warnings about the nodes that did not answer. If there are at most `SEPARATE_WARNINGS_MAX` such nodes,
 /// each gets its own warning. Otherwise there is one warning for the nodes whose data was fully supplied by copies,
 /// and one for the remaining nodes.
 pub fn warnings(entries: &[UnansweredNode]) -> Vec<String> {
