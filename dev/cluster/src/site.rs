@@ -65,9 +65,10 @@ impl ScenarioSite {
                 text: path.into(),
             });
         }
+        let duration = self.scenario.scrape_duration(path);
         match self.scenario.exposition(path, self.now()) {
-            Some(text) => respond(200, text.into(), 0),
-            None => respond(503, Vec::new(), 0),
+            Some(text) => respond(200, text.into(), duration),
+            None => respond(503, Vec::new(), duration),
         }
     }
 

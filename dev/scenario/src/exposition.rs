@@ -38,6 +38,12 @@ impl Scenario {
         Some(text)
     }
 
+    /// Returns the seconds that the target at `path` takes to answer.
+    pub fn scrape_duration(&self, path: &str) -> u32 {
+        let job = path.split('/').nth(1).and_then(|name| self.job(name));
+        job.map_or(0, |job| job.scrape_duration)
+    }
+
     /// Returns the value of [`HOST_METRIC`] on `node`.
     pub fn host_reading(&self, node: usize, time: f64) -> f64 {
         let mut readings = self.local_readings(node, time);

@@ -61,7 +61,8 @@ impl Scenario {
                 rules.push(fields);
             }
         }
-        let group = json!({"name": "scenario", "interval": seconds(self.interval), "rules": rules});
+        let interval = seconds(self.evaluation_interval.unwrap_or(self.interval));
+        let group = json!({"name": "scenario", "interval": interval, "rules": rules});
         format!("groups: [{group}]\n")
     }
 

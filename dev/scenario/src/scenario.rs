@@ -23,8 +23,11 @@ pub struct Scenario {
     /// The nodes with the label `ephemeral=true`.
     #[serde(default)]
     pub ephemeral: Vec<usize>,
-    /// The time between scrapes, and between evaluations of rules.
+    /// The time between scrapes, and by default between evaluations of rules.
     pub interval: u32,
+    /// A shorter time between evaluations of rules. The oracle's bounds still follow from `interval`.
+    #[serde(default)]
+    pub evaluation_interval: Option<u32>,
     /// The length of the run.
     pub duration: u32,
     /// Whether the cluster must be exact even if the faults are beyond the failure budget.
@@ -66,6 +69,9 @@ pub struct Job {
     /// The nodes that may poll them. Without any, all may.
     #[serde(default)]
     pub pollers: Vec<usize>,
+    /// How long each target takes to answer. Keep it below the scrape timeout.
+    #[serde(default)]
+    pub scrape_duration: u32,
     /// What each target returns.
     pub series: Vec<Series>,
 }
@@ -170,6 +176,10 @@ impl Scenario {
         ensure!(
             (1..=300).contains(&self.interval),
             "interval must be 1 to 300 s"
+        );
+        ensure!(
+            (1..=self.interval).contains(&self.evaluation_interval.unwrap_or(self.interval)),
+            "evaluation_interval must be 1 s to interval"
         );
         ensure!(
             self.route.group_interval > 0 && self.route.repeat_interval > 0,

@@ -114,7 +114,10 @@ impl State {
         self.record
             .lock()
             .add_poll(&request.path, self.client(request), self.clock.second());
-        respond(self.scenario.exposition(&request.path, self.clock.now()))
+        let text = self.scenario.exposition(&request.path, self.clock.now());
+        let duration = self.scenario.scrape_duration(&request.path);
+        std::thread::sleep(Duration::from_secs(duration.into()));
+        respond(text)
     }
 
     fn notify(&self, request: &Request) -> Response {

@@ -93,6 +93,7 @@ impl Scenario {
             nodes,
             administrators: *random.pick(&[1, nodes.min(2), nodes]),
             interval: *random.pick(scale.intervals),
+            evaluation_interval: None,
             duration: scale.duration,
             is_strict: false,
             ephemeral: Vec::new(),
@@ -194,6 +195,7 @@ fn jobs(nodes: usize, random: &mut Random) -> Vec<Job> {
             name: "app".into(),
             targets,
             pollers: placement(nodes, random),
+            scrape_duration: 0,
             series: vec![
                 series("requests_total", Function::Counter),
                 series("latency_seconds_bucket", Function::Histogram),
@@ -203,6 +205,7 @@ fn jobs(nodes: usize, random: &mut Random) -> Vec<Job> {
             name: "machine".into(),
             targets,
             pollers: placement(nodes, random),
+            scrape_duration: 0,
             series: vec![
                 series("temperature_celsius", Function::Gauge),
                 series("build_info", Function::Info),
@@ -212,6 +215,7 @@ fn jobs(nodes: usize, random: &mut Random) -> Vec<Job> {
             name: NODE_JOB.into(),
             targets: nodes,
             pollers: Vec::new(),
+            scrape_duration: 0,
             series: Vec::new(),
         },
     ]

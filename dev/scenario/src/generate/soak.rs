@@ -64,6 +64,7 @@ impl Soak {
             nodes: self.nodes,
             administrators: Soak::STABLE,
             interval: INTERVAL,
+            evaluation_interval: None,
             duration: self.duration.saturating_add(SHORT.quiet_end),
             is_strict: false,
             ephemeral: Vec::new(),
