@@ -30,6 +30,11 @@ impl PolledTargets {
         PolledTargets { targets }
     }
 
+    /// Returns all targets, in order of their instances.
+    pub fn all(&self) -> &[PolledTarget] {
+        &self.targets
+    }
+
     /// Returns the targets with this instance.
     pub fn of(&self, instance: &str) -> &[PolledTarget] {
         let instance = Some(instance);

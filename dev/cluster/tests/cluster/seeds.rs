@@ -195,6 +195,16 @@ fn join_notices_a_recovery_that_a_partition_hid() -> Result<()> {
 }
 
 #[test]
+#[ignore = "system: slow simulation"]
+fn minority_waits_for_the_first_poll_of_each_target() -> Result<()> {
+    run(&[
+        "scenarios/slow-exporter.toml",
+        "scenarios/rules-outpace-scrapes.toml",
+    ])
+    .map(drop)
+}
+
+#[test]
 fn halves_report_a_partition_that_ends_within_the_group_interval() -> Result<()> {
     run(&["scenarios/halves-wait-for-group.toml"]).map(drop)
 }

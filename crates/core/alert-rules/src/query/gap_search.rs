@@ -30,6 +30,8 @@ pub struct Inputs {
     pub partly_copied: BTreeSet<String>,
     /// The time of the latest poll of each requested instance. Filled only if a stopped node's history has no copy.
     pub polls: BTreeMap<String, Timestamp>,
+    /// The instance and job of each requested target of which no poll can be read. Filled together with `polls`.
+    pub unread_targets: BTreeSet<(String, String)>,
     /// Whether the query for these inputs failed. Every node that has not answered then counts as a gap.
     pub is_unknown: bool,
 }
@@ -323,7 +325,12 @@ impl Search<'_> {
         if !node.has_copy {
             gaps.extend(self.in_host_series(&node));
             gaps.extend(self.in_aggregates(&node));
-            gaps.extend(self.in_unscraped_targets(&node, inputs));
+            // Samples that are older than `LOOKBACK` are not the value of a series. The result would not use them even
+            // if they were readable, so they are no gap.
+            if self.request.time.since(stopped) < LOOKBACK {
+                gaps.extend(self.in_unscraped_instances(&node, inputs));
+                gaps.extend(self.in_unread_targets(&node, inputs));
+            }
             gaps.extend(self.in_lost_windows(&node, inputs));
         }
         gaps.extend(
@@ -356,13 +363,8 @@ impl Search<'_> {
         gaps
     }
 
-    /// Returns a gap for each requested target that the stopped member polled, and that no node has polled since.
-    fn in_unscraped_targets(&self, node: &StoppedNode<'_>, inputs: &Inputs) -> Vec<Gap> {
-        // If the member stopped at least `LOOKBACK` ago, its last samples are too old to be the value of a series. The
-        // result would not use them even if they were readable, so they are no gap.
-        if self.request.time.since(node.stopped) >= LOOKBACK {
-            return Vec::new();
-        }
+    /// Returns a gap for each requested instance that the stopped member polled, and that no node has polled since.
+    fn in_unscraped_instances(&self, node: &StoppedNode<'_>, inputs: &Inputs) -> Vec<Gap> {
         let mut gaps = Vec::new();
         for instance in self.request.instances.iter().flatten() {
             if !node.instances.may_contain(instance) {
@@ -378,6 +380,22 @@ impl Search<'_> {
             }
         }
         gaps
+    }
+
+    /// Returns a gap for each selected target that the stopped member may have polled, until its new poller has
+    /// recorded a poll. That can take a scrape interval and a scrape timeout, which differ between jobs. A target
+    /// without a poller is left to [`Search::unpolled`].
+    fn in_unread_targets(&self, node: &StoppedNode<'_>, inputs: &Inputs) -> Vec<Gap> {
+        let unpolled = &self.eval.placement.unpolled;
+        let awaited = inputs.unread_targets.difference(unpolled);
+        awaited
+            .filter(|(instance, job)| {
+                node.instances.may_contain(instance)
+                    && self.selector.matches_label(INSTANCE, instance)
+                    && self.selector.matches_label(JOB, job)
+            })
+            .map(|(instance, job)| Gap::new(node.name, instance, job, GapCause::Unanswered))
+            .collect()
     }
 
     /// Returns a gap for each target of a stopped member whose history has no complete copy, if the rule reads samples

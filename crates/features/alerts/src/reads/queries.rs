@@ -11,7 +11,7 @@ use peermon_alert::{
 use peermon_api::Error;
 use peermon_api::query::{Evaluate, IncompleteRecord, ResultSeries};
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NO_INSTANCE, NODE_JOB, UP};
-use peermon_model::{MatchOperator, Selector, Timestamp};
+use peermon_model::{LabelSet, MatchOperator, Selector, Timestamp};
 use peermon_promql::{Grid, LOOKBACK, Millis, Query};
 use peermon_runtime::{Context, is_live, now};
 use std::collections::BTreeSet;
@@ -283,22 +283,43 @@ impl<'a> Queries<'a> {
             .copied(&(unanswered - &inputs.copied), earliest)
             .await?;
 
+        let table = self.cx.host.table();
+        let uncopied = unanswered - &inputs.copied;
+        let mut stopped = table.nodes.iter().filter(|node| !is_live(node));
+        let lacks_copy = stopped.any(|node| uncopied.contains(node.record.name.as_str()));
         // A poll shows which series a target has, but not which results rules will record from them.
-        if inputs.copied != *unanswered
-            && self.request.instances.is_some()
-            && !self.request.reads_records
-        {
-            let polls = self
-                .search(format!("max by (instance) (timestamp({UP}))"), None)
-                .await?;
-            for poll in elements(polls) {
-                let instance = poll.labels.get(INSTANCE).unwrap_or_default();
-                inputs
-                    .polls
-                    .insert(instance.into(), Timestamp::from_seconds(poll.value));
-            }
+        if lacks_copy && !self.request.reads_records {
+            self.read_polls(&mut inputs).await?;
         }
         Ok(inputs)
+    }
+
+    /// Fills [`Inputs::polls`] and [`Inputs::unread_targets`].
+    async fn read_polls(&mut self, inputs: &mut Inputs) -> Result<(), Error> {
+        let targets = Arc::clone(&self.cx.polled_targets.borrow());
+        let requested = match &self.instances {
+            Some(names) => Vec::from_iter(names.iter().flat_map(|name| targets.of(name))),
+            None => Vec::from_iter(targets.all()),
+        };
+        // A target on a member stops with that member. One without a job has no `up`.
+        let table = self.cx.host.table();
+        let is_running = |member| table.node(&member).is_some_and(is_live);
+        inputs.unread_targets = requested
+            .iter()
+            .filter(|target| target.member.is_none_or(is_running))
+            .filter_map(|target| instance_and_job(&target.labels))
+            .collect();
+
+        let query = format!("max by (instance, job) (timestamp({UP}))");
+        for poll in elements(self.search(query, None).await?) {
+            let instance = poll.labels.get(INSTANCE).unwrap_or_default();
+            let latest = inputs.polls.entry(instance.into()).or_default();
+            *latest = Timestamp::from_seconds(poll.value).max(*latest);
+            if let Some(target) = instance_and_job(&poll.labels) {
+                inputs.unread_targets.remove(&target);
+            }
+        }
+        Ok(())
     }
 
     async fn copied(
@@ -421,6 +442,10 @@ impl<'a> Queries<'a> {
         };
         grid.map_err(|error| invalid(&error))
     }
+}
+
+fn instance_and_job(labels: &LabelSet) -> Option<(String, String)> {
+    Some((labels.get(INSTANCE)?.into(), labels.get(JOB)?.into()))
 }
 
 fn parse(text: &str) -> Result<Query, Error> {

@@ -30,6 +30,8 @@ struct Case {
     /// The last step at which the series had a value.
     last_step: u64,
     last_poll: Option<u64>,
+    /// A job that has a target with the instance, of which no poll can be read.
+    unread_job: Option<&'static str>,
     is_isolated: bool,
     /// Whether a third node is running, so that `n1` is not in a minority.
     has_majority: bool,
@@ -60,6 +62,7 @@ const TARGET: Case = Case {
     previous_sample: None,
     last_step: 0,
     last_poll: None,
+    unread_job: None,
     is_isolated: false,
     has_majority: true,
     last_complete: 90,
@@ -152,6 +155,10 @@ fn inputs(case: &Case) -> Inputs {
     if let Some(age) = case.last_poll {
         inputs.polls.insert(case.instance.into(), ago(age));
     }
+    let unread = case
+        .unread_job
+        .map(|job| (case.instance.into(), job.into()));
+    inputs.unread_targets.extend(unread);
     inputs
 }
 
@@ -370,6 +377,26 @@ fn lost_history_is_a_gap_until_the_next_poll() {
         },
         &[],
     );
+}
+
+#[test]
+fn lost_history_is_a_gap_until_each_selected_job_is_polled() {
+    let case = |when| Case {
+        when,
+        last_poll: Some(10),
+        last_sample: Some(10),
+        unread_job: Some("backup"),
+        ..LOST
+    };
+    check("only the polled job", &case(LOST.when), &[]);
+    check("both jobs", &case("up == 0"), &["db1 Unanswered"]);
+    check("aggregate", &case("count(up) < 2"), &["* Unanswered"]);
+    check("another instance", &case("up{instance=\"db2\"} == 0"), &[]);
+    let expired = Case {
+        stopped: 300,
+        ..case("up == 0")
+    };
+    check("lookback has passed", &expired, &[]);
 }
 
 #[test]
