@@ -136,10 +136,9 @@ impl<'a> View<'a> {
             .episodes()
             .take_while(|_| !rules.is_empty())
             .filter(|episode| {
-                episode.is_open()
+                log.counts_as_firing(episode, self.snapshot.table)
                     && episode.alert.suppressed.is_none()
                     && (episode.kind != Kind::Own || self.is_up(episode.id.origin))
-                    && !episode.is_refuted(self.snapshot.table)
                     && !episode.is_hearsay()
                     && !self.revoked.contains(&episode.id.origin)
                     && rules

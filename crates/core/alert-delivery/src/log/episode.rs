@@ -184,6 +184,24 @@ impl Episode {
         })
     }
 
+    /// Returns whether this episode is a false alarm, and `other`, an open episode of the same alert, is a real one that
+    /// receivers must be told of as new. `now` is the agreed time.
+    ///
+    /// An overlapping episode is new only if it fired while this episode's origin was cut off, and later than this one.
+    /// Otherwise it confirms this episode. For example, one of two nodes is suspended, which the other cannot tell from
+    /// a partition. On its return, it takes over a target that is still down.
+    pub(crate) fn is_replaced_by(&self, other: &Episode, table: &Snapshot, now: Timestamp) -> bool {
+        let peers = self.unreachable_peers.iter().map(|peer| &peer.node);
+        let reunited_for = peers
+            .chain([&self.id.origin])
+            .filter_map(|id| table.node(id).filter(|node| node.state.is_live()))
+            .map(|node| node.in_state)
+            .min();
+        let has_fired_apart = self.fired < other.fired
+            && reunited_for.is_some_and(|time| now.since(other.fired) > time + SAME_TIME);
+        self.is_refuted(table) && (has_fired_apart || !self.is_same_event(other))
+    }
+
     /// Returns whether `other`, an episode of the same alert, overlaps this episode and so records the same event. Two
     /// episodes from one run of a daemon are always separate events.
     pub(crate) fn is_same_event(&self, other: &Episode) -> bool {

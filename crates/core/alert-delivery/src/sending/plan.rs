@@ -355,9 +355,12 @@ impl<'a> Planner<'a, '_> {
         });
         let current = records.announced.filter(|announced| {
             let episode = self.log.episode(&announced.id);
-            // If the announced episode was refuted and `candidate` is a real episode of the alert, announce `candidate`
-            // as new. It must not inherit the start time of the false alarm.
-            let is_replaced = |episode: &Episode| candidate.is_some() && self.is_refuted(episode);
+            // A real episode must not inherit the start time of a false alarm, so it is announced as new.
+            let is_replaced = |episode: &Episode| {
+                let snapshot = self.view.snapshot;
+                candidate
+                    .is_some_and(|real| episode.is_replaced_by(real, snapshot.table, snapshot.wall))
+            };
             episode.is_some_and(|episode| {
                 episode.alert.id == announced.alert.id
                     && !episode.settled.contains(self.receiver)
