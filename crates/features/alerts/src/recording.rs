@@ -90,17 +90,15 @@ impl Recorder {
         for Recorded { series: old, .. } in &series {
             tracing::debug!(series = %old.key, instance = old.key.target, recording.is_handover, "no longer recording a series of a rule");
         }
-        let marker = if recording.is_handover {
-            Point::moved
-        } else {
-            Point::end
+        let unknown = BTreeSet::from_iter(recording.unknown.iter().map(|one| key(recording, one)));
+        let marker = |old: &Recorded| {
+            let time = recording.time.max(old.time + TICK);
+            match recording.is_handover || unknown.contains(&old.series.key) {
+                true => Point::moved(Arc::clone(&old.series), time),
+                false => Point::end(Arc::clone(&old.series), time),
+            }
         };
-        publish(
-            cx,
-            series
-                .iter()
-                .map(|old| marker(Arc::clone(&old.series), recording.time.max(old.time + TICK))),
-        );
+        publish(cx, series.iter().map(marker));
         handed_over.retain(|key, _| !results.contains_key(key));
         // Queries end a series of `ALERTS` by themselves.
         if recording.is_handover && recording.rule.is_recording() {

@@ -218,3 +218,18 @@ fn first_rate_of_a_target_grows_until_its_next_scrape() -> Result<()> {
 fn node_that_is_unplugged_after_a_recovery_does_not_raise_the_sum_again() -> Result<()> {
     run(&["scenarios/unplugged-after-recovery.toml"]).map(drop)
 }
+
+#[test]
+fn node_that_returns_from_a_suspension_repeats_no_page() -> Result<()> {
+    run(&["scenarios/suspended-half-returns.toml"]).map(drop)
+}
+
+#[test]
+fn announced_alert_stays_listed_when_a_partition_ends() -> Result<()> {
+    run(&["scenarios/target-fails-while-half-is-unplugged.toml"]).map(drop)
+}
+
+#[test]
+fn briefly_unplugged_owner_keeps_the_start_of_a_pending_alert() -> Result<()> {
+    run(&["scenarios/owner-unplugged-while-pending.toml"]).map(drop)
+}

@@ -24,6 +24,7 @@ pub(crate) struct Checkpoint<'a> {
     /// A cache of lookups in `recorded`, by [`describe::identity`].
     found: BTreeMap<LabelSet, Vec<&'a ResultSeries>>,
     step: Duration,
+    now: Timestamp,
     changed: Timestamp,
     /// A replayed result before this time counts only if `ALERTS` shows an alert for it.
     trusted_from: Timestamp,
@@ -58,6 +59,7 @@ impl<'a> Checkpoint<'a> {
             recorded,
             found: BTreeMap::new(),
             step,
+            now: result.present.time,
             changed,
             trusted_from,
             gaps: &result.present.gaps,
@@ -77,7 +79,7 @@ impl<'a> Checkpoint<'a> {
                         .is_some_and(|state| state == "firing")
             });
         }
-        let step = self.step;
+        let (step, now) = (self.step, self.now);
         observation.when.matches.retain(|element| {
             // If a gap alone could cause this match, keep it only if `ALERTS` has the alert at exactly this step.
             // `is_recorded` also accepts the following step. Since a gap causes a match at every step, that would start
@@ -91,7 +93,7 @@ impl<'a> Checkpoint<'a> {
                     .any(|series| has(series, time));
             }
             let is_trusted = time >= self.trusted_from && !self.lacks_past(&element.labels);
-            is_trusted || is_recorded(self.find(eval, element), time, step)
+            is_trusted || is_recorded(self.find(eval, element), time, step, now)
         });
     }
 
@@ -103,7 +105,7 @@ impl<'a> Checkpoint<'a> {
             || self
                 .found
                 .get(labels)
-                .is_some_and(|states| is_recorded(states, time, self.step))
+                .is_some_and(|states| is_recorded(states, time, self.step, self.now))
     }
 
     fn lacks_past(&self, labels: &LabelSet) -> bool {
@@ -138,11 +140,18 @@ impl<'a> Checkpoint<'a> {
 }
 
 /// Returns whether any of `states`, the pending and firing `ALERTS` series of one alert, has a point at `time` or at
-/// `time + step`. The second time counts because `ALERTS` is written just after the evaluation.
-fn is_recorded(states: &[&ResultSeries], time: Timestamp, step: Duration) -> bool {
+/// a neighbouring step. The next step counts because `ALERTS` is written just after the evaluation. If that step is
+/// after `now`, the previous one counts instead: the last evaluator may have stopped, and left the next sample to this
+/// node.
+fn is_recorded(states: &[&ResultSeries], time: Timestamp, step: Duration, now: Timestamp) -> bool {
+    let neighbour = if time + step > now {
+        time - step
+    } else {
+        time + step
+    };
     states
         .iter()
-        .any(|series| has(series, time) || has(series, time + step))
+        .any(|series| has(series, time) || has(series, neighbour))
 }
 
 fn has(series: &ResultSeries, time: Timestamp) -> bool {

@@ -1,5 +1,6 @@
 //! The series that a rule writes: its results, or `ALERTS`.
 
+use super::tracker::Tracker;
 use crate::definition::compiled::series_group::GroupFilter;
 use crate::definition::compiled::{CompiledRule, RECORD_INTERVAL, Scope};
 use crate::evaluation::observation::Element;
@@ -33,6 +34,9 @@ pub struct Recording {
     /// After a takeover, the series that the rule's previous evaluator wrote. The caller must end those that are not
     /// among `elements`.
     pub previous: Vec<Element>,
+    /// The series of the alerts whose state this node does not know, for example because it is unplugged. The caller
+    /// must stop writing them without ending them, because another node may continue them.
+    pub unknown: Vec<Element>,
     /// The names of the nodes and targets whose data the result lacks. `None` if the evaluation ran no query, in which
     /// case the names from the rule's last recording that had `Some` still apply.
     pub missing: Option<BTreeSet<String>>,
@@ -58,6 +62,7 @@ impl Recording {
             group_filter,
             is_handover: false,
             previous: Vec::new(),
+            unknown: Vec::new(),
             missing: None,
         }
     }
@@ -106,15 +111,16 @@ impl WrittenAlerts {
     }
 
     /// Returns the `ALERTS` samples to publish, if any are due. They are due if the alerts have changed since the last
-    /// recording, after a takeover, and once per recording interval while there are alerts. `alerts` are the rule's
+    /// recording, after a takeover, and once per recording interval while there are alerts. `tracker` has the rule's
     /// current alerts, and `group_filter` returns the series groups that the recording should cover.
-    pub(crate) fn poll<'a>(
+    pub(crate) fn poll(
         &mut self,
         rule: &Arc<CompiledRule>,
         now: Timestamp,
-        alerts: impl Iterator<Item = &'a Arc<Alert>> + Clone,
+        tracker: &Tracker,
         group_filter: impl FnOnce() -> GroupFilter,
     ) -> Option<Recording> {
+        let alerts = tracker.recorded_alerts();
         if self.states.is_empty() && self.previous.is_none() && alerts.clone().next().is_none() {
             return None;
         }
@@ -145,6 +151,10 @@ impl WrittenAlerts {
                 *is_firing || recording.group_filter.includes(rule, &element.labels)
             })
             .map(|(_, element)| element)
+            .collect();
+        recording.unknown = tracker
+            .unknown_alerts()
+            .map(|alert| alert_series(alert))
             .collect();
         Some(recording)
     }

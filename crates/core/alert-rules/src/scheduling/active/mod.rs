@@ -649,7 +649,7 @@ impl ActiveRule {
             let group_filter = || GroupFilter::Except(self.groups.select(Progress::is_waiting));
             effects.outputs.extend(
                 self.written
-                    .poll(&rule, now, self.tracker.recorded_alerts(), group_filter)
+                    .poll(&rule, now, &self.tracker, group_filter)
                     .map(RuleOutput::Publish),
             );
         }

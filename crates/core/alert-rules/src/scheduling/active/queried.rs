@@ -312,7 +312,7 @@ impl ActiveRule {
         self.note_cost(round, request);
 
         if !rule.is_recording() {
-            self.update_alerts(round, &eval, request, result, effects);
+            self.update_alerts(round, &eval, request, result, quality.completeness, effects);
         } else if let Some(recording) = self.record(&eval, result) {
             effects.outputs.push(RuleOutput::Publish(recording));
         } else {
@@ -336,6 +336,7 @@ impl ActiveRule {
         eval: &EvalContext<'_>,
         request: &EvaluateRule,
         result: RuleResult,
+        completeness: Completeness,
         effects: &mut Effects,
     ) {
         if request.is_takeover {
@@ -351,7 +352,14 @@ impl ActiveRule {
         };
         self.catch_up(eval, past, &result, effects);
         if request.is_takeover && self.duty == Duty::Owner {
-            self.written.previous = Some(result.previous);
+            // A gap cannot show that an alert has ended, and another node may still be writing its series. An end marker
+            // would leave a hole in `ALERTS`, at which a later replay would restart `for`.
+            let mut previous = result.previous;
+            if completeness == Completeness::Partial {
+                let gaps = &result.present.gaps;
+                previous.retain(|series| !gaps.iter().any(|gap| gap.affects(&series.labels)));
+            }
+            self.written.previous = Some(previous);
         }
     }
 

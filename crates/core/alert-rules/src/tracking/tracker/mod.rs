@@ -188,16 +188,17 @@ impl Tracker {
             .filter_map(|tracked| tracked.alert.as_ref())
     }
 
-    /// Returns the alerts to write to the `ALERTS` series. Leaves out alerts whose state is unknown: those of unpolled
-    /// targets, and pending alerts that were restored after a restart and have had no data since.
+    /// Returns the alerts to write to the `ALERTS` series: all except [`Tracker::unknown_alerts`].
     pub(crate) fn recorded_alerts(&self) -> impl Iterator<Item = &Arc<Alert>> + Clone {
-        let is_known = |tracked: &&Tracked| {
-            !tracked.is_unpolled && (tracked.restored.is_none() || tracked.lifecycle.is_firing())
-        };
-        self.alerts
-            .values()
-            .filter(is_known)
-            .filter_map(|tracked| tracked.alert.as_ref())
+        let known = self.alerts.values().filter(|tracked| tracked.is_known());
+        known.filter_map(|tracked| tracked.alert.as_ref())
+    }
+
+    /// Returns the alerts whose state is unknown: those of unpolled targets, and pending alerts that were restored after
+    /// a restart and have had no data since.
+    pub(crate) fn unknown_alerts(&self) -> impl Iterator<Item = &Arc<Alert>> {
+        let unknown = self.alerts.values().filter(|tracked| !tracked.is_known());
+        unknown.filter_map(|tracked| tracked.alert.as_ref())
     }
 
     /// Returns all alerts, each with the labels of its series.

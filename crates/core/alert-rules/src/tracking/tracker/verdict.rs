@@ -38,6 +38,11 @@ impl Tracked {
         self.last.map(|verdict| verdict.reading)
     }
 
+    /// Returns whether the alert's state is certain enough to be written to `ALERTS`.
+    pub(super) fn is_known(&self) -> bool {
+        !self.is_unpolled && (self.restored.is_none() || self.lifecycle.is_firing())
+    }
+
     pub(super) fn is_observed(&self) -> bool {
         // `reading()` is `None` just after the rule was edited, because `Tracker::handle_rule_change` clears the
         // verdicts. No data is missing in that case, so `None` counts as observed.
