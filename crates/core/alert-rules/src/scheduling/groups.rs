@@ -17,6 +17,7 @@
 //! `docs/internals/alert-state.md` lists the steps.
 
 use super::sharing::{Overlap, Sharing};
+use crate::cluster::snapshot::NodeSnapshot;
 use crate::definition::compiled::series_group::SeriesGroup;
 use crate::definition::compiled::{CompiledRule, QUERY_INTERVAL, Scope};
 use crate::evaluation::buffer::Buffered;
@@ -38,6 +39,8 @@ pub(crate) struct SeriesGroups {
     left_to_others: BTreeSet<SeriesGroup>,
     /// For each series group, the jobs that have moved to this node but have not been polled yet.
     awaited: BTreeMap<SeriesGroup, BTreeSet<String>>,
+    /// The series groups that this node took over while it was in a minority. See [`SeriesGroups::retake_after_minority`].
+    taken_in_minority: BTreeSet<SeriesGroup>,
     /// The series on the bus that the rule selects, and the `source.up` series of the relevant targets.
     live: BTreeSet<SeriesId>,
     /// The value of [`Sharing::version`] at the last [`SeriesGroups::review`], or `None` if the series groups have
@@ -173,6 +176,25 @@ impl SeriesGroups {
         self.reviewed = None;
     }
 
+    /// Notes that the takeover in progress was answered while this node was in a minority.
+    pub(crate) fn note_takeover_in_minority(&mut self) {
+        let groups = self.select(|progress| progress.is_in_query && progress.can_move);
+        self.taken_in_minority.extend(groups);
+    }
+
+    /// Repeats the takeovers that were made in a minority, if this node is no longer in one. They could not read what
+    /// the other side recorded. For example, a node whose cable is back can poll a target before it has found its
+    /// peers, and would then restart the `for` of the target's pending alert.
+    pub(crate) fn retake_after_minority(&mut self, snapshot: &NodeSnapshot<'_>) {
+        if self.taken_in_minority.is_empty() || snapshot.is_minority() {
+            return;
+        }
+        for group in std::mem::take(&mut self.taken_in_minority) {
+            tracing::debug!(?group, "repeating a takeover that was made in a minority");
+            self.take(group, true);
+        }
+    }
+
     /// Sets whether this node expects to begin polling `job` of `group`. If `is_awaited`, starts a takeover of the
     /// group. If not, and the job's first poll was still awaited, marks the group as having moved to another node.
     pub(crate) fn set_awaited(&mut self, group: SeriesGroup, job: &str, is_awaited: bool) {
@@ -272,6 +294,8 @@ impl SeriesGroups {
 
     pub(crate) fn remove(&mut self, groups: &BTreeSet<SeriesGroup>) {
         self.all.retain(|group, _| !groups.contains(group));
+        self.taken_in_minority
+            .retain(|group| !groups.contains(group));
     }
 
     /// Decides for each series group whether to use this node's samples, use queries, or release the group to another

@@ -622,6 +622,7 @@ impl ActiveRule {
         let eval = round.eval_context(&rule);
         self.follow_duty(round, effects);
         self.follow_buffer(round, effects);
+        self.groups.retake_after_minority(eval.snapshot);
         self.review(&eval, sharing, effects);
 
         match (self.schedule.phase, &self.live) {

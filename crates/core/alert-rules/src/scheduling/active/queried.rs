@@ -287,6 +287,10 @@ impl ActiveRule {
             live.spill(Buffered::BuiltIn);
         }
         self.note_gaps(&eval, &result);
+        let has_local_timers = rule.scope() == Scope::Local && rule.memory().is_some();
+        if request.is_takeover && has_local_timers && eval.snapshot.is_minority() {
+            self.groups.note_takeover_in_minority();
+        }
         if request.is_takeover || self.query_error.is_none() {
             self.last_complete = Some(request.time);
         }
