@@ -4,6 +4,7 @@ use crate::names::INSTANCE;
 use crate::{LabelSet, NodeId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A target of such a job.
 #[derive(Debug)]
@@ -14,6 +15,8 @@ pub struct PolledTarget {
     pub pollers: Arc<BTreeSet<NodeId>>,
     /// The member whose machine it measures.
     pub member: Option<NodeId>,
+    /// The time between its polls.
+    pub interval: Duration,
 }
 
 /// All such targets, as this node has derived them from the settings and its table.

@@ -233,3 +233,18 @@ fn announced_alert_stays_listed_when_a_partition_ends() -> Result<()> {
 fn briefly_unplugged_owner_keeps_the_start_of_a_pending_alert() -> Result<()> {
     run(&["scenarios/owner-unplugged-while-pending.toml"]).map(drop)
 }
+
+#[test]
+fn unannounced_alert_is_listed_and_sent_when_a_partition_ends() -> Result<()> {
+    run(&["scenarios/target-fails-before-half-returns.toml"]).map(drop)
+}
+
+#[test]
+fn returning_node_continues_the_group_wait_of_an_alert() -> Result<()> {
+    run(&["scenarios/half-returns-during-group-wait.toml"]).map(drop)
+}
+
+#[test]
+fn node_that_polls_before_it_finds_its_peer_keeps_a_pending_alert() -> Result<()> {
+    run(&["scenarios/poll-before-reunion.toml"]).map(drop)
+}

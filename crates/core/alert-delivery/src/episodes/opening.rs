@@ -35,9 +35,10 @@ use std::time::Duration;
 
 /// Time for this node's cluster table and rule results to catch up after a partition ends.
 const SETTLE: Duration = Duration::from_secs(20);
-/// Used instead of [`SETTLE`] for an alert about a target. After a partition ends, such an alert can clear only at the
-/// target's next poll, which is up to a minute away with Prometheus's default interval.
-const TARGET_SETTLE: Duration = Duration::from_secs(70);
+/// The time that a poll may take, which is Prometheus's default timeout.
+const POLL_DURATION: Duration = Duration::from_secs(10);
+/// The assumed interval of a target that is not in the cluster settings, which is Prometheus's default.
+const ASSUMED_POLL_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The longest interval at which the current values of firing alerts are written to the log for the senders. It equals
 /// Prometheus's default delay for resending alerts to Alertmanager.
@@ -570,7 +571,7 @@ impl Open {
             let is_outdated = candidate.firing.active_for.is_some()
                 && (view.minority_since.is_none() || episode.is_refuted(view.snapshot.table));
             let wait = match episode.kind {
-                Kind::Target | Kind::Own => TARGET_SETTLE,
+                Kind::Target | Kind::Own => candidate.time_to_next_result(view),
                 _ => SETTLE,
             };
             self.doubted_since = is_outdated.then(|| self.doubted_since.unwrap_or(now));
@@ -609,6 +610,17 @@ impl Candidate<'_> {
         };
         let member = self.firing.member.and_then(|id| view.node(id));
         episode.member = member.map(Sighting::of);
+    }
+
+    /// Returns the longest time until the alert's target has been polled again and its rule has seen the result. Only
+    /// then can a false alarm clear. A rule without an explicit `interval` is evaluated as soon as a poll ends.
+    fn time_to_next_result(&self, view: &View<'_>) -> Duration {
+        let targets = view.targets.of(&self.firing.alert.node);
+        let polls = targets.iter().map(|target| target.interval).max();
+        let evaluations = self.rule.filter(|rule| rule.rule().interval.is_some());
+        polls.unwrap_or(ASSUMED_POLL_INTERVAL)
+            + POLL_DURATION
+            + evaluations.map_or(Duration::ZERO, CompiledRule::interval)
     }
 
     /// Returns whether the alert would also fire if this node were merely cut off.

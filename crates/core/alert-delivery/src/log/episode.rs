@@ -178,10 +178,23 @@ impl Episode {
     /// Returns whether one of `unreachable_peers` is back without having restarted. That shows that a partition had cut
     /// off the origin, so the episode is a false alarm.
     pub(crate) fn is_refuted(&self, table: &Snapshot) -> bool {
-        self.unreachable_peers.iter().any(|peer| {
+        self.returned_peers(table) > 0
+    }
+
+    /// Returns whether this episode is open and counts as firing in lists and inhibitions. One returning peer does not
+    /// change that: it may have been suspended or unplugged itself, and only the next poll shows whether the alert is
+    /// real.
+    pub(crate) fn counts_as_firing(&self, table: &Snapshot) -> bool {
+        self.is_open() && self.returned_peers(table) <= 1
+    }
+
+    /// Counts the `unreachable_peers` that are back without having restarted.
+    fn returned_peers(&self, table: &Snapshot) -> usize {
+        let has_returned = |peer: &&Sighting| {
             let node = table.node(&peer.node);
             node.is_some_and(|node| peer.has_kept_running(node, self.alert.since))
-        })
+        };
+        self.unreachable_peers.iter().filter(has_returned).count()
     }
 
     /// Returns whether this episode is a false alarm, and `other`, an open episode of the same alert, is a real one that

@@ -29,7 +29,7 @@ use finished::Finished;
 use peermon_alert_rules::query::episode_id::{EpisodeId, StartId};
 use peermon_alert_rules::support::size::alert_size;
 use peermon_model::memory::Ledger;
-use peermon_model::{Instant, NodeId, Snapshot, Timestamp};
+use peermon_model::{Instant, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -257,18 +257,6 @@ impl Log {
     pub(crate) fn announced(&self, receiver: &str) -> impl Iterator<Item = &String> {
         let entries = self.entries.get(receiver).into_iter().flatten();
         entries.filter_map(|(alert, item)| item.value.firing.as_ref().map(|_| alert))
-    }
-
-    /// Returns whether `episode` is open and counts as firing in lists and inhibitions. A refuted episode counts only if
-    /// a receiver was told of it: it may still be real, and only the next poll of its target will show that.
-    pub(crate) fn counts_as_firing(&self, episode: &Episode, table: &Snapshot) -> bool {
-        let is_announced = || {
-            self.entries
-                .values()
-                .filter_map(|entries| entries.get(&episode.alert.id)?.value.firing.as_ref())
-                .any(|announced| announced.id == episode.id)
-        };
-        episode.is_open() && (!episode.is_refuted(table) || is_announced())
     }
 
     pub(crate) fn take_changed(&mut self) -> BTreeSet<String> {

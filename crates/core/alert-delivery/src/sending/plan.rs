@@ -372,13 +372,28 @@ impl<'a> Planner<'a, '_> {
             (Some(episode), Some(_))
                 if records.is_confirmed() && !self.is_reminder_due(records, episode) => {}
             (Some(episode), _) => plan.notices.push(Notice {
-                episode: with_start_of(episode, current),
+                episode: Episode {
+                    fired: self.first_fired(episode),
+                    ..with_start_of(episode, current)
+                },
                 is_announced: current.is_some(),
                 settles: Vec::new(),
             }),
             (None, None) if records.open.is_empty() => self.plan_without_episode(records, plan),
             (None, _) => {}
         }
+    }
+
+    /// Returns the time from which the `group_wait` of the open `episode` counts. If `episode` confirms another node's
+    /// episode that a returning peer has put in doubt, the wait began with that one.
+    fn first_fired(&self, episode: &Episode) -> Timestamp {
+        let table = self.view.snapshot.table;
+        self.log
+            .episodes_of(&episode.alert.id)
+            .map(|item| &item.value)
+            .filter(|other| other.counts_as_firing(table) && other.is_refuted(table))
+            .filter(|other| episode.is_same_event(other))
+            .fold(episode.fired, |time, other| time.min(other.fired))
     }
 
     /// Handles an entry that shows an alert as firing, although its episode is already settled or finished. That

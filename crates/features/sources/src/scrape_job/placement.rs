@@ -386,6 +386,7 @@ impl<'a> Placement<'a> {
                 labels: target.labels.clone(),
                 pollers: nodes,
                 member: self.measured(target).map(|member| member.id),
+                interval: target.interval,
             }));
         }
         all
