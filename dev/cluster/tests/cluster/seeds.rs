@@ -248,3 +248,8 @@ fn returning_node_continues_the_group_wait_of_an_alert() -> Result<()> {
 fn node_that_polls_before_it_finds_its_peer_keeps_a_pending_alert() -> Result<()> {
     run(&["scenarios/poll-before-reunion.toml"]).map(drop)
 }
+
+#[test]
+fn announced_alert_stays_listed_when_an_even_split_ends() -> Result<()> {
+    run(&["scenarios/alert-fires-in-even-split.toml"]).map(drop)
+}

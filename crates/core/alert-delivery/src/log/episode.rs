@@ -181,10 +181,9 @@ impl Episode {
         self.returned_peers(table) > 0
     }
 
-    /// Returns whether this episode is open and counts as firing in lists and inhibitions. One returning peer does not
-    /// change that: it may have been suspended or unplugged itself, and only the next poll shows whether the alert is
-    /// real.
-    pub(crate) fn counts_as_firing(&self, table: &Snapshot) -> bool {
+    /// Returns whether this episode is open, and at most one peer refutes it. That peer may have been suspended or
+    /// unplugged itself, and only the next poll shows whether the alert is real.
+    pub(crate) fn may_be_real(&self, table: &Snapshot) -> bool {
         self.is_open() && self.returned_peers(table) <= 1
     }
 

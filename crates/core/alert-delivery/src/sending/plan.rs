@@ -391,7 +391,7 @@ impl<'a> Planner<'a, '_> {
         self.log
             .episodes_of(&episode.alert.id)
             .map(|item| &item.value)
-            .filter(|other| other.counts_as_firing(table) && other.is_refuted(table))
+            .filter(|other| other.may_be_real(table) && other.is_refuted(table))
             .filter(|other| episode.is_same_event(other))
             .fold(episode.fired, |time, other| time.min(other.fired))
     }
