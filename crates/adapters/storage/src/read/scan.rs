@@ -3,7 +3,7 @@
 use super::SeriesFilter;
 use crate::error::{Error, Result};
 use crate::head::{Head, SortedKeys};
-use crate::page::key::{decode_key, target_of, with_target};
+use crate::page::key::{OWN, decode_key, target_of, with_target};
 use crate::page::{
     Cache, Page, Section, SectionData, SectionKeys, Seek, Segment, Selection, SeriesType,
 };
@@ -157,6 +157,18 @@ impl Scan {
         })
     }
 
+    /// Returns the samples of the series that [`Scan::next`] would return with `key`. Calls must be in
+    /// the order of keys, and cannot be mixed with those of [`Scan::next`].
+    pub(crate) fn find(&mut self, key: &[u8]) -> Result<Vec<Hit>> {
+        let mut hits = self.named.find(key)?;
+        if target_of(key) == self.name.as_bytes() {
+            let mut own_key = with_target(key, "");
+            own_key[0] = OWN;
+            hits.extend(self.own.find(&own_key)?);
+        }
+        Ok(hits)
+    }
+
     pub(crate) fn is_done(&self) -> bool {
         self.next_own.is_none()
             && self.next_named.is_none()
@@ -198,7 +210,8 @@ impl Scan {
 
 impl Walk {
     /// Starts to read the pages, and one `part` of the head or all. In pages that end before the Unix
-    /// millisecond `start`, it looks only for series that are rarely measured.
+    /// millisecond `start`, it looks only for series that are rarely measured. It can thus find some of a
+    /// series' samples before `start` and miss later ones.
     pub(crate) fn new(
         snapshot: &Snapshot,
         part: Option<&str>,
@@ -264,6 +277,15 @@ impl Walk {
 
     pub(crate) fn is_done(&self) -> bool {
         self.sources.is_empty()
+    }
+
+    /// Moves on to `key`, and returns the samples of that series.
+    fn find(&mut self, key: &[u8]) -> Result<Vec<Hit>> {
+        while self.sources.iter().any(|source| source.key() < key) {
+            self.advance(key)?;
+        }
+        key.clone_into(&mut self.key);
+        Ok(self.group()?.map(|group| group.hits).unwrap_or_default())
     }
 
     /// Returns the series of the current key, unless it has no sample.

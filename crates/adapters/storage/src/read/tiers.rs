@@ -159,6 +159,8 @@ pub struct TierCursor {
     /// The logs that remain.
     pub(crate) logs: VecDeque<Snapshot>,
     scan: Option<Scan>,
+    /// A scan of the same log that skips no page. It starts when a series needs its earlier samples.
+    full_scan: Option<Scan>,
     keys_read: u64,
 }
 
@@ -182,6 +184,7 @@ impl TierCursor {
             is_wanted: Box::new(is_wanted),
             logs: VecDeque::new(),
             scan: None,
+            full_scan: None,
             keys_read: 0,
         }
     }
@@ -207,7 +210,8 @@ impl TierCursor {
 
     /// Estimates the memory of the sections that are being read, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        self.scan.as_ref().map_or(0, Scan::memory_bytes)
+        let scans = self.scan.iter().chain(&self.full_scan);
+        scans.map(Scan::memory_bytes).sum()
     }
 
     /// Returns the next series that have data in the range, as it is stored. It stops soon after
@@ -241,16 +245,13 @@ impl TierCursor {
 
     /// Advances by one series, and reads its recordings if it is wanted.
     fn next_series(&mut self) -> Result<Vec<TieredSeries>> {
-        let scan = match (&mut self.scan, self.logs.front_mut()) {
-            (Some(scan), _) => scan,
-            (unstarted, log) => {
-                let log = log.map(Snapshot::take).unwrap_or_default();
-                unstarted.insert(Scan::new(
-                    &log,
-                    &self.query.filter,
-                    *self.query.times.start(),
-                )?)
-            }
+        let Some(log) = self.logs.front() else {
+            return Ok(Vec::new());
+        };
+        let query = &self.query;
+        let scan = match &mut self.scan {
+            Some(scan) => scan,
+            unstarted => unstarted.insert(Scan::new(log, &query.filter, *query.times.start())?),
         };
         let Some(mut group) = scan.next()? else {
             if scan.is_done() {
@@ -267,29 +268,48 @@ impl TierCursor {
             group.producer(),
             Some(Principal::Rule(_) | Principal::UntrustedRule(_))
         );
-        let read = |hits: &[Hit]| {
+        let mut all = Vec::new();
+        group.hits.sort_by_key(Hit::import);
+        for hits in group.hits.chunk_by(|a, b| a.import() == b.import()) {
             let import = hits[0].import();
             let times = match import {
-                Some(_) => with_import_margin(&self.query.times),
-                None => self.query.times.clone(),
+                Some(_) => with_import_margin(&query.times),
+                None => query.times.clone(),
             };
-            let mut data = read_series(&series, hits, &times, self.query.lookback)?;
+            let mut data = read_range(&series, hits, &times)?;
+
+            // `hits` only show whether the series may be rarely measured. They can lack the pages in which it
+            // was measured often, so that it would seem slow, and lose its end marker.
+            if let Some(earlier) = earlier_times(&data, *times.start(), query.lookback)
+                && !read_range(&series, hits, &earlier)?.is_empty()
+            {
+                let full_scan = match &mut self.full_scan {
+                    Some(scan) => scan,
+                    unstarted => unstarted.insert(Scan::new(log, &query.filter, i64::MIN)?),
+                };
+                let mut hits = full_scan.find(&group.key)?;
+                hits.retain(|hit| hit.import() == import);
+                let earlier = read_range(&series, &hits, &earlier)?;
+                let latest = earlier.buckets().rev().take(EARLIER_SAMPLES_MAX);
+                let buckets = latest.chain(data.buckets()).collect();
+                data = TieredSeries::from_buckets(data.series, buckets);
+            }
+
             if let Some(times) = &self.hours_within {
                 data = data.to_hours_within(times);
             }
-            Ok(TieredSeries {
+            all.push(TieredSeries {
                 import,
                 is_result,
                 ..data
-            })
-        };
-        group.hits.sort_by_key(Hit::import);
-        let recordings = group.hits.chunk_by(|a, b| a.import() == b.import());
-        recordings.map(read).collect()
+            });
+        }
+        Ok(all)
     }
 
     fn next_log(&mut self) {
         self.keys_read += self.scan.take().map_or(0, |scan| scan.keys_read());
+        self.full_scan = None;
         self.logs.pop_front();
     }
 }
@@ -306,30 +326,14 @@ pub(crate) fn with_import_margin(times: &RangeInclusive<i64>) -> RangeInclusive<
     times.start().saturating_sub(IMPORT_MARGIN)..=times.end().saturating_add(IMPORT_MARGIN)
 }
 
-/// Reads `times`, and the last samples within `lookback` before them if there are few at the start.
-fn read_series(
-    series: &Arc<Series>,
-    hits: &[Hit],
-    times: &RangeInclusive<i64>,
-    lookback: i64,
-) -> Result<TieredSeries> {
-    let data = read_range(series, hits, times)?;
-    let start = *times.start();
+/// Returns the `lookback` before `start` if `data`, which was read from `start` on, has too few samples
+/// there to tell how long they are valid.
+fn earlier_times(data: &TieredSeries, start: i64, lookback: i64) -> Option<RangeInclusive<i64>> {
     let first_two = data.buckets().take(2).map(|(_, bucket)| bucket);
     let early = first_two.filter(|bucket| bucket.first_time.saturating_sub(start) < LOOKBACK);
     let early_samples: u64 = early.map(|bucket| bucket.count).sum();
-    if lookback <= 0 || early_samples >= 2 {
-        return Ok(data);
-    }
-
-    let times = start.saturating_sub(lookback)..=start.saturating_sub(1);
-    let earlier = read_range(&data.series, hits, &times)?;
-    if earlier.is_empty() {
-        return Ok(data);
-    }
-    let latest = earlier.buckets().rev().take(EARLIER_SAMPLES_MAX);
-    let buckets = latest.chain(data.buckets()).collect();
-    Ok(TieredSeries::from_buckets(data.series, buckets))
+    (lookback > 0 && early_samples < 2)
+        .then(|| start.saturating_sub(lookback)..=start.saturating_sub(1))
 }
 
 /// Reads a series at the finest resolution at which it is not too long.

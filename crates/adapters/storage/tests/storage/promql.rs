@@ -5,6 +5,7 @@ mod recorded;
 #[path = "../../../../base/promql/tests/promql/runner.rs"]
 mod runner;
 
+use peermon_model::float::STALE;
 use peermon_model::{LabelSet, Point, Selector, Timestamp};
 use peermon_promql::{
     Detail, Error, FixedBudget, Grid, LOOKBACK, LOOKBACK_MAX, MemoryStorage, Query, Read, Storage,
@@ -116,6 +117,45 @@ fn series_with_too_many_samples_is_read_from_its_rollups() -> Result<(), Error> 
         let answer = query.evaluate(grid, &stored, &FixedBudget::default())?;
         assert_eq!(answer.notes.warnings.len(), warnings);
         assert_eq!(answer.value.into_series()[0].samples[0].value, expected);
+    }
+    Ok(())
+}
+
+/// A read skips the earlier pages in which all series are measured often. Here these have most samples and the end.
+#[test]
+fn series_that_has_ended_stays_ended() -> Result<(), Error> {
+    let pages: [&[(i64, f64)]; 4] = [
+        &[(0, 1.0), (30, STALE), (600, 1.0)],
+        &[(630, 1.0), (660, 1.0), (690, STALE)],
+        &[(1500, 1.0)],
+        &[(1530, 1.0), (1560, 1.0), (1590, STALE)],
+    ];
+    for has_marker in [true, false] {
+        let directory = TempDir::new().expect("create a directory");
+        let series = recorded::series(&[("__name__", "x"), ("instance", "web")].into());
+        for page in pages {
+            let mut store = Store::open(directory.path(), Limits::default()).expect("open");
+            let samples = page.iter().filter(|(_, value)| has_marker || *value == 1.0);
+            let points = samples.map(|&(second, value)| Point {
+                series: series.clone(),
+                time: Timestamp::from_millis(second * 1000),
+                value,
+            });
+            store.append(&Vec::from_iter(points));
+            store.save(page[page.len() - 1].0).expect("save");
+        }
+        let stored = Stored {
+            store: Store::open(directory.path(), Limits::default()).expect("open"),
+            _directory: directory,
+        };
+
+        let end = if has_marker { 1590 } else { 1860 };
+        for second in (1500..4000).step_by(30) {
+            let grid = Grid::instant(second * 1000)?;
+            let answer = Query::parse("x")?.evaluate(grid, &stored, &FixedBudget::default())?;
+            let has_value = !answer.value.into_series().is_empty();
+            assert_eq!(has_value, second < end, "at {second} s");
+        }
     }
     Ok(())
 }
