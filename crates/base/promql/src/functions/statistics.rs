@@ -89,12 +89,19 @@ pub(crate) struct Variance {
     squares: Sum,
 }
 
-impl Statistic for Variance {
-    fn add(&mut self, value: f64) {
-        self.count += 1.0;
-        let difference = value - self.mean.value();
+impl Variance {
+    /// Adds a value that counts `weight` times (West, CACM 22, 1979).
+    pub(crate) fn add_weighted(&mut self, value: f64, weight: f64) {
+        self.count += weight;
+        let difference = weight * (value - self.mean.value());
         self.mean.add(difference / self.count);
         self.squares.add(difference * (value - self.mean.value()));
+    }
+}
+
+impl Statistic for Variance {
+    fn add(&mut self, value: f64) {
+        self.add_weighted(value, 1.0);
     }
 
     fn value(&self) -> f64 {
@@ -154,6 +161,26 @@ pub(crate) fn quantile(quantile: f64, values: &mut [f64]) -> f64 {
     let lower = values[rank as usize];
     let upper = values[(rank as usize + 1).min(values.len() - 1)];
     lower * (1.0 - rank.fract()) + upper * rank.fract()
+}
+
+/// Like [`quantile`], for pairs of a value and how many times it counts, which is at least once.
+pub(crate) fn weighted_quantile(quantile: f64, values: &mut [(f64, f64)]) -> f64 {
+    if let Some(result) = invalid_quantile(quantile) {
+        return result;
+    }
+    values.sort_unstable_by(|a, b| order(b.0, a.0, true));
+
+    let count: f64 = values.iter().map(|(_, weight)| weight).sum();
+    let value_at = |rank: f64| {
+        let mut passed = 0.0;
+        let found = values.iter().find(|(_, weight)| {
+            passed += weight;
+            passed > rank
+        });
+        found.unwrap_or(&values[values.len() - 1]).0
+    };
+    let rank = quantile * (count - 1.0);
+    value_at(rank.floor()) * (1.0 - rank.fract()) + value_at(rank.floor() + 1.0) * rank.fract()
 }
 
 /// Returns the result for a quantile that is not between 0 and 1.

@@ -4,6 +4,7 @@ use super::UnitRule;
 use super::statistics::{self, Max, Mean, Min, Statistic, Sum, Variance};
 use crate::{Millis, Sample};
 use peermon_model::Bucket;
+use std::iter::{repeat, repeat_n};
 
 #[derive(Debug)]
 pub(crate) struct WindowFunction {
@@ -47,6 +48,20 @@ pub(crate) struct Window<'a> {
 impl Window<'_> {
     fn values(&self) -> impl Iterator<Item = f64> {
         self.samples.iter().map(|sample| sample.value)
+    }
+
+    /// Lists the samples, each with the number of measurements that it stands for. The first and the last sample of
+    /// a rollup share its count.
+    fn weighted(&self) -> impl Iterator<Item = (Sample, f64)> {
+        let weights = self.rollups.iter().flat_map(|rollup| {
+            let known = if rollup.first_time < rollup.time {
+                2
+            } else {
+                1
+            };
+            repeat_n(rollup.count as f64 / known as f64, known)
+        });
+        self.samples.iter().copied().zip(weights.chain(repeat(1.0)))
     }
 
     /// Reduces the values, or their summaries in one field of the rollups.
@@ -150,8 +165,7 @@ pub(super) fn predict(window: &Window<'_>) -> Option<f64> {
 
 /// Returns the slope per second of the least-squares line, and its value at `origin`.
 fn regression(window: &Window<'_>, origin: Millis) -> Option<(f64, f64)> {
-    let samples = window.samples;
-    let [first, _] = samples.first_chunk()?;
+    let [first, _] = window.samples.first_chunk()?;
     if window.values().all(|value| value == first.value) {
         let slope = if first.value.is_finite() {
             0.0
@@ -161,13 +175,10 @@ fn regression(window: &Window<'_>, origin: Millis) -> Option<(f64, f64)> {
         return Some((slope, first.value + slope));
     }
 
-    let count = samples.len() as f64;
+    let count = window.count();
     let sum = |term: fn(f64, f64) -> f64| {
-        Sum::of(
-            samples
-                .iter()
-                .map(|sample| term(seconds(sample.time - origin), sample.value)),
-        )
+        let all = window.weighted();
+        Sum::of(all.map(|(one, weight)| weight * term(seconds(one.time - origin), one.value)))
     };
     let sum_x = sum(|x, _| x);
     let sum_y = sum(|_, y| y);
@@ -218,8 +229,13 @@ pub(super) fn last(window: &Window<'_>) -> Option<f64> {
 }
 
 pub(super) fn quantile(window: &Window<'_>) -> Option<f64> {
-    let mut values: Vec<f64> = window.values().collect();
-    Some(statistics::quantile(window.parameter, &mut values))
+    if window.rollups.is_empty() {
+        let mut values: Vec<f64> = window.values().collect();
+        return Some(statistics::quantile(window.parameter, &mut values));
+    }
+    let weighted = window.weighted().map(|(one, weight)| (one.value, weight));
+    let mut values = Vec::from_iter(weighted);
+    Some(statistics::weighted_quantile(window.parameter, &mut values))
 }
 
 pub(super) fn deviation(window: &Window<'_>) -> Option<f64> {
@@ -227,7 +243,11 @@ pub(super) fn deviation(window: &Window<'_>) -> Option<f64> {
 }
 
 pub(super) fn variance(window: &Window<'_>) -> Option<f64> {
-    Some(Variance::of(window.values()))
+    let mut variance = Variance::default();
+    for (sample, weight) in window.weighted() {
+        variance.add_weighted(sample.value, weight);
+    }
+    Some(variance.value())
 }
 
 fn seconds(duration: Millis) -> f64 {

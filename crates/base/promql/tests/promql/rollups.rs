@@ -101,6 +101,30 @@ fn windows_of_whole_rollups_are_exact_across_resets() {
 }
 
 #[test]
+fn statistics_weight_a_rollup_by_its_count() {
+    // Each hour has another value. The first three have 60 samples each, and the others four.
+    let is_measured = |minute| minute < 180 || minute % 60 < 4;
+    let value = |minute: Millis| [5.0, 1.0, 2.0, 40.0, 50.0, 90.0][minute as usize / 60];
+    let gauge = Rollups::hourly(|minute| is_measured(minute).then(|| value(minute)));
+    for (text, tolerance) in [
+        ("quantile_over_time(0, x[7h])", 1e-9),
+        ("quantile_over_time(0.5, x[7h])", 1e-9),
+        ("quantile_over_time(0.94, x[7h])", 1e-9),
+        ("quantile_over_time(1, x[7h])", 1e-9),
+        ("stddev_over_time(x[7h])", 1e-9),
+        ("stdvar_over_time(x[7h])", 1e-9),
+        // These place all samples of a rollup at its two ends.
+        ("deriv(x[7h])", 0.2),
+        ("predict_linear(x[7h], 0)", 0.2),
+    ] {
+        let [found, expected] = [&gauge as &dyn Storage, &gauge.samples]
+            .map(|storage| value_at(text, 6 * HOUR, storage).unwrap());
+        let error = (found / expected - 1.0).abs();
+        assert!(error <= tolerance, "{text}: {found} for {expected}");
+    }
+}
+
+#[test]
 fn results_exist_exactly_when_they_did_for_the_samples() {
     let gauge = Rollups::hourly(|minute| match minute {
         0..7 | 70..170 | 200..203 | 251..254 => None,
