@@ -94,6 +94,11 @@ impl Principal {
         )
     }
 
+    /// Returns whether its samples are sent to a node, instead of being polled or computed there.
+    pub fn pushes(&self) -> bool {
+        matches!(self, Principal::Listener(_)) || self.is_client()
+    }
+
     /// Returns whether anyone who can reach a port may have chosen its samples.
     pub fn is_untrusted(&self) -> bool {
         matches!(self, Principal::Listener(_) | Principal::UntrustedRule(_))

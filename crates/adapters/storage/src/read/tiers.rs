@@ -51,9 +51,10 @@ pub struct TieredSeries {
     /// The server that the data was imported from. Only a [`TierCursor`] sets it.
     #[serde(skip)]
     pub import: Option<ImportId>,
-    /// Whether a rule has written it, which the producer of a copy does not say. Only a [`TierCursor`] sets it.
+    /// The producer as the log's author has recorded it. In a copy, that of `series` is the author instead. Only a
+    /// [`TierCursor`] sets it.
     #[serde(skip)]
-    pub is_result: bool,
+    pub recorded_producer: Option<Principal>,
     /// Whether it is on the bus of a node, and so has not ended however rarely it is measured. A store does not know that.
     pub is_live: bool,
 }
@@ -66,7 +67,7 @@ impl TieredSeries {
             rollups: Vec::new(),
             samples: Vec::new(),
             import: None,
-            is_result: false,
+            recorded_producer: None,
             is_live: false,
         }
     }
@@ -264,10 +265,7 @@ impl TierCursor {
             return Ok(Vec::new());
         }
 
-        let is_result = matches!(
-            group.producer(),
-            Some(Principal::Rule(_) | Principal::UntrustedRule(_))
-        );
+        let producer = group.producer().cloned();
         let mut all = Vec::new();
         group.hits.sort_by_key(Hit::import);
         for hits in group.hits.chunk_by(|a, b| a.import() == b.import()) {
@@ -300,7 +298,7 @@ impl TierCursor {
             }
             all.push(TieredSeries {
                 import,
-                is_result,
+                recorded_producer: producer.clone(),
                 ..data
             });
         }

@@ -398,12 +398,15 @@ impl<'a> Fetcher<'a> {
                     let Recording {
                         recorder,
                         is_result,
+                        pusher,
                         mut data,
                     } = recording?;
                     if is_result {
                         let series = Arc::make_mut(&mut data.series);
                         series.producer =
                             Some(Principal::UntrustedRule(series.key.metric.as_str().into()));
+                    } else if pusher.is_some() {
+                        Arc::make_mut(&mut data.series).producer = pusher;
                     }
                     let mut copies = copies.lock();
                     instances.extend(copies.add(recorder, checked(data))?);

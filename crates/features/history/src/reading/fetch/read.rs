@@ -45,6 +45,9 @@ pub(crate) struct Recording {
     /// samples for those of a target's polls when it merges recordings.
     #[serde(default)]
     pub(crate) is_result: bool,
+    /// The listener or client that pushed the samples, if any. Those of two recorders are then never duplicates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) pusher: Option<Principal>,
     pub(crate) data: TieredSeries,
 }
 
@@ -80,7 +83,11 @@ pub(crate) async fn serve_tiers(
             Some(Principal::Peer(author)) => Recorder::of(&data, author),
             _ => Recorder::of(&data, me),
         },
-        is_result: data.is_result,
+        is_result: matches!(
+            data.recorded_producer,
+            Some(Principal::Rule(_) | Principal::UntrustedRule(_))
+        ),
+        pusher: data.recorded_producer.clone().filter(Principal::pushes),
         data: summarise(data, width),
     }))
 }
@@ -201,6 +208,7 @@ fn latest_page(evaluator: &Evaluator, query: TierQuery) -> Pages {
 
 fn from_point(point: Point) -> TieredSeries {
     let mut data = TieredSeries::new(point.series);
+    data.recorded_producer = data.series.producer.clone();
     data.push(0, Bucket::sample(point.time.as_millis(), point.value));
     data
 }

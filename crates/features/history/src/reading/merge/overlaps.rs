@@ -6,7 +6,7 @@
 
 use super::clocks::same_poll;
 use crate::reading::types::time::MINUTE;
-use peermon_model::Series;
+use peermon_model::{Kind, Series};
 use peermon_promql::Millis;
 use peermon_storage::TieredSeries;
 use peermon_timeseries::{Bucket, Mode};
@@ -74,6 +74,33 @@ pub(super) fn unite(
         united.extend(within_pauses(&united, &all, interval));
     }
     TieredSeries::from_buckets(series, united)
+}
+
+/// Merges each group of overlapping `buckets` into one, where no two have a sample in common. That is the case if
+/// several nodes have received the samples of a series in turn.
+pub(super) fn add_up(mut buckets: Vec<(Millis, Bucket)>, kind: Kind) -> Vec<(Millis, Bucket)> {
+    buckets.sort_by_key(|(_, bucket)| bucket.first_time);
+    let mut united: Vec<(Millis, Bucket)> = Vec::with_capacity(buckets.len());
+    for (width, bucket) in buckets {
+        match united.last_mut() {
+            Some((widest, total)) if bucket.first_time <= total.time && !total.is_end() => {
+                // Two raw samples of one millisecond cannot both be shown, and an end within a rollup has no effect.
+                if bucket.is_end() || width.max(*widest) == 0 {
+                    continue;
+                }
+                *widest = width.max(*widest);
+                let reset_sum = total.reset_sum.max(bucket.reset_sum);
+                total.merge(&bucket);
+                // Each recorder has seen the same resets.
+                total.reset_sum = reset_sum;
+                if kind == Kind::Counter && total.last + reset_sum < total.first {
+                    total.reset_sum = total.max;
+                }
+            }
+            _ => united.push((width, bucket)),
+        }
+    }
+    united
 }
 
 /// Returns whether `next` begins after `previous` ends, so that the two buckets can stay separate.

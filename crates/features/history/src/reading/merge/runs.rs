@@ -1,16 +1,17 @@
-//! Chooses one recording of a series for each time.
+//! Chooses one poller's recording of a target for each time.
 //!
 //! A *run* is a sequence of consecutive polls of a target by one node. After a failover one run follows another, and
 //! during a partition runs overlap. The pollers' clocks and polling times differ, so mixing their samples would count
 //! polls twice and make a counter seem to fall. The method resembles Thanos's deduplication, but the choice is made
 //! once per target, from the target's `up` series, so that all its series switch poller at the same time.
 
-use super::clocks::{CLOCK_SPREAD, same_poll};
+use super::clocks::{count_repeated, same_poll};
+use super::interleave::interleave;
 use super::overlaps::unite;
 use crate::recording::holdings::is_result;
 use peermon_model::float::STALE;
 use peermon_model::names::{JOB, NAME_LABEL, NODE_JOB, SOURCE_UP, UP, VIA_LABEL};
-use peermon_model::{Kind, MatchOperator, NodeId, Selector, Series, SeriesKey};
+use peermon_model::{MatchOperator, NodeId, Selector, Series, SeriesKey};
 use peermon_page_log::ImportId;
 use peermon_promql::Millis;
 use peermon_storage::TieredSeries;
@@ -24,9 +25,6 @@ const INTERVAL_DEFAULT: Millis = 15_000;
 /// A sample belongs to a poll if its timestamp is within this many milliseconds of the poll's `up` sample. The two
 /// can differ, because the store may shift a timestamp by a few milliseconds to keep samples in order.
 const TIME_TOLERANCE: Millis = 10;
-/// The largest difference between two pollers' clocks that [`count_repeated`] compensates for when a counter switches
-/// from one poller to the other. If clocks differ by more than this, `dispatch::clock_warning` warns about it.
-const CLOCK_ERROR_MAX: Millis = 15_000;
 /// If a series may have several recordings, the range read from the stores is extended by this much at both ends.
 /// Whether a poll is chosen depends on the polls around it, so without the margin the choice near either end would
 /// vary with the requested range. The margin covers the longest practical scrape interval.
@@ -170,7 +168,7 @@ struct Stretch {
 ///
 /// `targets` has the runs of each target that may have produced the series. There can be several, such as two
 /// gateways that expose the same series. For a polled series, those runs decide which recorder's samples are used at
-/// each time. For any other series, such as the result of a rule, runs are computed from the series' own samples.
+/// each time. Any other series, such as the result of a rule, has the samples of all recorders: see [`interleave`].
 pub(crate) fn combine(mut recordings: Recordings, targets: &[&Runs]) -> TieredSeries {
     for (index, target) in targets.iter().enumerate() {
         let polled = target.take_polled(&mut recordings);
@@ -182,24 +180,20 @@ pub(crate) fn combine(mut recordings: Recordings, targets: &[&Runs]) -> TieredSe
             let others = combine(recordings, &targets[index + 1..]);
             parts.insert(Recorder::Unknown, others);
         }
-        return combine(parts, &[]);
+        return interleave(parts);
     }
 
-    if recordings.len() > 1 {
-        return Runs::new(&recordings, |_| Finding::Success, Millis::MAX).select(&recordings);
-    }
-    let (_, only) = recordings.pop_first().expect("there is a recording");
-    only
+    interleave(recordings)
 }
 
-/// Like [`combine`], for a series of the external store, whose runs are computed from its own samples. Successful
-/// polls are preferred in a target's `up`.
+/// Like [`combine`], for a series of the external store, which is read without its target's `up`. Only `up` itself
+/// has runs, in which successful polls are preferred.
 pub(crate) fn combine_archived(recordings: Recordings) -> TieredSeries {
     let is_up = recordings.values().any(|data| is_polls(&data.series.key));
     if is_up && let Some(runs) = Runs::of_target(recordings.clone(), Millis::MAX) {
         return runs.select(&recordings);
     }
-    combine(recordings, &[])
+    interleave(recordings)
 }
 
 /// Adds an end marker wherever a series of `ALERTS` pauses for more than [`ALERTS_PAUSE_MAX`], up to `until`. A
@@ -225,30 +219,25 @@ impl Runs {
     /// target's `up` series, and must include all polls up to the time `until`. Returns `None` if fewer than two
     /// nodes have polled the target, since there is then nothing to choose.
     pub(crate) fn of_target(mut up: Recordings, until: Millis) -> Option<Runs> {
-        let finding = |bucket: &Bucket| match bucket.max > 0.0 {
-            true => Finding::Success,
-            false => Finding::Failure,
-        };
         // Keep only the recordings made by nodes. The runs in the external store are chosen as they are read, and
         // imported history is merged separately, by `imported::combine`.
         up.retain(|recorder, _| recorder.node().is_some());
-        (up.len() > 1).then(|| Runs::new(&up, finding, until))
+        (up.len() > 1).then(|| Runs::new(&up, until))
     }
 
-    fn new(recordings: &Recordings, finding: fn(&Bucket) -> Finding, until: Millis) -> Runs {
+    fn new(recordings: &Recordings, until: Millis) -> Runs {
         let interval = usual_interval(recordings);
         let mut all = Vec::new();
         for (recorder, data) in recordings {
-            all.extend(stretches(*recorder, data, interval, finding));
+            all.extend(stretches(*recorder, data, interval));
         }
-        // Sort the stretches so that the preferred ones come first: successful polls before failed ones, known
-        // recorders before unknown ones, and regular polls before a recorder's first poll. Remaining ties go to the
-        // lower node ID. Start times would be a bad tie-breaker for regular polls: a stretch is cut off where the
-        // read begins, so the winner would depend on the range of the read.
+        // Sort the stretches so that the preferred ones come first: successful polls before failed ones, and regular
+        // polls before a recorder's first poll. Remaining ties go to the lower node ID. Start times would be a bad
+        // tie-breaker for regular polls: a stretch is cut off where the read begins, so the winner would depend on
+        // the range of the read.
         all.sort_by_key(|one| {
             (
                 one.finding,
-                one.recorder == Recorder::Unknown,
                 one.is_first_poll.then_some(one.start),
                 one.recorder,
             )
@@ -342,10 +331,7 @@ impl Runs {
             result.extend(&taken[repeated..]);
         }
 
-        // `unite` uses `others` to add samples that the chosen rollups lack. Pass it only recordings made by nodes.
-        // The external store mixes the samples of all pollers, so it could supply the same polls a second time.
-        let own = all.iter().filter(|(recorder, _)| recorder.node().is_some());
-        let others = own.flat_map(|(_, buckets)| buckets).copied();
+        let others = all.values().flatten().copied();
         unite(first.series.clone(), result, others, Some(self.interval))
     }
 
@@ -514,18 +500,14 @@ impl Chosen {
     }
 }
 
-fn stretches(
-    recorder: Recorder,
-    data: &TieredSeries,
-    interval: Millis,
-    finding: fn(&Bucket) -> Finding,
-) -> Vec<Stretch> {
+fn stretches(recorder: Recorder, data: &TieredSeries, interval: Millis) -> Vec<Stretch> {
     let mut all: Vec<Stretch> = Vec::new();
     let mut previous = 0;
     for (width, bucket) in data.buckets() {
         let finding = match bucket.is_end() {
             true => Finding::End,
-            false => finding(&bucket),
+            false if bucket.max > 0.0 => Finding::Success,
+            false => Finding::Failure,
         };
         // A pause of more than 1.2 intervals means that this recorder missed a poll. Start a new stretch then, so
         // that another recorder's poll can be chosen for the gap.
@@ -563,14 +545,26 @@ fn stretches(
 ///
 /// A change of poller causes one unusually short or long interval. To exclude those, an interval counts only if the
 /// next one is within 5% of it. If no interval qualifies, the result is the median of all intervals.
+///
+/// A pause in which another recorder polled several times is no interval. Otherwise a node that stands in for one
+/// poll every hour would seem to poll hourly.
 fn usual_interval(recordings: &Recordings) -> Millis {
     let mut all = Vec::new();
     let mut regular = Vec::new();
+    let times = |data: &TieredSeries| Vec::from_iter(data.buckets().map(|(_, one)| one.time));
+    let polls = Vec::from_iter(recordings.values().map(times));
+    let is_pause = |from: Millis, to: Millis| {
+        polls.iter().any(|times| {
+            let third = times.get(times.partition_point(|time| *time <= from) + 2);
+            third.is_some_and(|time| *time < to)
+        })
+    };
     for data in recordings.values() {
         let samples = || data.buckets().filter(|(_, bucket)| !bucket.is_end());
         let pairs = samples().zip(samples().skip(1));
-        let intervals =
-            Vec::from_iter(pairs.map(|((_, a), (_, b))| (b.first_time - a.time).max(1)));
+        let spans = pairs.map(|((_, a), (_, b))| (a.time, b.first_time));
+        let spans = spans.filter(|(from, to)| !is_pause(*from, *to));
+        let intervals = Vec::from_iter(spans.map(|(from, to)| (to - from).max(1)));
         let repeated = intervals
             .windows(2)
             .filter(|pair| (pair[1] - pair[0]).abs() <= pair[0] / 20);
@@ -593,60 +587,13 @@ fn usual_interval(recordings: &Recordings) -> Millis {
         .unwrap_or(INTERVAL_DEFAULT)
 }
 
-/// Counts the samples at the start of the `next` run that were measured before the last sample of `previous`.
-///
-/// If the next recorder's clock is ahead, it has stamped older readings with later times. Example: after
-/// `104, 106, 108`, the run `105, 107, 109` begins with two repeats, which would look like a counter reset. The run
-/// `1, 3` is below all recent values, and so is a real reset.
-fn count_repeated(previous: &[(Millis, Bucket)], next: &[(Millis, Bucket)], kind: Kind) -> usize {
-    // `error_max` is how far apart the two recorders' clocks are assumed to be at most. It is smaller for a gauge
-    // than for a counter, because a gauge can really return to a recent value, and such a sample should not be
-    // dropped.
-    let error_max = if kind == Kind::Counter {
-        CLOCK_ERROR_MAX
-    } else {
-        CLOCK_SPREAD
-    };
-    let Some((_, last)) = previous.last() else {
-        return 0;
-    };
-    let recent = previous.partition_point(|(_, b)| b.time <= last.time - error_max);
-    let recent = &previous[recent.saturating_sub(1)..];
-    if !recent.is_sorted_by(|(_, a), (_, b)| a.last <= b.first) {
-        return 0;
-    }
-    let passed = recent[0].1.first..last.last;
-    let is_repeat = |(_, bucket): &&(Millis, Bucket)| {
-        // A sample of `next` is a repeat if it comes soon after the end of `previous`, and its value lies strictly
-        // within the range through which `previous` has just risen (`passed`). The lower bound is excluded so that,
-        // if `up` goes `0, 1` and the next run begins with 0, that real failure is not dropped as a repeat.
-        bucket.time - last.time <= error_max
-            && passed.contains(&bucket.last)
-            && bucket.last > passed.start
-    };
-    let count = next.iter().take_while(is_repeat).count();
-    // Treat these `count` samples as repeats only if they and the sample after them never decrease, as is expected of
-    // a second recording of the same rise. If they decrease, the series is really falling from a peak.
-    let following = &next[..next.len().min(count + 1)];
-    let is_rising = following.is_sorted_by(|(_, a), (_, b)| a.last <= b.first || b.is_end());
-    if is_rising { count } else { 0 }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::series::summarise;
-    use super::super::testing::{format, parse};
+    use super::super::testing::{format, parse, recordings};
     use super::*;
     use crate::reading::types::time::{HOUR, MINUTE};
-
-    /// Parses one recording for each text.
-    fn recordings(texts: &[&str]) -> Recordings {
-        let texts = texts.iter().zip(0..).filter(|(text, _)| !text.is_empty());
-        let recorder = |number| Recorder::Node(NodeId([number; 32]));
-        texts
-            .map(|(text, number)| (recorder(number), parse(text)))
-            .collect()
-    }
+    use peermon_model::Kind;
 
     #[track_caller]
     fn check(up: &[&str], series: &[&str], expected: &str) {
@@ -760,20 +707,6 @@ mod tests {
     }
 
     #[test]
-    fn frequent_samples_do_not_join_the_rollup_before_them() {
-        let mut series = recordings(&[
-            "0=1 15=1 30=1 45=1",
-            "47=1 48=1 49=1 50=1 51=1 66=1 81=1 96=1",
-        ]);
-        let old = series.values_mut().next().expect("a recording");
-        *old = summarise(old.clone(), MINUTE);
-        assert_eq!(
-            format(&combine(series, &[])),
-            "45=1 50=1 51=1 66=1 81=1 96=1"
-        );
-    }
-
-    #[test]
     fn pollers_that_overlap_are_not_interleaved() {
         let up = ["0=1 10=1 20=1 30=1", "13=1 23=1 33=1 43=1"];
         check(&up, &up, "0=1 10=1 20=1 30=1 43=1");
@@ -821,30 +754,14 @@ mod tests {
     }
 
     #[test]
-    fn series_that_begins_as_it_moves_keeps_its_first_sample() {
-        check(&[], &["1=1 2=1 17=1 32=1", "0=1"], "0=1 17=1 32=1");
-    }
-
-    #[test]
-    fn gauge_may_fall_as_the_poller_changes() {
-        let mut series = recordings(&["0=165 15=180 30=195", "45=190"]);
-        for data in series.values_mut() {
-            Arc::make_mut(&mut data.series).kind = Kind::Gauge;
-        }
-        assert_eq!(format(&combine(series, &[])), "0=165 15=180 30=195 45=190");
-    }
-
-    #[test]
-    fn brief_stand_in_does_not_change_the_choice_for_earlier_times() {
-        let series = [
-            "0=1 30=1 60=1 90=x 220=1 221=1 230=1",
-            "61=1 90=1 120=1 150=1 180=1 210=1 240=1",
+    fn stand_ins_at_equal_distances_hide_no_poll() {
+        let up = [
+            "0=1 50=1 100=1 150=1 200=1",
+            "10=1 60=1 110=1 160=1 210=1",
+            "20=1 30=1 40=1 70=1 80=1 90=1 120=1 130=1 140=1 170=1 180=1 190=1",
         ];
-        check(
-            &[],
-            &series,
-            "0=1 30=1 60=1 90=1 120=1 150=1 180=1 210=1 220=1 221=1 230=1 240=1",
-        );
+        let all = Vec::from_iter((0..22).map(|poll| format!("{poll}0=1"))).join(" ");
+        check(&up, &up, &all[1..]);
     }
 
     #[test]
@@ -939,7 +856,7 @@ mod tests {
         // The first target moves and is then removed. The second takes its series over.
         let up = ["0=1 10=1", "22=1 32=1 35=x"];
         let series = ["0=5 10=5 16=5 26=5 36=5 46=5", "22=5 32=5 35=x"];
-        check(&up, &series, "0=5 10=5 22=5 32=5 46=5");
+        check(&up, &series, "0=5 10=5 16=5 22=5 32=5 46=5");
 
         // The other way round, the second target ends first.
         let up = ["40=1 50=1", "62=1 72=1"];

@@ -1,7 +1,8 @@
 //! A short text form of series, for tests.
 
+use super::runs::{Recorder, Recordings};
 use peermon_model::float::STALE;
-use peermon_model::{Kind, Series, SeriesId, SeriesKey, Unit};
+use peermon_model::{Kind, NodeId, Series, SeriesId, SeriesKey, Unit};
 use peermon_promql::Millis;
 use peermon_storage::TieredSeries;
 use peermon_timeseries::Bucket;
@@ -23,6 +24,15 @@ pub(super) fn parse(text: &str) -> TieredSeries {
         data.push(0, Bucket::sample(time, value.parse().unwrap_or(STALE)));
     }
     data
+}
+
+/// Parses one recording for each text.
+pub(super) fn recordings(texts: &[&str]) -> Recordings {
+    let texts = texts.iter().zip(0..).filter(|(text, _)| !text.is_empty());
+    let recorder = |number| Recorder::Node(NodeId([number; 32]));
+    texts
+        .map(|(text, number)| (recorder(number), parse(text)))
+        .collect()
 }
 
 /// Reverses [`parse`].
