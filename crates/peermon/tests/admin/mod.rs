@@ -1,5 +1,6 @@
 //! Tests of membership and cluster settings, with real daemons and the command line.
 
+mod backup;
 mod faults;
 pub(crate) mod fixture;
 mod membership;
