@@ -149,6 +149,14 @@ impl Roster {
 
         let added = self.add_missing(node, snapshot);
         let replaced = self.names.apply(&self.settings, snapshot);
+        // An ephemeral member stays, hidden, until the settings have its replacement. The node that records it needs
+        // to know since when the member has been gone.
+        let (hidden, replaced): (BTreeSet<_>, BTreeSet<_>) = replaced.into_iter().partition(|id| {
+            let is_ephemeral = snapshot.node(id).is_some_and(|e| e.record.is_ephemeral());
+            is_ephemeral
+                && self.settings.recorded.contains_key(id)
+                && !is_replaced(&self.settings, *id)
+        });
         self.members.retain(|id, _| !replaced.contains(id));
         if !added.is_disjoint(&replaced) {
             snapshot.nodes.retain(|entry| {
@@ -160,7 +168,7 @@ impl Roster {
         for entry in snapshot.nodes.iter_mut().filter(|e| !e.state.is_live()) {
             let id = entry.record.id;
             entry.state = entry.state.listed_for(&entry.record);
-            if is_replaced(&self.settings, id) {
+            if hidden.contains(&id) || is_replaced(&self.settings, id) {
                 entry.hidden = true;
             } else if self.members.contains_key(&id) {
                 entry.hidden = false;

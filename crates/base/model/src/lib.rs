@@ -77,7 +77,7 @@ pub use probe::{Outcome, PeerFault, ProbeResult, Severity};
 pub use quantity::Quantiser;
 pub use record::{CustomVital, Extension, Finding, Notice, Record, Sequence};
 pub use registry::Registry;
-pub use roster::{FormerInstallation, Members, RosterEntry};
+pub use roster::{FormerInstallation, Members, RosterEntry, Witness};
 pub use sample::{CollectorReport, LabelValues, Sample, Samples};
 pub use secret::Secret;
 pub use selector::{

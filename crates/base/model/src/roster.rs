@@ -41,6 +41,19 @@ pub struct FormerInstallation {
     pub id: NodeId,
     /// It has not run since this time.
     pub until: crate::Timestamp,
+    /// The node that worked out `until`, if it stays on and saw the installation go. It did not count its own reboots,
+    /// so the installation may have stopped earlier.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub witness: Option<Witness>,
+}
+
+/// A node that saw a [`FormerInstallation`] gone until it was replaced.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Witness {
+    /// Its ID.
+    pub node: NodeId,
+    /// When it recorded the replacement.
+    pub time: crate::Timestamp,
 }
 
 impl Members {

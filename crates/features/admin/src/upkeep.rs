@@ -7,7 +7,7 @@ use crate::{Admin, State, invitations, random, sync};
 use peermon_api::statement::INSTALLATIONS;
 use peermon_api::statement::{FORGOTTEN, ROSTER};
 use peermon_model::{
-    FormerInstallation, MemberState, Members, NodeEntry, NodeId, RosterEntry, Snapshot,
+    FormerInstallation, MemberState, Members, NodeEntry, NodeId, RosterEntry, Snapshot, Witness,
 };
 use peermon_runtime::{is_live, live_peers};
 use peermon_settings::{DEPARTURE_GRACE, Garbage, Statement};
@@ -173,6 +173,18 @@ fn record_installation(
     }
     let now = peermon_runtime::now();
     let until = table.node(&id).map_or(now, |node| now - node.in_state);
+    // An ephemeral node may have been on another network, from which even a running member seems gone. A node that
+    // has missed the member only since its own start does not know when the member stopped.
+    let witness = table.node(&table.me).filter(|me| {
+        let was_seen_to_go = |node: &NodeEntry| {
+            node.record.left || node.in_state > me.in_state + Duration::from_secs(1)
+        };
+        !me.record.is_ephemeral() && table.node(&id).is_some_and(was_seen_to_go)
+    });
+    let witness = witness.map(|me| Witness {
+        node: me.record.id,
+        time: now,
+    });
     let mut all = admin
         .cx
         .settings
@@ -180,7 +192,7 @@ fn record_installation(
         .borrow()
         .get(INSTALLATIONS, &entry.name)
         .unwrap_or_default();
-    all.push(FormerInstallation { id, until });
+    all.push(FormerInstallation { id, until, witness });
     let value = serde_json::json!(all[all.len().saturating_sub(KEPT_MAX)..]);
     state
         .replica

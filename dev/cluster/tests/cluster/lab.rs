@@ -160,6 +160,33 @@ fn history_of_a_reimaged_machine_has_a_warning_where_its_copy_ends_early() {
 }
 
 #[test]
+fn history_of_a_reimaged_machine_is_whole_after_a_reboot_of_the_only_server() {
+    run(2, async |sim| {
+        let lab = Lab::open(sim, 1..2).await;
+        let start = now();
+        pass(20).await;
+        lab.sim.stop(0).await;
+        pass(5).await;
+        lab.sim.stop(1).await;
+        pass(120).await;
+        let unseen = now() - Duration::from_secs(60);
+        lab.sim.restart(1).await;
+        pass(240).await;
+        lab.sim.reinstall(0).await;
+        pass(40).await;
+
+        let up = format!("up{{instance={:?}}} == 0", lab.sim.name(0));
+        lab.check_count(1, &up, unseen, 1).await;
+        let query = UsageReportQuery {
+            from: Some(start),
+            ..UsageReportQuery::default()
+        };
+        let report = lab.sim.call(1, query).await;
+        assert!(report.unanswered.is_empty(), "{:?}", report.unanswered);
+    });
+}
+
+#[test]
 fn exporter_on_a_workstation_pages_only_while_that_is_on() {
     run(2, async |sim| {
         let lab = Lab::open(sim, 1..2).await;

@@ -63,6 +63,8 @@ pub(crate) fn register(
     cx.router.peer_call(cx, holders::serve_node);
     cx.router.peer_call(&queries.evaluator, absence::serve_node);
     cx.router.peer_call(&queries.evaluator, former::serve_node);
+    cx.router
+        .peer_call(&queries.evaluator, former::serve_witness);
     queries
 }
 

@@ -8,36 +8,25 @@
 //! the witness reboots.
 
 use super::catalogues::Places;
-use crate::host_selector;
 use crate::reading::context::evaluator::Evaluator;
 use crate::reading::context::probes::HOLDER_PROBE_TIMEOUT;
 use crate::reading::context::scope::Scope;
+use crate::reading::context::witness::{Watch, running_periods};
 use crate::reading::types::downtime::{Absence, Absences, gone};
-use crate::reading::types::time::MINUTE;
-use crate::recording::recorder::HEARTBEAT;
 use crate::replication::ring;
 use futures_util::StreamExt;
 use peermon_api::history::UnansweredNode;
 use peermon_api::{Call, Error, Route};
-use peermon_model::duty::REBOOT_MAX;
 use peermon_model::names::UP_INTERVAL;
 use peermon_model::{NodeEntry, NodeId, Snapshot, Timestamp};
 use peermon_page_log::{Coverage, without};
 use peermon_promql::Millis;
 use peermon_runtime::now;
-use peermon_storage::{RangeQuery, SeriesFilter, Store};
-
+use peermon_storage::Store;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
-
-/// The largest factor by which a witness can underestimate how long a member has been gone.
-///
-/// A witness writes that duration to disk after a minute, and then whenever the duration has doubled. If the witness
-/// crashes, it continues from the saved value, which can be only half of the true one. This factor allows for two
-/// such crashes.
-const UNDERCOUNT_MAX: Millis = 3;
 
 /// Asks a node for its [`Evidence`] about each member in `names` that is not running: which periods the node's copy
 /// of the member's log covers, and when the node saw that the member was gone.
@@ -71,27 +60,19 @@ pub(crate) async fn serve_node(
     let table = evaluator.cx.host.table();
     let nodes = gone(&table, &request.names).into_iter();
     let members = Vec::from_iter(nodes.map(|(name, node)| {
-        let watch = Watch::if_interrupted(&evaluator, &table, node);
+        let watch = interrupted_watch(&evaluator, &table, node);
         (name, gone_for(&evaluator, &table, node), watch)
     }));
 
     let describe = move |store: &mut Store| {
-        let starts = members.iter().filter_map(|(name, _, watch)| {
-            let watch = watch.as_ref()?;
-            Some(watch.earliest_start(&store.coverage(name)))
-        });
-        let running = match starts.min() {
-            // Begin `REBOOT_MAX` before `start`, the earliest time at which one of the members can have stopped. If
-            // this node crashed soon after `start`, its last saved heartbeat can be older than `start`.
-            // `Watch::periods` needs that heartbeat to recognise the gap after it as a reboot.
-            Some(start) => running_periods(store, Timestamp::from_millis(start) - REBOOT_MAX)?,
-            None => Coverage::default(),
-        };
+        let copies = Vec::from_iter(members.iter().map(|(name, ..)| store.coverage(name)));
+        let watches = members.iter().zip(&copies);
+        let watches = watches.filter_map(|((.., watch), copy)| Some((watch.as_ref()?, copy)));
+        let running = running_periods(store, watches)?;
 
         let mut all = BTreeMap::new();
-        for (name, gone_for, watch) in members {
-            let copy = store.coverage(&name);
-            let watched = watch.map(|watch| watch.periods(&copy, &running.periods));
+        for ((name, gone_for, watch), copy) in members.into_iter().zip(copies) {
+            let watched = watch.map(|watch| watch.periods(&copy, &running));
             tracing::debug!(member = name, ?gone_for, ?watched, "describing an absence");
             let evidence = Evidence {
                 copy,
@@ -108,100 +89,22 @@ pub(crate) async fn serve_node(
     evaluator.worker.run(describe).await
 }
 
-/// What a witness remembers of a member that was already gone when the witness last started or woke up.
-struct Watch {
-    now: Millis,
-    /// For how long the witness has counted the member as gone, excluding the witness's own outages.
-    counted: Millis,
-}
-
-impl Watch {
-    /// Returns a `Watch` if the member `node` was already stopped or off when the local node last started or woke up,
-    /// and the local node is not ephemeral. Otherwise returns `None`, and [`gone_for`] alone says for how long the
-    /// local node has seen that the member is gone.
-    fn if_interrupted(evaluator: &Evaluator, table: &Snapshot, node: &NodeEntry) -> Option<Watch> {
-        let counted = node.in_state + (evaluator.cx.host.now() - table.taken);
-        // `present_since` is when this node last started or woke up, rounded down to a whole second. Add a second, so
-        // that the rounding does not overstate how long this node has been running.
-        let present_since = *evaluator.present_since.lock() + Duration::from_secs(1);
-        let is_interrupted = counted > now().since(present_since);
-        // If the local node is ephemeral, it does not count as a witness: it may have been on another network, from
-        // which even a running member would have seemed gone.
-        let is_witness = !is_ephemeral(table) && (node.is_off() || node.record.left);
-        (is_interrupted && is_witness).then(|| Watch {
-            now: now().as_millis(),
-            counted: counted.as_millis() as Millis,
-        })
-    }
-
-    /// Returns the periods in which the witness can confirm that the member was gone. `copy` is what the witness's
-    /// copy of the member's log covers, and `running` lists the periods in which the witness itself ran.
-    fn periods(&self, copy: &Coverage, running: &[Range<Millis>]) -> Vec<Range<Millis>> {
-        // Decide whether the copy reaches up to the time at which the member stopped (`is_whole`). If it does, the
-        // witness's running time since the end of the copy should be close to `counted`, the time for which the
-        // witness has seen the member gone. If the two are, say, 100 and 10 minutes, the member must have kept
-        // running after the copy ended, and only the last 10 minutes are confirmed.
-        let earliest = self.earliest_start(copy);
-        let lengths = running
-            .iter()
-            .map(|period| (period.end - period.start.max(earliest)).max(0));
-        let is_whole = lengths.sum::<Millis>() <= UNDERCOUNT_MAX * (self.counted + MINUTE);
-        let start = match is_whole {
-            true => earliest,
-            false => self.now - self.counted,
-        };
-
-        let mut periods = running.to_vec();
-        periods.dedup_by(|next, previous| {
-            let is_reboot = next.start - previous.end <= REBOOT_MAX.as_millis() as Millis;
-            if is_reboot {
-                previous.end = next.end;
-            }
-            is_reboot
-        });
-        periods
-            .into_iter()
-            .map(|period| period.start.max(start)..period.end)
-            .filter(|period| !period.is_empty())
-            .collect()
-    }
-
-    /// Returns the earliest time at which the member can have stopped. That is the earlier of two times: the end of
-    /// the `copy` of the member's log, and `now` minus the duration for which the witness has seen the member gone.
-    fn earliest_start(&self, copy: &Coverage) -> Millis {
-        let counted_since = self.now - self.counted;
-        let last = copy.periods.last();
-        last.map_or(counted_since, |last| last.end.min(counted_since))
-    }
-}
-
-/// Returns the periods since `start` in which this node ran. They are read from the [`HEARTBEAT`] series, in which a
-/// running daemon records the Unix time every second. The minimum and maximum of a bucket of that series are
-/// therefore the first and last second of the bucket in which the daemon ran.
-fn running_periods(
-    store: &mut Store,
-    start: Timestamp,
-) -> Result<Coverage, peermon_storage::Error> {
-    let query = RangeQuery {
-        filter: SeriesFilter {
-            selectors: vec![host_selector(&HEARTBEAT.name)],
-            ..SeriesFilter::default()
-        },
-        range: start..now(),
-        step: Duration::from_mins(1),
-        totals: true,
-    };
-    let found = store.read(&query, usize::MAX)?;
-    let buckets = found.iter().flat_map(|data| &data.buckets);
-    let periods = buckets
-        .map(|bucket| bucket.min as Millis * 1000..(bucket.max as Millis + 1) * 1000)
-        .collect();
-    let mut running = Coverage::default();
-    running.merge(Coverage {
-        first: None,
-        periods,
-    });
-    Ok(running)
+/// Returns a `Watch` if the member `node` was already stopped or off when the local node last started or woke up,
+/// and the local node is not ephemeral. Otherwise returns `None`, and [`gone_for`] alone says for how long the
+/// local node has seen that the member is gone.
+fn interrupted_watch(evaluator: &Evaluator, table: &Snapshot, node: &NodeEntry) -> Option<Watch> {
+    let counted = node.in_state + (evaluator.cx.host.now() - table.taken);
+    // `present_since` is when this node last started or woke up, rounded down to a whole second. Add a second, so
+    // that the rounding does not overstate how long this node has been running.
+    let present_since = *evaluator.present_since.lock() + Duration::from_secs(1);
+    let is_interrupted = counted > now().since(present_since);
+    // If the local node is ephemeral, it does not count as a witness: it may have been on another network, from
+    // which even a running member would have seemed gone.
+    let is_witness = !is_ephemeral(table) && (node.is_off() || node.record.left);
+    (is_interrupted && is_witness).then(|| Watch {
+        now: now().as_millis(),
+        counted: counted.as_millis() as Millis,
+    })
 }
 
 /// Finds out since when the members in `entries` have been gone, and for which periods after `start` their history is
@@ -372,45 +275,4 @@ fn is_ephemeral(table: &Snapshot) -> bool {
     table
         .node(&table.me)
         .is_some_and(|me| me.record.is_ephemeral())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn periods(minutes: &[[Millis; 2]]) -> Vec<Range<Millis>> {
-        let all = minutes.iter();
-        all.map(|[start, end]| start * MINUTE..end * MINUTE)
-            .collect()
-    }
-
-    /// The copy ends at minute 100, and the witness is asked at minute 200.
-    fn check(counted: Millis, running: &[[Millis; 2]], expected: &[[Millis; 2]]) {
-        let copy = Coverage {
-            first: Some(0),
-            periods: periods(&[[0, 100]]),
-        };
-        let watch = Watch {
-            now: 200 * MINUTE,
-            counted: counted * MINUTE,
-        };
-        assert_eq!(watch.periods(&copy, &periods(running)), periods(expected));
-    }
-
-    #[test]
-    fn absence_lasts_through_reboots_and_crashes_of_the_witness() {
-        check(90, &[[0, 120], [128, 150], [152, 200]], &[[100, 200]]);
-        // The witness crashed after 98 minutes, of which it had saved 64.
-        check(65, &[[0, 198], [199, 200]], &[[100, 200]]);
-    }
-
-    #[test]
-    fn long_absence_of_the_witness_is_not_watched() {
-        check(70, &[[0, 120], [150, 200]], &[[100, 120], [150, 200]]);
-    }
-
-    #[test]
-    fn copy_that_was_cut_short_does_not_date_the_stop() {
-        check(10, &[[0, 195], [196, 200]], &[[190, 200]]);
-    }
 }

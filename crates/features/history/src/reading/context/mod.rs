@@ -7,3 +7,4 @@ pub(crate) mod scope;
 pub(crate) mod shared;
 pub(crate) mod silent;
 pub(crate) mod task;
+pub(crate) mod witness;
