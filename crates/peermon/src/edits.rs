@@ -28,6 +28,7 @@ pub(crate) const EDITORS: &[Editor] = &[
     Editor::of::<peermon_dashboards::api::RemoveDashboard>(),
     Editor::of::<peermon_dashboards::api::SaveDashboard>(),
     Editor::of::<peermon_export::ApplyRemoteWrites>(),
+    Editor::of::<peermon_history::api::DeleteHistory>(),
     #[cfg(feature = "wasm")]
     Editor::of::<peermon_modules::api::DeployModule>(),
     #[cfg(feature = "wasm")]

@@ -36,7 +36,7 @@ mod tests {
             _ => String::new(),
         };
         let text: String = sample(features).lines().map(uncomment).collect();
-        assert!(text.contains("history.size_max = \"1GiB\"") && text.contains("[[export]]"));
+        assert!(text.contains("history.replicate = true") && text.contains("[[export]]"));
 
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         std::fs::write(&file, text).expect("write the file");

@@ -3,7 +3,7 @@
 use crate::Failure;
 use crate::cli::{NodesArg, variant};
 use crate::output::{Output, sanitise};
-use peermon_api::history::{HistorySource, UnansweredNode};
+use peermon_api::history::{HistoryGap, HistorySource, UnansweredNode};
 
 // The nodes and stores to read.
 #[derive(clap::Args, Debug, Default)]
@@ -45,6 +45,11 @@ pub(crate) fn warn_unanswered(
         output.hint(&sanitise(&format!("warning: {warning}")))?;
     }
     Ok(())
+}
+
+/// Says on standard error for which period the history lacks samples, if it does.
+pub(crate) fn warn_gap(gap: Option<HistoryGap>, output: &mut Output<'_>) -> Result<(), Failure> {
+    print_notes(&Vec::from_iter(gap.map(HistoryGap::warning)), &[], output)
 }
 
 /// Prints the warnings and other remarks of a query, on standard error.

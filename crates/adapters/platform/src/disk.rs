@@ -4,6 +4,41 @@ use crate::simulated;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+/// What every simulated machine has.
+const SIMULATED_SPACE: Space = Space {
+    total: 4 << 30,
+    available: 3 << 30,
+};
+
+/// The size of a file system, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Space {
+    /// All of it.
+    pub total: u64,
+    /// What an unprivileged process can still write.
+    pub available: u64,
+}
+
+/// Returns the size of the file system that has `path`.
+///
+/// # Errors
+///
+/// Fails if the path does not exist, or the file system does not report a size.
+pub fn space(path: &Path) -> io::Result<Space> {
+    if simulated().is_some() {
+        return Ok(SIMULATED_SPACE);
+    }
+    let stat = rustix::fs::statvfs(path)?;
+    if stat.f_blocks == 0 {
+        return Err(io::ErrorKind::Unsupported.into());
+    }
+    Ok(Space {
+        total: stat.f_blocks.saturating_mul(stat.f_frsize),
+        available: stat.f_bavail.saturating_mul(stat.f_frsize),
+    })
+}
 
 /// Writes at the current position of a file.
 #[derive(Debug)]

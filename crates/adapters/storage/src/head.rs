@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 pub(crate) const MAIN: &str = "main";
 /// The parts with the other series of the host and the daemon, and with those of small producers.
 pub(crate) const HOST: &str = "host";
-const OTHERS: &str = "others";
+pub(crate) const OTHERS: &str = "others";
 /// The start of the name of a part that has one producer.
 const OF_PRODUCER: &str = "of ";
 /// A producer with this many series gets its own part, so that it cannot shorten others' history.

@@ -47,9 +47,15 @@ pub fn import_order(key: &SeriesKey) -> Box<[u8]> {
 }
 
 impl ImportedPage {
-    pub(crate) fn new(id: ImportId, seconds: Range<u32>, file: NewFile) -> ImportedPage {
+    /// See [`PageInfo::follows`] for `follows`.
+    pub(crate) fn new(
+        id: ImportId,
+        seconds: Range<u32>,
+        follows: i64,
+        file: NewFile,
+    ) -> ImportedPage {
         ImportedPage {
-            encoder: Encoder::new(id, &seconds, Tier::Raw),
+            encoder: Encoder::new(id, &seconds, follows, Tier::Raw),
             id,
             seconds,
             file,
@@ -83,7 +89,7 @@ impl ImportedPage {
 impl ImportSizer {
     /// Starts to measure a page for these Unix seconds.
     pub fn new(seconds: &Range<u32>) -> ImportSizer {
-        ImportSizer(Tier::ALL.map(|tier| Encoder::new(ImportId(0), seconds, tier)))
+        ImportSizer(Tier::ALL.map(|tier| Encoder::new(ImportId(0), seconds, 0, tier)))
     }
 
     /// Adds a series like [`ImportedPage::add`].
@@ -106,7 +112,7 @@ impl ImportSizer {
 }
 
 impl Encoder {
-    fn new(id: ImportId, seconds: &Range<u32>, tier: Tier) -> Encoder {
+    fn new(id: ImportId, seconds: &Range<u32>, follows: i64, tier: Tier) -> Encoder {
         let level: Level = *tier.levels().end();
         let info = PageInfo {
             part: id.part(),
@@ -118,7 +124,7 @@ impl Encoder {
             created: seconds.start.into(),
             rows: 0,
             bytes: 0,
-            follows: 0,
+            follows,
             list: None,
         };
         Encoder {

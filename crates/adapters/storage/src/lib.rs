@@ -26,4 +26,7 @@ pub use read::{
     EventFilter, EventPage, ExportCursor, IMPORT_MARGIN, Listing, ProcessList, RangeQuery,
     SeriesData, SeriesFilter, StoredEvent, TierCursor, TierQuery, TieredSeries,
 };
-pub use store::{Damage, Delivery, Forecast, LOCAL, Limits, LogSummary, Shipment, Store};
+pub use store::{
+    Damage, Delivery, Forecast, LOCAL, Limits, LogSummary, PartContents, Shipment, Store,
+    StoredPart,
+};

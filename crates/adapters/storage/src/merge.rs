@@ -98,6 +98,10 @@ impl Merge {
 
     /// Signs the page. See [`NewFile::finish`] for `is_durable`.
     pub(crate) fn finish(mut self, author: &Author, is_durable: bool) -> Result<Page> {
+        // The next page follows the last end marker, which a rollup may leave out.
+        if let Some(last) = self.sources.iter().map(|page| page.info().last).max() {
+            self.writer.extend_to(last);
+        }
         let (header, rest) = self.writer.finish(author);
         self.file.write(&rest)?;
         let signed = header.sign(&*author.keys);

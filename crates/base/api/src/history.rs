@@ -46,6 +46,53 @@ pub struct UnansweredNode {
     pub unknown: Vec<[Timestamp; 2]>,
 }
 
+/// A period for which the history lacks samples that a query may select. They were deleted, or could not be written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct HistoryGap {
+    /// The start in Unix seconds, or null if the period includes all earlier times.
+    pub from: Option<Timestamp>,
+    /// The end in Unix seconds. The history is whole after it.
+    pub until: Timestamp,
+}
+
+impl HistoryGap {
+    /// Returns the shortest period that includes both.
+    #[must_use]
+    pub fn including(self, other: HistoryGap) -> HistoryGap {
+        HistoryGap {
+            from: self.from.min(other.from),
+            until: self.until.max(other.until),
+        }
+    }
+
+    /// Like [`HistoryGap::including`], for two answers that may be whole.
+    pub fn either(one: Option<HistoryGap>, other: Option<HistoryGap>) -> Option<HistoryGap> {
+        one.into_iter().chain(other).reduce(HistoryGap::including)
+    }
+
+    /// Returns the sentence that warns a user about an answer.
+    pub fn warning(self) -> String {
+        format!("{self}, so the result may be incomplete")
+    }
+}
+
+impl std::fmt::Display for HistoryGap {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let format = |time: Timestamp| {
+            let utc = time.to_utc().unwrap_or_default();
+            utc.strftime("%F %R UTC").to_string()
+        };
+        let until = format(self.until + std::time::Duration::from_millis(59_999));
+        match self.from.map(format) {
+            None => write!(formatter, "the history is whole only since {until}"),
+            Some(from) => write!(
+                formatter,
+                "the history lacks samples between {from} and {until}"
+            ),
+        }
+    }
+}
+
 /// Returns stored events. An event that several nodes observed is listed once.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
@@ -148,7 +195,7 @@ pub struct Sizing {
     pub retention_seconds: f64,
     /// The seconds of samples that will fit, up to that retention.
     pub fitting_seconds: f64,
-    /// The option `history.size_max`, or the room in the file system if that is less, in bytes.
+    /// The option `history.size_max` or its default, or the room in the file system if that is less, in bytes.
     pub disk_limit_bytes: u64,
     /// The value of that option at which all tiers reach their retention.
     pub disk_needed_bytes: u64,

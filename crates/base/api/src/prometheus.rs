@@ -233,6 +233,7 @@ mod tests {
                 warnings: vec!["late".into()],
                 infos: Vec::new(),
                 unanswered: Vec::new(),
+                gap: None,
                 from: None,
                 step: None,
             };

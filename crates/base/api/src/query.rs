@@ -1,6 +1,6 @@
 //! PromQL queries over the series of the cluster, and the lists that help to write them.
 
-use crate::history::{HistorySource, QUERY_TIMEOUT, UnansweredNode};
+use crate::history::{HistoryGap, HistorySource, QUERY_TIMEOUT, UnansweredNode};
 use crate::{Call, Route, Subscribe};
 use peermon_model::names::{INSTANCE, JOB, NODE_JOB};
 use peermon_model::{Float, Kind, LabelSet, Labels, Selector, Series, Timestamp, Unit};
@@ -80,6 +80,9 @@ pub struct Evaluation {
     pub infos: Vec<String>,
     /// The nodes that did not answer.
     pub unanswered: Vec<UnansweredNode>,
+    /// The period for which the history lacks samples, if the answer reaches into one. It also has a warning.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gap: Option<HistoryGap>,
     /// The selected metrics that a rule recorded while nodes did not answer. Each also has a warning.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub incomplete: Vec<IncompleteRecord>,
@@ -269,6 +272,15 @@ impl Subscribe for ReadWindow {
     const ROUTE: Route = Route::peer_binary("history/window").costly();
 }
 
+/// Returns the period of a [`ReadWindow`] for which the store lacks samples, if there is one. A node sends this to itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FindWindowGap(pub ReadWindow);
+
+impl Call for FindWindowGap {
+    type Response = Option<HistoryGap>;
+    const ROUTE: Route = Route::peer_binary("history/window-gap");
+}
+
 /// Streams the samples that queries would read from the whole cluster, so that many rules can be evaluated over one
 /// read. A node sends this to itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -305,6 +317,9 @@ pub enum InputPart {
         unanswered: BTreeSet<String>,
         /// The names of those that have supplied only their latest samples.
         without_history: BTreeSet<String>,
+        /// The period for which the history lacks samples.
+        #[serde(default)]
+        gap: Option<HistoryGap>,
     },
 }
 

@@ -1,6 +1,6 @@
 //! The one interface through which the samples of the cluster are read.
 
-use crate::history::{HistorySource, QUERY_TIMEOUT, UnansweredNode};
+use crate::history::{HistoryGap, HistorySource, QUERY_TIMEOUT, UnansweredNode};
 use crate::{Call, Error, Route};
 use peermon_model::{Float, Kind, Labels, Selector, Timestamp, Unit};
 use serde::de::{self, SeqAccess, Visitor};
@@ -45,6 +45,9 @@ pub struct Selection {
     pub series: Vec<SelectedSeries>,
     /// The nodes that did not answer.
     pub unanswered: Vec<UnansweredNode>,
+    /// The period for which the history lacks samples, if the answer reaches into one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gap: Option<HistoryGap>,
 }
 
 /// The samples of one series.

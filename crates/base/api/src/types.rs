@@ -590,6 +590,21 @@ pub struct CopiesView {
     /// Those of them that get only recent data, in place of holders that are expected back.
     #[serde(default)]
     pub stand_ins: Vec<String>,
+    /// The time in Unix seconds from which it has all series, if older samples of some have been deleted.
+    #[serde(default)]
+    pub whole_since: Option<peermon_model::Timestamp>,
+    /// The holders that have no room for its older part.
+    #[serde(default)]
+    pub shorter: Vec<ShortCopy>,
+}
+
+/// A copy that is up to date, but does not reach as far back as the history that it copies.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct ShortCopy {
+    /// The name of the node that has it.
+    pub holder: String,
+    /// The time from which it has all series, in Unix seconds.
+    pub since: peermon_model::Timestamp,
 }
 
 /// A gossip link to a peer.

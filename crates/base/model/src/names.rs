@@ -36,6 +36,8 @@ pub const VIA_LABEL: &str = "via";
 pub const RULE_INCOMPLETE: &str = "peermon_rule_incomplete";
 /// The instance of all series of [`RULE_INCOMPLETE`].
 pub const RULES_INSTANCE: &str = "peermon:rules";
+/// Stands in place of a node's name if a rule's result lacks samples that the stores have deleted.
+pub const STORED_HISTORY: &str = "the stored history";
 
 /// The name of the source that counts as the producer of imported series.
 pub const IMPORT_SOURCE: &str = "imported history";

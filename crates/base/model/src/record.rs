@@ -118,6 +118,9 @@ impl Extension {
     pub const DISCOVERY: Extension = Extension(16);
     /// The Unix millisecond before which the node's full store has deleted samples, as 8 little-endian bytes.
     pub const EVICTED: Extension = Extension(17);
+    /// Two Unix milliseconds, each as 8 little-endian bytes: that up to which the node's store has gaps, and that before
+    /// which a query must ask it for them.
+    pub const GAPS: Extension = Extension(18);
     /// Hashes of the domain names of targets that the node has found to be its own.
     pub const DOMAIN_NAMES: Extension = Extension(25);
     /// Present while the daemon is in safe mode, in which it polls no targets.

@@ -35,6 +35,7 @@ mod grid;
 mod labels;
 mod memory;
 mod mistakes;
+mod monotonic;
 pub mod notation;
 mod parse;
 mod print;

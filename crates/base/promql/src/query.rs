@@ -4,6 +4,7 @@ pub(crate) mod plan;
 
 use crate::ast::{Aggregator, At, Expr, Operator};
 use crate::eval::Evaluator;
+use crate::monotonic;
 use crate::parse::{parse, syntax_with_hint, whole_selector};
 use crate::{Answer, Budget, Error, Grid, Plan, Read, Storage, ValueType, reads};
 use peermon_model::Selector;
@@ -262,6 +263,12 @@ impl Query {
             },
             _ => false,
         })
+    }
+
+    /// Returns whether each result would also be one if the query had more samples, whichever those are. That is true
+    /// of `increase(errors_total[30d]) > 5`, but not of an average, a ratio or a comparison with the past.
+    pub fn holds_with_more_samples(&self) -> bool {
+        monotonic::holds_with_more_samples(&self.expr)
     }
 
     /// Returns an error with a suggestion for the first metric name that is not `known`, but is

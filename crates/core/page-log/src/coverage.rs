@@ -43,7 +43,7 @@ pub fn without(range: Range<i64>, periods: &[Range<i64>]) -> Vec<Range<i64>> {
 }
 
 /// Leaves out empty periods, which a peer can send and on which [`RangeSet`] panics.
-fn to_set(periods: &[Range<i64>]) -> RangeSet<i64> {
+pub(crate) fn to_set(periods: &[Range<i64>]) -> RangeSet<i64> {
     periods
         .iter()
         .filter(|period| !period.is_empty())

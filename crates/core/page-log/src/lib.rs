@@ -17,10 +17,13 @@
 //! - No number is used twice. Each start of a store takes a new [`Epoch`].
 //! - A sample keeps its number through all merges, so a read of overlapping pages counts it once.
 //! - Whether a store lacks a page follows from sets of numbers, and never from a clock.
+//! - Each page names the time at which the one before it ended, so the pages that remain show which times are missing.
 //!
 //! `tests/simulation.rs` checks at every step that no fault loses a sample or counts it twice.
 
+mod completeness;
 mod coverage;
+mod eviction;
 mod import;
 mod link;
 mod log;
@@ -30,11 +33,13 @@ mod page;
 mod retention;
 mod ring;
 
+pub use completeness::Completeness;
 pub use coverage::{Coverage, without};
+pub use eviction::{Groups, seconds_that_fit};
 pub use import::ImportId;
 pub use link::{Link, OFFERS_MAX, Piece, Plan, Receipt};
 pub use log::{Choice, Log, PageId};
 pub use numbers::{Epoch, Number, Numbers};
 pub use page::{Content, Level, ListInfo, PageInfo, Tier};
-pub use retention::{Cutoffs, Reach, largest_log, seconds_that_fit};
+pub use retention::{Cutoffs, Reach};
 pub use ring::{CANDIDATES, COPIES, Duty, LOGS_PER_HOLDER, Member, Ring};

@@ -4,9 +4,6 @@ use crate::{Content, Level, Number, Numbers, PageInfo, Tier};
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 
-/// What a page costs besides its data: a block of the disk and its description in memory.
-const PAGE_OVERHEAD_BYTES: u64 = 2048;
-
 /// Identifies a page within one [`Log`]. Later arrivals have higher IDs.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct PageId(u64);
@@ -75,7 +72,7 @@ impl<P: AsRef<PageInfo> + Clone> Log<P> {
         let siblings = shelf.pages.clone();
         shelf.pages.push(self.newest);
         shelf.numbers.add(&info.numbers);
-        shelf.bytes += cost(info);
+        shelf.bytes += info.cost();
         self.memory_bytes += info.memory_bytes();
 
         let old = |id: &PageId| self.pages[id].as_ref();
@@ -109,7 +106,7 @@ impl<P: AsRef<PageInfo> + Clone> Log<P> {
             shelf.pages.retain(|id| self.pages.contains_key(id));
             let infos = shelf.pages.iter().map(|id| self.pages[id].as_ref());
             shelf.numbers = infos.clone().map(|info| &info.numbers).collect();
-            shelf.bytes = infos.map(cost).sum();
+            shelf.bytes = infos.map(PageInfo::cost).sum();
         }
         self.parts.retain(|_, part| part.ids(..).next().is_some());
         removed
@@ -205,6 +202,13 @@ impl<P: AsRef<PageInfo> + Clone> Log<P> {
         chosen.sort_by_key(|choice| choice.page.as_ref().numbers.last());
         chosen
     }
+
+    pub(crate) fn infos<'a>(
+        &'a self,
+        part: &'a Part,
+    ) -> impl Iterator<Item = (PageId, &'a PageInfo)> {
+        part.ids(..).map(|id| (id, self.pages[&id].as_ref()))
+    }
 }
 
 impl<P: AsRef<PageInfo> + Clone> Choice<P> {
@@ -241,12 +245,18 @@ impl Part {
         self.shelves(levels).map(|shelf| shelf.bytes).sum()
     }
 
+    /// Returns whether a coarser tier has all numbers of a page of samples.
+    pub(crate) fn has_rollups_of(&self, info: &PageInfo) -> bool {
+        let coarser = (
+            Bound::Excluded(*info.tier().levels().end()),
+            Bound::Unbounded,
+        );
+        let mut shelves = self.shelves(coarser);
+        info.content == Content::Samples && shelves.any(|shelf| shelf.numbers.covers(&info.numbers))
+    }
+
     fn shelves<R: RangeBounds<Level>>(&self, levels: R) -> impl DoubleEndedIterator<Item = &Shelf> {
         let wanted = Level::ALL.into_iter().filter(move |l| levels.contains(l));
         wanted.map(|level| &self.levels[level as usize])
     }
-}
-
-fn cost(info: &PageInfo) -> u64 {
-    info.bytes + PAGE_OVERHEAD_BYTES + size_of_val(info.numbers.ranges()) as u64
 }

@@ -1,5 +1,6 @@
 //! Decides which pages the author merges next.
 
+use crate::completeness::is_gap;
 use crate::log::Part;
 use crate::page::RANGES_MAX;
 use crate::{Choice, Content, Level, Log, Numbers, PageInfo};
@@ -68,17 +69,21 @@ fn plan<P: AsRef<PageInfo> + Clone>(
     let mut numbers = Numbers::default();
     let mut chosen = Vec::new();
     let mut bytes = 0;
+    let mut end = oldest.follows;
     let mut is_due = level == Level::Recent || period(oldest.created) != period(now);
     for page in sources {
         // A page covers one period, so that it expires soon after its oldest data.
         let info = page.as_ref();
         let ranges = numbers.ranges().len() + info.numbers.ranges().len();
-        if period(info.created) != period(oldest.created) || ranges > RANGES_MAX {
+        // One page over both sides of a gap would hide it.
+        let is_apart = info.content == Content::Samples && is_gap(&(end..info.follows));
+        if period(info.created) != period(oldest.created) || ranges > RANGES_MAX || is_apart {
             is_due = true;
             break;
         }
         chosen.push(Choice::take(*page, &mut numbers));
         bytes += info.bytes;
+        end = end.max(info.last);
         if bytes > bytes_max || chosen.len() == SOURCES_MAX {
             is_due = true;
             break;

@@ -11,6 +11,8 @@ const CLOCK_LEAD_MAX: i64 = 86_400;
 pub(crate) const RANGES_MAX: usize = 4096;
 /// The memory of a page in a store, without its name, numbers and data.
 const PAGE_BYTES: usize = 450;
+/// What a page costs besides its data: a block of the disk and its description in memory.
+const PAGE_OVERHEAD_BYTES: u64 = 2048;
 
 /// The description of a page.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -34,8 +36,8 @@ pub struct PageInfo {
     pub rows: u64,
     /// The size of the data.
     pub bytes: u64,
-    /// The Unix millisecond of the author's last heartbeat before this page, or 0 in a new log. It tells a time in which
-    /// the author was off from one that a copy lacks.
+    /// The Unix millisecond of the part's newest data before this page, or at most 0 in a new part. It tells a time in which
+    /// nothing was recorded from one whose pages a store lacks.
     #[serde(default)]
     pub follows: i64,
     /// The start of the data, if other pages can have the same.
@@ -141,6 +143,19 @@ impl PageInfo {
     /// Estimates the memory that a store needs to list the page, in bytes.
     pub fn memory_bytes(&self) -> usize {
         PAGE_BYTES + self.part.len() + 2 * size_of_val(self.numbers.ranges())
+    }
+
+    /// Returns the bytes for which the page counts towards the size limit.
+    pub fn cost(&self) -> u64 {
+        // Small pages share one list of series.
+        let shared = if self.level <= Level::Saved {
+            self.list_bytes()
+        } else {
+            0
+        };
+        self.bytes.saturating_sub(shared)
+            + PAGE_OVERHEAD_BYTES
+            + size_of_val(self.numbers.ranges()) as u64
     }
 
     /// Returns the size of the list of series, or zero if it has none.

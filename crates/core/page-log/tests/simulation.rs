@@ -438,7 +438,7 @@ impl Node {
         let cutoffs = Cutoffs::new(log, [FOR_EVER; 3], now + self.clock_error);
         let wanted = (0..)
             .zip(offers)
-            .filter(|(_, page)| log.wants(page.as_ref(), &cutoffs, false));
+            .filter(|(_, page)| log.wants(page.as_ref(), &cutoffs));
         Some(Receipt {
             generation: self.generation,
             wanted: wanted.map(|(index, _)| index).collect(),

@@ -1,10 +1,11 @@
 //! Endpoints for API clients, in addition to those in [`peermon_api::history`].
 
 use peermon_api::compare::ComparisonFinding;
-use peermon_api::history::{HistorySource, QUERY_TIMEOUT, UnansweredNode};
-use peermon_api::{Call, JournalEvent, ProcessesResponse, Route};
-use peermon_model::{Timestamp, Unit};
+use peermon_api::history::{HistoryGap, HistorySource, QUERY_TIMEOUT, UnansweredNode};
+use peermon_api::{Call, JournalEvent, ProcessesResponse, Role, Route};
+use peermon_model::{NodeId, Timestamp, Unit};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 /// The field in a stored event's data that names the node that recorded it, if that is not the
@@ -35,6 +36,57 @@ pub struct StoredCopiesQuery {
 impl Call for StoredCopiesQuery {
     type Response = Vec<peermon_api::CopiesView>;
     const ROUTE: Route = Route::query("history/copies").timeout(QUERY_TIMEOUT);
+}
+
+/// Describes what a node has recorded, which is what [`DeleteHistory`] would delete. There is an entry for each ID
+/// that the name has had.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RecordedHistoryQuery {
+    /// A name, or at least 4 digits of an ID. The node can be removed or revoked.
+    pub node: String,
+}
+
+impl Call for RecordedHistoryQuery {
+    type Response = Vec<RecordedHistory>;
+    const ROUTE: Route = Route::query("history/recorded").timeout(QUERY_TIMEOUT);
+}
+
+/// What one installation of a node has recorded. That includes its host series, events and process lists, the series
+/// that were pushed to it, and the results of the rules that it evaluated.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct RecordedHistory {
+    /// The node's ID, in hexadecimal.
+    #[schema(value_type = String)]
+    pub id: NodeId,
+    /// Its name.
+    pub name: String,
+    /// Whether it is running.
+    pub is_running: bool,
+    /// The time of the oldest data, in Unix seconds.
+    pub since: Timestamp,
+    /// The time of the newest data, in Unix seconds.
+    pub until: Timestamp,
+    /// The size of the largest copy, in bytes.
+    pub bytes: u64,
+    /// The number of targets of each job that it has scraped or imported.
+    pub jobs: BTreeMap<String, u32>,
+    /// The number of servers whose history was imported on it.
+    pub imports: u32,
+}
+
+/// Deletes everything that some nodes have recorded, from all other nodes. This cannot be undone.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DeleteHistory {
+    /// Their IDs, in hexadecimal. Each must be revoked, or not running.
+    #[schema(value_type = Vec<String>)]
+    pub nodes: Vec<NodeId>,
+}
+
+impl Call for DeleteHistory {
+    type Response = ();
+    const ROUTE: Route = Route::control("history/delete", Role::Admin);
 }
 
 /// Returns a node's top processes and users at a past time, or the last ones recorded before it.
@@ -134,6 +186,9 @@ pub struct UsageReport {
     pub gpu_users: Vec<GpuUserTotals>,
     /// The nodes that did not answer.
     pub unanswered: Vec<UnansweredNode>,
+    /// The period for which the history lacks samples, if the answer reaches into one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gap: Option<HistoryGap>,
 }
 
 /// One node in a usage report. Utilisation is a ratio from 0 to 1, or null if unknown.
@@ -226,6 +281,9 @@ pub struct Explanation {
     pub differences: Option<Vec<ComparisonFinding>>,
     /// The stores that could not be read.
     pub unanswered: Vec<UnansweredNode>,
+    /// The period for which the history lacks samples, if the answer reaches into one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gap: Option<HistoryGap>,
 }
 
 /// A period that may not have ended.

@@ -1,14 +1,15 @@
 //! The `[history]` section of the configuration.
 
-use peermon_options::syntax::{AnyPath, Boolean, DAY, Size, Syntax, TableOf, Time};
+use peermon_options::syntax::{AnyPath, Boolean, DAY, Optional, Size, Syntax, TableOf, Time};
 use peermon_options::{Value, options};
 use peermon_storage::Limits;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The smallest size limit that leaves room for data beside the write-ahead log.
-const SIZE_MIN: u64 = 16 << 20;
+/// The smallest size limit that leaves room for data beside the pages that are being merged.
+pub(crate) const SIZE_MIN: u64 = 16 << 20;
+const SIZE_MAX: u64 = 100_000_000_000_000;
 
 options! {
     "history." => pub(crate) struct Config {
@@ -25,10 +26,11 @@ options! {
         #[serde(with = "AnyPath")]
         directory: PathBuf = "history".into(), Restart;
 
-        /// Limit for all files in the directory (16MiB to 100TB). At the limit, the oldest
-        /// data is deleted early.
-        #[serde(with = "Size::<SIZE_MIN, 100_000_000_000_000>")]
-        size_max: f64 = Limits::default().size_max as f64, Restart;
+        /// Limit for all files in the directory (16MiB to 100TB). At the limit, new data replaces
+        /// the oldest. By default the history grows to a quarter of its file system, but at most
+        /// to 100GiB, or 1GiB on an ephemeral node. It always stops before the file system is full.
+        #[serde(with = "Optional::<Size<SIZE_MIN, SIZE_MAX>>")]
+        size_max: Option<f64> = None, Restart;
 
         /// How long to keep samples (raw), 1-minute rollups and 1-hour rollups.
         #[serde(with = "RetentionTable")]
@@ -40,8 +42,12 @@ impl Config {
     pub(crate) fn limits(&self) -> Limits {
         Limits {
             retention: self.retention,
-            size_max: self.size_max as u64,
+            size_max: self.size_max().unwrap_or(SIZE_MAX),
         }
+    }
+
+    pub(crate) fn size_max(&self) -> Option<u64> {
+        self.size_max.map(|bytes| bytes as u64)
     }
 }
 

@@ -2,13 +2,14 @@
 //!
 //! Each node records its samples, events and top processes in its log, of which two other nodes
 //! keep a copy. Each module imports only those before it in this list:
-//! `store`, `recording`, `import`, `replication`, `reading`, `analyses`.
+//! `store`, `recording`, `import`, `replication`, `deletion`, `reading`, `analyses`.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod analyses;
 pub mod api;
 mod config;
+mod deletion;
 pub mod import;
 mod reading;
 mod recording;
@@ -24,7 +25,7 @@ use peermon_model::{Extension, MatchOperator, Selector, Timestamp};
 use peermon_runtime::{Context, Feature};
 use peermon_timeseries::Bucket;
 use recording::holdings::Held;
-use recording::{recorder, renames};
+use recording::{gaps, recorder, renames};
 use std::ops::Range;
 use store::worker::Worker;
 
@@ -49,11 +50,17 @@ fn start(cx: &Context) {
     let held = Held::start(cx, &worker);
     import::register(cx, &config, &worker, &held);
     sizing::register(cx, &config, &worker);
+    deletion::start(cx, &worker);
     replication::export::register(cx, &worker);
     let present_since = recorder::PresentSince::new(peermon_runtime::now().into());
     analyses::register(reading::register(cx, &worker, &held, present_since.clone()));
 
     if config.enabled {
+        let state = (cx.clone(), worker.clone(), held.clone());
+        cx.router.peer_call(&state, gaps::serve);
+        cx.supervise("history gaps", &state, |(cx, worker, held)| {
+            gaps::advertise(cx, worker, held)
+        });
         renames::start(cx, &worker);
         recorder::start(cx, &worker, present_since);
         recording::resumed::start(cx, &worker);

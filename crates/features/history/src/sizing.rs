@@ -94,11 +94,11 @@ async fn estimate(
         ));
     }
 
-    let room = tokio::time::timeout(PEER_TIMEOUT, worker.room())
-        .await
-        .ok()
-        .flatten();
-    limits.size_max = limits.size_max.min(room.unwrap_or(u64::MAX));
+    let allowance = tokio::time::timeout(PEER_TIMEOUT, worker.allowance()).await;
+    let allowance = allowance.ok().flatten().ok_or_else(|| {
+        Error::Unavailable("the history store is not open; see `peermon status`".into())
+    })?;
+    limits.size_max = allowance.bytes();
     let forecast = limits.forecast(series.max(0.0), rate.max(0.0));
     let total = cx
         .memory
@@ -110,7 +110,7 @@ async fn estimate(
         fitting_seconds: forecast.seconds[0],
         disk_limit_bytes: limits.size_max,
         disk_needed_bytes: forecast.size_needed,
-        is_disk_too_small: room.is_some_and(|room| room < forecast.size_needed),
+        is_disk_too_small: allowance.room < forecast.size_needed,
         memory_needed_bytes: peermon_model::memory::Ledger::limit_for(total) as u64,
         has_enough_memory: total <= cx.memory.total(),
     })

@@ -1,20 +1,24 @@
 //! `peermon nodes --members` and `peermon nodes remove`.
 
 use crate::cli::SubjectArg;
-use crate::output::{Cell, Column, Output, Table};
+use crate::output::{Cell, Column, Output, Table, sanitise};
 use crate::{Failure, each_node};
 use peermon_admin::api::{Forget, ListMembers, Revoke};
-use peermon_api::{Connection, ConnectionExt};
+use peermon_api::{Connection, ConnectionExt, Error};
+use peermon_history::api::{DeleteHistory, RecordedHistory, RecordedHistoryQuery};
+use peermon_model::{Timestamp, units};
 
 /// Remove nodes that are not running from all lists, or exclude a node permanently
 ///
 /// A removed node stays a member, and is listed again if it returns. To prevent that, add --revoke.
+/// Either way, the other nodes keep the history that it has recorded.
 #[derive(clap::Args, Debug)]
 #[command(mut_group("subject", |group| group.required(true)), after_help = "\
 Examples:
   peermon nodes remove node-7
   peermon nodes remove 'node-[1-8]'
-  peermon nodes remove 3fa81c07 --revoke")]
+  peermon nodes remove 3fa81c07 --revoke
+  peermon nodes remove node-7 --delete-history")]
 pub(super) struct RemoveArgs {
     #[command(flatten)]
     nodes: SubjectArg,
@@ -25,7 +29,17 @@ pub(super) struct RemoveArgs {
     /// invitation to return. A node that holds the root secret can readmit itself.
     #[arg(long)]
     revoke: bool,
-    /// Print JSON: the names or, with --revoke, an object with node and warnings
+    /// Also delete everything that one node has recorded; without --yes, only list that
+    ///
+    /// That includes its share of the scraped targets, and history that was imported on it. The
+    /// node may already be removed or revoked. This cannot be undone.
+    #[arg(long)]
+    delete_history: bool,
+    /// Confirm --delete-history
+    #[arg(long, requires = "delete_history")]
+    yes: bool,
+    /// Print JSON: the names or, with --revoke, an object with node and warnings. With
+    /// --delete-history, a list of what is deleted
     #[arg(long)]
     json: bool,
 }
@@ -66,12 +80,109 @@ pub(super) fn remove(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let text = args.nodes.get().unwrap_or_default();
+    if args.delete_history {
+        return remove_with_history(text, args, daemon, output);
+    }
     match (each_node::expand(text, daemon)?, args.revoke) {
         (None, false) => forget(vec![text.into()], args.json, daemon, output),
         (Some(names), false) => forget(names, args.json, daemon, output),
         (None, true) => revoke(text.into(), args.json, daemon, output),
         (Some(_), true) => Err(Failure::new(
             "--revoke cannot be undone, so it takes the name or ID of one node",
+        )),
+    }
+}
+
+fn remove_with_history(
+    node: &str,
+    args: &RemoveArgs,
+    daemon: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let logs = daemon.call(&RecordedHistoryQuery { node: node.into() })?;
+    if logs.is_empty() {
+        return Err(Failure::new(format!(
+            "no running node has history that {node:?} recorded; give the name or ID of one node, \
+             or leave out --delete-history"
+        )));
+    }
+    if logs.iter().any(|log| log.is_running) && !args.revoke {
+        return Err(Failure::new(format!(
+            "{node} is running and has its own history; stop it first, or add --revoke"
+        )));
+    }
+    if args.json {
+        output.json(&logs)?;
+    } else {
+        logs.iter()
+            .try_for_each(|log| print_recorded(log, output))?;
+    }
+    if !args.yes {
+        return Err(Failure::new(
+            "nothing was changed; add --yes to delete this history for good",
+        ));
+    }
+
+    let removal = match args.revoke {
+        true => daemon
+            .call(&Revoke { node: node.into() })
+            .map(|revoked| revoked.warnings),
+        false => daemon
+            .call(&Forget { node: node.into() })
+            .map(|_| Vec::new()),
+    };
+    let (outcome, warnings) = match removal {
+        Ok(warnings) if args.revoke => (
+            format!("Revoked {node}, and deleted its history."),
+            warnings,
+        ),
+        Ok(warnings) => (
+            format!("Removed {node}, and deleted its history."),
+            warnings,
+        ),
+        Err(Error::NotFound(_)) => (format!("Deleted the history of {node}."), Vec::new()),
+        Err(error) => return Err(error.into()),
+    };
+    let nodes = logs.iter().map(|log| log.id).collect();
+    daemon.call(&DeleteHistory { nodes })?;
+    output.hint(&outcome)?;
+    warnings
+        .iter()
+        .try_for_each(|warning| output.hint(&format!("warning: {warning}")))
+}
+
+/// Says what is lost with one history.
+fn print_recorded(log: &RecordedHistory, output: &mut Output<'_>) -> Result<(), Failure> {
+    let date = |time: Timestamp| {
+        time.to_utc()
+            .unwrap_or_default()
+            .strftime("%F %R")
+            .to_string()
+    };
+    output.line(&format!(
+        "{} ({}) recorded {}, from {} to {} UTC:",
+        sanitise(&log.name),
+        log.id.short(),
+        units::bytes(log.bytes as f64),
+        date(log.since),
+        date(log.until),
+    ))?;
+    output.line("  its host metrics, events and process lists")?;
+    output.line(
+        "  the metrics that were pushed to it, and the results of the rules that it evaluated",
+    )?;
+    for (job, &targets) in &log.jobs {
+        let noun = if targets == 1 { "target" } else { "targets" };
+        output.line(&format!(
+            "  samples of {targets} {noun} of the job {}",
+            sanitise(job)
+        ))?;
+    }
+    match log.imports {
+        0 => Ok(()),
+        1 => output.line("  all history that was imported from a Prometheus server"),
+        count => output.line(&format!(
+            "  all history that was imported from {count} Prometheus servers"
         )),
     }
 }
@@ -108,7 +219,10 @@ fn revoke(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let revoked = daemon.call(&Revoke { node })?;
-    let text = format!("Revoked {} and rotated the gossip key.", revoked.node);
+    let text = format!(
+        "Revoked {} and rotated the gossip key. The history that it recorded is kept.",
+        revoked.node
+    );
     output.result(json, &revoked, &text)?;
     revoked
         .warnings

@@ -3,7 +3,7 @@ use crate::Failure;
 use crate::cli::PeriodArgs;
 use crate::clock::format_time;
 use crate::output::{Cell, Column, Output, Table, bytes, percent, seconds};
-use crate::stored::{ScopeArgs, warn_unanswered};
+use crate::stored::{ScopeArgs, warn_gap, warn_unanswered};
 use peermon_api::ConnectionExt;
 use peermon_client::Client;
 use peermon_history::api::{
@@ -30,7 +30,7 @@ pub(crate) struct Args {
     period: PeriodArgs,
     #[command(flatten)]
     scope: ScopeArgs,
-    /// Print a JSON object: from, to, nodes, users, gpu_users, unused, unanswered
+    /// Print a JSON object: from, to, nodes, users, gpu_users, unused, unanswered, gap
     #[arg(long)]
     json: bool,
 }
@@ -95,6 +95,7 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
             job::list::unused_table(&unused.jobs).print(output.out, output.screen)?;
         }
     }
+    warn_gap(report.gap, output)?;
     warn_unanswered(&report.unanswered, output)
 }
 

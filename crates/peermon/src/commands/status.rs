@@ -437,9 +437,15 @@ fn describe_copies(view: &CopiesView) -> String {
 }
 
 fn describe_reach(view: &CopiesView) -> String {
-    let age = view.since.map(|since| peermon_runtime::now().since(since));
-    let age = seconds(age.unwrap_or_default().as_secs_f64().round());
-    format!("from {age} ago, {}", bytes(view.bytes as f64))
+    let whole = view.whole_since.filter(|whole| Some(*whole) > view.since);
+    let whole = whole.map(|since| format!(" (whole from {} ago)", describe_age(Some(since))));
+    let (age, size) = (describe_age(view.since), bytes(view.bytes as f64));
+    format!("from {age} ago{}, {size}", whole.unwrap_or_default())
+}
+
+fn describe_age(since: Option<peermon_model::Timestamp>) -> String {
+    let age = since.map(|since| peermon_runtime::now().since(since));
+    seconds(age.unwrap_or_default().as_secs_f64().round())
 }
 
 fn describe_holders(view: &CopiesView) -> String {
@@ -457,6 +463,10 @@ fn describe_holders(view: &CopiesView) -> String {
     let mut text = format!("{} of {total}", view.holders.len());
     for (words, names) in groups.iter().filter(|(_, names)| !names.is_empty()) {
         text += &format!("{words} {}", names.join(", "));
+    }
+    for copy in &view.shorter {
+        let age = describe_age(Some(copy.since));
+        text += &format!("; {} has room for only the last {age}", copy.holder);
     }
     text
 }

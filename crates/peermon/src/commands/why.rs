@@ -3,7 +3,7 @@ use crate::cli::SubjectArg;
 use crate::clock::{format_time, parse_past_time};
 use crate::each_node::each_node;
 use crate::output::{Cell, Column, Output, Table, percent, sanitise, wrap};
-use crate::stored::warn_unanswered;
+use crate::stored::{warn_gap, warn_unanswered};
 use peermon_api::{ConnectionExt, JournalEvent};
 use peermon_client::Client;
 use peermon_history::api::{Explanation, ResourceReport, WhyQuery};
@@ -54,6 +54,7 @@ fn report(
     } else {
         print(&found, output)?;
     }
+    warn_gap(found.gap, output)?;
     warn_unanswered(&found.unanswered, output)
 }
 

@@ -142,6 +142,7 @@ fn every_administrative_command_works_with_a_key() -> Result<()> {
         .as_str()
         .context("no ID")?
         .to_string();
+    member.shows("status --all", "first: from")?;
     drop(first);
     member.sees("member")?;
 
@@ -204,6 +205,7 @@ fn every_administrative_command_works_with_a_key() -> Result<()> {
         "access token remove web",
         &format!("config import {}", settings.display()),
         &format!("nodes remove {first_id}"),
+        &format!("nodes remove {first_id} --delete-history --yes"),
         "access key rotate",
     ] {
         member.run(&format!("{command} {ada}"))?;

@@ -1,5 +1,6 @@
 //! Whole daemons in virtual time. The tests are one binary, so that they are linked once.
 
+mod ageing;
 mod alerts;
 mod charts;
 mod harness;

@@ -1,6 +1,6 @@
 //! The history store of a node whose containers and replicated peers come and go.
 
-use super::fleet::{Fleet, Member, Removal};
+use super::fleet::{Fleet, Member};
 use super::measurements::Measurements;
 use super::{DAY, EPOCH};
 use crate::heap;
@@ -191,11 +191,7 @@ impl Site {
 
     /// Records a day, and returns the number of steps that its maintenance took.
     fn pass_day(&mut self, start: Timestamp) -> Result<usize, Error> {
-        if let Some(replacement) = self.peers.pass_day(&mut self.rng)
-            && replacement.removal == Removal::Revoked
-        {
-            self.store.withdraw(&[replacement.old.id()].into());
-        }
+        self.peers.pass_day(&mut self.rng);
         self.copy_peers(start)?;
 
         let mut steps = 0;

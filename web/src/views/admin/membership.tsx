@@ -1,7 +1,7 @@
 // The panels for members, administrators and invitations.
 
 import { useState } from "preact/hooks";
-import { control } from "../../api/endpoints";
+import { control, query } from "../../api/endpoints";
 import { adminKey } from "../../api/session";
 import { Command, Prose, StateMark } from "../../components";
 import { wideOnly } from "../../components/data-table";
@@ -9,6 +9,21 @@ import { DASH, localTime } from "../../units";
 import { Action, distance, Form, Panel, useList } from "./panel";
 
 const ROWS_MAX = 100;
+
+/** Says what a node has recorded, and deletes that if the user confirms. */
+async function deleteHistory(node: string) {
+  const [log] = await query("history/recorded", { node });
+  if (!log) throw new Error("No running node has history that this node recorded.");
+  const lost = [
+    "its host metrics, events and process lists",
+    "the metrics that were pushed to it, and the results of the rules that it evaluated",
+    ...Object.entries(log.jobs).map(([job, count]) => `samples of ${count} target(s) of ${job}`),
+    ...(log.imports > 0 ? ["all history that was imported on it from Prometheus"] : []),
+  ];
+  const period = `${localTime(log.since)} to ${localTime(log.until)}`;
+  const question = `Delete what ${log.name} recorded from ${period}? This cannot be undone.`;
+  if (confirm([question, ...lost].join("\n- "))) await control("history/delete", { nodes: [log.id] });
+}
 
 export function Members() {
   const list = useList("members");
@@ -35,12 +50,14 @@ export function Members() {
         member.this ? (
           <span class="dim">local node</span>
         ) : (
-          member.role !== "revoked" && (
+          member.role === "revoked" ? (
+            <Action list={list} label="Delete history" run={() => deleteHistory(member.id)} />
+          ) : (
             <>
               <Action
                 list={list}
                 label="Revoke"
-                question={`Exclude ${member.name} from the cluster? This cannot be undone.`}
+                question={`Exclude ${member.name} from the cluster? This cannot be undone. Its history is kept.`}
                 run={() => revoke(member.id)}
               />
               {["down", "stopped", "off"].includes(member.state ?? "") && (

@@ -58,21 +58,26 @@ function Sizing({ id }: { id: string }) {
 function Copies({ log, isFormer }: { log: CopiesView; isFormer: boolean }) {
   const wanted = log.holders.length + log.incomplete.length;
   const standIns = log.stand_ins ?? [];
+  const shorter = log.shorter ?? [];
   const copying = log.incomplete.filter((name) => !standIns.includes(name));
   return (
     <p>
       {isFormer && <b>Former installation {log.id.slice(0, 8)}: </b>}
       {log.since == null ? "Nothing saved yet" : `Since ${u.localTime(log.since)}`},{" "}
       {u.bytes(log.bytes)}
+      {log.whole_since != null && `; whole since ${u.localTime(log.whole_since)}`}
       <br />
       {wanted === 0 ? (
         <span class="warn">No other node has a copy</span>
       ) : (
-        <span class={log.incomplete.length > 0 ? "warn" : "dim"}>
+        <span class={log.incomplete.length + shorter.length > 0 ? "warn" : "dim"}>
           {log.holders.length} of {wanted} copies
           {log.holders.length > 0 && `, on ${log.holders.join(", ")}`}
           {copying.length > 0 && `; copying to ${copying.join(", ")}`}
           {standIns.length > 0 && `; only recent data on ${standIns.join(", ")}`}
+          {shorter.map(
+            ({ holder, since }) => `; ${holder} has room only for the time since ${u.localTime(since)}`,
+          )}
         </span>
       )}
     </p>

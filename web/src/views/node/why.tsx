@@ -55,6 +55,11 @@ function WhyPanel({ name, at }: { name: string; at: number | null }) {
           <Prose text={line} />
         </p>
       ))}
+      {data?.gap && (
+        <p class="warn">
+          The history is whole only since {u.localTime(data.gap.until)}, so this may be incomplete.
+        </p>
+      )}
       {!!data?.differences?.length && (
         <p>
           <a href={compareUrl({ node: name })}>Compare with similar nodes</a>

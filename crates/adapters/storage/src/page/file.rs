@@ -134,7 +134,8 @@ impl Files {
             let path = entry?.path();
             match path.extension().and_then(|text| text.to_str()) {
                 Some(PAGES) => scan_file(path, author, &mut contents)?,
-                Some(TEMPORARY) => fs::remove_file(path)?,
+                // A store on a disk that has become read-only must still open.
+                Some(TEMPORARY) => drop(fs::remove_file(path)),
                 _ => {}
             }
         }
@@ -160,6 +161,16 @@ impl Files {
             temporary,
             body_bytes: 0,
         })
+    }
+
+    /// Replaces a file that is not a page, so that a power failure leaves either version.
+    pub(crate) fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        let path = self.directory.join(name);
+        let temporary = PageFile::new(path.with_extension(TEMPORARY));
+        let file = File::create(&temporary.path)?;
+        disk::write_all_at(&file, bytes, 0)?;
+        disk::sync_data(&file)?;
+        fs::rename(&temporary.path, path)
     }
 
     /// Moves a page from memory to the end of a shared file, which it creates if necessary.
@@ -260,9 +271,13 @@ impl NewFile {
 }
 
 impl Page {
-    /// Makes `author` the author of the page. The header keeps its length, so it is replaced in place.
-    pub(crate) fn adopt(&self, author: &Author) -> Result<()> {
+    /// Returns the page with `author` as its author. The header keeps its length, so it is replaced in place.
+    pub(crate) fn adopt(self, author: &Author) -> Result<Page> {
         let mut header = Header::decode(&self.signed_header()?)?;
+        // A clone's log does not continue that of its original. Unlike zero, the negated time keeps its length.
+        if header.author != UNSIGNED {
+            header.info.follows = -header.info.follows.abs();
+        }
         header.author = author.id;
         let signed = header.sign(&*author.keys);
         let (rest_bytes, _) = self.describe(Segment::Rest);
@@ -277,7 +292,8 @@ impl Page {
                 disk::write_all_at(&file, &prefix(end - *frame - PREFIX_BYTES, &signed), *frame)?;
             }
         }
-        Ok(())
+        let places = self.0.places.lock().clone();
+        Ok(Page::new(header, places))
     }
 }
 

@@ -290,6 +290,12 @@ impl PageWriter {
         table.chunk_lengths.push((bytes.len() - start) as u32);
     }
 
+    /// Makes the page end no earlier than the Unix millisecond `last`.
+    pub(crate) fn extend_to(&mut self, last: i64) {
+        self.info.first = self.info.first.min(last);
+        self.info.last = self.info.last.max(last);
+    }
+
     fn note_time(&mut self, first: i64, last: i64) {
         self.info.first = self.info.first.min(first);
         self.info.last = self.info.last.max(last);

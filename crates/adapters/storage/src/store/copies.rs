@@ -9,15 +9,14 @@ use peermon_model::NodeId;
 use peermon_page_log::{Level, Link, OFFERS_MAX, PageId, PageInfo, Plan, Receipt};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 /// Small pages of a running author stay in memory up to this size. It soon replaces them with a
 /// merged one, so writing them would only wear the disk.
 const UNWRITTEN_BYTES_MAX: usize = 1 << 20;
-/// The logs of a store, and those that one node can sponsor.
-const LOGS_MAX: usize = 512;
-const SPONSORED_LOGS_MAX: usize = 128;
-const SPONSORS_MAX: usize = 16;
+/// A store with this many logs takes no further one of a node that is not a member.
+const LOGS_MAX: usize = 4096;
 /// The parts of a copy.
 const PARTS_MAX: usize = 64;
 /// The pages that can be partly received. A further one replaces the one that has waited longest.
@@ -35,8 +34,6 @@ pub struct Shipment {
     pub generation: u64,
     /// The receiver's generation, if the sender has no further page that it wants.
     pub caught_up_with: Option<u64>,
-    /// The nodes that passed the log to the sender, if its author was not a member.
-    pub sponsors: Vec<NodeId>,
     /// Pages that the sender has.
     pub offers: Vec<PageInfo>,
     /// For each piece of a page: its signed header, the offset in the body, and the bytes.
@@ -77,7 +74,6 @@ pub(super) fn ship(
     author: NodeId,
     log: &StoredLog,
     link: &Link,
-
     generation: u64,
 ) -> Result<(Plan, Shipment)> {
     let plan = link.plan(&log.pages);
@@ -100,7 +96,6 @@ pub(super) fn ship(
         author,
         generation,
         caught_up_with: link.caught_up_with(),
-        sponsors: log.sponsors.clone(),
         offers: plan
             .offers
             .iter()
@@ -170,7 +165,7 @@ impl<'s> Receiver<'s> {
             return Err(Error::Refused("the request offers too many"));
         }
         if !self.logs.all.contains_key(&author) && !shipment.pieces.is_empty() {
-            self.create_copy(&shipment, delivery)?;
+            self.create_copy(author, delivery)?;
         }
         for (signed, offset, bytes) in shipment.pieces {
             self.receive_piece(author, signed.into_vec(), offset, &bytes, delivery)?;
@@ -181,50 +176,50 @@ impl<'s> Receiver<'s> {
         }
         self.losses.review(self.logs, delivery.now);
 
-        let empty = StoredLog::default();
-        let log = self.logs.all.get(&author).unwrap_or(&empty);
-        let is_full = !shipment.offers.is_empty() && self.has_its_share(author, log);
-        let is_wanted = |info| log.pages.wants(info, self.maintenance.cutoffs(), is_full);
-        let wanted = (0..)
-            .zip(&shipment.offers)
-            .filter(|(_, info)| is_wanted(info));
         Ok(Receipt {
             generation: self.losses.generation(),
-            wanted: wanted.map(|(index, _)| index).collect(),
+            wanted: self.wanted(author, &shipment.offers, delivery.now),
         })
     }
 
-    /// Returns whether a log would be among the first to shrink if it grew.
-    fn has_its_share(&self, author: NodeId, log: &StoredLog) -> bool {
-        let copies = self
-            .logs
-            .all
-            .iter()
-            .filter(|(id, _)| **id != self.author.id);
-        let sizes = copies.map(|(_, copy)| copy.pages.bytes());
-        let share = match author == self.author.id {
-            true => sizes.sum(),
-            false => sizes.max().unwrap_or_default(),
-        };
-        self.maintenance.is_full(self.logs) && log.pages.bytes() >= share / 4 * 3
+    /// Returns the indices of the `offers` that the store lacks and would keep.
+    fn wanted(&self, author: NodeId, offers: &[PageInfo], now: i64) -> Vec<u32> {
+        if offers.is_empty() {
+            return Vec::new();
+        }
+        let empty = StoredLog::default();
+        let log = self.logs.all.get(&author).unwrap_or(&empty);
+        let mut lacking = Vec::from_iter((0..).zip(offers).filter(|(_, info)| {
+            log.pages.wants(info, self.maintenance.cutoffs())
+                && !self.is_too_large(info)
+                && !self.logs.is_erased(author, info)
+        }));
+
+        // A full store takes pages that are older than all of its own only as far as they fit, newest first.
+        if self.maintenance.is_full(self.logs) {
+            let groups = self.logs.groups(now);
+            let mut free = Some(self.maintenance.free_bytes(self.logs));
+            lacking.sort_by_key(|(_, info)| Reverse((info.last, info.level)));
+            lacking.retain(|(_, info)| {
+                free = free.and_then(|free| free.checked_sub(info.cost()));
+                free.is_some() || !groups.would_evict_first(author, info)
+            });
+        }
+        lacking.into_iter().map(|(index, _)| index).collect()
     }
 
-    fn create_copy(&mut self, shipment: &Shipment, delivery: Delivery) -> Result<()> {
-        let mut sponsors = Vec::new();
-        if !delivery.is_author_known {
-            sponsors = [&[delivery.sender], &shipment.sponsors[..]].concat();
-            sponsors.truncate(SPONSORS_MAX);
-        }
-        let logs = self.logs.all.values();
-        let sponsored = logs.filter(|log| log.sponsors.first() == Some(&delivery.sender));
-        if !sponsors.is_empty()
-            && (self.logs.all.len() >= LOGS_MAX || sponsored.count() >= SPONSORED_LOGS_MAX)
-        {
+    fn is_too_large(&self, info: &PageInfo) -> bool {
+        info.bytes > self.maintenance.budget() / PAGE_DIVISOR
+    }
+
+    fn create_copy(&mut self, author: NodeId, delivery: Delivery) -> Result<()> {
+        if !delivery.is_author_known && self.logs.all.len() >= LOGS_MAX {
             return Err(Error::Refused(
                 "the store has the logs of too many former nodes",
             ));
         }
-        self.logs.create(shipment.author, sponsors)
+        self.logs.all.entry(author).or_default();
+        Ok(())
     }
 
     fn receive_piece(
@@ -245,7 +240,7 @@ impl<'s> Receiver<'s> {
         let log = &self.logs.all[&author];
         if end > info.bytes {
             return Err(CHANGED);
-        } else if is_whole && log.pages.has(info) {
+        } else if (is_whole && log.pages.has(info)) || self.logs.is_erased(author, info) {
             return Ok(());
         }
         // A page that has the list which the sender has left out.
@@ -259,7 +254,9 @@ impl<'s> Receiver<'s> {
         }
         let name = header.name.clone();
         let numbers = info.numbers.last();
-        self.maintenance.make_room(self.logs, end, delivery.now);
+        // Older pages go only once this one has arrived, unless it is too large for that.
+        let excess = end.saturating_sub(self.maintenance.headroom());
+        self.maintenance.make_room(self.logs, excess, delivery.now);
 
         let page = if is_whole && info.level <= Level::Saved {
             let mut hashes = Hashes::new();
@@ -298,6 +295,7 @@ impl<'s> Receiver<'s> {
             log.name = name;
         }
         self.logs.insert(author, page);
+        self.maintenance.make_room(self.logs, 0, delivery.now);
         Ok(())
     }
 
@@ -306,7 +304,7 @@ impl<'s> Receiver<'s> {
         let is_new_part = !log.parts().any(|part| *part == header.info.part);
         Err(Error::Refused(if header.author != author {
             "it belongs to another log"
-        } else if header.info.bytes > self.maintenance.budget() / PAGE_DIVISOR {
+        } else if self.is_too_large(&header.info) {
             "it is too large for history.size_max"
         } else if is_new_part && log.parts().len() >= PARTS_MAX {
             "its log has too many parts"

@@ -15,6 +15,16 @@ pub(super) fn periods(own: &Log<Page>, id: ImportId) -> Vec<Range<u32>> {
     ranges.map(|r| r.start as u32..r.end as u32).collect()
 }
 
+/// Returns the Unix millisecond of the newest sample that the log has of a server before these seconds, or 0.
+pub(super) fn end_before(own: &Log<Page>, id: ImportId, seconds: &Range<u32>) -> i64 {
+    let pages = own.pages().map(Page::info);
+    let ends = pages
+        .filter(|info| info.import() == Some(id))
+        .map(|info| info.last);
+    let start = i64::from(seconds.start) * 1000;
+    ends.filter(|last| *last < start).max().unwrap_or(0)
+}
+
 /// Fails if the log already has any of these seconds of a server, or too many other servers.
 pub(super) fn admit(own: &Log<Page>, id: ImportId, seconds: &Range<u32>) -> Result<()> {
     let numbers = Numbers::from(seconds.start.into()..seconds.end.into());

@@ -1,14 +1,14 @@
 //! The logs of a store, and the files of their pages.
 
+use super::tombstones::{Tombstone, Tombstones};
 use crate::error::Result;
 use crate::head::{HOST, MAIN};
 use crate::page::{Appender, Author, Files, Page, Place, Segment, Unreadable};
 use peermon_model::NodeId;
 use peermon_page_log::Coverage;
-use peermon_page_log::{Level, Log, PageId, PageInfo};
+use peermon_page_log::{Content, Groups, Level, Log, PageId, PageInfo};
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
 use std::sync::OnceLock;
 
 /// The pages that one store has of one author.
@@ -17,9 +17,6 @@ pub(super) struct StoredLog {
     pub(super) pages: Log<Page>,
     /// The name in the author's newest page, unless the author is a member with another name.
     pub(super) name: String,
-    /// The nodes that passed on the log, last one first, if its author was not a member then. Any
-    /// node can invent an author, so the log is deleted if one of these is revoked.
-    pub(super) sponsors: Vec<NodeId>,
     /// Whether small pages may stay in memory, because the author is running and has them.
     pub(super) is_author_running: bool,
     appender: Option<Appender>,
@@ -36,6 +33,12 @@ pub struct LogSummary {
     pub name: String,
     /// The Unix millisecond of the oldest data, if it has a page.
     pub since: Option<i64>,
+    /// The Unix millisecond of the newest data, if it has a page.
+    pub until: Option<i64>,
+    /// The number of servers whose imported history it has.
+    pub imports: usize,
+    /// The Unix millisecond up to which the oldest samples of some of its series are missing, if any are.
+    pub whole_since: Option<i64>,
     /// The space that the pages take, in bytes.
     pub bytes: u64,
 }
@@ -47,14 +50,12 @@ pub(super) struct Logs {
     pub(super) all: BTreeMap<NodeId, StoredLog>,
     /// See [`Store::set_index_max`](super::Store::set_index_max).
     pub(super) index_max: usize,
+    pub(super) tombstones: Tombstones,
+    /// See [`Store::erase`](super::Store::erase).
+    pub(super) erased: BTreeMap<NodeId, i64>,
 }
 
 impl StoredLog {
-    /// Returns the member to which the log of `author` is charged.
-    fn supplier(&self, author: NodeId) -> NodeId {
-        self.sponsors.first().copied().unwrap_or(author)
-    }
-
     /// Returns the file to which small pages are being appended.
     pub(super) fn shared_file(&self) -> Option<&fs::File> {
         self.appender.as_ref().map(Appender::file)
@@ -65,7 +66,7 @@ impl StoredLog {
         *self.memory_bytes.get_or_init(|| {
             // Pages share their lists.
             let mut by_address = BTreeMap::new();
-            for page in self.small_pages().filter(|page| !page.is_written()) {
+            for page in self.unwritten() {
                 for segment in [Segment::List, Segment::Rest] {
                     if let Place::Memory(bytes) = page.place(segment) {
                         by_address.insert(bytes.as_ptr(), bytes.len());
@@ -74,6 +75,11 @@ impl StoredLog {
             }
             by_address.values().sum()
         })
+    }
+
+    /// Lists the pages that are only in memory.
+    pub(super) fn unwritten(&self) -> impl Iterator<Item = &Page> {
+        self.small_pages().filter(|page| !page.is_written())
     }
 
     /// Lists the pages that begin with the same list of series as `info`.
@@ -111,6 +117,9 @@ impl StoredLog {
             author,
             name: self.name.clone(),
             since: self.pages.pages().map(|page| page.info().first).min(),
+            until: self.pages.pages().map(|page| page.info().last).max(),
+            imports: self.pages.imports().count(),
+            whole_since: self.pages.whole_since(),
             bytes: self.pages.bytes(),
         }
     }
@@ -121,6 +130,8 @@ impl Logs {
     pub(super) fn load(files: Files, author: &Author) -> Result<(Logs, Unreadable)> {
         let mut contents = files.scan(author)?;
         let mut logs = Logs {
+            tombstones: Tombstones::load(&files),
+            erased: BTreeMap::new(),
             files,
             own: author.id,
             index_max: usize::MAX,
@@ -132,12 +143,6 @@ impl Logs {
         for (author, name, page) in contents.pages {
             logs.all.entry(author).or_default().name = name;
             logs.insert(author, page);
-        }
-
-        for id in Vec::from_iter(logs.all.keys().copied()) {
-            let text = fs::read_to_string(logs.sponsors_path(id)).unwrap_or_default();
-            let sponsors = text.lines().filter_map(|line| line.parse().ok());
-            logs.all.entry(id).or_default().sponsors = sponsors.collect();
         }
         Ok((logs, contents.damaged))
     }
@@ -168,13 +173,55 @@ impl Logs {
         removed.iter().map(|page| page.info().clone()).collect()
     }
 
+    /// Like [`Logs::discard`], for pages that will not return, at the Unix second `now`.
+    /// It remembers the parts that lose their last page.
+    pub(super) fn delete_pages(
+        &mut self,
+        author: NodeId,
+        now: i64,
+        remove: impl FnOnce(&mut Log<Page>) -> Vec<Page>,
+    ) -> Vec<PageInfo> {
+        let removed = self.discard(author, remove);
+        let Some(log) = self.all.get(&author) else {
+            return removed;
+        };
+        for info in removed
+            .iter()
+            .filter(|info| info.content == Content::Samples)
+        {
+            if !log.pages.parts().any(|part| *part == info.part) {
+                self.tombstones.add(Tombstone {
+                    author,
+                    name: log.name.clone(),
+                    part: info.part.clone(),
+                    until: info.last.min(now.saturating_mul(1000)),
+                });
+            }
+        }
+        removed
+    }
+
+    /// Returns whether an administrator has asked to delete this page of `author`.
+    pub(super) fn is_erased(&self, author: NodeId, info: &PageInfo) -> bool {
+        self.erased
+            .get(&author)
+            .is_some_and(|until| info.first <= *until)
+    }
+
+    /// Returns all logs as eviction sees them at the Unix second `now`.
+    pub(super) fn groups(&self, now: i64) -> Groups<'_, NodeId, Page> {
+        Groups::new(
+            self.all.iter().map(|(author, log)| (*author, &log.pages)),
+            now,
+        )
+    }
+
     /// Deletes the copy of another node.
     pub(super) fn delete(&mut self, author: NodeId) {
         if author != self.own
             && let Some(log) = self.all.remove(&author)
         {
             log.pages.pages().for_each(Page::discard);
-            fs::remove_file(self.sponsors_path(author)).ok();
         }
     }
 
@@ -196,8 +243,7 @@ impl Logs {
             self.all.remove(&former);
         }
         for page in pages {
-            page.adopt(author)?;
-            self.insert(author.id, page);
+            self.insert(author.id, page.adopt(author)?);
         }
         Ok(())
     }
@@ -247,16 +293,6 @@ impl Logs {
         Ok(self.files.sync()?)
     }
 
-    /// Creates an empty copy.
-    pub(super) fn create(&mut self, author: NodeId, sponsors: Vec<NodeId>) -> Result<()> {
-        if !sponsors.is_empty() {
-            let lines = sponsors.iter().map(|id| format!("{id}\n"));
-            fs::write(self.sponsors_path(author), String::from_iter(lines))?;
-        }
-        self.all.entry(author).or_default().sponsors = sponsors;
-        Ok(())
-    }
-
     /// Returns the last page to arrive in each log that has had one.
     pub(super) fn arrivals(&self) -> impl Iterator<Item = (NodeId, PageId)> {
         self.all
@@ -268,25 +304,25 @@ impl Logs {
         self.all.values().map(|log| log.pages.bytes()).sum()
     }
 
+    /// Returns the space that the pages take without those that are only in memory.
+    pub(super) fn written_bytes(&self) -> u64 {
+        let unwritten = self.all.values().flat_map(StoredLog::unwritten);
+        self.bytes() - unwritten.map(|page| page.info().cost()).sum::<u64>()
+    }
+
     pub(super) fn memory_bytes(&self) -> usize {
         self.all.values().map(StoredLog::memory_bytes).sum()
     }
 
-    /// Returns the memory that lists the pages of the copies whose supplier `includes` accepts.
-    pub(super) fn index_bytes(&self, includes: impl Fn(NodeId) -> bool) -> usize {
+    /// Returns the memory that lists the pages of the copies.
+    pub(super) fn index_bytes(&self) -> usize {
         let copies = self.all.iter().filter(|(author, _)| **author != self.own);
-        let included = copies.filter(|(author, log)| includes(log.supplier(**author)));
-        included.map(|(_, log)| log.pages.memory_bytes()).sum()
+        copies.map(|(_, log)| log.pages.memory_bytes()).sum()
     }
 
-    /// Returns whether a log may get a page. A supplier may use as much memory as it leaves free.
+    /// Returns whether a log may get a page. A copy may use as much memory as it leaves free.
     pub(super) fn has_room(&self, author: NodeId, page: &PageInfo) -> bool {
-        let supplier = self.all[&author].supplier(author);
-        let held = self.index_bytes(|other| other == supplier) + page.memory_bytes();
-        author == self.own || held <= self.index_max.saturating_sub(self.index_bytes(|_| true))
-    }
-
-    fn sponsors_path(&self, author: NodeId) -> PathBuf {
-        self.files.directory().join(format!("{author}.sponsors"))
+        let held = self.all[&author].pages.memory_bytes() + page.memory_bytes();
+        author == self.own || held <= self.index_max.saturating_sub(self.index_bytes())
     }
 }

@@ -9,9 +9,7 @@ use crate::error::{Error, Result};
 use crate::merge::Merge;
 use crate::page::{Author, Page, UNSIGNED};
 use peermon_api::RetentionView;
-use peermon_page_log::{
-    Content, Cutoffs, Level, Log, PageInfo, Tier, largest_log, seconds_that_fit,
-};
+use peermon_page_log::{Content, Cutoffs, Level, Log, PageInfo, Tier, seconds_that_fit};
 use std::time::{Duration, Instant};
 
 /// The names of the tiers in the configuration.
@@ -41,7 +39,7 @@ pub struct Limits {
     /// The retention of samples, of 1-minute rollups and of 1-hour rollups. Process lists are kept
     /// as long as samples, and events as long as 1-hour rollups.
     pub retention: [Duration; 3],
-    /// The size of all files in the directory, in bytes.
+    /// The size of all files in the directory, in bytes. A store that is larger deletes pages.
     pub size_max: u64,
 }
 
@@ -83,8 +81,12 @@ impl Default for Limits {
 #[derive(Debug)]
 pub(super) struct Maintenance {
     limits: Limits,
-    /// The bytes that the pages may take.
-    budget: u64,
+    /// The bytes that [`Limits::size_max`] leaves for pages.
+    budget_max: u64,
+    /// The bytes to which the pages may grow. See [`Store::set_growth_max`](super::Store::set_growth_max).
+    growth_max: u64,
+    /// The most that the pages have taken within their budget. They may always take that much again.
+    attained: u64,
     cutoffs: Cutoffs,
     /// The time of the last save, in Unix seconds. No work is due before the first.
     now: Option<i64>,
@@ -107,7 +109,9 @@ impl Maintenance {
     pub(super) fn new(logs: &Logs, limits: Limits, now: i64) -> Maintenance {
         Maintenance {
             limits,
-            budget: budget(logs, limits),
+            budget_max: budget_max(logs, limits),
+            growth_max: u64::MAX,
+            attained: logs.written_bytes(),
             cutoffs: Cutoffs::new(&logs.own().pages, limits.retention, now),
             now: None,
             merge: None,
@@ -126,8 +130,32 @@ impl Maintenance {
         self.now
     }
 
+    /// Returns the bytes that the pages may take.
     pub(super) fn budget(&self) -> u64 {
-        self.budget
+        let allowed = self.growth_max.max(self.attained);
+        allowed.min(self.budget_max).max(BUDGET_MIN)
+    }
+
+    /// Returns the bytes beyond the budget that unfinished pages may take.
+    pub(super) fn headroom(&self) -> u64 {
+        self.budget() / HEADROOM_DIVISOR
+    }
+
+    pub(super) fn free_bytes(&self, logs: &Logs) -> u64 {
+        self.budget().saturating_sub(logs.written_bytes())
+    }
+
+    pub(super) fn set_growth_max(&mut self, logs: &Logs, bytes: u64) {
+        self.attained = self.attained.max(logs.written_bytes().min(self.budget()));
+        self.growth_max = without_headroom(bytes);
+    }
+
+    /// Returns the size of all files at which the store deletes pages now, in bytes.
+    pub(super) fn size_limit(&self) -> u64 {
+        match self.budget() {
+            budget if budget >= self.budget_max => self.limits.size_max,
+            budget => budget + budget / (HEADROOM_DIVISOR - 1),
+        }
     }
 
     pub(super) fn cutoffs(&self) -> &Cutoffs {
@@ -135,11 +163,11 @@ impl Maintenance {
     }
 
     pub(super) fn head_bytes_max(&self) -> usize {
-        HEAD_BYTES_MAX.min(self.budget / MERGE_DIVISOR) as usize
+        HEAD_BYTES_MAX.min(self.budget() / MERGE_DIVISOR) as usize
     }
 
     pub(super) fn is_full(&self, logs: &Logs) -> bool {
-        logs.bytes() as f64 > self.budget as f64 * FULL_RATIO
+        logs.written_bytes() as f64 > self.budget() as f64 * FULL_RATIO
     }
 
     pub(super) fn handle_save(&mut self, now: i64, has_new_head: bool) {
@@ -174,35 +202,31 @@ impl Maintenance {
         self.merge = None;
     }
 
-    /// Deletes the oldest data of whatever exceeds its share most, until `extra` bytes fit.
+    /// Deletes the oldest data of whatever exceeds its share most, until `extra` bytes fit. Pages that could not be
+    /// written do not count, so a full disk deletes nothing.
     pub(super) fn make_room(&mut self, logs: &mut Logs, extra: u64, now: i64) {
-        while logs.bytes() + extra > self.budget {
-            let own = logs.own_id();
-            let copies = logs.all.iter().filter(|(author, _)| **author != own);
-            let copies = copies.map(|(author, log)| {
-                let charged = log.sponsors.first().unwrap_or(author);
-                (*author, *charged, log.pages.bytes())
-            });
-            let largest = largest_log(logs.own().pages.bytes(), &Vec::from_iter(copies));
-            let evicted = logs.discard(largest.unwrap_or(own), |log| log.evict(now));
+        let budget = self.budget();
+        while logs.bytes() + extra > budget && logs.written_bytes() + extra > budget {
+            let Some((author, pages)) = logs.groups(now).next_eviction() else {
+                break;
+            };
+            let evicted = logs.delete_pages(author, now, |log| log.remove(&pages));
             let own_samples =
-                |info: &&PageInfo| largest.is_none() && info.content == Content::Samples;
+                |info: &&PageInfo| author == logs.own_id() && info.content == Content::Samples;
             for info in evicted.iter().filter(own_samples) {
                 let newest = &mut self.evicted[info.tier() as usize];
                 *newest = (*newest).max(Some(now.min(info.last / 1000)));
             }
-            if evicted.is_empty() {
-                break;
-            }
 
             if !std::mem::replace(&mut self.is_limited, true) {
                 tracing::info!(
-                    size_max = self.limits.size_max,
+                    size_limit = self.size_limit(),
                     "the history is full; deleting the oldest pages"
                 );
             }
             tracing::debug!(
-                author = %largest.unwrap_or(own).short(),
+                author = %author.short(),
+                part = evicted.first().map(|info| &info.part),
                 pages = evicted.len(),
                 "deleted pages to meet the size limit"
             );
@@ -210,10 +234,10 @@ impl Maintenance {
     }
 
     fn expire(&mut self, logs: &mut Logs, now: i64) {
-        self.budget = budget(logs, self.limits);
+        self.budget_max = budget_max(logs, self.limits);
         self.cutoffs = Cutoffs::new(&logs.own().pages, self.limits.retention, now);
         for author in Vec::from_iter(logs.all.keys().copied()) {
-            logs.discard(author, |log| log.expire(&self.cutoffs));
+            logs.delete_pages(author, now, |log| log.expire(&self.cutoffs));
             let log = &logs.all[&author];
             if log.pages.pages().len() == 0 && !log.is_author_running {
                 logs.delete(author);
@@ -281,20 +305,25 @@ impl Maintenance {
         let unfinished = self.merge.as_ref().map_or(0, Merge::bytes);
         self.make_room(logs, unfinished, now);
 
-        if let Some(merge) = self.merge.take() {
-            self.continue_merge(logs, author, merge, deadline)?;
-        } else if self.is_merge_due {
-            self.start_merge(logs, recorder, now)?;
-        } else if std::mem::take(&mut self.is_expiry_due) {
+        let merged = match self.merge.take() {
+            Some(merge) => self
+                .continue_merge(logs, author, merge, deadline)
+                .map(|()| true),
+            None if self.is_merge_due => self.start_merge(logs, recorder, now).map(|()| true),
+            None => Ok(false),
+        };
+        // Pages also expire while merges fail, as they do on a full disk.
+        if matches!(merged, Ok(false) | Err(Error::Io(_)))
+            && std::mem::take(&mut self.is_expiry_due)
+        {
             self.expire(logs, now);
-        } else {
-            return Ok(false);
+            return merged.map(|_| true);
         }
-        Ok(true)
+        merged
     }
 
     fn start_merge(&mut self, logs: &mut Logs, recorder: &mut Recorder, now: i64) -> Result<()> {
-        let bytes_max = MERGE_BYTES_MAX.min(self.budget / MERGE_DIVISOR);
+        let bytes_max = MERGE_BYTES_MAX.min(self.budget() / MERGE_DIVISOR);
         let own = &logs.own().pages;
         let is_in_head = recorder.is_in_head();
         let is_open = |info: &PageInfo| is_in_head(info) || self.awaits_import(info, now);
@@ -347,7 +376,10 @@ fn blame(error: Error, sources: &[Page]) -> Error {
     }
 }
 
-fn budget(logs: &Logs, limits: Limits) -> u64 {
-    let available = limits.size_max.saturating_sub(logs.files.other_bytes());
-    (available - available / HEADROOM_DIVISOR).max(BUDGET_MIN)
+fn budget_max(logs: &Logs, limits: Limits) -> u64 {
+    without_headroom(limits.size_max.saturating_sub(logs.files.other_bytes()))
+}
+
+fn without_headroom(bytes: u64) -> u64 {
+    bytes - bytes / HEADROOM_DIVISOR
 }

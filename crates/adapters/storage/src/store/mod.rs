@@ -5,34 +5,38 @@ mod damage;
 mod imports;
 mod logs;
 mod maintenance;
+mod parts;
 mod reading;
 mod recorder;
+mod tombstones;
+mod unwritten;
 
 pub use copies::{Delivery, Shipment};
 pub use damage::Damage;
 pub use logs::LogSummary;
 pub use maintenance::{Forecast, Limits};
+pub use parts::{PartContents, StoredPart};
 pub use reading::LOCAL;
 
 use crate::error::{Error, ImportError, Result};
 use crate::import::ImportedPage;
-use crate::page::{Author, Cache, Files, UNSIGNED};
+use crate::page::{Author, Cache, Files, Page, UNSIGNED};
 use crate::read::{
     EventFilter, EventPage, ExportCursor, Listing, ProcessList, RangeQuery, SeriesData, TierCursor,
 };
 use copies::{Receiver, Uploads};
 use damage::Losses;
-use logs::{Logs, StoredLog};
+use logs::Logs;
 use maintenance::Maintenance;
 use peermon_api::archive::ReadLog;
 use peermon_api::{JournalEvent, RetentionView};
-use peermon_model::{NodeId, Point, Series, Timestamp};
+use peermon_model::{NodeId, Point, Selector, Series, Timestamp};
 use peermon_page_log::Coverage;
 use peermon_page_log::{Epoch, ImportId, Level, Link, PageId, Plan, Receipt};
 use peermon_platform::clock::instant;
 use reading::{Reader, UNHURRIED};
 use recorder::Recorder;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::{Range, RangeInclusive};
@@ -51,6 +55,8 @@ pub struct Store {
     uploads: Uploads,
     losses: Losses,
     cache: Cache,
+    /// Whether pages have been dropped that could not be written.
+    has_dropped_pages: bool,
 }
 
 impl Store {
@@ -73,6 +79,7 @@ impl Store {
             maintenance: Maintenance::new(&logs, limits, now),
             uploads: Uploads::default(),
             cache: Cache::new(),
+            has_dropped_pages: false,
             losses: Losses::new(random, damaged, now),
             author,
             logs,
@@ -96,6 +103,7 @@ impl Store {
         let former = std::mem::replace(&mut self.author.id, id);
         if former != id {
             self.maintenance.cancel();
+            self.recorder.start_log();
             self.losses.change_generation();
             let epoch = self.recorder.epoch().into();
             let is_new = |info: &peermon_page_log::PageInfo| {
@@ -114,9 +122,7 @@ impl Store {
     /// Appends samples and end markers. A flood is thinned to about one sample per series and
     /// second.
     pub fn append(&mut self, points: &[Point]) {
-        let unwritten = self.logs.own().memory_bytes();
-        self.recorder
-            .append(points, &self.logs.own().pages, unwritten);
+        self.recorder.append(points, &self.logs.own().pages);
     }
 
     /// Appends events.
@@ -149,12 +155,22 @@ impl Store {
     }
 
     /// Makes pages of all appended data and writes them. Call [`Store::maintain`] afterwards. After
-    /// a failure the pages stay in memory, and the next save tries again.
+    /// a failure the newest pages stay in memory, and the next save tries again.
     pub fn save_log(&mut self, now: i64) -> Result<()> {
         for page in self.recorder.cut(Some(Level::Saved), &self.author, now) {
             self.logs.insert(self.author.id, page);
         }
         let written = self.logs.write(self.author.id, Level::Saved);
+        if written.is_err() {
+            let dropped = unwritten::drop_oldest(&mut self.logs, self.recorder.memory_max / 2);
+            self.recorder.dropped += dropped;
+            self.has_dropped_pages |= dropped > 0;
+        } else if std::mem::take(&mut self.has_dropped_pages) {
+            tracing::info!(
+                "the history can be written again; asking holders for the dropped pages"
+            );
+            self.losses.change_generation();
+        }
         let has_new_head = self
             .recorder
             .renew_head(now, self.maintenance.head_bytes_max());
@@ -163,7 +179,7 @@ impl Store {
         }
         self.maintenance.handle_save(now, has_new_head);
         self.cache.clear_if_unused();
-        written
+        written.and(self.save_tombstones())
     }
 
     /// Writes the copies that are only in memory, and waits until all that has been written would
@@ -203,26 +219,50 @@ impl Store {
         self.recorder.memory_bytes() + self.logs.memory_bytes()
     }
 
-    /// Drops further samples while this node's own take `bytes` of memory, which they normally do
-    /// only if the directory cannot be written. The host's samples are the last to be dropped.
+    /// Limits the memory of this node's own samples, which normally matters only if the directory
+    /// cannot be written. The oldest ones of the largest part are then dropped.
     pub fn set_memory_max(&mut self, bytes: usize) {
         self.recorder.memory_max = bytes;
     }
 
     /// Returns the memory that lists the pages of other nodes, in bytes.
     pub fn index_bytes(&self) -> usize {
-        self.logs.index_bytes(|_| true)
+        self.logs.index_bytes()
     }
 
-    /// Limits [`Store::index_bytes`]. The pages that one member has written or sponsored may take as
+    /// Limits [`Store::index_bytes`]. The pages of one copy may take as
     /// much as they leave free, and further ones are refused.
     pub fn set_index_max(&mut self, bytes: usize) {
         self.logs.index_max = bytes;
     }
 
-    /// Returns the space that all pages take, in bytes.
+    /// Returns the space that all pages take on the disk, in bytes.
     pub fn used_bytes(&self) -> u64 {
-        self.logs.bytes()
+        self.logs.written_bytes()
+    }
+
+    /// Lets the directory grow only to `bytes`, after which new pages replace the oldest. Unlike
+    /// [`Limits::size_max`], this never makes the store smaller than it has been.
+    pub fn set_growth_max(&mut self, bytes: u64) {
+        self.maintenance.set_growth_max(&self.logs, bytes);
+    }
+
+    /// Returns the size of the directory at which new pages replace the oldest, in bytes.
+    pub fn size_limit(&self) -> u64 {
+        self.maintenance.size_limit()
+    }
+
+    /// Returns whether the last save failed, so that the newest pages are only in memory.
+    pub fn is_unwritable(&self) -> bool {
+        self.logs
+            .own()
+            .unwritten()
+            .any(|page| page.info().level == Level::Saved)
+    }
+
+    /// Returns whether the store is near that size.
+    pub fn is_full(&self) -> bool {
+        self.maintenance.is_full(&self.logs)
     }
 
     /// Returns how many samples, events and process lists were dropped since the last call.
@@ -287,7 +327,7 @@ impl Store {
         loop {
             match self.step(now, deadline) {
                 Ok(true) => {}
-                Ok(false) => return Ok(false),
+                Ok(false) => return self.save_tombstones().map(|()| false),
                 Err(Error::Damaged) => self.remove_damaged(now),
                 Err(error) => return Err(error),
             }
@@ -382,28 +422,56 @@ impl Store {
         copies::write_copy(&mut self.logs, &mut self.losses, author)
     }
 
-    /// Deletes the copy of a log.
+    /// Deletes the copy of a log that other stores keep.
     pub fn delete_copy(&mut self, author: NodeId) {
         self.uploads.cancel(author);
         self.logs.delete(author);
         self.losses.change_generation();
     }
 
-    /// Deletes the copies that these nodes have written or sponsored.
-    pub fn withdraw(&mut self, nodes: &BTreeSet<NodeId>) {
-        let is_withdrawn = |(author, log): &(&NodeId, &StoredLog)| {
-            **author != self.author.id
-                && log
-                    .sponsors
-                    .iter()
-                    .chain([*author])
-                    .any(|id| nodes.contains(id))
-        };
-        let withdrawn = self.logs.all.iter().filter(is_withdrawn);
-        for author in Vec::from_iter(withdrawn.map(|(author, _)| *author)) {
-            tracing::info!(author = %author.short(), "deleting a copy that a revoked node wrote or passed on");
-            self.delete_copy(author);
+    /// Deletes the pages of each author that begin no later than its Unix millisecond, and takes no such page until the
+    /// next call. The store's own log stays. `now` is in Unix seconds.
+    pub fn erase(&mut self, mut authors: BTreeMap<NodeId, i64>, now: i64) -> Result<()> {
+        authors.remove(&self.author.id);
+        for (&author, &until) in &authors {
+            let is_erased = |page: &Page| page.info().first <= until;
+            let pages = self
+                .logs
+                .delete_pages(author, now, |log| log.remove_if(is_erased));
+            if pages.is_empty() {
+                continue;
+            }
+            tracing::info!(author = %author.short(), pages = pages.len(), "deleted a node's history on request");
+            self.logs.start_shared_file(author);
+            if self.logs.all[&author].pages.pages().len() == 0 {
+                self.delete_copy(author);
+            }
         }
+        self.logs.erased = authors;
+        self.save_tombstones()
+    }
+
+    /// Lists the parts of the logs whose authors `is_served` accepts, and the parts of which nothing remains.
+    pub fn parts(&self, is_served: impl Fn(NodeId) -> bool) -> Vec<StoredPart> {
+        let mut parts = parts::parts(&self.logs, is_served);
+        for own in parts
+            .iter_mut()
+            .filter(|part| part.author == self.author.id)
+        {
+            own.author_name.clone_from(&self.author.name);
+        }
+        parts
+    }
+
+    /// Returns whether the page after a `gap` of a part has a series that matches a selector, or `None` if there is
+    /// no such page. That is the best guess at whether the gap had one.
+    pub fn has_series_beside(
+        &self,
+        part: &StoredPart,
+        gap: &Range<i64>,
+        selectors: &[Selector],
+    ) -> Result<Option<bool>> {
+        parts::has_series_beside(&self.logs, &self.cache, part, gap, selectors)
     }
 
     /// Returns the next request of a link, or `None` if the store no longer has the log.
@@ -437,19 +505,16 @@ impl Store {
 
     /// Returns the bytes that can be added before the size limit deletes anything.
     pub fn free_bytes(&self) -> u64 {
-        self.maintenance.budget().saturating_sub(self.logs.bytes())
+        self.maintenance.free_bytes(&self.logs)
     }
 
-    /// Returns the Unix millisecond before which the size limit may have deleted all resolutions of some of this node's
-    /// series. It is `None` while the store has room.
+    /// Returns the Unix millisecond up to which all resolutions of some of this node's series have been deleted, or
+    /// `None` if nothing has.
     pub fn evicted_until(&self) -> Option<i64> {
-        // Whole pages are deleted, so even a full store has some room.
-        let is_full = self.free_bytes() < self.used_bytes() / 2;
-        self.logs
-            .own()
-            .pages
-            .start_of_large_parts()
-            .filter(|_| is_full)
+        let tombstones = self.logs.tombstones.iter();
+        let own = tombstones.filter(|part| part.author == self.author.id);
+        let whole_parts = own.map(|part| part.until).max();
+        self.logs.own().pages.whole_since().max(whole_parts)
     }
 
     /// Starts the page that will have all that a server recorded in some Unix seconds.
@@ -460,7 +525,8 @@ impl Store {
     pub fn start_import(&mut self, id: ImportId, seconds: Range<u32>) -> Result<ImportedPage> {
         imports::admit(&self.logs.own().pages, id, &seconds)?;
         let file = self.logs.files.create(self.author.id)?;
-        Ok(ImportedPage::new(id, seconds, file))
+        let follows = imports::end_before(&self.logs.own().pages, id, &seconds);
+        Ok(ImportedPage::new(id, seconds, follows, file))
     }
 
     /// Adds the page to the log at the Unix second `now`, so that it survives a power failure, and
@@ -503,6 +569,10 @@ impl Store {
         self.losses.review(logs, now);
         // Nothing else reads what is being loaded for a daemon.
         Ok(self.author.id != UNSIGNED && self.maintenance.check_next(logs, now)?)
+    }
+
+    fn save_tombstones(&mut self) -> Result<()> {
+        Ok(self.logs.tombstones.save(&self.logs.files)?)
     }
 
     fn reader(&self) -> Reader<'_> {

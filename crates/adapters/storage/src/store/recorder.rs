@@ -1,6 +1,6 @@
 //! Numbers what the node records, and makes the smallest pages of it.
 
-use crate::head::{Head, MAIN, Naming};
+use crate::head::{Head, Naming};
 use crate::page::{Author, Page, PageWriter, Record};
 use crate::read::ProcessList;
 use parking_lot::Mutex;
@@ -21,6 +21,8 @@ const RECORD_BYTES_MAX: usize = 4 << 20;
 const LIST_INTERVAL: i64 = 15_000;
 /// A head is replaced once it has used so many numbers that the next save could find none.
 const HEAD_NUMBERS: Number = Head::NUMBERS_MAX - 64;
+/// Data that is further ahead of the clock, in milliseconds, is from before the clock stepped back.
+pub(super) const CLOCK_LEAD_MAX: i64 = 60_000;
 const PROCESSES: &str = "processes";
 
 #[derive(Debug)]
@@ -40,9 +42,9 @@ pub(super) struct Recorder {
     /// The first number that is in no saved page, and the first that is in no page at all.
     unsaved: Number,
     unsent: Number,
-    /// The time of the last main sample before each of those, in Unix milliseconds.
-    saved_until: i64,
-    sent_until: i64,
+    /// For each part, the time of its newest data before each of those, in Unix milliseconds.
+    saved_until: BTreeMap<String, i64>,
+    sent_until: BTreeMap<String, i64>,
     /// The end of each part's last saved page. The next one starts there, so that the numbers of
     /// a part stay one range even if it is often empty.
     part_ends: BTreeMap<String, Number>,
@@ -54,8 +56,11 @@ pub(super) struct Recorder {
 
 impl Recorder {
     pub(super) fn new(epoch: Epoch, name: &str, own: &Log<Page>) -> Recorder {
-        let main = own.pages().map(Page::info).filter(|info| info.part == MAIN);
-        let until = main.map(|info| info.last).max().unwrap_or(0);
+        let mut until = BTreeMap::<String, i64>::new();
+        for info in own.pages().map(Page::info) {
+            let known = until.entry(info.part.clone()).or_default();
+            *known = info.last.max(*known);
+        }
         let start = epoch.numbers().start;
         Recorder {
             naming: Naming {
@@ -73,7 +78,7 @@ impl Recorder {
             head_created: None,
             unsaved: start,
             unsent: start,
-            saved_until: until,
+            saved_until: until.clone(),
             sent_until: until,
             part_ends: BTreeMap::new(),
             events: BTreeMap::new(),
@@ -132,18 +137,23 @@ impl Recorder {
         &self.lists
     }
 
+    /// Makes the next pages the first of a new log.
+    pub(super) fn start_log(&mut self) {
+        self.saved_until.clear();
+        self.sent_until.clear();
+    }
+
     pub(super) fn rename(&mut self, name: &str) {
         self.naming.former_name = std::mem::replace(&mut self.naming.name, name.into());
     }
 
-    /// Appends to the head. `unwritten` is the memory of the pages that could not be written.
-    pub(super) fn append(&mut self, points: &[Point], own: &Log<Page>, unwritten: usize) {
+    pub(super) fn append(&mut self, points: &[Point], own: &Log<Page>) {
         if !own.parts().eq(&self.naming.parts) {
             self.naming.parts = own.parts().cloned().collect();
         }
         let mut head = self.head.lock();
         for point in points {
-            let used = head.bytes() + unwritten;
+            let used = head.bytes();
             let has_room = used < self.memory_max
                 || (point.series.is_built_in() && used < self.memory_max + BUILT_IN_RESERVE_BYTES);
             match has_room {
@@ -214,17 +224,12 @@ impl Recorder {
             .into_iter()
             .filter_map(|w| w.finish_in_memory(author));
         let pages = Vec::from_iter(pages);
-        if let Some(main) = pages.iter().map(Page::info).find(|info| info.part == MAIN) {
-            self.sent_until = main.last;
-            if is_save {
-                self.saved_until = main.last;
+        for info in pages.iter().map(Page::info) {
+            advance(&mut self.sent_until, info, now);
+            if info.level == Level::Saved {
+                advance(&mut self.saved_until, info, now);
+                self.part_ends.insert(info.part.clone(), self.open);
             }
-        }
-        for page in pages
-            .iter()
-            .filter(|page| page.info().level == Level::Saved)
-        {
-            self.part_ends.insert(page.info().part.clone(), self.open);
         }
         pages
     }
@@ -301,9 +306,9 @@ impl Recorder {
 
     fn describe(&self, part: &str, content: Content, level: Level, created: i64) -> PageInfo {
         let saved = self.part_ends.get(part).copied();
-        let (start, follows) = match level {
-            Level::Live => (self.unsent, self.sent_until),
-            _ => (saved.unwrap_or(self.epoch().start), self.saved_until),
+        let (start, until) = match level {
+            Level::Live => (self.unsent, &self.sent_until),
+            _ => (saved.unwrap_or(self.epoch().start), &self.saved_until),
         };
         PageInfo {
             part: part.into(),
@@ -315,8 +320,17 @@ impl Recorder {
             created,
             rows: 0,
             bytes: 0,
-            follows,
+            follows: until.get(part).copied().unwrap_or(0),
             list: None,
         }
+    }
+}
+
+/// Notes the time of the newest data of a part after its page `info`, at the Unix second `now`.
+fn advance(until: &mut BTreeMap<String, i64>, info: &PageInfo, now: i64) {
+    let known = until.entry(info.part.clone()).or_default();
+    let is_ahead = *known > now.saturating_mul(1000).saturating_add(CLOCK_LEAD_MAX);
+    if is_ahead || info.last > *known {
+        *known = info.last;
     }
 }

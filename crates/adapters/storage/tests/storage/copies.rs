@@ -119,6 +119,16 @@ impl Node {
         }
     }
 
+    /// Returns the Unix millisecond up to which the store has gaps in the log of a node.
+    fn whole_since(&self, number: u8) -> Option<i64> {
+        let parts = self.store.parts(|_| true).into_iter();
+        let of_log = parts.filter(|part| part.author == id(number));
+        of_log
+            .flat_map(|part| part.completeness.gaps())
+            .map(|gap| gap.end)
+            .max()
+    }
+
     fn totals(&self, step: i64) -> Result<Totals, Error> {
         let query = RangeQuery {
             filter: SeriesFilter {
@@ -510,35 +520,32 @@ fn page_that_its_author_has_not_signed_is_refused() -> Result<(), Error> {
 }
 
 #[test]
-fn copy_ends_with_the_revocation_of_its_author_or_of_who_vouched_for_it() -> Result<(), Error> {
-    let (_, holder) = node_and_holder()?;
-    for (is_known, revoked, remains) in [
-        (true, 1, false),
-        (true, 2, true),
-        (false, 2, false),
-        (false, 9, true),
-    ] {
-        let [mut next, mut last] = [3, 4].map(|number| Node::new(number, Limits::default()));
-        holder.send_changed(1, &mut next, is_known, |_| {})?;
-        next.send_changed(1, &mut last, is_known, |_| {})?;
+fn erased_copy_leaves_a_gap_and_is_not_taken_again() -> Result<(), Error> {
+    let (node, mut holder) = node_and_holder()?;
+    holder.store.erase([(id(9), i64::MAX)].into(), holder.now)?;
+    assert!(holder.events()? > 0);
 
-        let mut last = last.restored(last.backup());
-        last.store.withdraw(&[id(revoked)].into());
-        assert_eq!(last.events()? > 0, remains, "{is_known} {revoked}");
-        assert_eq!(last.files().is_empty(), !remains);
-    }
+    holder.store.erase([(id(1), i64::MAX)].into(), node.now)?;
+    node.send(1, &mut holder)?;
+    assert_eq!((holder.totals(1)?.len(), holder.events()?), (0, 0));
+    let holder = holder.restored(holder.backup());
+    assert!(holder.whole_since(1) >= Some((node.now - HOUR) * 1000));
     Ok(())
 }
 
 #[test]
 #[ignore = "system: slow simulation"]
-fn large_producer_and_large_peer_shorten_only_their_own_history() -> Result<(), Error> {
+fn large_producer_shortens_only_its_own_history_in_all_logs() -> Result<(), Error> {
     let limits = Limits {
         size_max: 8 << 20,
         ..Limits::default()
     };
     let [mut node, mut small] = [1, 2].map(|number| Node::new(number, limits));
-    let mut large = Node::new(3, Limits::default());
+    let larger = Limits {
+        size_max: 32 << 20,
+        ..limits
+    };
+    let mut large = Node::new(3, larger);
     let flood = |node: &Node| {
         let producer = Principal::Source("large".into());
         Vec::from_iter((0..1200).map(|n| node.own(&format!("m{n}"), producer.clone())))
@@ -586,6 +593,68 @@ fn large_producer_and_large_peer_shorten_only_their_own_history() -> Result<(), 
 }
 
 #[test]
+#[ignore = "system: slow simulation"]
+fn store_stops_growing_on_a_full_disk_and_does_not_shrink() {
+    let mut node = Node::new(1, Limits::default());
+    let producer = Principal::Source("app".into());
+    let all = Vec::from_iter((0..200).map(|n| node.own(&format!("m{n}"), producer.clone())));
+    let record_hours = |node: &mut Node, hours| {
+        (0..hours).for_each(|_| node.record(&all, node.now..node.now + HOUR, 10));
+    };
+    record_hours(&mut node, 16);
+    let size = node.store.used_bytes();
+    assert!(size > 5 << 20, "{size}");
+
+    for _ in 0..2 {
+        node.store.set_growth_max(0);
+        node.store.save_log(node.now).expect("save");
+        assert_eq!(node.store.free_bytes(), 0);
+        assert!(node.store.size_limit() >= size);
+        node = node.restored(node.backup());
+    }
+    node.store.set_growth_max(0);
+    record_hours(&mut node, 6);
+    assert!((size / 2..=size).contains(&node.store.used_bytes()));
+    assert_eq!(node.whole_since(1), None);
+}
+
+#[test]
+fn unwritable_store_keeps_the_newest_samples_and_knows_its_gap() -> Result<(), Error> {
+    let mut node = Node::new(1, Limits::default());
+    let series = node.own("a", Principal::Source("app".into()));
+    node.store.set_memory_max(64 << 10);
+    fs::remove_dir_all(node.directory.path())?;
+    for time in (START..START + HOUR).step_by(15) {
+        let point = Point {
+            series: Arc::clone(&series),
+            time: Timestamp::from_seconds(time as f64),
+            value: time as f64,
+        };
+        node.store.append(&[point]);
+        assert!(node.store.save_log(time).is_err());
+    }
+
+    let (count, sum) = node.totals(1)?["n1 a"];
+    let newest = (1..=count as i64).map(|age| START + HOUR - 15 * age);
+    assert_eq!(sum, newest.clone().sum::<i64>() as f64);
+    assert_eq!(count + node.store.take_dropped(), 240);
+    assert_eq!(
+        node.whole_since(1),
+        newest.min().map(|first| (first - 15) * 1000)
+    );
+
+    let generation = node.store.generation();
+    fs::create_dir(node.directory.path())?;
+    node.store.save(START + HOUR)?;
+    assert_ne!(
+        node.store.generation(),
+        generation,
+        "holders must offer their pages again"
+    );
+    Ok(())
+}
+
+#[test]
 fn series_follow_a_rename_and_a_clone_keeps_only_its_own() -> Result<(), Error> {
     let mut node = Node::new(1, Limits::default());
     node.record_host(100, 100);
@@ -604,6 +673,7 @@ fn series_follow_a_rename_and_a_clone_keeps_only_its_own() -> Result<(), Error> 
     clone.store.set_author_state(id(1), Some("n1"), true)?;
     let totals = clone.totals(1)?;
     assert_eq!((totals["n1 a"].0, totals["n5 a"].0), (10, 10));
+    assert_eq!(clone.whole_since(5), None);
     Ok(())
 }
 
@@ -638,7 +708,10 @@ fn pages_of_one_member_leave_memory_for_others() -> Result<(), Error> {
     let mut small = Node::new(3, Limits::default());
     small.record_host(10, 10);
     small.send(3, &mut holder)?;
-    holder.store.withdraw(&[id(1), id(3)].into());
+    holder.store.erase(
+        [1, 3].map(|number| (id(number), i64::MAX)).into(),
+        holder.now,
+    )?;
     assert_eq!(holder.store.index_bytes(), 0);
     Ok(())
 }

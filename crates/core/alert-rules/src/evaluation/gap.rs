@@ -2,7 +2,7 @@
 
 use crate::definition::compiled::CompiledRule;
 use peermon_model::LabelSet;
-use peermon_model::names::{INSTANCE, JOB, NO_INSTANCE};
+use peermon_model::names::{INSTANCE, JOB, NO_INSTANCE, STORED_HISTORY};
 use peermon_promql::Missing;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -76,6 +76,7 @@ impl Gap {
         let query = &rule.when().query;
         match self.cause {
             _ if self.is_in_record => query.can_follow_from(Missing::RecordedTerms),
+            _ if self.name == STORED_HISTORY => !query.holds_with_more_samples(),
             // If a node is down, Prometheus lacks its current samples too. A match is then a real alert: a rule such as
             // `sum(up) < 3` is meant to report that loss.
             GapCause::Down if !self.is_in_window || rule.window().is_zero() => false,
@@ -111,6 +112,11 @@ impl Gap {
             is_in_window: true,
             ..Gap::new(name, instance, job, GapCause::Unanswered)
         }
+    }
+
+    /// Returns a gap which says that the rule reads a period for which the stores have deleted samples.
+    pub(crate) fn in_history() -> Gap {
+        Gap::in_windows(STORED_HISTORY, NO_INSTANCE, "")
     }
 
     pub(crate) fn new(name: &str, instance: &str, job: &str, cause: GapCause) -> Gap {

@@ -8,12 +8,13 @@ use crate::cluster::snapshot::is_live;
 use crate::definition::compiled::{CompiledRule, SHORT_READ_MAX, Scope};
 use crate::evaluation::buffer::Window;
 use crate::evaluation::context::EvalContext;
-use crate::evaluation::gap::HOLD_MAX;
+use crate::evaluation::gap::{Gap, HOLD_MAX};
 use crate::evaluation::observation::{Element, Observation};
 use crate::evaluation::ranges::{PastResults, observations};
 use crate::tracking::expansion::Expanded;
 use episode_id::EpisodeId;
 use gap_search::Inputs;
+use peermon_api::history::HistoryGap;
 use peermon_api::query::ResultSeries;
 use peermon_model::{Snapshot, Timestamp};
 use std::collections::BTreeSet;
@@ -82,6 +83,8 @@ pub struct RuleResult {
     pub previous: Vec<Element>,
     /// The names of the nodes that did not answer the query for `present`.
     pub unanswered: BTreeSet<String>,
+    /// The period of that query for which the history lacks samples.
+    pub history_gap: Option<HistoryGap>,
     /// Whether a query for past samples failed, or a running node did not answer it.
     pub lacks_past: bool,
     /// Whether the caller skipped [`EvaluateRule::windows`], because their samples do not fit in memory.
@@ -210,6 +213,9 @@ impl RuleResult {
         if let Some(inputs) = &self.inputs {
             self.present.gaps = gap_search::find(eval, request, &self.unanswered, inputs);
         }
+        self.present
+            .gaps
+            .extend(self.history_gap.map(|_| Gap::in_history()));
     }
 }
 

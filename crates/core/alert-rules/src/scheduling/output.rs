@@ -5,9 +5,11 @@ use crate::evaluation::buffer::Window;
 use crate::query::EvaluateRule;
 use crate::tracking::expansion::Expansion;
 use crate::tracking::recording::Recording;
+use peermon_api::history::HistoryGap;
 use peermon_model::NodeId;
 use peermon_targets::ListHeld;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Work that the rules ask their caller to do.
 #[derive(Clone, Debug)]
@@ -39,6 +41,8 @@ pub struct FillWindows {
 pub enum WindowsRead {
     /// All stored samples of the windows were passed to the rule.
     Complete,
+    /// Likewise, but the store lacks a period. That leaves the windows after this long.
+    Partial(HistoryGap, Duration),
     /// The store did not answer.
     Failed,
     /// This node keeps no history.

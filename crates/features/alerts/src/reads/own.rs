@@ -4,7 +4,8 @@ use super::{SERIES_PER_CHUNK, Sink};
 use futures_util::StreamExt;
 use peermon_alert::{FillWindows, WindowsRead};
 use peermon_api::Error;
-use peermon_api::query::{ReadWindow, WindowSeries};
+use peermon_api::query::{FindWindowGap, ReadWindow, WindowSeries};
+use peermon_model::Timestamp;
 use peermon_runtime::{Context, panic};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,12 +31,47 @@ pub(super) async fn fill(cx: &Context, sink: &dyn Sink, mut requests: Vec<FillWi
                 WindowsRead::Failed
             }
         };
-        requests.retain(|request| sink.handle_windows_filled(request, outcome));
-        if requests.is_empty() || outcome != WindowsRead::Failed {
+        let mut lacking = Vec::new();
+        for request in requests {
+            let outcome = match outcome {
+                WindowsRead::Complete => find_gap(cx, &request).await,
+                other => other,
+            };
+            lacking.extend(
+                sink.handle_windows_filled(&request, outcome)
+                    .then_some(request),
+            );
+        }
+        requests = lacking;
+        if requests.is_empty() {
             return;
         }
         sleep(LONG_PAUSE).await;
     }
+}
+
+/// Tells whether the store, from which the windows of `request` have been read, lacks a part of them.
+async fn find_gap(cx: &Context, request: &FillWindows) -> WindowsRead {
+    let mut found = Vec::new();
+    for window in &request.windows {
+        match cx
+            .peer_call(cx.host.id(), &FindWindowGap(window.request.clone()))
+            .await
+        {
+            Ok(gap) => {
+                let start = Timestamp::from_millis(window.request.start);
+                found.extend(gap.map(|gap| (gap, gap.until.since(start))));
+            }
+            Err(error) => {
+                tracing::warn!(rule = request.rule.name(), %error, "cannot tell whether a window is whole");
+                return WindowsRead::Failed;
+            }
+        }
+    }
+    let longest = found.into_iter().max_by_key(|(_, remaining)| *remaining);
+    longest.map_or(WindowsRead::Complete, |(gap, remaining)| {
+        WindowsRead::Partial(gap, remaining)
+    })
 }
 
 async fn read_all(cx: &Context, sink: &dyn Sink, requests: &[FillWindows]) -> Result<(), Error> {

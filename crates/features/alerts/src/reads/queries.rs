@@ -9,6 +9,7 @@ use peermon_alert::{
     Scope, Steps,
 };
 use peermon_api::Error;
+use peermon_api::history::HistoryGap;
 use peermon_api::query::{Evaluate, IncompleteRecord, ResultSeries};
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NO_INSTANCE, NODE_JOB, UP};
 use peermon_model::{LabelSet, MatchOperator, Selector, Timestamp};
@@ -80,6 +81,7 @@ pub(super) struct Queries<'a> {
     instances: Option<BTreeSet<String>>,
     unanswered: BTreeSet<String>,
     incomplete: Vec<IncompleteRecord>,
+    gap: Option<HistoryGap>,
 }
 
 impl<'a> Queries<'a> {
@@ -98,6 +100,7 @@ impl<'a> Queries<'a> {
             instances: request.instances.clone(),
             unanswered: BTreeSet::new(),
             incomplete: Vec::new(),
+            gap: None,
         }
     }
 
@@ -122,6 +125,7 @@ impl<'a> Queries<'a> {
             result.present.clear = outcome(self.condition(clear, None, true).await?);
         }
         result.unanswered = std::mem::take(&mut self.unanswered);
+        result.history_gap = self.gap.take();
         // A rule that reads its own results would otherwise pass the warning on for ever.
         let records = self
             .incomplete
@@ -227,6 +231,7 @@ impl<'a> Queries<'a> {
             result.lacks_past = true;
         }
         self.incomplete.clear();
+        self.gap = None;
         let unanswered = std::mem::take(&mut self.unanswered);
         let table = self.cx.host.table();
         let mut expected = table
@@ -374,6 +379,7 @@ impl<'a> Queries<'a> {
             None => self.ask(query, grid).await?,
         };
         self.unanswered.extend(answer.unanswered);
+        self.gap = HistoryGap::either(self.gap, answer.gap);
         Ok(answer.series)
     }
 
@@ -420,6 +426,7 @@ impl<'a> Queries<'a> {
             answer
                 .unanswered
                 .extend(evaluation.unanswered.into_iter().map(|entry| entry.node));
+            answer.gap = HistoryGap::either(answer.gap, evaluation.gap);
             answer.series.extend(evaluation.series);
             if answer.series.len() > SERIES_MAX {
                 return Err(Error::TooMany(format!(

@@ -3,6 +3,7 @@
 use futures_util::StreamExt;
 use peermon_alert::EvaluateRule;
 use peermon_api::Error;
+use peermon_api::history::HistoryGap;
 use peermon_api::query::{InputPart, ReadInputs, ResultSeries, WindowSeries};
 use peermon_model::memory::Reservation;
 use peermon_model::names::{INSTANCE, NO_INSTANCE};
@@ -50,6 +51,7 @@ struct Group {
     series: BTreeMap<String, BTreeMap<SeriesKey, Entry>>,
     unanswered: BTreeSet<String>,
     without_history: BTreeSet<String>,
+    gap: Option<HistoryGap>,
 }
 
 struct Entry {
@@ -64,6 +66,8 @@ pub(super) struct Answer {
     pub(super) series: Vec<ResultSeries>,
     /// The names of the nodes whose data it lacks.
     pub(super) unanswered: BTreeSet<String>,
+    /// The period for which the history lacks its samples.
+    pub(super) gap: Option<HistoryGap>,
 }
 
 impl Wanted {
@@ -137,6 +141,11 @@ impl Samples {
                 return None;
             }
             answer.unanswered.extend(group.unanswered.iter().cloned());
+            let is_present = is_of_one_time(&read) && read.end == self.end;
+            let gap = group
+                .gap
+                .filter(|gap| !is_present && gap.until.as_millis() >= read.start);
+            answer.gap = HistoryGap::either(answer.gap, gap);
             if !is_of_one_time(&read) {
                 answer
                     .unanswered
@@ -258,7 +267,9 @@ impl Group {
                 InputPart::End {
                     unanswered,
                     without_history,
+                    gap,
                 } => {
+                    self.gap = HistoryGap::either(self.gap, gap);
                     self.unanswered.extend(unanswered);
                     self.without_history.extend(without_history);
                     return Ok(());

@@ -99,6 +99,7 @@ pub(super) async fn serve(
         users: users(&during),
         gpu_users: gpu_users(&during),
         unanswered: during.unanswered,
+        gap: during.gap,
     })
 }
 

@@ -11,7 +11,7 @@ use crate::reading::types::window::{SECONDS_MAX, Window};
 use crate::store::worker::READ_TIMEOUT;
 use crate::timestamp;
 use parking_lot::Mutex;
-use peermon_api::history::{StoredEvents, StoredEventsQuery, UnansweredNode};
+use peermon_api::history::{HistoryGap, StoredEvents, StoredEventsQuery, UnansweredNode};
 use peermon_api::select::SELECTORS_MAX;
 use peermon_api::{Caller, Error, NodesQuery, list_nodes};
 use peermon_model::{Selector, Timestamp};
@@ -96,6 +96,7 @@ impl Engine {
             deadline: Instant::now() + timeout,
             cancelled: cancelled.clone(),
             unanswered: Mutex::default(),
+            gap: Mutex::default(),
             scanned: Mutex::default(),
         });
         let deadline = Deadline {
@@ -131,12 +132,12 @@ impl Engine {
 
         let unanswered = std::mem::take(&mut *reader.unanswered.lock());
         let scanned = reader.scanned.lock().take();
+        let mut warnings = Vec::from_iter(reader.gap.lock().map(HistoryGap::warning));
         // The search for warnings waits for a turn of its own, so the statement's must end first.
         drop(reader);
-        let mut warnings = Vec::new();
         if let Some(Scanned { selectors, times }) = scanned {
             let records = promql::incomplete_within(&self.queries, &caller, selectors, times);
-            warnings = records.await?.iter().map(incomplete::warning).collect();
+            warnings.extend(records.await?.iter().map(incomplete::warning));
         }
         Ok(SqlResponse {
             columns: result.columns,
@@ -155,6 +156,7 @@ struct Reader {
     deadline: Instant,
     cancelled: CancellationToken,
     unanswered: Mutex<BTreeMap<String, UnansweredNode>>,
+    gap: Mutex<Option<HistoryGap>>,
     scanned: Mutex<Option<Scanned>>,
 }
 
@@ -231,6 +233,8 @@ impl Iterator for Parts {
             })),
             Some(Ok(Ok(None))) => {
                 reader.record(std::mem::take(&mut self.scan.unanswered));
+                let mut gap = reader.gap.lock();
+                *gap = HistoryGap::either(*gap, self.scan.gap);
                 None
             }
             Some(Ok(Err(error))) => Some(Err(error)),

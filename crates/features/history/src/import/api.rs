@@ -34,7 +34,7 @@ pub struct ImportState {
     pub node: String,
     /// The periods that have been imported, oldest first.
     pub imported: Vec<ImportPeriod>,
-    /// The option `history.size_max`, in bytes.
+    /// The size at which new data replaces the oldest, in bytes.
     pub size_max: u64,
     /// The bytes that can be added before that limit deletes anything.
     pub free_bytes: u64,

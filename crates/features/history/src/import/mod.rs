@@ -36,7 +36,6 @@ struct Imports {
     cx: Context,
     worker: Worker,
     held: Held,
-    size_max: u64,
     retention: [Duration; 3],
     waiting: Arc<Mutex<Option<Waiting>>>,
 }
@@ -65,7 +64,6 @@ pub(crate) fn register(cx: &Context, config: &Config, worker: &Worker, held: &He
         cx: cx.clone(),
         worker: worker.clone(),
         held: held.clone(),
-        size_max: config.size_max as u64,
         retention: config.retention,
         waiting: Arc::default(),
     };
@@ -80,8 +78,8 @@ impl Imports {
         let id = import_id(&query.origin);
         let read = self
             .worker
-            .run(move |store| Ok((store.imported(id), store.free_bytes())));
-        let (imported, free_bytes) = read.await?;
+            .run(move |store| Ok((store.imported(id), store.free_bytes(), store.size_limit())));
+        let (imported, free_bytes, size_max) = read.await?;
         let period = |Range { start, end }| ImportPeriod {
             from: start,
             to: end,
@@ -89,7 +87,7 @@ impl Imports {
         Ok(ImportState {
             node: self.cx.host.name(),
             imported: imported.into_iter().map(period).collect(),
-            size_max: self.size_max,
+            size_max,
             free_bytes,
             retention: self.retention.map(|period| period.as_secs()),
         })

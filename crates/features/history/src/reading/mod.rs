@@ -22,7 +22,7 @@ pub(crate) mod types;
 use crate::recording::holdings::Held;
 use crate::recording::recorder::PresentSince;
 use crate::store::worker::Worker;
-use assign::absence;
+use assign::{absence, gaps};
 use context::evaluator::Evaluator;
 use context::scope::Scope;
 use evaluate::former;
@@ -65,6 +65,7 @@ pub(crate) fn register(
     cx.router.peer_call(&queries.evaluator, former::serve_node);
     cx.router
         .peer_call(&queries.evaluator, former::serve_witness);
+    cx.router.peer_call(&queries.evaluator, gaps::serve_window);
     queries
 }
 

@@ -291,6 +291,11 @@ impl Held {
         self.0.exposed.send_replace(authors);
     }
 
+    /// Returns the authors that were last given to [`Held::expose`].
+    pub(crate) fn exposed(&self) -> watch::Receiver<BTreeSet<NodeId>> {
+        self.0.exposed.subscribe()
+    }
+
     /// Withdraws the catalogue until the own log has been listed again, because it is getting lost pages back.
     pub(crate) fn list_again(&self) {
         let mut index = self.0.index.lock();

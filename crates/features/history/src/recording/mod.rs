@@ -1,6 +1,7 @@
 //! Writes what this node measures to its store.
 
 pub(crate) mod evictions;
+pub(crate) mod gaps;
 pub(crate) mod holdings;
 pub(crate) mod recorder;
 pub(crate) mod renames;

@@ -4,7 +4,7 @@ use super::state::{Outgoing, Replication, State, Transfer, name};
 use super::{ring, sender};
 use crate::recording::holdings::Held;
 use crate::store::worker::{Arrivals, Worker};
-use peermon_api::{CopiesView, Error};
+use peermon_api::{CopiesView, Error, ShortCopy};
 use peermon_model::{Incarnation, NodeId, Snapshot, Timestamp};
 use peermon_page_log::{Duty, Level, Member, Ring};
 use peermon_runtime::{Context, is_live, now};
@@ -184,6 +184,10 @@ impl Duties {
         drop(state);
 
         self.shared.state.send_if_modified(|state| {
+            let starts = entries
+                .iter()
+                .map(|entry| Some((entry.log.author, entry.log.whole_since?)));
+            state.whole_since = starts.flatten().collect();
             state.kept = kept;
             false
         });
@@ -297,8 +301,10 @@ impl Duties {
             self.unneeded.insert(author, since);
 
             let last = self.shared.worker.arrivals().borrow().get(&author).copied();
-            let has_taken_over =
-                |sent: Outgoing| sent.is_caught_up && sent.keeps && Some(sent.delivered) == last;
+            let has_taken_over = |sent: Outgoing| {
+                let is_as_long = sent.whole_since <= entry.log.whole_since;
+                sent.is_caught_up && sent.keeps && Some(sent.delivered) == last && is_as_long
+            };
             let is_safe = entry
                 .transfers(&self.shared.state.borrow())
                 .all(|(_, sent)| has_taken_over(sent));
@@ -392,6 +398,27 @@ impl Entry {
         }
     }
 
+    /// Lists the holders that are up to date, but keep less of the log's past than this node does.
+    fn shorter_copies(&self, table: &Snapshot, state: &State) -> Vec<ShortCopy> {
+        let Some(own) = self.log.whole_since.or(self.log.since) else {
+            return Vec::new();
+        };
+        // Stores delete whole pages, so even equal ones differ by one page, or a fraction of a short history.
+        let tolerance = ((now().as_millis() - own) / 4).min(Level::Hours.span() * 1000 * 5 / 4);
+        let is_holder = |id: &NodeId| *id != self.log.author && !self.duty.stand_ins.contains(id);
+        let complete = self
+            .transfers(state)
+            .filter(|(id, sent)| is_holder(id) && sent.is_caught_up);
+        let shorter = complete.filter_map(|(holder, sent)| {
+            let since = sent.whole_since.filter(|since| *since > own + tolerance)?;
+            Some(ShortCopy {
+                holder: name(table, holder),
+                since: Timestamp::from_millis(since),
+            })
+        });
+        shorter.collect()
+    }
+
     fn view(&self, table: &Snapshot, state: &State) -> CopiesView {
         let author = self.log.author;
         let mut holders = BTreeMap::new();
@@ -421,6 +448,8 @@ impl Entry {
             names
         };
         CopiesView {
+            whole_since: self.log.whole_since.map(Timestamp::from_millis),
+            shorter: self.shorter_copies(table, state),
             id: author.to_string(),
             name: self.log.name.clone(),
             is_running: self.is_running,

@@ -9,9 +9,10 @@
 //! # Invariants
 //!
 //! - One sender runs for each log and receiver. A receiver that restarts gets a new one.
-//! - A former holder gives up its copy only after its receivers confirm that they have and keep all of it.
+//! - A former holder gives up its copy only after its receivers confirm that they have and keep all of it,
+//!   as far back as it reaches.
 //! - A node that starts under another name may be a clone, so it waits before it sends its own log.
-//! - Pages are refused if their author, or a node that vouched for it, is revoked.
+//! - Membership decides nothing about a log. That of a removed or revoked node is kept and passed on like any other.
 
 mod duties;
 pub(crate) mod export;

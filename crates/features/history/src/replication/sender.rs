@@ -1,6 +1,6 @@
 //! Runs one [`Link`]: it sends one node the pages of one log that it lacks.
 
-use super::state::{Outgoing, Replication, SendPages, State, Transfer, name};
+use super::state::{Answer, Outgoing, Replication, SendPages, State, Transfer, name};
 use crate::store::worker::Arrivals;
 use peermon_api::Error;
 use peermon_model::Backoff;
@@ -52,9 +52,9 @@ pub(super) async fn run(shared: Replication, transfer: Transfer, is_stand_in: bo
         let generation = sender.receiver_generation(&sender.shared.state.borrow());
         let was_caught_up = sender.link.is_caught_up();
         match sender.send().await {
-            Ok(keeps) => {
+            Ok(answer) => {
                 backoff = RETRY;
-                sender.handle_success(keeps);
+                sender.handle_success(&answer);
                 // One more request tells the receiver that it has everything.
                 if was_caught_up || !sender.link.is_caught_up() {
                     sender.wait_for_work(generation).await;
@@ -69,8 +69,8 @@ pub(super) async fn run(shared: Replication, transfer: Transfer, is_stand_in: bo
 }
 
 impl Sender {
-    /// Makes one request, and returns whether the receiver keeps the log.
-    async fn send(&mut self) -> Result<bool, Error> {
+    /// Makes one request.
+    async fn send(&mut self) -> Result<Answer, Error> {
         let (author, receiver) = self.transfer;
         let link = self.link.clone();
         let next = self
@@ -90,10 +90,10 @@ impl Sender {
             .cx
             .count("history.replica.sent_bytes", bytes as u64);
         self.link.handle_receipt(&plan, &answer.receipt);
-        Ok(answer.keeps)
+        Ok(answer)
     }
 
-    fn handle_success(&mut self, keeps: bool) {
+    fn handle_success(&mut self, answer: &Answer) {
         let is_caught_up = self.link.is_caught_up();
         if is_caught_up && self.is_news(Progress::Complete) {
             let (author, holder) = self.names();
@@ -102,7 +102,8 @@ impl Sender {
         self.publish(Outgoing {
             is_caught_up,
             is_behind: !is_caught_up && self.link.has_wanted(),
-            keeps,
+            keeps: answer.keeps,
+            whole_since: answer.whole_since,
             failure: None,
             is_reported_by_receiver: false,
             delivered: match self.link.has_wanted() {

@@ -26,6 +26,9 @@ pub(super) struct Answer {
     pub(super) receipt: Receipt,
     /// Whether the sender can rely on the receiver to keep the log, and to have it copied.
     pub(super) keeps: bool,
+    /// The Unix millisecond up to which the receiver lacks the log's oldest samples, if it lacks any.
+    #[serde(default)]
+    pub(super) whole_since: Option<i64>,
 }
 
 impl Call for SendPages {
@@ -43,6 +46,8 @@ pub(super) struct State {
     pub(super) incoming: BTreeMap<Transfer, Incoming>,
     /// The logs for which this node answers that it [keeps](Answer::keeps) them.
     pub(super) kept: BTreeSet<NodeId>,
+    /// [`Answer::whole_since`] of each log, as of the last review.
+    pub(super) whole_since: BTreeMap<NodeId, i64>,
 }
 
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -51,6 +56,7 @@ pub(super) struct Outgoing {
     /// Whether the receiver has asked for old pages that it does not have yet.
     pub(super) is_behind: bool,
     pub(super) keeps: bool,
+    pub(super) whole_since: Option<i64>,
     /// Since when requests have failed, and the last error.
     pub(super) failure: Option<(Instant, String)>,
     /// Whether the receiver reports that failure itself, as a problem of its disk.
@@ -100,11 +106,6 @@ impl Replication {
     ) -> Result<Answer, Error> {
         let _slot = self.requests.acquire(&Principal::Peer(sender)).await;
         let author = shipment.author;
-        let is_revoked = |id| self.cx.host.revoked().borrow().contains(id);
-        if shipment.sponsors.iter().chain([&author]).any(is_revoked) {
-            return Err(Error::Forbidden("the log is from a revoked node".into()));
-        }
-
         let delivery = Delivery {
             sender,
             is_author_known: self.cx.host.table().node(&author).is_some(),
@@ -138,8 +139,12 @@ impl Replication {
             self.state
                 .send_if_modified(|state| insert(state) != Some(incoming));
         }
-        let keeps = self.state.borrow().kept.contains(&author);
-        Ok(Answer { receipt, keeps })
+        let state = self.state.borrow();
+        Ok(Answer {
+            receipt,
+            keeps: state.kept.contains(&author),
+            whole_since: state.whole_since.get(&author).copied(),
+        })
     }
 }
 

@@ -2,4 +2,5 @@
 
 pub(crate) mod event_size;
 mod problems;
+pub(crate) mod space;
 pub(crate) mod worker;

@@ -1,5 +1,6 @@
 //! Describes the limits that the store has reached, for `peermon status`.
 
+use super::space::Allowance;
 use peermon_api::RetentionView;
 use peermon_model::units;
 use peermon_storage::Damage;
@@ -18,8 +19,13 @@ pub(crate) fn damage(Damage { found, missing }: Damage) -> Option<String> {
     Some(format!("{pages} damaged, {outcome}; check the disk"))
 }
 
-/// Names the tiers that the size limit has made shorter than configured, if there are any.
-pub(crate) fn retention(tiers: &[RetentionView], size_max: u64) -> Option<String> {
+/// Names the tiers that the size limit has made shorter than configured, if there are any. `size` is
+/// that limit in bytes.
+pub(crate) fn retention(
+    tiers: &[RetentionView],
+    size: u64,
+    allowance: Option<Allowance>,
+) -> Option<String> {
     let describe = |view: &RetentionView| {
         format!(
             "{} data for {} instead of {}",
@@ -30,10 +36,14 @@ pub(crate) fn retention(tiers: &[RetentionView], size_max: u64) -> Option<String
     };
     let limited = tiers.iter().filter(|view| view.limited_by_size);
     let limited: Vec<_> = limited.map(describe).collect();
+    let (limit, remedy) = match allowance.is_some_and(Allowance::is_limited_by_disk) {
+        true => ("the file system's room", "free disk space"),
+        false => ("the size limit", "raise history.size_max"),
+    };
     (!limited.is_empty()).then(|| {
         format!(
-            "the size limit of {} holds {}; raise history.size_max or lower history.retention",
-            units::bytes(size_max as f64),
+            "{limit} of {} holds {}; {remedy} or lower history.retention",
+            units::bytes(size as f64),
             limited.join(", and ")
         )
     })
@@ -51,9 +61,9 @@ mod tests {
             achieved_seconds: 43_200.0,
             limited_by_size,
         };
-        assert_eq!(retention(&[tier("raw", false)], 1 << 30), None);
+        assert_eq!(retention(&[tier("raw", false)], 1 << 30, None), None);
 
-        let problem = retention(&[tier("raw", true), tier("hour", false)], 1 << 30);
+        let problem = retention(&[tier("raw", true), tier("hour", false)], 1 << 30, None);
         let problem = problem.expect("a warning");
         assert!(problem.contains("holds raw data for 12 h instead of 2 d;"));
     }

@@ -4,12 +4,14 @@ use crate::config::Config;
 use crate::seconds;
 use crate::store::event_size::event_bytes;
 use crate::store::problems;
+use crate::store::space::{Allowance, UNKNOWN_SPACE};
 use parking_lot::Mutex;
 use peermon_api::{Error, JournalEvent};
 use peermon_model::memory::{Pool, Reservation};
 use peermon_model::{NodeId, Point, Principal, units};
 use peermon_page_log::PageId;
 use peermon_platform::clock::instant;
+use peermon_platform::disk;
 use peermon_runtime::{Batch, Context, Host, Slot, Slots, blocking, now, panic};
 use peermon_storage::{
     self as storage, Author, Damage, Keys, Limits, ProcessList, Store, TierCursor, TieredSeries,
@@ -103,6 +105,9 @@ struct Signals {
     has_holders: AtomicBool,
     is_restored: watch::Sender<bool>,
     damage: Mutex<Damage>,
+    allowance: Mutex<Option<Allowance>>,
+    /// Changes after each save and its maintenance.
+    saves: watch::Sender<()>,
 }
 
 /// Signs pages with the node's key.
@@ -145,11 +150,11 @@ impl Worker {
             main_metrics,
             signals: Arc::clone(&worker.signals),
             limits: config.limits(),
+            size_max: config.size_max(),
             store: None,
             memory: cx.memory.reservation(Pool::Recording, Principal::Daemon),
             index: cx.memory.reservation(Pool::Series, Principal::Daemon),
             clock_stepped: None,
-            revoked: cx.host.revoked(),
             restart_at: None,
             needs_maintenance: false,
         };
@@ -312,15 +317,18 @@ impl Worker {
         self.is_enabled
     }
 
-    /// Returns the bytes to which the file system lets the store grow, if that is known.
-    pub(crate) async fn room(&self) -> Option<u64> {
-        let used = self.run(|store| Ok(store.used_bytes())).await.ok()?;
-        let space = self
-            .submit(|owner| rustix::fs::statvfs(&owner.directory))
-            .await
-            .ok()?
-            .ok()?;
-        Some(used + space.f_bavail * space.f_frsize)
+    /// Returns how large the store may become, as of its last save.
+    pub(crate) async fn allowance(&self) -> Option<Allowance> {
+        // The thread's first save precedes all jobs.
+        if self.signals.allowance.lock().is_none() {
+            self.submit(|_| ()).await.ok()?;
+        }
+        *self.signals.allowance.lock()
+    }
+
+    /// Returns notifications of each save, once the store has deleted what it had to.
+    pub(crate) fn saves(&self) -> watch::Receiver<()> {
+        self.signals.saves.subscribe()
     }
 
     /// Saves the store, or tries again to open it. Failures also appear in `peermon status`.
@@ -375,10 +383,10 @@ struct StoreThread {
     main_metrics: BTreeSet<String>,
     signals: Arc<Signals>,
     limits: Limits,
+    /// The option `history.size_max`.
+    size_max: Option<u64>,
     store: Option<Store>,
     clock_stepped: Option<Instant>,
-    /// Marked as seen once the store holds nothing from these nodes.
-    revoked: watch::Receiver<BTreeSet<NodeId>>,
     /// When to open the store again after a panic.
     restart_at: Option<Instant>,
     /// Whether a merge or a check is unfinished.
@@ -416,6 +424,9 @@ impl StoreThread {
     fn maintain(&mut self) -> Result<(), Error> {
         let remains = self.with_store(|store| store.maintain(instant() + SLICE));
         self.needs_maintenance = matches!(remains, Ok(true));
+        if !self.needs_maintenance {
+            self.signals.saves.send_replace(());
+        }
         remains.map(drop)
     }
 
@@ -429,7 +440,6 @@ impl StoreThread {
             }
             if self.store.is_some() {
                 self.follow_identity();
-                self.withdraw_revoked();
                 let waiting = std::mem::replace(&mut *queue.lock(), Queue::new(&self.cx));
                 for data in waiting.appends {
                     self.append(data);
@@ -469,11 +479,25 @@ impl StoreThread {
         self.with_store(|store| store.set_identity(id, &name)).ok();
     }
 
-    fn withdraw_revoked(&mut self) {
-        if let Some(store) = &mut self.store
-            && self.revoked.has_changed().unwrap_or(false)
-        {
-            store.withdraw(&self.revoked.borrow_and_update());
+    /// Limits the store's growth to what its file system allows now.
+    fn follow_file_system(&mut self) {
+        let Some(store) = &mut self.store else {
+            return;
+        };
+        let space = disk::space(&self.directory).unwrap_or(UNKNOWN_SPACE);
+        let table = self.cx.host.table();
+        let is_ephemeral = table
+            .node(&table.me)
+            .is_some_and(|me| me.record.is_ephemeral());
+        let allowance = Allowance::new(self.size_max, is_ephemeral, space, store.used_bytes());
+        store.set_growth_max(allowance.bytes());
+
+        let before = self.signals.allowance.lock().replace(allowance);
+        if allowance.is_limited_by_disk() && !before.is_some_and(Allowance::is_limited_by_disk) {
+            tracing::info!(
+                ?allowance,
+                "the file system has less room than history.size_max"
+            );
         }
     }
 
@@ -527,6 +551,7 @@ impl StoreThread {
 
         let time = seconds(now());
         self.check_clock(time);
+        self.follow_file_system();
         let saved = self.with_store(|store| store.save_log(time));
         // Maintenance may free the space that a failed save needs.
         if self.maintain().is_ok() && saved.is_ok() {
@@ -552,7 +577,6 @@ impl StoreThread {
                 );
                 store.set_main_metrics(self.main_metrics.clone());
                 self.store = Some(store);
-                self.revoked.mark_changed();
                 self.report_changes();
             }
             Err(error) => self.handle_failure(&error),
@@ -625,7 +649,8 @@ impl StoreThread {
     fn report_retention(&mut self, time: i64) {
         let tiers = self.store.as_ref().map(|store| store.retention(time));
         let tiers = tiers.unwrap_or_default();
-        let problem = problems::retention(&tiers, self.limits.size_max);
+        let size = self.store.as_ref().map_or(0, Store::size_limit);
+        let problem = problems::retention(&tiers, size, *self.signals.allowance.lock());
         self.cx.set_problem("history.retention", problem);
         self.cx.set_retention(tiers);
     }
@@ -633,7 +658,8 @@ impl StoreThread {
     fn report_losses(&mut self) {
         let dropped = self.store.as_mut().map_or(0, Store::take_dropped);
         self.cx.count("history.dropped.store_full", dropped);
-        let problem = "samples are being dropped; free disk space or raise history.size_max";
+        let problem =
+            "samples that cannot be written are being dropped from memory; free disk space";
         self.cx
             .set_storage_problem("history.limit", (dropped > 0).then(|| problem.into()));
     }

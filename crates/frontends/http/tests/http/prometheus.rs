@@ -103,6 +103,7 @@ async fn evaluate(calls: Arc<Calls>, _: Caller, request: Evaluate) -> Result<Eva
         bands: Vec::new(),
     };
     Ok(Evaluation {
+        gap: None,
         incomplete: Vec::new(),
         result_type: ResultType::Vector,
         time,

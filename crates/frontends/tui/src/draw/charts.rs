@@ -136,6 +136,9 @@ fn message(data: Option<&ChartData>) -> (String, Role) {
             format!("Showing the copy on {}.", node.covered_by.join(", ")),
             Role::Warn,
         ),
+        None if !history.warnings.is_empty() => {
+            (format!("Warning: {}.", history.warnings[0]), Role::Warn)
+        }
         None if history.series.is_empty() => ("No samples in this period.".into(), Role::Dim),
         None => (String::new(), Role::Dim),
     }

@@ -27,6 +27,7 @@ fn vector(unit: Unit, series: &[(&str, f64)]) -> Evaluation {
         bands: Vec::new(),
     });
     Evaluation {
+        gap: None,
         incomplete: Vec::new(),
         result_type: ResultType::Vector,
         time: NOW,

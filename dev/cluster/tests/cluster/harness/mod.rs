@@ -176,10 +176,15 @@ impl Sim {
     /// Replaces a host by a healthy one with the same name and an empty disk. Its role may change.
     pub(crate) async fn reinstall(&self, host: usize) {
         self.crash(host);
+        self.install(host, self.administrator(), false).await;
+    }
+
+    /// Starts a host that is off with an empty disk, and lets the administrator node `via` invite it.
+    pub(crate) async fn install(&self, host: usize, via: usize, is_administrator: bool) {
         self.host(host).is_faulty = false;
         std::fs::remove_dir_all(self.cluster.state_dir(self.node(host))).expect("it exists");
         self.restart(host).await;
-        self.join(host).await;
+        self.join(host, via, is_administrator).await;
         let id = self.context(host).await.host.id();
         self.host(host).id = id;
     }
@@ -430,7 +435,7 @@ impl Sim {
     async fn set_up(&self, size: usize) {
         self.start_hosts(size).await;
         for host in self.hosts().filter(|host| *host != self.administrator()) {
-            self.join(host).await;
+            self.join(host, self.administrator(), false).await;
         }
 
         let mut rules = default_rules();
@@ -472,9 +477,9 @@ impl Sim {
         hosts.sort_by_key(|host| ranked.iter().position(|id| *id == host.id));
     }
 
-    async fn join(&self, host: usize) {
-        let via = self.node(self.administrator());
-        let joined = Box::pin(self.cluster.join(self.node(host), via, false)).await;
+    async fn join(&self, host: usize, via: usize, is_administrator: bool) {
+        let (node, via) = (self.node(host), self.node(via));
+        let joined = Box::pin(self.cluster.join(node, via, is_administrator)).await;
         joined.expect("the host joins");
     }
 

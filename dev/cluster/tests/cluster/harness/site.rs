@@ -33,7 +33,7 @@ pub(crate) struct Host {
     /// Its number in the cluster.
     pub(super) node: usize,
     pub(super) id: NodeId,
-    pub(super) name: String,
+    pub(crate) name: String,
     /// The value of all its series of the metric `fault`.
     pub(crate) is_faulty: bool,
     /// The label `unit` of those series. Unit 0 has no label.

@@ -4,10 +4,14 @@ use peermon_backends::prometheus::WriteRequest;
 use peermon_model::{Labels, Timestamp};
 use peermon_platform::HttpRequest;
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 pub(crate) const URL: &str = "http://10.0.1.3/write";
 /// The path at which every address has the metric `scrapes`.
 pub(crate) const COUNTER_PATH: &str = "/counter";
+/// The path at which every address has the metric `constant`, and many series that do not compress.
+pub(crate) const CHURN_PATH: &str = "/churn";
+const CHURN_SERIES: usize = 50;
 
 #[derive(Default)]
 pub(crate) struct Store {
@@ -21,6 +25,8 @@ pub(crate) struct Store {
     pub(crate) sender: usize,
     /// The number of scrapes of each instance.
     pub(crate) scrapes: BTreeMap<String, u32>,
+    /// Changing this replaces the series at [`CHURN_PATH`].
+    pub(crate) generation: u32,
 }
 
 impl Store {
@@ -33,6 +39,9 @@ impl Store {
             self.sender = host;
             return Some((self.write(&request.body), Vec::new()));
         }
+        if request.url.ends_with(CHURN_PATH) {
+            return Some((200, self.churning_series(&request.url).into()));
+        }
         let instance = request
             .url
             .strip_prefix("http://")?
@@ -43,6 +52,16 @@ impl Store {
             200,
             format!("# TYPE scrapes counter\nscrapes {count}\n").into(),
         ))
+    }
+
+    fn churning_series(&self, url: &str) -> String {
+        let hasher = BuildHasherDefault::<DefaultHasher>::new();
+        let line = |series: usize| {
+            let words = (0..36).map(|word| hasher.hash_one((url, self.generation, series, word)));
+            let id = String::from_iter(words.map(|word| format!("{word:016x}")));
+            format!("job_info{{id=\"{id}\"}} 1\n")
+        };
+        String::from_iter((0..CHURN_SERIES).map(line)) + "constant 1\n"
     }
 
     fn write(&mut self, body: &[u8]) -> u16 {

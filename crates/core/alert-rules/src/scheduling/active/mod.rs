@@ -24,6 +24,7 @@ use crate::tracking::tracker::Tracker;
 use pace::{BufferRetry, Pace};
 use peermon_alert_template as template;
 use peermon_api::Alert;
+use peermon_api::history::HistoryGap;
 use peermon_api::query::WindowSeries;
 use peermon_expr::nodeset::fold;
 use peermon_model::memory::{Ledger, Pool};
@@ -203,6 +204,12 @@ pub struct ActiveRule {
     /// Until when the rule's windows lack samples that could not be read or kept. For example, a `[5m]` window is
     /// complete again five minutes after a failed read.
     unread_until: Option<Instant>,
+    /// The period that the buffer's windows lack because this node's store does, and until when they include it.
+    buffer_gap: Option<(HistoryGap, Instant)>,
+    /// The gap in the history that made the last result from the buffer unreliable.
+    buffer_doubt: Option<HistoryGap>,
+    /// The gap in the history that made the last result of a query unreliable.
+    query_doubt: Option<HistoryGap>,
     /// The names of the stopped nodes for which a query has shown that the rule lacks none of their data. The following
     /// queries skip these nodes when they search for gaps.
     nodes_without_gaps: BTreeSet<String>,
@@ -289,6 +296,9 @@ impl ActiveRule {
             was_incomplete: false,
             overflow: None,
             unread_until: None,
+            buffer_gap: None,
+            buffer_doubt: None,
+            query_doubt: None,
             nodes_without_gaps: BTreeSet::new(),
             last_complete: None,
             last_current: None,
@@ -326,7 +336,17 @@ impl ActiveRule {
     /// Returns why this node's last evaluation of the rule failed or was incomplete, or `None` if it fully succeeded.
     pub fn error(&self) -> Option<String> {
         let of_query = || self.query_error.as_ref().map(ToString::to_string);
-        self.error.clone().or_else(of_query)
+        let of_history = || {
+            let gap = HistoryGap::either(self.buffer_doubt, self.query_doubt)?;
+            let effect = match self.rule.is_recording() {
+                true => "its results may be wrong",
+                false => "its result starts no alert",
+            };
+            Some(format!(
+                "{gap}, so {effect}; shorten its window or offset, or keep more history"
+            ))
+        };
+        self.error.clone().or_else(of_query).or_else(of_history)
     }
 
     /// Returns the names of the running nodes whose series were missing from the rule's last query result. Returns
@@ -444,6 +464,7 @@ impl ActiveRule {
             && old.clear == new.clear
             && previous.schedule.phase == Phase::Ready
             && previous.unread_until.is_none()
+            && previous.buffer_gap.is_none()
         {
             self.live = previous.live;
             self.was_incomplete = previous.was_incomplete;
@@ -593,9 +614,19 @@ impl ActiveRule {
         }
         if outcome != WindowsRead::Failed {
             self.unread_until = None;
+            self.buffer_gap = match outcome {
+                WindowsRead::Partial(gap, remaining) => Some((gap, now + remaining)),
+                _ => None,
+            };
             self.schedule.has_new_data = true;
         }
         self.lacks_past(now)
+    }
+
+    /// Returns `gap`, which the history has within the windows of `observation`, if it makes a result unreliable.
+    fn doubt(&self, gap: Option<HistoryGap>, observation: &Observation) -> Option<HistoryGap> {
+        let is_affected = self.rule.is_recording() || Gap::in_history().can_explain(&self.rule);
+        gap.filter(|_| is_affected && !observation.when.matches.is_empty())
     }
 
     fn lacks_past(&self, now: Instant) -> bool {
@@ -728,9 +759,12 @@ impl ActiveRule {
                         .contains(&series_group_of(&self.rule, series))
             });
         }
-        let has_remark = self.query_error.is_some() || self.pace.slowed().is_some();
+        let has_remark = self.query_error.is_some()
+            || self.query_doubt.is_some()
+            || self.pace.slowed().is_some();
         if has_remark && self.groups.select(|progress| progress.by_query).is_empty() {
             self.query_error = None;
+            self.query_doubt = None;
             self.pace = Pace::default();
         }
     }

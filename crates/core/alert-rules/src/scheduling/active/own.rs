@@ -14,7 +14,7 @@ use crate::evaluation::observation::Observation;
 use crate::scheduling::groups::Progress;
 use crate::scheduling::output::RuleOutput;
 use crate::tracking::expansion::Expansion;
-use peermon_model::names::{INSTANCE, NO_INSTANCE};
+use peermon_model::names::{INSTANCE, NO_INSTANCE, STORED_HISTORY};
 use peermon_model::{Instant, Timestamp};
 use peermon_promql::Error;
 use std::time::Duration;
@@ -203,8 +203,15 @@ impl ActiveRule {
         let is_incomplete = has_overflowed || self.stands_in_for_store(round);
 
         let lacks_past = self.lacks_past(round.snapshot.now);
+        self.buffer_gap
+            .take_if(|(_, until)| round.snapshot.now >= *until);
+        let history_gap = self.buffer_gap.map(|(gap, _)| gap);
         if let Ok(observation) = &mut result {
+            self.buffer_doubt = self.doubt(history_gap, observation);
             observation.gaps = round.gaps_in_records(rule);
+            observation
+                .gaps
+                .extend(history_gap.map(|_| Gap::in_history()));
             observation
                 .gaps
                 .extend(lacks_past.then(|| Gap::in_windows(round.snapshot.name, NO_INSTANCE, "")));
@@ -218,6 +225,8 @@ impl ActiveRule {
                 let mut recording = self.recording(eval, observation);
                 if lacks_past {
                     recording.missing = Some([round.snapshot.name.into()].into());
+                } else if history_gap.is_some() {
+                    recording.missing = Some([STORED_HISTORY.into()].into());
                 }
                 effects.outputs.push(RuleOutput::Publish(recording));
             }

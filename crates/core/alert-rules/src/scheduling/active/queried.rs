@@ -418,6 +418,7 @@ impl ActiveRule {
         let is_running = |name: &str| eval.member(name).is_some_and(is_live);
         let silent = names.iter().copied().filter(|name| is_running(name));
         let silent = BTreeSet::from_iter(silent.map(String::from));
+        self.query_doubt = self.doubt(result.history_gap, &result.present);
         self.query_error = (!silent.is_empty()).then_some(QueryError::Incomplete(silent));
 
         if result.inputs.as_ref().is_some_and(|one| !one.is_unknown) {

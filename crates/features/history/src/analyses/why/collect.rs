@@ -119,6 +119,7 @@ async fn explain(
     let mut explanation = Explanation {
         node: name.into(),
         unanswered: found.unanswered.clone(),
+        gap: found.gap,
         ..Explanation::default()
     };
     let (heartbeats, unknown) = with_earlier_heartbeat(scope, name, found, at).await?;

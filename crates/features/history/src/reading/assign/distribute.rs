@@ -3,6 +3,7 @@
 use super::absence;
 use super::catalogues::Places;
 use super::choice::Choice;
+use super::gaps;
 use crate::reading::context::probes::{HOLDER_PROBE_TIMEOUT, Probes};
 use crate::reading::context::scope::{Scope, unanswered};
 use crate::reading::context::task::Task;
@@ -83,6 +84,9 @@ pub(crate) async fn distribute(
         .any(|need| need.latest != Latest::Only)
     {
         distribution.evaluate_remaining().await?;
+    }
+    if task.source != HistorySource::Archive {
+        distribution.find_gap().await;
     }
     Ok(distribution.finish())
 }
@@ -313,6 +317,17 @@ impl Distribution<'_> {
             .collect();
         self.task.absences =
             Arc::new(absence::find(&scope, &missing, start, others, &self.places).await);
+    }
+
+    /// Finds the period for which the stores lack samples. This comes last, because they delete pages all the time.
+    async fn find_gap(&mut self) {
+        let has_failed = |node: &NodeId| self.failed.contains_key(node);
+        let Some(gap) = gaps::find(self.scope, &self.choice, &self.needs, has_failed).await else {
+            return;
+        };
+        let is_archived = archive::is_used(&self.scope.cx, self.task.source)
+            && gap.until.as_millis() <= self.task.evaluator.complete_since().await;
+        self.total.report.gap = (!is_archived).then_some(gap);
     }
 
     /// Returns the period in which missing data of the member `name` could affect the result.

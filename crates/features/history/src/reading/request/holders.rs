@@ -63,7 +63,10 @@ fn combine(views: Vec<CopiesView>) -> Option<CopiesView> {
     let incomplete = BTreeSet::from_iter(views.iter().flat_map(|view| view.incomplete.clone()));
     let stand_ins = BTreeSet::from_iter(views.iter().flat_map(|view| view.stand_ins.clone()));
     let holders = BTreeSet::from_iter(views.iter().flat_map(|view| view.holders.clone()));
+    let shorter = views.iter().flat_map(|view| &view.shorter);
+    let shorter = BTreeMap::from_iter(shorter.map(|copy| (copy.holder.clone(), copy.clone())));
     Some(CopiesView {
+        shorter: shorter.into_values().collect(),
         holders: holders.difference(&incomplete).cloned().collect(),
         incomplete: incomplete.into_iter().collect(),
         stand_ins: stand_ins.into_iter().collect(),

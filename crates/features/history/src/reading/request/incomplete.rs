@@ -7,6 +7,7 @@
 use peermon_api::query::{Evaluate, Evaluation, IncompleteRecord};
 use peermon_model::names::{
     INSTANCE, MISSING_LABEL, NAME_LABEL, RECORD_LABEL, RULE_INCOMPLETE, RULES_INSTANCE,
+    STORED_HISTORY,
 };
 use peermon_model::{Selector, Timestamp};
 use peermon_promql::{Detail, LOOKBACK, Millis, Read};
@@ -99,6 +100,12 @@ fn may_have(holdings: &Holdings, read: &Read) -> bool {
 
 /// Returns the text that warns a user that a rule recorded `record.metric` without the data of `record.nodes`.
 pub(crate) fn warning(record: &IncompleteRecord) -> String {
+    if record.nodes == [STORED_HISTORY] {
+        let metric = &record.metric;
+        return format!(
+            "{metric} was recorded from a window of which the history lacked a part, so the result may be incomplete"
+        );
+    }
     format!(
         "{} did not answer when {} was recorded, so the result may be incomplete",
         record.nodes.join(", "),

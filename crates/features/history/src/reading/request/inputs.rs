@@ -53,6 +53,7 @@ pub(super) async fn serve(
                 .map(|entry| entry.node)
                 .collect(),
             without_history: report.without_history,
+            gap: report.gap,
         })
     };
 

@@ -16,6 +16,7 @@ use crate::reading::types::budget::{QueryBudget, api_error, engine_error};
 use crate::reading::types::node_labels::NodeLabels;
 use crate::reading::types::outcome::{Combination, INLINE_BYTES_MAX, Report};
 use crate::reading::types::window::Window;
+use peermon_api::history::HistoryGap;
 use peermon_api::prometheus::{self, EvaluateAsPrometheus};
 use peermon_api::query::{
     ChartValues, Evaluate, Evaluation, Explain, ExplainedPart, Explanation, IncompleteRecord,
@@ -163,6 +164,7 @@ async fn summarise<T: Send + 'static>(
             infos.extend(misspelling(&query, &scope.cx, &BTreeSet::new()));
         }
         let mut warnings = warnings(&found.unanswered);
+        warnings.extend(found.gap.map(HistoryGap::warning));
         warnings.extend(incomplete.iter().map(incomplete::warning));
         let evaluation = Evaluation {
             result_type: ResultType::Matrix,
@@ -174,6 +176,7 @@ async fn summarise<T: Send + 'static>(
             warnings,
             infos,
             unanswered: found.unanswered,
+            gap: found.gap,
             incomplete,
         };
         output(evaluation, scope.reservation())
@@ -385,6 +388,7 @@ impl Prepared {
             infos.extend(misspelling(&self.query, cx, &report.metrics));
         }
         let warnings = warnings(&report.unanswered).into_iter();
+        let warnings = warnings.chain(report.gap.map(HistoryGap::warning));
         let warnings = warnings.chain(self.incomplete.iter().map(incomplete::warning));
         Ok(Evaluation {
             result_type,
@@ -396,6 +400,7 @@ impl Prepared {
             warnings: warnings.chain(answer.notes.warnings).collect(),
             infos,
             unanswered: report.unanswered,
+            gap: report.gap,
             incomplete: self.incomplete.clone(),
         })
     }

@@ -9,6 +9,7 @@ use crate::reading::types::node_labels::NodeLabels;
 use crate::reading::types::outcome::Report;
 use crate::reading::types::window::Window;
 use peermon_api::Error;
+use peermon_api::history::HistoryGap;
 use peermon_model::{SeriesKey, Timestamp};
 use peermon_promql::{self as promql, Plan, Read, Storage, Visitor};
 use peermon_runtime::Reservation;
@@ -46,6 +47,7 @@ impl Rest {
                 rest.add(read.index, &part)?;
             }
 
+            report.gap = HistoryGap::either(report.gap, scan.gap);
             for entry in scan.unanswered.drain(..) {
                 report.add_unanswered(entry);
             }

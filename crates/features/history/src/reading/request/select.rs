@@ -9,8 +9,9 @@ use crate::reading::context::evaluator::TIMEOUT_MAX;
 use crate::reading::context::scope::{Scope, time_range};
 use crate::reading::context::task::Task;
 use crate::reading::types::assignment::Work;
+use crate::reading::types::outcome::Report;
 use crate::reading::types::window::{SampleRead, Window};
-use peermon_api::history::{HistorySource, UnansweredNode};
+use peermon_api::history::{HistoryGap, HistorySource, UnansweredNode};
 use peermon_api::select::{Select, SelectedSeries, Selection, check_selectors};
 use peermon_api::{Caller, Error};
 use peermon_model::{Selector, SeriesKey};
@@ -34,6 +35,7 @@ const POSITION_BYTES: usize = 40;
 pub(crate) struct Selected {
     pub(crate) series: BTreeMap<SeriesKey, SeriesData>,
     pub(crate) unanswered: Vec<UnansweredNode>,
+    pub(crate) gap: Option<HistoryGap>,
     /// The reservation for `series`, which must be kept for as long as the series are in memory.
     pub(crate) memory: Reservation,
 }
@@ -89,6 +91,7 @@ pub(crate) async fn select(
     Ok(Selected {
         series,
         unanswered: scan.unanswered,
+        gap: scan.gap,
         memory,
     })
 }
@@ -112,6 +115,7 @@ impl Selected {
         Selection {
             series: series.collect(),
             unanswered: self.unanswered,
+            gap: self.gap,
         }
     }
 }
@@ -121,8 +125,10 @@ impl Selected {
 pub(crate) struct Scan {
     /// The nodes that did not answer. It is complete once [`Scan::next`] has returned `None`.
     pub(crate) unanswered: Vec<UnansweredNode>,
+    /// The period for which the stores lack samples, which is known from the same moment.
+    pub(crate) gap: Option<HistoryGap>,
     parts: mpsc::Receiver<TieredSeries>,
-    task: Option<AbortOnDropHandle<Result<Vec<UnansweredNode>, Error>>>,
+    task: Option<AbortOnDropHandle<Result<Report, Error>>>,
     /// For each series, the timestamp of the last sample that [`Scan::next`] has returned. The key is a hash of the
     /// series' key. `without_repeats` uses this to drop samples that arrive twice.
     positions: HashMap<u64, Millis>,
@@ -162,10 +168,11 @@ impl Scan {
         let work = async move {
             let _memory = request_memory;
             let total = distribute(&task, &scope, Instant::now() + TIMEOUT_MAX).await?;
-            Ok(total.report.unanswered)
+            Ok(total.report)
         };
         Ok(Scan {
             unanswered: Vec::new(),
+            gap: None,
             parts,
             task: (!is_empty)
                 .then(|| AbortOnDropHandle::new(peermon_platform::spawn(Box::pin(work)))),
@@ -185,7 +192,8 @@ impl Scan {
         }
         if let Some(task) = self.task.take() {
             let failed = |error| Error::Unavailable(format!("the read failed: {error}"));
-            self.unanswered = task.await.map_err(failed)??;
+            let report = task.await.map_err(failed)??;
+            (self.unanswered, self.gap) = (report.unanswered, report.gap);
         }
         Ok(None)
     }

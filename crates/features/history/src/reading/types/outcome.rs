@@ -2,7 +2,7 @@
 
 use super::budget::{QueryBudget, api_error};
 use peermon_api::Error;
-use peermon_api::history::UnansweredNode;
+use peermon_api::history::{HistoryGap, UnansweredNode};
 use peermon_model::NodeId;
 use peermon_promql::{self as promql, Budget, Combiner, Part, Partial};
 use serde::{Deserialize, Serialize};
@@ -50,6 +50,9 @@ pub(crate) struct Report {
     /// The names of the nodes that the query needed, but that have history disabled. They are also listed in
     /// `unanswered`, unless the query asks only for current values, which such a node supplies from its bus.
     pub(crate) without_history: BTreeSet<String>,
+    /// The period for which the stores lack samples that the query may select. Only the asking node finds that out.
+    #[serde(skip)]
+    pub(crate) gap: Option<HistoryGap>,
 }
 
 /// The result of a survey: the instances of which a node stores data for one query.
@@ -68,6 +71,7 @@ pub(crate) struct Finding {
 
 impl Report {
     pub(crate) fn merge(&mut self, other: Report) {
+        self.gap = HistoryGap::either(self.gap, other.gap);
         self.failed.extend(other.failed);
         self.surveyed.extend(other.surveyed);
         self.metrics.extend(other.metrics);

@@ -1,0 +1,226 @@
+//! Deletes what a node has recorded, at an administrator's request.
+//!
+//! The request is a cluster setting, so a holder that is off now deletes its copy when it returns.
+
+use crate::api::{DeleteHistory, RecordedHistory, RecordedHistoryQuery};
+use crate::replication::ring;
+use crate::store::worker::Worker;
+use peermon_api::history::QUERY_TIMEOUT;
+use peermon_api::statement::SettingKey;
+use peermon_api::{Call, Caller, Error, Route};
+use peermon_model::names::{JOB, UP};
+use peermon_model::{NodeId, Selector, Timestamp};
+use peermon_runtime::{Authority, Context, Draft, Edit, is_live, now};
+use peermon_storage::{Listing, SeriesFilter, Store};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The requests, by the ID of the node whose history they delete.
+const DELETIONS: SettingKey<Deletion> = SettingKey::new("deleted-history/");
+/// How long a request waits for holders that are off.
+const LIFETIME: Duration = Duration::from_hours(90 * 24);
+const RETRY_PAUSE: Duration = Duration::from_secs(15);
+/// The shortest start of an ID that selects a node.
+const ID_DIGITS_MIN: usize = 4;
+/// The most installations that one request deletes.
+const NODES_MAX: usize = 256;
+
+#[derive(Serialize, Deserialize)]
+struct Deletion {
+    /// What the node records after this time is kept. `None` for a revoked node, which cannot return.
+    until: Option<Timestamp>,
+}
+
+/// Asks a node what its store has of the nodes with this name or ID.
+#[derive(Serialize, Deserialize)]
+struct ListRecorded {
+    node: String,
+}
+
+impl Call for ListRecorded {
+    type Response = Vec<RecordedHistory>;
+    const ROUTE: Route = Route::peer("history/list-recorded")
+        .costly()
+        .timeout(QUERY_TIMEOUT);
+}
+
+pub(crate) fn start(cx: &Context, worker: &Worker) {
+    cx.router.call(cx, describe);
+    cx.router.call(cx, delete);
+    cx.router.peer_call(worker, list_recorded);
+    if worker.is_enabled() {
+        let state = (cx.clone(), worker.clone());
+        cx.supervise("history deletion", &state, |(cx, worker)| {
+            follow(cx, worker)
+        });
+    }
+}
+
+async fn describe(
+    cx: Context,
+    _: Caller,
+    query: RecordedHistoryQuery,
+) -> Result<Vec<RecordedHistory>, Error> {
+    let table = cx.host.table();
+    let request = ListRecorded { node: query.node };
+    let mut by_id = BTreeMap::<NodeId, RecordedHistory>::new();
+    for (holder, answer) in cx.fan_out(ring::live_nodes(&table), &request).await {
+        // A list that lacks a store could understate what is lost.
+        let logs = answer.map_err(|error| {
+            let name = table
+                .node(&holder)
+                .map_or_else(|| holder.short(), |node| node.record.name.to_string());
+            Error::Unavailable(format!(
+                "cannot ask {name} which history it has: {error}; try again"
+            ))
+        })?;
+        for log in logs {
+            let known = by_id.entry(log.id).or_insert_with(|| log.clone());
+            known.is_running = table.node(&log.id).is_some_and(is_live);
+            known.since = known.since.min(log.since);
+            known.until = known.until.max(log.until);
+            known.bytes = known.bytes.max(log.bytes);
+            known.imports = known.imports.max(log.imports);
+            for (job, targets) in log.jobs {
+                let most = known.jobs.entry(job).or_default();
+                *most = targets.max(*most);
+            }
+        }
+    }
+    Ok(by_id.into_values().collect())
+}
+
+async fn list_recorded(
+    worker: Worker,
+    _: NodeId,
+    request: ListRecorded,
+) -> Result<Vec<RecordedHistory>, Error> {
+    if !worker.is_enabled() {
+        return Ok(Vec::new());
+    }
+    let text = request.node;
+    let mut logs = worker.run(|store| Ok(store.summaries())).await?;
+    logs.retain(|log| {
+        log.name == text
+            || (text.len() >= ID_DIGITS_MIN && log.author.to_string().starts_with(&text))
+    });
+
+    let mut found = Vec::new();
+    for log in logs {
+        let Some((since, until)) = log.since.zip(log.until) else {
+            continue;
+        };
+        found.push(RecordedHistory {
+            jobs: polled_jobs(&worker, log.author).await?,
+            id: log.author,
+            name: log.name,
+            is_running: false,
+            since: Timestamp::from_millis(since),
+            until: Timestamp::from_millis(until),
+            bytes: log.bytes,
+            imports: log.imports as u32,
+        });
+    }
+    Ok(found)
+}
+
+/// Counts the targets of each job of which a log has polls.
+async fn polled_jobs(worker: &Worker, author: NodeId) -> Result<BTreeMap<String, u32>, Error> {
+    let filter = SeriesFilter {
+        selectors: vec![Selector::named(UP)],
+        ..SeriesFilter::default()
+    };
+    let mut listing = Listing::new(filter).of_log(author);
+    let mut targets = BTreeMap::<String, BTreeSet<String>>::new();
+    while !listing.is_done() {
+        let page;
+        (page, listing) = worker.resume(listing, Store::list_series).await?;
+        for (series, _) in page {
+            let job = series.key.label(JOB);
+            if !job.is_empty() {
+                targets
+                    .entry(job.into())
+                    .or_default()
+                    .insert(series.key.target.clone());
+            }
+        }
+    }
+    Ok(targets
+        .into_iter()
+        .map(|(job, names)| (job, names.len() as u32))
+        .collect())
+}
+
+async fn delete(cx: Context, caller: Caller, request: DeleteHistory) -> Result<(), Error> {
+    if !(1..=NODES_MAX).contains(&request.nodes.len()) {
+        return Err(Error::BadRequest(format!(
+            "`nodes` must have 1 to {NODES_MAX} node IDs"
+        )));
+    }
+    let table = cx.host.table();
+    let revoked = cx.host.revoked().borrow().clone();
+    let mut members = request
+        .nodes
+        .iter()
+        .filter(|id| !revoked.contains(id))
+        .filter_map(|id| table.node(id));
+    if let Some(node) = members.find(|node| is_live(node)) {
+        let name = &node.record.name;
+        return Err(Error::Conflict(format!(
+            "{name} is running and has its own history; stop it or revoke it first"
+        )));
+    }
+    cx.edit(&caller, &request, &()).await
+}
+
+impl Edit for DeleteHistory {
+    type Facts = ();
+    type Outcome = ();
+
+    fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<(), Error> {
+        draft.require(Authority::Delegate, "delete history")?;
+        for id in &self.nodes {
+            let is_revoked = draft.trust().revoked().contains_key(id);
+            let deletion = Deletion {
+                until: (!is_revoked).then(|| draft.time()),
+            };
+            draft.set_until(
+                format!("{DELETIONS}{id}"),
+                &deletion,
+                Some(draft.time() + LIFETIME),
+            )?;
+        }
+        Ok(())
+    }
+}
+
+/// Applies the requests to the store, now and whenever they change.
+async fn follow(cx: Context, worker: Worker) {
+    let mut settings = cx.settings.watch();
+    let mut applied = BTreeMap::new();
+    loop {
+        let requests = settings.borrow_and_update().list(DELETIONS);
+        let wanted = BTreeMap::from_iter(requests.into_iter().filter_map(|(id, deletion)| {
+            Some((
+                id.parse::<NodeId>().ok()?,
+                deletion.until.map_or(i64::MAX, Timestamp::as_millis),
+            ))
+        }));
+        if wanted != applied {
+            let request = wanted.clone();
+            if let Err(error) = worker
+                .run(move |store| store.erase(request, crate::seconds(now())))
+                .await
+            {
+                tracing::warn!(%error, "cannot delete the history that an administrator asked to; retrying");
+                tokio::time::sleep(RETRY_PAUSE).await;
+                continue;
+            }
+            applied = wanted;
+        }
+        if settings.changed().await.is_err() {
+            return;
+        }
+    }
+}
