@@ -7,6 +7,7 @@
 )]
 
 mod comparisons;
+mod cycles;
 mod hygiene;
 mod layers;
 mod metadata;
@@ -27,6 +28,11 @@ const CHECKS: &[Check] = &[
         name: "layers",
         description: "dependencies point to lower layers, and sans-IO crates do no I/O",
         run: layers::check,
+    },
+    Check {
+        name: "cycles",
+        description: "the modules of a crate do not import each other in a cycle",
+        run: cycles::check,
     },
     Check {
         name: "comparisons",
