@@ -115,7 +115,8 @@ fn describe_readers(view: &SecretsView) -> String {
     sanitise(&format!("{audience} {readers} can read them."))
 }
 
-/// Says whom the secrets are for, of the settings whose keys `is_wanted` accepts.
+/// Says whom the secrets are for, of the settings whose keys `is_wanted` accepts. It says nothing if they are
+/// for the members that stay on, and all members do.
 pub(super) fn describe_audiences(
     daemon: &dyn Connection,
     is_wanted: impl Fn(&str) -> bool,
@@ -126,10 +127,21 @@ pub(super) fn describe_audiences(
             settings.entry(view.audience).or_default().insert(key);
         }
     }
+    if settings.contains_key(&Audience::StayOn) && !has_ephemeral_member(daemon)? {
+        settings.remove(&Audience::StayOn);
+    }
     let texts = settings.iter();
     Ok(texts
         .map(|(audience, keys)| sanitise(&describe_audience(*audience, keys)))
         .collect())
+}
+
+fn has_ephemeral_member(daemon: &dyn Connection) -> Result<bool, Failure> {
+    let nodes = daemon.call(&peermon_api::NodesQuery::default())?;
+    let is_true = |value: &peermon_api::FactValue| matches!(value, peermon_api::FactValue::Text(text) if text == "true");
+    Ok(nodes
+        .iter()
+        .any(|node| node.facts.get("label.ephemeral").is_some_and(is_true)))
 }
 
 fn describe_audience(audience: Audience, settings: &BTreeSet<String>) -> String {

@@ -180,7 +180,10 @@ fn keys_and_duties_pass_to_new_servers_but_not_to_workstations() -> Result<()> {
         hook.url("")
     ));
     let added = combined_output(&mut old.command(&add))?;
-    contains(&added, "for the members that stay on")?;
+    assert!(
+        !added.contains("members that stay on"),
+        "no member is labelled ephemeral: {added}"
+    );
     old.run(&add)?;
     old.run(&signed(&format!(
         "source add http {}?{MARK} --name web --interval 1s",

@@ -9,6 +9,7 @@ use crate::{Failure, signals};
 use owo_colors::Style;
 use peermon_api::ConnectionExt;
 use peermon_model::input::{self, InputError};
+use peermon_model::names::NODE_JOB;
 use peermon_model::units;
 use peermon_sources::api::{
     AddSource, ListSources, RemoveSource, SourceDefinition, SourceState, SourceTest, SourceView,
@@ -142,6 +143,13 @@ pub(crate) fn run(
                 output.hint(
                     "Any node may poll it. If the device answers only some, add the source again \
                      with --replace and --nodes.",
+                )?;
+            }
+            if view.name == NODE_JOB {
+                output.hint(
+                    "warning: the nodes' own metrics also have job=\"node\", so a query counts a \
+                     machine twice if this source scrapes its node_exporter; remove the source, or \
+                     add it with another --name",
                 )?;
             }
             if let Some(warning) = &view.error {
