@@ -76,7 +76,12 @@ async function build(page) {
   await click(page, "Edit");
   const dialog = page.getByRole("dialog", { name: "Panel editor" });
   await page.getByRole("button", { name: "Edit panel" }).first().press("Enter");
-  assert.equal(await dialog.getByLabel("Metric or PromQL").inputValue(), "cpu.busy");
+  const query = dialog.locator(".cm-content");
+  assert.equal(await query.innerText(), "cpu.busy");
+  await query.fill("cpu.bu");
+  await dialog.getByRole("option", { name: /^cpu\.busy/ }).waitFor();
+  await page.keyboard.press("Tab");
+  assert.equal(await query.innerText(), "cpu.busy");
   await dialog.getByLabel("Title").fill("Processors");
   await dialog.getByLabel("Width").fill("16");
   await page.keyboard.press("Enter");

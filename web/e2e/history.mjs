@@ -71,11 +71,18 @@ try {
 
   // The sample history has a crash three hours ago.
   const crash = Math.round(Date.now() / 1000) - 3 * 3600;
-  await page.goto(`${base}/#/node/replay-busy-compute?from=${crash - 3600}&to=${crash + 3600}`);
+  await page.goto(`${base}/#/node/replay-busy-compute?from=${crash - 9000}&to=${crash + 1800}`);
   const diagnosis = page.getByLabel("Diagnosis");
   await diagnosis.getByText("The likely cause is sample-train").waitFor();
   await diagnosis.getByText("Evidence at").click();
   await diagnosis.getByRole("row", { name: /memory usage.*sample-train/ }).waitFor();
+  await page
+    .locator(".u-over")
+    .first()
+    .click({ position: { x: 20, y: 20 } });
+  await diagnosis.getByText("Found no cause").waitFor();
+  await diagnosis.getByRole("button", { name: "Find the worst moment" }).click();
+  await diagnosis.getByText("The likely cause is sample-train").waitFor();
 
   demo.nodes.get("replay-file-server").signal("SIGKILL");
   await page.goto(`${base}/#/node/replay-file-server?last=600`);

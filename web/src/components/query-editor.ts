@@ -1,14 +1,17 @@
-// The PromQL editor. It is large, so it is loaded when the Explorer opens.
+// The PromQL editor. It is large, so it is loaded when a page first shows it.
 
 import {
+  acceptCompletion,
   autocompletion,
   closeBrackets,
   closeCompletion,
   completionKeymap,
+  moveCompletionSelection,
+  selectedCompletionIndex,
 } from "@codemirror/autocomplete";
 import { defaultKeymap, history, historyKeymap, insertNewline } from "@codemirror/commands";
 import { bracketMatching, HighlightStyle, syntaxHighlighting } from "@codemirror/language";
-import { EditorView, keymap } from "@codemirror/view";
+import { EditorView, keymap, placeholder } from "@codemirror/view";
 import { tags } from "@lezer/highlight";
 import {
   type CompleteStrategy,
@@ -16,9 +19,9 @@ import {
   type PrometheusClient,
   PromQLExtension,
 } from "@prometheus-io/codemirror-promql";
-import { daemonTime } from "../../api/client";
-import { query } from "../../api/endpoints";
-import { selectorOf, shortName } from "../../series";
+import { daemonTime } from "../api/client";
+import { query } from "../api/endpoints";
+import { selectorOf, shortName } from "../series";
 
 /** Completion offers what had samples this recently. */
 const RECENT_SECONDS = 86_400;
@@ -31,21 +34,26 @@ export interface Editor {
   destroy(): void;
 }
 
-/** Creates an editor in `host`. Enter submits the query, and Shift-Enter starts a line. */
-export function createEditor(
-  host: HTMLElement,
-  label: string,
-  text: string,
-  submit: () => void,
-): Editor {
+export interface EditorOptions {
+  label: string;
+  text: string;
+  placeholder: string;
+  onInput: (text: string) => void;
+  /** Makes Enter submit the query. Shift-Enter then starts a line. */
+  onSubmit: (() => void) | undefined;
+}
+
+/** Creates an editor in `host`. */
+export function createEditor(host: HTMLElement, options: EditorOptions): Editor {
+  const { label, text, onInput, onSubmit } = options;
   // The daemon reports errors, because the library does not know peermon's dots and units.
   const promql = new PromQLExtension()
     .activateLinter(false)
     .setComplete({ completeStrategy: completion(completionSource()) });
   const run = (view: EditorView) => {
     closeCompletion(view);
-    submit();
-    return true;
+    onSubmit?.();
+    return onSubmit !== undefined;
   };
   // The content security policy forbids the style element that CodeMirror adds to a document. In a
   // shadow root, it uses a constructed style sheet instead.
@@ -59,9 +67,10 @@ export function createEditor(
       bracketMatching(),
       closeBrackets(),
       // Without a preselected completion, Enter submits what was typed.
-      autocompletion({ selectOnOpen: false }),
+      autocompletion({ selectOnOpen: false, interactionDelay: 0 }),
       keymap.of([
         ...completionKeymap,
+        { key: "Tab", run: complete },
         { key: "Enter", run, shift: insertNewline },
         ...defaultKeymap,
         ...historyKeymap,
@@ -70,6 +79,10 @@ export function createEditor(
       syntaxHighlighting(HIGHLIGHTING),
       EditorView.domEventHandlers({ beforeinput: typeOverSelection }),
       EditorView.lineWrapping,
+      EditorView.updateListener.of(({ docChanged, state }) => {
+        if (docChanged) onInput(state.doc.toString());
+      }),
+      options.placeholder ? placeholder(options.placeholder) : [],
       EditorView.contentAttributes.of({ "aria-label": label }),
       THEME,
     ],
@@ -80,6 +93,12 @@ export function createEditor(
     focus: () => view.focus(),
     destroy: () => view.destroy(),
   };
+}
+
+/** Accepts the selected suggestion, or else the first. Without any, Tab leaves the editor. */
+function complete(view: EditorView): boolean {
+  if (selectedCompletionIndex(view.state) === null) moveCompletionSelection(true)(view);
+  return acceptCompletion(view);
 }
 
 /** Chromium would give the new text the old colour as an inline style, which the policy forbids. */
@@ -158,7 +177,14 @@ const HIGHLIGHTING = HighlightStyle.define([
 ]);
 
 const THEME = EditorView.theme({
-  "&": { border: "1px solid var(--line)", borderRadius: "7px", fontSize: "12.5px" },
+  "&": {
+    background: "var(--panel)",
+    border: "1px solid var(--line)",
+    borderRadius: "7px",
+    color: "var(--text)",
+    fontSize: "12.5px",
+  },
+  ".cm-placeholder": { color: "var(--muted)" },
   "&.cm-focused": { outline: "2px solid var(--accent)", outlineOffset: "2px" },
   ".cm-scroller": { fontFamily: "var(--mono)", lineHeight: "22px" },
   ".cm-content": { caretColor: "var(--text)" },

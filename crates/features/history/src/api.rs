@@ -246,8 +246,14 @@ pub struct UserTotals {
 pub struct WhyQuery {
     /// The node's name or ID. Defaults to the local node.
     pub node: Option<String>,
-    /// Unix seconds. Defaults to now.
+    /// The time to examine, in Unix seconds. Defaults to now, unless a period is given.
     pub at: Option<Timestamp>,
+    /// The start of a period whose worst moment is examined, in Unix seconds.
+    pub from: Option<Timestamp>,
+    /// Its end in Unix seconds. Defaults to now.
+    pub to: Option<Timestamp>,
+    /// Its length in seconds, instead of `from`.
+    pub last: Option<f64>,
 }
 
 impl Call for WhyQuery {
@@ -262,6 +268,9 @@ pub struct Explanation {
     pub node: String,
     /// The time that was examined, in Unix seconds. For a stopped node, that of its last data.
     pub time: Timestamp,
+    /// Whether the present was examined.
+    #[serde(default)]
+    pub is_now: bool,
     /// The answer, in one to five short lines.
     pub summary: Vec<String>,
     /// The period without data that includes the requested time, if the node had stopped.

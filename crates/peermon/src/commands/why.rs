@@ -1,5 +1,5 @@
 use crate::Failure;
-use crate::cli::SubjectArg;
+use crate::cli::{PeriodArgs, SubjectArg};
 use crate::clock::{format_time, parse_past_time};
 use crate::each_node::each_node;
 use crate::output::{Cell, Column, Output, Table, percent, sanitise, wrap};
@@ -15,18 +15,22 @@ const DIFFERENCES_MAX: usize = 8;
 ///
 /// Names the saturated resource, when that began, the programs and users responsible, and nearby
 /// events and alerts. For a node that is down, it examines the last data that other nodes copied.
+/// Given a period, it examines the worst moment in it.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
   peermon why node-7
   peermon why node-7 --at 03:00
+  peermon why node-7 --since 22:00 --until 06:00
   peermon why node-7 --json | jq '.resources[] | select(.saturated)'")]
 pub(crate) struct Args {
     #[command(flatten)]
     nodes: SubjectArg,
     /// Examine this time: 03:00, 'yesterday 22:00' or 2h (ago) [default: now]
-    #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_past_time, conflicts_with_all = ["start", "until"])]
     at: Option<Timestamp>,
+    #[command(flatten)]
+    period: PeriodArgs,
     /// Print a JSON object: summary, outage, resources, differences, kernel_warnings, events
     #[arg(long)]
     json: bool,
@@ -48,10 +52,19 @@ fn report(
     let found = client.call(&WhyQuery {
         node: node.map(String::from),
         at: args.at,
+        from: args.period.start.since,
+        to: args.period.end(),
+        last: args.period.start.last,
     })?;
     if args.json {
         output.json(&found)?;
     } else {
+        if args.at.is_none()
+            && !found.is_now
+            && found.resources.iter().any(|one| one.saturated.is_some())
+        {
+            output.line(&format!("At {}:", format_time(found.time)))?;
+        }
         print(&found, output)?;
     }
     warn_gap(found.gap, output)?;

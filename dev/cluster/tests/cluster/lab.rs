@@ -50,7 +50,7 @@ fn time_after_the_end_of_a_copy_is_unknown() {
                 0,
                 WhyQuery {
                     node: Some(name),
-                    at: None,
+                    ..WhyQuery::default()
                 },
             )
             .await;

@@ -37,7 +37,7 @@ export function setParameters(changes: object): void {
 }
 
 export const setRange = (range: Range | null) =>
-  setParameters({ last: null, from: null, to: null, ...range });
+  setParameters({ last: null, from: null, to: null, at: null, ...range });
 
 export function useHistory(query: string, nodes: string | null, range: Range) {
   const large = !nodes && table.nodes.size > LARGE_CLUSTER;

@@ -1,5 +1,6 @@
 // Marks the events that explain a change in a chart, such as an alert or a node going down.
 
+import type { Signal } from "@preact/signals";
 import { createContext } from "preact";
 import type uPlot from "uplot";
 import * as u from "../../units";
@@ -8,6 +9,14 @@ import type { StoredEvent } from "../history/api";
 
 /** The events for the charts inside the provider. */
 export const Markers = createContext<StoredEvent[] | undefined>(undefined);
+
+/** The moment that a page examines, in Unix seconds, and how a click on a chart chooses another. */
+export interface Examined {
+  time: Signal<number | null>;
+  choose(time: number): void;
+}
+
+export const Moment = createContext<Examined | undefined>(undefined);
 
 /** The height of the strip above a plot that holds the markers. */
 export const STRIP_PIXELS = 14;
@@ -82,6 +91,17 @@ export function drawMarkers(plot: uPlot, markers: Marker[]) {
     if (fitsRight || left > usedUntil) ctx.fillText(label, fitsRight ? right : left, -1);
     usedUntil = fitsRight ? right + width + 5 : x + 6;
   }
+  ctx.restore();
+}
+
+/** Draws a line at the examined moment. */
+export function drawMoment(plot: uPlot, time: number) {
+  const { ctx, bbox } = plot;
+  const x = plot.valToPos(time, "x", true);
+  if (!(x >= bbox.left && x <= bbox.left + bbox.width)) return;
+  ctx.save();
+  ctx.fillStyle = css("--accent");
+  ctx.fillRect(x - devicePixelRatio, bbox.top, 2 * devicePixelRatio, bbox.height);
   ctx.restore();
 }
 

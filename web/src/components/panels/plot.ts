@@ -9,8 +9,11 @@ import { type StoredEvent, setRange } from "../history/api";
 import {
   describeMarkers,
   drawMarkers,
+  drawMoment,
+  type Examined,
   type Marker,
   Markers,
+  Moment,
   placeMarkers,
   STRIP_PIXELS,
 } from "./markers";
@@ -37,11 +40,12 @@ export function usePlot(options: () => PlotOptions, shape: string, data: uPlot.A
   const [hover, setHover] = useState<number | null>(null);
   const events = useRef<StoredEvent[] | undefined>(undefined);
   events.current = useContext(Markers);
+  const examined = useContext(Moment);
 
   useLayoutEffect(() => {
     const element = container.current!;
     const size = () => ({ width: element.clientWidth, height: element.clientHeight });
-    const completed = complete(options(), events, setHover);
+    const completed = complete(options(), events, examined, setHover);
     const created = new uPlot({ ...size(), ...completed }, data, element);
     plot.current = created;
     const observer = new ResizeObserver(() => {
@@ -57,7 +61,7 @@ export function usePlot(options: () => PlotOptions, shape: string, data: uPlot.A
     // uPlot reads colours once.
   }, [shape, dark.value]);
 
-  useLayoutEffect(() => plot.current!.setData(data), [data, events.current]);
+  useLayoutEffect(() => plot.current!.setData(data), [data, events.current, examined?.time.value]);
   return { container, hover };
 }
 
@@ -72,6 +76,7 @@ export const distinct = (labels: string[]) =>
 function complete(
   { series, bands, range, axis, draw, describe }: PlotOptions,
   events: { current: StoredEvent[] | undefined },
+  examined: Examined | undefined,
   setHover: (index: number | null) => void,
 ): Omit<uPlot.Options, "width" | "height"> {
   const common = {
@@ -88,6 +93,20 @@ function complete(
     const width = p.bbox.width / devicePixelRatio;
     markers = placeMarkers(events.current ?? [], (time) => p.valToPos(time, "x"), width);
     drawMarkers(p, markers);
+    const time = examined?.time.peek();
+    if (time) drawMoment(p, time);
+  }
+
+  function addOverlays(p: uPlot) {
+    p.over.append(tip, eventTip);
+    let pressedAt = 0;
+    p.over.addEventListener("mousedown", (event) => {
+      pressedAt = event.clientX;
+    });
+    p.over.addEventListener("mouseup", ({ button, clientX }) => {
+      if (button !== 0 || Math.abs(clientX - pressedAt) >= DRAG_MIN_PIXELS) return;
+      examined?.choose(p.posToVal(clientX - p.over.getBoundingClientRect().left, "x"));
+    });
   }
 
   function showCursor(p: uPlot) {
@@ -119,7 +138,7 @@ function complete(
       points: { size: 6 },
     },
     hooks: {
-      init: [(p) => p.over.append(tip, eventTip)],
+      init: [addOverlays],
       draw: draw ? [draw, showMarkers] : [showMarkers],
       setCursor: [showCursor],
       setSelect: [zoomToSelection],

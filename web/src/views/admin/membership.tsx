@@ -22,7 +22,8 @@ async function deleteHistory(node: string) {
   ];
   const period = `${localTime(log.since)} to ${localTime(log.until)}`;
   const question = `Delete what ${log.name} recorded from ${period}? This cannot be undone.`;
-  if (confirm([question, ...lost].join("\n- "))) await control("history/delete", { nodes: [log.id] });
+  if (confirm([question, ...lost].join("\n- ")))
+    await control("history/delete", { nodes: [log.id] });
 }
 
 export function Members() {
@@ -49,26 +50,24 @@ export function Members() {
         member.synchronised === null ? DASH : member.synchronised ? "current" : "syncing",
         member.this ? (
           <span class="dim">local node</span>
+        ) : member.role === "revoked" ? (
+          <Action list={list} label="Delete history" run={() => deleteHistory(member.id)} />
         ) : (
-          member.role === "revoked" ? (
-            <Action list={list} label="Delete history" run={() => deleteHistory(member.id)} />
-          ) : (
-            <>
+          <>
+            <Action
+              list={list}
+              label="Revoke"
+              question={`Exclude ${member.name} from the cluster? This cannot be undone. Its history is kept.`}
+              run={() => revoke(member.id)}
+            />
+            {["down", "stopped", "off"].includes(member.state ?? "") && (
               <Action
                 list={list}
-                label="Revoke"
-                question={`Exclude ${member.name} from the cluster? This cannot be undone. Its history is kept.`}
-                run={() => revoke(member.id)}
+                label="Forget"
+                run={() => control("members/forget", { node: member.id })}
               />
-              {["down", "stopped", "off"].includes(member.state ?? "") && (
-                <Action
-                  list={list}
-                  label="Forget"
-                  run={() => control("members/forget", { node: member.id })}
-                />
-              )}
-            </>
-          )
+            )}
+          </>
         ),
       ]}
     >

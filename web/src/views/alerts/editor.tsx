@@ -3,6 +3,7 @@
 import { useEffect, useState } from "preact/hooks";
 import { control, useAction, useQuery } from "../../api/endpoints";
 import { Prose } from "../../components";
+import { QueryInput } from "../../components/query-input";
 import * as u from "../../units";
 import { chartUrl, type Preview, type Rule, SEVERITIES, type Severity } from "./api";
 
@@ -61,17 +62,16 @@ export function Editor(props: {
       onInput={({ currentTarget: { value } }) => setDraft((old) => ({ ...old, [field]: value }))}
     />
   );
-  // An input would remove the line breaks of a query from a rule file.
-  const query = (field: "when" | "clear", hint: string) => (
-    <textarea
-      class="code"
-      rows={Math.max(2, (draft[field] ?? "").split("\n").length)}
-      value={draft[field] ?? ""}
-      placeholder={hint}
-      spellcheck={false}
-      required={field === "when"}
-      onInput={({ currentTarget: { value } }) => setDraft((old) => ({ ...old, [field]: value }))}
-    />
+  const query = (field: "when" | "clear", label: string, hint: string) => (
+    <label class="half">
+      {label}
+      <QueryInput
+        label={label}
+        value={draft[field] ?? ""}
+        placeholder={hint}
+        onInput={(text) => setDraft((old) => ({ ...old, [field]: text }))}
+      />
+    </label>
   );
 
   return (
@@ -98,10 +98,8 @@ export function Editor(props: {
         </select>
       </label>
       <label>Must hold for {input("for", "5m")}</label>
-      <label class="half">
-        Fire when {query("when", "avg_over_time(mem.available[5m]) < 1GiB")}
-      </label>
-      <label class="half">Clear when (optional) {query("clear", "")}</label>
+      {query("when", "Fire when", "avg_over_time(mem.available[5m]) < 1GiB")}
+      {query("clear", "Clear when (optional)", "")}
       <label class="half">
         Message (optional; can use {"{{ $labels.instance }} and {{ $valueWithUnit }}"}){" "}
         {input("message", "")}

@@ -12,6 +12,7 @@ import { NEARLY_FULL } from "../../components/panels/common";
 import { format, NAMED_COLOURS } from "../../components/panels/lines";
 import type { Scope } from "../../components/panels/load";
 import type { Panel, PanelType } from "../../components/panels/types";
+import { QueryInput } from "../../components/query-input";
 
 const TYPING_PAUSE_MS = 500;
 const PREVIEW_SIZE = { width: 24, height: 8 };
@@ -77,7 +78,7 @@ export function PanelEditor(props: {
           <Thresholds panel={panel} update={update} />
         </div>
         <div class="editor-row editor-buttons">
-          <button type="submit" class="primary">
+          <button type="submit" class="primary" disabled={complete(panel).queries.length === 0}>
             Apply
           </button>
           <button type="button" onClick={() => dialog.current!.close()}>
@@ -111,14 +112,11 @@ function Queries({ panel: { queries }, update }: Fields) {
         <div class="editor-row" key={index}>
           <label class="wide">
             Metric or PromQL
-            <textarea
-              class="code"
-              rows={2}
-              required={index === 0}
-              spellcheck={false}
+            <QueryInput
+              label="Metric or PromQL"
               placeholder="cpu.busy"
               value={expr}
-              onInput={(event) => set(index, { expr: event.currentTarget.value })}
+              onInput={(text) => set(index, { expr: text })}
             />
           </label>
           <label>

@@ -1,38 +1,20 @@
-// The field for the Explorer's query. It is a plain input until the editor has loaded.
+// The field for the Explorer's query, which runs when it is submitted.
 
-import { useEffect, useRef, useState } from "preact/hooks";
-import type { Editor } from "./editor";
-
-const LABEL = "Metric or PromQL";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { QueryInput } from "../../components/query-input";
 
 export function QueryField(props: { value: string; onSubmit: (text: string) => void }) {
-  const { value, onSubmit } = props;
-  const host = useRef<HTMLDivElement>(null);
-  const input = useRef<HTMLInputElement>(null);
-  const [editor, setEditor] = useState<Editor>();
-  const submit = () => onSubmit((editor?.text() ?? input.current!.value).trim());
-  const latest = useRef(submit);
-  latest.current = submit;
-
-  useEffect(() => {
-    let created: Editor | undefined;
-    import("./editor").then(
-      ({ createEditor }) => {
-        if (!host.current || !input.current) return;
-        created = createEditor(host.current, LABEL, input.current.value, () => latest.current());
-        if (document.activeElement === input.current) created.focus();
-        setEditor(created);
-      },
-      // The daemon is unreachable or was upgraded. The plain input keeps working.
-      () => {},
-    );
-    return () => created?.destroy();
-  }, []);
-
-  useEffect(() => {
-    if (!editor) input.current!.value = value;
-    else if (editor.text().trim() !== value) editor.setText(value);
-  }, [value]);
+  const [text, setText] = useState(props.value);
+  // Enter can follow a keystroke before the next render.
+  const typed = useRef(text);
+  const edit = (edited: string) => {
+    typed.current = edited;
+    setText(edited);
+  };
+  const submit = () => props.onSubmit(typed.current.trim());
+  useLayoutEffect(() => {
+    if (typed.current.trim() !== props.value) edit(props.value);
+  }, [props.value]);
 
   return (
     <form
@@ -42,8 +24,7 @@ export function QueryField(props: { value: string; onSubmit: (text: string) => v
         submit();
       }}
     >
-      {!editor && <input ref={input} class="code" aria-label={LABEL} defaultValue={value} />}
-      <div ref={host} class="query-editor" />
+      <QueryInput label="Metric or PromQL" value={text} onInput={edit} onSubmit={submit} />
       <button type="submit">Run</button>
     </form>
   );

@@ -76,7 +76,8 @@ function Copies({ log, isFormer }: { log: CopiesView; isFormer: boolean }) {
           {copying.length > 0 && `; copying to ${copying.join(", ")}`}
           {standIns.length > 0 && `; only recent data on ${standIns.join(", ")}`}
           {shorter.map(
-            ({ holder, since }) => `; ${holder} has room only for the time since ${u.localTime(since)}`,
+            ({ holder, since }) =>
+              `; ${holder} has room only for the time since ${u.localTime(since)}`,
           )}
         </span>
       )}

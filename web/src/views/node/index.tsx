@@ -1,4 +1,4 @@
-// The node view. Its first tab has the problems, the current values, charts, and then a diagnosis.
+// The node view. Its first tab has the problems, the current values, a diagnosis and charts.
 
 import type { ComponentType } from "preact";
 import { useEffect, useMemo } from "preact/hooks";
@@ -11,6 +11,7 @@ import { EventList, RangePicker } from "../../components/history/parts";
 import { NoNodes } from "../../components/no-nodes";
 import { NodeMark } from "../../components/node-table";
 import { type Panel, PanelGrid, WithMarkers } from "../../components/panels";
+import { Moment } from "../../components/panels/markers";
 import { nodeUrl, route } from "../../dom";
 import * as u from "../../units";
 import { COMPUTE, NETWORK, STORAGE, SUMMARY, USAGE } from "./charts";
@@ -22,7 +23,7 @@ import { Processes } from "./processes";
 import { type Reports, staleSeconds, useReports } from "./reports";
 import { Usage } from "./usage";
 import { CurrentValues } from "./values";
-import { Why } from "./why";
+import { chosenMoment, EXAMINED, Why } from "./why";
 
 const DEFAULT_RANGE = { last: 600 };
 const CLAIMS_MS = 2_000;
@@ -46,7 +47,7 @@ interface Tab {
 }
 
 const TABS: Tab[] = [
-  { name: "summary", title: "Summary", content: Summary, panels: SUMMARY, footer: Explanation },
+  { name: "summary", title: "Summary", content: Summary, panels: SUMMARY, footer: Present },
   { name: "processes", title: "Processes", content: ProcessTables, panels: USAGE },
   { name: "compute", title: "Compute", content: ComputeDevices, panels: COMPUTE },
   { name: "storage", title: "Storage", content: StorageDevices, panels: STORAGE },
@@ -150,7 +151,9 @@ function Charts({ node, panels }: { node: Node; panels: Panel[] }) {
   return useMemo(
     () => (
       <WithMarkers nodes={name} range={range}>
-        <PanelGrid panels={panels} range={range} nodes={name} gossipOf={gossipOf} hideEmpty />
+        <Moment.Provider value={panels === SUMMARY ? EXAMINED : undefined}>
+          <PanelGrid panels={panels} range={range} nodes={name} gossipOf={gossipOf} hideEmpty />
+        </Moment.Provider>
       </WithMarkers>
     ),
     [panels, name, id, JSON.stringify(range)],
@@ -163,31 +166,29 @@ function tabUrl(name: string): string {
   return `${nodeUrl(route.value.param)}?${query}`;
 }
 
-function Summary({ node }: TabProps) {
+function Summary({ node, range }: TabProps) {
+  const { name, state } = node.view;
   return (
     <>
       <NodeProblems node={node} />
       <CurrentValues node={node} />
+      <Why key={state} name={name} range={range} />
     </>
   );
 }
 
-function Explanation({ node, reports }: TabProps) {
-  const { name, state } = node.view;
+function Present({ node, reports }: TabProps) {
   return (
     <div class="columns-2 node-summary">
-      <div>
-        <Why name={name} state={state} />
-        <ProbePanel node={node} report={reports?.health} />
-      </div>
-      <Usage name={name} up={node.up} reports={reports} />
+      <Usage name={node.view.name} up={node.up} reports={reports} />
+      <ProbePanel node={node} report={reports?.health} />
     </div>
   );
 }
 
-/** A fixed time range shows the processes that were stored for its middle. */
+/** Shows the processes that were stored for the chosen moment, or the middle of a fixed range. */
 function ProcessTables({ node, range, reports }: TabProps) {
-  const at = "to" in range ? (range.from + range.to) / 2 : null;
+  const at = chosenMoment() ?? ("to" in range ? (range.from + range.to) / 2 : null);
   const { data, error } = useQuery(at ? "history/processes" : null, { node: node.view.name, at });
   if (data) return <Processes response={data} title={`Processes at ${u.localTime(data.time)}`} />;
   if (at) return <Status loading error={error} />;

@@ -21,7 +21,7 @@ export function Usage(props: { name: string; up: boolean; reports: Reports | nul
   const amounts = ["CPUs", "Memory"].map(numeric);
   return (
     <section class="panel usage" aria-label="Who is using it">
-      <h2>Who is using it</h2>
+      <h2>Who is using it now</h2>
       <DataTable
         columns={[wrapped("Workload"), "User", ...amounts]}
         rows={workloads.map(({ kind, id, name, user, ...usage }) => [

@@ -23,34 +23,39 @@ export function CurrentValues({ node }: { node: Node }) {
   return (
     <>
       <div class="cards compact" role="group" aria-label="Current values">
-        <RatioCard title="CPU" ratio={values.vital("cpu.busy")} state="busy">
+        <RatioCard title="CPU now" ratio={values.vital("cpu.busy")} state="busy">
           <p class="dim">
             of {u.optional(node.fact("cpu.threads"), (count) => u.count(count, "CPU"))}, load{" "}
             {u.optional(values.vital("load.1"), u.number)}
           </p>
         </RatioCard>
-        <RatioCard title="Memory" ratio={memoryUsed(values)} state="in use" thresholds={capacity}>
+        <RatioCard
+          title="Memory now"
+          ratio={memoryUsed(values)}
+          state="in use"
+          thresholds={capacity}
+        >
           <p class="dim">of {u.optional(node.fact("mem.total"), u.bytes)}</p>
         </RatioCard>
         <RatioCard
-          title="Storage"
+          title="Storage now"
           ratio={values.vital("fs.used.max")}
           state="full"
           thresholds={capacity}
         >
           <p class="dim">fullest file system</p>
         </RatioCard>
-        <RatioCard title="Disk I/O" ratio={values.vital("disk.busy")} state="busy">
+        <RatioCard title="Disk I/O now" ratio={values.vital("disk.busy")} state="busy">
           <p class="dim">busiest disk</p>
         </RatioCard>
-        <Card title="Network" value={u.optional(traffic(values), u.vitalRate)}>
+        <Card title="Network now" value={u.optional(traffic(values), u.vitalRate)}>
           <p class="dim">
             ↓ {rate("net.rx.rate")} ↑ {rate("net.tx.rate")}
           </p>
         </Card>
         {temperature !== null && (
           <Card
-            title="Temperature"
+            title="Temperature now"
             value={u.celsius(temperature)}
             trouble={troubleAt(temperature, THRESHOLDS.temperature)}
           >

@@ -1,11 +1,14 @@
 // The panel that explains why a node is slow or has stopped, like `peermon why`.
 
-import { useState } from "preact/hooks";
+import { signal } from "@preact/signals";
+import { useEffect, useState } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
 import type { Get } from "../../api/types";
 import { table } from "../../cluster/store";
 import { Prose } from "../../components";
-import { currentRange, LARGE_CLUSTER } from "../../components/history/api";
+import { LARGE_CLUSTER, type Range, setParameters } from "../../components/history/api";
+import type { Examined } from "../../components/panels/markers";
+import { route } from "../../dom";
 import * as u from "../../units";
 import { compareUrl } from "../compare";
 import { workloadLabel } from "./processes";
@@ -15,29 +18,56 @@ type Explanation = Get["why"];
 
 const REFRESH_MS = 10_000;
 
-/** Examines the present, or the middle of a fixed time range. A new `state` reloads it. */
-export function Why({ name, state }: { name: string; state: string }) {
-  const range = currentRange();
-  const at = range && "to" in range ? (range.from + range.to) / 2 : null;
-  return <WhyPanel key={state} name={name} at={at} />;
-}
+/** A longer range takes long to search, and its worst moment seldom changes. */
+const REFRESHED_SECONDS_MAX = 3600;
 
-function WhyPanel({ name, at }: { name: string; at: number | null }) {
+/** What the diagnosis shares with the charts below it. */
+export const EXAMINED: Examined = {
+  time: signal(null),
+  choose: (time) => setParameters({ at: Math.round(time) }),
+};
+
+/** Returns the moment that the user has clicked, if any. */
+export const chosenMoment = () => Number(route.value.query.get("at")) || null;
+
+/** Examines the chosen moment, or else the worst one of `range`. */
+export function Why({ name, range }: { name: string; range: Range }) {
+  const at = chosenMoment();
+  const isLive = !at && "last" in range && range.last <= REFRESHED_SECONDS_MAX;
   // The search for events reaches every node, so a large cluster is asked only on request.
   const large = table.nodes.size > LARGE_CLUSTER;
   const [requested, setRequested] = useState(false);
   const { data, error, loading, reload } = useQuery(
     large && !requested ? null : "why",
-    { node: name, at },
-    large || at ? undefined : REFRESH_MS,
+    at ? { node: name, at } : { node: name, ...range },
+    isLive && !large ? REFRESH_MS : undefined,
   );
   const found = data && (data.outage || data.resources.some((report) => report.saturated));
+  const time = data && (data.outage || (!data.is_now && (at || found))) ? data.time : null;
+  useEffect(() => {
+    EXAMINED.time.value = time;
+    return () => {
+      EXAMINED.time.value = null;
+    };
+  }, [time]);
   const explain = () => (requested ? reload() : setRequested(true));
 
   return (
     <section class="panel why" aria-label="Diagnosis">
       <div class="panel-head">
-        <h2>Diagnosis{at && ` for ${u.localTime(at)}`}</h2>
+        <h2>
+          Diagnosis{time && ` for ${u.localTime(time)}`}
+          {!time && data?.is_now && found && " for now"}
+        </h2>
+        {at ? (
+          <button type="button" onClick={() => setParameters({ at: null })}>
+            Find the worst moment
+          </button>
+        ) : (
+          <span class="dim">
+            {time && "This is the worst moment in view. "}Click a chart to examine another time.
+          </span>
+        )}
         {large && (
           <button type="button" onClick={explain}>
             Examine this node

@@ -285,7 +285,7 @@ async fn queries_skip_and_name_a_live_peer_that_does_not_respond() -> TestResult
     publish(&cluster.node(0), "cpu.busy", ago(60), &[1.0; 60]).await;
     let why = WhyQuery {
         node: None,
-        at: None,
+        ..WhyQuery::default()
     };
     let found = cluster.node(0).call(&why).await?;
 

@@ -134,7 +134,7 @@ async fn comparison_names_the_odd_nodes_and_those_without_data() -> TestResult {
 
     let why = WhyQuery {
         node: Some("n1".into()),
-        at: None,
+        ..WhyQuery::default()
     };
     // On a busy machine, `why` can give up on the comparison.
     let summary = eventually("a comparison in `why`", async || {
@@ -194,7 +194,7 @@ async fn why_shows_the_last_kernel_warnings_of_a_dead_node() -> TestResult {
 
     let why = WhyQuery {
         node: Some("n1".into()),
-        at: None,
+        ..WhyQuery::default()
     };
     let found = cx.call(&why).await?;
     let lines = found.kernel_warnings.iter().map(|e| e.message.clone());

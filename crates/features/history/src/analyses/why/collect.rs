@@ -3,13 +3,13 @@
 use crate::analyses::compare;
 use crate::analyses::why::saturation::{Metrics, SIGNALS, assess};
 use crate::analyses::why::summary::{Question, summarise};
-use crate::analyses::why::{Capacity, RECENT, consumers, outage};
+use crate::analyses::why::{Capacity, RECENT, consumers, outage, worst};
 use crate::api::{
     Explanation, Period, REPORTED_BY, ResourceReport, StoredProcessesQuery, WhyQuery,
 };
 use crate::reading::Queries;
 use crate::reading::context::probes::{Probes, QUICK_PROBE_TIMEOUT};
-use crate::reading::context::scope::Scope;
+use crate::reading::context::scope::{Scope, time_range};
 use crate::reading::request::select::{Selected, select};
 use crate::reading::request::{events, processes};
 use crate::reading::types::window::{SECONDS_MAX, Window};
@@ -18,7 +18,7 @@ use crate::store::worker::READ_TIMEOUT;
 use crate::{bucket_time, host_selector, seconds, timestamp, timestamps};
 use peermon_api::compare::{Compare, ComparisonFinding};
 use peermon_api::hardware::KERNEL_WARNING;
-use peermon_api::history::{HistorySource, StoredEvents, StoredEventsQuery};
+use peermon_api::history::{HistoryGap, HistorySource, StoredEvents, StoredEventsQuery};
 use peermon_api::{Caller, Error, JournalEvent, find_node};
 use peermon_model::{Facts, NodeEntry, Timestamp, names};
 use peermon_runtime::now;
@@ -31,11 +31,15 @@ const STEP: i64 = 5;
 const HOUR: i64 = 3600;
 /// Seconds in which to look for the start of a saturation and for usual values.
 const LOOKBACK: i64 = 24 * HOUR;
+/// The most points of each signal that the search for the worst moment reads, unless even hours are more.
+const SEARCH_POINTS_MAX: i64 = 12_000;
 /// A process list that is further than this many seconds from the wanted time is not used.
 const LIST_DISTANCE_MAX: u64 = 60;
 /// Seconds after the examined time in which events count, because failures are noticed late.
 const EVENTS_AFTER: i64 = 120;
 const EVENTS_MAX: usize = 20;
+/// The start of the kinds of the audit log's events, which say nothing about a node's state.
+const AUDIT_EVENTS: &str = "admin.";
 const KERNEL_WARNINGS_MAX: usize = 10;
 /// The events that are read. A node emits at most 132 kernel warnings in the shortest range.
 const EVENTS_READ_MAX: u32 = 200;
@@ -87,7 +91,7 @@ async fn examine(
 ) -> Result<(Explanation, Question), Error> {
     let scope = queries.begin(caller, None, HistorySource::Auto).await?;
     let table = queries.cx.host.table();
-    let name = query.node.unwrap_or_else(|| queries.cx.host.name());
+    let name = query.node.clone().unwrap_or_else(|| queries.cx.host.name());
     let member = find_node(&table, &name);
     let name = member
         .as_ref()
@@ -96,13 +100,73 @@ async fn examine(
     scope.stored_only = true;
 
     scope.probes = Some(Probes::new(QUICK_PROBE_TIMEOUT));
-    let (found, question) = explain(&scope, &name, member.clone(), query.at).await?;
+    let (found, question) = answer(&scope, &name, member.clone(), &query).await?;
     let is_unanswered = found.unanswered.iter().any(|entry| entry.node == name);
     if found.resources.is_empty() && is_unanswered && !scope.live.is_empty() {
         // No replica has the data, and the node may only be slow.
         scope.probes = Some(Probes::new(READ_TIMEOUT));
-        return explain(&scope, &name, member, query.at).await;
+        return answer(&scope, &name, member, &query).await;
     }
+    Ok((found, question))
+}
+
+async fn answer(
+    scope: &Scope,
+    name: &str,
+    member: Result<&NodeEntry, Error>,
+    query: &WhyQuery,
+) -> Result<(Explanation, Question), Error> {
+    match period(query)? {
+        Some(period) => Box::pin(explain_period(scope, name, member, period)).await,
+        None => explain(scope, name, member, query.at).await,
+    }
+}
+
+/// Returns the Unix seconds of the period that was asked about, unless the question is about one time.
+fn period(query: &WhyQuery) -> Result<Option<Range<i64>>, Error> {
+    if query.from.is_none() && query.to.is_none() && query.last.is_none() {
+        return Ok(None);
+    }
+    if query.at.is_some() {
+        return Err(Error::BadRequest("give `at` or a period, not both".into()));
+    }
+    let times = time_range(query.from, query.to, query.last)?;
+    let end = seconds(times.end.min(now()));
+    Ok(Some(seconds(times.start).min(end)..end))
+}
+
+/// Explains the worst moment of `period`, or its end if nothing went wrong.
+async fn explain_period(
+    scope: &Scope,
+    name: &str,
+    member: Result<&NodeEntry, Error>,
+    period: Range<i64>,
+) -> Result<(Explanation, Question), Error> {
+    let fits = |step: &i64| (period.end - period.start) / step <= SEARCH_POINTS_MAX;
+    let step = [STEP, 60].into_iter().find(fits).unwrap_or(HOUR);
+    let range = period.start / step * step..period.end + 1;
+    let heartbeat = [&*HEARTBEAT.name];
+    let (signals, beats) = tokio::try_join!(
+        read_signals(scope, range.clone(), step),
+        read(scope, &heartbeat, range, step),
+    )?;
+    let gap = signals.gap;
+    let metrics = to_metrics([signals]);
+    let mut heartbeats = Vec::from_iter(beats.series.into_values().flat_map(|data| data.buckets));
+    heartbeats.sort_by_key(|bucket| bucket.time);
+
+    let facts = member.as_ref().ok().map(|node| &node.record.facts);
+    let moment = worst::moment(
+        &metrics,
+        &heartbeats,
+        capacity(facts, &metrics),
+        &period,
+        step,
+    );
+    let at = timestamp(moment.unwrap_or(period.end));
+    let (mut found, mut question) = explain(scope, name, member, Some(at)).await?;
+    found.gap = HistoryGap::either(found.gap, gap);
+    question.is_quiet_period = moment.is_none();
     Ok((found, question))
 }
 
@@ -179,9 +243,11 @@ async fn explain(
         }
     }
 
+    explanation.is_now = is_now;
     let question = Question {
         at: timestamp(at),
         is_now,
+        is_quiet_period: false,
         capacity,
         outage: outage.filter(|o| o.until.is_some_and(|until| at - seconds(until) <= RECENT)),
     };
@@ -227,21 +293,34 @@ async fn with_earlier_heartbeat(
 }
 
 async fn read_metrics(scope: &Scope, time: i64) -> Result<Metrics, Error> {
-    let names = SIGNALS.iter().map(|signal| signal.1);
-    let names: Vec<_> = names.chain([MEMORY_TOTAL]).collect();
     let split = (time - RECENT) / 60 * 60;
     let (coarse, fine) = tokio::try_join!(
-        read(scope, &names, split - LOOKBACK..split, 60),
-        read(scope, &names, split..time + 1, STEP),
+        read_signals(scope, split - LOOKBACK..split, 60),
+        read_signals(scope, split..time + 1, STEP),
     )?;
+    Ok(to_metrics([coarse, fine]))
+}
 
+async fn read_signals(scope: &Scope, range: Range<i64>, step: i64) -> Result<Selected, Error> {
+    let names = SIGNALS.iter().map(|signal| signal.1);
+    read(
+        scope,
+        &Vec::from_iter(names.chain([MEMORY_TOTAL])),
+        range,
+        step,
+    )
+    .await
+}
+
+/// Joins the reads of consecutive periods.
+fn to_metrics(reads: impl IntoIterator<Item = Selected>) -> Metrics {
     let mut metrics = Metrics::new();
-    for (key, data) in coarse.series.into_iter().chain(fine.series) {
+    for (key, data) in reads.into_iter().flat_map(|found| found.series) {
         let name = names::short_name(&key.metric).to_string();
         let points = data.samples().map(|(time, value)| (seconds(time), value));
         metrics.entry(name).or_default().extend(points);
     }
-    Ok(metrics)
+    metrics
 }
 
 fn capacity(facts: Option<&Facts>, metrics: &Metrics) -> Capacity {
@@ -302,6 +381,7 @@ async fn read_events(scope: &Scope, found: &Explanation) -> Result<StoredEvents,
 fn add_events(found: &mut Explanation, events: Vec<JournalEvent>) {
     let (mut warnings, mut others): (Vec<_>, Vec<_>) = events
         .into_iter()
+        .filter(|event| !event.kind.starts_with(AUDIT_EVENTS))
         .partition(|event| event.kind == KERNEL_WARNING);
 
     // Only a node can speak for its kernel, and a reboot does not explain the crash before it.

@@ -7,6 +7,7 @@ pub(crate) mod saturation;
 pub(crate) mod summary;
 #[cfg(test)]
 mod tests;
+mod worst;
 
 pub(super) use collect::serve;
 

@@ -5,7 +5,7 @@ use crate::timestamp;
 use peermon_timeseries::Bucket;
 
 /// Seconds without a heartbeat that are not an outage. A replica lags by less.
-const SILENCE_MAX: i64 = 15;
+pub(super) const SILENCE_MAX: i64 = 15;
 
 /// Returns the last outage that began before `at`. The value of a heartbeat is its own time, so a
 /// bucket's minimum and maximum are exact even in a rollup.

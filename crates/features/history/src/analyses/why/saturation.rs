@@ -5,6 +5,7 @@ use crate::api::{Period, Resource, ResourceReport, ResourceSignal};
 use crate::{seconds, timestamp};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// Times and values by short metric name, oldest first. Times are Unix seconds.
 pub(crate) type Metrics = BTreeMap<String, Vec<(i64, f64)>>;
@@ -14,7 +15,7 @@ const DURATION_MIN: i64 = 10;
 /// Seconds below the threshold that do not end a saturation.
 const DIP_MAX: i64 = 20;
 /// Seconds between points that end a saturation. It allows for one-minute rollups.
-const GAP_MAX: i64 = 150;
+pub(super) const GAP_MAX: i64 = 150;
 /// Seconds that are averaged for a signal's value.
 const VALUE_SECONDS: i64 = 30;
 /// Seconds of data that are needed to say what is usual.
@@ -118,6 +119,28 @@ fn ratios(metrics: &Metrics, metric: &str, capacity: Capacity) -> Vec<(i64, f64)
         .collect()
 }
 
+/// Lists the times of all saturations, each with its resource. `step` is the seconds between points.
+pub(super) fn saturations(
+    metrics: &Metrics,
+    capacity: Capacity,
+    step: i64,
+) -> Vec<(Resource, Range<i64>)> {
+    let mut found = Vec::new();
+    for &(resource, metric, _, threshold) in &SIGNALS {
+        let points = ratios(metrics, metric, capacity);
+        for times in saturated_times(&points, threshold, resource, step) {
+            let period = Period {
+                since: timestamp(times.start),
+                until: Some(timestamp(times.end)),
+            };
+            if metric != "pressure.memory" || !had_free_memory(metrics, capacity, period) {
+                found.push((resource, times));
+            }
+        }
+    }
+    found
+}
+
 /// Returns the last recent period in which most points reached the threshold.
 fn latest_saturation(
     points: &[(i64, f64)],
@@ -125,27 +148,44 @@ fn latest_saturation(
     resource: Resource,
     time: i64,
 ) -> Option<Period> {
+    let times = saturated_times(points, threshold, resource, 0).pop()?;
+    let continues = points.last()?.0 - times.end < DURATION_MIN;
+    (time - times.end <= RECENT).then(|| Period {
+        since: timestamp(times.start),
+        until: (!continues).then(|| timestamp(times.end)),
+    })
+}
+
+/// Lists the first and last times of each period in which most points reached the threshold. Each point stands for at
+/// least `step` seconds.
+fn saturated_times(
+    points: &[(i64, f64)],
+    threshold: f64,
+    resource: Resource,
+    step: i64,
+) -> Vec<Range<i64>> {
     let high: Vec<_> = (0..points.len())
         .filter(|&index| points[index].1 >= threshold)
         .collect();
     let is_continuous = |a: usize, b: usize| {
-        points[b].0 - points[a].0 <= if b == a + 1 { GAP_MAX } else { DIP_MAX }
+        points[b].0 - points[a].0
+            <= if b == a + 1 {
+                GAP_MAX.max(2 * step)
+            } else {
+                DIP_MAX
+            }
     };
 
-    let mut runs = high.chunk_by(|a, b| is_continuous(*a, *b)).rev();
-    runs.find_map(|run| {
-        let first = *run.first()?;
-        let last = *run.last()?;
-        let since = points[first].0;
-        let until = points[last].0;
-        let continues = points.last()?.0 - until < DURATION_MIN;
-        let is_long = until - since >= DURATION_MIN || resource == Resource::Memory;
+    let runs = high.chunk_by(|a, b| is_continuous(*a, *b));
+    let periods = runs.filter_map(|run| {
+        let (first, last) = (*run.first()?, *run.last()?);
+        let times = points[first].0..points[last].0;
+        let is_long =
+            (times.end - times.start).max(step) >= DURATION_MIN || resource == Resource::Memory;
         let is_dense = 2 * run.len() > last - first + 1;
-        (is_long && is_dense && time - until <= RECENT).then(|| Period {
-            since: timestamp(since),
-            until: (!continues).then(|| timestamp(until)),
-        })
-    })
+        (is_long && is_dense).then_some(times)
+    });
+    periods.collect()
 }
 
 fn value(points: &[(i64, f64)], saturated: Option<Period>, time: i64) -> Option<f64> {

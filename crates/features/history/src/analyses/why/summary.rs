@@ -16,6 +16,8 @@ pub(crate) struct Question {
     pub(crate) at: Timestamp,
     /// Whether that time is the present.
     pub(crate) is_now: bool,
+    /// Whether a whole period was searched, and nothing was saturated in it.
+    pub(crate) is_quiet_period: bool,
     pub(crate) capacity: Capacity,
     /// The last outage that began before `at`.
     pub(crate) outage: Option<Period>,
@@ -66,10 +68,12 @@ pub(crate) fn summarise(found: &Explanation, question: &Question) -> Vec<String>
             )]
         }
         (None, None) => {
-            let first = format!(
-                "Found no cause: no resource of {node} was saturated in the last {} min.",
-                RECENT / 60
-            );
+            let period = match question.is_quiet_period {
+                true => "this period".into(),
+                false if question.is_now => format!("the last {} min", RECENT / 60),
+                false => format!("the {} min before that time", RECENT / 60),
+            };
+            let first = format!("Found no cause: no resource of {node} was saturated in {period}.");
             std::iter::once(first).chain(busiest(found)).collect()
         }
     };

@@ -1,6 +1,6 @@
 use super::saturation::{Metrics, assess};
 use super::summary::{Question, summarise};
-use super::{Capacity, consumers, outage};
+use super::{Capacity, consumers, outage, worst};
 use crate::api::{Explanation, Period, Resource};
 use crate::{seconds, timestamp};
 use peermon_api::{JournalEvent, ProcessView, ProcessesResponse, UserView};
@@ -54,6 +54,7 @@ fn list(processes: &[(&str, f64)]) -> ProcessesResponse {
 
 fn summary(found: &Explanation, at: i64) -> Vec<String> {
     let question = Question {
+        is_quiet_period: false,
         at: timestamp(at),
         is_now: true,
         capacity: CAPACITY,
@@ -212,5 +213,50 @@ fn outages_are_gaps_between_heartbeats() {
         let found = outage::latest(&heartbeats, at);
         let found = found.map(|p| (seconds(p.since), p.until.map(seconds)));
         assert_eq!(found, expected, "at {at}");
+    }
+}
+
+#[test]
+fn period_is_examined_at_its_worst_moment() {
+    const DISK_PLATEAU: Shape = ("disk.busy", |ago| {
+        if (4000..=6400).contains(&ago) {
+            0.96
+        } else {
+            0.04
+        }
+    });
+    const CPU_SPIKE: Shape = ("cpu.busy", |ago| {
+        if (1000..=1060).contains(&ago) {
+            1.0
+        } else {
+            0.2
+        }
+    });
+    const ALWAYS_FULL: Shape = ("fs.used.max", |_| 0.97);
+    const NO_STOP: (i64, i64) = (0, 0);
+    let shapes: [(&[Shape], _, _); 7] = [
+        (&[("cpu.busy", |_| 0.2)], NO_STOP, None),
+        (&[DISK_PLATEAU, CPU_SPIKE, ALWAYS_FULL], NO_STOP, Some(5200)),
+        (&[ALWAYS_FULL], NO_STOP, Some(0)),
+        (&[DISK_PLATEAU, MEMORY_FULL], NO_STOP, Some(0)),
+        (&[DISK_PLATEAU], (2000, 1500), Some(5200)),
+        (&[DISK_PLATEAU, CPU_SPIKE], (1000, 500), Some(985)),
+        (&[DISK_PLATEAU], (2000, -1), Some(0)),
+    ];
+    for (index, (shapes, (stopped, returned), expected)) in shapes.into_iter().enumerate() {
+        let ages = (0..1440).rev().map(|step| 5 * step);
+        let running = ages.filter(|ago| *ago >= stopped || *ago <= returned);
+        let points =
+            |value: fn(i64) -> f64| running.clone().map(|ago| (NOW - ago, value(ago))).collect();
+        let metrics = Metrics::from_iter(
+            shapes
+                .iter()
+                .map(|(name, value)| (name.to_string(), points(*value))),
+        );
+        let beat = |ago| Bucket::sample((NOW - ago) * 1000, (NOW - ago) as f64);
+        let heartbeats = Vec::from_iter(running.clone().map(beat));
+
+        let moment = worst::moment(&metrics, &heartbeats, CAPACITY, &(NOW - 7200..NOW), 5);
+        assert_eq!(moment.map(|time| NOW - time), expected, "case {index}");
     }
 }
