@@ -8,10 +8,13 @@ use crate::Failure;
 use peermon_api::{BestNode, Connection, ConnectionExt, Error, GetNode, VerifyAddress};
 use std::net::{IpAddr, ToSocketAddrs};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 use std::{fs, thread};
 
 /// Nodes that are checked at the same time.
 const THREADS_MAX: usize = 8;
+/// Time allowed for reading ssh's configuration, part of which is in the home directory.
+const SSH_CONFIG_TIMEOUT: Duration = Duration::from_secs(2);
 const SSH_CONFIG_DIRECTORY: &str = "/etc/ssh/ssh_config.d";
 
 /// Returns a host for each node: its name, unless that leads elsewhere or `use_addresses` is set,
@@ -126,7 +129,15 @@ fn resolve(name: &str, has_aliases: bool) -> Vec<IpAddr> {
 }
 
 /// Returns whether ssh's configuration may map names to other hosts. If not, ssh need not be asked.
+///
+/// Returns `false` if the home directory does not answer, because `ssh -G` would then hang too.
 fn ssh_has_aliases() -> bool {
+    let (sender, answer) = std::sync::mpsc::channel();
+    thread::spawn(move || sender.send(read_ssh_config().lines().any(may_map_names)));
+    answer.recv_timeout(SSH_CONFIG_TIMEOUT).unwrap_or(false)
+}
+
+fn read_ssh_config() -> String {
     let user = std::env::home_dir().map(|home| home.join(".ssh/config"));
     let included = fs::read_dir(SSH_CONFIG_DIRECTORY)
         .into_iter()
@@ -136,8 +147,8 @@ fn ssh_has_aliases() -> bool {
         .map(|entry| entry.path())
         .chain(user)
         .chain(["/etc/ssh/ssh_config".into()]);
-    let mut texts = files.filter_map(|file| fs::read_to_string(file).ok());
-    texts.any(|text| text.lines().any(may_map_names))
+    let texts = files.filter_map(|file| fs::read_to_string(file).ok());
+    Vec::from_iter(texts).join("\n")
 }
 
 fn may_map_names(line: &str) -> bool {

@@ -140,10 +140,10 @@ fn dead_mount_is_skipped_and_recovers() {
         samples.value("load.1").is_some() && samples.value("mem.available").is_some(),
         "other collectors are unaffected"
     );
-    let message = failure(&samples, "filesystems").unwrap();
-    assert!(
-        message.contains("/net/") && message.contains("has not responded"),
-        "{message}"
+    assert_eq!(
+        failure(&samples, "filesystems"),
+        None,
+        "a file server is not a fault of the collector"
     );
 
     // The server's other mount is skipped, so only one thread is stuck.

@@ -68,16 +68,20 @@ impl Pool {
         Ok(())
     }
 
-    /// Starts a thread if the queue is not being served and there are fewer than `threads_max`.
+    /// Doubles the threads, up to `threads_max`, if the queue is not being served. A job behind
+    /// many that block then waits for only a few checks.
     ///
     /// Returns the time until the next check, or `None` if the queue is empty.
     pub fn grow_if_stalled(&self, now: Instant, threads_max: usize) -> Option<Duration> {
         let mut state = self.shared.lock();
         let waited = now.saturating_duration_since(state.queue.front()?.queued_at);
         let stalled = state.threads == 0 || (waited >= QUEUE_DELAY_MAX && !state.has_idle_thread);
-        if stalled && state.threads < threads_max {
-            // If spawning fails, the jobs stay queued until the next check.
-            self.spawn(&mut state).ok();
+        if stalled {
+            let room = threads_max.saturating_sub(state.threads);
+            for _ in 0..state.threads.clamp(1, state.queue.len()).min(room) {
+                // If spawning fails, the jobs stay queued until the next check.
+                self.spawn(&mut state).ok();
+            }
         }
         Some(QUEUE_DELAY_MAX)
     }

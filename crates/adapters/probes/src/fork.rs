@@ -28,6 +28,7 @@ fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
     };
     vec![TargetSpec {
         instance: None,
+        server: None,
         interval: INTERVAL,
         late_after: Duration::from_secs(2),
         timeout: Duration::from_secs(5),

@@ -23,6 +23,7 @@ fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
     let root = context.root.clone();
     vec![TargetSpec {
         instance: None,
+        server: None,
         interval: INTERVAL,
         late_after: Duration::from_secs(3),
         timeout: Duration::from_secs(10),

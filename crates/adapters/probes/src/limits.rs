@@ -21,6 +21,7 @@ pub(crate) const KIND: Kind = Kind {
 fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
     vec![TargetSpec {
         instance: None,
+        server: None,
         interval: INTERVAL,
         late_after: Duration::from_secs(3),
         timeout: Duration::from_secs(10),

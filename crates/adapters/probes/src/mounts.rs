@@ -57,6 +57,7 @@ fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
     let text = std::fs::read(context.root.path("proc/mounts")).unwrap_or_default();
     let spec = |(mountpoint, server): (PathBuf, String)| TargetSpec {
         instance: Some(mountpoint.display().to_string().into()),
+        server: Some(server.clone()),
         interval: scaled_interval(INTERVAL, context),
         late_after: TIMEOUT,
         timeout: TIMEOUT,

@@ -35,6 +35,8 @@ pub struct Kind {
 /// Describes how to probe one target, such as a mount or a name server.
 pub(crate) struct TargetSpec {
     pub(crate) instance: Option<Arc<str>>,
+    /// The file server, if other targets can hang together with this one.
+    pub(crate) server: Option<String>,
     /// Time between runs while the target is healthy.
     pub(crate) interval: Duration,
     /// Duration after which a run is reported as late. After `timeout` it is reported as failed.

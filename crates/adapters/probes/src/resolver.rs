@@ -51,6 +51,7 @@ fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
         ResolvConf::parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
     let mut specs = vec![TargetSpec {
         instance: Some("system".into()),
+        server: None,
         interval,
         late_after: LATE_AFTER,
         timeout: TIMEOUT,
@@ -73,6 +74,7 @@ fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
         let domain = config.domain.clone();
         TargetSpec {
             instance: Some(ip.to_string().into()),
+            server: None,
             interval,
             late_after: SERVER_LATE_AFTER,
             timeout: TIMEOUT,

@@ -6,6 +6,7 @@ use peermon_health::{ProbeId, ProbeOutcome, ProbeTarget, ProbeTiming};
 use peermon_host::limits::THREAD_STACK_BYTES;
 use peermon_host::pool::Pool;
 use peermon_model::Severity;
+use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -13,9 +14,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-/// Maximum number of threads stuck in probes, enough for a few dead servers with several mounts
-/// each.
-const HUNG_PROBES_MAX: usize = 24;
+/// Maximum number of threads in probes. Hung mounts alone cannot take them all.
+const THREADS_MAX: usize = PROBE_TARGETS_MAX + 32;
+/// Maximum number of concurrent runs for the mounts of one server. The others wait, and so time
+/// out without taking a thread if the server is dead. One hung export does not hold them up.
+const RUNS_PER_SERVER_MAX: usize = 4;
 /// Maximum number of targets of each probe, such as mounts. One mount per server comes first.
 const PROBE_TARGETS_MAX: usize = 128;
 /// Interval between discoveries of targets, since mounts and name servers can change.
@@ -88,6 +91,7 @@ impl Probes {
                 kinds,
                 context: Arc::new(context),
                 targets: Vec::new(),
+                waiting: VecDeque::new(),
                 omitted: runner_omitted,
                 next_id: 0,
                 pool: Pool::new("probe"),
@@ -129,6 +133,7 @@ impl Drop for Probes {
 /// One probe target.
 struct Target {
     description: ProbeTarget,
+    server: Option<String>,
     /// `None` while a run is in progress.
     probe: Option<Box<dyn Probe>>,
     make: Box<dyn Fn() -> Box<dyn Probe>>,
@@ -138,6 +143,8 @@ struct Runner {
     kinds: Vec<&'static Kind>,
     context: Arc<ProbeContext>,
     targets: Vec<Target>,
+    /// The runs that wait for their server, oldest first.
+    waiting: VecDeque<ProbeId>,
     omitted: Arc<AtomicUsize>,
     next_id: u64,
     pool: Pool,
@@ -168,7 +175,7 @@ impl Runner {
                 return;
             }
 
-            let stall_check = self.pool.grow_if_stalled(now, HUNG_PROBES_MAX);
+            let stall_check = self.pool.grow_if_stalled(now, THREADS_MAX);
             let wait = stall_check
                 .unwrap_or(Duration::MAX)
                 .min(reports_due.unwrap_or(next_discovery) - now);
@@ -178,6 +185,7 @@ impl Runner {
                     if let Some(target) = self.target(id) {
                         target.probe = Some(probe.unwrap_or_else(&target.make));
                     }
+                    self.start_waiting();
                     reports.push(report);
                     reports_due.get_or_insert(Instant::now() + REPORT_DELAY_MAX);
                 }
@@ -223,11 +231,13 @@ impl Runner {
                 let description = describe(id, kind, &spec);
                 self.targets.push(Target {
                     description,
+                    server: spec.server,
                     probe,
                     make: spec.make,
                 });
             }
         }
+        self.start_waiting();
         self.omitted.store(omitted, Ordering::Relaxed);
         Some(self.descriptions()).filter(|after| *after != before)
     }
@@ -240,7 +250,25 @@ impl Runner {
         self.targets.iter_mut().find(|t| t.description.id == id)
     }
 
+    fn start_waiting(&mut self) {
+        for id in std::mem::take(&mut self.waiting) {
+            self.start_run(id);
+        }
+    }
+
+    fn is_server_busy(&self, id: ProbeId) -> bool {
+        let target = self.targets.iter().find(|t| t.description.id == id);
+        let Some(target) = target.filter(|t| t.server.is_some() && t.probe.is_some()) else {
+            return false;
+        };
+        let is_running = |other: &&Target| other.probe.is_none() && other.server == target.server;
+        self.targets.iter().filter(is_running).count() >= RUNS_PER_SERVER_MAX
+    }
+
     fn start_run(&mut self, id: ProbeId) {
+        if self.is_server_busy(id) {
+            return self.waiting.push_back(id);
+        }
         let Some(mut probe) = self.target(id).and_then(|target| target.probe.take()) else {
             return;
         };
@@ -310,6 +338,7 @@ mod tests {
     fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
         let spec = |(name, port): (&str, usize)| TargetSpec {
             instance: Some(name.into()),
+            server: None,
             interval: Duration::from_secs(1),
             late_after: Duration::from_secs(1),
             timeout: Duration::from_secs(1),
@@ -399,6 +428,54 @@ mod tests {
         assert_eq!(next_message(&reports), "port 0 with 1 members");
         drop(probes);
         assert!(reports.recv().is_err(), "no further reports");
+    }
+
+    #[test]
+    fn dead_server_takes_few_threads_and_delays_no_other_server() {
+        const MOUNTS: usize = 100;
+        static DEAD: Mutex<()> = Mutex::new(());
+        static STARTED: AtomicUsize = AtomicUsize::new(0);
+        static SERVERS: Kind = Kind {
+            name: "servers",
+            discover: |context| {
+                let mount = |index: usize| TargetSpec {
+                    instance: Some(index.to_string().into()),
+                    server: Some((index / MOUNTS).to_string()),
+                    make: Box::new(move || match index {
+                        MOUNTS => Box::new(OnPort(1)),
+                        _ => Box::new(OnDeadServer),
+                    }),
+                    ..discover(context).remove(0)
+                };
+                (0..=MOUNTS).map(mount).collect()
+            },
+        };
+        struct OnDeadServer;
+        impl Probe for OnDeadServer {
+            fn run(&mut self, _: &ProbeContext) -> Option<ProbeOutcome> {
+                STARTED.fetch_add(1, Ordering::Relaxed);
+                drop(DEAD.lock());
+                ProbeOutcome::good()
+            }
+        }
+
+        let outage = DEAD.lock();
+        let (sender, reports) = channel();
+        let report = Box::new(move |report| sender.send(report).is_ok());
+        let probes = Probes::start_kinds(vec![&SERVERS], context(1), report).expect("a thread");
+        let Ok(Report::Targets(targets)) = reports.recv() else {
+            panic!("expected targets");
+        };
+        for target in targets {
+            probes.run(target.id);
+        }
+        assert_eq!(next_message(&reports), "port 1 with 1 members");
+        assert!(STARTED.load(Ordering::Relaxed) <= RUNS_PER_SERVER_MAX);
+
+        drop(outage);
+        for _ in 0..MOUNTS {
+            assert_eq!(next_message(&reports), "");
+        }
     }
 
     #[test]

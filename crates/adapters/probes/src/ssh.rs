@@ -64,6 +64,7 @@ fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
         .map_or(String::new(), |ip| format!(" of {ip}"));
     vec![TargetSpec {
         instance: None,
+        server: None,
         interval: INTERVAL,
         late_after: Duration::from_secs(2),
         timeout: Duration::from_secs(5),

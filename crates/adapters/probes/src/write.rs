@@ -44,6 +44,7 @@ fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
             let path = dir.clone();
             TargetSpec {
                 instance: Some(dir.display().to_string().into()),
+                server: None,
                 interval: INTERVAL,
                 late_after: Duration::from_secs(5),
                 timeout: Duration::from_secs(20),

@@ -216,11 +216,12 @@ impl Collector for FileSystems {
 
         out.extend_from_slice(&self.samples);
         push(out, HUNG, self.hung.len() as u64);
+        // A file server is not this daemon's fault, and the mount probe reports it by name.
         match self
             .executor
             .hung()
             .zip(&self.hung)
-            .find(|((_, since), _)| *since > STATFS_TIMEOUT)
+            .find(|((_, since), (_, mount))| *since > STATFS_TIMEOUT && !mount.may_hang)
         {
             None => Ok(()),
             Some(((_, since), (_, mount))) => Err(CollectError::Other(format!(
