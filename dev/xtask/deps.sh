@@ -88,6 +88,7 @@ if [ "$level" = test ] || [ "$level" = long ] || [ "$level" = bench ]; then
     need gmetad gmetad
     need slapd slapd
     need ldapsearch ldap-utils
+    need nslcd "nslcd libnss-ldapd"
     need ansible ansible-core
     need dask-ssh python3-distributed
     /usr/bin/python3 -c "import paramiko" >/dev/null 2>&1 || missing+=(python3-paramiko) # used by dask-ssh
@@ -96,6 +97,7 @@ if [ "$level" = test ] || [ "$level" = long ] || [ "$level" = bench ]; then
     need dig bind9-dnsutils
     need minisign minisign
     compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || missing+=(postgresql)
+    need pgbouncer pgbouncer
     need clickhouse-server clickhouse-server
     need victoria-metrics victoria-metrics
     python3 -c "import ensurepip" >/dev/null 2>&1 || missing+=(python3-venv) # for counterparts from PyPI

@@ -1724,7 +1724,9 @@ export interface RetentionView {
 }
 export interface PathTestSummary {
   a: string;
+  a_address?: string | null;
   b: string;
+  b_address?: string | null;
   capped: boolean;
   forward_bits_per_second?: number | null;
   id: string;
@@ -1734,6 +1736,7 @@ export interface PathTestSummary {
   verdict: "ok" | "problem" | "inconclusive";
 }
 export interface MeshLink {
+  address?: string | null;
   from: string;
   jitter_seconds?: number | null;
   loss: number;

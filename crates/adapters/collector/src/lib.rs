@@ -49,7 +49,7 @@ mod user_names;
 pub use addresses::interface_addresses;
 pub use collect::console::CONSOLE_IN_USE;
 pub use collect::custom::CustomMetric;
-pub use collect::processes::search::{local_user_id, user_processes};
+pub use collect::processes::search::{local_user_id, names_of_users, user_processes};
 pub use collect::systemd::UNIT_STATE;
 pub use collect::workloads::RunMarker;
 pub use collect::{
@@ -59,6 +59,7 @@ pub use collect::{
 pub use config::Config;
 pub use cost::measure_cpu;
 pub use error::ConfigError;
+pub use peermon_host::read_command_line;
 pub use peermon_host::{CollectError, FileSystemSize, Root};
 pub use privacy::has_hidepid;
 pub use process_info::process_arguments;
@@ -67,3 +68,4 @@ pub use runner::Runner;
 pub use sampler::Sampler;
 pub use schedule::{Demand, idle_intervals, interval_max};
 pub use source::Source;
+pub use user_names::keep_user_names_in;

@@ -132,8 +132,19 @@ pub const TOP_PROCESSES: usize = 16;
 pub const PROCESSES_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of full scans for which a kernel thread is skipped between samples.
 pub const KERNEL_THREADS_SKIPPED: u32 = 4;
-/// Interval between checks for changes to `/etc/passwd`.
+/// Interval between checks for changes to `/etc/passwd`, and between lookups of a user without a
+/// name.
 pub const USER_NAMES_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval between lookups of a directory's user, which notice a new name.
+pub const DIRECTORY_NAME_INTERVAL: Duration = Duration::from_mins(15);
+/// Time without an answer after which a user's series are recorded under the number. It is SSSD's
+/// timeout for a request.
+pub const DIRECTORY_PATIENCE: Duration = Duration::from_mins(5);
+/// Maximum number of concurrent lookups. Each occupies a thread.
+pub const DIRECTORY_LOOKUPS_MAX: usize = 8;
+/// Maximum number of a directory's users that are remembered. A large login node sees a few
+/// thousand.
+pub const DIRECTORY_USERS_MAX: usize = 16_384;
 /// Time for which the cgroup and script of a listed process are remembered.
 pub const PROCESS_NAMES_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval for workloads, which take three file reads each while idle and up to nine otherwise.

@@ -1,14 +1,12 @@
 //! Facts about one process, from its files in `/proc`.
 
-use peermon_host::Root;
 use peermon_host::file::{read_bounded, read_prefix};
 use peermon_host::text::{lossy_str, parse_u64, split_fields};
+use peermon_host::{Root, read_command_line};
 use peermon_model::{Workload, WorkloadIndex};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Number of bytes read of a command line, which can have megabytes.
-const ARGUMENT_BYTES_MAX: usize = 4096;
 /// Maximum size of `stat` and `cgroup`, and the part of `status` that is read.
 const FILE_BYTES_MAX: usize = 16 << 10;
 /// The position of the start time among the fields that follow the command name in `stat`.
@@ -47,9 +45,10 @@ impl ProcessInfo {
         })
     }
 
-    /// Returns the start of the command line. The process can set it to anything.
+    /// Returns the start of the command line, or nothing if the process is stuck. The process can
+    /// set it to anything.
     pub(crate) fn arguments(&self) -> Vec<String> {
-        let bytes = read_prefix(&self.0.join("cmdline"), ARGUMENT_BYTES_MAX).unwrap_or_default();
+        let bytes = read_command_line(&self.0).unwrap_or_default();
         let end = bytes.iter().rposition(|byte| *byte != 0);
         let Some(end) = end else {
             return Vec::new();

@@ -421,25 +421,29 @@ fn privacy_level_limits_reported_details() {
 
 #[test]
 fn own_process_is_found_on_local_host() {
-    let mut runner = Runner::new(&Root::host(), Config::default()).unwrap();
-    let own_pid = std::process::id();
-    let mut memory = vec![1_u8; 64 << 20];
-    for second in 1..2000 {
-        memory.fill(second as u8);
-        let usage = runner
-            .round(Instant::ZERO + Duration::from_secs(second))
-            .usage
-            .unwrap();
-        if let Some(p) = usage.processes.iter().find(|p| p.pid == own_pid) {
-            assert!(
-                p.user.is_some() && p.command.is_some() && p.memory > 1 << 20,
-                "{p:?}"
-            );
-            return;
-        }
-        if usage.processes.len() >= 3 * limits::TOP_PROCESSES {
-            return peermon_testbed::skip("larger processes fill the list");
-        }
+    // A ranking would depend on what else runs on the host, so this lists all of one user's.
+    let uid = rustix::process::geteuid().as_raw();
+    let usage = peermon_collector::user_processes(&Root::host(), uid, Default::default()).unwrap();
+    let own = usage.processes.iter().find(|p| p.pid == std::process::id());
+    let own = own.expect("the process is listed");
+    assert!(
+        own.user.is_some() && own.command.is_some() && own.memory > 0,
+        "{own:?}"
+    );
+}
+
+#[test]
+fn small_process_that_is_stuck_is_listed() {
+    let mut host = test_host(ProcessPrivacy::Names);
+    for pid in 100..101 + limits::TOP_PROCESSES as u32 {
+        write_process(host.dir.path(), pid, "large", 0, 1000, None);
     }
-    panic!("process {own_pid} was never reported");
+    write_process(host.dir.path(), 7, "cp", 0, 1, None);
+    let stat = host.dir.path().join("proc/7/stat");
+    let text = fs::read_to_string(&stat).unwrap();
+    fs::write(stat, text.replace(") S", ") D")).unwrap();
+
+    host.run_until(|usage| {
+        usage.processes.len() > limits::TOP_PROCESSES && usage.processes.iter().any(|p| p.pid == 7)
+    });
 }

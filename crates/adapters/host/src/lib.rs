@@ -5,6 +5,7 @@
 //! of their own.
 
 pub mod adjtimex;
+mod command_line;
 mod error;
 pub mod file;
 pub mod limits;
@@ -17,5 +18,6 @@ pub mod sysfs;
 pub mod testing;
 pub mod text;
 
+pub use command_line::read_command_line;
 pub use error::CollectError;
 pub use root::{FileSystemSize, Root};

@@ -33,6 +33,7 @@ impl Daemon {
     pub fn start(config: Config) -> Result<Self, StartError> {
         if config.owns_process {
             crate::panics::install_hook();
+            peermon_collector::keep_user_names_in(&config.node.state_dir);
         }
         let faults = peermon_faults::Faults::default();
         let source = crate::collect::build_source(&config, &faults)?;

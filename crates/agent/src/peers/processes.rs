@@ -42,7 +42,7 @@ struct Lister {
     shared: Arc<Shared>,
     root: Root,
     scans: Arc<Semaphore>,
-    /// Separate from `scans`, because reading the arguments of a stuck process can block.
+    /// Separate from `scans`, which take much longer.
     argument_reads: Arc<Semaphore>,
 }
 

@@ -219,7 +219,7 @@ pub struct ProcessFilesPage {
     pub listed: bool,
     /// The processes, by ascending PID.
     pub processes: Vec<ProcessFiles>,
-    /// The names of their owners by UID, as far as the node's `/etc/passwd` has them.
+    /// The names of their owners by UID, as far as the node knows them.
     #[schema(value_type = BTreeMap<String, String>)]
     pub users: BTreeMap<u32, String>,
     /// The first PID of the next page, or null if this is the last one.

@@ -44,7 +44,7 @@ pub struct ProcessUsage {
 /// The total resource usage of one user's processes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct UserUsage {
-    /// The user name, or the numeric id if the user has no local passwd entry.
+    /// The user name, or the numeric id if the user has none.
     pub user: Arc<str>,
     /// Number of processes.
     pub processes: u32,

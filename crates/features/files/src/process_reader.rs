@@ -1,8 +1,8 @@
 //! Reads `/proc/PID` and removes what the caller may not see.
 
-use crate::reader::{read_file, read_prefix};
+use crate::reader::read_file;
 use peermon_api::files::{ProcessFiles, ProcessFilesPage, ProcessStat};
-use peermon_collector::Root;
+use peermon_collector::{Root, names_of_users, read_command_line};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 pub(crate) const PAGE_BYTES: usize = 512 << 10;
 /// Threads of one process, which take about 4 MiB.
 const THREADS_MAX: usize = 16_384;
-const COMMAND_LINE_BYTES_MAX: u64 = 4096;
 
 /// The fields of `stat` that the kernel shows only to a process's owner, such as addresses.
 const PRIVATE_FIELDS: &[usize] = &[26, 27, 28, 29, 30, 35, 45, 46, 47, 48, 49, 50, 51, 52];
@@ -75,7 +74,7 @@ impl Scan {
         }
 
         let uids = page.processes.iter().map(|process| process.uid).collect();
-        page.users = user_names(root, &uids);
+        page.users = names_of_users(root, &uids);
         Ok(page)
     }
 
@@ -111,8 +110,8 @@ impl Scan {
             CommandLines::All => true,
         };
         if shows_command_line {
-            let bytes = read_prefix(&directory.join("cmdline"), COMMAND_LINE_BYTES_MAX).ok()?;
-            process.cmdline = Some(String::from_utf8_lossy(&bytes).into_owned());
+            let bytes = read_command_line(directory);
+            process.cmdline = bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         }
         Some(process)
     }
@@ -171,18 +170,6 @@ fn real_and_effective(status: &str, key: &str) -> Option<[u32; 2]> {
     let line = status.lines().find_map(|line| line.strip_prefix(key))?;
     let mut ids = line.split_ascii_whitespace();
     Some([ids.next()?.parse().ok()?, ids.next()?.parse().ok()?])
-}
-
-fn user_names(root: &Root, uids: &BTreeSet<u32>) -> BTreeMap<u32, String> {
-    let passwd = read_file(&root.path("etc/passwd")).unwrap_or_default();
-    // The first name of a UID wins, so it is inserted last.
-    let users = passwd.lines().rev().filter_map(|line| {
-        let mut fields = line.split(':');
-        let name = fields.next()?;
-        let uid = fields.nth(1)?.parse().ok()?;
-        uids.contains(&uid).then(|| (uid, name.to_owned()))
-    });
-    users.collect()
 }
 
 fn size(process: &ProcessFiles) -> usize {

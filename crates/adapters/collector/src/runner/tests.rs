@@ -49,7 +49,7 @@ impl Collector for Panicking {
 }
 
 fn test_runner(entries: &[Entry]) -> Runner {
-    let root = Root::at("/nonexistent", |_| Err(std::io::ErrorKind::NotFound.into()));
+    let root = empty_host();
     // The timeout is long enough for healthy collectors on a slow host.
     let timeouts = Timeouts {
         task: Duration::from_millis(800),
@@ -57,6 +57,10 @@ fn test_runner(entries: &[Entry]) -> Runner {
         stuck_max: 2,
     };
     runner_of(&root, entries, timeouts)
+}
+
+fn empty_host() -> Root {
+    Root::at("/nonexistent", |_| Err(std::io::ErrorKind::NotFound.into()))
 }
 
 fn runner_of(root: &Root, entries: &[Entry], timeouts: Timeouts) -> Runner {
@@ -142,7 +146,7 @@ fn collector_that_is_always_too_slow_has_new_samples() {
             self.0.collect(round, out)
         }
     }
-    let root = Root::at("/nonexistent", |_| Err(std::io::ErrorKind::NotFound.into()));
+    let root = empty_host();
     let timeouts = Timeouts {
         task: Duration::from_millis(1),
         total: Duration::from_secs(60),
@@ -233,7 +237,7 @@ fn on_demand_collector_reuses_samples_between_runs() {
 
 #[test]
 fn configured_intervals_apply() {
-    let host = |config| Runner::new(&Root::host(), config).expect("valid configuration");
+    let host = |config| Runner::new(&empty_host(), config).expect("valid configuration");
     let interval = |runner: &mut Runner, name: &str| {
         let report = runner
             .round(Instant::ZERO)
@@ -327,7 +331,7 @@ fn panic_fails_only_its_collector() {
 fn disabled_collectors_are_validated_and_skipped() {
     let runner_without = |name: &str| {
         Runner::new(
-            &Root::host(),
+            &empty_host(),
             Config {
                 disabled: vec![name.into()],
                 ..Config::default()
@@ -345,7 +349,6 @@ fn disabled_collectors_are_validated_and_skipped() {
     let samples = runner_without("cpu")
         .expect("valid configuration")
         .round(Instant::ZERO);
-    assert!(
-        samples.reports.iter().all(|r| r.collector != "cpu") && samples.value("load.1").is_some()
-    );
+    let has_report = |name| samples.reports.iter().any(|r| r.collector == name);
+    assert!(!has_report("cpu") && has_report("load"));
 }

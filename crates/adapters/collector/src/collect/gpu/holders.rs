@@ -30,7 +30,7 @@ impl Holders {
         Holders {
             root: setup.root.clone(),
             privacy: setup.privacy(),
-            users: UserNames::new(setup.root.path("etc/passwd")),
+            users: UserNames::new(&setup.root),
             workloads: setup.workloads.clone(),
             usage: None,
             counts: BTreeMap::new(),
@@ -103,7 +103,7 @@ impl Holders {
 
     fn add_names(&mut self, process: &mut GpuUsage) {
         let credentials = ProcessInfo::new(&self.root, process.pid).credentials();
-        process.user = credentials.map(|found| self.users.name(found.uid));
+        process.user = credentials.and_then(|found| self.users.name(found.uid));
         let command = self.root.path(&format!("proc/{}/comm", process.pid));
         process.command = read_trimmed(&command).map(Into::into);
     }

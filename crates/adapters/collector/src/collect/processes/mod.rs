@@ -107,7 +107,7 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
         cycle: 0,
         cycle_started: None,
         cycle_seconds: None,
-        users: UserNames::new(setup.root.path("etc/passwd")),
+        users: UserNames::new(&setup.root),
         names: ProcessNames::default(),
         workloads: setup.workloads.clone(),
         uptime_file: setup.polled_file("proc/uptime"),
@@ -358,6 +358,11 @@ impl TrackedProcess {
             new_ticks: sample.ticks,
             growth: 0.0,
         }
+    }
+
+    /// Returns whether it is a program in uninterruptible sleep, as when it waits for a file server.
+    fn is_blocked(&self) -> bool {
+        self.sample.state == b'D' && !self.sample.kernel
     }
 
     /// Records that the process has not run since its last sample.

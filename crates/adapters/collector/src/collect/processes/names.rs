@@ -5,7 +5,7 @@ use crate::limits::PROCESS_NAMES_INTERVAL;
 use crate::process_info::{ProcessInfo, find_workload};
 use peermon_host::Root;
 use peermon_model::{Instant, Usage, WorkloadIndex};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,10 +32,11 @@ impl ProcessNames {
         root: &Root,
         now: Instant,
     ) {
+        let listed = HashSet::<u32>::from_iter(usage.processes.iter().map(|process| process.pid));
         self.0.retain(|pid, names| {
             let is_same =
                 |p: &TrackedProcess| p.sample.start == names.start && p.command == names.command;
-            now < names.expires && tracked.get(pid).is_some_and(is_same)
+            (now < names.expires || listed.contains(pid)) && tracked.get(pid).is_some_and(is_same)
         });
 
         for listed in &mut usage.processes {
@@ -46,9 +47,11 @@ impl ProcessNames {
             // A process is often moved to its cgroup just after it starts.
             let age = listed.running.unwrap_or(Duration::MAX);
             let expires = now + age.min(PROCESS_NAMES_INTERVAL);
-            let read = || Names::read(&ProcessInfo::new(root, pid), process, expires);
-
-            let names = self.0.entry(pid).or_insert_with(read);
+            let names = self.0.entry(pid).or_insert_with(|| Names::new(process));
+            if names.expires <= now {
+                names.read(&ProcessInfo::new(root, pid));
+                names.expires = expires;
+            }
             listed.command = Some(Arc::clone(&names.with_script));
             listed.workload = find_workload(&workloads, pid, &names.cgroups).cloned();
         }
@@ -57,21 +60,23 @@ impl ProcessNames {
 }
 
 impl Names {
-    fn read(info: &ProcessInfo, process: &TrackedProcess, expires: Instant) -> Self {
-        // Reading the command line blocks while a stuck process holds the lock on its memory map.
-        let may_read = script::is_interpreter(&process.command) && process.sample.state != b'D';
-        let script = may_read
-            .then(|| script::script(&info.arguments()))
-            .flatten();
+    fn new(process: &TrackedProcess) -> Self {
         Names {
             start: process.sample.start,
             command: Arc::clone(&process.command),
-            with_script: match script {
-                Some(script) => format!("{} {script}", process.command).into(),
-                None => Arc::clone(&process.command),
-            },
-            cgroups: info.cgroups(),
-            expires,
+            with_script: Arc::clone(&process.command),
+            cgroups: Vec::new(),
+            expires: Instant::ZERO,
+        }
+    }
+
+    fn read(&mut self, info: &ProcessInfo) {
+        self.cgroups = info.cgroups();
+        // A process that has become stuck has no arguments to read, and keeps its script.
+        if script::is_interpreter(&self.command)
+            && let Some(script) = script::script(&info.arguments())
+        {
+            self.with_script = format!("{} {script}", self.command).into();
         }
     }
 }

@@ -26,8 +26,8 @@ pub(super) struct Clock {
     pub(super) ticks_per_second: f64,
 }
 
-/// Returns which of the `sampled` PIDs to sample again in the next round: those that are busy or
-/// changing size, and at least the top few.
+/// Returns which of the `sampled` PIDs to sample again in the next round: those that are busy,
+/// blocked or changing size, and at least the top few.
 pub(super) fn hot(tracked: &HashMap<u32, TrackedProcess>, sampled: &[u32]) -> BTreeSet<u32> {
     let matching = |is_match: fn(&TrackedProcess) -> bool| -> Vec<(u32, &TrackedProcess)> {
         let processes = sampled
@@ -59,7 +59,11 @@ pub(super) fn hot(tracked: &HashMap<u32, TrackedProcess>, sampled: &[u32]) -> BT
         process.growth.abs()
     });
 
-    let all = [busy, active, resized].into_iter().flatten();
+    // The next sample shows whether such a process is stuck.
+    let mut blocked = matching(TrackedProcess::is_blocked);
+    blocked.truncate(TOP_PROCESSES);
+
+    let all = [busy, active, resized, blocked].into_iter().flatten();
     all.map(|(pid, _)| pid).collect()
 }
 
@@ -92,7 +96,8 @@ pub(super) fn listed_bytes(usage: &Usage) -> u64 {
     sizes.into_iter().nth_back(TOP_PROCESSES - 1).unwrap_or(0)
 }
 
-/// Returns the top processes and users by CPU, memory or disk I/O, sorted by CPU usage.
+/// Returns the top processes and users by CPU, memory or disk I/O, and the largest processes that
+/// are stuck, sorted by CPU usage.
 pub(super) fn usage(
     tracked: &HashMap<u32, TrackedProcess>,
     users: &mut UserNames,
@@ -106,12 +111,21 @@ pub(super) fn usage(
             process.read.unwrap_or(0.0) + process.written.unwrap_or(0.0),
         ]
     };
-    let pids = top_by_any_resource(
+    let mut pids = top_by_any_resource(
         tracked
             .iter()
             .map(|(pid, process)| (*pid, amounts(process)))
             .collect(),
     );
+
+    let stuck = tracked
+        .iter()
+        .filter(|(_, process)| process.is_blocked() && process.cpu == Some(0.0));
+    let mut stuck = Vec::from_iter(stuck);
+    keep_highest(&mut stuck, TOP_PROCESSES, |(_, process)| {
+        process.sample.memory as f64
+    });
+    pids.extend(stuck.into_iter().map(|(pid, _)| *pid));
     describe(pids, tracked, users, privacy, clock)
 }
 
@@ -128,7 +142,7 @@ pub(super) fn describe(
         let process = tracked.get(&pid)?;
         Some(ProcessUsage {
             pid,
-            user: with_names.then(|| users.name(process.sample.uid)),
+            user: with_names.then(|| users.name_or_number(process.sample.uid)),
             command: with_names.then(|| Arc::clone(&process.command)),
             workload: None,
             cpu: process.cpu,
@@ -176,8 +190,12 @@ fn add_known(a: Option<f64>, b: Option<f64>) -> Option<f64> {
 fn by_user(tracked: &HashMap<u32, TrackedProcess>, names: &mut UserNames) -> Vec<UserUsage> {
     let mut sums: HashMap<u32, UserUsage> = HashMap::new();
     for process in tracked.values() {
+        // These totals are recorded under the name, so a number must not stand in for it.
+        let Some(user) = names.name(process.sample.uid) else {
+            continue;
+        };
         let new = || UserUsage {
-            user: names.name(process.sample.uid),
+            user,
             processes: 0,
             cpu: 0.0,
             memory: 0,

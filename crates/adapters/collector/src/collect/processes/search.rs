@@ -10,16 +10,27 @@ use peermon_host::CollectError;
 use peermon_host::Root;
 use peermon_host::file::read_trimmed;
 use peermon_model::{Instant, Usage, WorkloadIndex};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Time between the two samples that give rates. It resolves CPU usage to 4%.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Returns the UID of a user in the host's `/etc/passwd`, or `user` itself if it is a number.
+/// Returns the UID of a user in the host's `/etc/passwd` or among the directory's users that have
+/// been seen on the host, or `user` itself if it is a number.
 pub fn local_user_id(root: &Root, user: &str) -> Option<u32> {
     user_names(root).id(user).or_else(|| user.parse().ok())
+}
+
+/// Returns the names of those users that have one. Waits for a directory service for at most 50 ms.
+pub fn names_of_users(root: &Root, uids: &BTreeSet<u32>) -> BTreeMap<u32, String> {
+    let mut names = user_names(root);
+    let named = uids.iter().filter_map(|uid| {
+        let name = names.name(*uid)?.to_string();
+        (name != uid.to_string()).then_some((*uid, name))
+    });
+    named.collect()
 }
 
 /// Returns the processes of a user with their names, busiest first, without kernel threads. Blocks
@@ -82,7 +93,7 @@ pub fn user_processes(
 }
 
 fn user_names(root: &Root) -> UserNames {
-    let mut names = UserNames::new(root.path("etc/passwd"));
+    let mut names = UserNames::new(root);
     names.refresh(Instant::ZERO);
     names
 }

@@ -91,7 +91,8 @@ struct Report {
     workload: Workload,
     /// The owner according to the kernel.
     uid: Option<u32>,
-    /// `None` if a limit leaves the workload without series. Its processes are still named.
+    /// `None` if the workload has no series, because of a limit or until its user's name is known.
+    /// Its processes are still named.
     reading: Option<Reading>,
     members: Members,
 }
@@ -184,7 +185,7 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     Box::new(Workloads {
         root: setup.root.clone(),
         privacy: setup.privacy(),
-        users: UserNames::new(setup.root.path("etc/passwd")),
+        users: UserNames::new(&setup.root),
         exchange: setup.workloads.clone(),
         faults: setup.faults.clone(),
         cgroups: Tracker::new(&setup.root),
@@ -227,7 +228,13 @@ impl Collector for Workloads {
 impl Workloads {
     fn name_user(&mut self, report: &mut Report) {
         let workload = &mut report.workload;
-        workload.user = report.uid.map(|uid| self.users.name(uid).to_string());
+        if let Some(uid) = report.uid {
+            workload.user = self.users.name(uid).map(|name| name.to_string());
+            // The name is a label, so the series cannot begin without it.
+            if workload.user.is_none() {
+                report.reading = None;
+            }
+        }
         if workload.kind == WorkloadKind::User {
             workload.name.clone_from(&workload.user);
         }

@@ -256,7 +256,7 @@ impl RunJobs {
 
     /// Returns the key of the job whose shell this process is, after adding the job if it is new.
     fn start_job(&mut self, pid: u32, stat: &Stat) -> Option<(String, u32)> {
-        // Reading the arguments can block on the process's memory, so others are left alone.
+        // Reading the arguments takes a lock on the process's memory, so others are left alone.
         if !stat.is_shell {
             return None;
         }
