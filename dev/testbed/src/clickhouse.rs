@@ -28,7 +28,8 @@ pub fn start_shard(directory: &Path, index: u16) -> Result<Process> {
            <logger><level>fatal</level><console>1</console></logger>
            <remote_servers><pair>{shards}</pair></remote_servers>
            <profiles><default><poll_interval>1</poll_interval></default>
-             <reading><readonly>1</readonly></reading></profiles>
+             <reading><readonly>1</readonly></reading>
+             <writing><allow_ddl>0</allow_ddl></writing></profiles>
            <quotas><default/></quotas>
            <users><default>
              <profile>default</profile><quota>default</quota><password/>
@@ -36,7 +37,10 @@ pub fn start_shard(directory: &Path, index: u16) -> Result<Process> {
            </default><reader>
              <profile>reading</profile><quota>default</quota><password/>
              <networks><ip>127.0.0.1</ip></networks>
-           </reader></users>
+           </reader><writer>
+             <profile>writing</profile><quota>default</quota><password/>
+             <networks><ip>127.0.0.1</ip></networks>
+           </writer></users>
          </yandex>"
     );
 

@@ -44,7 +44,7 @@ impl Endpoint {
     }
 
     /// Returns the password or token.
-    pub(crate) async fn secret(&self) -> Result<Option<String>, Error> {
+    async fn secret(&self) -> Result<Option<String>, Error> {
         let Some(path) = &self.secret_file else {
             return Ok(self.url.password().map(decode));
         };

@@ -23,17 +23,27 @@ pub use endpoint::Endpoint;
 pub use otlp::Otlp;
 pub use search::{list_keys, list_targets, read};
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Returns the store that the URL's scheme names, without connecting to it.
+/// Returns the store that the URL's scheme names, without connecting to it. `secret_file` holds
+/// the password, and is read for each operation.
 ///
 /// # Errors
 ///
 /// Fails if the scheme is unknown or the URL is invalid for it.
-pub fn store(endpoint: Endpoint, access: Access) -> Result<Arc<dyn Store>, Error> {
-    Ok(match endpoint.url.scheme() {
-        "postgres" | "postgresql" => Arc::new(postgres::Postgres::new(endpoint, access)?),
+pub fn store(
+    url: &str,
+    secret_file: Option<PathBuf>,
+    access: Access,
+) -> Result<Arc<dyn Store>, Error> {
+    let (scheme, rest) = url.split_once("://").unwrap_or_default();
+    Ok(match scheme {
+        "postgres" | "postgresql" => Arc::new(postgres::Postgres::new(rest, secret_file, access)?),
         "clickhouse" | "clickhouse+https" => {
+            let url = url.parse();
+            let url = url.map_err(|error| Error::Invalid(format!("invalid URL: {error}")))?;
+            let endpoint = Endpoint::new(url, secret_file);
             Arc::new(clickhouse::ClickHouse::new(&endpoint, access)?)
         }
         scheme => {

@@ -9,7 +9,9 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{
+    CertificateDer, PrivateKeyDer, ServerName, SignatureVerificationAlgorithm, UnixTime,
+};
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
@@ -17,10 +19,10 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
 };
 use std::sync::Arc;
-use x509_cert::certificate::{CertificateInner, Raw, TbsCertificateInner};
-use x509_cert::der::Decode;
+use x509_cert::certificate::{CertificateInner, Raw, TbsCertificateInner, Version};
 use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
 use x509_cert::der::oid::db::rfc5280::ID_CE_SUBJECT_ALT_NAME;
+use x509_cert::der::{Decode, Encode};
 use x509_cert::time::Time;
 
 /// Follows the message of an error for which [`is_unsupported`] holds.
@@ -51,6 +53,19 @@ impl Handshake {
     }
 }
 
+/// The client whose checks of a certificate are followed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Rules {
+    /// Those of Prometheus.
+    Prometheus,
+    /// Those of PostgreSQL's client library, which also accepts certificates of version 1, and
+    /// those that have the host only as their common name.
+    Libpq {
+        /// Whether the certificate must have the host's name.
+        checks_name: bool,
+    },
+}
+
 impl TlsConfig {
     /// Prepares a connection. The files must have been replaced with their contents.
     ///
@@ -58,11 +73,21 @@ impl TlsConfig {
     ///
     /// Fails if a certificate or key is invalid.
     pub fn handshake(&self) -> Result<Handshake, Error> {
+        self.handshake_with(Rules::Prometheus)
+    }
+
+    /// Like [`TlsConfig::handshake`], with the rules of a certain client.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a certificate or key is invalid.
+    pub fn handshake_with(&self, rules: Rules) -> Result<Handshake, Error> {
         let provider = Arc::clone(http::tls_config().crypto_provider());
         let mut verifier = Verifier {
             roots: http::system_roots(),
             named: Vec::new(),
             server_name: self.name()?,
+            rules,
             accepts_any: self.insecure_skip_verify,
             algorithms: provider.signature_verification_algorithms,
             expiry: Mutex::default(),
@@ -159,6 +184,7 @@ struct Verifier {
     /// The certificates in `ca_file`.
     named: Vec<CertificateDer<'static>>,
     server_name: Option<ServerName<'static>>,
+    rules: Rules,
     accepts_any: bool,
     algorithms: WebPkiSupportedAlgorithms,
     /// In Unix seconds.
@@ -191,7 +217,11 @@ impl ServerCertVerifier for Verifier {
             return Err(CertificateError::Expired.into());
         }
         let name = self.server_name.as_ref().unwrap_or(name);
-        if !(self.is_named(leaf) && has_only_common_name(leaf, name)) {
+        let is_name_settled = match self.rules {
+            Rules::Prometheus => self.is_named(leaf) && has_only_common_name(leaf, name),
+            Rules::Libpq { checks_name } => !checks_name || has_only_common_name(leaf, name),
+        };
+        if !is_name_settled {
             verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
         }
         Ok(ServerCertVerified::assertion())
@@ -203,6 +233,9 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        if self.rules != Rules::Prometheus {
+            return self.verify_with_key(message, certificate, signature);
+        }
         if self.accepts_any {
             return Ok(HandshakeSignatureValid::assertion());
         }
@@ -215,6 +248,9 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        if self.rules != Rules::Prometheus {
+            return self.verify_with_key(message, certificate, signature);
+        }
         if self.accepts_any {
             return Ok(HandshakeSignatureValid::assertion());
         }
@@ -231,6 +267,43 @@ impl Verifier {
         self.named.iter().any(|named| **named == **certificate)
     }
 
+    /// Checks that the server has the key of a certificate of any version. PostgreSQL's channel
+    /// binding depends on that even if nobody has signed the certificate.
+    fn verify_with_key(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        let certificate = parse(certificate).ok_or(CertificateError::BadEncoding)?;
+        let mut schemes = self.algorithms.mapping.iter();
+        let is_valid = schemes.any(|(scheme, algorithms)| {
+            *scheme == signed.scheme
+                && has_signed(&certificate, algorithms, message, signed.signature())
+        });
+        match is_valid {
+            true => Ok(HandshakeSignatureValid::assertion()),
+            false => Err(CertificateError::BadSignature.into()),
+        }
+    }
+
+    /// Returns whether `leaf` has version 1, which rustls cannot read, and a named issuer.
+    /// PostgreSQL's manual shows commands that make such certificates.
+    fn is_old_and_trusted(&self, leaf: &CertificateDer<'_>) -> bool {
+        let Ok(leaf) = CertificateInner::<Raw>::from_der(leaf) else {
+            return false;
+        };
+        let fields = &leaf.tbs_certificate;
+        let message = fields.to_der().unwrap_or_default();
+        let mut issuers = self.named.iter().filter_map(|der| parse(der));
+        fields.version == Version::V1
+            && issuers.any(|issuer| {
+                let signature = leaf.signature.raw_bytes();
+                issuer.subject == fields.issuer
+                    && has_signed(&issuer, self.algorithms.all, &message, signature)
+            })
+    }
+
     /// Checks that `leaf` is trusted itself, or that it leads to a trusted authority.
     fn verify_issuer(
         &self,
@@ -239,7 +312,8 @@ impl Verifier {
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
         // A self-signed certificate usually claims to be an authority, which rustls refuses.
-        if self.is_named(leaf) {
+        if self.is_named(leaf) || (self.rules != Rules::Prometheus && self.is_old_and_trusted(leaf))
+        {
             let start = parse(leaf).map(|leaf| unix_seconds(leaf.validity.not_before));
             return match start > Some(now.as_secs().cast_signed()) {
                 true => Err(CertificateError::NotValidYet.into()),
@@ -290,6 +364,24 @@ impl Verifier {
         });
         chain.iter().map(expiry).chain(issuers).min()
     }
+}
+
+/// Returns whether the key of `signer` has signed `message` with one of `algorithms`.
+fn has_signed(
+    signer: &Certificate,
+    algorithms: &[&dyn SignatureVerificationAlgorithm],
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
+    let key = &signer.subject_public_key_info;
+    let key_type = key.algorithm.to_der().unwrap_or_default();
+    algorithms.iter().any(|algorithm| {
+        // rustls has the identifier without its tag and length.
+        key_type.ends_with(algorithm.public_key_alg_id().as_ref())
+            && algorithm
+                .verify_signature(key.subject_public_key.raw_bytes(), message, signature)
+                .is_ok()
+    })
 }
 
 /// Returns whether a certificate has no alternative names, and has `name` as its common name.

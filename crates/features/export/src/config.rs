@@ -123,7 +123,7 @@ impl Export {
                     true => Access::ReadOnly,
                     false => Access::ReadWrite,
                 };
-                let backend = peermon_backends::store(options.endpoint(url)?, access);
+                let backend = peermon_backends::store(url, options.secret_file.clone(), access);
                 let backend = backend.map_err(|error| error.to_string())?;
                 ("store", store.insert(backend).clone())
             }
@@ -173,16 +173,12 @@ impl Export {
 }
 
 impl Options {
-    fn endpoint(&self, url: &str) -> Result<Endpoint, String> {
-        let url = Url::parse(url).map_err(|error| format!("invalid URL: {error}"))?;
-        Ok(Endpoint::new(url, self.secret_file.clone()))
-    }
-
     fn http_endpoint(&self, url: &str) -> Result<Endpoint, String> {
         if !url.starts_with("http://") && !url.starts_with("https://") {
             return Err("the URL must start with http:// or https://".into());
         }
-        self.endpoint(url)
+        let url = Url::parse(url).map_err(|error| format!("invalid URL: {error}"))?;
+        Ok(Endpoint::new(url, self.secret_file.clone()))
     }
 }
 

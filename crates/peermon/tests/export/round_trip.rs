@@ -9,7 +9,7 @@ use peermon_api::archive::ReadArchive;
 use peermon_api::channels::{Push, PushSample, Watch};
 use peermon_api::chart::Chart;
 use peermon_api::query::{ChartValues, Evaluate};
-use peermon_backends::{Access, Endpoint};
+use peermon_backends::Access;
 use peermon_history::api::SqlQuery;
 use peermon_model::escaping::{is_legacy_label_name, is_legacy_metric_name};
 use peermon_model::{Float, Labels, Selector, SeriesKey, float};
@@ -303,7 +303,7 @@ fn from_prometheus() -> Result<Found> {
 }
 
 fn from_store(url: &str) -> Result<Found> {
-    let store = peermon_backends::store(Endpoint::new(url.parse()?, None), Access::ReadWrite)?;
+    let store = peermon_backends::store(url, None, Access::ReadWrite)?;
     let request = ReadArchive {
         selectors: vec![SELECTOR.parse()?],
         to: now(),

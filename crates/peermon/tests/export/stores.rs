@@ -8,11 +8,11 @@ use peermon_api::archive::{
 use peermon_api::history::HistorySource;
 use peermon_api::query::{Evaluate, LabelListing, ListLabels};
 use peermon_api::{ConnectionExt, JournalEvent};
-use peermon_backends::{Access, Endpoint, Store, read};
+use peermon_backends::{Access, Store, read};
 use peermon_model::{Kind, MatchOperator, Selector, SeriesKey, Timestamp, Unit, float};
 use peermon_outbound::http;
 use peermon_testbed::{
-    Daemon, Process, TestDir, clickhouse, eventually, python_environment, require_program,
+    Daemon, Process, TestDir, clickhouse, contains, eventually, python_environment, require_program,
 };
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ use std::time::Duration;
 
 pub(crate) const POSTGRES_URL: &str = "postgres://me:s3%40cret@127.0.0.1/postgres";
 /// PostgreSQL refuses to run as root.
-const NOBODY: u32 = 65534;
+pub(super) const NOBODY: u32 = 65534;
 /// Text that needs escaping.
 const AWKWARD: &str = "it's \"ü\"\\\t%";
 
@@ -92,6 +92,7 @@ fn two_clickhouse_shards_pass_the_store_suite() -> Result<()> {
             ensure!(count.trim() != "0", "the shard on port {port} is empty");
         }
         check_reader("clickhouse://reader@127.0.0.1/metrics")?;
+        check_writer_without_ddl()?;
         check_growth()?;
         check_retention(clickhouse::URL, &[8123, 8124], "DROP PARTITION")
     })
@@ -113,6 +114,48 @@ fn current_clickhouse_passes_the_store_suite() -> Result<()> {
         ensure!(execute(8123, "SHOW CREATE metrics.points")?.contains("ZSTD"));
         check_retention(url, &[8123], "MODIFY TTL")
     })
+}
+
+/// An account that may not create anything writes to the tables that exist, and is told why it cannot have others.
+fn check_writer_without_ddl() -> Result<()> {
+    let write = |database: &str| {
+        let url = clickhouse::URL
+            .replace("//", "//writer@")
+            .replace("metrics", database);
+        block_on(async { Ok(open_store(&url, Access::ReadWrite)?.write(&page()).await?) })
+    };
+    write("metrics")?;
+    let error = write("other").err().ok_or(anyhow!("the write succeeded"))?;
+    contains(&error.to_string(), "error 392 (QUERY_IS_PROHIBITED)")
+}
+
+#[test]
+fn clickhouse_error_with_status_200_fails_the_write() -> Result<()> {
+    use std::io::{Read, Write};
+    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let url = format!("clickhouse://{}/metrics", listener.local_addr()?);
+    let replies = [
+        "X-ClickHouse-Exception-Code: 209\r\nContent-Length: 0\r\n\r\n",
+        "Content-Length: 10\r\n\r\nCode: 209.",
+    ];
+    std::thread::spawn(move || {
+        for (stream, reply) in listener.incoming().zip(replies) {
+            let mut stream = stream?;
+            stream.read_exact(&mut [0; 4])?;
+            write!(stream, "HTTP/1.1 200 OK\r\nConnection: close\r\n{reply}")?;
+            std::io::copy(&mut stream, &mut std::io::sink())?;
+        }
+        std::io::Result::Ok(())
+    });
+
+    for _reply in replies {
+        // With this access, the insert is the only request.
+        let store = open_store(&url, Access::ReadOnly)?;
+        let result = block_on(async { Ok(store.write(&page()).await?) });
+        let error = result.err().ok_or(anyhow!("the write succeeded"))?;
+        contains(&error.to_string(), "error 209 (SOCKET_TIMEOUT)")?;
+    }
+    Ok(())
 }
 
 /// Shards a store that has begun on one server. Writes must fail until its tables are renamed, as the error says.
@@ -184,11 +227,8 @@ fn execute(port: u16, sql: &str) -> Result<String> {
     })
 }
 
-fn open_store(url: &str, access: Access) -> Result<Arc<dyn Store>> {
-    Ok(peermon_backends::store(
-        Endpoint::new(url.parse()?, None),
-        access,
-    )?)
+pub(super) fn open_store(url: &str, access: Access) -> Result<Arc<dyn Store>> {
+    Ok(peermon_backends::store(url, None, access)?)
 }
 
 /// Reads what [`check_store`] has written, through an account that may do nothing else.
@@ -213,7 +253,7 @@ fn check_reader(url: &str) -> Result<()> {
     })
 }
 
-fn check_store(directory: &TestDir, url: &str, server: &mut Process) -> Result<()> {
+pub(super) fn check_store(directory: &TestDir, url: &str, server: &mut Process) -> Result<()> {
     let open = || open_store(url, Access::ReadWrite);
     eventually("the first write", || {
         block_on(async { Ok(open()?.write(&page()).await.map(drop)?) })
@@ -501,7 +541,7 @@ fn query(selector: Selector) -> ReadArchive {
     }
 }
 
-fn page() -> LogPage {
+pub(super) fn page() -> LogPage {
     let series = ["a", "b"].map(|shard| RawSeries {
         key: SeriesKey {
             target: "old".into(),

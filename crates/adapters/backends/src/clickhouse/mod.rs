@@ -3,6 +3,7 @@
 //! `ReplacingMergeTree` removes repeated rows only when it merges parts, so queries remove them
 //! too. In a cluster, each table is a `Distributed` table, sharded by ID.
 
+mod exception;
 mod native;
 mod tables;
 
@@ -14,10 +15,12 @@ use crate::candidates::{Candidates, Filter, Points};
 use crate::described::Described;
 use crate::endpoint::Endpoint;
 use async_trait::async_trait;
+use exception::Exception;
 use peermon_api::JournalEvent;
 use peermon_api::archive::{ArchivedBucket, KeyPart, LogPage, ReadArchivedEvents, Reduction};
 use peermon_model::Timestamp;
 use peermon_outbound::http;
+use reqwest::{RequestBuilder, Response, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,6 +31,10 @@ use url::Url;
 
 /// Exceeds the size of the largest permitted result.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// The part of an error that is read. Its name comes last, after the statement that it may quote.
+const ERROR_BYTES_MAX: usize = 1 << 20;
+/// The characters of an error that may be shown.
+const REPLY_CHARACTERS_MAX: usize = 300;
 /// The 64-bit columns of a bucket.
 const BUCKET_COLUMNS: usize = 7;
 /// Up to a million samples. Each insert makes a part, which the server must merge.
@@ -103,21 +110,37 @@ impl ClickHouse {
     }
 
     async fn create_tables(&self) -> Result<(), Error> {
+        let database = &self.database;
         for server in &self.servers {
-            let request = self.endpoint.post(server).await?;
             let major = "SELECT toUInt32(splitByChar('.', version())[1])";
-            let version = serde_json::from_slice(&self.fetch(request.body(major)).await?)?;
+            let version = serde_json::from_str(&self.ask(server, major.into()).await?)?;
             if self.cluster.is_some() {
                 self.check_sharded(server).await?;
             }
-            tracing::debug!(%server, version, "creating the tables that ClickHouse lacks");
-            for statement in tables::create(&self.database, self.cluster.as_deref(), version) {
-                let request = self.endpoint.post(server).await?;
-                self.fetch(request.body(statement)).await?;
+
+            let sql = format!("SELECT name FROM system.databases WHERE name = '{database}'");
+            let has_database = !self.ask(server, sql).await?.is_empty();
+            let sql = format!("SELECT name FROM system.tables WHERE database = '{database}'");
+            let names = self.ask(server, sql).await?;
+            let names = Vec::from_iter(names.lines());
+            let names = has_database.then_some(&names[..]);
+            for statement in tables::create(database, self.cluster.as_deref(), version, names) {
+                tracing::debug!(%server, statement, "creating what ClickHouse lacks");
+                let reply = self.ask(server, statement).await.map_err(|error| {
+                    Error::Unavailable(format!("cannot create the tables of {database}: {error}"))
+                })?;
+                expect_empty(reply.as_bytes())?;
             }
         }
         self.has_tables.store(true, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Runs a statement on one server, whether or not that has the database.
+    async fn ask(&self, server: &Url, sql: String) -> Result<String, Error> {
+        let request = self.endpoint.post(server).await?;
+        let reply = self.fetch(request.body(sql)).await?;
+        Ok(String::from_utf8_lossy(&reply).into())
     }
 
     /// Fails if `server` has the tables of an unsharded store, which would go on receiving all data.
@@ -127,9 +150,7 @@ impl ClickHouse {
             "SELECT name FROM system.tables WHERE database = '{database}'
              AND name IN ('series', 'points', 'events') AND engine != 'Distributed' LIMIT 1"
         );
-        let request = self.endpoint.post(server).await?;
-        let found = self.fetch(request.body(sql)).await?;
-        match String::from_utf8_lossy(&found).trim() {
+        match self.ask(server, sql).await?.trim() {
             "" => Ok(()),
             table => Err(Error::Unavailable(format!(
                 "{server} has a table from before the store was sharded; \
@@ -146,7 +167,7 @@ impl ClickHouse {
             .await
     }
 
-    async fn request(&self, body: Vec<u8>) -> Result<reqwest::RequestBuilder, Error> {
+    async fn request(&self, body: Vec<u8>) -> Result<RequestBuilder, Error> {
         let may_write = self.access == Access::ReadWrite;
         if may_write && !self.has_tables.load(Ordering::Relaxed) {
             self.create_tables().await?;
@@ -168,9 +189,41 @@ impl ClickHouse {
         Ok(request)
     }
 
-    async fn fetch(&self, request: reqwest::RequestBuilder) -> Result<Vec<u8>, Error> {
-        let response = http::fetch(request, RESPONSE_BYTES_MAX).await;
-        response.map_err(|error| self.failure(&error))
+    async fn fetch(&self, request: RequestBuilder) -> Result<Vec<u8>, Error> {
+        let body = http::read(self.send(request).await?, RESPONSE_BYTES_MAX).await;
+        body.map_err(|error| self.failure(&error))
+    }
+
+    /// Returns the response, unless its head reports an error.
+    async fn send(&self, request: RequestBuilder) -> Result<Response, Error> {
+        let response = http::send(request).await;
+        let mut response = response.map_err(|error| self.failure(&error))?;
+        let code = Exception::announced(&response);
+        if code.is_none() && response.status().is_success() {
+            return Ok(response);
+        }
+
+        let mut body = Vec::new();
+        while body.len() < ERROR_BYTES_MAX
+            && let Ok(Some(chunk)) = response.chunk().await
+        {
+            body.extend_from_slice(&chunk);
+        }
+        Err(self.refusal(response.status(), code, &body))
+    }
+
+    fn refusal(&self, status: StatusCode, code: Option<u32>, body: &[u8]) -> Error {
+        let text = String::from_utf8_lossy(body);
+        let start: String = text.trim().chars().take(REPLY_CHARACTERS_MAX).collect();
+        let reply = http::Error::Status(status, start.replace(char::is_control, " "));
+        let reply = self.endpoint.describe(&reply);
+        Error::Unavailable(match Exception::find(code, &text) {
+            Some(exception) if exception.is_about_rights() => {
+                format!("{exception}; the export guide lists the rights that the account needs")
+            }
+            Some(exception) => format!("{exception}: {reply}"),
+            None => reply,
+        })
     }
 
     fn failure(&self, error: &http::Error) -> Error {
@@ -179,14 +232,24 @@ impl ClickHouse {
 
     async fn select<T: DeserializeOwned>(&self, sql: &str) -> Result<Vec<T>, Error> {
         #[derive(Deserialize)]
-        struct Response<T> {
+        struct Reply<T> {
             data: Vec<T>,
+            /// Current servers end a partial result with this.
+            exception: Option<String>,
         }
 
         let body = self
             .execute(format!("{sql} FORMAT JSONCompact").into())
             .await?;
-        Ok(serde_json::from_slice::<Response<T>>(&body)?.data)
+        match serde_json::from_slice::<Reply<T>>(&body) {
+            Ok(Reply {
+                exception: Some(text),
+                ..
+            }) => Err(late_error(text.as_bytes())),
+            Ok(reply) => Ok(reply.data),
+            Err(error) if error.is_data() => Err(error.into()),
+            Err(_) => Err(late_error(&body)),
+        }
     }
 }
 
@@ -206,6 +269,7 @@ impl Writer for ClickHouse {
 
         for statement in inserts.take_statements() {
             let result = self.execute(statement).await;
+            let result = result.and_then(|reply| expect_empty(&reply));
             result.inspect_err(|_| self.has_tables.store(false, Ordering::Relaxed))?;
         }
         described.extend(inserts.newly_described, Instant::now());
@@ -259,13 +323,7 @@ impl Store for ClickHouse {
             points.limit
         );
         let request = self.request(sql.into()).await?;
-        let mut response = http::send(request)
-            .await
-            .map_err(|error| self.failure(&error))?;
-        if !response.status().is_success() {
-            let refusal = http::read(response, RESPONSE_BYTES_MAX).await;
-            return refusal.map(drop).map_err(|error| self.failure(&error));
-        }
+        let mut response = self.send(request).await?;
 
         let mut unread = Vec::new();
         while unread.len() <= RESPONSE_BYTES_MAX
@@ -279,13 +337,7 @@ impl Store for ClickHouse {
                 unread.drain(..bytes);
             }
         }
-        // A server appends a late error as text.
-        if !unread.is_empty() {
-            return Err(Error::Unavailable(
-                "the query failed part-way; see the server's log for the reason".into(),
-            ));
-        }
-        Ok(())
+        expect_empty(&unread)
     }
 
     async fn buckets(
@@ -308,7 +360,7 @@ impl Store for ClickHouse {
 
         let body = self.execute(sql.into()).await?;
         if !body.len().is_multiple_of(8 * BUCKET_COLUMNS) {
-            return Err(Error::Unavailable("the response is incomplete".into()));
+            return Err(late_error(&body));
         }
         let (columns, _) = body.as_chunks();
         let (rows, _) = columns.as_chunks();
@@ -342,6 +394,22 @@ impl Store for ClickHouse {
         })
         .collect()
     }
+}
+
+/// Fails if a successful response has `rest` after its data, which is how a late error arrives.
+fn expect_empty(rest: &[u8]) -> Result<(), Error> {
+    match rest {
+        [] => Ok(()),
+        _ => Err(late_error(rest)),
+    }
+}
+
+fn late_error(body: &[u8]) -> Error {
+    let text = String::from_utf8_lossy(body);
+    Error::Unavailable(match Exception::find(None, &text) {
+        Some(exception) => format!("the statement failed part-way with {exception}"),
+        None => "the response is incomplete or not ClickHouse's; see the server's log".into(),
+    })
 }
 
 /// Decodes a 64-bit integer, which a server quotes or not depending on its settings.

@@ -15,8 +15,14 @@ const DAY_MICROS: i64 = 86_400_000_000;
 /// The first major version whose codecs are used.
 const CODECS_SINCE: u32 = 20;
 
-/// Returns the statements that create what is missing on a server with this major version.
-pub(super) fn create(database: &str, cluster: Option<&str>, version: u32) -> Vec<String> {
+/// Returns the statements that create what is missing on a server with this major version. `tables` are those in the
+/// database, or `None` if that is missing too.
+pub(super) fn create(
+    database: &str,
+    cluster: Option<&str>,
+    version: u32,
+    tables: Option<&[&str]>,
+) -> Vec<String> {
     let (zstd, delta) = if version >= CODECS_SINCE {
         ("CODEC(ZSTD)", "CODEC(Delta, ZSTD)")
     } else {
@@ -38,17 +44,27 @@ pub(super) fn create(database: &str, cluster: Option<&str>, version: u32) -> Vec
          ENGINE = ReplacingMergeTree {by_week} ORDER BY (time, id)"
     );
 
-    let mut statements = vec![format!("CREATE DATABASE IF NOT EXISTS {database}")];
+    // `IF NOT EXISTS` is for nodes that start together. It needs the right to create in any case.
+    let mut statements = Vec::new();
+    if tables.is_none() {
+        statements.push(format!("CREATE DATABASE IF NOT EXISTS {database}"));
+    }
+    let mut add = |name: &str, definition: &str| {
+        if !tables.unwrap_or_default().contains(&name) {
+            statements.push(format!(
+                "CREATE TABLE IF NOT EXISTS {database}.{name} {definition}"
+            ));
+        }
+    };
     for (name, definition) in [("series", series), ("points", points), ("events", events)] {
-        let create = format!("CREATE TABLE IF NOT EXISTS {database}.{name}");
         let Some(cluster) = cluster.map(quote) else {
-            statements.push(format!("{create} {definition}"));
+            add(name, &definition);
             continue;
         };
-        statements.push(format!("{create}_local {definition}"));
-        statements.push(format!(
-            "{create} AS {database}.{name}_local ENGINE = Distributed({cluster}, {database}, {name}_local, id)"
-        ));
+        let local = format!("{name}_local");
+        add(&local, &definition);
+        let engine = format!("Distributed({cluster}, {database}, {local}, id)");
+        add(name, &format!("AS {database}.{local} ENGINE = {engine}"));
     }
     statements
 }

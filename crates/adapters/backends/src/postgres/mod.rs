@@ -1,26 +1,29 @@
 //! The PostgreSQL store.
 
+mod connection;
+mod schema;
+mod url;
+
+use self::url::Options;
 use crate::backend::{
     Access, Error, LATEST_PERIOD, SampleVisitor, Store, StoredSeries, WriteReport, Writer, column,
     id, json, micros, nullable,
 };
 use crate::candidates::{Candidates, Points};
 use crate::described::Described;
-use crate::endpoint::Endpoint;
 use async_trait::async_trait;
+use connection::{Transaction, Values};
 use peermon_api::JournalEvent;
 use peermon_api::archive::{
     ArchivedBucket, KeyPart, LogPage, ReadArchivedEvents, RecorderId, Reduction,
 };
 use peermon_model::{SeriesKey, Timestamp, float};
+use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::Mutex;
-use tokio_postgres::config::SslMode;
-use tokio_postgres::{Client, Config, Row};
-use tokio_postgres_rustls::MakeRustlsConnect;
-use tokio_util::task::AbortOnDropHandle;
+use tokio_postgres::Row;
+use tokio_postgres::types::Type;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Up to 130,000 samples, which a slow disk inserts within the time limit of a statement.
 const WRITE_BYTES: usize = 2 << 20;
 /// Huge values are divided by this power of two for summing, because an overflow is an error.
@@ -29,58 +32,44 @@ const HUGE_SCALE: f64 = 4_294_967_296.0;
 /// Connects for each operation, because a large cluster has more nodes than PostgreSQL allows
 /// connections.
 pub(crate) struct Postgres {
-    endpoint: Endpoint,
-    config: Config,
+    options: Options,
+    secret_file: Option<PathBuf>,
     access: Access,
     described: Mutex<Described>,
 }
 
 impl Postgres {
-    pub(crate) fn new(endpoint: Endpoint, access: Access) -> Result<Postgres, Error> {
-        // Certificates are always verified, so the two modes are the same.
-        let url = endpoint
-            .url
-            .as_str()
-            .replace("sslmode=verify-full", "sslmode=require");
-        let mut config: Config = url.parse()?;
-        config
-            .application_name("peermon")
-            .connect_timeout(CONNECT_TIMEOUT);
+    /// `url` is what follows the scheme and `://`.
+    pub(crate) fn new(
+        url: &str,
+        secret_file: Option<PathBuf>,
+        access: Access,
+    ) -> Result<Postgres, Error> {
         Ok(Postgres {
-            endpoint,
-            config,
+            options: Options::parse(url)?,
+            secret_file,
             access,
             described: Mutex::default(),
         })
     }
 
-    /// Returns a client and the task that drives its connection.
-    async fn connect(&self) -> Result<(Client, AbortOnDropHandle<()>), Error> {
-        let mut config = self.config.clone();
-        if let Some(password) = self.endpoint.secret().await? {
-            config.password(password);
-        }
-
-        let tls = MakeRustlsConnect::new(peermon_outbound::http::tls_config());
-        let (client, connection) = match config.connect(tls.clone()).await {
-            // Like libpq, `prefer` falls back to plain text if the TLS handshake fails.
-            Err(error)
-                if config.get_ssl_mode() == SslMode::Prefer && error.as_db_error().is_none() =>
-            {
-                config.ssl_mode(SslMode::Disable).connect(tls).await?
+    /// Begins a transaction in which the tables exist, if the account may write.
+    async fn begin(&self) -> Result<Transaction, Error> {
+        let transaction = Transaction::begin(&self.options, self.secret_file.as_deref()).await?;
+        if self.access == Access::ReadWrite {
+            match schema::create_missing(&transaction).await {
+                Ok(true) => *self.described.lock().await = Described::default(),
+                Ok(false) => {}
+                Err(error) => return transaction.end(Err(error)).await,
             }
-            result => result?,
-        };
-        let task = AbortOnDropHandle::new(tokio::spawn(async { drop(connection.await) }));
-
-        let setup = "SELECT to_regclass('peermon.samples') IS NULL,
-                            set_config('statement_timeout', '20s', false)";
-        let lacks_tables: bool = client.query_one(setup, &[]).await?.try_get(0)?;
-        if lacks_tables && self.access == Access::ReadWrite {
-            client.batch_execute(include_str!("postgres.sql")).await?;
-            *self.described.lock().await = Described::default();
         }
-        Ok((client, task))
+        Ok(transaction)
+    }
+
+    async fn select(&self, sql: &str, values: &Values<'_>) -> Result<Vec<Row>, Error> {
+        let transaction = self.begin().await?;
+        let rows = transaction.query(sql, values).await;
+        transaction.end(rows).await
     }
 
     /// Returns some columns of the candidates, sorted by the first.
@@ -89,7 +78,6 @@ impl Postgres {
         columns: &str,
         candidates: &Candidates<'_>,
     ) -> Result<Vec<Row>, Error> {
-        let (client, _connection) = self.connect().await?;
         let filters = candidates.filters.iter().map(|filter| {
             serde_json::json!({
                 "prefix": text(filter.prefix),
@@ -119,19 +107,21 @@ impl Postgres {
              ORDER BY 1 LIMIT {}",
             candidates.limit
         );
-        Ok(client
-            .query(&sql, &[&filters, &candidates.after, &targets, &names])
-            .await?)
+        let values: &Values<'_> = &[
+            (&filters, Type::TEXT),
+            (&candidates.after, Type::INT8),
+            (&targets, Type::TEXT_ARRAY),
+            (&names, Type::TEXT_ARRAY),
+        ];
+        self.select(&sql, values).await
     }
-}
 
-#[async_trait]
-impl Writer for Postgres {
-    async fn write(&self, page: &LogPage) -> Result<WriteReport, Error> {
-        let (client, _connection) = self.connect().await?;
-
-        // A server that fails may come back without the rows, so only a successful write puts this back.
-        let mut described = std::mem::take(&mut *self.described.lock().await);
+    /// Inserts a page, and returns the IDs of the series that were not `described`.
+    async fn insert(
+        transaction: &Transaction,
+        page: &LogPage,
+        described: &Described,
+    ) -> Result<Vec<i64>, Error> {
         let mut new = Vec::new();
         let mut definitions = Vec::new();
         let mut ids = Vec::new();
@@ -160,13 +150,19 @@ impl Writer for Postgres {
         let sql = "INSERT INTO peermon.series
                    SELECT * FROM jsonb_populate_recordset(NULL::peermon.series, $1::text::jsonb)
                    ON CONFLICT DO NOTHING";
-        client.execute(sql, &[&json(&definitions)]).await?;
+        transaction
+            .query(sql, &[(&json(&definitions), Type::TEXT)])
+            .await?;
         let sql = "INSERT INTO peermon.points
                    SELECT * FROM unnest($1::bigint[], $2::timestamptz[], $3::float8[], $4::integer[])
                    ON CONFLICT DO NOTHING";
-        client
-            .execute(sql, &[&ids, &times, &values, &recorders])
-            .await?;
+        let columns: &Values<'_> = &[
+            (&ids, Type::INT8_ARRAY),
+            (&times, Type::TIMESTAMPTZ_ARRAY),
+            (&values, Type::FLOAT8_ARRAY),
+            (&recorders, Type::INT4_ARRAY),
+        ];
+        transaction.query(sql, columns).await?;
 
         let sql = "INSERT INTO peermon.events VALUES ($1, $2, $3, $4, $5, $6::text::json)
                    ON CONFLICT DO NOTHING";
@@ -175,13 +171,29 @@ impl Writer for Postgres {
             let data = json(&event.data);
             let node = text(&event.node);
             let message = text(&event.message);
-            client
-                .execute(
-                    sql,
-                    &[&id(event), &time, &node, &event.kind, &message, &data],
-                )
-                .await?;
+            let row: &Values<'_> = &[
+                (&id(event), Type::INT8),
+                (&time, Type::TIMESTAMPTZ),
+                (&node, Type::TEXT),
+                (&event.kind, Type::TEXT),
+                (&message, Type::TEXT),
+                (&data, Type::TEXT),
+            ];
+            transaction.query(sql, row).await?;
         }
+        Ok(new)
+    }
+}
+
+#[async_trait]
+impl Writer for Postgres {
+    async fn write(&self, page: &LogPage) -> Result<WriteReport, Error> {
+        let transaction = self.begin().await?;
+
+        // A server that fails may come back without the rows, so only a successful write puts this back.
+        let mut described = std::mem::take(&mut *self.described.lock().await);
+        let new = Postgres::insert(&transaction, page, &described).await;
+        let new = transaction.end(new).await?;
         described.extend(new, Instant::now());
         *self.described.lock().await = described;
         Ok(WriteReport::default())
@@ -252,10 +264,14 @@ impl Store for Postgres {
             points.limit
         );
 
-        let (client, _connection) = self.connect().await?;
         let from = system_time(points.times.start);
         let to = system_time(points.times.end);
-        for row in client.query(&sql, &[&points.ids, &from, &to]).await? {
+        let values: &Values<'_> = &[
+            (&points.ids, Type::INT8_ARRAY),
+            (&from, Type::TIMESTAMPTZ),
+            (&to, Type::TIMESTAMPTZ),
+        ];
+        for row in self.select(&sql, values).await? {
             let id = row.try_get(0)?;
             let times: Vec<i64> = row.try_get(1)?;
             let values: Vec<Option<f64>> = row.try_get(2)?;
@@ -273,7 +289,6 @@ impl Store for Postgres {
         points: &Points,
         width: Duration,
     ) -> Result<Vec<(i64, ArchivedBucket)>, Error> {
-        let (client, _connection) = self.connect().await?;
         // Arrays compare by their first element, so the largest pair holds the last value.
         // PostgreSQL sorts NaN above all numbers, and takes it to equal itself.
         let sql = "SELECT id, max(micros), count(value), (max(ARRAY[micros::float8, value]))[2],
@@ -287,19 +302,21 @@ impl Store for Postgres {
         let from = system_time(points.times.start);
         let to = system_time(points.times.end);
         let limit = points.limit as i64;
-        let rows = client
-            .query(
-                sql,
-                &[&points.ids, &from, &to, &micros(width), &limit, &HUGE_SCALE],
-            )
-            .await?;
+        let values: &Values<'_> = &[
+            (&points.ids, Type::INT8_ARRAY),
+            (&from, Type::TIMESTAMPTZ),
+            (&to, Type::TIMESTAMPTZ),
+            (&micros(width), Type::INT8),
+            (&limit, Type::INT8),
+            (&HUGE_SCALE, Type::FLOAT8),
+        ];
+        let rows = self.select(sql, values).await?;
         rows.iter()
             .map(|row| Ok((row.try_get(0)?, bucket(row)?)))
             .collect()
     }
 
     async fn events(&self, query: &ReadArchivedEvents) -> Result<Vec<JournalEvent>, Error> {
-        let (client, _connection) = self.connect().await?;
         let sql = "SELECT int8(extract(epoch FROM time) * 1000000), kind, node, message, data::text
                    FROM peermon.events
                    WHERE starts_with(kind, $1) AND (node = ANY($2) OR cardinality($2) = 0)
@@ -307,18 +324,14 @@ impl Store for Postgres {
                    ORDER BY time DESC LIMIT $5";
         let from = system_time(query.from);
         let to = system_time(query.to);
-        let rows = client
-            .query(
-                sql,
-                &[
-                    &query.kind,
-                    &query.nodes,
-                    &from,
-                    &to,
-                    &i64::from(query.limit),
-                ],
-            )
-            .await?;
+        let values: &Values<'_> = &[
+            (&query.kind, Type::TEXT),
+            (&query.nodes, Type::TEXT_ARRAY),
+            (&from, Type::TIMESTAMPTZ),
+            (&to, Type::TIMESTAMPTZ),
+            (&i64::from(query.limit), Type::INT8),
+        ];
+        let rows = self.select(sql, values).await?;
         rows.iter()
             .rev()
             .map(|row| {

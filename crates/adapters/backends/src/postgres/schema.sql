@@ -1,6 +1,3 @@
--- Serialises nodes that start at the same time.
-SELECT pg_advisory_xact_lock(19810);
-
 CREATE SCHEMA IF NOT EXISTS peermon;
 
 CREATE TABLE IF NOT EXISTS peermon.series (
