@@ -39,7 +39,9 @@ network)
 hardware)
     dev/xtask/deps.sh long
     build_binary
-    run_tests GUEST_PEERMON="$binary"
+    condor=$(realpath -m "$target/htcondor")
+    [ -d "$condor" ] || dev/xtask/unpack-debian.sh "$condor" trixie install condor base-files bash dash coreutils
+    run_tests GUEST_PEERMON="$binary" CONDOR_ROOT="$condor"
     ;;
 packages | recipes)
     dev/xtask/deps.sh long

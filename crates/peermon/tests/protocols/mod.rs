@@ -1,7 +1,8 @@
-//! Exchanges data with Ganglia, Prometheus, OpenLDAP and Slurm.
+//! Exchanges data with Ganglia, Prometheus, OpenLDAP, Slurm and HTCondor.
 
 mod ganglia;
 mod hardware;
+mod htcondor;
 mod jobs;
 mod ldap;
 mod outputs;

@@ -16,10 +16,8 @@ async fn check(kind: &str, outputs: &[(&str, &str)], expected: &[&str]) {
         std::fs::write(file, format!("{pattern}\n{output}")).unwrap();
         symlink(SCRIPT, path(pattern.split(' ').next().unwrap())).ok();
     }
-    check_directory(kind, directory.path(), expected).await;
-}
 
-async fn check_directory(kind: &str, directory: &std::path::Path, expected: &[&str]) {
+    let directory = directory.path();
     let test = poll(json!({"kind": kind, "target": directory, "timeout": "60s"})).await;
     assert_eq!((&test.error, &test.warnings), (&None, &Vec::new()));
     let lines = lines(&test);
@@ -160,54 +158,31 @@ async fn lsf_jobs_are_requested_with_a_delimiter() {
     check("lsf", &outputs, &expected).await;
 }
 
-const CONDOR_SAMPLES: [&str; 4] = [
-    "nodes{state='mixed'} 1",
-    "nodes{state='drained'} 1",
-    "host.allocated{host='a'} 0.25",
-    "jobs{queue='submit',state='pending'} 5",
-];
-const CONDOR_SLOTS: &str = r#"[{"Machine": "a", "State": "Unclaimed", "Cpus": 6},
-    {"Machine": "a", "State": "Claimed", "Cpus": 2},
-    {"Machine": "b", "State": "Drained", "Cpus": 8}]"#;
-const CONDOR_SCHEDDS: &str = r#"[{"Name": "submit", "TotalIdleJobs": 5}]"#;
-
 #[tokio::test]
 async fn htcondor_slots_are_summed_by_machine() {
+    let slots = r#"[
+        {"Machine": "a", "State": "Unclaimed", "Cpus": 6, "SlotType": "Partitionable", "TotalSlotCpus": 8},
+        {"Machine": "a", "State": "Claimed", "Cpus": 2, "SlotType": "Dynamic"},
+        {"Machine": "a", "State": "Claimed", "Cpus": 4, "SlotType": "Dynamic", "Absent": true},
+        {"Machine": "a", "State": "Unclaimed", "Cpus": 6, "SlotType": "Partitionable", "TotalSlotCpus": 8,
+            "BackfillSlot": true},
+        {"Machine": "b", "State": "Drained", "Cpus": 8},
+        {"Machine": "dead", "State": "Claimed", "Cpus": 1, "Absent": true},
+        {"Machine": "asleep", "State": "Unclaimed", "Cpus": 1, "Offline": true}]"#;
+    let schedds = r#"[{"Name": "submit", "TotalIdleJobs": 5}]"#;
     let outputs = [
-        ("condor_status -schedd *", CONDOR_SCHEDDS),
-        ("condor_status *", CONDOR_SLOTS),
+        ("condor_status -schedd *", schedds),
+        ("condor_status *", slots),
     ];
-    check("htcondor", &outputs, &CONDOR_SAMPLES).await;
-}
-
-/// `condor_status` reads the ClassAds from files, because only HTCondor's clients are packaged.
-#[tokio::test]
-#[ignore = "release/hardware: needs condor_status, which conda-forge has and Debian 12 does not"]
-async fn condor_status_accepts_the_arguments() {
-    let Ok(program) = peermon_testbed::find_program("condor_status") else {
-        return peermon_testbed::skip("condor_status not found: micromamba install htcondor");
-    };
-    let directory = tempfile::tempdir().unwrap();
-    let path = |name: &str| directory.path().join(name);
-    for (file, kind, ads) in [
-        ("-json", "Machine", CONDOR_SLOTS),
-        ("-schedd", "Scheduler", CONDOR_SCHEDDS),
-    ] {
-        let mut ads: Vec<serde_json::Value> = serde_json::from_str(ads).unwrap();
-        for (index, ad) in ads.iter_mut().enumerate() {
-            ad["MyType"] = kind.into();
-            ad["Name"] = ad
-                .get("Name")
-                .cloned()
-                .unwrap_or(format!("slot{index}").into());
-        }
-        std::fs::write(path(file), json!(ads).to_string()).unwrap();
-    }
-    let script = format!(
-        "#!/bin/sh\nCONDOR_CONFIG=/dev/null exec {program:?} -ads:json \"${{0%/*}}/$1\" \"$@\"\n"
-    );
-    std::fs::write(path("condor_status"), script).unwrap();
-    let executable = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-    std::fs::set_permissions(path("condor_status"), executable).unwrap();
-    check_directory("htcondor", directory.path(), &CONDOR_SAMPLES).await;
+    let expected = [
+        "nodes{state='mixed'} 1",
+        "nodes{state='drained'} 1",
+        "nodes{state='down'} 2",
+        "cpus 18",
+        "cpus.allocated 2",
+        "host.allocated{host='a'} 0.25",
+        "host.usable{host='asleep'} 0",
+        "jobs{queue='submit',state='pending'} 5",
+    ];
+    check("htcondor", &outputs, &expected).await;
 }

@@ -91,8 +91,12 @@ pub(crate) fn parse(bytes: &[u8], env: &Env) -> Result<(), RunError> {
     loop {
         let event = reader.read_event();
         // The parser's error would quote the reply.
-        let invalid =
-            |_| RunError::Input(format!("invalid XML at byte {}", reader.error_position()));
+        let invalid = |_| {
+            RunError::Input(format!(
+                "invalid XML at byte {}; check the port, and that gmond's gzip_output is off",
+                reader.error_position()
+            ))
+        };
         match event.map_err(invalid)? {
             Event::Start(element) | Event::Empty(element) => match element.name().0 {
                 "CLUSTER" => cluster = Attributes::of(&element).text("NAME").into(),
