@@ -1,6 +1,6 @@
 //! Replays a rule over history, with the same [`Tracker`] code that computes the state of live alerts.
 
-pub use crate::evaluation::ranges::{PastResults, Ranges};
+pub use crate::evaluation::ranges::{PastResults, RangeSeries, Ranges};
 
 use crate::cluster::members::MemberSeries;
 use crate::cluster::snapshot::NodeSnapshot;

@@ -52,7 +52,8 @@ async fn run(cx: &Context, mut expansion: Expansion) -> Result<Expanded, Error> 
                                 .iter()
                                 .any(|node| is_live(node) && node.record.name.as_str() == name)
                         });
-                        expansion.handle_result(text, elements(answer.series), silent);
+                        let series = answer.series.into_iter().map(Into::into).collect();
+                        expansion.handle_result(text, elements(series), silent);
                         expansion
                     })
                     .await?;

@@ -2,10 +2,10 @@
 
 use crate::api::{AlertEpisode, AlertPreview, PreviewAlertRule, Seconds};
 use crate::{settings, validate};
-use peermon_alert::replay::{self, EPISODES_MAX, PastResults, Ranges, Replay};
+use peermon_alert::replay::{self, EPISODES_MAX, PastResults, RangeSeries, Ranges, Replay};
 use peermon_alert::{AlertAction, AlertRule, CompiledRule, Condition, Scope, Steps};
 use peermon_api::history::StoredEventsQuery;
-use peermon_api::query::{Evaluate, ResultSeries};
+use peermon_api::query::Evaluate;
 use peermon_api::{Caller, Error};
 use peermon_model::{MemberState, Timestamp, labels_bytes, units};
 use peermon_promql::Query;
@@ -258,7 +258,7 @@ impl Reader<'_> {
 
     async fn with_operand(
         &mut self,
-        matches: Vec<ResultSeries>,
+        matches: Vec<RangeSeries>,
         condition: &Condition,
         request: &Evaluate,
     ) -> Result<Ranges, Error> {
@@ -279,7 +279,7 @@ impl Reader<'_> {
         &mut self,
         query: &Query,
         range: &Evaluate,
-    ) -> Result<Vec<ResultSeries>, Error> {
+    ) -> Result<Vec<RangeSeries>, Error> {
         let request = Evaluate {
             query: query.to_string(),
             ..range.clone()
@@ -303,7 +303,7 @@ impl Reader<'_> {
             .sum();
         self.memory
             .grow(labels + points * size_of::<(Timestamp, f64)>())?;
-        Ok(evaluation.series)
+        Ok(evaluation.series.into_iter().map(Into::into).collect())
     }
 
     async fn replay_membership(

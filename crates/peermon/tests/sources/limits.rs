@@ -2,7 +2,9 @@
 
 use super::{PROGRAM, wait_for_source};
 use anyhow::{Context, Result, ensure};
-use peermon_testbed::{LoopbackCluster, Signal, combined_output, eventually, free_address};
+use peermon_testbed::{
+    LoopbackCluster, Signal, combined_output, contains, eventually, free_address,
+};
 use std::io::{Read, Write};
 use std::net::{TcpListener, UdpSocket};
 use std::process::Command;
@@ -30,6 +32,41 @@ fn wait_for_exit(file: &str) -> Result<()> {
         }
         Ok(())
     })
+}
+
+#[test]
+#[ignore = "system: parses megabytes of labels"]
+fn rule_about_series_with_many_labels_takes_bounded_memory() -> Result<()> {
+    let labels = Vec::from_iter((0..110).map(|index| format!("l{index}=\"v\""))).join(",");
+    let lines = (0..7000).map(|index| format!("wide{{a=\"{index}\",{labels}}} 1"));
+    let body = Vec::from_iter(lines).join("\n");
+    let exporter = TcpListener::bind("127.0.0.1:0")?;
+    let address = exporter.local_addr()?;
+    std::thread::spawn(move || {
+        for mut stream in exporter.incoming().flatten() {
+            let head = format!("HTTP/1.0 200 OK\r\nContent-Length: {}\r\n\r\n", body.len());
+            let request = stream.read(&mut [0; 4096]);
+            request.and_then(|_| write!(stream, "{head}{body}")).ok();
+        }
+    });
+
+    let mut lab = LoopbackCluster::new(PROGRAM)?;
+    lab.start("")?;
+    lab.run(0, "alert rule add wide --when wide>0 --for 1h")?;
+    let before = peak_memory_kib(&lab)?;
+    let options = "--name wide --interval 20s --timeout 20s";
+    lab.run(
+        0,
+        &format!("source add prometheus http://{address}/metrics {options}"),
+    )?;
+    // The rule evaluates a new target by queries at first, which is when it needs most.
+    for polls in 1..=3 {
+        let query = format!("query count_over_time(up{{job=\"wide\"}}[10m])>={polls} --json");
+        eventually("a poll", || contains(&lab.run(0, &query)?, "instance"))?;
+    }
+    let growth = peak_memory_kib(&lab)? - before;
+    ensure!(growth < MEMORY_GROWTH_MAX_KIB, "{growth} KiB");
+    Ok(())
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::observation::{Element, Observation, Outcome};
 use crate::definition::compiled::CompiledRule;
 use peermon_api::query::ResultSeries;
-use peermon_model::{LabelSet, Timestamp};
+use peermon_model::{LabelSet, Timestamp, Unit};
 
 /// The results of a rule's queries over a range of times.
 #[derive(Clone, Debug, Default)]
@@ -18,9 +18,32 @@ pub struct PastResults {
 #[derive(Clone, Debug, Default)]
 pub struct Ranges {
     /// The result of the condition's query.
-    pub matches: Vec<ResultSeries>,
+    pub matches: Vec<RangeSeries>,
     /// The result of the condition's operand, such as `x` in `x > 5`.
-    pub operand: Option<Vec<ResultSeries>>,
+    pub operand: Option<Vec<RangeSeries>>,
+}
+
+/// One series of a query's result.
+///
+/// Unlike a [`ResultSeries`], it has no map of labels, which can take twenty times the memory of the series itself.
+#[derive(Clone, Debug)]
+pub struct RangeSeries {
+    /// All labels of the series, as the query returned them.
+    pub labels: LabelSet,
+    /// The unit of the values.
+    pub unit: Unit,
+    /// The values in base units, oldest first.
+    pub points: Vec<(Timestamp, f64)>,
+}
+
+impl From<ResultSeries> for RangeSeries {
+    fn from(series: ResultSeries) -> RangeSeries {
+        RangeSeries {
+            labels: series.labels.into(),
+            unit: series.unit,
+            points: series.points,
+        }
+    }
 }
 
 /// Splits `ranges`, the results of range queries for the `when` and `clear` of `rule`, into one observation for each of
@@ -30,13 +53,11 @@ pub(crate) fn observations(
     ranges: &PastResults,
     times: impl Iterator<Item = Timestamp>,
 ) -> impl Iterator<Item = Observation> {
-    let when = Cursor::new(&ranges.when);
-    let clear = Cursor::new(&ranges.clear);
     times.map(move |time| {
         let mut observation = Observation {
             time,
-            when: when.at(time),
-            clear: clear.at(time),
+            when: ranges.when.at(time),
+            clear: ranges.clear.at(time),
             ..Observation::default()
         };
         // If this step has more results than the rule's `limit`, `apply_limit` discards them all. Ignore its error,
@@ -46,29 +67,13 @@ pub(crate) fn observations(
     })
 }
 
-/// Reads [`Ranges`] one step at a time.
-struct Cursor<'a> {
-    matches: Vec<(LabelSet, &'a ResultSeries)>,
-    operand: Option<Vec<(LabelSet, &'a ResultSeries)>>,
-}
-
-impl<'a> Cursor<'a> {
-    fn new(ranges: &'a Ranges) -> Cursor<'a> {
-        let label = |all: &'a Vec<ResultSeries>| {
-            Vec::from_iter(all.iter().map(|series| ((&series.labels).into(), series)))
-        };
-        Cursor {
-            matches: label(&ranges.matches),
-            operand: ranges.operand.as_ref().map(label),
-        }
-    }
-
+impl Ranges {
     fn at(&self, time: Timestamp) -> Outcome {
-        let elements = |all: &Vec<(LabelSet, &ResultSeries)>| {
-            let found = all.iter().filter_map(|(labels, series)| {
+        let elements = |all: &Vec<RangeSeries>| {
+            let found = all.iter().filter_map(|series| {
                 let index = series.points.binary_search_by_key(&time, |point| point.0);
                 let (_, value) = series.points[index.ok()?];
-                Some(Element::new(labels.clone(), series.unit, value))
+                Some(Element::new(series.labels.clone(), series.unit, value))
             });
             found.collect()
         };

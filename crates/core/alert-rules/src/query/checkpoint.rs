@@ -8,11 +8,11 @@ use super::RuleResult;
 use crate::evaluation::context::EvalContext;
 use crate::evaluation::gap::Gap;
 use crate::evaluation::observation::{Element, Observation};
+use crate::evaluation::ranges::RangeSeries;
 use crate::tracking::describe::{self, Occurrence};
 use crate::tracking::recording::ALERT_STATE;
-use peermon_api::query::ResultSeries;
 use peermon_model::names::NAME_LABEL;
-use peermon_model::{LabelSet, Labels, Timestamp};
+use peermon_model::{LabelSet, Timestamp};
 use peermon_promql::Missing;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,9 +20,9 @@ use std::time::Duration;
 /// The recorded states of one rule's alerts.
 pub(crate) struct Checkpoint<'a> {
     /// The `ALERTS` series, by the labels of their alert.
-    recorded: BTreeMap<Labels, Vec<&'a ResultSeries>>,
+    recorded: BTreeMap<LabelSet, Vec<&'a RangeSeries>>,
     /// A cache of lookups in `recorded`, by [`describe::identity`].
-    found: BTreeMap<LabelSet, Vec<&'a ResultSeries>>,
+    found: BTreeMap<LabelSet, Vec<&'a RangeSeries>>,
     step: Duration,
     now: Timestamp,
     changed: Timestamp,
@@ -114,7 +114,7 @@ impl<'a> Checkpoint<'a> {
             .any(|gap| (gap.is_in_window || gap.has_only_stale_samples) && gap.affects(labels))
     }
 
-    fn find(&mut self, eval: &EvalContext<'_>, element: &Element) -> &[&'a ResultSeries] {
+    fn find(&mut self, eval: &EvalContext<'_>, element: &Element) -> &[&'a RangeSeries] {
         if self.recorded.is_empty() {
             return &[];
         }
@@ -132,7 +132,7 @@ impl<'a> Checkpoint<'a> {
                 );
                 alert.labels.remove(NAME_LABEL);
                 self.recorded
-                    .get(&alert.labels)
+                    .get(&LabelSet::from(&alert.labels))
                     .cloned()
                     .unwrap_or_default()
             })
@@ -143,7 +143,7 @@ impl<'a> Checkpoint<'a> {
 /// a neighbouring step. The next step counts because `ALERTS` is written just after the evaluation. If that step is
 /// after `now`, the previous one counts instead: the last evaluator may have stopped, and left the next sample to this
 /// node.
-fn is_recorded(states: &[&ResultSeries], time: Timestamp, step: Duration, now: Timestamp) -> bool {
+fn is_recorded(states: &[&RangeSeries], time: Timestamp, step: Duration, now: Timestamp) -> bool {
     let neighbour = if time + step > now {
         time - step
     } else {
@@ -154,7 +154,7 @@ fn is_recorded(states: &[&ResultSeries], time: Timestamp, step: Duration, now: T
         .any(|series| has(series, time) || has(series, neighbour))
 }
 
-fn has(series: &ResultSeries, time: Timestamp) -> bool {
+fn has(series: &RangeSeries, time: Timestamp) -> bool {
     series
         .points
         .binary_search_by_key(&time, |point| point.0)

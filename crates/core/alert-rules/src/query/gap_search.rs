@@ -8,9 +8,9 @@ use crate::cluster::clock::TOLERANCE;
 use crate::cluster::snapshot::is_live;
 use crate::evaluation::context::EvalContext;
 use crate::evaluation::gap::{Gap, GapCause, HOLD_MAX, LOOKBACK};
-use peermon_api::query::ResultSeries;
+use crate::evaluation::ranges::RangeSeries;
 use peermon_model::names::{INSTANCE, JOB, NO_INSTANCE, NODE_JOB};
-use peermon_model::{NodeEntry, Selector, Snapshot, Timestamp};
+use peermon_model::{LabelSet, NodeEntry, Selector, Snapshot, Timestamp};
 use peermon_targets::{Holdings, Summary};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub struct Inputs {
     /// For each of the rule's selectors, the result of a range query. The value at each step is the Unix time of the
     /// latest selected sample as of that step. The series are aggregated by instance, job and the labels by which the
     /// rule groups its results.
-    pub latest: Vec<Vec<ResultSeries>>,
+    pub latest: Vec<Vec<RangeSeries>>,
     /// The names of the stopped nodes whose whole history can be read from a copy.
     pub copied: BTreeSet<String>,
     /// The names of the stopped nodes whose history has only an incomplete copy, which covers part of the rule's
@@ -38,7 +38,7 @@ pub struct Inputs {
 
 /// One entry of [`Inputs::latest`]: the selected series that share an instance, a job and the rule's grouping labels.
 struct Input<'a> {
-    labels: &'a BTreeMap<String, String>,
+    labels: &'a LabelSet,
     instance: &'a str,
     job: &'a str,
     last_sample: Timestamp,
@@ -123,18 +123,15 @@ pub(crate) fn find(
 }
 
 impl<'a> Input<'a> {
-    fn new(series: &'a ResultSeries) -> Option<Input<'a>> {
+    fn new(series: &'a RangeSeries) -> Option<Input<'a>> {
         let (step, seconds) = *series.points.last()?;
         let advances = series.points.windows(2).map(|pair| {
             Timestamp::from_seconds(pair[1].1).since(Timestamp::from_seconds(pair[0].1))
         });
         Some(Input {
             labels: &series.labels,
-            instance: series
-                .labels
-                .get(INSTANCE)
-                .map_or(NO_INSTANCE, String::as_str),
-            job: series.labels.get(JOB).map_or("", String::as_str),
+            instance: series.labels.get(INSTANCE).unwrap_or(NO_INSTANCE),
+            job: series.labels.get(JOB).unwrap_or_default(),
             last_sample: Timestamp::from_seconds(seconds),
             spacing: advances.max().unwrap_or_default(),
             until: step + Inputs::STEP,
@@ -262,7 +259,7 @@ impl Search<'_> {
         inputs
             .filter(|input| self.has_old_value(input))
             .map(|input| Gap {
-                labels: input.labels.into(),
+                labels: input.labels.clone(),
                 has_only_stale_samples: true,
                 ..Gap::new(name, input.instance, input.job, GapCause::Unanswered)
             })
@@ -440,7 +437,7 @@ impl Search<'_> {
         let may_be_outdated =
             (!node.has_copy && self.eval.rule.is_per_instance()) || self.may_be_polled_apart(input);
         Some(Gap {
-            labels: input.labels.into(),
+            labels: input.labels.clone(),
             has_last_values: has_value,
             has_only_stale_samples: has_value && is_polled && may_be_outdated,
             ..Gap::new(node.name, input.instance, input.job, cause)

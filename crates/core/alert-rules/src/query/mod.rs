@@ -10,12 +10,11 @@ use crate::evaluation::buffer::Window;
 use crate::evaluation::context::EvalContext;
 use crate::evaluation::gap::{Gap, HOLD_MAX};
 use crate::evaluation::observation::{Element, Observation};
-use crate::evaluation::ranges::{PastResults, observations};
+use crate::evaluation::ranges::{PastResults, RangeSeries, observations};
 use crate::tracking::expansion::Expanded;
 use episode_id::EpisodeId;
 use gap_search::Inputs;
 use peermon_api::history::HistoryGap;
-use peermon_api::query::ResultSeries;
 use peermon_model::{Snapshot, Timestamp};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -78,7 +77,7 @@ pub struct RuleResult {
     /// The results of `when` and `clear` at the steps of [`EvaluateRule::past`].
     pub past: PastResults,
     /// In a takeover, the rule's `ALERTS` series at the steps of [`EvaluateRule::past`].
-    pub past_alerts: Vec<ResultSeries>,
+    pub past_alerts: Vec<RangeSeries>,
     /// In a takeover, the series that the previous evaluator had written for the rule at [`EvaluateRule::taken`].
     pub previous: Vec<Element>,
     /// The names of the nodes that did not answer the query for `present`.

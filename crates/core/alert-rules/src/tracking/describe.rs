@@ -53,6 +53,8 @@ const CONDITION_BYTES_MAX: usize = 200;
 const ALERT_BYTES: usize = 2_048;
 /// The estimated memory overhead of each label or annotation.
 pub(crate) const LABEL_BYTES: usize = 160;
+/// The memory of a map with about twenty short labels.
+const USUAL_LABELS_BYTES: usize = 4_096;
 /// The labels that peermon sets on a native alert. If the series has a label with one of these names, `alert_labels`
 /// renames that label with the prefix `exported_`.
 const OWN_LABELS: [&str; 3] = ["alertname", "node", "severity"];
@@ -201,7 +203,11 @@ pub(crate) fn memory_bytes(rule: &CompiledRule, series: &LabelSet) -> usize {
     let expanded = templates.map(|one| LABEL_BYTES + (one.len() + text).min(ANNOTATION_BYTES_MAX));
     // `text` counts four times, because the tracker keeps four copies of the series' labels: in the alert, in its map
     // key, for the operand's series and in the last query result.
-    ALERT_BYTES + LABEL_BYTES * series.len() + 4 * text + expanded.sum::<usize>()
+    let tracked = ALERT_BYTES + LABEL_BYTES * series.len() + 4 * text + expanded.sum::<usize>();
+    // The alert is also copied into an event that waits to be stored, and into each list of alerts. The daemon's
+    // margin covers those copies only if the labels are of a usual size.
+    let excess = (LABEL_BYTES * series.len() + text).saturating_sub(USUAL_LABELS_BYTES);
+    tracked + 2 * excess
 }
 
 /// Builds a pending alert for `occurrence`. The caller must set the fields `since` and `producer`.

@@ -54,12 +54,10 @@ fn episode_between_two_results_is_not_lost() {
     let request = node.next_query();
     let times = request.past.expect("the missed evaluations").times();
     let mut result = RuleResult::default();
-    result.past.when.matches.push(ResultSeries {
-        labels: [].into(),
+    result.past.when.matches.push(RangeSeries {
+        labels: peermon_model::LabelSet::new(),
         unit: Unit::None,
         points: times.take(3).map(|time| (time, 1.0)).collect(),
-        kind: None,
-        bands: Vec::new(),
     });
     node.answer(&request, result);
     assert_eq!(resolved(node.step()).len(), 1);

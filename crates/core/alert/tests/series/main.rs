@@ -7,12 +7,13 @@ mod producers;
 mod takeover;
 mod windows;
 
+use peermon_alert::replay::RangeSeries;
 use peermon_alert::{
     AlertRule, Alerter, Element, EvaluateRule, Inputs, NodeSnapshot, Output, Placement, Policy,
     Recording, RuleResult, Save, SavedState, StartId, WindowsRead, default_rules,
 };
 use peermon_api::Alert;
-use peermon_api::query::{ResultSeries, WindowSeries};
+use peermon_api::query::WindowSeries;
 use peermon_model::Principal;
 use peermon_model::facts::Value;
 use peermon_model::{

@@ -142,14 +142,12 @@ fn fires_after_takeover(timers: &str, results: &str) -> bool {
             Vec::from_iter(times.map(|(_, age)| (request.time - Duration::from_mins(age), 1.0)));
         points.reverse();
         let labels = [("instance", "db"), ("job", "web")].iter().chain(extra);
-        ResultSeries {
+        RangeSeries {
             labels: labels
                 .map(|(name, value)| (name.to_string(), value.to_string()))
                 .collect(),
             unit: Unit::None,
             points,
-            kind: None,
-            bands: Vec::new(),
         }
     };
     let mut result = RuleResult::default();
@@ -228,14 +226,10 @@ fn alert_on_the_last_sample_of_another_poller_starts_before_the_takeover() {
         .when
         .matches
         .push(Element::new(labels.into(), Unit::None, 9.0));
-    result.past.when.matches.push(ResultSeries {
-        labels: labels
-            .map(|(name, value)| (name.to_string(), value.to_string()))
-            .into(),
+    result.past.when.matches.push(RangeSeries {
+        labels: labels.into(),
         unit: Unit::None,
         points: past.times().map(|time| (time, 9.0)).collect(),
-        kind: None,
-        bands: Vec::new(),
     });
     node.answer(&request, result);
     node.run(1);

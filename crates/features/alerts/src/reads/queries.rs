@@ -3,14 +3,14 @@
 use super::samples::{Answer, SHARED_SPAN_MAX, Samples, Wanted, chunks, restrict};
 use super::shared::Shared;
 use crate::metrics::rule_metric;
-use peermon_alert::replay::Ranges;
+use peermon_alert::replay::{RangeSeries, Ranges};
 use peermon_alert::{
     CompiledRule, Condition, Element, EvaluateRule, Inputs, Outcome, RuleResult, SHORT_READ_MAX,
     Scope, Steps,
 };
 use peermon_api::Error;
 use peermon_api::history::HistoryGap;
-use peermon_api::query::{Evaluate, IncompleteRecord, ResultSeries};
+use peermon_api::query::{Evaluate, IncompleteRecord};
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NO_INSTANCE, NODE_JOB, UP};
 use peermon_model::{LabelSet, MatchOperator, Selector, Timestamp};
 use peermon_promql::{Grid, LOOKBACK, Millis, Query};
@@ -161,7 +161,7 @@ impl<'a> Queries<'a> {
                 .when
                 .matches
                 .iter()
-                .map(|series| series.labels.get(INSTANCE).map(String::as_str));
+                .map(|series| series.labels.get(INSTANCE));
             let active = BTreeSet::from_iter(
                 present
                     .chain(recent)
@@ -242,7 +242,7 @@ impl<'a> Queries<'a> {
     }
 
     /// Returns the series that the rule has written, on any node.
-    async fn written(&mut self, steps: Option<Steps>) -> Result<Vec<ResultSeries>, Error> {
+    async fn written(&mut self, steps: Option<Steps>) -> Result<Vec<RangeSeries>, Error> {
         let query = parse(&written_by(&self.request.rule)?.to_promql())?;
         let samples = self.shared.written(self.cx).await;
         self.evaluate(&query, steps, samples).await
@@ -341,7 +341,7 @@ impl<'a> Queries<'a> {
         &mut self,
         text: String,
         steps: Option<Steps>,
-    ) -> Result<Vec<ResultSeries>, Error> {
+    ) -> Result<Vec<RangeSeries>, Error> {
         let query = parse(&text)?;
         let grid = self.grid(steps)?;
         let time = self.request.time;
@@ -372,7 +372,7 @@ impl<'a> Queries<'a> {
         query: &Query,
         steps: Option<Steps>,
         samples: Option<&Samples>,
-    ) -> Result<Vec<ResultSeries>, Error> {
+    ) -> Result<Vec<RangeSeries>, Error> {
         let grid = self.grid(steps)?;
         let answer = match samples.and_then(|samples| samples.evaluate(query, grid)) {
             Some(answer) => self.own_part(answer?),
@@ -387,12 +387,7 @@ impl<'a> Queries<'a> {
     fn own_part(&self, mut answer: Answer) -> Answer {
         if let Some(instances) = &self.instances {
             answer.series.retain(|series| {
-                instances.contains(
-                    series
-                        .labels
-                        .get(INSTANCE)
-                        .map_or(NO_INSTANCE, String::as_str),
-                )
+                instances.contains(series.labels.get(INSTANCE).unwrap_or(NO_INSTANCE))
             });
         }
         answer
@@ -427,7 +422,9 @@ impl<'a> Queries<'a> {
                 .unanswered
                 .extend(evaluation.unanswered.into_iter().map(|entry| entry.node));
             answer.gap = HistoryGap::either(answer.gap, evaluation.gap);
-            answer.series.extend(evaluation.series);
+            answer
+                .series
+                .extend(evaluation.series.into_iter().map(RangeSeries::from));
             if answer.series.len() > SERIES_MAX {
                 return Err(Error::TooMany(format!(
                     "the query returns more than {SERIES_MAX} series; aggregate them"
@@ -549,10 +546,10 @@ fn outcome(Ranges { matches, operand }: Ranges) -> Outcome {
     }
 }
 
-pub(crate) fn elements(series: Vec<ResultSeries>) -> Vec<Element> {
+pub(crate) fn elements(series: Vec<RangeSeries>) -> Vec<Element> {
     let elements = series.into_iter().filter_map(|series| {
         Some(Element::new(
-            series.labels.into(),
+            series.labels,
             series.unit,
             series.points.first()?.1,
         ))

@@ -2,9 +2,10 @@
 
 use futures_util::StreamExt;
 use peermon_alert::EvaluateRule;
+use peermon_alert::replay::RangeSeries;
 use peermon_api::Error;
 use peermon_api::history::HistoryGap;
-use peermon_api::query::{InputPart, ReadInputs, ResultSeries, WindowSeries};
+use peermon_api::query::{InputPart, ReadInputs, WindowSeries};
 use peermon_model::memory::Reservation;
 use peermon_model::names::{INSTANCE, NO_INSTANCE};
 use peermon_model::{
@@ -63,7 +64,7 @@ struct Entry {
 /// The result of a query.
 #[derive(Clone, Default)]
 pub(super) struct Answer {
-    pub(super) series: Vec<ResultSeries>,
+    pub(super) series: Vec<RangeSeries>,
     /// The names of the nodes whose data it lacks.
     pub(super) unanswered: BTreeSet<String>,
     /// The period for which the history lacks its samples.
@@ -161,14 +162,12 @@ impl Samples {
         };
         for series in value.into_series() {
             let points = series.samples.iter();
-            answer.series.push(ResultSeries {
-                labels: series.labels.to_map(),
+            answer.series.push(RangeSeries {
+                labels: series.labels,
                 unit: series.unit,
                 points: points
                     .map(|sample| (Timestamp::from_millis(sample.time), sample.value))
                     .collect(),
-                kind: None,
-                bands: Vec::new(),
             });
         }
         Some(Ok(answer))

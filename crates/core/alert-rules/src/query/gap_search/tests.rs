@@ -1,10 +1,10 @@
 use super::{Inputs, find};
 use crate::evaluation::context::{EvalContext, MemberIndex};
 use crate::evaluation::gap::Gap;
+use crate::evaluation::ranges::RangeSeries;
 use crate::query::EvaluateRule;
 use crate::testing::{ago, compile, snapshot_at, two_nodes};
 use peermon_alert_template::Context;
-use peermon_api::query::ResultSeries;
 use peermon_model::names::{INSTANCE, JOB, NODE_JOB};
 use peermon_model::{Extension, MemberState, NodeEntry, NodeId, Record, Unit, Vitals};
 use peermon_targets::Holdings;
@@ -132,14 +132,10 @@ fn inputs(case: &Case) -> Inputs {
     let previous = case
         .previous_sample
         .map(|age| point(case.last_step + Inputs::STEP.as_secs(), age));
-    let series = case.last_sample.map(|age| ResultSeries {
-        labels: labels
-            .map(|(name, value)| (name.to_string(), value.to_string()))
-            .into(),
+    let series = case.last_sample.map(|age| RangeSeries {
+        labels: labels.into(),
         unit: Unit::None,
         points: Vec::from_iter(previous.into_iter().chain([point(case.last_step, age)])),
-        kind: None,
-        bands: Vec::new(),
     });
     let mut inputs = Inputs {
         latest: vec![Vec::from_iter(series)],

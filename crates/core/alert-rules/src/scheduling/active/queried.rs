@@ -217,7 +217,7 @@ impl ActiveRule {
         );
         let past = past.filter_map(|series| {
             Some(Element::new(
-                (&series.labels).into(),
+                series.labels.clone(),
                 series.unit,
                 series.points.last()?.1,
             ))
