@@ -147,8 +147,10 @@ fuzz: ## Fuzz each parser for DURATION (10) seconds; TARGETS="dns-query stamp"
 	@dev/fuzz/run.sh "$(or $(DURATION),10)" $(TARGETS)
 
 .PHONY: audit
-audit: ## Check dependencies against the RustSec advisories (needs internet access)
+audit: ## Check the crates and the web UI's packages for advisories (needs internet access)
+	@dev/xtask/deps.sh web
 	dev/xtask/cargo-deny.sh --workspace --locked check advisories
+	cd web && npm audit --omit dev
 
 # Large simulations access gigabytes at random. These settings make glibc use huge pages for the heap.
 HUGE_PAGES := GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.top_pad=0x4000000:glibc.malloc.mmap_threshold=0x1000000

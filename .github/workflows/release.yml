@@ -16,6 +16,9 @@ jobs:
     needs: ci
     runs-on: ubuntu-24.04
     timeout-minutes: 120
+    outputs:
+      # Another job could replace an artifact of the same name, but not one with the same ID.
+      artifact: ${{ steps.upload.outputs.artifact-id }}
     container:
       image: rust:1.95.0-bookworm
     steps:
@@ -31,23 +34,41 @@ jobs:
           # The maintainer of the .deb. If these repository variables are not set, it has a placeholder.
           DEBFULLNAME: ${{ vars.DEBFULLNAME }}
           DEBEMAIL: ${{ vars.DEBEMAIL }}
-      - name: Write the bills of materials
-        run: |
-          cargo install --locked cargo-cyclonedx@0.5.10
-          cargo cyclonedx --manifest-path crates/peermon/Cargo.toml --format json --target all
-          cp crates/peermon/peermon.cdx.json target/dist/
-          (cd web && npx --yes npm@10.9.11 sbom --sbom-format cyclonedx --omit dev) >target/dist/peermon-web.cdx.json
-          cd target/dist && sha256sum -- *.cdx.json >>SHA256SUMS
-      # The packages, their symbols (*.debug), the bills of materials and SHA256SUMS.
-      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+      # The packages, their symbols (*.debug) and SHA256SUMS.
+      - id: upload
+        uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: dist
           path: target/dist
           if-no-files-found: error
 
+  # The tools that this job downloads must not be able to alter the packages.
+  bills-of-materials:
+    needs: build
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    container:
+      image: rust:1.95.0-bookworm
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: dev/xtask/deps.sh web
+      - run: |
+          mkdir bills
+          cargo install --locked cargo-cyclonedx@0.5.10
+          cargo cyclonedx --manifest-path crates/peermon/Cargo.toml --format json --target all
+          cp crates/peermon/peermon.cdx.json bills/
+          (cd web && npm ci --ignore-scripts && npx --yes npm@10.9.11 sbom --sbom-format cyclonedx --omit dev >../bills/peermon-web.cdx.json)
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+        with:
+          name: bills
+          path: bills
+          if-no-files-found: error
+
   # Only this job can write, and it runs none of the project's or its dependencies' code.
   publish:
-    needs: build
+    needs: [build, bills-of-materials]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:
@@ -58,8 +79,15 @@ jobs:
     steps:
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
-          name: dist
+          artifact-ids: ${{ needs.build.outputs.artifact }}
       - run: sha256sum --check SHA256SUMS
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+        with:
+          name: bills
+          path: ${{ runner.temp }}/bills
+      - run: |
+          cp "$RUNNER_TEMP"/bills/peermon.cdx.json "$RUNNER_TEMP"/bills/peermon-web.cdx.json .
+          sha256sum -- *.cdx.json >>SHA256SUMS
       - uses: actions/attest@1e69f48acb82d1966a394da916b4c1698aa569d6 # v4.2.2
         with:
           subject-checksums: SHA256SUMS
