@@ -176,7 +176,7 @@ fn wire(
     cx.router.call(&(), crate::fact_definitions::list);
     peers::start(&cx, shared, &directory, &transport);
     crate::service::register(&cx.router, shared);
-    crate::doctor::register(&cx);
+    crate::doctor::register(&cx, shared);
     peermon_runtime::serve_local_names(&cx);
     peermon_admin::start(&cx, store, token);
     for feature in config.features.0 {

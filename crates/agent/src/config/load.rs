@@ -155,6 +155,17 @@ impl Config {
         self.lines_with(|key, value| redactor.outline_option(key, value))
     }
 
+    /// Returns the key and value of each option, with the configuration file if that has set it.
+    pub(crate) fn values_and_files(&self) -> Vec<(&'static str, Value, Option<&std::path::Path>)> {
+        let origin = self.origin.as_ref();
+        let entry = |option: &OptionSpec| {
+            let origin = origin.filter(|origin| origin.sources.get(option.key) == Some(&"file"));
+            let file = origin.and_then(|origin| origin.file.as_deref());
+            (option.key, self.get(option), file)
+        };
+        self.options().into_iter().map(entry).collect()
+    }
+
     fn lines_with(&self, mut hide: impl FnMut(&str, &Value) -> Value) -> Vec<String> {
         let line = |option: &OptionSpec| {
             let mut value = self.get(option);

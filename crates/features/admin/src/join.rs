@@ -295,7 +295,8 @@ async fn admit(
         if let Some(spent) = invitation.spent(time).or(orphaned) {
             admin.cx.count("settings.refused.invitation", 1);
             tracing::info!(name, invitation = spent.name(), "refused a node");
-            if is_unattended {
+            // A revoked member still has its single-use invitation, and must not be able to page.
+            if is_unattended && invitation.terms.reusable {
                 refusals.add(peer, &name, invitation, spent);
             }
             return Ok(Enrolment::Spent(spent));

@@ -213,8 +213,8 @@ impl Obstacle {
             ),
             Obstacle::OutsideAudience { nodes, .. } => format!(
                 "{nodes} cannot read the secrets of {subject}, which are for the members that stay on; \
-                 repeat the import or the command (with --replace) to share them with all members, or change \
-                 --nodes"
+                 change --nodes, or repeat the import or the command (with --replace) with names or @all in \
+                 --nodes to share them with all members"
             ),
             Obstacle::Down(nodes) => format!("no node {verb} {subject} until {nodes} returns"),
             Obstacle::OnlySender(node) => format!(

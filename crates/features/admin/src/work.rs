@@ -57,6 +57,11 @@ impl Work {
         self.nodes.is_some() || self.is_on_each
     }
 
+    /// Returns whether `name` in the setting stands for `node`, which may have been renamed since.
+    pub(crate) fn names(&self, name: &str, node: &NodeEntry, table: &Snapshot) -> bool {
+        self.refs.current_name(name, table) == node.record.name.as_str()
+    }
+
     /// Returns the members, in any state, that the setting allows to do the work.
     pub(crate) fn select<'a>(&self, table: &'a Snapshot) -> Vec<&'a NodeEntry> {
         allowed_nodes(

@@ -4,8 +4,9 @@ use peermon_model::{NodeEntry, Snapshot};
 use peermon_runtime::is_live;
 use std::net::{IpAddr, SocketAddr};
 
-/// Every node serves the same charts, so this works on any of them.
-const FALLBACK: &str = "http://localhost:19811";
+/// Every node serves the same charts, so this works on any of them. It is the address that the daemon
+/// holds, whereas `localhost` can lead to one on which another user listens.
+const FALLBACK: &str = "http://127.0.0.1:19811";
 
 /// Returns the address of the web UI, without a trailing slash: that of this node if it is open to
 /// the network, and otherwise that of another live node, preferably with HTTPS.

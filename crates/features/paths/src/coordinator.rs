@@ -45,6 +45,12 @@ pub(crate) async fn run(
         .iter()
         .filter(|(test, _)| !test.is_follow_up());
     local.charge_user(&caller, planned.map(|(_, time)| *time).sum())?;
+    tracing::info!(
+        caller = %caller.principal,
+        a = test.request.a,
+        b = test.request.b,
+        "starting a path test"
+    );
     let (events, receiver) = mpsc::channel(plan.subtests.len() + 1);
 
     cx.clone().spawn(async move {

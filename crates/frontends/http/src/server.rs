@@ -13,11 +13,14 @@ use peermon_api::{Authenticate, Dispatch, Local};
 
 use rustix::process::{Resource, getrlimit};
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+
+/// The default of the option `api.http`, which the guides and notifications name.
+const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 19811);
 
 /// Time between attempts to bind a port that could not be bound.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -105,6 +108,17 @@ impl Server {
         for (address, tls) in addresses {
             let (listener, state) = try_bind(address, tls.is_some());
             ports.push((address, listener, tls));
+            states.push(state);
+        }
+        // Browsers try ::1 first for `localhost`, where any user could otherwise imitate the web UI.
+        if ports
+            .iter()
+            .any(|(address, ..)| *address == DEFAULT_ADDRESS)
+            && has_ipv6_loopback()
+        {
+            let address = SocketAddr::new(Ipv6Addr::LOCALHOST.into(), DEFAULT_ADDRESS.port());
+            let (listener, state) = try_bind(address, false);
+            ports.push((address, listener, None));
             states.push(state);
         }
         let socket = config.unix.as_deref().map(listen::bind_unix).transpose()?;
@@ -209,6 +223,10 @@ impl std::fmt::Debug for Server {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Server").field(&self.urls()).finish()
     }
+}
+
+fn has_ipv6_loopback() -> bool {
+    std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok()
 }
 
 /// Binds a TCP address. If that fails, there is no listener, and the state says why.

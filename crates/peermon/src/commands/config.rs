@@ -129,6 +129,7 @@ pub(crate) fn run(
         Some(Action::Remove { key }) => (key.clone(), None),
     };
 
+    let adds_workstations = key == "labels.ephemeral" && value.as_deref() == Some("true");
     daemon.call(&SetConfig {
         key: key.clone(),
         value,
@@ -148,6 +149,10 @@ pub(crate) fn run(
             configs.len()
         ))?;
         report_pending(&configs, output)?;
+    }
+    if adds_workstations {
+        let nodes = configs.iter().map(|config| config.node.clone()).collect();
+        settings::warn_of_kept_secrets(&nodes, daemon, output)?;
     }
 
     if configs

@@ -105,6 +105,26 @@ pub(super) fn list_secrets(
         .try_for_each(|view| output.paragraph(&describe_readers(view)))
 }
 
+/// Tells an administrator which secrets of the servers remain on `nodes`, which have become workstations.
+pub(crate) fn warn_of_kept_secrets(
+    nodes: &BTreeSet<String>,
+    daemon: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    for view in daemon.call(&ListSecrets {})? {
+        let readers = view.readers.intersection(nodes).map(String::as_str);
+        let readers = peermon_expr::nodeset::fold(readers).text;
+        if view.audience == Audience::StayOn && !readers.is_empty() {
+            let settings = Vec::from_iter(view.settings).join(", ");
+            output.hint(&sanitise(&format!(
+                "{readers} can still read the secrets of these settings. Change them at their \
+                 services, and then here: {settings}."
+            )))?;
+        }
+    }
+    Ok(())
+}
+
 /// Says who can read the secrets of some settings.
 fn describe_readers(view: &SecretsView) -> String {
     let readers = match peermon_expr::nodeset::fold(view.readers.iter().map(String::as_str)).text {

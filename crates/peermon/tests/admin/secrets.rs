@@ -248,7 +248,7 @@ fn receiver_that_only_the_server_could_use_is_refused_or_warned_about() -> Resul
 }
 
 #[test]
-fn selected_node_without_the_key_is_a_problem_until_the_command_is_repeated() -> Result<()> {
+fn selected_node_without_the_key_is_a_problem_until_it_is_named() -> Result<()> {
     let dir = TestDir::new()?;
     let server = start(&dir, "server")?;
     let add = format!(
@@ -262,7 +262,28 @@ fn selected_node_without_the_key_is_a_problem_until_the_command_is_repeated() ->
         "desk cannot read the secrets of the receiver chat",
     )?;
 
+    // A workstation can give itself any label.
     server.run(&format!("{add} --replace"))?;
+    server.shows("config list --secrets", "for the members that stay on")?;
+
+    server.run(&format!("{} --replace", add.replace("@role=chat", "desk")))?;
     desk.shows("config export", MARK)?;
     Ok(())
+}
+
+#[test]
+fn server_that_becomes_a_workstation_is_said_to_keep_its_secrets() -> Result<()> {
+    let dir = TestDir::new()?;
+    let server = start(&dir, "server")?;
+    let desk = start_invited(&dir, "desk", &server.run("invite")?)?;
+    server.shows("nodes", "desk")?;
+    server.run(&format!(
+        "alert receiver add chat --ntfy http://ntfy.invalid/{MARK} --nodes server"
+    ))?;
+    server.shows("config list --secrets", "desk,server can read")?;
+
+    let said =
+        combined_output(&mut server.command("config set labels.ephemeral true --nodes desk"))?;
+    contains(&said, "alert/receiver/chat")?;
+    desk.shows("status --json", "desk is ephemeral, but could read")
 }

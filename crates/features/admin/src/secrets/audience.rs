@@ -110,7 +110,8 @@ impl<'a> Audiences<'a> {
         (is_alone && self.members().count() > 1).then_some(node)
     }
 
-    /// A secret is for all members only if its setting asks for work by a node that is, or may be, ephemeral.
+    /// A secret is for all members only if its setting asks for all nodes, for each node, or for an ephemeral one by
+    /// its name. Members choose their own labels, so what a label or group selects decides nothing.
     fn choose(&self, key: &str, value: &Value) -> Audience {
         if !self.members().any(|node| self.stays_on(node)) && !self.has_server_in_another_zone() {
             return Audience::All;
@@ -120,12 +121,13 @@ impl<'a> Audiences<'a> {
         };
         let needs_all = match work.nodes.as_deref().map(str::parse::<NodeSelector>) {
             Some(Ok(nodes)) => {
-                let selected = work.select(self.table);
-                let names = nodes.literal_names();
-                let may_select_others = names.is_none_or(|names| names.len() != selected.len());
+                let names = nodes.literal_names().unwrap_or_default();
+                let mut named = work.select(self.table);
+                named.retain(|node| names.iter().any(|name| work.names(name, node, self.table)));
+                let may_select_others = names.is_empty() || names.len() != named.len();
                 nodes == NodeSelector::all()
                     || nodes.to_string() == "all"
-                    || selected.iter().any(|node| !self.stays_on(node))
+                    || named.iter().any(|node| !self.stays_on(node))
                     || (work.is_on_each && may_select_others)
             }
             _ => work.is_on_each,
@@ -244,6 +246,8 @@ pub(crate) mod tests {
             (&lab, json!({"nodes": "server"}), StayOn),
             (&lab, json!({"nodes": "server,ws2"}), StayOn),
             (&lab, json!({"nodes": "server,ws1"}), All),
+            (&lab, json!({"nodes": "ephemeral=true"}), StayOn),
+            (&lab, json!({"nodes": "@ephemeral"}), StayOn),
             (&lab, json!({"each": true}), All),
             (&lab, json!({"each": true, "nodes": "server"}), StayOn),
             (&lab, json!({"each": true, "nodes": "server,ws2"}), All),

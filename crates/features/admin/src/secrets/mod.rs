@@ -9,7 +9,7 @@ use crate::{Admin, random, sync};
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_model::{Extension, NodeId, Snapshot};
 use peermon_runtime::{Readers, Setting, blocking, live_peers, write_durably};
-use peermon_settings::secrets::SealedKey;
+use peermon_settings::secrets::{Audience, SealedKey};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -87,6 +87,7 @@ async fn follow(admin: Admin) {
             retry = PAUSE;
         }
         advertise(&admin);
+        note_kept_secrets(&admin);
         let is_waiting = report(&admin);
         let is_saved = save(&admin, &mut saved).await;
 
@@ -208,6 +209,24 @@ fn advertise(admin: &Admin) {
         .cx
         .host
         .advertise(Extension::MISSING_KEYS, Readers::advertisement(&all));
+}
+
+/// Says so if this node has become a workstation after it was given the secrets of the servers.
+fn note_kept_secrets(admin: &Admin) {
+    let table = admin.cx.host.table();
+    let state = admin.store.state();
+    // A node without an admission has the root secret, and reads everything by design.
+    let me = table
+        .node(&table.me)
+        .filter(|me| me.record.is_ephemeral() && state.members.admitted.contains_key(&table.me));
+    let note = me.and_then(|me| {
+        to_change(
+            admin,
+            &format!("{} is ephemeral, but", me.record.name),
+            |_, readers| readers.includes_local && readers.lock.audience == Audience::StayOn,
+        )
+    });
+    admin.cx.set_note("secrets", note);
 }
 
 /// Returns whether this node is waiting for a key that a running peer has, and shows that as a problem.

@@ -2,7 +2,9 @@
   ansible.builtin.copy:
     content: "{{ peermon_config }}"
     dest: /etc/peermon/peermon.toml
-    mode: "0644"
+    # It can have credentials.
+    group: peermon
+    mode: "0640"
     validate: peermon daemon --config %s --print-config
   when: peermon_config | length > 0
   notify: Restart peermon

@@ -1,5 +1,9 @@
 //! Checks a node's installation. Nothing is changed.
 
+mod credentials;
+
+use crate::shared::Shared;
+use credentials::CredentialFiles;
 use peermon_api::doctor::{Check, CheckNetwork, DoctorReport, RunDoctor};
 use peermon_api::hardware::ReadHardware;
 use peermon_api::signing::{AdministratorCount, CountAdministrators};
@@ -11,15 +15,17 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The round trip in seconds that buffers are checked against by default.
 const LAN_RTT: f64 = 0.0002;
 const FREE_BYTES_MIN: f64 = 256.0 * 1024.0 * 1024.0;
 
-pub(crate) fn register(cx: &Context) {
+pub(crate) fn register(cx: &Context, shared: &Arc<Shared>) {
     cx.router.call(cx, run);
-    cx.router.peer_call(cx, examine);
+    cx.router
+        .peer_call(&(cx.clone(), Arc::clone(shared)), examine);
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -74,7 +80,7 @@ async fn run(cx: Context, _: Caller, request: RunDoctor) -> Result<DoctorReport,
 }
 
 async fn examine(
-    cx: Context,
+    (cx, shared): (Context, Arc<Shared>),
     _: NodeId,
     Examine { rtt_seconds }: Examine,
 ) -> Result<Vec<Check>, Error> {
@@ -101,6 +107,16 @@ async fn examine(
                 )]
             }),
     );
+    if let Some(config) = shared.features.collector_config.load_full() {
+        let mut files = CredentialFiles::default();
+        for (key, value, file) in config.values_and_files() {
+            files.add(key, &serde_json::to_value(value).unwrap_or_default(), file);
+        }
+        for setting in cx.settings.watch().borrow().0.values() {
+            files.add("", &setting.value, None);
+        }
+        checks.push(blocking(move || files.check()).await?);
+    }
     if let Ok(hardware) = cx.peer_call(table.me, &ReadHardware {}).await {
         checks.extend(hardware.checks.into_iter().map(|check| Check {
             name: check.name,
