@@ -13,8 +13,15 @@ if (!peermon || !outputDir) {
 }
 mkdirSync(outputDir, { recursive: true });
 
+/** Returns the parameters of a past range. The demo has a saturated disk eight hours ago. */
+function hoursAgo(from, to) {
+  const time = (hours) => Math.round(Date.now() / 1000 - hours * 3600);
+  return `from=${time(from)}&to=${time(to)}`;
+}
+
 /** Each entry is [name, route, width, height, theme, whether it uses the large cluster]. */
 const HEALTHY_SHOTS = [
+  ["why", `#/node/replay-busy-compute?${hoursAgo(9.5, 7)}`, 1440, 700, "light", false],
   ["overview-large", "#/", 1440, 760, "dark", true],
   ["nodes-large", "#/nodes", 1440, 560, "light", true],
   ["node", "#/node/replay-file-server", 1440, 800, "dark", false],
