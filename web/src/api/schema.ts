@@ -249,8 +249,21 @@ export interface Responses {
     "history/processes": ProcessesResponse & {
       time: number;
     };
+    "history/recorded": {
+      bytes: number;
+      id: string;
+      imports: number;
+      is_running: boolean;
+      jobs: {
+        [k: string]: number;
+      };
+      name: string;
+      since: number;
+      until: number;
+    }[];
     "history/report": {
       from: number;
+      gap?: HistoryGap | null;
       gpu_users?: GpuUserTotals[];
       nodes: NodeUtilisation[];
       to: number;
@@ -410,6 +423,7 @@ export interface Responses {
     "prometheus/targets": ScrapeTarget[];
     query: {
       from?: number | null;
+      gap?: HistoryGap | null;
       incomplete?: IncompleteRecord[];
       infos: string[];
       result_type: "scalar" | "string" | "vector" | "matrix";
@@ -436,6 +450,7 @@ export interface Responses {
     };
     "query/prometheus": {};
     select: {
+      gap?: HistoryGap | null;
       series: SelectedSeries[];
       unanswered: UnansweredNode[];
     };
@@ -515,6 +530,8 @@ export interface Responses {
     why: {
       differences?: ComparisonFinding[] | null;
       events: JournalEvent[];
+      gap?: HistoryGap | null;
+      is_now?: boolean;
       is_unknown?: boolean;
       kernel_warnings?: JournalEvent[];
       node: string;
@@ -661,6 +678,9 @@ export interface Responses {
       reason: string;
       since: number;
     }[];
+    "history/delete": {
+      [k: string]: unknown;
+    };
     "history/import": {
       bytes: number;
       samples: number;
@@ -1470,8 +1490,14 @@ export interface CopiesView {
   incomplete: string[];
   is_running: boolean;
   name: string;
+  shorter?: ShortCopy[];
   since?: number | null;
   stand_ins?: string[];
+  whole_since?: number | null;
+}
+export interface ShortCopy {
+  holder: string;
+  since: number;
 }
 export interface JournalEvent {
   data?: unknown;
@@ -1520,6 +1546,10 @@ export interface UserView {
   read?: number | null;
   user: string;
   written?: number | null;
+}
+export interface HistoryGap {
+  from?: number | null;
+  until: number;
 }
 export interface GpuUserTotals {
   held_seconds: number;

@@ -28,5 +28,5 @@ pub use read::{
 };
 pub use store::{
     Damage, Delivery, Forecast, LOCAL, Limits, LogSummary, PartContents, Shipment, Store,
-    StoredPart,
+    StoredPart, Tombstone,
 };

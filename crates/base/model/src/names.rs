@@ -34,6 +34,8 @@ pub const SOURCE_LABEL: &str = "source";
 pub const VIA_LABEL: &str = "via";
 /// The metric that has a sample for each result of a recording rule that lacked a node's answer.
 pub const RULE_INCOMPLETE: &str = "peermon_rule_incomplete";
+/// The start of the names of peermon's own metrics.
+pub const RESERVED_PREFIX: &str = "peermon_";
 /// The instance of all series of [`RULE_INCOMPLETE`].
 pub const RULES_INSTANCE: &str = "peermon:rules";
 /// Stands in place of a node's name if a rule's result lacks samples that the stores have deleted.

@@ -108,6 +108,11 @@ impl Link {
         }
     }
 
+    /// Returns whether the receiver has not answered since it or the link started.
+    pub fn is_new(&self) -> bool {
+        self.generation.is_none()
+    }
+
     /// Returns whether the receiver has had all pages that it wants, and has since been sent new
     /// ones without a failure.
     pub fn is_caught_up(&self) -> bool {
@@ -131,7 +136,7 @@ impl Link {
 
     /// Returns whether there is something to send besides pages after [`Link::offered`].
     pub fn has_work(&self) -> bool {
-        self.generation.is_none() || self.has_wanted()
+        self.is_new() || self.has_wanted()
     }
 
     /// Returns the next request. An empty one only asks for the receiver's generation.

@@ -3,6 +3,7 @@
 use crate::delivery;
 use crate::notify::{Delivery, Error};
 use peermon_alert::{Alerter, DropReason, NodeSnapshot, Note, ReceiverStatus};
+use peermon_api::history::HistoryGap;
 use peermon_model::units;
 use peermon_runtime::Context;
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,6 +94,10 @@ impl Faults {
             "alerts.rules.incomplete".into(),
             Vec::from_iter(take_incomplete(alerter, &mut errors)),
         );
+        problems.insert(
+            "alerts.rules.history".into(),
+            Vec::from_iter(describe_history_gaps(alerter)),
+        );
         for (index, (rule, error)) in errors.into_iter().enumerate() {
             let component = match index {
                 ..RULES_MAX => format!("alerts.rule.{rule}"),
@@ -144,6 +149,22 @@ fn take_incomplete(alerter: &Alerter, errors: &mut BTreeMap<String, String>) -> 
     let nodes = peermon_expr::nodeset::fold(nodes).text;
     Some(format!(
         "{subject} the series of {nodes}, which did not answer or has no history; `peermon status --doctor` tests the connections"
+    ))
+}
+
+/// Returns one text for all rules whose results are unreliable because the history lacks a part of what they read.
+fn describe_history_gaps(alerter: &Alerter) -> Option<String> {
+    let affected = alerter
+        .rules()
+        .filter_map(|active| Some((active.rule().name(), active.history_gap()?)));
+    let (rules, gaps): (Vec<_>, Vec<_>) = affected.unzip();
+    let gap = gaps.into_iter().reduce(HistoryGap::including)?;
+    let subject = match rules[..] {
+        [only] => format!("the rule {only} reads"),
+        _ => format!("{} rules, such as {}, read", rules.len(), rules[0]),
+    };
+    Some(format!(
+        "{gap}, and {subject} missing samples, which could explain the result; no alert starts from such a result, so shorten the window or offset"
     ))
 }
 

@@ -112,7 +112,7 @@ async fn list_recorded(
             continue;
         };
         found.push(RecordedHistory {
-            jobs: polled_jobs(&worker, log.author).await?,
+            jobs: polled_jobs(&worker, log.author, &log.name).await?,
             id: log.author,
             name: log.name,
             is_running: false,
@@ -126,7 +126,11 @@ async fn list_recorded(
 }
 
 /// Counts the targets of each job of which a log has polls.
-async fn polled_jobs(worker: &Worker, author: NodeId) -> Result<BTreeMap<String, u32>, Error> {
+async fn polled_jobs(
+    worker: &Worker,
+    author: NodeId,
+    name: &str,
+) -> Result<BTreeMap<String, u32>, Error> {
     let filter = SeriesFilter {
         selectors: vec![Selector::named(UP)],
         ..SeriesFilter::default()
@@ -138,7 +142,7 @@ async fn polled_jobs(worker: &Worker, author: NodeId) -> Result<BTreeMap<String,
         (page, listing) = worker.resume(listing, Store::list_series).await?;
         for (series, _) in page {
             let job = series.key.label(JOB);
-            if !job.is_empty() {
+            if !job.is_empty() && series.key.target != name {
                 targets
                     .entry(job.into())
                     .or_default()
@@ -191,6 +195,14 @@ impl Edit for DeleteHistory {
                 Some(draft.time() + LIFETIME),
             )?;
         }
+        let members = draft.replica().members();
+        let describe = |id: &NodeId| {
+            let revoked = draft.trust().revoked().get(id).map(String::as_str);
+            let name = revoked.or(members.name(*id)).unwrap_or("a removed node");
+            format!("{name} ({})", id.short())
+        };
+        let nodes = Vec::from_iter(self.nodes.iter().map(describe)).join(", ");
+        draft.describe("history.delete", nodes);
         Ok(())
     }
 }

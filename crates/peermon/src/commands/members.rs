@@ -102,8 +102,18 @@ fn remove_with_history(
     let logs = daemon.call(&RecordedHistoryQuery { node: node.into() })?;
     if logs.is_empty() {
         return Err(Failure::new(format!(
-            "no running node has history that {node:?} recorded; give the name or ID of one node, \
-             or leave out --delete-history"
+            "no running node has history that {node:?} recorded; it may already be deleted, or \
+             this is not the name or ID of one node"
+        )));
+    }
+    if logs.len() > 1 && logs.iter().any(|log| log.is_running) {
+        let describe = |log: &RecordedHistory| {
+            let state = if log.is_running { "running" } else { "former" };
+            format!("{} ({state})", log.id.short())
+        };
+        let ids = Vec::from_iter(logs.iter().map(describe)).join(", ");
+        return Err(Failure::new(format!(
+            "{node} has had several installations; give the ID of one: {ids}"
         )));
     }
     if logs.iter().any(|log| log.is_running) && !args.revoke {

@@ -16,6 +16,8 @@ const TARGETS: usize = 9;
 const DAY: i64 = 86_400;
 /// The days by which the clocks step at a time.
 const STEP_DAYS: i64 = 4;
+/// The saves that drop samples before the disk has room again. Together they lose more than a minute.
+const DROPS: usize = 8;
 /// The number of targets that have a sample in each step.
 const COUNT: &str = "sum(max_over_time(constant[4d]))";
 /// With a zone each, the nodes follow the steps of their clocks at once.
@@ -81,15 +83,20 @@ fn full_disk_changes_no_alert_and_loses_no_sample_that_a_holder_has() {
         let mut ballast = context
             .memory
             .reservation(Pool::Recording, Principal::Daemon);
-        ballast.set(ballast.limit() - (3 << 19));
+        ballast.set(ballast.limit() - (2 << 20));
         sim.set_conditions(0, |now| now.is_disk_full = true);
-        let is_dropping = async || sim.problems(0).await.contains_key("history.limit");
-        for _ in 0..24 {
+        let mut drops = 0;
+        for _ in 0..60 {
             pass(15).await;
             sim.store().generation += 1;
-            assert_eq!(values(&site.query(1, polls, None).await), [TARGETS as f64]);
+            let answer = site.query(1, polls, None).await;
+            assert_eq!(values(&answer), [TARGETS as f64], "{answer:?}");
+            drops += usize::from(sim.problems(0).await.contains_key("history.limit"));
+            if drops == DROPS {
+                break;
+            }
         }
-        wait_until("samples are dropped", is_dropping).await;
+        assert_eq!(drops, DROPS, "the memory did not fill");
 
         sim.set_conditions(0, |now| now.is_disk_full = false);
         drop(ballast);
@@ -244,7 +251,7 @@ impl Site {
             problems.extend(self.sim.problems(host).await.into_values());
         }
         assert!(
-            problems.contains("so its result starts no alert"),
+            problems.contains("no alert starts from such a result"),
             "{problems}"
         );
     }

@@ -4,6 +4,7 @@ use super::{Scan, SeriesFilter, Snapshot};
 use crate::error::Result;
 use crate::page::key::metric_of;
 use peermon_model::{NodeId, Series, Timestamp};
+use peermon_page_log::PageId;
 use peermon_platform::clock::instant;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,6 +23,8 @@ pub struct Listing {
     pub(crate) lookback: i64,
     /// The only log to list, if not all that the filter allows.
     pub(crate) only: Option<NodeId>,
+    /// If set, only the pages of that log that arrived later are listed.
+    pub(crate) after: Option<PageId>,
     /// The logs that remain, or `None` before the first slice.
     pub(crate) logs: Option<VecDeque<Snapshot>>,
     scan: Option<Scan>,
@@ -37,6 +40,7 @@ impl Listing {
             from: i64::MIN,
             lookback: 0,
             only: None,
+            after: None,
             logs: None,
             scan: None,
             last_metric: Vec::new(),
@@ -59,6 +63,12 @@ impl Listing {
     pub fn of_log(self, author: NodeId) -> Listing {
         let only = Some(author);
         Listing { only, ..self }
+    }
+
+    /// Lists only those pages of [that log](Listing::of_log) that arrived after this one, if one is given.
+    #[must_use]
+    pub fn after(self, after: Option<PageId>) -> Listing {
+        Listing { after, ..self }
     }
 
     /// Returns whether everything has been listed.

@@ -3,6 +3,7 @@
 use super::damage::Losses;
 use super::logs::{Logs, StoredLog};
 use super::maintenance::Maintenance;
+use super::tombstones::{PASSED_MAX, Tombstone};
 use crate::error::{Error, Result};
 use crate::page::{Author, Header, NewFile, Page, Place, Segment, digest};
 use peermon_model::NodeId;
@@ -34,6 +35,9 @@ pub struct Shipment {
     pub generation: u64,
     /// The receiver's generation, if the sender has no further page that it wants.
     pub caught_up_with: Option<u64>,
+    /// The parts of any log that the sender knows to be deleted. Only the first request about its own log has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tombstones: Vec<Tombstone>,
     /// Pages that the sender has.
     pub offers: Vec<PageInfo>,
     /// For each piece of a page: its signed header, the offset in the body, and the bytes.
@@ -96,6 +100,7 @@ pub(super) fn ship(
         author,
         generation,
         caught_up_with: link.caught_up_with(),
+        tombstones: Vec::new(),
         offers: plan
             .offers
             .iter()
@@ -163,6 +168,9 @@ impl<'s> Receiver<'s> {
         let author = shipment.author;
         if shipment.offers.len() > OFFERS_MAX {
             return Err(Error::Refused("the request offers too many"));
+        }
+        for tombstone in shipment.tombstones.into_iter().take(PASSED_MAX) {
+            self.logs.tombstones.add(tombstone);
         }
         if !self.logs.all.contains_key(&author) && !shipment.pieces.is_empty() {
             self.create_copy(author, delivery)?;

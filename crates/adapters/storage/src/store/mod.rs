@@ -17,6 +17,7 @@ pub use logs::LogSummary;
 pub use maintenance::{Forecast, Limits};
 pub use parts::{PartContents, StoredPart};
 pub use reading::LOCAL;
+pub use tombstones::Tombstone;
 
 use crate::error::{Error, ImportError, Result};
 use crate::import::ImportedPage;
@@ -244,7 +245,12 @@ impl Store {
     /// Lets the directory grow only to `bytes`, after which new pages replace the oldest. Unlike
     /// [`Limits::size_max`], this never makes the store smaller than it has been.
     pub fn set_growth_max(&mut self, bytes: u64) {
+        let was_full = self.is_full();
         self.maintenance.set_growth_max(&self.logs, bytes);
+        if was_full && !self.is_full() {
+            tracing::info!("the history has more room; asking other nodes for what it has deleted");
+            self.losses.change_generation();
+        }
     }
 
     /// Returns the size of the directory at which new pages replace the oldest, in bytes.
@@ -363,6 +369,11 @@ impl Store {
         self.losses.generation()
     }
 
+    /// Returns [`LogSummary::whole_since`] of one log.
+    pub fn whole_since(&self, author: NodeId) -> Option<i64> {
+        self.logs.all.get(&author)?.pages.whole_since()
+    }
+
     /// Lists the logs.
     pub fn summaries(&self) -> Vec<LogSummary> {
         let all = self.logs.all.iter();
@@ -479,7 +490,12 @@ impl Store {
         let Some(log) = self.logs.all.get(&author) else {
             return Ok(None);
         };
-        copies::ship(author, log, link, self.generation()).map(Some)
+        let (plan, mut shipment) = copies::ship(author, log, link, self.generation())?;
+        if author == self.author.id && link.is_new() {
+            let newest = self.logs.tombstones.iter().take(tombstones::PASSED_MAX);
+            shipment.tombstones = newest.cloned().collect();
+        }
+        Ok(Some((plan, shipment)))
     }
 
     /// Stores the pieces of a request, and says which of its offers are wanted.

@@ -10,7 +10,7 @@ use crate::read::{
 };
 use peermon_api::archive::ReadLog;
 use peermon_model::{NodeId, Series, Timestamp};
-use peermon_page_log::{Choice, Content, Number, Numbers, PageInfo, Tier};
+use peermon_page_log::{Choice, Content, Number, Numbers, PageId, PageInfo, Tier};
 use peermon_platform::clock::instant;
 use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};
@@ -211,7 +211,9 @@ impl<'s> Reader<'s> {
     }
 
     fn start_listing<'a>(&self, listing: &'a mut Listing) -> &'a mut Listing {
-        if listing.logs.is_none() {
+        if let (None, Some(author), Some(after)) = (&listing.logs, listing.only, listing.after) {
+            listing.logs = Some(self.later_pages(author, after).into_iter().collect());
+        } else if listing.logs.is_none() {
             let times = listing.from.saturating_sub(listing.lookback)..=i64::MAX;
             let is_read = |id| match listing.only {
                 Some(only) => id == only,
@@ -222,6 +224,23 @@ impl<'s> Reader<'s> {
             listing.logs = Some(self.snapshots(is_read, &times, is_enough));
         }
         listing
+    }
+
+    fn later_pages(&self, author: NodeId, after: PageId) -> Option<Snapshot> {
+        let log = self.logs.all.get(&author)?;
+        let pages = log.pages.after(after).map(|(_, page)| page);
+        let samples = pages.filter(|page| page.info().content == Content::Samples);
+        let choose = |page: &Page| Choice {
+            page: page.clone(),
+            repeated: Numbers::default(),
+        };
+        Some(Snapshot {
+            name: self.name_of(author, log).into(),
+            copy_of: (author != self.author.id).then_some(author),
+            pages: samples.map(choose).collect(),
+            head: None,
+            cache: self.cache.clone(),
+        })
     }
 
     fn snapshots(

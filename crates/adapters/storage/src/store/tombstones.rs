@@ -1,7 +1,7 @@
 //! Remembers the parts of which a store has deleted every page.
 //!
 //! The remaining pages of a part show what it has lost. A part without pages, such as the last one of a dead node,
-//! needs this record for that.
+//! needs this record for that. Nodes pass the newest ones to their holders, so that they outlast the machines.
 
 use crate::page::Files;
 use peermon_model::NodeId;
@@ -11,10 +11,12 @@ use std::io;
 const FILE: &str = "deleted-parts.json";
 /// The oldest are forgotten beyond this number. Others then reach further than they did.
 const TOMBSTONES_MAX: usize = 2048;
+/// The tombstones that one request passes on.
+pub(super) const PASSED_MAX: usize = 64;
 
 /// A part whose pages have all been deleted.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Tombstone {
+pub struct Tombstone {
     pub(super) author: NodeId,
     /// The author's name.
     pub(super) name: String,

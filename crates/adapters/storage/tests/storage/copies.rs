@@ -530,6 +530,10 @@ fn erased_copy_leaves_a_gap_and_is_not_taken_again() -> Result<(), Error> {
     assert_eq!((holder.totals(1)?.len(), holder.events()?), (0, 0));
     let holder = holder.restored(holder.backup());
     assert!(holder.whole_since(1) >= Some((node.now - HOUR) * 1000));
+
+    let mut successor = Node::new(3, Limits::default());
+    holder.send(2, &mut successor)?;
+    assert_eq!(successor.whole_since(1), holder.whole_since(1));
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use peermon_model::{Extension, NodeEntry, NodeId, Selector};
 use peermon_page_log::Level;
 use peermon_promql::Millis;
 use peermon_runtime::{Context, now};
-use peermon_storage::{PartContents, Store, StoredPart};
+use peermon_storage::{Store, StoredPart};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
@@ -150,7 +150,7 @@ pub(crate) async fn serve(
                 .gaps(now().as_millis())
                 .into_iter()
                 .rfind(|gap| overlaps(gap, &request.times));
-            let is_selected = match gap.filter(|_| part.contents() != PartContents::Host) {
+            let is_selected = match gap {
                 Some(gap) => store.has_series_beside(&part, &gap, &selectors)?,
                 None => None,
             };

@@ -443,7 +443,7 @@ impl Held {
             let listing = self.0.listing.lock().await;
             let mut returned = self.0.returned.subscribe();
             let was_restored = worker.is_restored();
-            let stored = self.read_log(&worker, None).await;
+            let stored = self.read_log(&worker).await;
             let pause = match stored {
                 Ok(_) => RELOAD_INTERVAL,
                 Err(_) => RELOAD_RETRY,
@@ -483,15 +483,14 @@ impl Held {
             if wanted == listed {
                 continue;
             }
-            listed.retain(|author, page| wanted.get(author) == Some(page));
-            for (author, page) in &wanted {
+            // The IDs of pages start again if the store has been reopened.
+            listed.retain(|author, page| wanted.get(author).is_some_and(|last| last >= page));
+            for (&author, &page) in &wanted {
                 // After a failure, the next review of the copies tries again.
-                if !listed.contains_key(author)
-                    && let Ok(mut copy) = self.read_log(&worker, Some(*author)).await
+                let known = listed.get(&author).copied();
+                if known != Some(page) && self.list_copy(&worker, author, known, page).await.is_ok()
                 {
-                    listed.insert(*author, *page);
-                    copy.listed_page = Some(*page);
-                    self.0.index.lock().copies.insert(*author, copy);
+                    listed.insert(author, page);
                 }
             }
             let mut index = self.0.index.lock();
@@ -510,15 +509,35 @@ impl Held {
         }
     }
 
-    /// Lists the copy of an author, or else the other instances in this node's log.
-    async fn read_log(&self, worker: &Worker, author: Option<NodeId>) -> Result<Index, Error> {
-        let mut listing = Listing::new(SeriesFilter {
-            selectors: vec![Selector::all()],
-            ..SeriesFilter::default()
-        });
-        if let Some(author) = author {
-            listing = listing.of_log(author);
+    /// Brings the index of a copy up to its page `last`. If it has the page `known`, only later ones are read, because a
+    /// copy is also exposed while its author keeps adding to it, as with a full disk.
+    async fn list_copy(
+        &self,
+        worker: &Worker,
+        author: NodeId,
+        known: Option<PageId>,
+        last: PageId,
+    ) -> Result<(), Error> {
+        let earlier = known.and_then(|_| self.0.index.lock().copies.get(&author).map(Index::names));
+        let after = known.filter(|_| earlier.is_some());
+        let mut copy = earlier.unwrap_or_default();
+        let mut listing = everything().of_log(author).after(after);
+        while !listing.is_done() {
+            let page;
+            (page, listing) = worker.resume(listing, Store::list_series).await?;
+            let time = now();
+            for (series, last) in page {
+                copy.add(&series.key, Seen::former(last.min(time)));
+            }
         }
+        copy.listed_page = Some(last);
+        self.0.index.lock().copies.insert(author, copy);
+        Ok(())
+    }
+
+    /// Lists the other instances in this node's log.
+    async fn read_log(&self, worker: &Worker) -> Result<Index, Error> {
+        let mut listing = everything();
         let mut index = Index::default();
         let name = self.0.cx.host.name();
         while worker.is_enabled() && !listing.is_done() {
@@ -526,7 +545,7 @@ impl Held {
             (page, listing) = worker.resume(listing, Store::list_series).await?;
             let time = now();
             for (series, last) in page {
-                if author.is_some() || series.key.target != name {
+                if series.key.target != name {
                     index.add(&series.key, Seen::former(last.min(time)));
                 }
             }
@@ -553,7 +572,24 @@ impl Held {
     }
 }
 
+fn everything() -> Listing {
+    Listing::new(SeriesFilter {
+        selectors: vec![Selector::all()],
+        ..SeriesFilter::default()
+    })
+}
+
 impl Index {
+    /// Returns an index with the same series.
+    fn names(&self) -> Index {
+        Index {
+            jobs: self.jobs.clone(),
+            incomplete: self.incomplete,
+            bytes: self.bytes,
+            ..Index::default()
+        }
+    }
+
     fn is_full(&self) -> bool {
         self.bytes > BYTES_MAX
     }

@@ -91,6 +91,8 @@ struct Inventory {
 struct Entry {
     log: LogSummary,
     is_running: bool,
+    /// Whether this is a copy that reaches further back than its running author has room for.
+    outlasts_author: bool,
     duty: Duty,
 }
 
@@ -160,7 +162,8 @@ impl Duties {
         self.sends_from.get_or_insert(Instant::now() + delay);
 
         let logs = inventory.logs.into_iter();
-        let entries = Vec::from_iter(logs.map(|log| Entry::new(log, &table, &ring)));
+        let entry = |log| Entry::new(log, &table, &ring, &self.shared.state.borrow());
+        let entries = Vec::from_iter(logs.map(entry));
         self.start_senders(&table, &entries).await;
         self.release(&entries).await?;
 
@@ -301,13 +304,18 @@ impl Duties {
             self.unneeded.insert(author, since);
 
             let last = self.shared.worker.arrivals().borrow().get(&author).copied();
-            let has_taken_over = |sent: Outgoing| {
+            let has_taken_over = |(target, sent): (NodeId, Outgoing)| {
                 let is_as_long = sent.whole_since <= entry.log.whole_since;
-                sent.is_caught_up && sent.keeps && Some(sent.delivered) == last && is_as_long
+                let is_excused =
+                    target == author && entry.outlasts_author && entry.duty.targets.len() > 1;
+                sent.is_caught_up
+                    && sent.keeps
+                    && Some(sent.delivered) == last
+                    && (is_as_long || is_excused)
             };
             let is_safe = entry
                 .transfers(&self.shared.state.borrow())
-                .all(|(_, sent)| has_taken_over(sent));
+                .all(has_taken_over);
             if is_safe && since.elapsed() >= RELEASE_DELAY {
                 tracing::info!(
                     node = entry.log.name,
@@ -359,7 +367,7 @@ fn update_authors(store: &mut Store, table: &Snapshot) -> Inventory {
 }
 
 impl Entry {
-    fn new(log: LogSummary, table: &Snapshot, ring: &Ring) -> Entry {
+    fn new(log: LogSummary, table: &Snapshot, ring: &Ring, state: &State) -> Entry {
         let node = table.node(&log.author);
         let unlisted = || Member {
             id: log.author,
@@ -368,9 +376,19 @@ impl Entry {
             stays_on: false,
             is_running: false,
         };
+        let mut duty = ring.duty(table.me, &node.map_or_else(unlisted, ring::member));
+        let returned = state.outgoing.get(&(log.author, log.author));
+        let outlasts_author =
+            duty.targets == [log.author] && returned.is_some_and(|sent| is_shorter(sent, &log));
+        if outlasts_author {
+            // The author cannot give its other holders the older part.
+            duty.targets
+                .extend(duty.holders.iter().filter(|id| **id != table.me));
+        }
         Entry {
             is_running: node.is_some_and(is_live) || log.author == table.me,
-            duty: ring.duty(table.me, &node.map_or_else(unlisted, ring::member)),
+            outlasts_author,
+            duty,
             log,
         }
     }
@@ -388,7 +406,8 @@ impl Entry {
         let author = self.log.author;
         let sent = state.outgoing.get(&(author, author));
         let lacks = |sent: &Outgoing| sent.is_behind || sent.failure.is_some();
-        author != me && (self.duty.targets != [author] || sent.is_some_and(lacks))
+        author != me
+            && (self.duty.targets != [author] || self.outlasts_author || sent.is_some_and(lacks))
     }
 
     fn is_kept(&self, me: NodeId, state: &State) -> bool {
@@ -400,17 +419,12 @@ impl Entry {
 
     /// Lists the holders that are up to date, but keep less of the log's past than this node does.
     fn shorter_copies(&self, table: &Snapshot, state: &State) -> Vec<ShortCopy> {
-        let Some(own) = self.log.whole_since.or(self.log.since) else {
-            return Vec::new();
-        };
-        // Stores delete whole pages, so even equal ones differ by one page, or a fraction of a short history.
-        let tolerance = ((now().as_millis() - own) / 4).min(Level::Hours.span() * 1000 * 5 / 4);
         let is_holder = |id: &NodeId| *id != self.log.author && !self.duty.stand_ins.contains(id);
         let complete = self
             .transfers(state)
             .filter(|(id, sent)| is_holder(id) && sent.is_caught_up);
         let shorter = complete.filter_map(|(holder, sent)| {
-            let since = sent.whole_since.filter(|since| *since > own + tolerance)?;
+            let since = sent.whole_since.filter(|_| is_shorter(&sent, &self.log))?;
             Some(ShortCopy {
                 holder: name(table, holder),
                 since: Timestamp::from_millis(since),
@@ -460,6 +474,16 @@ impl Entry {
             stand_ins,
         }
     }
+}
+
+/// Returns whether a receiver keeps clearly less of the past of `log` than this node does.
+fn is_shorter(sent: &Outgoing, log: &LogSummary) -> bool {
+    let Some((theirs, own)) = sent.whole_since.zip(log.whole_since.or(log.since)) else {
+        return false;
+    };
+    // Stores delete whole pages, so even equal ones differ by one page, or a fraction of a short history.
+    let tolerance = ((now().as_millis() - own) / 4).min(Level::Hours.span() * 1000 * 5 / 4);
+    theirs > own + tolerance
 }
 
 /// Describes the first transfer that has been failing for a while.

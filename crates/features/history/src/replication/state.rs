@@ -46,7 +46,7 @@ pub(super) struct State {
     pub(super) incoming: BTreeMap<Transfer, Incoming>,
     /// The logs for which this node answers that it [keeps](Answer::keeps) them.
     pub(super) kept: BTreeSet<NodeId>,
-    /// [`Answer::whole_since`] of each log, as of the last review.
+    /// [`Answer::whole_since`] of each log, as of the last review or request.
     pub(super) whole_since: BTreeMap<NodeId, i64>,
 }
 
@@ -114,13 +114,17 @@ impl Replication {
         let (generation, caught_up_with) = (shipment.generation, shipment.caught_up_with);
         let is_returned = author == self.cx.host.id() && !shipment.pieces.is_empty();
         let held = self.held.clone();
+        // The start of a copy changes quickly only while it is being made. Otherwise the last review's is good enough.
+        let known = self.state.borrow().incoming.get(&(author, sender)).copied();
+        let is_filling = known.is_none_or(|incoming| !incoming.is_complete);
         let receipt = self.worker.run(move |store| {
             if is_returned {
                 held.list_again();
             }
-            store.receive(shipment, delivery)
+            let receipt = store.receive(shipment, delivery)?;
+            Ok((receipt, is_filling.then(|| store.whole_since(author))))
         });
-        let receipt = match receipt.await {
+        let (receipt, whole_since) = match receipt.await {
             // This node reports its own disk. The senders must not each raise another alert for it.
             Err(error) if self.cx.has_storage_problem() => Err(Error::Conflict(error.to_string())),
             receipt => receipt,
@@ -138,6 +142,15 @@ impl Replication {
             let insert = |state: &mut State| state.incoming.insert((author, sender), incoming);
             self.state
                 .send_if_modified(|state| insert(state) != Some(incoming));
+        }
+        if let Some(whole_since) = whole_since {
+            self.state.send_if_modified(|state| {
+                state.whole_since.remove(&author);
+                state
+                    .whole_since
+                    .extend(whole_since.map(|since| (author, since)));
+                false
+            });
         }
         let state = self.state.borrow();
         Ok(Answer {

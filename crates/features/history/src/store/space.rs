@@ -45,7 +45,8 @@ impl Allowance {
             size_max: configured.unwrap_or(default),
             room: used
                 .saturating_add(space.available)
-                .saturating_sub(kept_free),
+                .saturating_sub(kept_free)
+                .max(used),
         }
     }
 

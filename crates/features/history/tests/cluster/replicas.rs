@@ -121,7 +121,7 @@ async fn reinstalled_machine_has_the_past_of_its_former_id() {
 }
 
 #[tokio::test]
-async fn replica_names_its_sources_and_ends_with_revocation() -> TestResult {
+async fn replica_names_its_sources_and_outlasts_a_revocation() -> TestResult {
     let cluster = Cluster::new(2, &[FEATURE]);
     emit(&cluster.node(0), ago(20), "alert.firing").await;
     publish(&cluster.node(0), "cpu.busy", ago(20), &[0.5]).await;
@@ -144,16 +144,14 @@ async fn replica_names_its_sources_and_ends_with_revocation() -> TestResult {
     let cx = cluster.restart(1);
     let samples = Evaluate {
         nodes: Some("n[0-1]".into()),
-        ..query("cpu.busy")
+        ..query("count_over_time(cpu.busy[5m])")
     };
-    let samples = eventually("the store", async || {
+    eventually("the copy", async || {
         let response = cx.call(&samples).await.ok()?;
-        let is_answered = response.unanswered.iter().all(|entry| entry.node != "n1");
-        is_answered.then_some(response)
+        (!response.series.is_empty()).then_some(())
     })
     .await;
-    assert!(samples.series.is_empty());
-    assert!(cx.call(&events).await?.events.is_empty());
+    assert_eq!(cx.call(&events).await?.events, stored);
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use crate::cluster::members;
 use crate::cluster::probes::PROBE_FAILING;
 use peermon_alert_template as template;
 use peermon_model::names::{
-    self, DAEMON_LABEL, INSTANCE, JOB, NO_INSTANCE, NODE_JOB, PUSHED_BY, UP,
+    self, DAEMON_LABEL, INSTANCE, JOB, NO_INSTANCE, NODE_JOB, PUSHED_BY, RESERVED_PREFIX, UP,
 };
 use peermon_model::{LabelSet, Selector};
 use peermon_promql::{Buffer, Query, ValueType};
@@ -32,8 +32,6 @@ pub(crate) const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// The longest rule window for which reading stored samples counts as a short read. Reading a longer window can take
 /// seconds, so such reads are queued separately from short reads.
 pub const SHORT_READ_MAX: Duration = Duration::from_hours(1);
-/// The name prefix of the metrics that a node can only report about itself.
-const RESERVED_PREFIX: &str = "peermon_";
 
 /// The metrics that say whether a target answers.
 const REACHABILITY: [&str; 4] = [UP, "source.up", "source_up", "probe_success"];

@@ -336,17 +336,12 @@ impl ActiveRule {
     /// Returns why this node's last evaluation of the rule failed or was incomplete, or `None` if it fully succeeded.
     pub fn error(&self) -> Option<String> {
         let of_query = || self.query_error.as_ref().map(ToString::to_string);
-        let of_history = || {
-            let gap = HistoryGap::either(self.buffer_doubt, self.query_doubt)?;
-            let effect = match self.rule.is_recording() {
-                true => "its results may be wrong",
-                false => "its result starts no alert",
-            };
-            Some(format!(
-                "{gap}, so {effect}; shorten its window or offset, or keep more history"
-            ))
-        };
-        self.error.clone().or_else(of_query).or_else(of_history)
+        self.error.clone().or_else(of_query)
+    }
+
+    /// Returns the gap in the history that could explain the rule's last result. An alerting rule then starts no alert.
+    pub fn history_gap(&self) -> Option<HistoryGap> {
+        HistoryGap::either(self.buffer_doubt, self.query_doubt)
     }
 
     /// Returns the names of the running nodes whose series were missing from the rule's last query result. Returns

@@ -12,7 +12,7 @@ use futures_util::StreamExt;
 use peermon_api::Error;
 use peermon_api::history::HistoryGap;
 use peermon_api::query::FindWindowGap;
-use peermon_model::names::{INSTANCE, JOB, NODE_JOB, UP};
+use peermon_model::names::{INSTANCE, JOB, NODE_JOB, RESERVED_PREFIX, UP};
 use peermon_model::{NodeId, Registry, Selector, Timestamp};
 use peermon_promql::Millis;
 use peermon_runtime::{is_live, now};
@@ -193,24 +193,23 @@ impl Parts {
 
 /// Returns whether the gaps of a part can have had a series that matches `selector`.
 fn can_have(listed: &ListedPart, selector: &Selector, builtin: &Registry) -> bool {
-    let is_built_in = selector
+    // The registry has the collectors' metrics, and the daemon's own have the prefix.
+    let is_own = |name: &str| builtin.find(name).is_some() || name.starts_with(RESERVED_PREFIX);
+    let can_be_foreign = selector
         .name()
-        .is_some_and(|name| builtin.find(name).is_some());
-    let is_only_built_in = is_built_in && selector.name() != Some(UP);
+        .is_none_or(|name| name == UP || !is_own(name));
     match listed.part.contents() {
         PartContents::Host => {
             let is_host_metric = match selector.name() {
                 Some(UP) => selector.matches_label(JOB, NODE_JOB),
-                Some(_) => is_built_in,
-                None => builtin
-                    .iter()
-                    .any(|metric| selector.matches_name(&metric.name)),
+                Some(name) => listed.is_selected.unwrap_or(is_own(name)),
+                None => listed.is_selected.unwrap_or(true),
             };
             is_host_metric && selector.matches_label(INSTANCE, &listed.part.author_name)
         }
         // The producer of the series may have left this part before the page that was examined.
-        PartContents::Mixed => !is_only_built_in || listed.is_selected == Some(true),
-        PartContents::OneProducer => listed.is_selected.unwrap_or(!is_only_built_in),
+        PartContents::Mixed => can_be_foreign || listed.is_selected == Some(true),
+        PartContents::OneProducer => listed.is_selected.unwrap_or(can_be_foreign),
     }
 }
 

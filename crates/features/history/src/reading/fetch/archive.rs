@@ -1,7 +1,8 @@
 //! Reads the external store.
 
 use crate::reading::context::scope::unanswered;
-use crate::reading::merge::runs::{Recorder, Recordings, combine_archived};
+use crate::reading::merge::recordings::{Recorder, Recordings};
+use crate::reading::merge::runs::combine_archived;
 use crate::reading::merge::series::checked;
 use crate::recording::evictions::has_archive;
 use crate::recording::renames::Renames;

@@ -2,7 +2,8 @@
 
 use crate::reading::context::evaluator::Evaluator;
 use crate::reading::merge::imported;
-use crate::reading::merge::runs::{self, Recorder};
+use crate::reading::merge::recordings::Recorder;
+use crate::reading::merge::runs;
 use crate::reading::merge::series::{summarise, transfer_width};
 use crate::reading::types::need::Latest;
 use crate::store::worker::Worker;

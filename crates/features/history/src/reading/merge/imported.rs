@@ -5,7 +5,7 @@
 //! ends, so that the choice does not depend on the range of the read.
 
 use super::overlaps::unite;
-use super::runs::{Recorder, Recordings};
+use super::recordings::{Recorder, Recordings};
 use peermon_promql::{LOOKBACK, Millis};
 use peermon_storage::TieredSeries;
 use peermon_timeseries::Bucket;

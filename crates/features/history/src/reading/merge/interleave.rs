@@ -6,7 +6,7 @@
 
 use super::clocks::{CLOCK_SPREAD, count_repeated, same_poll};
 use super::overlaps::{add_up, unite};
-use super::runs::{Recorder, Recordings};
+use super::recordings::{Recorder, Recordings};
 use peermon_model::{Kind, Principal};
 use peermon_promql::Millis;
 use peermon_storage::TieredSeries;

@@ -5,7 +5,7 @@
 //! Once the member is running again, its past outages are found as gaps in its *heartbeats*, a series that a running
 //! daemon records every second.
 
-use super::runs::{Recorder, Recordings};
+use super::recordings::{Recorder, Recordings};
 use crate::reading::types::downtime::{self, Absences, Gaps};
 use crate::reading::types::time::{HOUR, MINUTE};
 use crate::recording::holdings::is_result;

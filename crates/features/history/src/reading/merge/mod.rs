@@ -11,6 +11,7 @@ pub(crate) mod imported;
 mod interleave;
 pub(crate) mod lost;
 mod overlaps;
+pub(crate) mod recordings;
 pub(crate) mod runs;
 pub(crate) mod series;
 #[cfg(test)]

@@ -8,15 +8,14 @@
 use super::clocks::{count_repeated, same_poll};
 use super::interleave::interleave;
 use super::overlaps::unite;
+use super::recordings::{Recorder, Recordings};
 use crate::recording::holdings::is_result;
 use peermon_model::float::STALE;
 use peermon_model::names::{JOB, NAME_LABEL, NODE_JOB, SOURCE_UP, UP, VIA_LABEL};
-use peermon_model::{MatchOperator, NodeId, Selector, Series, SeriesKey};
-use peermon_page_log::ImportId;
+use peermon_model::{MatchOperator, Selector, Series, SeriesKey};
 use peermon_promql::Millis;
 use peermon_storage::TieredSeries;
 use peermon_timeseries::Bucket;
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -61,35 +60,6 @@ pub(crate) fn is_polls(key: &SeriesKey) -> bool {
         _ => false,
     }
 }
-
-/// The node or imported server that measured the samples of a recording, as opposed to one that only stores a copy.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub(crate) enum Recorder {
-    /// The data does not name its recorder, such as what the external store has after its runs were chosen.
-    Unknown,
-    /// A member, or a former one.
-    Node(NodeId),
-    /// A server whose history was imported. See [`imported`](super::imported).
-    Import(ImportId),
-}
-
-impl Recorder {
-    /// Returns who measured `data`, which was read from the log of the node `author`: the imported server if `data`
-    /// is from an import, and otherwise `author`.
-    pub(crate) fn of(data: &TieredSeries, author: NodeId) -> Recorder {
-        data.import.map_or(Recorder::Node(author), Recorder::Import)
-    }
-
-    pub(crate) fn node(&self) -> Option<&NodeId> {
-        match self {
-            Recorder::Node(id) => Some(id),
-            Recorder::Unknown | Recorder::Import(_) => None,
-        }
-    }
-}
-
-/// The recordings of one series, keyed by the node or imported server that measured each.
-pub(crate) type Recordings = BTreeMap<Recorder, TieredSeries>;
 
 /// The recordings of one series in one node's log: the node's own, and those imported into the log from other
 /// servers.
@@ -633,7 +603,10 @@ mod tests {
                 }
             }
             for (recordings, data) in all.iter_mut().zip([up, counter]) {
-                recordings.insert(Recorder::Node(NodeId([number; 32])), summarise(data, width));
+                recordings.insert(
+                    Recorder::Node(peermon_model::NodeId([number; 32])),
+                    summarise(data, width),
+                );
             }
         }
         let runs = Runs::of_target(all[0].clone(), Millis::MAX);

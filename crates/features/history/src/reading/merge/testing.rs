@@ -1,6 +1,6 @@
 //! A short text form of series, for tests.
 
-use super::runs::{Recorder, Recordings};
+use super::recordings::{Recorder, Recordings};
 use peermon_model::float::STALE;
 use peermon_model::{Kind, NodeId, Series, SeriesId, SeriesKey, Unit};
 use peermon_promql::Millis;
