@@ -116,11 +116,15 @@ pub(super) fn write_copy(logs: &mut Logs, losses: &mut Losses, author: NodeId) -
     let Some(log) = logs.all.get(&author) else {
         return Ok(());
     };
+    // The copies of many nodes must leave memory for this node's own samples.
+    let is_crowded = logs.memory_bytes() - logs.own().memory_bytes() > logs.copies_memory_max;
     if author == logs.own_id() {
         logs.write(author, Level::Saved)
-    } else if !log.is_author_running || log.memory_bytes() > UNWRITTEN_BYTES_MAX {
+    } else if !log.is_author_running || log.memory_bytes() > UNWRITTEN_BYTES_MAX || is_crowded {
         let written = logs.write(author, Level::Live);
-        if written.is_err() && logs.all[&author].memory_bytes() > 4 * UNWRITTEN_BYTES_MAX {
+        if written.is_err()
+            && (is_crowded || logs.all[&author].memory_bytes() > 4 * UNWRITTEN_BYTES_MAX)
+        {
             // The sender's request fails, so it still has these.
             logs.discard(author, |log| log.remove_if(|page| !page.is_written()));
             losses.change_generation();

@@ -50,6 +50,8 @@ pub(super) struct Logs {
     pub(super) all: BTreeMap<NodeId, StoredLog>,
     /// See [`Store::set_index_max`](super::Store::set_index_max).
     pub(super) index_max: usize,
+    /// The memory that the unwritten pages of all copies may take.
+    pub(super) copies_memory_max: usize,
     pub(super) tombstones: Tombstones,
     /// See [`Store::erase`](super::Store::erase).
     pub(super) erased: BTreeMap<NodeId, i64>,
@@ -135,6 +137,7 @@ impl Logs {
             files,
             own: author.id,
             index_max: usize::MAX,
+            copies_memory_max: usize::MAX,
             all: [(author.id, StoredLog::default())].into(),
         };
         contents

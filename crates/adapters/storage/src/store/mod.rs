@@ -221,9 +221,10 @@ impl Store {
     }
 
     /// Limits the memory of this node's own samples, which normally matters only if the directory
-    /// cannot be written. The oldest ones of the largest part are then dropped.
+    /// cannot be written. The oldest ones of the largest part are then dropped. Copies get a quarter as much.
     pub fn set_memory_max(&mut self, bytes: usize) {
         self.recorder.memory_max = bytes;
+        self.logs.copies_memory_max = bytes / 4;
     }
 
     /// Returns the memory that lists the pages of other nodes, in bytes.
