@@ -73,6 +73,10 @@ if [ "$level" = test ] || [ "$level" = long ] || [ "$level" = bench ]; then
     need mpirun.openmpi openmpi-bin
     need mpiexec.mpich mpich
     need parallel parallel
+    need snakemake snakemake
+    need jq jq
+    need tcsh tcsh
+    need fish fish
     need clush clustershell
     need pdsh pdsh
     need scontrol slurm-client
@@ -123,7 +127,6 @@ if [ "$level" = test ] || [ "$level" = long ] || [ "$level" = bench ]; then
     need npm "npm ca-certificates" # builds the web UI
 fi
 if [ "$level" = long ]; then
-    need jq jq
     need prometheus-nginx-exporter prometheus-nginx-exporter
     need prometheus-postgres-exporter prometheus-postgres-exporter
     need catatonit catatonit # for `podman kube play`

@@ -3,7 +3,7 @@
 use crate::parameters::{bad_parameter, check_count, compile_all};
 use peermon_api::{BestNode, BestQuery, BestResponse, Error, ExcludedNode, NodeView, RankBy};
 use peermon_expr::{Expression, NodeSchema};
-use peermon_model::{Instant, NodeId, Snapshot};
+use peermon_model::{Instant, NodeId, Resources, Snapshot};
 use peermon_placement::bidding::{self, Prediction};
 use peermon_placement::{
     self as placement, Claims, GpuSummary, Headroom, Label, Order, OrderedNode, PlacementView,
@@ -22,7 +22,7 @@ pub fn rank(
     now: Instant,
     seed: u64,
 ) -> Result<BestResponse, Error> {
-    choose(snapshot, query, now, seed, None).map(|chosen| chosen.0)
+    choose(snapshot, query, now, seed, Basis::Table).map(|chosen| chosen.0)
 }
 
 /// A caller that intends to claim the selected nodes.
@@ -36,7 +36,61 @@ pub(crate) struct Claimant<'a> {
     pub(crate) refused_by: &'a [NodeId],
 }
 
-/// Like [`rank`], but a `claimant` also accounts for the predicted claims of earlier bidders.
+/// The claims that a ranking takes into account.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Basis<'a> {
+    /// Those of the table.
+    Table,
+    /// Those, and the predicted claims of earlier bidders.
+    Bid(Claimant<'a>),
+    /// Those of a plan for jobs, which leaves out the nodes that have just refused a grant.
+    Planned {
+        claims: &'a Claims,
+        refused_by: &'a [NodeId],
+    },
+}
+
+/// Returns the nodes that will meet `query` once their jobs have ended. Those that lack the least
+/// after the `taken` resources come first.
+pub(crate) fn fitting_without_jobs(
+    snapshot: &Snapshot,
+    query: &BestQuery,
+    now: Instant,
+    taken: &Claims,
+) -> Result<Vec<NodeId>, Error> {
+    let filter = filter(snapshot, query, &[])?;
+    let emptied = PlacementView::new(snapshot, now).without_jobs();
+    let fitting = emptied.rank(&to_placement(query, usize::MAX, false), &filter, 0);
+
+    let view = PlacementView::new(snapshot, now).with_claims(taken);
+    let request = Resources {
+        cpus: query.cpus.unwrap_or(0).into(),
+        mem: query.mem.unwrap_or(0.0),
+        gpus: query.gpu_count().into(),
+    };
+    let nodes = fitting.best.iter().map(|node| &snapshot.nodes[node.index]);
+    let mut nodes = Vec::from_iter(nodes.map(|n| (view.shortage(n, request), n.record.id)));
+    nodes.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
+    Ok(nodes.into_iter().map(|(_, id)| id).collect())
+}
+
+fn filter(
+    snapshot: &Snapshot,
+    query: &BestQuery,
+    refused_by: &[NodeId],
+) -> Result<placement::NodeFilter, Error> {
+    let mut required = requirements(query)?;
+    required.refused_by = refused_by.to_vec();
+    let schema = NodeSchema::from_snapshot(snapshot);
+    required.conditions = compile_all("where", &query.conditions, |e| {
+        e.condition(&schema).map(|_| e.clone())
+    })?;
+    required
+        .compile(snapshot)
+        .map_err(|e| bad_parameter("where", &e))
+}
+
+/// Like [`rank`], with other claims than those of the table.
 ///
 /// The returned flag indicates whether there are eligible nodes beyond those selected.
 pub(crate) fn choose(
@@ -44,7 +98,7 @@ pub(crate) fn choose(
     query: &BestQuery,
     now: Instant,
     seed: u64,
-    claimant: Option<Claimant<'_>>,
+    basis: Basis<'_>,
 ) -> Result<(BestResponse, bool), Error> {
     let n = query.n;
     if n == 0 || n > BestQuery::N_MAX {
@@ -66,19 +120,16 @@ pub(crate) fn choose(
         }
     }
 
-    let mut required = requirements(query)?;
-    required.refused_by = claimant.map_or(Vec::new(), |c| c.refused_by.to_vec());
-    let schema = NodeSchema::from_snapshot(snapshot);
-    required.conditions = compile_all("where", &query.conditions, |e| {
-        e.condition(&schema).map(|_| e.clone())
-    })?;
-    let filter = required
-        .compile(snapshot)
-        .map_err(|e| bad_parameter("where", &e))?;
+    let (claimed_max, refused_by) = match basis {
+        Basis::Table => (0, &[][..]),
+        Basis::Bid(claimant) => (claimant.max_nodes, claimant.refused_by),
+        Basis::Planned { refused_by, .. } => (n, refused_by),
+    };
+    let filter = filter(snapshot, query, refused_by)?;
     let order = order(snapshot, query)?;
 
     // Rank the nodes as a group only if the caller will claim several of them.
-    let ranking = to_placement(query, n, claimant.is_some_and(|b| n.min(b.max_nodes) > 1));
+    let ranking = to_placement(query, n, n.min(claimed_max) > 1);
     let top_nodes = |claims: &Claims, n: usize, seed: u64| -> Vec<NodeId> {
         let view = PlacementView::new(snapshot, now).with_claims(claims);
         let id = |i: usize| snapshot.nodes[i].record.id;
@@ -106,9 +157,13 @@ pub(crate) fn choose(
         }
     };
 
-    let Prediction { claims, seed } = match claimant {
-        Some(b) => bidding::predict_claims(snapshot, now, b.bid, seed, top_nodes),
-        None => Prediction {
+    let Prediction { claims, seed } = match basis {
+        Basis::Planned { claims, .. } => Prediction {
+            claims: claims.clone(),
+            seed,
+        },
+        Basis::Bid(b) => bidding::predict_claims(snapshot, now, b.bid, seed, top_nodes),
+        Basis::Table => Prediction {
             claims: Claims::from_snapshot(snapshot, now),
             seed,
         },

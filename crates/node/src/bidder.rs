@@ -55,8 +55,13 @@ impl Bidder {
             max_nodes,
             refused_by: &self.refused_by,
         };
-        let (response, has_alternatives) =
-            best::choose(snapshot, &request.query, now, seed, Some(claimant))?;
+        let (response, has_alternatives) = best::choose(
+            snapshot,
+            &request.query,
+            now,
+            seed,
+            best::Basis::Bid(claimant),
+        )?;
 
         let chosen = response.best.iter().take(max_nodes);
         let nodes: Vec<NodeId> = chosen.filter_map(|node| node.id.parse().ok()).collect();

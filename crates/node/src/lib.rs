@@ -30,6 +30,7 @@ pub mod best;
 mod bidder;
 pub mod claims;
 pub mod gpus;
+pub mod grants;
 mod health;
 mod ledger;
 mod names;
@@ -39,6 +40,7 @@ mod record;
 mod report;
 mod roster;
 mod row;
+pub mod turns;
 mod zone;
 
 pub use bidder::Bidder;

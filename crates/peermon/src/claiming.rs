@@ -52,7 +52,6 @@ pub(crate) fn choose_request(
             ..ClaimTerms::default()
         },
         max_nodes,
-        job: None,
     }
 }
 

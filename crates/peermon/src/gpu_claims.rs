@@ -32,24 +32,29 @@ pub(crate) fn shell_prefixes(
             Some(claim) => claim.devices.clone(),
             None => unclaimed_devices(api, query, node)?,
         };
-        let variables = visibility_variables(&devices).filter(|all| !all.is_empty());
-        let variables = variables.ok_or_else(|| {
-            let node = sanitise(&node.name);
-            Failure::new(format!(
-                "{node} named no usable GPUs; see `peermon gpus --nodes {node}`"
-            ))
-        })?;
-        // csh, which sets `$shell`, has no `export`.
-        let set = |(name, value): &(&str, String)| {
-            format!(r#"test -n "$shell" && setenv {name} {value} || export {name}={value}; "#)
-        };
-        Ok(variables.iter().map(set).collect())
+        shell_prefix(&node.name, &devices)
     };
     response.best.iter().enumerate().map(prefix).collect()
 }
 
+/// Like [`shell_prefixes`], for the `devices` of one node.
+pub(crate) fn shell_prefix(node: &str, devices: &[AssignedGpu]) -> Result<String, Failure> {
+    let variables = visibility_variables(devices).filter(|all| !all.is_empty());
+    let variables = variables.ok_or_else(|| {
+        let node = sanitise(node);
+        Failure::new(format!(
+            "{node} named no usable GPUs; see `peermon gpus --nodes {node}`"
+        ))
+    })?;
+    // csh, which sets `$shell`, has no `export`.
+    let set = |(name, value): &(&str, String)| {
+        format!(r#"test -n "$shell" && setenv {name} {value} || export {name}={value}; "#)
+    };
+    Ok(variables.iter().map(set).collect())
+}
+
 /// Returns GPUs that are free now. Without a claim, another job can get the same ones.
-fn unclaimed_devices(
+pub(crate) fn unclaimed_devices(
     api: &dyn Connection,
     query: &BestQuery,
     node: &BestNode,
@@ -84,10 +89,6 @@ impl HeldClaim {
             expiry: now + left,
             renew_at: (claim.gpus > 0.0).then(|| now + left / 2),
         }
-    }
-
-    pub(crate) fn devices(&self) -> &[AssignedGpu] {
-        &self.claim.devices
     }
 
     /// Renews the GPUs if that is due. By then the CPUs and memory show in the node's metrics.
@@ -130,19 +131,6 @@ impl HeldClaim {
         }
         self.expiry = now;
         self.renew_at = None;
-    }
-
-    /// Like [`HeldClaim::release`], for a claim whose GPUs another process has been renewing.
-    pub(crate) fn release_after_renewals(mut self, api: &dyn Connection) {
-        if !self.claim.devices.is_empty() {
-            self.expiry = Instant::now() + self.lifetime;
-        }
-        self.release(api);
-    }
-
-    /// Returns whether the claim has neither expired nor been released.
-    pub(crate) fn is_current(&self) -> bool {
-        Instant::now() < self.expiry
     }
 
     /// Returns whether the claim still exists. A restarted daemon gives its number to another.

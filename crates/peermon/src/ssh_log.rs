@@ -79,6 +79,12 @@ impl SshLog {
         if self.is_quiet { Vec::new() } else { messages }
     }
 
+    /// Returns whether the server closed the connection at once, as sshd does beyond `MaxStartups`.
+    pub(crate) fn was_turned_away(&self) -> bool {
+        let head = String::from_utf8_lossy(&self.head);
+        self.failed_to_connect() && head.contains("kex_exchange_identification: ")
+    }
+
     /// Returns whether the messages read so far prove that ssh did not connect.
     pub(crate) fn failed_to_connect(&self) -> bool {
         let head = String::from_utf8_lossy(&self.head);

@@ -295,6 +295,7 @@ export interface Responses {
     }[];
     jobs: {
       jobs: JobTotals[];
+      shares?: JobShare[];
       truncated: boolean;
       unanswered: UnansweredNode[];
       users: UserAllocation[];
@@ -310,18 +311,25 @@ export interface Responses {
       nodes: (JobUsage & {
         node: string;
         seconds: number;
-        state: "finished" | "failed" | "lost" | "running";
+        state: "finished" | "failed" | "lost" | "cancelled" | "waiting" | "running";
         timeline: JobTimeline;
       })[];
       others: OtherJob[];
       start: number;
-      state: "finished" | "failed" | "lost" | "running";
+      state: "finished" | "failed" | "lost" | "cancelled" | "waiting" | "running";
       timeline: JobTimeline;
       user: string;
     }) & {
       differences?: ComparisonFinding[];
       unanswered: UnansweredNode[];
       warnings: string[];
+    };
+    "jobs/waiting": {
+      jobs: WaitingJob[];
+      unanswered: {
+        [k: string]: string;
+      };
+      users: JobShare[];
     };
     keys: {
       fingerprint: string;
@@ -711,11 +719,21 @@ export interface Responses {
       id: string;
       token?: string | null;
     };
-    "jobs/finish": {
-      [k: string]: unknown;
+    "jobs/cancel": {
+      cancelled: string[];
     };
-    "jobs/start": {
-      [k: string]: unknown;
+    "jobs/submit": {
+      gpus: AssignedGpu[][];
+      nodes: BestResponse;
+      retry_after: number;
+      state: "waiting" | "granted" | "no_room" | "cancelled";
+      submitted: number;
+    };
+    "jobs/update": {
+      cancelled: boolean;
+      failed: {
+        [k: string]: string;
+      };
     };
     join: {
       contacting: string[];
@@ -1577,17 +1595,57 @@ export interface UserTotals {
 export interface JobTotals {
   allocated_cpu_seconds?: number | null;
   cpu_seconds?: number | null;
+  detail?: string;
   end: number;
   id: string;
+  launch?: JobLaunch | null;
   memory_peak?: number | null;
   name: string;
   nodes: number;
   oom_kills?: number | null;
+  place?: number | null;
   start: number;
-  state: "finished" | "failed" | "lost" | "running";
+  state: "finished" | "failed" | "lost" | "cancelled" | "waiting" | "running";
   unused_cpu_seconds?: number | null;
   unused_memory_byte_seconds?: number | null;
   user: string;
+}
+export interface JobLaunch {
+  end?: number;
+  failed?: number;
+  id?: string;
+  name?: string;
+  node_count?: number;
+  nodes?: string;
+  outcome?: JobOutcome | null;
+  reported?: number;
+  request?: JobRequest;
+  start?: number;
+  state?: "finished" | "failed" | "lost" | "cancelled" | "waiting" | "running";
+  submitted?: number;
+  user?: string;
+}
+export interface JobOutcome {
+  exit_status?: number | null;
+  kind?: "exited" | "cancelled" | "not_started" | "moved" | "unknown";
+  signal?: number | null;
+  text?: string;
+}
+export interface JobRequest {
+  cpus?: number;
+  gpus?: number;
+  memory?: number;
+}
+export interface JobShare {
+  held: JobRequest1;
+  share: number;
+  user: string;
+  waiting: number;
+}
+export interface JobRequest1 {
+  cpus?: number;
+  gpus?: number;
+  memory?: number;
 }
 export interface UserAllocation {
   allocated_cpu_seconds: number;
@@ -1614,16 +1672,6 @@ export interface JobGpu {
   node: string;
   shared: boolean;
 }
-export interface JobLaunch {
-  end?: number;
-  failed?: number;
-  id?: string;
-  name?: string;
-  node_count?: number;
-  nodes?: string;
-  start?: number;
-  user?: string;
-}
 export interface JobTimeline {
   cpus: (number | null)[];
   memory: (number | null)[];
@@ -1631,6 +1679,14 @@ export interface JobTimeline {
 }
 export interface OtherJob {
   start: number;
+  user: string;
+}
+export interface WaitingJob {
+  detail: string;
+  id: string;
+  name: string;
+  place: number;
+  submitted: number;
   user: string;
 }
 export interface WatchSample {

@@ -146,9 +146,6 @@ pub struct ChooseRequest {
     /// Maximum number of nodes to claim, starting with the best. Defaults to all selected nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_nodes: Option<usize>,
-    /// The ID of the job that will use the claimed GPUs, which `/api/v1/gpus` then shows.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub job: Option<String>,
 }
 
 impl Call for ChooseRequest {

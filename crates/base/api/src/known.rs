@@ -19,6 +19,7 @@ const FALLBACKS: &[(&str, &str)] = &[
     ("FaultEffect", "degraded"),
     ("GpuState", "unknown"),
     ("HeldThrough", "process"),
+    ("JobEnding", "unknown"),
     ("JobState", "running"),
     ("Kind", "gauge"),
     ("ModuleState", "pending"),

@@ -84,6 +84,21 @@ workload_metrics! {
         "1 if the container passes its health check, and 0 if it fails. Absent without a check.");
 }
 
+/// The number of a user's jobs that wait at a daemon.
+pub static JOBS_WAITING: Metric = Metric::gauge(
+    "peermon_jobs_waiting",
+    Count,
+    "Number of the user's jobs that were submitted on this node and wait for their turn. Absent if none.",
+)
+.with_labels(&["user"]);
+/// The time for which the oldest of them has waited.
+pub static JOBS_WAIT: Metric = Metric::gauge(
+    "peermon_jobs_longest_wait_seconds",
+    Seconds,
+    "Time for which the oldest of the user's waiting jobs on this node has waited. Absent if none.",
+)
+.with_labels(&["user"]);
+
 /// Lists the running workloads of the cluster, with their usage and limits.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]

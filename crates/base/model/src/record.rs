@@ -121,6 +121,10 @@ impl Extension {
     /// Two Unix milliseconds, each as 8 little-endian bytes: that up to which the node's store has gaps, and that before
     /// which a query must ask it for them.
     pub const GAPS: Extension = Extension(18);
+    /// What the node has granted to the jobs of `peermon run`.
+    pub const GRANTS: Extension = Extension(22);
+    /// A number that changes with the first of the jobs that wait at the node. Absent if none waits.
+    pub const WAITING: Extension = Extension(23);
     /// Hashes of the domain names of targets that the node has found to be its own.
     pub const DOMAIN_NAMES: Extension = Extension(25);
     /// Present while the daemon is in safe mode, in which it polls no targets.

@@ -31,6 +31,12 @@ const RULES: [Rule; 7] = [
 ];
 
 pub(crate) fn advise(job: &JobReport) -> String {
+    if job.state == JobState::Waiting {
+        return "`peermon job list --state waiting` shows its place.".into();
+    }
+    if job.nodes.is_empty() && job.state == JobState::Running {
+        return "The job has not been sampled yet.".into();
+    }
     if job.nodes.is_empty() {
         return "The job was never sampled, so its usage is unknown; it ended too soon, or its \
                 nodes hide their processes."
@@ -193,7 +199,10 @@ fn memory(job: &JobReport) -> Option<String> {
         .max_by(|a, b| (a.0 / a.1).total_cmp(&(b.0 / b.1)))?;
     let advice = if peak > limit * EXCESS {
         "ask for more"
-    } else if matches!(job.state, JobState::Lost | JobState::Failed) {
+    } else if matches!(
+        job.state,
+        JobState::Lost | JobState::Failed | JobState::Cancelled
+    ) {
         // Its peak may not have come yet.
         return None;
     } else if peak < limit * MEMORY_LOW && limit - peak >= MEMORY_UNUSED_MIN {

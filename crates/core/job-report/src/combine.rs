@@ -4,8 +4,9 @@ use crate::advice;
 use crate::amount::{add, higher};
 use crate::gpus;
 use crate::gpus::GpuSummary;
+use crate::launch::Launch;
 use crate::report::{JobNode, JobReport, JobTimeline, JobUsage, NodeSummary, OtherJob, Records};
-use crate::summary::{JobState, Launch, Summary, is_run_id};
+use crate::summary::{JobState, Summary, is_run_id};
 use peermon_model::Timestamp;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,23 +22,24 @@ impl JobReport {
     ///
     /// If the records belong to several jobs, it chooses the latest Slurm job. Of the jobs of
     /// `peermon run` it chooses the first, because any later one has copied its ID.
-    pub fn new(mut records: Records) -> Option<JobReport> {
-        records.launches.sort_by_key(|launch| launch.end);
+    pub fn new(records: Records) -> Option<JobReport> {
+        let mut launches = records.launches.merged();
+        launches.sort_by_key(|launch| launch.submitted);
         let mut jobs = separate(records.summaries);
         let Some(first) = jobs.first() else {
-            return records.launches.into_iter().next().map(unsampled);
+            return launches.into_iter().next().map(unsampled);
         };
         let is_run = is_run_id(&first[0].summary.id);
         let chosen = jobs.remove(if is_run { 0 } else { jobs.len() - 1 });
 
         let mut report = combine(chosen);
-        let launches = &records.launches;
         let own = launches.iter().find(|launch| launch.user == report.user);
-        report.state = report
-            .state
-            .max(own.map_or(JobState::Finished, Launch::state));
         // ssh can log in under another name.
         report.launch = own.or(launches.first()).cloned();
+        if let Some(launch) = &report.launch {
+            report.state = launch.state_beside(report.state);
+            report.name.clone_from(&launch.name);
+        }
         report.others = jobs
             .iter()
             .map(|job| OtherJob {
@@ -55,7 +57,7 @@ fn unsampled(launch: Launch) -> JobReport {
         id: launch.id.clone(),
         name: launch.name.clone(),
         user: launch.user.clone(),
-        state: launch.state(),
+        state: launch.state,
         start: launch.start,
         end: launch.end,
         launch: Some(launch),

@@ -1,10 +1,12 @@
 //! Totals of many jobs, and their ranking by unused allocation.
 
 use crate::amount::{add, higher, is_amount};
-use crate::summary::{JobState, Launch, Summary, are_short, is_run_id};
+use crate::launch::{Launch, Launches, merge_all};
+use crate::summary::{JobState, Summary, are_short};
 use peermon_model::Timestamp;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 /// One job in a list. Null means that it was not measured, or not requested.
@@ -36,6 +38,15 @@ pub struct JobTotals {
     pub unused_memory_byte_seconds: Option<f64>,
     /// The processes that were killed for lack of memory.
     pub oom_kills: Option<f64>,
+    /// Its request, nodes and outcome, if `peermon run` started it.
+    #[serde(default)]
+    pub launch: Option<Launch>,
+    /// The place of a waiting job in the order of the whole cluster, from 1.
+    #[serde(default)]
+    pub place: Option<u32>,
+    /// Its outcome in words, or what it waits for. Empty if there is nothing to add to its state.
+    #[serde(default)]
+    pub detail: String,
 }
 
 /// The sums over one user's jobs that requested CPUs or memory.
@@ -55,7 +66,7 @@ pub struct UserAllocation {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum JobOrder {
-    /// Running jobs first, and then the latest start first.
+    /// Running jobs, then waiting jobs in their order, and then the others from the latest start.
     #[default]
     Recent,
     /// The most unused CPU time first, and then the most unused memory.
@@ -67,7 +78,7 @@ pub enum JobOrder {
 pub struct Ledger {
     /// By ID and user. The time is the start of the oldest summary that is included.
     jobs: BTreeMap<(String, String), (JobTotals, Timestamp)>,
-    launches: BTreeMap<(String, String), JobTotals>,
+    launches: Launches,
 }
 
 impl Ledger {
@@ -86,20 +97,9 @@ impl Ledger {
         }
     }
 
-    /// Adds a job that this node launched.
+    /// Adds a record of a job of `peermon run`.
     pub fn add_launch(&mut self, launch: &Launch) {
-        let totals = JobTotals {
-            id: launch.id.clone(),
-            name: launch.name.clone(),
-            user: launch.user.clone(),
-            state: launch.state(),
-            start: launch.start,
-            end: launch.end,
-            nodes: launch.node_count,
-            ..JobTotals::default()
-        };
-        self.launches
-            .insert((launch.id.clone(), launch.user.clone()), totals);
+        self.launches.add("", launch);
     }
 
     /// Returns the approximate memory of the ledger, in bytes.
@@ -111,7 +111,8 @@ impl Ledger {
     pub fn rank(self, order: JobOrder, limit: usize) -> Ranking {
         let jobs = self.jobs.into_values().map(|(totals, _)| totals);
         let mut ranking = Ranking {
-            jobs: jobs.chain(self.launches.into_values()).collect(),
+            jobs: jobs.collect(),
+            launches: self.launches.merged(),
             ..Ranking::default()
         };
         let users = ranking.jobs.iter().filter_map(JobTotals::allocation);
@@ -126,6 +127,9 @@ impl Ledger {
 pub struct Ranking {
     /// The jobs.
     pub jobs: Vec<JobTotals>,
+    /// The records of `peermon run`, until [`Ranking::join`] adds them to the jobs.
+    #[serde(default)]
+    pub launches: Vec<Launch>,
     /// The users, most unused CPU time first.
     pub users: Vec<UserAllocation>,
     /// Whether there are more jobs.
@@ -139,12 +143,15 @@ impl Ranking {
         let mut jobs = BTreeMap::<_, JobTotals>::new();
         let valid = other.jobs.into_iter().filter(JobTotals::is_valid);
         for job in self.jobs.drain(..).chain(valid) {
-            let key = (job.id.clone(), job.user.clone(), job.cpu_seconds.is_some());
+            let key = (job.id.clone(), job.user.clone());
             jobs.entry(key)
                 .and_modify(|sum| sum.add(&job))
                 .or_insert(job);
         }
         self.jobs = jobs.into_values().collect();
+
+        let valid = other.launches.into_iter().filter(Launch::is_valid);
+        self.launches = merge_all(self.launches.drain(..).chain(valid));
 
         let valid = other.users.into_iter().filter(UserAllocation::is_valid);
         self.users = by_user(self.users.drain(..).chain(valid));
@@ -152,36 +159,51 @@ impl Ranking {
         self.cut(order, limit);
     }
 
-    /// Sorts the jobs, and keeps the first `limit`. A launch gives way to its job's summaries.
-    pub fn cut(&mut self, order: JobOrder, limit: usize) {
-        let sampled = self
-            .jobs
-            .iter()
-            .filter(|j| j.cpu_seconds.is_some() && is_run_id(&j.id));
-        let sampled: BTreeSet<_> = sampled.map(|job| job.id.clone()).collect();
-        let failed = self.jobs.iter().filter(|job| job.state == JobState::Failed);
-        let failed: BTreeSet<_> = failed
-            .map(|job| (job.id.clone(), job.user.clone()))
-            .collect();
-        for job in &mut self.jobs {
-            if failed.contains(&(job.id.clone(), job.user.clone())) {
-                job.state = job.state.max(JobState::Failed);
-            }
+    /// Adds each record of `peermon run` to its job, or as a job that was never sampled.
+    pub fn join(&mut self) {
+        let indices = self.jobs.iter().enumerate();
+        // ssh can log in under another name, so the ID alone identifies the job.
+        let mut sampled = BTreeMap::from_iter(indices.map(|(index, job)| (job.id.clone(), index)));
+        self.launches.sort_by_key(|launch| launch.submitted);
+        for launch in std::mem::take(&mut self.launches) {
+            let index = sampled.remove(&launch.id).unwrap_or_else(|| {
+                self.jobs.push(JobTotals {
+                    state: launch.state,
+                    ..JobTotals::default()
+                });
+                self.jobs.len() - 1
+            });
+            self.jobs[index].set_launch(launch);
         }
-        self.jobs
-            .retain(|job| job.cpu_seconds.is_some() || !sampled.contains(&job.id));
+    }
 
+    /// Sorts the jobs, and keeps the first `limit`.
+    pub fn cut(&mut self, order: JobOrder, limit: usize) {
         match order {
-            JobOrder::Recent => self
-                .jobs
-                .sort_by_key(|job| std::cmp::Reverse((job.state == JobState::Running, job.start))),
+            JobOrder::Recent => self.jobs.sort_by_key(|job| {
+                let (group, oldest, latest) = recency(job.state, job.start);
+                (group, job.place.unwrap_or(u32::MAX), oldest, latest)
+            }),
             JobOrder::Unused => {
                 self.jobs.retain(JobTotals::has_request);
                 self.jobs.sort_by(|a, b| b.unused().total_cmp(&a.unused()));
             }
         }
-        self.truncated |= self.jobs.len() > limit;
+        self.launches
+            .sort_by_key(|launch| recency(launch.state, launch.start));
+        self.truncated |= self.jobs.len().max(self.launches.len()) > limit;
         self.jobs.truncate(limit);
+        self.launches.truncate(limit);
+    }
+}
+
+/// Returns the key of [`JobOrder::Recent`].
+fn recency(state: JobState, start: Timestamp) -> (u8, Option<Timestamp>, Reverse<Timestamp>) {
+    let latest_first = Reverse(start);
+    match state {
+        JobState::Running => (0, None, latest_first),
+        JobState::Waiting => (1, Some(start), latest_first),
+        _ => (2, None, latest_first),
     }
 }
 
@@ -214,11 +236,25 @@ impl From<&Summary> for JobTotals {
             unused_memory_byte_seconds: memory
                 .map(|(limit, peak)| (limit - peak).max(0.0) * seconds),
             oom_kills: summary.oom_kills,
+            ..JobTotals::default()
         }
     }
 }
 
 impl JobTotals {
+    fn set_launch(&mut self, launch: Launch) {
+        self.state = launch.state_beside(self.state);
+        self.id.clone_from(&launch.id);
+        self.name.clone_from(&launch.name);
+        self.user.clone_from(&launch.user);
+        self.start = launch.start;
+        self.end = self.end.max(launch.end);
+        self.nodes = launch.node_count;
+        let outcome = launch.outcome.as_ref().filter(|_| !self.state.is_active());
+        self.detail = outcome.map(|o| o.text.clone()).unwrap_or_default();
+        self.launch = Some(launch);
+    }
+
     fn add(&mut self, other: &JobTotals) {
         self.state = self.state.max(other.state);
         self.start = self.start.min(other.start);

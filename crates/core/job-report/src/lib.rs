@@ -8,6 +8,7 @@ mod amount;
 mod combine;
 mod devices;
 mod gpus;
+mod launch;
 mod ledger;
 mod report;
 mod summary;
@@ -17,7 +18,8 @@ mod tracker;
 
 pub use advice::format_cpus;
 pub use gpus::{GpuSummary, JobGpu};
+pub use launch::{JobEnding, JobOutcome, JobRequest, Launch, Launches};
 pub use ledger::{JobOrder, JobTotals, Ledger, Ranking, UserAllocation};
 pub use report::{JobNode, JobReport, JobTimeline, JobUsage, NodeSummary, OtherJob, Records};
-pub use summary::{JobState, Launch, Mark, Summary, is_run_id};
-pub use tracker::Tracker;
+pub use summary::{JobState, Mark, Summary, is_run_id};
+pub use tracker::{Tracker, Usage};

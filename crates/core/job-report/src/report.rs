@@ -1,7 +1,8 @@
 //! Combines the summaries of one job.
 
 use crate::gpus::JobGpu;
-use crate::summary::{JobState, Launch, Summary};
+use crate::launch::{Launch, Launches};
+use crate::summary::{JobState, Summary};
 use peermon_model::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -21,7 +22,7 @@ pub struct Records {
     /// The summaries.
     pub summaries: Vec<NodeSummary>,
     /// The reports of `peermon run`.
-    pub launches: Vec<Launch>,
+    pub launches: Launches,
 }
 
 /// What a job used on all its nodes, compared with what it requested.

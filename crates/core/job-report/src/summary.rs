@@ -11,8 +11,6 @@ use utoipa::ToSchema;
 pub(crate) const MARKS_MAX: usize = 32;
 /// The length of an ID, a name or a user's name, in bytes.
 const TEXT_BYTES_MAX: usize = 256;
-/// The length of the node set of a [`Launch`], in bytes.
-const NODES_BYTES_MAX: usize = 1024;
 /// The error of a start time, which the kernel gives relative to the boot.
 const START_TOLERANCE: Duration = Duration::from_secs(1);
 
@@ -22,15 +20,48 @@ const START_TOLERANCE: Duration = Duration::from_secs(1);
 )]
 #[serde(rename_all = "lowercase")]
 pub enum JobState {
-    /// It has ended.
+    /// It has ended. For a job of `peermon run`, its command exited with 0 on every node.
     Finished,
-    /// It has ended, and `peermon run` saw its command fail on some node.
+    /// Its command failed on some node, or could not be started.
     Failed,
-    /// It was running when its node, or the node's daemon, stopped reporting it.
+    /// Nobody saw its end, for example because its node died.
     Lost,
+    /// Its owner cancelled or interrupted it.
+    Cancelled,
+    /// It is waiting for its turn.
+    Waiting,
     /// It is running.
     #[default]
     Running,
+}
+
+impl JobState {
+    /// All states, in the order of a job's life.
+    pub const ALL: [JobState; 6] = [
+        Self::Waiting,
+        Self::Running,
+        Self::Finished,
+        Self::Failed,
+        Self::Cancelled,
+        Self::Lost,
+    ];
+
+    /// Returns the name used in JSON and for display.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Waiting => "waiting",
+            Self::Running => "running",
+            Self::Finished => "finished",
+            Self::Failed => "failed",
+            Self::Cancelled => "cancelled",
+            Self::Lost => "lost",
+        }
+    }
+
+    /// Returns whether the job is waiting or running.
+    pub const fn is_active(self) -> bool {
+        matches!(self, Self::Waiting | Self::Running)
+    }
 }
 
 /// What one job has used on one node. A missing amount was not measured, and a missing limit was
@@ -145,52 +176,6 @@ impl Summary {
     /// this one. Otherwise the job had left the node and returned, as it does between Slurm's steps.
     pub(crate) fn is_included_in(&self, start: Timestamp) -> bool {
         start < self.end || start <= self.start + START_TOLERANCE
-    }
-}
-
-/// What `peermon run` reports about a job. It records the jobs that end before their first sample.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(default)]
-#[schema(as = JobLaunch)]
-pub struct Launch {
-    /// The job's ID.
-    pub id: String,
-    /// The program's name.
-    pub name: String,
-    /// Who ran `peermon run`.
-    pub user: String,
-    /// When it started, in Unix seconds.
-    pub start: Timestamp,
-    /// When it ended, in Unix seconds.
-    pub end: Timestamp,
-    /// The nodes as a node set, or empty if that would be too long.
-    pub nodes: String,
-    /// The number of nodes.
-    pub node_count: u32,
-    /// The number of nodes on which the command failed or was interrupted.
-    pub failed: u32,
-}
-
-impl Launch {
-    /// Returns how the job ended.
-    pub fn state(&self) -> JobState {
-        match self.failed {
-            0 => JobState::Finished,
-            _ => JobState::Failed,
-        }
-    }
-
-    /// Returns whether the ID is that of `peermon run`, and the texts are of a size to store.
-    pub fn is_valid(&self) -> bool {
-        is_run_id(&self.id)
-            && are_short([&self.id, &self.name, &self.user])
-            && Launch::can_hold(&self.nodes)
-            && self.start <= self.end
-    }
-
-    /// Returns whether a node set is short enough for [`Launch::nodes`].
-    pub fn can_hold(nodes: &str) -> bool {
-        nodes.len() <= NODES_BYTES_MAX
     }
 }
 

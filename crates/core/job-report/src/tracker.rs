@@ -27,6 +27,15 @@ pub struct Tracker {
     gpus: Devices,
 }
 
+/// What a running job used at its last sample.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Usage {
+    /// The number of CPUs.
+    pub cpus: f64,
+    /// The memory in bytes.
+    pub memory: f64,
+}
+
 /// Users choose the IDs of `peermon run`, so two users' jobs can have the same one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
@@ -41,6 +50,8 @@ struct Job {
     spacing: f64,
     /// The latest memory usage, in bytes.
     memory: Option<f64>,
+    /// The CPUs that it used between its last two samples.
+    cpus: f64,
     first_seen: Instant,
     last_seen: Instant,
     /// The time between its last two samples.
@@ -85,6 +96,15 @@ impl Tracker {
     /// Returns the summaries of the running jobs.
     pub fn running(&self) -> impl Iterator<Item = &Summary> {
         self.jobs.values().map(|job| &job.summary)
+    }
+
+    /// Returns the ID and the usage of each running job.
+    pub fn usage(&self) -> impl Iterator<Item = (&str, Usage)> {
+        self.jobs.iter().map(|(key, job)| {
+            let cpus = job.cpus;
+            let memory = job.memory.unwrap_or(0.0);
+            (key.id.as_str(), Usage { cpus, memory })
+        })
     }
 
     /// Updates a job. Returns its former summary if it has started again.
@@ -176,6 +196,7 @@ impl Job {
             },
             spacing: 1.0,
             memory: None,
+            cpus: 0.0,
             first_seen: now,
             last_seen: now,
             interval: Duration::ZERO,
@@ -206,6 +227,10 @@ impl Job {
     fn advance(&mut self, reading: &Reading<'_>, cpu_seconds: f64) {
         let summary = &mut self.summary;
         reading.name.clone_into(&mut summary.name);
+        let seconds = reading.time.since(summary.end).as_secs_f64();
+        if seconds > 0.0 {
+            self.cpus = (cpu_seconds - summary.cpu_seconds).max(0.0) / seconds;
+        }
         summary.end = summary.end.max(reading.time);
         summary.cpu_seconds = summary.cpu_seconds.max(cpu_seconds);
 

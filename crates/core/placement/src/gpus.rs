@@ -76,6 +76,8 @@ pub struct GpuSummary {
     pub others: BTreeMap<String, u8>,
     /// The number of GPUs that the node has assigned to claims.
     pub assigned: u8,
+    /// The number of GPUs of each kind that will be free when the jobs of `peermon run` have ended.
+    pub granted: BTreeMap<GpuOffer, u8>,
 }
 
 impl GpuSummary {
@@ -89,7 +91,13 @@ impl GpuSummary {
         let mut summary = self.clone();
         loop {
             let bytes = postcard::to_stdvec(&summary).expect("maps have a known length");
-            if bytes.len() <= ENCODED_BYTES_MAX || summary.free.pop_first().is_none() {
+            if bytes.len() <= ENCODED_BYTES_MAX
+                || summary
+                    .granted
+                    .pop_first()
+                    .or_else(|| summary.free.pop_first())
+                    .is_none()
+            {
                 return bytes;
             }
         }
@@ -99,6 +107,20 @@ impl GpuSummary {
     /// them yet.
     pub(crate) fn pending(&self, claimed: f64) -> u32 {
         (claimed.ceil() as u32).saturating_sub(self.assigned.into())
+    }
+
+    /// Returns the number of GPUs that are free after the `claimed` ones have been assigned.
+    pub(crate) fn free_count(&self, claimed: f64) -> u32 {
+        let free: u32 = self.free.values().copied().map(u32::from).sum();
+        free.saturating_sub(self.pending(claimed))
+    }
+
+    /// Counts the GPUs of jobs as free.
+    pub(crate) fn release_jobs(&mut self) {
+        for (offer, count) in std::mem::take(&mut self.granted) {
+            let free = self.free.entry(offer).or_default();
+            *free = free.saturating_add(count);
+        }
     }
 
     /// Returns whether a job would get its GPUs after the `claimed` ones have been assigned.
@@ -153,6 +175,7 @@ mod tests {
             .into(),
             others: [("held".into(), 1)].into(),
             assigned: 1,
+            ..GpuSummary::default()
         };
         let most = |gib: Option<u64>, model: Option<&str>, claimed| {
             let required = |count| GpuRequirement {

@@ -3,6 +3,7 @@
 //! The load average lags by a minute, and a single sample is noisy. The estimate therefore follows
 //! a change as soon as two consecutive rows show it.
 
+use crate::GrantTotals;
 use crate::node::{cpu_count, memory_total, vital};
 use crate::reservation::Reservation;
 use peermon_model::{Contention, ContentionCodes, NodeEntry, units};
@@ -25,7 +26,7 @@ const LOW_MEMORY_RATIO: f64 = 0.03;
 /// clusters with long periods.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-/// The spare capacity of a node, after claims.
+/// The spare capacity of a node, after claims and grants.
 ///
 /// It displays as a summary such as "13/16 CPUs idle, 46.0 GiB available".
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -44,18 +45,33 @@ pub struct Headroom {
     io_stall: f64,
     steal: f64,
     low_memory: bool,
+    /// What the node has granted to jobs.
+    pub(crate) granted: GrantTotals,
 }
 
 impl Headroom {
-    pub(crate) fn new(node: &NodeEntry, age: Duration, reservation: &Reservation) -> Headroom {
+    pub(crate) fn new(
+        node: &NodeEntry,
+        age: Duration,
+        reservation: &Reservation,
+        grants: Option<GrantTotals>,
+        available: Option<f64>,
+    ) -> Headroom {
         let samples = recent_samples(node, age);
         let cpus = cpu_count(node);
-        let available =
-            vital(node, "mem.available").map(|bytes| (bytes - reservation.explicit.mem).max(0.0));
+        let measured = current_load(&samples, vital(node, "load.1"), cpus, reservation);
+        // A node with jobs knows its load better than its vitals, which lag behind their starts and
+        // ends. Only the vitals show by how much it is overloaded.
+        let load = match grants.map(|grants| f64::from(grants.load) + reservation.pending_cpus) {
+            Some(load) if load >= cpus => measured.map(|measured| measured.max(load)),
+            Some(load) => measured.and(Some(load)),
+            None => measured,
+        };
 
         Headroom {
             cpus,
-            load: current_load(&samples, vital(node, "load.1"), cpus, reservation),
+            load,
+            granted: grants.unwrap_or_default(),
             available,
             health: vital(node, "health")
                 .filter(|score| *score > 0.0)
@@ -102,6 +118,9 @@ impl fmt::Display for Headroom {
         }
         if let Some(bytes) = self.available {
             write!(f, ", {} available", units::bytes(bytes))?;
+        }
+        if !self.granted.is_empty() {
+            write!(f, ", {}", self.granted)?;
         }
 
         for (label, ratio) in [

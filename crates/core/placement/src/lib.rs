@@ -14,7 +14,7 @@
 //! memory, I/O or the hypervisor increase it.
 //!
 //! [`PlacementView`] corrects the reported metrics for staleness and for resources reserved by
-//! [`Claims`]. Every node that is not selected gets an [`ExclusionReason`].
+//! [`Claims`] or granted to jobs ([`GrantSummary`]). Every node that is not selected gets an [`ExclusionReason`].
 //!
 //! This crate is stateless and does no I/O. The caller supplies the time and the random seed.
 //!
@@ -44,6 +44,7 @@ mod decay;
 mod eligible;
 mod faults;
 mod gpus;
+mod grants;
 pub mod group;
 mod headroom;
 mod node;
@@ -61,12 +62,15 @@ pub use claims::Claims;
 pub use eligible::{AGE_MAX_PERIODS, ASSUMED_MEMORY_RATIO, ExclusionReason, SYSTEM_CPU_MAX};
 pub use faults::SharedFaults;
 pub use gpus::{GpuOffer, GpuRequirement, GpuSummary};
+pub use grants::{GrantSummary, GrantTotals, Machine, UserGrants};
 pub use headroom::Headroom;
 pub use order::{Order, OrderedNode, OrderedNodes};
 pub use rank::{
     JOB_THREADS, MEMORY_CAP_QUANTILE, PARALLEL_MEMORY_CAP_QUANTILE, RankedNode, Ranking, rank,
 };
-pub use requirements::{Label, NodeFilter, ParseLabelError, Requirements, UnmetRequirement};
+pub use requirements::{
+    Label, NodeFilter, ParseLabelError, Requirements, UnmetRequirement, cpu_tolerance,
+};
 pub use reservation::Claimed;
 pub use tier::{Tier, drawback};
 pub use view::{JOB_SECONDS, PlacementView};

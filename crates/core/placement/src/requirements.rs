@@ -1,6 +1,6 @@
 //! Requirements that a node must meet to be selected.
 
-use crate::{Claimed, GpuRequirement, GpuSummary, Headroom};
+use crate::{Claimed, GpuRequirement, GpuSummary, GrantTotals, Headroom};
 use peermon_expr::{Condition, Error, Expression, NodeKey, NodeSchema, Row};
 use peermon_model::{NodeId, Record, Snapshot, ZoneName, units};
 use std::fmt;
@@ -10,6 +10,11 @@ use std::str::FromStr;
 /// deadband of `cpu.busy`.
 const CPU_TOLERANCE: f64 = 0.5;
 const CPU_TOLERANCE_RATIO: f64 = 0.02;
+
+/// Returns the number of busy CPUs that a node with `cpus` CPUs may still count as idle.
+pub fn cpu_tolerance(cpus: f64) -> f64 {
+    CPU_TOLERANCE.max(CPU_TOLERANCE_RATIO * cpus)
+}
 
 /// A required label: `gpu` matches any value, and `rack=7` matches only that value.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -60,7 +65,7 @@ pub struct Requirements {
     pub gpu_mem: Option<f64>,
     /// Text in the vendor and model name of each of those GPUs.
     pub gpu_model: Option<String>,
-    /// Nodes that have just refused to assign GPUs to the job.
+    /// Nodes that have just refused the job, or have not answered.
     pub refused_by: Vec<NodeId>,
     /// Labels that must all be present.
     pub labels: Vec<Label>,
@@ -150,33 +155,34 @@ pub struct NodeFilter {
 }
 
 impl NodeFilter {
+    /// Checks that the node has not just refused the job.
+    pub(crate) fn check_refusal(&self, record: &Record) -> Result<(), UnmetRequirement> {
+        if !self.refused_by.contains(&record.id) {
+            return Ok(());
+        }
+        let description = "a grant (it has just refused one, or its TCP port does not answer)";
+        Err(UnmetRequirement::new(
+            description.into(),
+            Claimed::default(),
+        ))
+    }
+
     /// Checks the required GPUs, if any.
     pub(crate) fn check_gpus(
         &self,
-        record: &Record,
+        summary: impl FnOnce() -> Option<GpuSummary>,
         claimed: Claimed,
     ) -> Result<(), UnmetRequirement> {
-        let has_refused = self.refused_by.contains(&record.id);
-        let found = match (&self.gpus, has_refused) {
-            (None, false) => return Ok(()),
-            (Some(required), false) => match GpuSummary::of(record) {
-                Some(summary) if summary.satisfies(required, claimed.gpus) => return Ok(()),
-                Some(summary) => summary.describe(),
-                None => "it reports no GPUs".into(),
-            },
-            (_, true) => "it did not assign them".into(),
+        let Some(required) = &self.gpus else {
+            return Ok(());
         };
-
-        let required = self
-            .gpus
-            .as_ref()
-            .map_or("free GPUs".into(), ToString::to_string);
-        Err(UnmetRequirement {
-            description: format!("{required} ({found})"),
-            known: true,
-            values: Vec::new(),
-            claimed,
-        })
+        let found = match summary() {
+            Some(summary) if summary.satisfies(required, claimed.gpus) => return Ok(()),
+            Some(summary) => summary.describe(),
+            None => "it reports no GPUs".into(),
+        };
+        let description = format!("{required} ({found})");
+        Err(UnmetRequirement::new(description, claimed))
     }
 
     /// Checks the required number of idle CPUs, if any.
@@ -190,8 +196,9 @@ impl NodeFilter {
         };
         let headroom = headroom();
         let usable = headroom.idle_cpus().map(|idle| idle * headroom.speed());
-        let tolerance = CPU_TOLERANCE.max(CPU_TOLERANCE_RATIO * headroom.cpus);
-        if usable.is_some_and(|n| (n + tolerance).min(headroom.cpus) >= f64::from(required)) {
+        let tolerance = cpu_tolerance(headroom.cpus);
+        let ungranted = headroom.cpus - f64::from(headroom.granted.cpus);
+        if usable.is_some_and(|n| (n + tolerance).min(ungranted) >= f64::from(required)) {
             return Ok(());
         }
 
@@ -202,6 +209,7 @@ impl NodeFilter {
             known: spare.is_some(),
             values: vec![("spare capacity".into(), spare)],
             claimed,
+            granted: GrantTotals::default(),
         })
     }
 
@@ -221,6 +229,7 @@ impl NodeFilter {
                     known: result.is_some(),
                     values,
                     claimed,
+                    granted: GrantTotals::default(),
                 });
             }
         }
@@ -239,6 +248,20 @@ pub struct UnmetRequirement {
     values: Vec<(String, Option<String>)>,
     /// Resources claimed on the node.
     claimed: Claimed,
+    /// Resources that the node has granted to jobs.
+    pub(crate) granted: GrantTotals,
+}
+
+impl UnmetRequirement {
+    fn new(description: String, claimed: Claimed) -> Self {
+        UnmetRequirement {
+            description,
+            known: true,
+            values: Vec::new(),
+            claimed,
+            granted: GrantTotals::default(),
+        }
+    }
 }
 
 impl fmt::Display for UnmetRequirement {
@@ -261,10 +284,13 @@ impl fmt::Display for UnmetRequirement {
             f.write_str(")")?;
         }
 
+        if !self.granted.is_empty() {
+            write!(f, "; {}", self.granted)?;
+        }
         if self.claimed.is_negligible() {
             Ok(())
         } else {
-            write!(f, "; reserved by claims: {}", self.claimed)
+            write!(f, "; reserved for other jobs: {}", self.claimed)
         }
     }
 }

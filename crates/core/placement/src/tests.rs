@@ -93,6 +93,7 @@ fn offer_gpus(record: &mut peermon_model::Record, free: u8, assigned: u8) {
         free: [(crate::GpuOffer::new("nvidia", "A100", 40e9 as u64), free)].into(),
         others: [("in use".into(), assigned)].into(),
         assigned,
+        ..crate::GpuSummary::default()
     };
     record
         .extensions

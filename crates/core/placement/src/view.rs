@@ -3,9 +3,11 @@
 
 use crate::node::{cpu_count, is_running, vital};
 use crate::reservation::Reservation;
-use crate::{Claimed, Claims, GpuSummary, Headroom, NodeFilter, SharedFaults, UnmetRequirement};
+use crate::{
+    Claimed, Claims, GpuSummary, GrantTotals, Headroom, NodeFilter, SharedFaults, UnmetRequirement,
+};
 use peermon_expr::{NodeKey, NodeRow, Row};
-use peermon_model::{Instant, NodeEntry, Snapshot, facts, vitals};
+use peermon_model::{Instant, NodeEntry, Resources, Snapshot, facts, vitals};
 use std::time::Duration;
 
 /// Mean job duration assumed when extrapolating a stale load, in seconds. It matches the time
@@ -18,6 +20,8 @@ pub struct PlacementView<'a> {
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) now: Instant,
     claims: Option<&'a Claims>,
+    /// Whether to show the nodes as if their jobs of `peermon run` had ended.
+    is_without_jobs: bool,
     /// Mean load per CPU over all active nodes.
     load_mean: f64,
     pub(crate) shared_faults: SharedFaults<'a>,
@@ -52,6 +56,7 @@ impl<'a> PlacementView<'a> {
             snapshot,
             now,
             claims: None,
+            is_without_jobs: false,
             load_mean,
             shared_faults: SharedFaults::new(snapshot),
             keys: MetricKeys::new(),
@@ -65,6 +70,28 @@ impl<'a> PlacementView<'a> {
         self
     }
 
+    /// Shows each node as it will be once its jobs of `peermon run` have ended.
+    #[must_use]
+    pub fn without_jobs(mut self) -> Self {
+        self.is_without_jobs = true;
+        self
+    }
+
+    /// Returns the largest fraction of the CPUs, memory or GPUs of `request` that `node` lacks.
+    pub fn shortage(&self, node: &NodeEntry, request: Resources) -> f64 {
+        let headroom = self.headroom(node);
+        let gpus = self.gpus(node).unwrap_or_default();
+        let free_gpus = gpus.free_count(self.claimed(node).gpus);
+        let amounts = [
+            (request.cpus, headroom.idle_cpus().map(f64::round)),
+            (request.mem, headroom.available),
+            (request.gpus, Some(free_gpus.into())),
+        ];
+        let wanted = amounts.into_iter().filter(|(wanted, _)| *wanted > 0.0);
+        let missing = wanted.map(|(wanted, free)| 1.0 - free.unwrap_or(0.0) / wanted);
+        missing.fold(0.0, f64::max)
+    }
+
     /// Returns the resources claimed on `node`.
     pub fn claimed(&self, node: &NodeEntry) -> Claimed {
         self.reservation(node).explicit
@@ -76,7 +103,37 @@ impl<'a> PlacementView<'a> {
             node,
             self.age(node).unwrap_or_default(),
             &self.reservation(node),
+            self.grants(node),
+            vital(node, "mem.available").map(|bytes| self.free_memory(node, bytes)),
         )
+    }
+
+    fn grants(&self, node: &NodeEntry) -> Option<GrantTotals> {
+        let grants = GrantTotals::of(&node.record)?;
+        let ended = GrantTotals {
+            load: grants.other_load,
+            used_memory: grants.used_memory,
+            ..GrantTotals::default()
+        };
+        Some(if self.is_without_jobs { ended } else { grants })
+    }
+
+    /// Returns the part of the `available` bytes that is neither granted nor claimed.
+    fn free_memory(&self, node: &NodeEntry, available: f64) -> f64 {
+        let grants = self.grants(node).unwrap_or_default();
+        let free = match self.is_without_jobs {
+            true => available + grants.used_memory as f64,
+            false => available - grants.unused_memory as f64,
+        };
+        (free - self.claimed(node).mem).max(0.0)
+    }
+
+    fn gpus(&self, node: &NodeEntry) -> Option<GpuSummary> {
+        let mut summary = GpuSummary::of(&node.record)?;
+        if self.is_without_jobs {
+            summary.release_jobs();
+        }
+        Some(summary)
     }
 
     pub(crate) fn reservation(&self, node: &NodeEntry) -> Reservation {
@@ -94,15 +151,20 @@ impl<'a> PlacementView<'a> {
     ///
     /// Returns the first requirement that the node fails.
     pub fn check(&self, filter: &NodeFilter, node: &NodeEntry) -> Result<(), UnmetRequirement> {
-        filter.check_gpus(&node.record, self.claimed(node))?;
-        filter.check_cpus(|| self.headroom(node), self.claimed(node))?;
-        filter.check(
-            &AdjustedRow {
-                adjust_for_age: false,
-                ..self.row(node)
-            },
-            self.claimed(node),
-        )
+        let claimed = self.claimed(node);
+        let row = AdjustedRow {
+            adjust_for_age: false,
+            ..self.row(node)
+        };
+        filter.check_refusal(&node.record)?;
+        filter.check_gpus(|| self.gpus(node), claimed)?;
+        let checked = filter.check_cpus(|| self.headroom(node), claimed);
+        checked
+            .and_then(|()| filter.check(&row, claimed))
+            .map_err(|mut unmet| {
+                unmet.granted = self.grants(node).unwrap_or_default();
+                unmet
+            })
     }
 
     /// Returns the age of the node's metrics.
@@ -192,7 +254,9 @@ impl Row<NodeKey> for AdjustedRow<'_> {
                 let threads = self.fact(keys.threads).filter(|t| *t >= 1.0).unwrap_or(1.0);
                 (reported + pending_cpus / threads).min(1.0)
             }
-            NodeKey::Vital(i, _) if *i == keys.available => (reported - claimed.mem).max(0.0),
+            NodeKey::Vital(i, _) if *i == keys.available => {
+                self.view.free_memory(self.row.node, reported)
+            }
             NodeKey::Fact(code, _) if *code == keys.free_gpus && claimed.gpus > 0.0 => {
                 let summary = GpuSummary::of(&self.row.node.record).unwrap_or_default();
                 (reported - f64::from(summary.pending(claimed.gpus))).max(0.0)

@@ -1,15 +1,18 @@
 //! Endpoints for API clients.
 
 use peermon_api::compare::ComparisonFinding;
+use peermon_api::gpus::AssignedGpu;
 use peermon_api::history::{QUERY_TIMEOUT, UnansweredNode};
-use peermon_api::{Call, Role, Route};
+use peermon_api::{BestQuery, BestResponse, Call, Role, Route};
 use peermon_model::Timestamp;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
 use utoipa::ToSchema;
 
 pub use peermon_job_report::{
-    JobGpu, JobNode, JobOrder, JobReport, JobState, JobTimeline, JobTotals, JobUsage,
-    UserAllocation,
+    JobEnding, JobGpu, JobNode, JobOrder, JobOutcome, JobReport, JobRequest, JobState, JobTimeline,
+    JobTotals, JobUsage, Launch, UserAllocation,
 };
 
 /// Reports on a running or finished job across its nodes, including nodes that are down.
@@ -54,6 +57,10 @@ pub struct ListJobs {
     pub nodes: Option<String>,
     /// Counts only the jobs of this user.
     pub user: Option<String>,
+    /// Lists only the jobs in these states, separated by commas, such as `failed,lost`.
+    pub state: Option<String>,
+    /// Counts only the jobs with these IDs, separated by commas.
+    pub ids: Option<String>,
     /// The start in Unix seconds.
     pub from: Option<Timestamp>,
     /// The end in Unix seconds. Defaults to now.
@@ -62,7 +69,7 @@ pub struct ListJobs {
     pub last: Option<f64>,
     /// The order of the jobs.
     pub order: JobOrder,
-    /// The most jobs to return: 50 by default, and at most 1,000.
+    /// The most jobs to return: 50 by default, and at most 5,000.
     pub limit: Option<u32>,
 }
 
@@ -80,33 +87,140 @@ pub struct JobList {
     pub truncated: bool,
     /// The sums of all jobs by user, most unused CPU time first.
     pub users: Vec<UserAllocation>,
+    /// The users who have running or waiting jobs of `peermon run` now, smallest share first.
+    #[serde(default)]
+    pub shares: Vec<JobShare>,
     /// The nodes that did not answer.
     pub unanswered: Vec<UnansweredNode>,
 }
 
-/// Announces that the caller is starting a job with `peermon run`, so that its nodes look for it at
-/// once.
+/// Lists the waiting jobs of the cluster in their order, and each user's share.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct StartRun {
-    /// The job's nodes, as a node set.
-    pub nodes: String,
+pub struct ListWaiting {}
+
+impl Call for ListWaiting {
+    type Response = WaitingList;
+    const ROUTE: Route = Route::query("jobs/waiting").timeout(QUERY_TIMEOUT);
 }
 
-impl Call for StartRun {
-    type Response = ();
-    const ROUTE: Route = Route::control("jobs/start", Role::User);
+/// The result of [`ListWaiting`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct WaitingList {
+    /// The jobs, in the order in which they would start if no running job ended.
+    pub jobs: Vec<WaitingJob>,
+    /// The users who have running or waiting jobs of `peermon run`, smallest share first.
+    pub users: Vec<JobShare>,
+    /// The reason why the jobs of each remaining node are not listed, by node name.
+    pub unanswered: BTreeMap<String, String>,
 }
 
-/// Records that a job of `peermon run` has ended. The record belongs to the caller.
+/// A job that waits for its turn.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct FinishRun {
+pub struct WaitingJob {
+    /// The job's ID.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// Its owner.
+    pub user: String,
+    /// When it was submitted, in Unix seconds.
+    pub submitted: Timestamp,
+    /// Its place in the order, from 1.
+    pub place: u32,
+    /// Its place and what it waits for, such as `3rd; needs 2 GPUs, 1 CPU on one node`.
+    pub detail: String,
+}
+
+/// What one user's jobs of `peermon run` hold and wait for.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct JobShare {
+    /// The user's name.
+    pub user: String,
+    /// The largest fraction that the running jobs hold of the cluster's CPUs, memory or GPUs.
+    pub share: f64,
+    /// What they hold. Each counts for at least one CPU.
+    pub held: JobRequest,
+    /// The number of waiting jobs.
+    pub waiting: u32,
+}
+
+/// Asks for the nodes of a job, and returns when they have granted its request, or with `wait` after at
+/// most `hold` seconds. The job belongs to the caller.
+///
+/// A waiting job keeps its turn only while the caller repeats this request at once, or after
+/// `retry_after`. Grants lapse unless the caller starts the job through `jobs/update` within 8 s.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct SubmitJob {
     /// The job's ID: `run-` and eight hexadecimal digits.
     pub id: String,
-    /// The program's name.
+    /// Its name.
     pub name: String,
-    /// How long it ran, in seconds.
+    /// What it needs. Its CPUs, memory and GPUs are granted on each node.
+    pub query: BestQuery,
+    /// Whether it waits for its turn. It then needs at least one CPU, and all `n` nodes.
+    pub wait: bool,
+    /// The time from an earlier response, by which the job keeps its place if the daemon restarts.
+    pub submitted: Option<Timestamp>,
+    /// The most seconds to wait for a response, up to 300.
+    pub hold: f64,
+}
+
+impl SubmitJob {
+    /// The limit of [`SubmitJob::hold`].
+    pub const HOLD_MAX: Duration = Duration::from_mins(5);
+}
+
+impl Call for SubmitJob {
+    type Response = Turn;
+    const ROUTE: Route = Route::control("jobs/submit", Role::User).timeout(Duration::from_mins(6));
+}
+
+/// The result of [`SubmitJob`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct Turn {
+    /// Whether the job can start.
+    pub state: TurnState,
+    /// When it was submitted, in Unix seconds.
+    pub submitted: Timestamp,
+    /// The seconds to pause before asking again. Only a job that is far from its turn has a pause.
+    pub retry_after: f64,
+    /// The nodes that have granted the request, or the reasons why none is eligible.
+    pub nodes: BestResponse,
+    /// The GPUs of each of those nodes.
+    pub gpus: Vec<Vec<AssignedGpu>>,
+}
+
+/// Whether a job can start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum TurnState {
+    /// It is still waiting.
+    #[default]
+    Waiting,
+    /// It has its grants.
+    Granted,
+    /// It does not wait, and no node has room for it.
+    NoRoom,
+    /// It was cancelled while it waited.
+    Cancelled,
+}
+
+/// Reports the start, progress or end of one of the caller's jobs.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct UpdateJob {
+    /// The job's ID: `run-` and eight hexadecimal digits.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// Its owner. Only an admin can name another user than the caller.
+    pub user: Option<String>,
+    /// What it asked of each node.
+    pub request: JobRequest,
+    /// When it was submitted, in Unix seconds. Defaults to its start.
+    pub submitted: Option<Timestamp>,
+    /// How long it has run, in seconds.
     pub seconds: f64,
     /// Its nodes, as a node set.
     pub nodes: String,
@@ -114,9 +228,71 @@ pub struct FinishRun {
     pub node_count: u32,
     /// The number of nodes on which the command failed or was interrupted.
     pub failed: u32,
+    /// How the whole job has ended, if it has.
+    pub outcome: Option<JobOutcome>,
+    /// What has happened on its nodes.
+    pub parts: Vec<PartUpdate>,
 }
 
-impl Call for FinishRun {
-    type Response = ();
-    const ROUTE: Route = Route::control("jobs/finish", Role::User);
+impl Call for UpdateJob {
+    type Response = UpdatedJob;
+    const ROUTE: Route = Route::control("jobs/update", Role::User).timeout(Duration::from_mins(1));
+}
+
+/// What has happened to a job on one of its nodes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct PartUpdate {
+    /// The node's ID.
+    pub node: String,
+    /// What has happened.
+    pub step: PartStep,
+    /// For `detach`, the ID of the process that waits for the job.
+    pub pid: Option<u32>,
+    /// For `end`, how it ended.
+    pub outcome: Option<JobOutcome>,
+}
+
+/// The steps of a job on one node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum PartStep {
+    /// The client takes the grant, and is about to start the command.
+    Start,
+    /// The client is still there. Without this, a job that the node cannot see loses its grant after 30 s.
+    #[default]
+    Renew,
+    /// The job continues without its client, and the node follows it.
+    Detach,
+    /// The job has ended there, and its grant is free.
+    End,
+}
+
+/// The result of [`UpdateJob`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct UpdatedJob {
+    /// Whether the job must not start, because it has been cancelled.
+    pub cancelled: bool,
+    /// The reason for each node that has not taken its update, by node ID.
+    pub failed: BTreeMap<String, String>,
+}
+
+/// Cancels waiting jobs, wherever they were submitted. Only an admin can cancel another user's.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CancelWaiting {
+    /// The IDs of the jobs.
+    pub ids: Vec<String>,
+}
+
+impl Call for CancelWaiting {
+    type Response = CancelledJobs;
+    const ROUTE: Route = Route::control("jobs/cancel", Role::User).timeout(Duration::from_mins(1));
+}
+
+/// The result of [`CancelWaiting`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct CancelledJobs {
+    /// The IDs of the jobs that were waiting, and have been cancelled.
+    pub cancelled: Vec<String>,
 }

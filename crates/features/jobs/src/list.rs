@@ -4,14 +4,14 @@
 //! among the first on only some of its nodes, so a second round reads the totals of the first jobs.
 
 use crate::Jobs;
-use crate::api::{JobList, ListJobs};
+use crate::api::{JobList, ListJobs, ListWaiting, WaitingList};
 use crate::record::Record;
 use crate::report::{live_nodes, node_name};
 use futures_util::{StreamExt, stream};
 use peermon_api::history::StoredEventsQuery;
 use peermon_api::history::{JOB_EVENTS, ScanEvents, UnansweredNode};
 use peermon_api::{Call, Caller, Error, Route};
-use peermon_job_report::{JobOrder, Ledger, Ranking};
+use peermon_job_report::{JobOrder, JobState, JobTotals, Launch, Ledger, Ranking};
 use peermon_model::NodeEntry;
 use peermon_model::Principal;
 use peermon_model::{NodeId, Snapshot, Timestamp};
@@ -22,18 +22,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const DEFAULT_LIMIT: u32 = 50;
-const LIMIT_MAX: u32 = 1000;
+const LIMIT_MAX: u32 = 5000;
 const DEFAULT_PERIOD: Duration = Duration::from_hours(24);
 /// Jobs that the first round keeps besides the requested ones, for those whose sum is higher than
 /// their rank on each node suggests.
 const SPARE_JOBS: usize = 100;
-const CANDIDATES_MAX: usize = LIMIT_MAX as usize + SPARE_JOBS;
+/// The most jobs of a round. A filter by state searches this many, because only the merged records
+/// show a job's state.
+const CANDIDATES_MAX: usize = 5000;
 /// Nodes that are asked at the same time.
 const CONCURRENT_CALLS_MAX: usize = 16;
 /// Two rounds must fit in the time limit of the query.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(25);
 /// The memory of a job or a user in a ranking.
-const ENTRY_BYTES: usize = 256;
+const ENTRY_BYTES: usize = 512;
 
 /// Ranks the jobs that a node knows.
 #[derive(Clone, Serialize, Deserialize)]
@@ -78,13 +80,19 @@ async fn serve(jobs: Jobs, caller: Caller, query: ListJobs) -> Result<JobList, E
         let message = format!("`limit` must be from 1 to {LIMIT_MAX}");
         return Err(Error::BadRequest(message));
     }
+    let states = parse_states(query.state.as_deref())?;
     let mut request = RankJobs {
         from: period_start(&query)?,
         to: query.to,
         user: query.user,
-        ids: None,
+        ids: query
+            .ids
+            .map(|ids| ids.split(',').map(String::from).collect()),
         order: query.order,
-        limit: limit as usize + SPARE_JOBS,
+        limit: match query.state {
+            Some(_) => CANDIDATES_MAX,
+            None => limit as usize + SPARE_JOBS,
+        },
     };
     let table = jobs.cx.host.table();
     let selector = match &query.nodes {
@@ -96,6 +104,7 @@ async fn serve(jobs: Jobs, caller: Caller, query: ListJobs) -> Result<JobList, E
         jobs: &jobs,
         owner: caller.principal.clone(),
         table: &table,
+        is_whole: query.nodes.is_none(),
         selected: selected.map(|node| node.record.name.to_string()).collect(),
     };
 
@@ -107,6 +116,9 @@ async fn serve(jobs: Jobs, caller: Caller, query: ListJobs) -> Result<JobList, E
         ranking.jobs = exact.jobs;
         unanswered.extend(failed);
     }
+    let waiting = jobs.cx.call_as(caller.clone(), &ListWaiting {}).await?;
+    add_places(&mut ranking.jobs, &waiting);
+    ranking.jobs.retain(|job| states.contains(&job.state));
     if table.nodes.iter().any(NodeEntry::is_off) {
         // Jobs are stored as events, and history knows whether the copies of a node that is off have all of those.
         let events = StoredEventsQuery {
@@ -138,8 +150,34 @@ async fn serve(jobs: Jobs, caller: Caller, query: ListJobs) -> Result<JobList, E
         jobs: ranking.jobs,
         truncated: ranking.truncated,
         users: ranking.users,
+        shares: waiting.users,
         unanswered: unanswered.into_values().collect(),
     })
+}
+
+fn parse_states(list: Option<&str>) -> Result<Vec<JobState>, Error> {
+    let parse = |name: &str| {
+        let mut states = JobState::ALL.into_iter();
+        states.find(|state| state.name() == name).ok_or_else(|| {
+            let known = JobState::ALL.map(JobState::name).join(", ");
+            Error::BadRequest(format!("unknown state {name:?}; expected one of {known}"))
+        })
+    };
+    match list {
+        Some(list) => list.split(',').map(parse).collect(),
+        None => Ok(JobState::ALL.into()),
+    }
+}
+
+/// Says where each waiting job stands in the order of the cluster.
+fn add_places(jobs: &mut [JobTotals], waiting: &WaitingList) {
+    let places = BTreeMap::from_iter(waiting.jobs.iter().map(|job| (&job.id, job)));
+    for job in jobs.iter_mut().filter(|job| job.state == JobState::Waiting) {
+        if let Some(found) = places.get(&job.id) {
+            job.place = Some(found.place);
+            job.detail.clone_from(&found.detail);
+        }
+    }
 }
 
 fn period_start(query: &ListJobs) -> Result<Timestamp, Error> {
@@ -166,6 +204,8 @@ struct Cluster<'a> {
     owner: Principal,
     table: &'a Snapshot,
     selected: BTreeSet<String>,
+    /// Whether no nodes were named. Only then are jobs without nodes listed.
+    is_whole: bool,
 }
 
 impl Cluster<'_> {
@@ -175,10 +215,9 @@ impl Cluster<'_> {
         request: &RankJobs,
     ) -> Result<(Ranking, BTreeMap<String, UnansweredNode>), Error> {
         let cx = &self.jobs.cx;
-        let down = &down_nodes(self.table) & &self.selected;
-        let mut peers = live_nodes(self.table);
-        // Any node can hold the copy of one that is down.
-        peers.retain(|id| !down.is_empty() || self.selected.contains(&node_name(self.table, *id)));
+        let down = down_nodes(self.table);
+        // Any node can hold the copy of one that is down, or know the end of a job that ran elsewhere.
+        let peers = live_nodes(self.table);
         let mut answers = stream::iter(peers)
             .map(|id| async move { (id, cx.peer_call(id, request).await) })
             .buffer_unordered(CONCURRENT_CALLS_MAX);
@@ -197,13 +236,17 @@ impl Cluster<'_> {
                 }
                 NodeRankings::default()
             });
-            if is_selected {
-                total.merge(answer.own, request.order, CANDIDATES_MAX);
-            }
+            total.merge(
+                self.restrict(&holder, answer.own),
+                request.order,
+                CANDIDATES_MAX,
+            );
             for (name, copy) in answer.copies {
                 let known = copies.get(&name).map(|(_, known)| known.records);
                 if down.contains(&name) && Some(copy.records) > known {
-                    let entries = copy.ranking.jobs.len() + copy.ranking.users.len();
+                    let entries = copy.ranking.jobs.len()
+                        + copy.ranking.launches.len()
+                        + copy.ranking.users.len();
                     memory.grow(entries * ENTRY_BYTES)?;
                     copies.insert(name, (holder.clone(), copy));
                 }
@@ -212,14 +255,38 @@ impl Cluster<'_> {
 
         for name in down {
             let holder = copies.remove(&name).map(|(holder, copy)| {
-                total.merge(copy.ranking, request.order, CANDIDATES_MAX);
+                total.merge(
+                    self.restrict(&name, copy.ranking),
+                    request.order,
+                    CANDIDATES_MAX,
+                );
                 holder
             });
-            let entry = unanswered_node(&name, "down".into(), holder);
-            unanswered.insert(name, entry);
+            if self.selected.contains(&name) {
+                let entry = unanswered_node(&name, "down".into(), holder);
+                unanswered.insert(name, entry);
+            }
         }
+        total
+            .launches
+            .iter_mut()
+            .for_each(Launch::require_all_nodes);
+        total.join();
         total.cut(request.order, request.limit);
         Ok((total, unanswered))
+    }
+
+    /// Returns the part of the ranking of `node` that is about the selected nodes.
+    fn restrict(&self, node: &str, mut ranking: Ranking) -> Ranking {
+        if !self.selected.contains(node) {
+            ranking.jobs.clear();
+            ranking.users.clear();
+        }
+        ranking.launches.retain(|launch| {
+            let names = || launch.nodes.parse::<NodeSelector>().ok()?.literal_names();
+            self.is_whole || names().is_some_and(|names| !names.is_disjoint(&self.selected))
+        });
+        ranking
     }
 }
 
@@ -309,7 +376,8 @@ async fn rank(jobs: Jobs, peer: NodeId, request: RankJobs) -> Result<NodeRanking
             .map(|n| (n, Default::default()))
             .collect(),
     };
-    for record in jobs.recorder.current(|_| true) {
+    // A ledger takes the newest summary of a job first.
+    for record in jobs.current(|record| matches!(record, Record::Summary(_))) {
         ledgers.add(&name, &record);
     }
 
@@ -337,5 +405,13 @@ async fn rank(jobs: Jobs, peer: NodeId, request: RankJobs) -> Result<NodeRanking
         .await?;
         memory.resize(ledgers.memory_bytes())?;
     }
-    blocking(move || ledgers.rank(&name)).await
+    // Read last, so that a job which has started meanwhile is not mistaken for one that was lost.
+    let launches = jobs.current(|record| matches!(record, Record::Launch(_)));
+    blocking(move || {
+        for record in &launches {
+            ledgers.add(&name, record);
+        }
+        ledgers.rank(&name)
+    })
+    .await
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 const FINISHED: &str = "job.finished";
 /// The summary of a job that is still running on a node.
 const CHECKPOINT: &str = "job.checkpoint";
-/// The report of `peermon run`.
+/// The record of a job of `peermon run`, whenever its state changes.
 const LAUNCHED: &str = "job.launched";
 
 /// What a node knows about a job.
@@ -23,8 +23,8 @@ pub(crate) enum Record {
 /// Returns the event that stores a summary of `node` at `time`.
 pub fn summary_event(node: &str, time: Timestamp, summary: &Summary) -> JournalEvent {
     let (kind, verb) = match summary.state {
-        JobState::Finished | JobState::Failed => (FINISHED, "ended after"),
-        JobState::Running | JobState::Lost => (CHECKPOINT, "has run for"),
+        JobState::Finished | JobState::Failed | JobState::Cancelled => (FINISHED, "ended after"),
+        JobState::Waiting | JobState::Running | JobState::Lost => (CHECKPOINT, "has run for"),
     };
     let duration = units::seconds(summary.seconds());
     JournalEvent {
@@ -55,7 +55,15 @@ impl Record {
             LAUNCHED => Record::Launch(from_stored_value::<Launch>(&event.data).ok()?),
             _ => return None,
         };
-        record.is_valid().then_some(record)
+        record.is_valid().then(|| record.into_stored())
+    }
+
+    /// Returns a past record as it counts now; see [`Launch::mark_stored`].
+    pub(crate) fn into_stored(mut self) -> Record {
+        if let Record::Launch(launch) = &mut self {
+            launch.mark_stored(peermon_runtime::now());
+        }
+        self
     }
 
     pub(crate) fn to_event(&self, node: &str, time: Timestamp) -> JournalEvent {
@@ -65,7 +73,12 @@ impl Record {
                 time,
                 kind: LAUNCHED.into(),
                 node: node.into(),
-                message: format!("{}was run by {}", subject(&launch.id), launch.user),
+                message: format!(
+                    "{}of {}: {}",
+                    subject(&launch.id),
+                    launch.user,
+                    launch.state.name()
+                ),
                 data: serde_json::to_value(launch).expect("launches serialise to JSON"),
             },
         }

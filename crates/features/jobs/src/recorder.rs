@@ -3,10 +3,10 @@
 use crate::record::Record;
 use parking_lot::Mutex;
 use peermon_api::workloads::START_TIME;
-use peermon_job_report::{JobState, Tracker};
-use peermon_model::{Instant, Point, Selector, Timestamp};
+use peermon_job_report::{JobState, Launch, Tracker, Usage};
+use peermon_model::{Instant, Point, Selector, Timestamp, TokenBucket};
 use peermon_runtime::{Context, Demand, DemandGuard, now};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
@@ -16,7 +16,11 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// A node keeps that interval for this long after its last job, so that it sees the next one early.
 const ACTIVE_TIME: Duration = Duration::from_mins(10);
 /// Ended jobs that stay in memory, for the time until history has saved them or if it is off.
-const RECENT_MAX: usize = 256;
+const RECENT_MAX: usize = 1024;
+/// The records of `peermon run` that a user can store at once, and then in each second. One takes
+/// 500 bytes, and a job has up to five. Beyond that, jobs still run.
+const LAUNCHES_BURST: f64 = 100_000.0;
+const LAUNCHES_PER_SECOND: f64 = 1.0;
 
 /// The jobs of this node. Clones share them.
 #[derive(Clone)]
@@ -33,6 +37,8 @@ struct State {
     /// The demand for [`INTERVAL`], and when it ends.
     demand: Option<(DemandGuard, Instant)>,
     last_event: Timestamp,
+    /// By user.
+    quotas: BTreeMap<String, TokenBucket>,
 }
 
 impl Recorder {
@@ -75,8 +81,32 @@ impl Recorder {
         state.demand = Some((guard, self.cx.host.now() + ACTIVE_TIME));
     }
 
+    /// Stores a record of `peermon run`, unless its user has stored too many.
+    pub(crate) fn store_launch(&self, launch: Launch) {
+        let now = self.cx.host.now();
+        let mut state = self.state.lock();
+        state.quotas.retain(|_, bucket| {
+            bucket.refill(now);
+            bucket.tokens() < bucket.capacity()
+        });
+        let full = || TokenBucket::new(LAUNCHES_PER_SECOND, LAUNCHES_BURST, now);
+        let quota = state.quotas.entry(launch.user.clone()).or_insert_with(full);
+        if !quota.try_take(1.0, now) {
+            return self.cx.count("jobs.refused.rate", 1);
+        }
+        drop(state);
+        self.store(Record::Launch(launch));
+    }
+
+    /// Returns what each running job used at its last sample, by ID.
+    pub(crate) fn usage(&self) -> BTreeMap<String, Usage> {
+        let state = self.state.lock();
+        let usage = state.tracker.usage();
+        usage.map(|(id, usage)| (id.into(), usage)).collect()
+    }
+
     /// Emits a record as an event.
-    pub(crate) fn store(&self, record: Record) {
+    fn store(&self, record: Record) {
         if !record.is_valid() {
             return self.cx.count("jobs.dropped.invalid", 1);
         }
@@ -106,7 +136,8 @@ impl Recorder {
         let state = self.state.lock();
         let running = state.tracker.running().cloned().map(Record::Summary);
         let recent = state.recent.iter().rev().filter(|record| keep(record));
-        running.filter(&keep).chain(recent.cloned()).collect()
+        let recent = recent.cloned().map(Record::into_stored);
+        running.filter(&keep).chain(recent).collect()
     }
 
     fn handle_batch(&self, points: &[Point]) {

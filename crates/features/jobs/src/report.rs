@@ -55,7 +55,7 @@ pub(crate) fn register(jobs: &Jobs) {
     router.call(jobs, serve);
     router.peer_call(jobs, locate);
     router.peer_call(jobs, |jobs, _, request: ReadCurrent| async move {
-        Ok(jobs.recorder.current(|record| record.id() == request.id))
+        Ok(jobs.current(|record| record.id() == request.id))
     });
 }
 
@@ -171,13 +171,25 @@ async fn gather(jobs: Jobs, caller: Caller, request: GetJob) -> Result<JobRespon
     let records = std::mem::take(&mut found.records);
     match blocking(|| JobReport::new(records)).await? {
         Some(job) => Ok(JobResponse {
-            job,
+            job: require_all_nodes(job),
             differences: Vec::new(),
             unanswered: found.unanswered,
             warnings: found.warnings,
         }),
         None => Err(found.not_found()),
     }
+}
+
+fn require_all_nodes(mut job: JobReport) -> JobReport {
+    if let Some(launch) = job
+        .launch
+        .as_mut()
+        .filter(|launch| launch.state == job.state)
+    {
+        launch.require_all_nodes();
+        job.state = launch.state;
+    }
+    job
 }
 
 struct Found {
@@ -268,14 +280,14 @@ impl Found {
                 node: node.into(),
                 summary,
             }),
-            Record::Launch(launch) => self.records.launches.push(launch),
+            Record::Launch(launch) => self.records.launches.add(node, &launch),
         }
         Ok(())
     }
 
     fn not_found(&self) -> Error {
         let mut message = format!(
-            "no record of job {}; it may be waiting, or have run for less than one sampling \
+            "no record of job {}; it may have run for less than one sampling \
              interval; `peermon job` lists the known jobs",
             self.request.id
         );

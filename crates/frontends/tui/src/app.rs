@@ -72,6 +72,8 @@ pub enum Input {
     Table(Box<PreparedTable>),
     /// The daemon returned the firing alerts.
     Alerts(Vec<peermon_api::Alert>),
+    /// The line about the waiting jobs has changed.
+    WaitingJobs(Option<String>),
     /// The daemon returned history for the sparklines.
     Backfill(Box<Backfill>),
     /// The daemon returned details of a node.
@@ -163,6 +165,8 @@ pub struct App {
     pub(crate) connection: Connection,
     pub(crate) table: Option<Table>,
     pub(crate) alerts: Vec<peermon_api::Alert>,
+    /// The line about the waiting jobs, if there are any.
+    pub(crate) waiting_jobs: Option<String>,
     pub(crate) history: History,
     pub(crate) columns: Columns,
     pub(crate) list: NodeList,
@@ -234,6 +238,7 @@ impl App {
             last_click: None,
             non_interactive: false,
             alerts: Vec::new(),
+            waiting_jobs: None,
             effects: VecDeque::new(),
             retired: None,
         })

@@ -47,6 +47,7 @@ pub mod thresholds;
 mod trace;
 mod units;
 mod update;
+mod waiting_jobs;
 
 pub use action::{Action, ActionHandler};
 pub use app::{App, Effect, Input, Options, RetiredTable};

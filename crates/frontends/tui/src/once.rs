@@ -90,6 +90,7 @@ pub fn render_text(
     let mut app = build_app(
         cluster,
         poller::unsuppressed(&alerts),
+        crate::waiting_jobs::fetch(service),
         &Options {
             theme: Theme::Plain,
             ..options.clone()
@@ -132,7 +133,7 @@ pub fn report(service: &dyn Connection, options: &Options) -> Result<Report, Rep
     let cluster = poller::fetch_cluster(service, &alerts).map_err(ReportError::Daemon)?;
     let best = cluster.best.iter().map(|node| node.id.clone()).collect();
     let zones = cluster.zones.clone();
-    let app = build_app(cluster, Vec::new(), options, 80)?;
+    let app = build_app(cluster, Vec::new(), None, options, 80)?;
     let Some(table) = &app.table else {
         return Err(ReportError::Option(
             "internal error: the cluster table is missing".into(),
@@ -167,6 +168,7 @@ pub fn report(service: &dyn Connection, options: &Options) -> Result<Report, Rep
 fn build_app(
     cluster: ClusterState,
     alerts: Vec<peermon_api::Alert>,
+    waiting_jobs: Option<String>,
     options: &Options,
     columns: u16,
 ) -> Result<App, ReportError> {
@@ -175,6 +177,7 @@ fn build_app(
     app.non_interactive = true;
     app.page = Page::List;
     app.alerts = alerts;
+    app.waiting_jobs = waiting_jobs;
     app.handle(Input::Table(Box::new(cluster.into())), now);
     app.set_filter(options.filter.as_deref().unwrap_or(""))
         .map_err(ReportError::Filter)?;

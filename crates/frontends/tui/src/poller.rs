@@ -19,6 +19,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::time::{Duration, Instant};
 
+/// The time between lists of the waiting jobs, each of which asks other nodes.
+const WAITING_JOBS_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest delay is short, so that the UI soon notices a restarted daemon.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
 /// Maximum fraction of time spent on requests. With a large cluster on a slow machine, the refresh
@@ -195,6 +197,8 @@ fn run(
     let mut paused = false;
     let mut last_response: Option<Instant> = None;
     let mut alerts = None;
+    let mut waiting_jobs = None;
+    let mut jobs_due = Instant::now();
     loop {
         if input_tx.send(Input::RequestSent).is_err() {
             return;
@@ -222,6 +226,15 @@ fn run(
         };
         if !delivered {
             return;
+        }
+
+        if !failed && jobs_due <= started {
+            let line = crate::waiting_jobs::fetch(service);
+            jobs_due = Instant::now() + WAITING_JOBS_INTERVAL;
+            if line != waiting_jobs {
+                waiting_jobs.clone_from(&line);
+                input_tx.send(Input::WaitingJobs(line)).ok();
+            }
         }
 
         // If the UI blocked for long, this deadline has passed and the next poll starts

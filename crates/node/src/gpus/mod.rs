@@ -1,7 +1,7 @@
 //! The GPUs of the local node: their states, and their assignment to claims.
 //!
-//! A gossiped claim only counts GPUs. The claimed node chooses the devices, so two claims never get
-//! the same one, whatever their makers knew.
+//! A claim or a job only counts GPUs. The node chooses the devices, so no two ever get the same one,
+//! whatever their makers knew.
 
 mod measured;
 #[cfg(test)]
@@ -46,8 +46,11 @@ pub struct AssignGpus {
     pub required: GpuRequirement,
     /// The claim's owner.
     pub owner: String,
-    /// The ID of the job that will use the GPUs.
+    /// The ID of the job of `peermon run` that will use the GPUs, or `None` for a claim.
     pub job: Option<String>,
+    /// The devices that the job already has, which a restarted daemon does not know.
+    #[serde(default)]
+    pub devices: Vec<AssignedGpu>,
     /// The remaining lifetime of the claim.
     pub duration: Duration,
 }
@@ -79,6 +82,8 @@ pub struct GpuPool {
     devices: BTreeMap<u32, Device>,
     /// By author and [`AssignGpus::key`]. Each has a device of its own, which bounds their number.
     leases: BTreeMap<(NodeId, u64), Lease>,
+    /// The jobs that have just released their GPUs, and when. The readings may still name them.
+    ended_jobs: BTreeMap<String, Instant>,
     allocations: Option<Allocations>,
     /// Why the node takes no jobs.
     obstacle: Option<String>,
@@ -157,6 +162,7 @@ impl GpuPool {
             .take_if(|all| !is_valid(&all.author, all.expiry));
         self.devices
             .retain(|_, device| now - device.measured_at < FORGET_AFTER);
+        self.ended_jobs.retain(|_, at| now - *at < READING_TTL);
         self.obstacle = obstacle;
     }
 
@@ -187,7 +193,9 @@ impl GpuPool {
     ) -> Result<Vec<AssignedGpu>, Error> {
         let key = (author, request.key);
         let lease = self.leases.get(&key);
-        let mut devices = lease.map_or(Vec::new(), |lease| lease.devices.clone());
+        let mut devices = lease
+            .map_or(&request.devices, |lease| &lease.devices)
+            .clone();
         devices.truncate(request.required.count as usize);
 
         let missing = GpuRequirement {
@@ -199,7 +207,9 @@ impl GpuPool {
             devices.extend(picked.ok_or_else(|| self.shortage(now, &missing))?);
         }
 
-        self.leases.remove(&key);
+        let previous = self.leases.remove(&key).filter(|_| devices.is_empty());
+        let ended = previous.and_then(|lease| lease.job);
+        self.ended_jobs.extend(ended.map(|job| (job, now)));
         if !devices.is_empty() {
             let longest = Duration::from_secs(limits::CLAIM_SECONDS_MAX);
             let lease = Lease {
@@ -252,6 +262,11 @@ impl GpuPool {
                 ..gpu
             };
         }
+        gpu.holders.retain(|holder| {
+            let mut job = holder.workload.iter();
+            holder.through != HeldThrough::Claim
+                || !job.any(|job| self.ended_jobs.contains_key(&job.id))
+        });
         gpu.holders.extend(self.reservations(&device.measured));
         if gpu.state != GpuState::Free {
             return gpu;
@@ -327,13 +342,28 @@ impl GpuPool {
         ))
     }
 
+    /// Returns what a GPU will offer when its job has ended, or `None` if no job has it.
+    fn offer_after_job(&self, gpu: &GpuStatus) -> Option<GpuOffer> {
+        let jobs = self.leases.values().filter(|lease| lease.job.is_some());
+        let mut devices = jobs.flat_map(|lease| &lease.devices);
+        let is_granted = devices.any(|device| device.visible_as == gpu.visible_as);
+        let is_healthy = matches!(gpu.state, GpuState::Busy | GpuState::Held);
+        let memory = gpu.mem_total.filter(|_| is_granted && is_healthy)?;
+        let model = gpu.model.as_deref().unwrap_or("GPU");
+        Some(GpuOffer::new(&gpu.vendor, model, memory))
+    }
+
     fn summary(&self, gpus: &[GpuStatus]) -> GpuSummary {
-        let assigned: usize = self.leases.values().map(|lease| lease.devices.len()).sum();
+        let claims = self.leases.values().filter(|lease| lease.job.is_none());
+        let assigned: usize = claims.map(|lease| lease.devices.len()).sum();
         let mut summary = GpuSummary {
             assigned: assigned as u8,
             ..GpuSummary::default()
         };
         for gpu in gpus {
+            if let Some(offer) = self.offer_after_job(gpu) {
+                *summary.granted.entry(offer).or_default() += 1;
+            }
             // A job alternates between the two, and every change would be gossiped.
             let state = match gpu.state {
                 GpuState::Busy | GpuState::Held => "in use",

@@ -8,7 +8,7 @@ use peermon_api::{CancelClaim, ClaimView, Connection, ConnectionExt, ListClaims}
 /// A claim reserves resources for a job that is starting and does not yet show in the node's
 /// metrics. Placement subtracts the claim, less the load that has appeared since.
 ///
-/// `ssh`, `run` and `hostfile` claim nodes by default; `best` does so with --claim. A claim ends
+/// `ssh` and `hostfile` claim nodes by default; `best` does so with --claim. A claim ends
 /// when it expires or when the node that made it goes down.
 #[derive(clap::Args, Debug)]
 #[command(

@@ -57,10 +57,11 @@ fn options_are_up_to_date() {
 
 #[test]
 fn metrics_are_up_to_date() {
-    let of_features: [&'static [&'static Metric]; 5] = [
+    let of_features: [&'static [&'static Metric]; 6] = [
         &peermon_alert::MEMBER_METRICS,
         &peermon_alerts::METRICS,
         peermon_history::METRICS,
+        peermon_jobs::METRICS,
         peermon_paths::METRICS,
         peermon_sources::METRICS,
     ];

@@ -107,6 +107,8 @@ fn read_unused(
     output: &mut Output<'_>,
 ) -> Result<Unused, Failure> {
     let list = client.call(&ListJobs {
+        state: None,
+        ids: None,
         nodes: args.scope.nodes.set.clone(),
         from: args.period.start.since,
         to: args.period.end(),

@@ -137,16 +137,7 @@ fn simultaneous_jobs_get_different_gpus() {
         let mut jobs = Vec::new();
         for index in 0..8 {
             let api = cluster.daemons[index % 2].socket().display().to_string();
-            let arguments = [
-                "peermon",
-                "--api",
-                &api,
-                "run",
-                "--gpus=1",
-                "--claim=10",
-                "--",
-                &script,
-            ];
+            let arguments = ["peermon", "--api", &api, "run", "--gpus=1", "--", &script];
             jobs.push(env.command(&arguments).stdout(Stdio::piped()).spawn()?);
         }
 
@@ -161,7 +152,7 @@ fn simultaneous_jobs_get_different_gpus() {
         }
         await_offers(cluster, 1, &[])?;
 
-        // A job holds its claim before it has reached its node.
+        // A job holds its GPUs before it has reached its node.
         wait_for("all jobs", TIMEOUT, || {
             match fs::read_dir(&started).map(Iterator::count) {
                 Ok(8) => Ok(()),
@@ -169,7 +160,7 @@ fn simultaneous_jobs_get_different_gpus() {
             }
         })?;
 
-        // The restart ends the claims, so only the jobs themselves hold the GPUs.
+        // The jobs keep their GPUs, although the daemon has had no time to save anything.
         cluster.daemons[0].kill()?;
         cluster.daemons[0].restart()?;
         await_states(cluster, &["held"; 8].join(" "))?;

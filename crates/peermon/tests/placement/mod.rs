@@ -3,6 +3,7 @@
 
 mod fallback;
 mod gpus;
+mod jobs;
 mod ssh_env;
 
 use anyhow::{Context, Result, ensure};
@@ -613,23 +614,21 @@ fn job_ends_with_its_client_or_when_cancelled() {
             env.path("master")
         );
         for script in [
-            format!("peermon run --claim=300 -- '{job}' & {started}; kill -KILL $!"),
-            format!("peermon run {shared} -- '{job}' & {started}; kill -TERM $!"),
+            format!("peermon run --cpus 8 -- '{job}' & {started}; kill -KILL $!"),
+            format!("peermon run --cpus 8 {shared} -- '{job}' & {started}; kill -TERM $!"),
             format!(
-                "id=$(peermon run -w node-2 --detach -o {file}.out -- '{job}') && {started} && \
+                "id=$(peermon run -w node-2 --cpus 8 --detach -o {file}.out -- '{job}') && {started} && \
                  peermon job cancel $id --nodes node-2 --json | grep node-2"
             ),
         ] {
             env.run(&["sh", "-c", &script])?;
             let stat = format!("/proc/{}/stat", std::fs::read_to_string(&file)?.trim());
-            wait_for("the end of the job and its claim", TIMEOUT, || {
+            wait_for("the end of the job", TIMEOUT, || {
                 let stat = std::fs::read_to_string(&stat).ok();
-                let claims = cluster.daemons[0].client().call(&ListClaims {});
-                match (stat.filter(|stat| !stat.contains(") Z ")), claims) {
-                    (None, Ok(claims)) if claims.is_empty() => Ok(()),
-                    other => Err(format!("{other:?}")),
-                }
+                stat.filter(|stat| !stat.contains(") Z "))
+                    .map_or(Ok(()), Err)
             })?;
+            jobs::await_room(cluster, 8, 3)?;
             std::fs::remove_file(&file)?;
         }
         Ok(())
@@ -712,32 +711,20 @@ fn selected_nodes_are_claimed_until_the_job_ends() {
             ensure!(status.success(), "{args:?}: {status}");
             wait_for_claims("release after exit", 0).map(drop)
         };
-        check_claims_during(&["peermon", "run", "-n", "3", "--"], "run-ends", 3)?;
         check_claims_during(&["ssh", "best"], "ssh-ends", 1)?;
 
-        // After a signal or a closed pipe, `run` releases its claims and fails.
-        let mut child = env
-            .command(&[
-                "peermon",
-                "run",
-                "-n",
-                "3",
-                "--claim=300",
-                "--",
-                "sleep",
-                "50",
-            ])
-            .spawn()
-            .context("starting the job")?;
-        wait_for_claims("the job's claims", 3)?;
+        // After a signal or a closed pipe, `run` releases its grants and fails.
+        let run = ["peermon", "run", "-n3", "--cpus=8", "--", "sleep", "50"];
+        let mut child = env.command(&run).spawn().context("starting the job")?;
+        jobs::await_room(cluster, 1, 0)?;
         rustix::process::kill_process(
             rustix::process::Pid::from_child(&child),
             rustix::process::Signal::TERM,
         )
         .context("signalling the job")?;
         ensure!(!child.wait().context("waiting for the job")?.success());
-        wait_for_claims("release after SIGTERM", 0)?;
-        let args = "set -o pipefail; peermon run -n 3 --parallel 1 --claim=300 -- 'echo a; sleep \
+        jobs::await_room(cluster, 8, 3)?;
+        let args = "set -o pipefail; peermon run -n 3 --parallel 1 --cpus 8 -- 'echo a; sleep \
                     1; echo b' | head -1";
         ensure!(
             !env.command(&["bash", "-c", args])
@@ -745,7 +732,7 @@ fn selected_nodes_are_claimed_until_the_job_ends() {
                 .context("running the pipeline")?
                 .success()
         );
-        wait_for_claims("release after a closed pipe", 0)?;
+        jobs::await_room(cluster, 8, 3)?;
 
         let file = env.path("claimed");
         env.run(&["peermon", "hostfile", "-n", "2", "--slots", "claim", &file])?;

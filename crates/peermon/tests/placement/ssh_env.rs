@@ -5,7 +5,7 @@ use peermon_testbed::{Cluster, Host, Process, find_program, wait_for};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
@@ -61,6 +61,7 @@ impl SshEnv {
         }
         env.write("known", &known_hosts)?;
         env.write("hosts", &etc_hosts)?;
+        fs::copy("/etc/passwd", env.path("passwd")).context("copying /etc/passwd")?;
 
         let mut config = documented_ssh_config()?;
         config += &format!(
@@ -81,6 +82,15 @@ impl SshEnv {
     /// Sends a signal to the SSH server of the host with this index.
     pub(crate) fn signal_server(&self, index: usize, signal: Signal) -> Result<()> {
         Ok(kill_process(Pid::from_child(&self.servers[index]), signal)?)
+    }
+
+    /// Sets root's login shell and home directory on all hosts.
+    pub(crate) fn set_login(&self, shell: &Path, home: &str) -> Result<()> {
+        let accounts = fs::read_to_string("/etc/passwd")?;
+        let others = accounts.lines().filter(|line| !line.starts_with("root:"));
+        let others = Vec::from_iter(others).join("\n");
+        let root = format!("root:x:0:0::{home}:{}", shell.display());
+        self.write("passwd", &format!("{root}\n{others}\n"))
     }
 
     /// Returns the path of a file in the temporary directory.
@@ -111,12 +121,13 @@ impl SshEnv {
         command
     }
 
-    /// Builds a command prefix that runs on `host` with a private host name and `/etc/hosts`.
+    /// Builds a command prefix that runs on `host` with a private host name, `/etc/hosts` and `/etc/passwd`.
     fn host_command(&self, host: &Host, name: &str) -> Command {
         let mut command = host.command("/usr/bin/unshare");
         let script = format!(
-            "hostname {name} && mount --bind {} /etc/hosts && exec \"$@\"",
-            self.path("hosts")
+            "hostname {name} && mount --bind {} /etc/hosts && mount --bind {} /etc/passwd && exec \"$@\"",
+            self.path("hosts"),
+            self.path("passwd")
         );
         command.args(["-u", "/bin/sh", "-c", &script, "sh"]);
         command

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use peermon_api::history::StoredEventsQuery;
 use peermon_api::workloads::{CPU, CPU_LIMIT, START_TIME};
 use peermon_api::{ConnectionExt, GetStatus};
-use peermon_jobs::api::{FinishRun, GetJob, JobList, JobOrder, JobState, ListJobs};
+use peermon_jobs::api::{GetJob, JobList, JobOrder, JobOutcome, JobState, ListJobs, UpdateJob};
 use peermon_model::Point;
 use peermon_model::Principal;
 use peermon_runtime::testing::{Cluster, eventually};
@@ -143,11 +143,12 @@ async fn job_is_lost_if_its_daemon_stops_before_its_end() -> Result<()> {
 async fn run_that_was_never_sampled_is_recorded_without_usage() -> Result<()> {
     let cluster = cluster(1);
     let cx = cluster.node(0);
-    let mut request = FinishRun {
+    let mut request = UpdateJob {
         id: "4711".into(),
         seconds: 0.2,
         node_count: 2,
-        ..FinishRun::default()
+        outcome: Some(JobOutcome::exited(0)),
+        ..UpdateJob::default()
     };
     assert!(cx.call(&request).await.is_err(), "a Slurm job was forged");
     request.id = "run-0123abcd".into();

@@ -2,7 +2,8 @@
 
 import type { ComponentChildren } from "preact";
 import { useMemo } from "preact/hooks";
-import { useQuery } from "../../api/endpoints";
+import { control, useAction, useQuery } from "../../api/endpoints";
+import { mayAdminister } from "../../api/session";
 import type { Get } from "../../api/types";
 import { Command, Prose, Status, shellQuote, Unanswered } from "../../components";
 import { DataTable, numeric, secondary } from "../../components/data-table";
@@ -11,7 +12,7 @@ import type { Line } from "../../components/panels/types";
 import { nodeUrl } from "../../dom";
 import * as u from "../../units";
 import { compareUrl } from "../compare";
-import { formatCpus, jobUrl, StateText, Usage } from "./parts";
+import { formatCpus, formatRequest, jobUrl, StateText, Usage } from "./parts";
 
 type Job = Get["jobs/report"];
 
@@ -38,6 +39,7 @@ export function JobPage({ id, user }: { id: string; user: string | null }) {
           </p>
         ))}
         {job && <Summary job={job} />}
+        {job?.launch && <Cancel job={job} onDone={status.reload} />}
         <Command text={`peermon job ${shellQuote(id)}`} description="for this report" />
       </section>
       {!!job?.nodes.length && (
@@ -54,11 +56,37 @@ export function JobPage({ id, user }: { id: string; user: string | null }) {
   );
 }
 
+/** Only an admin can cancel here, and only a waiting job: a running one takes its owner's login. */
+function Cancel({ job, onDone }: { job: Job; onDone: () => void }) {
+  const { busy, error, run } = useAction();
+  if (job.state !== "waiting" && job.state !== "running") return null;
+  const cancel = async () => {
+    if (!confirm(`Cancel job ${job.id} of ${job.user}?`)) return;
+    if (await run(() => control("jobs/cancel", { ids: [job.id] }))) onDone();
+  };
+  return (
+    <>
+      {job.state === "waiting" && mayAdminister.value && (
+        <p>
+          <button type="button" disabled={busy} onClick={cancel}>
+            Cancel job
+          </button>
+        </p>
+      )}
+      <Status loading={false} error={error} />
+      <Command text={`peermon job cancel ${job.id}`} description="that cancels this job" />
+    </>
+  );
+}
+
 function Summary({ job }: { job: Job }) {
   const { launch } = job;
   const facts: Record<string, ComponentChildren> = {
     User: job.user,
     State: <StateText state={job.state} />,
+    Outcome: job.state === launch?.state ? launch.outcome?.text : null,
+    Nodes: launch?.nodes,
+    Request: formatRequest(launch?.request),
     Start: u.localTime(job.start),
     Time: u.seconds(job.end - job.start),
     "Mean CPUs": <Usage used={job.cpus} limit={job.cpu_limit} format={formatCpus} />,
@@ -66,7 +94,9 @@ function Summary({ job }: { job: Job }) {
     GPUs: job.gpus,
     "OOM kills": job.oom_kills,
     Imbalance: job.imbalance == null ? null : u.percent(job.imbalance),
-    "Failed on": launch && `${launch.failed} of ${u.count(launch.node_count ?? 0, "node")}`,
+    "Failed on": launch?.failed
+      ? `${launch.failed} of ${u.count(launch.node_count ?? 0, "node")}`
+      : null,
   };
   return (
     <>

@@ -1,14 +1,14 @@
-// The Jobs view: recent jobs, and the users and jobs that leave the most unused.
+// The Jobs view: recent and waiting jobs, each user's share, and the users and jobs that leave the most unused.
 
 import { useState } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
 import type { Get } from "../../api/types";
 import { Command, Empty, Status, Unanswered } from "../../components";
-import { DataTable, numeric, secondary, wideOnly } from "../../components/data-table";
+import { DataTable, numeric, secondary, wideOnly, wrapped } from "../../components/data-table";
 import { navigate, route } from "../../dom";
 import * as u from "../../units";
 import { JobPage } from "./job";
-import { jobUrl, StateText, Usage } from "./parts";
+import { formatRequest, JOB_STATES, jobUrl, StateText, Usage } from "./parts";
 import "./workloads.css";
 
 type Job = Get["jobs"]["jobs"][number];
@@ -17,7 +17,7 @@ const DAY = 86_400;
 const PERIODS = { "1d": DAY, "7d": 7 * DAY, "30d": 30 * DAY };
 const ORDERS = { recent: "Most recent first", unused: "Most unused first" };
 const POLL_INTERVAL_MS = 15_000;
-const JOBS_MAX = 100;
+const JOBS_MAX = 500;
 const USERS_MAX = 20;
 const GIB = 2 ** 30;
 
@@ -33,7 +33,8 @@ export function Jobs() {
 function JobList() {
   const [period, setPeriod] = useState<keyof typeof PERIODS>("1d");
   const [order, setOrder] = useState("recent");
-  const params = { last: PERIODS[period], order, limit: JOBS_MAX };
+  const [state, setState] = useState("");
+  const params = { last: PERIODS[period], order, state: state || null, limit: JOBS_MAX };
   // A long period makes every node read many summaries, so it is not repeated.
   const interval = period === "1d" ? POLL_INTERVAL_MS : undefined;
   const { data, ...status } = useQuery("jobs", params, interval);
@@ -61,6 +62,16 @@ function JobList() {
               <option value={value}>{title}</option>
             ))}
           </select>
+          <select
+            aria-label="State"
+            value={state}
+            onChange={(event) => setState(event.currentTarget.value)}
+          >
+            <option value="">All states</option>
+            {JOB_STATES.map((name) => (
+              <option value={name}>{name}</option>
+            ))}
+          </select>
           <input
             type="search"
             aria-label="Open a job"
@@ -73,19 +84,28 @@ function JobList() {
         <Status {...status} />
         <Unanswered nodes={data?.unanswered} />
         {data?.jobs.length === 0 && (
-          <Empty title="No job ran in this period">
+          <Empty title={state ? `No job of this period is ${state}` : "No job ran in this period"}>
             <Command text="peermon run --cpus 2 -- sleep 60" description="that starts a job" />
           </Empty>
         )}
+        {data?.shares?.map(({ user, share, held, waiting }) => (
+          <p class="dim">
+            {user} holds{" "}
+            {share ? `${u.percent(share)} of the cluster (${formatRequest(held)})` : "nothing"};{" "}
+            {waiting} waiting.
+          </p>
+        ))}
         <DataTable
           columns={[
             "Job",
             "User",
             "State",
+            wrapped("Detail"),
+            "Nodes",
+            wideOnly("Request"),
             wideOnly("Start"),
             secondary("Time"),
-            secondary("Nodes"),
-            "CPU hours",
+            wideOnly("CPU hours"),
             secondary("Peak memory"),
             secondary("OOM kills"),
           ]}
@@ -93,7 +113,7 @@ function JobList() {
         />
         {data?.truncated && <p class="dim">Showing the first {JOBS_MAX} jobs.</p>}
         <Command
-          text={`peermon job --last ${period}${order === "unused" ? " --unused" : ""}`}
+          text={`peermon job list --last ${period}${order === "unused" ? " --unused" : ""}${state && ` --state ${state}`}`}
           description="for this list"
         />
       </section>
@@ -134,9 +154,11 @@ function cells(job: Job) {
     </>,
     job.user || u.DASH,
     <StateText state={job.state} />,
+    job.detail,
+    job.launch ? job.launch.nodes || u.DASH : u.count(job.nodes, "node"),
+    formatRequest(job.launch?.request) || u.DASH,
     u.localTime(job.start),
     u.seconds(job.end - job.start),
-    u.integer(job.nodes),
     <Usage used={job.cpu_seconds} limit={job.allocated_cpu_seconds} format={hours} />,
     u.optional(job.memory_peak, u.bytes),
     <span class={job.oom_kills ? "warn" : ""}>{u.optional(job.oom_kills, u.integer)}</span>,

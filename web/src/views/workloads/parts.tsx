@@ -7,7 +7,24 @@ import * as u from "../../units";
 export type JobState = Get["jobs"]["jobs"][number]["state"];
 type Amount = number | null | undefined;
 
-const STATE_CLASSES = { running: "ok", finished: "dim", failed: "warn", lost: "warn" };
+type JobRequest = NonNullable<Get["jobs"]["shares"]>[number]["held"];
+
+const STATE_CLASSES = {
+  waiting: "",
+  running: "ok",
+  finished: "dim",
+  failed: "warn",
+  cancelled: "dim",
+  lost: "warn",
+};
+
+export const JOB_STATES = Object.keys(STATE_CLASSES);
+
+/** Formats a request as `peermon job` does: `1 GPU, 4 CPUs, 8.0 GiB`, or nothing. */
+export const formatRequest = ({ gpus, cpus, memory }: JobRequest = {}) =>
+  [gpus && u.count(gpus, "GPU"), cpus && u.count(cpus, "CPU"), memory && u.bytes(memory)]
+    .filter(Boolean)
+    .join(", ");
 
 export const jobUrl = (id: string, user?: string) =>
   `#/jobs/${encodeURIComponent(id)}${user ? `?${new URLSearchParams({ user })}` : ""}`;

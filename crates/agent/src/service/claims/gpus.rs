@@ -36,7 +36,6 @@ impl Claims {
                 memory: request.query.gpu_mem,
                 model: request.query.gpu_model.clone(),
             },
-            job: request.job.clone(),
             ..AssignGpus::default()
         };
         let mut refused_by = Vec::new();

@@ -416,7 +416,7 @@ fn requirements_account_for_claims() {
         .expect_err("two CPUs are claimed")
         .to_string();
     assert!(
-        message.ends_with("spare capacity is 6.0 of 8); reserved by claims: 2 CPUs"),
+        message.ends_with("spare capacity is 6.0 of 8); reserved for other jobs: 2 CPUs"),
         "{message}"
     );
 }

@@ -14,6 +14,7 @@ mod processes;
 mod section;
 mod spark;
 mod targets;
+mod waiting;
 
 pub(crate) use charts::Grid as ChartGrid;
 pub(crate) use list::column_at;
@@ -41,6 +42,7 @@ const FULL_HEADER_MIN_WIDTH: u16 = 64;
 pub(crate) struct Areas {
     pub(crate) header: Rect,
     alerts: Rect,
+    waiting: Rect,
     /// The column titles, or the map's legend.
     pub(crate) titles: Rect,
     pub(crate) body: Rect,
@@ -57,13 +59,15 @@ pub(crate) fn areas(app: &App) -> Areas {
         _ => 2,
     };
     let alerts = alerts::height(app);
+    let waiting = waiting::height(app);
+    let top = header + alerts + waiting;
     let titles = u16::from(!matches!(app.page, Page::Node(..) | Page::Process(..)) && height >= 2);
     let footer = match app.overlay {
         Overlay::Prompt(_) => 4,
         _ if app.non_interactive => 0,
         _ => u16::from(height >= 5),
     };
-    let footer = footer.min(height.saturating_sub(header + alerts + titles));
+    let footer = footer.min(height.saturating_sub(top + titles));
 
     let row = |y: u16, height: u16| Rect {
         x: 0,
@@ -71,12 +75,13 @@ pub(crate) fn areas(app: &App) -> Areas {
         width,
         height,
     };
-    let body = height - header - alerts - titles - footer;
+    let body = height - top - titles - footer;
     Areas {
         header: row(0, header),
         alerts: row(header, alerts),
-        titles: row(header + alerts, titles),
-        body: row(header + alerts + titles, body),
+        waiting: row(header + alerts, waiting),
+        titles: row(top, titles),
+        body: row(top + titles, body),
         footer: row(height - footer, footer),
     }
 }
@@ -91,6 +96,7 @@ impl App {
         let areas = areas(self);
         header::draw(self, &mut painter, areas.header);
         alerts::draw(self, &mut painter, areas.alerts);
+        waiting::draw(self, &mut painter, areas.waiting);
         match (&self.table, self.page) {
             (None, _) => header::waiting(self, &mut painter, areas.body),
             (Some(_), Page::Processes(_)) => {

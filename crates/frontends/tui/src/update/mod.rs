@@ -35,6 +35,10 @@ impl App {
                 self.alerts = alerts;
                 self.scroll_to_cursor();
             }
+            Input::WaitingJobs(line) => {
+                self.waiting_jobs = line;
+                self.scroll_to_cursor();
+            }
             Input::Backfill(backfill) => self.history.backfill(&backfill),
             Input::Charts(data) => {
                 if let Overlay::Charts(charts) = &mut self.overlay {

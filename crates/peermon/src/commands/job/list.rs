@@ -1,9 +1,8 @@
 //! Tables of jobs and of their users.
 
-use super::state_name;
 use crate::clock::format_time;
 use crate::output::{Cell, Column, Table, bytes, percent, seconds};
-use peermon_jobs::api::{JobTotals, UserAllocation};
+use peermon_jobs::api::{JobState, JobTotals, UserAllocation};
 
 const GIB: f64 = (1 << 30) as f64;
 
@@ -11,28 +10,43 @@ const GIB: f64 = (1 << 30) as f64;
 pub(super) fn recent_table(jobs: &[JobTotals]) -> Table {
     let mut table = Table::new(&[
         Column::text("JOB", 255),
-        Column::text("NAME", 150).shrinks_to(8),
+        Column::text("NAME", 248).shrinks_to(8),
         Column::text("USER", 250).shrinks_to(8),
-        Column::text("STATE", 245),
+        Column::text("STATE", 252),
+        Column::text("NODE", 244).shrinks_to(8),
+        Column::text("REQUEST", 235).shrinks_to(12),
         Column::text("START", 200),
         Column::number("TIME", 240),
-        Column::number("NODES", 180),
-        Column::number("CPU HOURS", 170),
-        Column::number("CPU USED", 230),
+        Column::number("CPU HOURS", 150),
+        Column::number("CPU USED", 190),
         Column::number("MEMORY MAX", 160),
         Column::number("OOM KILLS", 140),
+        Column::text("DETAIL", 246).shrinks_to(12),
     ]);
     for job in jobs {
         let mut cells = identity(job);
+        let launch = job.launch.as_ref();
+        let nodes = launch.map(|launch| launch.nodes.clone());
+        let nodes = match nodes.unwrap_or_default() {
+            _ if job.state == JobState::Waiting => String::new(),
+            names if names.is_empty() && job.cpu_seconds.is_some() => match job.nodes {
+                1 => "1 node".into(),
+                count => format!("{count} nodes"),
+            },
+            names => names,
+        };
+        let request = launch.map(|launch| launch.request.to_string());
         cells.extend([
-            Cell::new(state_name(job.state)),
+            Cell::new(job.state.name()),
+            text(&nodes),
+            text(&request.unwrap_or_default()),
             Cell::new(format_time(job.start)),
             Cell::new(seconds(job.end.since(job.start).as_secs_f64())),
-            Cell::new(job.nodes.to_string()),
             Cell::optional(job.cpu_seconds, hours),
             used(job.allocated_cpu_seconds, job.unused_cpu_seconds),
             Cell::optional(job.memory_peak, bytes),
             Cell::optional(job.oom_kills, |count| format!("{count:.0}")),
+            text(&job.detail),
         ]);
         table.row(cells);
     }
@@ -53,7 +67,7 @@ pub(crate) fn unused_table(jobs: &[JobTotals]) -> Table {
     for job in jobs {
         let mut cells = identity(job);
         cells.extend([
-            Cell::new(state_name(job.state)),
+            Cell::new(job.state.name()),
             used(job.allocated_cpu_seconds, job.unused_cpu_seconds),
             Cell::optional(job.unused_cpu_seconds, hours),
             Cell::optional(job.unused_memory_byte_seconds, |n| hours(n / GIB)),

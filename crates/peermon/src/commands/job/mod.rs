@@ -1,18 +1,21 @@
-//! `peermon job`: reports on one job, lists jobs, or cancels one.
+//! `peermon job`: reports on one job, lists jobs, cancels them or waits for them.
 
 mod cancel;
 pub(super) mod list;
 mod report;
+mod select;
+mod wait;
 
 use crate::Failure;
 use crate::cli::{NodesArg, PeriodArgs};
-use crate::output::{Output, sanitise};
+use crate::output::{Output, percent, sanitise};
 use crate::stored::warn_unanswered;
+use clap::builder::PossibleValuesParser;
 use peermon_api::ConnectionExt;
 use peermon_client::Client;
-use peermon_jobs::api::{GetJob, JobOrder, JobState, ListJobs};
+use peermon_jobs::api::{GetJob, JobOrder, JobShare, JobState, ListJobs};
 
-/// Report on a job, list jobs, or cancel one
+/// Report on a job, or list, cancel or wait for jobs
 ///
 /// Compares what a job of Slurm or of `peermon run` used on all its nodes with what it requested,
 /// and gives advice. Without an ID, it lists the jobs of the last day.
@@ -23,7 +26,7 @@ use peermon_jobs::api::{GetJob, JobOrder, JobState, ListJobs};
 Examples:
   peermon job 4711
   peermon job run-3fa9c01d --json | jq .advice
-  peermon job --user ada --last 7d
+  peermon job list --user ada --state failed,lost --last 7d
   peermon job --unused --last 30d
   peermon job cancel run-3fa9c01d"
 )]
@@ -31,8 +34,15 @@ pub(crate) struct Args {
     #[command(subcommand)]
     action: Option<Action>,
     /// A Slurm job ID, or the ID that `peermon run` printed
-    #[arg(conflicts_with_all = ["nodes", "last", "since", "unused", "limit"])]
+    #[arg(conflicts_with_all = ["nodes", "last", "since", "unused", "limit", "state"])]
     id: Option<String>,
+    #[command(flatten)]
+    list: ListArgs,
+}
+
+// The options of a list.
+#[derive(clap::Args, Debug)]
+struct ListArgs {
     /// Consider only this user's jobs
     #[arg(long, short, value_name = "USER")]
     user: Option<String>,
@@ -40,31 +50,54 @@ pub(crate) struct Args {
     nodes: NodesArg,
     #[command(flatten)]
     period: PeriodArgs,
+    /// List only the jobs in these states, separated by commas
+    #[arg(
+        long,
+        value_name = "STATE",
+        value_delimiter = ',',
+        value_parser = PossibleValuesParser::new(JobState::ALL.map(JobState::name))
+    )]
+    state: Vec<String>,
     /// List the jobs with the most unused allocation first
     #[arg(long)]
     unused: bool,
-    /// Maximum number of jobs to list [default: 50]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    /// Maximum number of jobs to list [default: 500]
+    #[arg(
+        long,
+        value_name = "N",
+        value_parser = clap::value_parser!(u32).range(1..=i64::from(select::LIMIT_MAX))
+    )]
     limit: Option<u32>,
-    /// Print a JSON object: the report, or without an ID jobs, truncated, users and unanswered
+    /// Print a JSON object: the report, or without an ID jobs, truncated, users, shares and unanswered
     #[arg(long)]
     json: bool,
 }
 
 #[derive(clap::Subcommand, Debug)]
 enum Action {
+    /// List the jobs of the last day; this is the default
+    ///
+    /// Running jobs come first, then waiting jobs in their order, and then those that have ended.
+    #[command(after_help = "\
+Examples:
+  peermon job list --state waiting
+  peermon job list --user ada --state failed,lost --json | jq -r '.jobs[].name'")]
+    List(ListArgs),
     Cancel(cancel::Args),
+    Wait(wait::Args),
 }
 
 const DEFAULT_SECONDS: f64 = 86_400.0;
+const DEFAULT_LIMIT: u32 = 500;
 const DIFFERENCES_MAX: usize = 8;
 
 pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
-    if let Some(Action::Cancel(args)) = &args.action {
-        return cancel::run(args, client, output);
-    }
-    let Some(id) = &args.id else {
-        return run_list(args, client, output);
+    let (id, args) = match (&args.action, &args.id) {
+        (Some(Action::List(args)), _) => return run_list(args, client, output),
+        (Some(Action::Cancel(args)), _) => return cancel::run(args, client, output),
+        (Some(Action::Wait(args)), _) => return wait::run(args, client, output),
+        (None, None) => return run_list(&args.list, client, output),
+        (None, Some(id)) => (id, &args.list),
     };
     let response = client.call(&GetJob {
         id: id.clone(),
@@ -86,10 +119,12 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
     warn_unanswered(&response.unanswered, output)
 }
 
-fn run_list(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
+fn run_list(args: &ListArgs, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
     let found = client.call(&ListJobs {
         nodes: args.nodes.set.clone(),
         user: args.user.clone(),
+        state: (!args.state.is_empty()).then(|| args.state.join(",")),
+        ids: None,
         from: args.period.start.since,
         to: args.period.end(),
         last: args.period.start.last_or(DEFAULT_SECONDS),
@@ -98,7 +133,7 @@ fn run_list(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(),
         } else {
             JobOrder::Recent
         },
-        limit: args.limit,
+        limit: args.limit.or(Some(DEFAULT_LIMIT)),
     })?;
 
     if args.json {
@@ -113,14 +148,19 @@ fn run_list(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(),
     if found.truncated && !args.json {
         output.hint("There are more jobs; use --limit, --user or --until.")?;
     }
+    if !args.json && found.shares.iter().any(|user| user.waiting > 0) {
+        for user in &found.shares {
+            output.hint(&sanitise(&describe_share(user)))?;
+        }
+    }
     warn_unanswered(&found.unanswered, output)
 }
 
-fn state_name(state: JobState) -> &'static str {
-    match state {
-        JobState::Running => "running",
-        JobState::Finished => "finished",
-        JobState::Failed => "failed",
-        JobState::Lost => "lost",
-    }
+/// Returns a line such as `ada holds 50 % of the cluster (3 GPUs, 3 CPUs); 12 waiting.`
+fn describe_share(user: &JobShare) -> String {
+    let held = match user.held.to_string() {
+        amounts if amounts.is_empty() => "nothing".into(),
+        amounts => format!("{} of the cluster ({amounts})", percent(user.share)),
+    };
+    format!("{} holds {held}; {} waiting.", user.user, user.waiting)
 }

@@ -1,6 +1,5 @@
 //! Prints the report of one job.
 
-use super::state_name;
 use crate::Failure;
 use crate::clock::format_time;
 use crate::output::{Cell, Column, Output, Table, bytes, percent, sanitise, seconds};
@@ -59,6 +58,8 @@ fn title(job: &JobReport) -> String {
     }
     let duration = seconds(job.seconds());
     match job.state {
+        JobState::Waiting => format!("{title} has been waiting for {duration}."),
+        JobState::Cancelled => format!("{title} was cancelled after {duration}."),
         JobState::Running => format!("{title} has been running for {duration}."),
         JobState::Finished => format!("{title} finished after {duration}."),
         JobState::Failed => format!("{title} failed after {duration}."),
@@ -69,19 +70,19 @@ fn title(job: &JobReport) -> String {
 fn entries(job: &JobReport) -> Vec<(&'static str, String)> {
     let usage = &job.usage;
     let period = match job.state {
-        JobState::Running => format!("since {}", format_time(job.start)),
+        JobState::Waiting | JobState::Running => format!("since {}", format_time(job.start)),
         _ => format!("{} to {}", format_time(job.start), format_time(job.end)),
     };
-    let launch = job.launch.as_ref().map(|launch| {
-        format!(
-            "on {} by {}; {} of {} failed, {} sampled",
-            launch.nodes,
-            launch.user,
-            launch.failed,
-            launch.node_count,
-            job.nodes.len()
-        )
+    let launch = job.launch.as_ref();
+    let outcome = launch.and_then(|launch| launch.outcome.as_ref());
+    let outcome = outcome.filter(|_| !job.state.is_active());
+    let request = launch.map(|launch| launch.request.to_string());
+    let placed = launch.filter(|launch| !launch.nodes.is_empty());
+    let nodes = placed.map(|launch| match (launch.node_count, launch.failed) {
+        (1, _) | (_, 0) => launch.nodes.clone(),
+        (count, failed) => format!("{}; {failed} of {count} failed", launch.nodes),
     });
+    let waited = placed.map(|launch| launch.start.since(launch.submitted).as_secs_f64());
     let cpus = usage.cpus.map(|used| {
         let amount = against(used, usage.cpu_limit, format_cpus);
         let time = seconds(usage.cpu_seconds.unwrap_or(0.0));
@@ -102,7 +103,10 @@ fn entries(job: &JobReport) -> Vec<(&'static str, String)> {
 
     let entries = [
         ("Time", Some(period)),
-        ("Run", launch),
+        ("Waited", waited.filter(|time| *time >= 1.0).map(seconds)),
+        ("Outcome", outcome.map(|outcome| sanitise(&outcome.text))),
+        ("Nodes", nodes.map(|nodes| sanitise(&nodes))),
+        ("Request", request.filter(|request| !request.is_empty())),
         ("CPUs", cpus),
         ("Memory", memory),
         ("GPUs", gpus),
@@ -200,7 +204,7 @@ fn node_table(job: &JobReport, nodes: &[&JobNode]) -> Table {
         let usage = &node.usage;
         table.row(vec![
             Cell::new(&node.node),
-            Cell::new(state_name(node.state)),
+            Cell::new(node.state.name()),
             Cell::optional(usage.cpus, format_cpus),
             Cell::optional(usage.cpu_limit, format_cpus),
             Cell::optional(usage.memory_peak, bytes),

@@ -9,10 +9,17 @@
 # Seconds between SIGTERM and SIGKILL, in which a program can save its state.
 grace=10
 
-# Usage: start ID MARKER NODE DIRECTORY OUTPUT SHELL COMMAND. A job with an OUTPUT is detached.
+# Seconds for which the exit status of a detached job stays readable, in case the daemon is restarting.
+linger=120
+
+# Usage: start ID MARKER NODE DIRECTORY OUTPUT VARIABLES SHELL COMMAND. A job with an OUTPUT is detached.
+# VARIABLES is empty, a file that `keep_variables` has written, or - for the first line of the input.
 start() {
-    id=$1 marker=$2 node=$3 directory=$4 output=$5
-    shift 5
+    id=$1 marker=$2 node=$3 directory=$4 output=$5 restore=
+    [ -z "$6" ] || read_variables "$6" "${7:-$SHELL}"
+    set -- "$7" "$restore$8"
+    # The first heartbeat tells the client that ssh has logged in.
+    [ -t 2 ] || printf '\036peermon\036' >&2
     if ! cd -- "$directory" 2>/dev/null; then
         printf 'peermon: cannot enter %s on %s; starting in %s\n' "$directory" "$node" "$PWD" >&2
     fi
@@ -30,13 +37,55 @@ start() {
         echo "peermon: --detach needs setsid on $node; install util-linux" >&2
         exit 1
     fi
-    # The subshell stays, because the daemon does not trust the marker of an orphan.
+    # The subshell is the job's keeper. The daemon reads the exit status from its arguments, and does
+    # not trust the marker of an orphan.
     (
         trap : HUP
         setsid "$@"
-        echo "peermon: job $id exited with status $?"
+        status=$?
+        echo "peermon: job $id exited with status $status"
+        cd /
+        exec env -i PATH="$PATH" /bin/sh -c "true peermon-exit $id $status; trap '' HUP; sleep $linger; :" >/dev/null 2>&1
     ) </dev/null >>"$output" 2>&1 &
+    echo "peermon-keeper $!"
     printf 'peermon: the output is in %s on %s\n' "$output" "$node" >&2
+}
+
+# Usage: read_variables SOURCE SHELL. Exports copies of the job's variables, and sets $restore to the
+# commands by which SHELL puts them in place. So its start-up files cannot change them, and this
+# script keeps the node's PATH.
+read_variables() {
+    variables= number=0
+    if [ "$1" = - ]; then
+        IFS= read -r variables
+    elif IFS= read -r variables <"$1"; then
+        rm -f -- "$1"
+    fi
+    case $variables in names=*) ;; *)
+        echo "peermon: the job's variables did not reach $node; check that ssh passes on its input" >&2
+        exit 125
+    esac
+    eval "$(printf %b "$variables")"
+    for name in $names; do
+        number=$((number + 1))
+        copy=PEERMON_E$number
+        case $2 in
+            *csh) restore="${restore}setenv $name \$$copy:q; unsetenv $copy; " ;;
+            *fish)
+                # Without a UTF-8 locale, fish changes the bytes of its environment that are not ASCII.
+                eval "value=\$$copy"
+                value=$(printf %s "$value" | od -An -v -to1 | awk '{ for (i = 1; i <= NF; i++) printf "\\0%s", $i }')
+                export "$copy=$value"
+                restore="${restore}set -gx $name (printf %b \$$copy | string collect -N); set -e $copy; "
+                ;;
+            *) restore="${restore}export $name=\"\$$copy\"; unset $copy; " ;;
+        esac
+    done
+}
+
+# Saves the input in a private file, for a job whose own input is a terminal.
+keep_variables() {
+    file=$(mktemp "${TMPDIR:-/tmp}/peermon-XXXXXXXXXX") && cat >"$file" && echo "peermon-variables $file"
 }
 
 # Usage: supervise ID DETACHED SHELL COMMAND. An empty SHELL is the user's.
@@ -56,6 +105,8 @@ supervise() {
         echo "peermon: ending the processes that job $id left behind" >&2
         end_job
     fi
+    # ssh exits with the same status after its own errors.
+    [ "$status$detached" != 255 ] || echo "peermon: job $id exited with status 255" >&2
     exit $status
 }
 
@@ -113,8 +164,16 @@ is_connected() {
     fi
 }
 
-# Usage: cancel ID. Exits with 3 if this user has no process in the job, and 4 if some remain.
+# Usage: cancel ID... Prints each ID with the status of `cancel_one`.
 cancel() {
+    for id; do
+        { (cancel_one "$id"); echo "$id $?"; } &
+    done
+    wait
+}
+
+# Exits with 3 if this user has no process in the job, and 4 if some remain.
+cancel_one() {
     id=$1 variable=PEERMON_JOB_ID=$1 self=$$ found=
     found=$(list_processes)
     [ -n "$found" ] || exit 3

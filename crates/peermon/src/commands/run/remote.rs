@@ -6,9 +6,17 @@ use std::path::PathBuf;
 
 /// What `job.sh` writes to standard error every second, to notice that the client has gone.
 pub(super) const HEARTBEAT: &[u8] = b"\x1epeermon\x1e";
-/// The exit status of [`cancel`] if the user has no process in the job.
+/// What `job.sh` writes to standard error if the command's own status is that of ssh's errors.
+pub(super) const OWN_STATUS_NOTICE: &str = " exited with status 255\n";
+/// Comes before the process ID of a detached job's keeper, in a line of output.
+pub(super) const KEEPER_PREFIX: &str = "peermon-keeper ";
+/// The start of the line that names the output file of a detached job.
+pub(super) const OUTPUT_NOTICE: &[u8] = b"peermon: the output is in ";
+/// Comes before the name of the file in the output of [`keep_variables`].
+pub(super) const VARIABLES_PREFIX: &str = "peermon-variables ";
+/// The status that [`cancel`] prints if the user has no process in the job.
 pub(in crate::commands) const NO_PROCESS: i32 = 3;
-/// The exit status of [`cancel`] if a process survived SIGKILL.
+/// The status that [`cancel`] prints if a process survived SIGKILL.
 pub(in crate::commands) const PROCESSES_REMAIN: i32 = 4;
 
 const SCRIPT: &str = include_str!("job.sh");
@@ -21,6 +29,8 @@ pub(super) struct RemoteJob<'a> {
     pub(super) directory: &'a str,
     /// The output file of a detached job.
     pub(super) output: Option<&'a str>,
+    /// Where the job finds its variables: nowhere if empty, `-` for its input, or a file.
+    pub(super) variables: &'a str,
     /// Shell commands that limit the job to its GPUs.
     pub(super) gpu_prefix: &'a str,
     pub(super) command: &'a [String],
@@ -41,15 +51,23 @@ impl RemoteJob<'_> {
             &crate::output::sanitise(&self.marker.node),
             self.directory,
             self.output.unwrap_or_default(),
+            self.variables,
             shell,
             &format!("{}{}", self.gpu_prefix, command_line(self.command)),
         ])
     }
 }
 
-/// Returns the command that ends the job `id`, and waits until its processes have gone.
-pub(in crate::commands) fn cancel(id: &str) -> String {
-    call(&["cancel", id])
+/// Returns the command that ends these jobs, and waits until their processes have gone. It prints a
+/// line with each ID and a status.
+pub(in crate::commands) fn cancel(ids: &[String]) -> String {
+    let ids = ids.iter().map(String::as_str);
+    call(&Vec::from_iter(std::iter::once("cancel").chain(ids)))
+}
+
+/// Returns the command that saves its input in a private file on the node.
+pub(super) fn keep_variables() -> String {
+    call(&["keep_variables"])
 }
 
 /// Returns the line that a job writes to standard error when it is cancelled.
@@ -135,11 +153,19 @@ mod tests {
             marker: &marker,
             directory,
             output,
+            variables: "",
             gpu_prefix: "",
             command: &Vec::from_iter(command.iter().map(ToString::to_string)),
         };
         let child = spawn(&job.start());
         (marker.id, child)
+    }
+
+    fn cancel_status(id: &str) -> i32 {
+        let output = spawn(&cancel(&[id.into()])).wait_with_output();
+        let line = String::from_utf8(output.expect("an exit").stdout).expect("text");
+        let status = line.strip_prefix(id).expect("the ID");
+        status.trim().parse().expect("a status")
     }
 
     fn read_pids(job: &mut Child) -> Vec<String> {
@@ -185,6 +211,35 @@ mod tests {
     }
 
     #[test]
+    fn variables_arrive_unchanged_and_leave_the_input_to_the_command() {
+        use std::os::unix::ffi::OsStringExt;
+
+        let value = b"a 'b' \"$c\" `d` \\n %s!\xff\n\n";
+        let values = [
+            ("PATH", "/no/such".into()),
+            ("VALUE", OsStringExt::from_vec(value.to_vec())),
+        ];
+        let job = RemoteJob {
+            marker: &RunMarker {
+                id: super::super::Accounting::new_id().expect("an ID"),
+                ..RunMarker::default()
+            },
+            directory: "/",
+            output: None,
+            variables: "-",
+            gpu_prefix: "",
+            command: &[r#"printf %s "$PATH$PEERMON_E1$VALUE"; /bin/cat"#.into()],
+        };
+        let mut job = spawn(&job.start());
+        let input = super::super::environment::encode(&values.into()) + "input";
+        let mut pipe = job.stdin.take().expect("a pipe");
+        pipe.write_all(input.as_bytes()).expect("a reader");
+        drop(pipe);
+        let output = job.wait_with_output().expect("an exit");
+        assert_eq!(output.stdout, [b"/no/such", &value[..], b"input"].concat());
+    }
+
+    #[test]
     fn lost_client_ends_every_process() {
         let (_, mut job) = start("/", None, &[FAMILY]);
         let pids = read_pids(&mut job);
@@ -197,7 +252,7 @@ mod tests {
     fn cancel_ends_every_process_and_tells_the_client() {
         let (id, mut job) = start("/", None, &[FAMILY]);
         let pids = read_pids(&mut job);
-        assert!(spawn(&cancel(&id)).wait().expect("an exit").success());
+        assert_eq!(cancel_status(&id), 0);
         assert_ended(&pids);
 
         let mut notices = String::new();
@@ -206,8 +261,7 @@ mod tests {
         assert!(notices.contains(&cancellation_notice(&id)), "{notices}");
         assert_eq!(job.wait().expect("an exit").code(), Some(143));
 
-        let again = spawn(&cancel(&id)).wait().expect("an exit");
-        assert_eq!(again.code(), Some(NO_PROCESS));
+        assert_eq!(cancel_status(&id), NO_PROCESS);
     }
 
     #[test]
@@ -222,7 +276,7 @@ mod tests {
             std::thread::sleep(std::time::Duration::from_millis(20));
         }
         let pids = Vec::from_iter(log().lines().map(String::from));
-        assert!(spawn(&cancel(&id)).wait().expect("an exit").success());
+        assert_eq!(cancel_status(&id), 0);
         assert_ended(&pids);
     }
 }

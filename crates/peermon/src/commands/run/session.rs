@@ -1,19 +1,21 @@
 //! Runs one ssh process and streams its output.
 
-use super::remote::HEARTBEAT;
+use super::remote::{HEARTBEAT, OWN_STATUS_NOTICE};
 use crate::commands::ssh::describe_spawn_error;
 use crate::ssh_log::SSH_ERROR;
 use rustix::process::{Pid, getpgrp};
-use std::io::{self, BufRead, BufReader, IsTerminal, Read};
+use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 use std::os::unix::process::ExitStatusExt;
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::mpsc::SyncSender;
+use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use std::sync::mpsc::{Receiver, Sender, SyncSender, channel};
 use std::thread;
 
 /// Capacity of the event channel. A full channel applies backpressure to the commands.
 pub(in crate::commands) const EVENT_QUEUE_CAPACITY: usize = 256;
 /// Longer lines are split to bound memory use.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
+/// The end of standard error that is searched for [`OWN_STATUS_NOTICE`]. ssh's messages can follow it.
+const TAIL_BYTES: usize = 1024;
 
 /// A command to run on one host.
 pub(in crate::commands) struct Session<'a> {
@@ -23,6 +25,8 @@ pub(in crate::commands) struct Session<'a> {
     pub(in crate::commands) options: &'a [String],
     pub(in crate::commands) command: &'a str,
     pub(in crate::commands) streams: Streams,
+    /// What a job reads before its own input. A session with a terminal cannot have it.
+    pub(in crate::commands) first_line: Option<&'a str>,
 }
 
 /// How a command is connected to the standard streams of this process.
@@ -32,6 +36,33 @@ pub(in crate::commands) enum Streams {
     Lines,
     /// It uses this process's streams, and a terminal if they are one.
     Attached,
+}
+
+impl Streams {
+    /// Returns whether the command gets a terminal.
+    pub(super) fn has_terminal(self) -> bool {
+        self.has_input()
+            && io::stdin().is_terminal()
+            && io::stdout().is_terminal()
+            && io::stderr().is_terminal()
+    }
+
+    fn has_input(self) -> bool {
+        // Reading the terminal would stop a command that the shell runs in the background.
+        let is_in_background =
+            io::stdin().is_terminal() && rustix::termios::tcgetpgrp(io::stdin()) != Ok(getpgrp());
+        self == Streams::Attached && !is_in_background
+    }
+}
+
+/// How far a job has got, by what it has written to standard error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::commands) enum Reach {
+    /// There is no sign that ssh has logged in.
+    Nowhere,
+    Started,
+    /// Its command has exited with the status that ssh also uses for its own errors.
+    Exited,
 }
 
 /// A line of output or the exit of a command.
@@ -44,6 +75,7 @@ pub(in crate::commands) enum SessionEvent {
     Exit {
         index: usize,
         outcome: Outcome,
+        reach: Reach,
     },
 }
 
@@ -85,13 +117,26 @@ impl Session<'_> {
         let pid = spawned.as_ref().ok().map(Pid::from_child);
 
         let events = events.clone();
+        let first_line = self.first_line.unwrap_or_default().to_string();
+        let has_input = self.streams.has_input();
         thread::spawn(move || {
-            let outcome = match spawned {
-                Ok(child) => wait_for_exit(child, index, &events),
-                Err(e) => Outcome::Failed(describe_spawn_error(&e)),
+            let (outcome, reach) = match spawned {
+                Ok(mut child) => {
+                    let (on_heartbeat, heartbeats) = channel();
+                    if let Some(pipe) = child.stdin.take() {
+                        let heartbeats = has_input.then_some(heartbeats);
+                        thread::spawn(move || write_input(pipe, &first_line, heartbeats));
+                    }
+                    wait_for_exit(child, index, on_heartbeat, &events)
+                }
+                Err(e) => (Outcome::Failed(describe_spawn_error(&e)), Reach::Nowhere),
             };
             // The receiver is gone if standard output was closed.
-            let _ = events.send(SessionEvent::Exit { index, outcome });
+            let _ = events.send(SessionEvent::Exit {
+                index,
+                outcome,
+                reach,
+            });
         });
         pid
     }
@@ -111,13 +156,16 @@ impl Session<'_> {
         ssh.args(["-o", "ConnectTimeout=30", "-o", "ServerAliveInterval=60"]);
         ssh.stderr(Stdio::piped());
 
-        let has_terminal = io::stdin().is_terminal();
+        ssh.env_remove(super::background::VARIABLE);
+
         if self.streams == Streams::Lines {
-            ssh.stdin(Stdio::null()).stdout(Stdio::piped());
-        } else if has_terminal && rustix::termios::tcgetpgrp(io::stdin()) != Ok(getpgrp()) {
-            // Reading the terminal would stop a command that the shell runs in the background.
+            ssh.stdout(Stdio::piped());
+        }
+        if self.first_line.is_some() {
+            ssh.stdin(Stdio::piped());
+        } else if !self.streams.has_input() {
             ssh.stdin(Stdio::null());
-        } else if has_terminal && io::stdout().is_terminal() && io::stderr().is_terminal() {
+        } else if self.streams.has_terminal() {
             // At the default level, ssh reports that it has closed the connection.
             ssh.args(["-t", "-o", "LogLevel=ERROR"]);
         }
@@ -126,26 +174,50 @@ impl Session<'_> {
     }
 }
 
-fn wait_for_exit(mut child: Child, index: usize, events: &SyncSender<SessionEvent>) -> Outcome {
-    let stdout = child.stdout.take();
-    let stderr = child.stderr.take().map(WithoutHeartbeats::new);
-    thread::scope(|scope| match (stdout, stderr) {
-        (Some(stdout), Some(stderr)) => {
-            scope.spawn(move || forward_lines(stderr, index, true, events));
-            forward_lines(stdout, index, false, events);
-        }
-        (None, Some(mut stderr)) => {
-            if io::copy(&mut stderr, &mut io::stderr()).is_err() {
-                io::copy(&mut stderr, &mut io::sink()).ok();
-            }
-        }
-        (_, None) => {}
-    });
+/// Writes `first_line`, and then this process's input once the job has sent one of its `heartbeats`.
+/// Until then, another node can still take the job and its input.
+fn write_input(
+    mut pipe: ChildStdin,
+    first_line: &str,
+    heartbeats: Option<Receiver<()>>,
+) -> io::Result<()> {
+    pipe.write_all(first_line.as_bytes())?;
+    if heartbeats.is_none_or(|heartbeats| heartbeats.recv().is_err()) {
+        return Ok(());
+    }
+    // `io::copy` would use splice, which locks the pipe while it waits for a terminal or a socket.
+    let mut input = io::stdin().lock();
+    while let bytes @ [_, ..] = input.fill_buf()? {
+        pipe.write_all(bytes)?;
+        let count = bytes.len();
+        input.consume(count);
+    }
+    Ok(())
+}
 
-    match child.wait() {
+fn wait_for_exit(
+    mut child: Child,
+    index: usize,
+    on_heartbeat: Sender<()>,
+    events: &SyncSender<SessionEvent>,
+) -> (Outcome, Reach) {
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take().expect("standard error is a pipe");
+    let mut stderr = WithoutHeartbeats::new(stderr, on_heartbeat);
+    if let Some(stdout) = stdout {
+        thread::scope(|scope| {
+            scope.spawn(|| forward_lines(&mut stderr, index, true, events));
+            forward_lines(stdout, index, false, events);
+        });
+    } else if io::copy(&mut stderr, &mut io::stderr()).is_err() {
+        io::copy(&mut stderr, &mut io::sink()).ok();
+    }
+
+    let outcome = match child.wait() {
         Ok(status) => to_outcome(status),
         Err(e) => Outcome::Failed(format!("cannot wait for ssh: {e}")),
-    }
+    };
+    (outcome, stderr.reach())
 }
 
 fn forward_lines(
@@ -197,14 +269,30 @@ struct WithoutHeartbeats<R> {
     pending: Vec<u8>,
     /// The length of the end of `pending` that may be the start of a heartbeat.
     matched: usize,
+    /// Taken at the first heartbeat.
+    on_heartbeat: Option<Sender<()>>,
+    /// The last [`TAIL_BYTES`] that were returned.
+    tail: Vec<u8>,
 }
 
 impl<R> WithoutHeartbeats<R> {
-    fn new(inner: R) -> Self {
+    fn new(inner: R, on_heartbeat: Sender<()>) -> Self {
         WithoutHeartbeats {
             inner,
             pending: Vec::new(),
             matched: 0,
+            on_heartbeat: Some(on_heartbeat),
+            tail: Vec::new(),
+        }
+    }
+
+    fn reach(&self) -> Reach {
+        match self.on_heartbeat {
+            Some(_) => Reach::Nowhere,
+            None if String::from_utf8_lossy(&self.tail).contains(OWN_STATUS_NOTICE) => {
+                Reach::Exited
+            }
+            None => Reach::Started,
         }
     }
 
@@ -218,6 +306,7 @@ impl<R> WithoutHeartbeats<R> {
         if self.matched == HEARTBEAT.len() {
             self.pending.truncate(self.pending.len() - self.matched);
             self.matched = 0;
+            self.on_heartbeat.take().map(|sender| sender.send(()));
         }
     }
 }
@@ -234,7 +323,9 @@ impl<R: Read> Read for WithoutHeartbeats<R> {
         }
         let count = buffer.len().min(self.pending.len() - self.matched);
         buffer[..count].copy_from_slice(&self.pending[..count]);
-        self.pending.drain(..count);
+        self.tail.extend(self.pending.drain(..count));
+        self.tail
+            .drain(..self.tail.len().saturating_sub(TAIL_BYTES));
         Ok(count)
     }
 }
@@ -249,7 +340,7 @@ mod tests {
         for split in 0..input.len() {
             let (first, second) = input.split_at(split);
             let mut output = Vec::new();
-            let mut reader = WithoutHeartbeats::new(first.chain(second));
+            let mut reader = WithoutHeartbeats::new(first.chain(second), channel().0);
             reader.read_to_end(&mut output).expect("bytes");
             assert_eq!(output, b"a\x1e\x1epeerb\0\x1epe", "split at {split}");
         }

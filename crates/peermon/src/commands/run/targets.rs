@@ -1,88 +1,51 @@
-//! Chooses and claims the nodes of `peermon run`, and waits for them with `--wait`.
+//! Gets the nodes of `peermon run` and their grants, and waits for its turn with `--wait`.
 
-use super::Args;
+use super::accounting::Accounting;
+use super::{Args, background};
 use crate::Failure;
-use crate::claiming::{choose_request, release, release_on_error};
-use crate::gpu_claims::shell_prefixes;
+use crate::gpu_claims::unclaimed_devices;
 use crate::group;
-use crate::output::{Output, bytes, seconds};
+use crate::output::{Output, seconds};
 use crate::selection::{SelectionArgs, describe_exclusions, next_best, warn_if_busy};
+use crate::signals;
+use peermon_api::gpus::AssignedGpu;
 use peermon_api::{
-    BestNode, BestQuery, BestResponse, ChooseRequest, ClaimView, Connection, ConnectionExt, Error,
-    FactValue, NodeView, NodesQuery,
+    BestNode, BestQuery, BestResponse, Connection, ConnectionExt, Error, FactValue, NodeView,
+    NodesQuery,
 };
+use peermon_jobs::api::{JobOutcome, SubmitJob, Turn, TurnState};
+use signal_hook::iterator::Signals;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// The time between attempts with `--wait`. Up to as much again is added, so that waiting jobs do
-/// not all ask at once.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The reasons for waiting contain measurements, so they change all the time.
-const REPORT_INTERVAL: Duration = Duration::from_mins(1);
+/// The time between attempts to reach a daemon that is restarting. It waits 3 s for its clients.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The times that a job without `--wait` asks for grants, if they lapse before it can take them.
+const ATTEMPTS_MAX: usize = 3;
 
-/// The nodes to run on and their claims.
+/// The nodes to run on.
 #[derive(Default)]
 pub(super) struct Targets {
     pub(super) nodes: Vec<BestNode>,
-    /// The claim on each node; empty if nothing was claimed.
-    pub(super) claims: Vec<ClaimView>,
-    /// The text that limits each node's command to its GPUs; empty if nodes were named.
-    pub(super) gpu_prefixes: Vec<String>,
+    /// The GPUs of each node.
+    pub(super) gpus: Vec<Vec<AssignedGpu>>,
 }
 
-/// Returns the nodes for the job `job`, or none if `stop` was set while it waited.
-pub(super) fn select(
+/// Returns every node of `--nodes` or `--group`, and tells them about the job.
+pub(super) fn named(
     args: &Args,
     api: &dyn Connection,
-    job: Option<String>,
-    stop: &AtomicUsize,
-    output: &mut Output<'_>,
+    job: &mut Accounting,
 ) -> Result<Targets, Failure> {
-    if !args.uses_placement() {
-        let nodes = named_nodes(args, api)?.into_iter().map(to_target);
-        return Ok(Targets {
-            nodes: nodes.collect(),
-            ..Targets::default()
-        });
+    let nodes = Vec::from_iter(named_nodes(args, api)?.into_iter().map(to_target));
+    // The command runs whatever the state of the nodes' daemons.
+    if let Err(Error::Forbidden(_) | Error::Unauthorised(_)) = job.start(api, &nodes, &[]) {
+        job.disable();
     }
-
-    let placement = Placement::new(args, api, job)?;
-    let response = match args.wait {
-        Some(timeout) => placement.wait(timeout, stop, output)?,
-        None => placement.choose_now(output)?,
-    };
-    to_targets(api, &placement.request.query, response, output)
-}
-
-/// Claims the best node for `job` that has none of the `used` names, if there is one.
-pub(super) fn select_another<'a>(
-    args: &Args,
-    api: &dyn Connection,
-    job: Option<String>,
-    used: impl Iterator<Item = &'a str>,
-    output: &mut Output<'_>,
-) -> Result<Targets, Failure> {
-    let mut request = Placement::new(args, api, job)?.request;
-    request.query = next_best(&request.query, used);
-    let response = args.claiming.try_claim(api, &request, output)?;
-    to_targets(api, &request.query, response, output)
-}
-
-fn to_targets(
-    api: &dyn Connection,
-    query: &BestQuery,
-    response: BestResponse,
-    output: &mut Output<'_>,
-) -> Result<Targets, Failure> {
-    let prepare = || {
-        warn_if_busy(query, &response.best, output)?;
-        shell_prefixes(api, query, &response)
-    };
     Ok(Targets {
-        gpu_prefixes: release_on_error(api, &response, prepare)?,
-        claims: response.claims,
-        nodes: response.best,
+        gpus: vec![Vec::new(); nodes.len()],
+        nodes,
     })
 }
 
@@ -102,16 +65,29 @@ pub(in crate::commands) fn to_target(node: NodeView) -> BestNode {
 }
 
 /// A request for the best nodes, among those of `--nodes` if that was given.
-struct Placement<'a> {
+pub(super) struct Placement<'a> {
     args: &'a Args,
     api: &'a dyn Connection,
-    request: ChooseRequest,
+    query: BestQuery,
     allowed: Option<BTreeSet<String>>,
+    /// The names of the nodes that the job has, or could not reach.
+    excluded: Vec<String>,
+    /// The nodes on which the job also runs.
+    others: &'a [BestNode],
+    waits: bool,
+    /// Whether to leave the waiting to another process.
+    is_handing_over: bool,
 }
 
 impl<'a> Placement<'a> {
-    fn new(args: &'a Args, api: &'a dyn Connection, job: Option<String>) -> Result<Self, Failure> {
-        let mut query = args.selection.query(args.count.n);
+    /// Creates the first request of a job. `is_resumed` is true in the process that waits in the
+    /// background.
+    pub(super) fn new(
+        args: &'a Args,
+        api: &'a dyn Connection,
+        is_resumed: bool,
+    ) -> Result<Self, Failure> {
+        let mut query = args.query();
         let mut allowed = None;
         if let Some(set) = &args.nodes {
             let mut nodes = all_nodes(api)?;
@@ -127,114 +103,228 @@ impl<'a> Placement<'a> {
             allowed = Some(names);
         }
 
-        let request = ChooseRequest {
-            job: job.filter(|_| query.gpu_count() > 0),
-            ..choose_request(query, args.claiming.claim, None)
-        };
         Ok(Placement {
             args,
             api,
-            request,
+            query,
             allowed,
+            excluded: Vec::new(),
+            others: &[],
+            waits: args.wait.is_some(),
+            is_handing_over: args.detach && !is_resumed,
         })
     }
 
-    fn choose_now(&self, output: &mut Output<'_>) -> Result<BestResponse, Failure> {
-        let response = self
-            .args
-            .claiming
-            .try_claim(self.api, &self.request, output)?;
-        if response.best.is_empty() {
-            let reasons = describe_exclusions(&self.explain()?);
-            return Err(Failure::new(format!(
-                "{reasons}\nTo wait for a node, add --wait."
-            )));
-        }
-        Ok(response)
+    /// Asks for one node in the place of the `unreachable` ones. A job that already runs on `others`
+    /// cannot wait for it.
+    pub(super) fn replacing(mut self, unreachable: &[String], others: &'a [BestNode]) -> Self {
+        let names = others.iter().map(|node| &node.name).chain(unreachable);
+        self.excluded = names.cloned().collect();
+        self.query = next_best(&self.query, self.excluded.iter().map(String::as_str));
+        self.others = others;
+        self.waits &= others.is_empty();
+        self
     }
 
-    /// Tries until enough nodes are eligible. Returns no nodes if `stop` is set.
-    fn wait(
+    /// Returns the job's nodes when it has taken their grants, or `None` if another process waits for them.
+    ///
+    /// A signal that arrives while the job waits cancels it, and ends this process.
+    pub(super) fn acquire(
         &self,
-        timeout: Option<f64>,
+        job: &mut Accounting,
         stop: &AtomicUsize,
         output: &mut Output<'_>,
-    ) -> Result<BestResponse, Failure> {
+    ) -> Result<Option<Targets>, Failure> {
         let started = Instant::now();
-        let mut reported: Option<(Instant, String)> = None;
-        loop {
-            let obstacle = match self.attempt(output) {
-                Ok(Some(response)) => return Ok(response),
-                Ok(None) => None,
-                // Another job was faster, or the daemon is restarting.
-                Err(e @ (Error::Conflict(_) | Error::TooMany(_) | Error::Unavailable(_))) => {
-                    Some(e.to_string())
+        for attempt in 1.. {
+            let turn = match self.submit(job, Duration::ZERO) {
+                Err(e @ (Error::Forbidden(_) | Error::Unauthorised(_))) if !self.waits => {
+                    output.hint(&format!("Continuing without a grant or a record: {e}"))?;
+                    job.disable();
+                    self.choose_without_grant()?
                 }
-                Err(e) => return Err(e.into()),
+                // The daemon is restarting.
+                Err(Error::Unavailable(_)) if self.waits && job.submitted().is_some() => {
+                    Turn::default()
+                }
+                turn => turn?,
             };
-            if reported.is_none() && obstacle.is_none() {
-                self.check_possible()?;
+            let turn = match turn.state {
+                TurnState::Waiting => match self.wait(job, turn, started, stop, output)? {
+                    Some(turn) => turn,
+                    None => return Ok(None),
+                },
+                _ => turn,
+            };
+            match turn.state {
+                TurnState::Granted | TurnState::Waiting => {}
+                TurnState::Cancelled => return Err(cancelled()),
+                TurnState::NoRoom => return Err(self.no_room(turn.nodes)),
             }
 
-            let waited = started.elapsed().as_secs_f64();
-            let is_overdue = timeout.is_some_and(|timeout| waited >= timeout);
-            let is_due = reported
-                .as_ref()
-                .is_none_or(|(at, _)| at.elapsed() >= REPORT_INTERVAL);
-            if is_overdue || is_due {
-                let reasons = obstacle.unwrap_or_else(|| self.describe_shortage());
-                let wanted = self.describe_request();
-                if is_overdue {
-                    let waited = seconds(waited);
-                    let message = format!("gave up waiting for {wanted} after {waited}: {reasons}");
-                    return Err(Failure::new(message));
-                }
-                if !self.args.quiet && reported.is_none_or(|(_, last)| last != reasons) {
-                    output.hint(&format!("Waiting for {wanted}: {reasons}"))?;
-                }
-                reported = Some((Instant::now(), reasons));
+            let nodes = turn.nodes.best;
+            let obstacle = match job.start(self.api, &nodes, self.others) {
+                Ok(updated) if updated.cancelled => return Err(cancelled()),
+                Ok(updated) => updated.failed.into_values().next(),
+                Err(error @ Error::Unavailable(_)) => Some(error.to_string()),
+                Err(error) => return Err(error.into()),
+            };
+            let Some(obstacle) = obstacle else {
+                warn_if_busy(&self.query, &nodes, output)?;
+                let gpus = turn.gpus;
+                return Ok(Some(Targets { nodes, gpus }));
+            };
+            nodes.iter().for_each(|node| job.leave(node));
+            job.flush(self.api).ok();
+            if !self.waits && attempt == ATTEMPTS_MAX {
+                let message = format!("cannot take the grant of a node: {obstacle}; try again");
+                return Err(Failure::new(message));
             }
+        }
+        unreachable!("the attempts are not limited")
+    }
 
-            let [jitter, ..] = crate::secret::random()?;
-            let retry = Instant::now() + RETRY_INTERVAL.mul_f64(1.0 + f64::from(jitter) / 256.0);
-            while Instant::now() < retry {
-                if stop.load(Ordering::Relaxed) != 0 {
-                    return Ok(BestResponse::default());
-                }
-                std::thread::sleep(super::SIGNAL_POLL_INTERVAL);
-            }
+    fn submit(&self, job: &mut Accounting, hold: Duration) -> Result<Turn, Error> {
+        let turn = self.api.call(&self.request(job, hold))?;
+        if matches!(turn.state, TurnState::Waiting | TurnState::Granted) {
+            job.set_submitted(turn.submitted);
+        }
+        Ok(turn)
+    }
+
+    fn request(&self, job: &Accounting, hold: Duration) -> SubmitJob {
+        SubmitJob {
+            id: job.id().into(),
+            name: job.name().into(),
+            query: self.query.clone(),
+            wait: self.waits,
+            submitted: job.submitted(),
+            hold: hold.min(SubmitJob::HOLD_MAX).as_secs_f64(),
         }
     }
 
-    /// Claims the nodes if there are enough. A waiting job holds nothing.
-    fn attempt(&self, output: &mut Output<'_>) -> Result<Option<BestResponse>, Error> {
-        if self.api.call(&self.request.query)?.best.len() < self.count() {
-            return Ok(None);
-        }
-        let response = self
-            .args
-            .claiming
-            .try_claim(self.api, &self.request, output)?;
-        if response.best.len() < self.count() {
-            release(self.api, response.claims.iter().map(|claim| claim.number));
-            return Ok(None);
-        }
-        Ok(Some(response))
+    /// A viewer may run commands, but not hold anything.
+    fn choose_without_grant(&self) -> Result<Turn, Failure> {
+        let nodes = self.explain()?;
+        let devices = |node| match self.query.gpu_count() {
+            0 => Ok(Vec::new()),
+            _ => unclaimed_devices(self.api, &self.query, node),
+        };
+        Ok(Turn {
+            state: match nodes.best.is_empty() {
+                true => TurnState::NoRoom,
+                false => TurnState::Granted,
+            },
+            gpus: nodes.best.iter().map(devices).collect::<Result<_, _>>()?,
+            nodes,
+            ..Turn::default()
+        })
     }
 
-    fn count(&self) -> usize {
-        self.request.query.n
+    fn no_room(&self, mut response: BestResponse) -> Failure {
+        response.left_out.retain(|node| self.is_allowed(&node.name));
+        if !self.excluded.is_empty() && response.left_out.is_empty() {
+            return Failure::new("the job has tried all nodes");
+        }
+        let reasons = describe_exclusions(&response);
+        Failure::new(format!(
+            "{reasons}
+To wait for a node, add --wait."
+        ))
+    }
+
+    /// Returns the answer that ends the wait, or `None` if another process has taken it over.
+    fn wait(
+        &self,
+        job: &Accounting,
+        first: Turn,
+        started: Instant,
+        stop: &AtomicUsize,
+        output: &mut Output<'_>,
+    ) -> Result<Option<Turn>, Failure> {
+        self.check_possible(job)?;
+        if self.is_handing_over {
+            background::spawn(job)?;
+            // The job is waiting, whatever becomes of this check.
+            let candidate = || {
+                let mut nodes = all_nodes(self.api).ok()?.into_iter();
+                let found = nodes.find(|n| !n.state.is_gone() && self.is_allowed(&n.name));
+                found.map(to_target)
+            };
+            background::check_credentials(self.args, self.api, candidate, output).ok();
+        }
+        if !self.args.quiet && !self.args.json {
+            let (id, wanted) = (job.id(), self.describe_request(job));
+            output
+                .hint(&format!(
+                    "Waiting for {wanted} as job {id}; see `peermon job list`."
+                ))
+                .ok();
+        }
+        if self.is_handing_over {
+            return Ok(None);
+        }
+
+        let mut signals = Signals::new(signals::termination_signals())?;
+        let handle = signals.handle();
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                let earlier = Some(stop.load(Ordering::Relaxed)).filter(|signal| *signal != 0);
+                if let Some(signal) = earlier.or_else(|| Some(signals.forever().next()? as usize)) {
+                    job.give_up(self.api, &JobOutcome::cancelled());
+                    super::die_from(signal);
+                }
+            });
+            let turn = self.await_turn(job, first, started);
+            handle.close();
+            turn.map(Some)
+        })
+    }
+
+    fn await_turn(&self, job: &Accounting, first: Turn, started: Instant) -> Result<Turn, Failure> {
+        let limit = self.args.wait.flatten();
+        let limit = limit.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+        let left = || {
+            limit.map_or(Duration::MAX, |limit| {
+                limit.saturating_sub(started.elapsed())
+            })
+        };
+
+        let mut turn = first;
+        while turn.state == TurnState::Waiting {
+            if left().is_zero() {
+                return Err(Failure::new(format!(
+                    "gave up waiting for {} after {}
+{}",
+                    self.describe_request(job),
+                    seconds(started.elapsed().as_secs_f64()),
+                    self.describe_shortage()
+                )));
+            }
+            let pause = Duration::try_from_secs_f64(turn.retry_after).unwrap_or(RETRY_PAUSE);
+            std::thread::sleep(pause.min(left()));
+            turn = match self.api.call(&self.request(job, left())) {
+                // The daemon is restarting, or has too many connections.
+                Err(Error::Unavailable(_) | Error::TooMany(_)) => Turn {
+                    retry_after: RETRY_PAUSE.as_secs_f64(),
+                    ..Turn::default()
+                },
+                turn => turn?,
+            };
+        }
+        Ok(turn)
     }
 
     fn is_allowed(&self, name: &str) -> bool {
         self.allowed
             .as_ref()
             .is_none_or(|names| names.contains(name))
+            && !self.excluded.iter().any(|excluded| excluded == name)
     }
 
     /// Fails if the nodes would be too few or too small even if they were idle.
-    fn check_possible(&self) -> Result<(), Failure> {
-        let query = &self.request.query;
+    fn check_possible(&self, job: &Accounting) -> Result<(), Failure> {
+        let query = &self.query;
         let needs = [
             ("cpu.threads", query.cpus.map(f64::from)),
             ("mem.total", query.mem),
@@ -248,14 +338,17 @@ impl<'a> Placement<'a> {
             // A node that is not up may have no facts.
             node.facts.is_empty() || needs.iter().all(|(fact, need)| Some(has(fact)) >= *need)
         };
-        let nodes = all_nodes(self.api)?;
+        // A daemon that is restarting cannot tell.
+        let Ok(nodes) = all_nodes(self.api) else {
+            return Ok(());
+        };
         let candidates = nodes.iter().filter(|node| self.is_allowed(&node.name));
         match candidates.filter(is_large_enough).count() {
-            found if found >= self.count() => Ok(()),
+            found if found >= self.query.n => Ok(()),
             found => Err(Failure::new(format!(
                 "waiting cannot help: the job needs {}, and {found} would do even when idle; ask \
                  for less, or see `peermon nodes`",
-                self.describe_request()
+                self.describe_request(job)
             ))),
         }
     }
@@ -264,7 +357,7 @@ impl<'a> Placement<'a> {
     fn explain(&self) -> Result<BestResponse, Error> {
         let mut response = self.api.call(&BestQuery {
             explain: true,
-            ..self.request.query.clone()
+            ..self.query.clone()
         })?;
         response.left_out.retain(|node| self.is_allowed(&node.name));
         Ok(response)
@@ -273,29 +366,23 @@ impl<'a> Placement<'a> {
     fn describe_shortage(&self) -> String {
         match self.explain() {
             Ok(response) if response.best.is_empty() => describe_exclusions(&response),
-            Ok(response) => format!("only {} eligible", response.best.len()),
+            Ok(response) if response.best.len() < self.query.n => {
+                format!("only {} eligible", response.best.len())
+            }
+            Ok(_) => "other jobs have their turn first; see `peermon job list`".into(),
             Err(error) => error.to_string(),
         }
     }
 
-    /// Returns a text such as `2 nodes with 1 GPU and 8.0 GiB of memory`.
-    fn describe_request(&self) -> String {
-        let query = &self.request.query;
-        let counted = |count: usize, noun: &str| match count {
-            1 => format!("1 {noun}"),
-            _ => format!("{count} {noun}s"),
-        };
-        let resources = [
-            (query.gpu_count() > 0).then(|| counted(query.gpu_count() as usize, "GPU")),
-            query.cpus.map(|cpus| counted(cpus as usize, "CPU")),
-            query.mem.map(|mem| format!("{} of memory", bytes(mem))),
-        ];
-        let nodes = counted(self.count(), "node");
-        match Vec::from_iter(resources.into_iter().flatten()).join(" and ") {
-            resources if resources.is_empty() => nodes,
-            resources => format!("{nodes} with {resources}"),
-        }
+    /// Returns a text such as `2 nodes with 1 GPU, 1 CPU`.
+    fn describe_request(&self, job: &Accounting) -> String {
+        let plural = if self.query.n == 1 { "" } else { "s" };
+        format!("{} node{plural} with {}", self.query.n, job.request())
     }
+}
+
+fn cancelled() -> Failure {
+    Failure::new("the job was cancelled")
 }
 
 fn all_nodes(api: &dyn Connection) -> Result<Vec<NodeView>, Error> {
