@@ -21,10 +21,10 @@ function hoursAgo(from, to) {
 
 /** Each entry is [name, route, width, height, theme, whether it uses the large cluster]. */
 const HEALTHY_SHOTS = [
-  ["why", `#/node/replay-busy-compute?${hoursAgo(9.5, 7)}`, 1440, 700, "light", false],
+  ["why", `#/node/replay-busy-compute?${hoursAgo(9.5, 7)}`, 1440, 1000, "light", false],
   ["overview-large", "#/", 1440, 760, "dark", true],
   ["nodes-large", "#/nodes", 1440, 560, "light", true],
-  ["node", "#/node/replay-file-server", 1440, 800, "dark", false],
+  ["node", "#/node/replay-file-server", 1440, 880, "dark", false],
   ["dashboard", "#/dashboards/example?last=120", 1440, 660, "light", false],
   ["gpus", "#/gpus?last=120", 1440, 420, "dark", false],
   ["alerts", "#/alerts", 1440, 660, "light", false],

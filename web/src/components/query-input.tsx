@@ -1,6 +1,6 @@
 // A field for PromQL that completes names. It is a plain text area until the editor has loaded.
 
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import type { Editor } from "./query-editor";
 
 export function QueryInput(props: {
@@ -16,6 +16,8 @@ export function QueryInput(props: {
   const [editor, setEditor] = useState<Editor>();
   const latest = useRef(props);
   latest.current = props;
+  // The texts that were typed, and may still come back as `value` after later keystrokes.
+  const typed = useRef(new Set<string>());
 
   useEffect(() => {
     let created: Editor | undefined;
@@ -26,7 +28,10 @@ export function QueryInput(props: {
           label: props.label,
           text: area.current.value,
           placeholder: props.placeholder ?? "",
-          onInput: (text) => latest.current.onInput(text),
+          onInput: (text) => {
+            typed.current.add(text);
+            latest.current.onInput(text);
+          },
           onSubmit: props.onSubmit && (() => latest.current.onSubmit?.()),
         });
         if (document.activeElement === area.current) created.focus();
@@ -38,10 +43,12 @@ export function QueryInput(props: {
     return () => created?.destroy();
   }, []);
 
-  // An effect can run after the next keystroke, so it must not use the value that it was made for.
-  useEffect(() => {
-    if (editor && editor.text() !== latest.current.value) editor.setText(latest.current.value);
-  }, [props.value, editor]);
+  useLayoutEffect(() => {
+    if (!editor) return;
+    if (editor.text() !== props.value && !typed.current.has(props.value))
+      editor.setText(props.value);
+    if (editor.text() === props.value) typed.current.clear();
+  }, [props.value]);
 
   const submitOnEnter = (event: KeyboardEvent) => {
     if (!props.onSubmit || event.key !== "Enter" || event.shiftKey) return;
@@ -63,7 +70,7 @@ export function QueryInput(props: {
           onKeyDown={submitOnEnter}
         />
       )}
-      <div ref={host} />
+      <div ref={host} class="query-editor" />
     </div>
   );
 }

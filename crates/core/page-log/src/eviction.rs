@@ -261,10 +261,11 @@ mod tests {
             shrink(&mut logs, end);
         }
 
-        let starts = logs
+        let mut starts = logs
             .each_ref()
             .map(|log| log.whole_since().expect("a cut") / 1000);
-        let spread = starts.iter().max().unwrap() - starts.iter().min().unwrap();
+        starts.sort_unstable();
+        let spread = starts[2] - starts[0];
         assert!(spread <= Level::Hours.span(), "{starts:?}");
         assert_eq!(logs[0].completeness("main").gaps(), []);
         assert_eq!(logs[2].completeness("others").gaps().len(), 1);

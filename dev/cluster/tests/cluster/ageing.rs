@@ -2,8 +2,9 @@
 //! whole or warns, and no alert is false or falsely resolved.
 
 use crate::harness::store::CHURN_PATH;
-use crate::harness::{ADMIN, Sim, pass, run, wait_until};
+use crate::harness::{ADMIN, Sim, pass, run};
 use peermon_admin::api::{Forget, Revoke};
+use peermon_api::CopiesView;
 use peermon_api::query::{Evaluate, Evaluation};
 use peermon_cluster::{EPOCH, elapsed};
 use peermon_model::memory::Pool;
@@ -17,7 +18,7 @@ const DAY: i64 = 86_400;
 /// The days by which the clocks step at a time.
 const STEP_DAYS: i64 = 4;
 /// The saves that drop samples before the disk has room again. Together they lose more than a minute.
-const DROPS: usize = 8;
+const DROPS: usize = 5;
 /// The number of targets that have a sample in each step.
 const COUNT: &str = "sum(max_over_time(constant[4d]))";
 /// With a zone each, the nodes follow the steps of their clocks at once.
@@ -28,7 +29,7 @@ const OPTIONS: [&[(&str, &str)]; 3] = [
 ];
 
 #[test]
-#[ignore = "system: slow simulation"]
+#[ignore = "release/ageing: very slow simulation"]
 fn full_stores_stay_whole_or_warn_while_every_machine_is_replaced() {
     run(3, async |sim| {
         let mut site = Site::open(sim).await;
@@ -85,18 +86,18 @@ fn full_disk_changes_no_alert_and_loses_no_sample_that_a_holder_has() {
             .reservation(Pool::Recording, Principal::Daemon);
         ballast.set(ballast.limit() - (2 << 20));
         sim.set_conditions(0, |now| now.is_disk_full = true);
-        let mut drops = 0;
+        let mut totals = BTreeSet::from([0]);
         for _ in 0..60 {
             pass(15).await;
             sim.store().generation += 1;
             let answer = site.query(1, polls, None).await;
             assert_eq!(values(&answer), [TARGETS as f64], "{answer:?}");
-            drops += usize::from(sim.problems(0).await.contains_key("history.limit"));
-            if drops == DROPS {
+            totals.extend(context.counters().get("history.dropped.store_full"));
+            if totals.len() > DROPS {
                 break;
             }
         }
-        assert_eq!(drops, DROPS, "the memory did not fill");
+        assert!(totals.len() > DROPS, "the memory did not fill");
 
         sim.set_conditions(0, |now| now.is_disk_full = false);
         drop(ballast);
@@ -174,15 +175,12 @@ impl Site {
         sim.host(host).name = format!("new-{}", self.replacements);
         sim.install(host, via, host == 0).await;
 
-        pass(30).await;
-        wait_until("the copies are made", async || {
-            let mut copies = Vec::new();
-            for host in sim.hosts() {
-                copies.extend(sim.context(host).await.copies());
-            }
-            copies.iter().all(|log| log.incomplete.is_empty())
-        })
-        .await;
+        pass(60).await;
+        for host in sim.hosts() {
+            let copies = sim.context(host).await.copies();
+            let is_whole = |log: &CopiesView| log.incomplete.is_empty() && log.shorter.is_empty();
+            assert!(copies.iter().all(is_whole), "{copies:?}");
+        }
     }
 
     /// Checks that the answer about each step is whole or has a warning, and returns how many have none.
@@ -261,7 +259,7 @@ impl Site {
         pass(60).await;
         let notices = Vec::from_iter(self.sim.notices());
         assert!(
-            notices.iter().all(|notice| notice.is_firing()),
+            notices.iter().all(|notice| notice.end.is_none()),
             "{notices:?}"
         );
         let paged = BTreeSet::from_iter(notices.iter().map(|notice| notice.key.as_str()));

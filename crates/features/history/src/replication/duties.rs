@@ -438,7 +438,11 @@ impl Entry {
         let mut holders = BTreeMap::new();
         if author != table.me {
             let mut incoming = state.incoming.iter().filter(|((log, _), _)| *log == author);
-            holders.insert(table.me, incoming.all(|(_, incoming)| incoming.is_complete));
+            let is_complete = incoming.all(|(_, incoming)| incoming.is_complete);
+            // Nobody completes the copy of a former holder.
+            if is_complete || self.duty.keeps {
+                holders.insert(table.me, is_complete);
+            }
         }
         let others = self
             .transfers(state)

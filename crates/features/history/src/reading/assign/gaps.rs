@@ -45,9 +45,11 @@ pub(super) async fn find(
         notices.retain(|node, _| stores.contains(node));
     }
 
-    let selectors = BTreeSet::from_iter(reads.iter().flat_map(|read| read.selectors));
+    let mut selectors = Vec::from_iter(reads.iter().flat_map(|read| read.selectors).cloned());
+    selectors.sort();
+    selectors.dedup();
     let request = ListParts {
-        selectors: selectors.into_iter().cloned().collect(),
+        selectors,
         times: start..=end,
     };
     let mut parts = Parts::default();
