@@ -77,7 +77,11 @@ export function createEditor(host: HTMLElement, options: EditorOptions): Editor 
       ]),
       promql.asExtension(),
       syntaxHighlighting(HIGHLIGHTING),
-      EditorView.domEventHandlers({ beforeinput: typeOverSelection }),
+      // Suggestions that are still being fetched would open after the user has left.
+      EditorView.domEventHandlers({
+        beforeinput: typeOverSelection,
+        blur: (_, view) => void closeCompletion(view),
+      }),
       EditorView.lineWrapping,
       EditorView.updateListener.of(({ docChanged, state }) => {
         if (docChanged) onInput(state.doc.toString());

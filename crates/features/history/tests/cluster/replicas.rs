@@ -144,7 +144,7 @@ async fn replica_names_its_sources_and_outlasts_a_revocation() -> TestResult {
     let cx = cluster.restart(1);
     let samples = Evaluate {
         nodes: Some("n[0-1]".into()),
-        ..query("count_over_time(cpu.busy[5m])")
+        ..query("cpu.busy")
     };
     eventually("the copy", async || {
         let response = cx.call(&samples).await.ok()?;
