@@ -73,6 +73,9 @@ async function capture(name, hash, width, height, colorScheme, isLarge) {
     .getByText(/^(Loading|Examining).*…$/)
     .first()
     .waitFor({ state: "detached" });
-  await page.screenshot({ path: `${outputDir}/${name}.png` });
+  // The README's picture leaves out the current values, which distract from the diagnosis.
+  const top = name === "why" ? (await page.getByLabel("Diagnosis").boundingBox()).y - 8 : 0;
+  const clip = { x: 0, y: top, width, height: height - top };
+  await page.screenshot({ path: `${outputDir}/${name}.png`, clip });
   await context.close();
 }
