@@ -85,6 +85,13 @@ impl SshLog {
         self.failed_to_connect() && head.contains("kex_exchange_identification: ")
     }
 
+    /// Returns whether the messages read so far prove that the server refused the login, as for a missing account.
+    pub(crate) fn was_denied(&self) -> bool {
+        let head = String::from_utf8_lossy(&self.head);
+        let has = |start: &&str| head.lines().any(|line| line.starts_with(start));
+        head.contains(": Permission denied (") && !CONNECTED.iter().any(has)
+    }
+
     /// Returns whether the messages read so far prove that ssh did not connect.
     pub(crate) fn failed_to_connect(&self) -> bool {
         let head = String::from_utf8_lossy(&self.head);

@@ -15,7 +15,8 @@ const RESTART_TIME: Duration = Duration::from_secs(75);
 
 /// Wait until jobs have ended, and fail unless all succeeded
 ///
-/// Without IDs, it waits for those of your jobs that are running or waiting now.
+/// Without IDs, it waits for those of your jobs that are running or waiting now. It waits up
+/// to 75 s for a job that seems lost, because that job's daemon may only be restarting.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -37,18 +38,21 @@ pub(super) fn run(
 ) -> Result<(), Failure> {
     let mut jobs = match args.ids.as_slice() {
         [] => select::own_active(api, output)?,
-        ids => select::require(api, ids)?,
+        ids => select::find(api, ids)?,
     };
+    let is_unknown = |id: &&String| jobs.iter().all(|job| job.id != **id);
+    let unknown = Vec::from_iter(args.ids.iter().filter(is_unknown));
     let mut progress = Progress::new(!args.json);
     let mut interval = POLL_INTERVALS.0;
-    // When each job was last waiting or running.
-    let active = jobs.iter().filter(|job| job.state.is_active());
-    let mut seen = BTreeMap::from_iter(active.map(|job| (job.id.clone(), Instant::now())));
+    let mut lost_since = BTreeMap::new();
     let mut answered = Instant::now();
 
-    let mut open = jobs.clone();
-    open.retain(|job| job.state.is_active());
-    while !open.is_empty() {
+    loop {
+        let mut open = jobs.clone();
+        open.retain(|job| is_open(job, &mut lost_since));
+        if open.is_empty() {
+            break;
+        }
         progress.show(jobs.len() - open.len(), jobs.len(), "ended", output)?;
         std::thread::sleep(interval);
         interval = interval.mul_f64(1.2).min(POLL_INTERVALS.1);
@@ -63,41 +67,42 @@ pub(super) fn run(
                 *job = latest;
             }
         }
-        open = jobs.clone();
-        open.retain(|job| {
-            if job.state.is_active() {
-                seen.insert(job.id.clone(), answered);
-                return true;
-            }
-            // A job also looks lost while a daemon restarts, or until its client has returned to it.
-            let was_waiting = job.launch.iter().any(|launch| launch.nodes.is_empty());
-            job.state == JobState::Lost
-                && (was_waiting || !list.unanswered.is_empty())
-                && seen
-                    .get(&job.id)
-                    .is_some_and(|at| at.elapsed() < RESTART_TIME)
-        });
     }
     progress.hide(output)?;
 
     if args.json {
         output.json(&jobs)?;
     }
-    conclude(&jobs)
+    conclude(&jobs, &unknown)
 }
 
-fn conclude(jobs: &[JobTotals]) -> Result<(), Failure> {
+/// Returns whether a job's state may still change. A job also looks lost while a daemon restarts or is cut off, and
+/// whoever runs it again then runs it twice. `lost_since` has the time at which each job was first seen as lost.
+fn is_open(job: &JobTotals, lost_since: &mut BTreeMap<String, Instant>) -> bool {
+    if job.state != JobState::Lost {
+        lost_since.remove(&job.id);
+        return job.state.is_active();
+    }
+    let since = lost_since
+        .entry(job.id.clone())
+        .or_insert_with(Instant::now);
+    since.elapsed() < RESTART_TIME
+}
+
+fn conclude(jobs: &[JobTotals], unknown: &[&String]) -> Result<(), Failure> {
     let failed = jobs.iter().filter(|job| job.state != JobState::Finished);
     let describe =
         |job: &JobTotals| sanitise(&format!("  {} ({}): {}", job.id, job.name, job.detail));
-    let lines = Vec::from_iter(failed.map(describe));
+    let missing =
+        |id| format!("  {id}: no record; check the ID, and that the node which submitted it runs");
+    let lines = Vec::from_iter(failed.map(describe).chain(unknown.iter().map(missing)));
     if lines.is_empty() {
         return Ok(());
     }
     Err(Failure::new(format!(
         "{} of {} jobs did not succeed:\n{}",
         lines.len(),
-        jobs.len(),
+        jobs.len() + unknown.len(),
         lines.join("\n")
     )))
 }

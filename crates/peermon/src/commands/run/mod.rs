@@ -409,6 +409,9 @@ impl Run<'_> {
                         return Err(Failure::new("the job was cancelled"));
                     }
                 }
+                // A signal to the process group ends ssh too. The job is then cancelled, and not lost.
+                Ok(SessionEvent::Exit { outcome, .. })
+                    if !outcome.is_from_command() && stop.load(Ordering::Relaxed) != 0 => {}
                 Ok(SessionEvent::Exit {
                     index,
                     outcome,
@@ -451,7 +454,8 @@ impl Run<'_> {
             return Ok(None);
         };
         let messages = log.read();
-        let failed_to_connect = log.failed_to_connect();
+        // A node that fails each job at once always has room, and would otherwise get a whole sweep.
+        let is_unusable = log.failed_to_connect() || log.was_denied();
         if log.was_turned_away() && self.login_retries < LOGIN_RETRIES_MAX {
             self.login_retries += 1;
             let [jitter, ..] = crate::secret::random()?;
@@ -459,7 +463,7 @@ impl Run<'_> {
             return Ok(Some(host.into()));
         }
         self.print_log(index, &messages, width, output)?;
-        let replaced = failed_to_connect.then(|| self.replace(index, stop, output));
+        let replaced = is_unusable.then(|| self.replace(index, stop, output));
         Ok(replaced.flatten())
     }
 
