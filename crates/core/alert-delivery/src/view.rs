@@ -136,7 +136,7 @@ impl<'a> View<'a> {
             .episodes()
             .take_while(|_| !rules.is_empty())
             .filter(|episode| {
-                log.counts_as_firing(episode, self.snapshot.table)
+                episode.is_open()
                     && episode.alert.suppressed.is_none()
                     && (episode.kind != Kind::Own || self.is_up(episode.id.origin))
                     && !episode.is_hearsay()

@@ -70,7 +70,7 @@ pub(super) fn list(
     for episode in episodes {
         let is_wanted = episode.id.origin == view.me() || !is_local;
         if is_wanted
-            && delivery.log.counts_as_firing(episode, view.snapshot.table)
+            && episode.is_open()
             && (episode.kind != Kind::Member || agrees_with_table(view, episode))
         {
             let mut alert = Alert::clone(&episode.alert);

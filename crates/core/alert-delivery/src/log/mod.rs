@@ -29,7 +29,7 @@ use finished::Finished;
 use peermon_alert_rules::query::episode_id::{EpisodeId, StartId};
 use peermon_alert_rules::support::size::alert_size;
 use peermon_model::memory::Ledger;
-use peermon_model::{Instant, NodeId, Snapshot, Timestamp};
+use peermon_model::{Instant, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -257,18 +257,6 @@ impl Log {
     pub(crate) fn announced(&self, receiver: &str) -> impl Iterator<Item = &String> {
         let entries = self.entries.get(receiver).into_iter().flatten();
         entries.filter_map(|(alert, item)| item.value.firing.as_ref().map(|_| alert))
-    }
-
-    /// Returns whether `episode` counts as firing in lists and inhibitions: it may be real, or it is open and a receiver
-    /// was told of it. In an even split, both halves are minorities, so a real episode is refuted by several peers.
-    pub(crate) fn counts_as_firing(&self, episode: &Episode, table: &Snapshot) -> bool {
-        let is_announced = || {
-            self.entries
-                .values()
-                .filter_map(|entries| entries.get(&episode.alert.id)?.value.firing.as_ref())
-                .any(|announced| announced.id == episode.id)
-        };
-        episode.may_be_real(table) || (episode.is_open() && is_announced())
     }
 
     pub(crate) fn take_changed(&mut self) -> BTreeSet<String> {
