@@ -36,6 +36,8 @@ pub(crate) enum Message {
     ExtensionsChanged,
     /// The order of some member's addresses has changed.
     AddressesChosen,
+    /// The features have finished their work during a clean stop.
+    FeaturesFinished,
     /// The features have saved their state during a clean stop.
     FeaturesStopped,
     /// A reload has finished reading the configuration.

@@ -33,6 +33,8 @@ pub const CLOCK_LEAD_MAX: Duration = Duration::from_hours(24);
 const EVENTS_MAX: usize = 2048;
 /// Concurrent requests of one fan-out, which bounds the connections that it opens at once.
 const FAN_OUT_MAX: usize = 64;
+/// Time for features to finish their work before a stopping node leaves. It is Prometheus's default timeout of a scrape.
+pub const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for features to save their state on a clean stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -111,6 +113,8 @@ pub struct Context {
     copies: watch::Sender<Vec<CopiesView>>,
     restarts: Arc<Mutex<Restarts>>,
     is_revoked: Arc<AtomicBool>,
+    finishing: CancellationToken,
+    unfinished: TaskTracker,
     stopping: CancellationToken,
     stopped: CancellationToken,
     cleanups: TaskTracker,
@@ -147,6 +151,8 @@ impl Context {
             copies: watch::Sender::default(),
             restarts: Arc::default(),
             is_revoked: Arc::default(),
+            finishing: CancellationToken::new(),
+            unfinished: TaskTracker::new(),
             stopping: CancellationToken::new(),
             stopped: CancellationToken::new(),
             cleanups: TaskTracker::new(),
@@ -406,6 +412,27 @@ impl Context {
     pub fn report_panic(&self, part: &str) -> Duration {
         tracing::warn!(part, "restarting after a panic");
         self.restarts.lock().record(part)
+    }
+
+    /// Runs `finish` at the beginning of a clean stop, while the node is still a working member.
+    pub fn before_leaving(&self, finish: impl Future<Output = ()> + Send + 'static) {
+        let finishing = self.finishing.clone();
+        self.spawn(self.unfinished.track_future(async move {
+            finishing.cancelled().await;
+            finish.await;
+        }));
+    }
+
+    /// Runs what was given to [`Context::before_leaving`], and waits for up to [`FINISH_TIMEOUT`].
+    pub async fn finish_work(&self) {
+        self.finishing.cancel();
+        self.unfinished.close();
+        if tokio::time::timeout(FINISH_TIMEOUT, self.unfinished.wait())
+            .await
+            .is_err()
+        {
+            tracing::info!("stopping without waiting for the remaining work");
+        }
     }
 
     /// Runs `cleanup` on a clean stop, while the other tasks are still running.

@@ -39,7 +39,7 @@ pub use bus::{
     Batch, BatchReceiver, Bus, Demand, DemandGuard, FastRound, FastSampling, SeriesSpec, Share,
 };
 pub use clock::{now, system_time};
-pub use context::{CLOCK_LEAD_MAX, Context, FirstPoll, ReceiverReach};
+pub use context::{CLOCK_LEAD_MAX, Context, FINISH_TIMEOUT, FirstPoll, ReceiverReach};
 pub use download::{Download, DownloadError};
 pub use feature::Feature;
 pub use file_server::FileKind;

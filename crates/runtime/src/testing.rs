@@ -101,6 +101,7 @@ impl Cluster {
 
     /// Stops a node cleanly.
     pub async fn stop(&self, index: usize) {
+        self.node(index).finish_work().await;
         self.node(index).shutdown().await;
         self.edit_record(index, |record| record.left = true);
         self.crash(index);

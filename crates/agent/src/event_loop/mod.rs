@@ -188,7 +188,7 @@ impl EventLoop {
     }
 
     fn exit_at(&self) -> Option<Instant> {
-        self.shutdown.as_ref().map(Shutdown::deadline)
+        self.shutdown.and_then(Shutdown::exit_at)
     }
 
     /// Runs the handler of one input, then handles the node's events.
@@ -284,6 +284,7 @@ impl EventLoop {
             }
             Message::AddressesChosen => self.publisher.mark_table_changed(now),
             Message::ExtensionsChanged => self.publish_extensions(now),
+            Message::FeaturesFinished => self.leave(now),
             Message::FeaturesStopped => {
                 if let Some(shutdown) = &mut self.shutdown {
                     shutdown.handle_features_stopped();
@@ -411,6 +412,10 @@ impl EventLoop {
         if self.stats.check_suspend() {
             self.network.schedule_check(now);
             self.facts.refresh_by(now);
+        }
+        let leave_at = self.shutdown.and_then(Shutdown::leave_at);
+        if leave_at.is_some_and(|time| time <= now) {
+            self.leave(now);
         }
 
         self.collectors.tick(now);
@@ -585,13 +590,22 @@ impl EventLoop {
         self.publish_all(now);
     }
 
-    /// Begins shutdown. A second request stops the daemon immediately.
+    /// Begins shutdown. A second request ends its present stage at once.
     fn stop(&mut self, now: Instant, leave: bool) {
-        if let Some(shutdown) = &mut self.shutdown {
-            return shutdown.force(now);
+        self.shutdown = Some(match self.shutdown {
+            None => Shutdown::begin(now, leave, &mut self.node, &self.shared, &self.systemd),
+            Some(Shutdown::Finishing { .. }) if leave => {
+                Shutdown::leave(now, &mut self.node, &self.shared)
+            }
+            Some(_) => Shutdown::at_once(now),
+        });
+    }
+
+    /// Leaves the cluster, if a shutdown is waiting for the features to finish their work.
+    fn leave(&mut self, now: Instant) {
+        if let Some(Shutdown::Finishing { .. }) = self.shutdown {
+            self.shutdown = Some(Shutdown::leave(now, &mut self.node, &self.shared));
         }
-        let shutdown = Shutdown::begin(now, leave, &mut self.node, &self.shared, &self.systemd);
-        self.shutdown = Some(shutdown);
     }
 
     fn publish_notices(&mut self, now: Instant) {

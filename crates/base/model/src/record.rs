@@ -129,6 +129,8 @@ impl Extension {
     pub const DOMAIN_NAMES: Extension = Extension(25);
     /// Present while the daemon is in safe mode, in which it polls no targets.
     pub const SAFE_MODE: Extension = Extension(30);
+    /// Present while a stopping daemon finishes its scrapes. Other nodes then take over its targets.
+    pub const STOPPING: Extension = Extension(31);
     /// Present while somebody is working at the node's console.
     pub const CONSOLE: Extension = Extension(20);
     /// The name of a critical alert that fires for the node, in UTF-8.

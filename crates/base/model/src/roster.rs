@@ -113,6 +113,11 @@ impl Record {
         self.extensions.contains_key(&crate::Extension::SAFE_MODE)
     }
 
+    /// Returns whether the daemon is about to stop, and wants no more targets.
+    pub fn is_stopping(&self) -> bool {
+        self.extensions.contains_key(&crate::Extension::STOPPING)
+    }
+
     /// Returns whether the node gossips only on a loopback interface. Such members share a machine, as in a demo.
     pub fn is_on_loopback(&self) -> bool {
         let mut addresses = self.addresses.iter();

@@ -41,6 +41,7 @@ mod scrape_config;
 mod scrape_job;
 mod source;
 mod spec;
+mod stopping;
 mod trial;
 mod web;
 

@@ -17,7 +17,7 @@ use peermon_targets::Summary;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, sleep_until, timeout};
 
 /// Polls that run at once.
@@ -116,7 +116,16 @@ pub(crate) struct Runner {
     cx: Context,
     pool: Arc<Pool>,
     status: Mutex<Status>,
+    /// Whether the target has moved to another node, so that no further scrape may begin.
+    is_leaving: AtomicBool,
+    /// Whether a scrape has begun, and is not yet published.
+    is_scraping: watch::Sender<bool>,
+    /// Ends the wait for the first scrape.
+    scrape_now: Notify,
 }
+
+/// Marks a runner as scraping until it is dropped.
+struct Scraping<'a>(&'a Runner);
 
 /// What a runner is made from.
 pub(crate) struct Assignment {
@@ -195,6 +204,9 @@ impl Runner {
             cx: cx.clone(),
             pool: Arc::clone(pool),
             status: Mutex::new(status),
+            is_leaving: AtomicBool::default(),
+            is_scraping: watch::Sender::default(),
+            scrape_now: Notify::new(),
         })
     }
 
@@ -217,6 +229,48 @@ impl Runner {
     pub(crate) fn state(&self) -> (SourceState, Summary) {
         let status = self.status.lock();
         (status.view.state, status.targets)
+    }
+
+    /// Returns whether the last poll failed.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.status.lock().view.state == SourceState::Failed
+    }
+
+    /// Sets whether the target has moved to another node. A scrape that has begun continues, but no other begins.
+    pub(crate) fn set_leaving(&self, is_leaving: bool) {
+        self.is_leaving.store(is_leaving, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.is_leaving.load(Ordering::SeqCst)
+    }
+
+    /// Returns whether a scrape is under way. Other polls do not count, because their next poller begins at once.
+    pub(crate) fn is_scraping(&self) -> bool {
+        *self.is_scraping.borrow()
+    }
+
+    /// Waits until no scrape is under way.
+    pub(crate) async fn scrape_ended(&self) {
+        let mut is_scraping = self.is_scraping.subscribe();
+        is_scraping.wait_for(|is_scraping| !is_scraping).await.ok();
+    }
+
+    /// Begins the first scrape now, if the previous poller's `last` one is not the one that was last due, and the next is
+    /// not due soon.
+    pub(crate) fn repeat_missing_scrape(&self, last: Option<Timestamp>) {
+        let spec = self.env.spec();
+        let now = peermon_runtime::now();
+        let half = spec.interval / 2;
+        let overdue = self.time_since_due(now).unwrap_or(half);
+        if overdue < half && last.is_none_or(|last| now.since(last) > overdue + half) {
+            tracing::debug!(
+                source = spec.name,
+                target = spec.instance,
+                "repeating a scrape that the previous poller has abandoned"
+            );
+            self.scrape_now.notify_waiters();
+        }
     }
 
     /// Runs the source until the future is dropped. The first poll starts after `delay`.
@@ -253,7 +307,7 @@ impl Runner {
             false => wait < close.min(FIRST_POLL_WAIT_MAX),
         };
         if must_wait {
-            sleep(wait).await;
+            timeout(wait, self.scrape_now.notified()).await.ok();
         }
         let mut spacing_min = interval.min(FIRST_POLL_WAIT_MAX) / CLOSE_POLL_DIVISOR;
         let mut has_failed = false;
@@ -262,6 +316,12 @@ impl Runner {
         let mut answered = None;
         let mut is_first = self.env.buffer().last_polls().next().is_none();
         loop {
+            if self.is_leaving() {
+                sleep(self.time_until_next_poll(Duration::ZERO)).await;
+                continue;
+            }
+
+            let scraping = self.env.spec().scrape.map(|_| Scraping::begin(self));
             let start = Instant::now();
             // A check that times out reports its target as down, but does not fail.
             let previous = self.status.lock().view.duration.unwrap_or_default();
@@ -298,6 +358,7 @@ impl Runner {
                 self.withhold();
                 is_first = true;
             }
+            drop(scraping);
 
             // An early timer or a small step of the clock must not cause a second poll for one tick.
             let wait = self.time_until_next_poll(start.elapsed());
@@ -462,6 +523,22 @@ impl Runner {
         view.state = state;
         view.error = message;
         status.targets = targets;
+    }
+}
+
+impl Scraping<'_> {
+    fn begin(runner: &Runner) -> Scraping<'_> {
+        runner.is_scraping.send_replace(true);
+        Scraping(runner)
+    }
+}
+
+impl Drop for Scraping<'_> {
+    fn drop(&mut self) {
+        self.0.is_scraping.send_replace(false);
+        if self.0.is_leaving() {
+            self.0.pool.changed.notify_one();
+        }
     }
 }
 

@@ -6,6 +6,7 @@
 //! - A target whose settings and poller stay the same keeps running when its job changes.
 //! - A polled target that moves to another node is handed over: this node records no end of its series.
 //!   The series of a removed target end.
+//! - A scrape that has begun is finished before its target is handed over.
 //!
 //! # Design
 //!
@@ -26,6 +27,7 @@ use crate::runner::{Assignment, Pool, Runner};
 use crate::scrape_job::placement::{Access, Cluster, Hosts, Placement};
 use crate::scrape_job::{Job, Resolved, Target};
 use crate::spec::Spec;
+use crate::stopping;
 use peermon_model::memory;
 use peermon_model::{Extension, HostTargets, LabelSet, PolledTargets};
 use peermon_platform::Executor;
@@ -68,6 +70,7 @@ pub(crate) fn start(manager: &Arc<Manager>) {
     let task = cx.supervise("sources", manager, move |manager| {
         Scheduler::new(manager).run(stopped.clone())
     });
+    cx.before_leaving(stopping::finish_scrapes(Arc::clone(manager)));
     // Commands must be killed before the process exits.
     cx.on_shutdown(async move {
         stop.cancel();
@@ -174,6 +177,9 @@ impl Scheduler {
                 self.load().await;
             }
             self.assign().await;
+            if self.hand_over().await > 0 {
+                self.announce_taken();
+            }
             // This starts the search for a receiver as soon as the members are lost.
             let mut runners = self.polls.values().map(|task| &task.subject);
             if runners.any(|runner| runner.location != Location::Local) {
@@ -337,28 +343,27 @@ impl Scheduler {
             describe_failures("too many targets to poll all of", &refused),
         );
 
-        let is_unwanted = |id: &TargetId, old: &Runner| {
-            plan.polls
-                .get(id)
-                .is_none_or(|new| !new.spec.is_same(old.env.spec()))
+        for (id, task) in &self.polls {
+            task.subject.set_leaving(plan.elsewhere.contains(id));
+        }
+        let handed_over = self.hand_over().await;
+        let is_unwanted = |id: &TargetId, old: &Runner| match plan.polls.get(id) {
+            Some(new) => !new.spec.is_same(old.env.spec()),
+            None => !old.is_leaving(),
         };
         let mut stopped = self.stop(is_unwanted).await;
         plan.polls.retain(|id, _| !self.polls.contains_key(id));
-        if !plan.polls.is_empty() || !stopped.is_empty() {
+        if !plan.polls.is_empty() || !stopped.is_empty() || handed_over > 0 {
             tracing::info!(
                 starting = plan.polls.len(),
                 stopped = stopped.len(),
-                handed_over = plan.elsewhere.len(),
+                handed_over,
+                finishing = plan.elsewhere.len() - handed_over,
                 "this node's targets changed"
             );
         }
-        for (id, runner) in stopped.extract_if(.., |id, _| !plan.polls.contains_key(id)) {
-            if plan.elsewhere.contains(&id) {
-                let target = runner.target.instance();
-                tracing::debug!(source = id.0, target, "handing over");
-                runner.env.buffer().hand_over();
-                self.removed.handle_handover(id);
-            } else if runner.env.spec().scrape.is_some() {
+        for (_, runner) in stopped.extract_if(.., |id, _| !plan.polls.contains_key(id)) {
+            if runner.env.spec().scrape.is_some() {
                 // As in Prometheus, every rule gets to evaluate the last scrape.
                 let until = Instant::now() + runner.env.spec().interval.min(RETENTION);
                 self.leaving.push((until, runner));
@@ -368,6 +373,7 @@ impl Scheduler {
 
         let is_joining = cx.host.table().nodes.iter().any(|node| node.awaited);
         let added = self.added.replace(BTreeSet::new()).unwrap_or_default();
+        let starting = Vec::from_iter(plan.polls.keys().cloned());
         for ((id, assignment), index) in plan.polls.into_iter().zip(0..) {
             let runner = Runner::new(
                 &cx,
@@ -389,19 +395,45 @@ impl Scheduler {
             }
         }
         cx.set_problem("source threads", problem);
-        for (id, task) in &self.polls {
+        for (id, task) in self
+            .polls
+            .iter()
+            .filter(|(_, task)| !task.subject.is_leaving())
+        {
             task.subject
                 .is_off
                 .store(plan.off.contains(id), Ordering::Relaxed);
         }
+        self.announce_taken();
 
+        let started = starting.iter().filter_map(|id| self.polls.get(id));
+        let started = started.map(|task| &task.subject);
+        stopping::repeat_abandoned_scrapes(&cx, started.filter(|runner| runner.is_taken_over));
+    }
+
+    /// Stops the targets that have moved to other nodes and have no scrape under way. Returns their number.
+    async fn hand_over(&mut self) -> usize {
+        let is_done = |_: &TargetId, old: &Runner| old.is_leaving() && !old.is_scraping();
+        let stopped = self.stop(is_done).await;
+        let count = stopped.len();
+        for (id, runner) in stopped {
+            let target = runner.target.instance();
+            tracing::debug!(source = id.0, target, "handing over");
+            runner.env.buffer().hand_over();
+            self.removed.handle_handover(id);
+        }
+        count
+    }
+
+    /// Tells the rules which targets this node has taken over.
+    fn announce_taken(&self) {
         let runners = self.polls.values().map(|task| &task.subject);
         let taken = runners.clone().filter(|runner| runner.is_taken_over);
         let taken = taken.map(|runner| runner.target.instance_and_job());
         let has_outside_targets = runners.clone().any(|one| one.location == Location::Outside);
         self.pool
             .contact
-            .set_taken(&cx, taken.collect(), has_outside_targets);
+            .set_taken(&self.manager.cx, taken.collect(), has_outside_targets);
     }
 
     /// Ends the series of removed targets now, if one that is about to start can have the same ones.
@@ -427,6 +459,11 @@ impl Scheduler {
                 .filter(has_polled)
                 .map(|(id, _)| id.clone()),
         );
+        let scraping = self
+            .polls
+            .iter()
+            .filter(|(_, task)| task.subject.is_scraping());
+        let running = BTreeSet::from_iter(scraping.map(|(id, _)| id).chain(&polled).cloned());
         let (cx, jobs) = (self.manager.cx.clone(), self.jobs.clone());
         let polls = self.polls.iter();
         let held = BTreeMap::from_iter(
@@ -459,7 +496,7 @@ impl Scheduler {
                     Some(Arc::new(memory))
                 })
             };
-            (Plan::new(&jobs, &hosts, me, &polled, reserve), removed)
+            (Plan::new(&jobs, &hosts, me, &running, reserve), removed)
         });
         let plan;
         (plan, self.removed) = work.await.expect("placement does not fail");

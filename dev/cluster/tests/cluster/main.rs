@@ -9,4 +9,5 @@ mod large;
 mod month;
 mod remote_write;
 mod seeds;
+mod slow_scrapes;
 mod takeover;

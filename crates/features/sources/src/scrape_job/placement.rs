@@ -54,6 +54,7 @@ pub(crate) struct Member {
     /// A suspected node counts as dead, so that its targets move at once. If it is in fact running,
     /// two nodes poll until it refutes the suspicion.
     is_alive: bool,
+    is_stopping: bool,
     is_off: bool,
     candidate: duty::Candidate,
     gossip_addresses: Vec<IpAddr>,
@@ -103,6 +104,12 @@ impl Cluster {
         let is_away = table.is_away();
         let mut members = Vec::from_iter(nodes.into_iter().map(|node| Member::new(node, is_away)));
         members.sort_by_key(|member| member.id);
+        // The last members to stop keep their targets until they exit.
+        if members.iter().any(|one| one.is_alive && !one.is_stopping) {
+            for member in &mut members {
+                member.is_alive &= !member.is_stopping;
+            }
+        }
         let position =
             |node: &&NodeEntry| members.binary_search_by_key(&node.record.id, |m| m.id).ok();
 
@@ -205,6 +212,7 @@ impl Member {
             id: record.id,
             name: record.name.to_string(),
             is_alive: node.state == MemberState::Alive && !is_away && !record.is_in_safe_mode(),
+            is_stopping: record.is_stopping(),
             is_off: node.is_off(),
             candidate: duty::Candidate::of(node),
             gossip_addresses: record

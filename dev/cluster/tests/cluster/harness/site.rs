@@ -1,5 +1,6 @@
 //! The readings of the hosts, and the one webhook.
 
+use super::store::COUNTER_PATH;
 use parking_lot::Mutex;
 use peermon_cluster::{Site, elapsed};
 use peermon_model::{Metric, NodeId, Sample, Unit};
@@ -101,8 +102,16 @@ impl Site for ScriptedSite {
             .iter()
             .position(|host| host.node == node)
             .expect("a known node");
-        if let Some(response) = self.store.lock().answer(sender, &request) {
-            return Box::pin(std::future::ready(Ok(response)));
+        let mut store = self.store.lock();
+        if let Some(response) = store.answer(sender, &request) {
+            let is_slow = request.url.ends_with(COUNTER_PATH) && !store.scrape_duration.is_zero();
+            let delay = is_slow.then_some(store.scrape_duration);
+            return Box::pin(async move {
+                if let Some(delay) = delay {
+                    tokio::time::sleep(delay).await;
+                }
+                Ok(response)
+            });
         }
         let (delay, status) = match hosts[sender].path_to_receiver {
             _ if !hosts[sender].reaches_targets && request.url.ends_with("/metrics") => {

@@ -25,6 +25,8 @@ pub(crate) struct Store {
     pub(crate) sender: usize,
     /// The number of scrapes of each instance.
     pub(crate) scrapes: BTreeMap<String, u32>,
+    /// The time that the targets at [`COUNTER_PATH`] take to answer.
+    pub(crate) scrape_duration: std::time::Duration,
     /// Changing this replaces the series at [`CHURN_PATH`].
     pub(crate) generation: u32,
 }
