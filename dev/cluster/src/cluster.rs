@@ -185,6 +185,11 @@ impl Cluster {
         self.cut_power(node);
     }
 
+    /// Returns whether the process of a daemon exists. It may be starting or stopping.
+    pub fn is_running(&self, node: usize) -> bool {
+        self.process(node).is_some()
+    }
+
     /// Ends a daemon at once. Its machine stays on, and keeps all writes.
     pub fn kill(&self, node: usize) {
         self.end(node, End::Exit);

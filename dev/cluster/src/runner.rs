@@ -196,6 +196,10 @@ impl Runner {
     }
 
     async fn start(&self, node: usize) -> Result<()> {
+        // A short reboot can end while the daemon still finishes its scrapes.
+        while self.cluster.is_running(node) {
+            sleep(Duration::from_millis(100)).await;
+        }
         let label = self
             .site
             .scenario

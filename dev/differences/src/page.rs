@@ -9,7 +9,7 @@ const INTRODUCTION: &str = "\
 # Differences from Prometheus and Alertmanager
 
 With one failure at a time, a peermon cluster is meant to behave like one Prometheus and one Alertmanager. This page
-lists where it differs on purpose. Any other difference is a bug, and `dev/differences/known.toml` lists
+lists where it differs on purpose. Unless a node has failed, any other difference is a bug, and `dev/differences/known.toml` lists
 the known ones. `make reference` generates this page from that file.
 
 The [reference tests](internals/reference-tests.md) compare peermon with Prometheus 2.42 and

@@ -4,7 +4,7 @@ use crate::reduce;
 use crate::run::{CLIENTS_LOG, Outcome, run};
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
-use peermon_scenario::judge::{self, Finding, SUITE};
+use peermon_scenario::judge::{self, Finding, SUITE, Tally};
 use peermon_scenario::record::Record;
 use peermon_scenario::{Length, Scenario, Soak};
 use peermon_testbed::{TestDir, report};
@@ -81,11 +81,7 @@ impl Case {
             Length::Short => format!("real seed {seed}"),
             Length::Full => format!("real long seed {seed}"),
         };
-        let scenario = Scenario {
-            is_strict: true,
-            ..Scenario::generate(seed, length)
-        };
-        Case::new(name, scenario)
+        Case::new(name, Scenario::generate(seed, length))
     }
 
     /// Returns the case `soak seed N`, which also has a workload and checks of resources.
@@ -161,6 +157,9 @@ impl Case {
             }
             findings
         });
+        let mut best_effort = Tally::default();
+        best_effort.add(&peermon);
+        report(&format!("{}: {best_effort}", self.name));
         outcome.stalls.check()?;
 
         let unlike = unlike_peermons_messages(&outcome.prometheus);

@@ -83,7 +83,7 @@ impl Scenario {
             inhibitions.push(json!({
                 "source_matchers": [format!("alertname={}", inhibition.source)],
                 "target_matchers": [format!("alertname={}", inhibition.target)],
-                "equal": ["instance"],
+                "equal": inhibition.equal,
             }));
         }
 

@@ -30,7 +30,7 @@ pub struct Scenario {
     pub evaluation_interval: Option<u32>,
     /// The length of the run.
     pub duration: u32,
-    /// Whether the cluster must be exact even if the faults are beyond the failure budget.
+    /// Whether every difference fails the run, whatever its faults and even if it does no harm.
     #[serde(default)]
     pub is_strict: bool,
     /// PromQL about the scraped series, which the nodes are asked during the run and at its end.
@@ -130,7 +130,7 @@ pub struct RecordingRule {
     pub expr: String,
 }
 
-/// An alert of one rule mutes the alert of another that has the same instance.
+/// An alert of one rule mutes alerts of another.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Inhibition {
@@ -138,6 +138,13 @@ pub struct Inhibition {
     pub source: String,
     /// The rule that is muted.
     pub target: String,
+    /// The labels in which both alerts must agree. The default is `instance`.
+    #[serde(default = "same_instance")]
+    pub equal: Vec<String>,
+}
+
+pub(crate) fn same_instance() -> Vec<String> {
+    vec!["instance".into()]
 }
 
 impl Scenario {

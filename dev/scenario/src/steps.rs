@@ -8,7 +8,7 @@ use crate::exposition::SERVED_AT;
 use crate::{Fault, FaultKind, NODE_JOB, NodeFault, Scenario};
 use anyhow::{Context, Result};
 
-/// Queries are evaluated this many milliseconds in the past, so that no scrape is still under way. It
+/// Queries are evaluated this many milliseconds and the slowest scrape in the past, so that none is still under way. It
 /// is not a whole second, because Prometheus 2 and 3 differ at the steps of a subquery.
 const QUERY_AGE: i64 = 5_500;
 /// The intervals between two rounds of queries.
@@ -110,7 +110,8 @@ impl Scenario {
     /// Returns the round of queries for `node` at `time`: the scrapes, the scenario's queries, the
     /// scrapes again, `ALERTS`, and the series that are not scraped.
     pub fn questions(&self, node: usize, time: u32) -> Vec<Question> {
-        let end = i64::from(time) * 1000 - QUERY_AGE;
+        let slowest = self.jobs.iter().map(|job| job.scrape_duration).max();
+        let end = (i64::from(time) - i64::from(slowest.unwrap_or(0))) * 1000 - QUERY_AGE;
         let whole_run = Some((500, i64::from(self.interval) * 1000));
         // This includes the scrapes before the start.
         let window = time + 3600;

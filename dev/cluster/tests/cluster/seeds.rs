@@ -253,3 +253,8 @@ fn node_that_polls_before_it_finds_its_peer_keeps_a_pending_alert() -> Result<()
 fn announced_alert_stays_listed_when_an_even_split_ends() -> Result<()> {
     run(&["scenarios/alert-fires-in-even-split.toml"]).map(drop)
 }
+
+#[test]
+fn unannounced_alert_keeps_inhibiting_when_an_even_split_ends() -> Result<()> {
+    run(&["scenarios/inhibition-through-even-split.toml"]).map(drop)
+}

@@ -8,7 +8,7 @@ pub use soak::Soak;
 
 use crate::grammar::{Grammar, Kind, Metric};
 use crate::random::Random;
-use crate::{Function, Job, NODE_JOB, Receiver, Route, Scenario, Series};
+use crate::{Function, Job, NODE_JOB, NodeFault, Receiver, Route, Scenario, Series};
 use std::collections::{BTreeMap, BTreeSet};
 
 const QUERIES: usize = 8;
@@ -32,6 +32,8 @@ struct Scale {
     quiet_end: u32,
     nodes: &'static [usize],
     intervals: &'static [u32],
+    /// How long the targets of one job take to answer.
+    scrape_durations: &'static [u32],
     windows: &'static [u32],
     holds: &'static [u32],
     keeps: &'static [u32],
@@ -47,6 +49,7 @@ const FULL: Scale = Scale {
     quiet_end: 1200,
     nodes: &[1, 2, 2, 2, 2, 3, 3, 3, 4, 4, 4, 4, 5, 6, 7, 8],
     intervals: &[15, 15, 15, 30, 30, 60],
+    scrape_durations: &[0, 0, 0, 2, 5, 8],
     windows: &[60, 300, 300, 300, 600, 1800, 3600],
     holds: &[0, 0, 0, 60, 120, 120, 300, 300, 600, 900],
     keeps: &[0, 0, 0, 0, 120, 300],
@@ -61,6 +64,7 @@ const SHORT: Scale = Scale {
     quiet_end: 80,
     nodes: &[2, 3, 3, 4, 5],
     intervals: &[3],
+    scrape_durations: &[0, 0, 1],
     windows: &[20, 40],
     holds: &[0, 0, 15, 30],
     keeps: &[0, 0, 0, 15],
@@ -114,6 +118,11 @@ impl Scenario {
         if length == Length::Full && random.chance(0.3) {
             scenario.ephemeral = ephemeral(&scenario, random);
         }
+        if random.chance(0.5) {
+            rules::add_spanning_inhibition(&mut scenario, random);
+        }
+        let duration = *random.pick(scale.scrape_durations);
+        scenario.jobs[0].scrape_duration = duration.min(longest_stop(&scenario));
         scenario
     }
 
@@ -155,6 +164,14 @@ impl Scenario {
             self
         }
     }
+}
+
+/// Returns the seconds for which a node may finish its scrapes, and still have stopped before each reboot ends.
+fn longest_stop(scenario: &Scenario) -> u32 {
+    let faults = scenario.faults.iter();
+    let reboots = faults.filter(|fault| fault.kind.node_fault() == Some(NodeFault::Reboot));
+    let shortest = reboots.map(|fault| fault.seconds).min();
+    shortest.unwrap_or(u32::MAX).saturating_sub(2)
 }
 
 fn route(scale: &Scale, random: &mut Random) -> Route {

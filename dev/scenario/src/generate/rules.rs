@@ -83,6 +83,23 @@ pub(super) fn add(scenario: &mut Scenario, scale: &Scale, random: &mut Random) {
         scenario.inhibitions.push(Inhibition {
             source: source.name.clone(),
             target: target.name.clone(),
+            equal: crate::scenario::same_instance(),
+        });
+    }
+}
+
+/// Lets a rule that spans instances mute all alerts of another rule, if the scenario has one.
+pub(super) fn add_spanning_inhibition(scenario: &mut Scenario, random: &mut Random) {
+    let (spanning, others): (Vec<_>, Vec<_>) = scenario.alerts.iter().partition(|rule| {
+        ["Sum", "Count", "Few"]
+            .iter()
+            .any(|shape| rule.name.contains(shape))
+    });
+    if !spanning.is_empty() {
+        scenario.inhibitions.push(Inhibition {
+            source: random.pick(&spanning).name.clone(),
+            target: random.pick(&others).name.clone(),
+            equal: Vec::new(),
         });
     }
 }

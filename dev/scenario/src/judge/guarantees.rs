@@ -10,7 +10,7 @@
 //! | 6. Durability | `lost-sample` |
 
 use super::scrapes::Scrapes;
-use super::strictness::GRACE;
+use super::strictness::{GRACE, Standard};
 use super::{About, Report};
 use crate::oracle::{
     ALERTS_UNREACHABLE, COPIES, Expected, FAILOVER, MONITORING_PROBLEM, UNSAVED, milliseconds,
@@ -91,7 +91,7 @@ impl Promise<'_> {
         due < end
     }
 
-    /// Within the budget, even a brief episode that needs a hindered node must be sent or reported before the
+    /// Within the budget, even a brief episode that needs a hindered node should be sent or reported before the
     /// fault ends, if that lasts. Returns whether it has.
     fn check_hindered(
         &self,
@@ -101,7 +101,7 @@ impl Promise<'_> {
     ) -> bool {
         let start = episode.start.max(steady.start);
         let due = start + self.scenario.message_delay_max() + REPORT_DELAY;
-        let is_required = report.strictness.is_exact
+        let is_required = report.strictness.standard != Standard::Guarantees
             && start + self.scenario.route.group_wait + 2 < episode.end
             && due < steady.end
             && self.expected.hindered.contains(start)
@@ -116,7 +116,7 @@ impl Promise<'_> {
                 "by {due} s, {} is told neither of it nor of a problem",
                 self.receiver.name
             );
-            report.fail("silent-problem", self.about, start, detail);
+            report.add("unreported-alert", self.about, start, detail);
         }
         is_required
     }
@@ -190,7 +190,8 @@ impl Promise<'_> {
             })
     }
 
-    fn is_firing(&self, time: u32) -> bool {
+    /// Returns whether the receiver has the alert as firing at `time`.
+    pub(super) fn is_firing(&self, time: u32) -> bool {
         let last = self.mentions.iter().rfind(|(sent, _)| *sent <= time);
         last.is_some_and(|(_, alert)| alert.is_firing)
     }
@@ -354,6 +355,8 @@ pub(super) fn check_history(record: &Record, round: &Round, report: &mut Report<
 
     for scrapes in Scrapes::of_all_targets(scenario, answer) {
         let about = About::other("up", &scrapes.labels).asked_at(round.time);
+        // As in Prometheus, the removal of a target cuts its scrape short.
+        let removed = scenario.interrupting_removal(scrapes.job, scrapes.target);
         // Of two pollers, a query reads one. That must be the one whose poll has succeeded.
         let is_missing = |poll: &&Poll| {
             let margin = milliseconds(scenario.interval) / 2 + 4000;
@@ -365,7 +368,8 @@ pub(super) fn check_history(record: &Record, round: &Round, report: &mut Report<
             };
             let mut nearby = scrapes.up.range(time - margin..time + margin);
             poll.time > 0
-                && poll.time + UNSAVED < round.time
+                && poll.time + scrapes.job.scrape_duration + UNSAVED < round.time
+                && !removed.overlaps(poll.time..poll.time + scrapes.job.scrape_duration + 1)
                 && !nearby.any(|(_, up)| *up == 1.0 || is_down())
         };
         for &Poll { time, node } in record
@@ -373,13 +377,15 @@ pub(super) fn check_history(record: &Record, round: &Round, report: &mut Report<
             .iter()
             .filter(is_missing)
         {
-            let is_saved = is_saved(scenario, node, time..round.finished + 1);
-            let has_copy = has_copy(
-                scenario,
-                &report.strictness.disturbed,
-                node,
-                time..round.time,
-            );
+            let ended = time + scrapes.job.scrape_duration;
+            let is_saved = is_scrape_saved(&scrapes, scenario, node, time..round.finished + 1);
+            let has_copy = !report.strictness.disturbed.overlaps(time..ended)
+                && has_copy(
+                    scenario,
+                    &report.strictness.disturbed,
+                    node,
+                    ended..round.time,
+                );
             let is_reachable = reachable.contains(&node);
             let check = if has_converged && (has_copy || (is_saved && is_reachable)) {
                 "lost-sample"
@@ -406,14 +412,36 @@ pub(super) fn check_history(record: &Record, round: &Round, report: &mut Report<
 fn is_saved(scenario: &Scenario, node: usize, span: Range<u32>) -> bool {
     let mut faults =
         scenario.faults_in(span.start.saturating_sub(FAILOVER)..span.start + UNSAVED + 1);
-    let is_prevented = faults.any(|kind| {
-        let is_of_disk = matches!(
-            kind.node_fault(),
-            Some(NodeFault::DiskFull | NodeFault::DiskHang)
-        );
-        kind.nodes() == [node] && (kind.stops_daemon() || is_of_disk)
-    });
-    !is_prevented && scenario.keeps_disk(node, span)
+    !faults.any(|kind| prevents_saving(kind, node)) && scenario.keeps_disk(node, span)
+}
+
+/// Like [`is_saved`], for a scrape. A node that stops cleanly finishes those that it has begun, if their targets are up.
+fn is_scrape_saved(
+    scrapes: &Scrapes<'_>,
+    scenario: &Scenario,
+    node: usize,
+    span: Range<u32>,
+) -> bool {
+    let Scrapes { job, target, .. } = *scrapes;
+    let is_up = |time: u32| scenario.readings(job, target, time.into()).is_some();
+    let is_finished = |kind: &FaultKind| {
+        kind.node_fault() == Some(NodeFault::Reboot)
+            && scenario.is_running(node, span.start)
+            && is_up(span.start)
+            && is_up(span.start.saturating_sub(scenario.interval))
+    };
+    let saved = span.start + job.scrape_duration + UNSAVED;
+    let mut faults = scenario.faults_in(span.start.saturating_sub(FAILOVER)..saved + 1);
+    !faults.any(|kind| prevents_saving(kind, node) && !is_finished(kind))
+        && scenario.keeps_disk(node, span)
+}
+
+fn prevents_saving(kind: &FaultKind, node: usize) -> bool {
+    let is_of_disk = matches!(
+        kind.node_fault(),
+        Some(NodeFault::DiskFull | NodeFault::DiskHang)
+    );
+    kind.nodes() == [node] && (kind.stops_daemon() || is_of_disk)
 }
 
 /// Returns whether what `node` did at the start of `span` was copied to more nodes than are lost by its end.

@@ -1,17 +1,29 @@
 //! Finds the differences between the record of a run and the oracle.
+//!
+//! Which of them fail the run depends on its faults:
+//!
+//! | Run | Fails on |
+//! | --- | --- |
+//! | Without a failure, or with `is_strict` | Every difference |
+//! | Within the failure budget | A [`Harm`] |
+//! | Beyond it | A broken guarantee, and a difference before the first fault or after the cluster has converged |
 
 mod circumstances;
 mod deadline;
 mod guarantees;
+mod harm;
 mod notifications;
 mod queries;
 mod scrapes;
 mod states;
 mod strictness;
+mod tally;
 #[cfg(test)]
 mod tests;
 mod timeline;
 
+pub use harm::Harm;
+pub use tally::Tally;
 pub use timeline::timeline;
 
 use crate::Scenario;
@@ -21,7 +33,7 @@ use peermon_differences::Difference;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
-use strictness::Strictness;
+use strictness::{Standard, Strictness};
 
 /// The name of these checks in the list of known differences, whichever runner made the record.
 pub const SUITE: &str = "cluster";
@@ -29,7 +41,7 @@ pub const SUITE: &str = "cluster";
 /// The outcome of judging one run.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Findings {
-    /// The differences in order of time. Of those with the same check, subject and circumstances, it has one.
+    /// The differences that fail the run, in order of time. Of those with the same check, subject and circumstances, it has one.
     pub list: Vec<Finding>,
     /// The differences that the promise allows, likewise. They fail no run.
     pub allowed: Vec<Finding>,
@@ -42,6 +54,8 @@ pub struct Findings {
 pub struct Finding {
     /// The check that failed, such as `lost-message`.
     pub check: String,
+    /// The harm that it does, or `None` if the promise makes it best effort.
+    pub harm: Option<Harm>,
     /// The name of the rule or metric, or the query.
     pub subject: String,
     /// The alert or series.
@@ -158,6 +172,8 @@ struct About<'a> {
     inputs: Option<&'a Inputs<'a>>,
     /// When the node was asked, if the finding is about an answer.
     asked: Option<u32>,
+    /// Whether it does no harm, although other failures of its check do.
+    is_harmless: bool,
 }
 
 impl<'a> About<'a> {
@@ -167,6 +183,7 @@ impl<'a> About<'a> {
             labels,
             inputs: None,
             asked: None,
+            is_harmless: false,
         }
     }
 
@@ -183,6 +200,13 @@ impl<'a> About<'a> {
     fn asked_at(self, time: u32) -> About<'a> {
         About {
             asked: Some(time),
+            ..self
+        }
+    }
+
+    fn harmless_if(self, is_harmless: bool) -> About<'a> {
+        About {
+            is_harmless,
             ..self
         }
     }
@@ -215,7 +239,14 @@ impl Report<'_> {
         self.verdict(about, time)
     }
 
+    /// Adds a difference. Within the failure budget, its harm overrules `verdict`.
     fn push(&mut self, verdict: Verdict, check: &str, about: About<'_>, time: u32, detail: String) {
+        let harm = Harm::of(check).filter(|_| !about.is_harmless);
+        let verdict = match (self.strictness.standard, harm) {
+            (Standard::NoHarm, Some(_)) => Verdict::Fails,
+            (Standard::NoHarm, None) => Verdict::Allowed,
+            (Standard::Exact | Standard::Guarantees, _) => verdict,
+        };
         let circumstances = circumstances::of(self.scenario, about, time);
         let list = match verdict {
             Verdict::Fails => &mut self.findings.list,
@@ -228,6 +259,7 @@ impl Report<'_> {
         }) {
             list.push(Finding {
                 check: check.into(),
+                harm,
                 subject: about.subject.into(),
                 labels: about.labels.clone(),
                 time,
@@ -248,11 +280,13 @@ impl Findings {
 impl Finding {
     /// Returns the finding in the terms of the list of known differences.
     pub fn difference(&self) -> Difference {
+        let harm = self.harm.map(|harm| format!(", which is {harm}"));
         let detail = format!(
-            "{} s, {}: {}",
+            "{} s, {}: {}{}",
             self.time,
             format_labels(&self.labels),
-            self.detail
+            self.detail,
+            harm.unwrap_or_default()
         );
         Difference::new(&self.check, &self.circumstances, detail)
     }

@@ -3,6 +3,7 @@
 use super::deadline::Deadline;
 use super::guarantees::{Mention, Promise};
 use super::states::is_plausible;
+use super::strictness::Standard;
 use super::{About, Report};
 use crate::oracle::{Bounds, Expected, FAILOVER, MONITORING_PROBLEM, Oracle};
 use crate::periods::Periods;
@@ -13,6 +14,10 @@ use std::ops::Range;
 
 /// Prometheus gives Alertmanager the new annotations of a firing alert only at this interval, in seconds.
 const RESEND_DELAY: u32 = 60;
+/// A message that is at most this many seconds beyond its deadline is late, and not lost.
+const LATE_MAX: u32 = 120;
+/// A crash can cost a scrape, so a shorter window can be left without the two samples that a rate needs.
+const WINDOW_INTERVALS_MIN: u32 = 4;
 
 /// `problems` has, for each receiver, when it knows that some alerts cannot be evaluated or sent.
 pub(super) fn check(
@@ -54,6 +59,7 @@ pub(super) fn check(
                     problems,
                 };
                 let judged = delivery.check(report).or(&promise.check(report));
+                delivery.check_pages(&promise, report);
 
                 let coverage = &mut report.findings.coverage.episodes;
                 for episode in expected.episodes.spans() {
@@ -156,6 +162,8 @@ struct Delivery<'a> {
     deadline: Deadline,
     /// The same without the outages of the receiver, during which the senders still hear of an end.
     hearing: Deadline,
+    /// When no node that knows the alert's state can tell the receiver.
+    undeliverable: Periods,
 }
 
 impl<'a> Delivery<'a> {
@@ -176,8 +184,9 @@ impl<'a> Delivery<'a> {
             .filter(|inhibition| inhibition.target == expected.rule.name)
         {
             for (other, source) in &oracle.alerts {
+                let mut equal = inhibition.equal.iter();
                 if source.rule.name == inhibition.source
-                    && other.get("instance") == labels.get("instance")
+                    && equal.all(|name| other.get(name) == labels.get(name))
                 {
                     muted.must = muted.must.or(&source.firing.must);
                     muted.may = muted.may.or(&source.firing.may);
@@ -186,10 +195,8 @@ impl<'a> Delivery<'a> {
         }
 
         let allowed = scenario.message_delay_max();
-        let pauses = scenario
-            .undeliverable(&expected.inputs, receiver)
-            .or(&expected.hindered)
-            .or(&expected.unknown);
+        let undeliverable = scenario.undeliverable(&expected.inputs, receiver);
+        let pauses = undeliverable.or(&expected.hindered).or(&expected.unknown);
         let unheard = pauses
             .and(&scenario.during(|kind| kind.moves_work() || kind.hinders_calls()))
             .or(&expected.unknown);
@@ -203,6 +210,7 @@ impl<'a> Delivery<'a> {
             muted,
             deadline,
             hearing: Deadline::new(allowed, scenario.interval, &unheard),
+            undeliverable,
         }
     }
 
@@ -219,7 +227,7 @@ impl<'a> Delivery<'a> {
         {
             for span in owed
                 .iter()
-                .filter(|span| episode.contains(&span.start) && self.is_owed(span))
+                .filter(|span| episode.contains(&span.start) && self.is_owed(&episode, span))
             {
                 if report.strictness.applies(self.about, span.start) {
                     judged.insert(span.clone());
@@ -233,10 +241,37 @@ impl<'a> Delivery<'a> {
         judged
     }
 
-    /// Alertmanager sends no alert that ends within the group wait, or is muted when its group is sent.
-    fn is_owed(&self, span: &Range<u32>) -> bool {
+    /// Reports each `lost-page`: a condition has lasted for twice its `for`, the message's deadline and
+    /// [`LATE_MAX`], and neither it nor a fault of monitoring is paged. Hindered calls are no excuse.
+    fn check_pages(&self, promise: &Promise<'_>, report: &mut Report<'_>) {
+        if report.strictness.standard == Standard::Guarantees {
+            return;
+        }
+        let allowed = self.scenario.message_delay_max() + LATE_MAX;
+        let deadline = Deadline::new(allowed, 0, &self.undeliverable);
+        let pageable = self.expected.condition.without(&self.muted.may);
+        for span in pageable.without(&self.expected.unreadable).spans() {
+            let due = deadline.due(span.start + 2 * self.expected.rule.hold);
+            let is_page =
+                |(time, alert): &Mention<'_>| alert.is_firing && (span.start..=due).contains(time);
+            let is_paged = promise.is_firing(due)
+                || self.mentions.iter().any(is_page)
+                || promise.problems.overlaps(span.start..due + 1);
+            if due < span.end && !is_paged {
+                let detail = format!(
+                    "by {due} s, {} is told neither of its condition nor of a problem",
+                    self.receiver
+                );
+                report.add("lost-page", self.about, span.start, detail);
+            }
+        }
+    }
+
+    /// Alertmanager sends no alert that ends within the group wait, or is muted whenever its group is sent.
+    fn is_owed(&self, episode: &Range<u32>, span: &Range<u32>) -> bool {
         let due = self.deadline.due(span.start);
-        let was_muted = self.muted.may.contains(span.start.saturating_sub(1));
+        let before = episode.start.min(span.start.saturating_sub(1))..span.start;
+        let was_muted = self.muted.may.overlaps(before);
         span.end - span.start > self.scenario.route.group_wait + 2
             && due <= self.scenario.duration
             && !self.muted.may.overlaps(span.start..due)
@@ -320,10 +355,14 @@ impl<'a> Delivery<'a> {
         }
 
         let receiver = self.receiver;
-        let (check, text) = match self.mentions[page..]
+        let resolution = self.mentions[page..]
             .iter()
-            .find(|(_, alert)| !alert.is_firing)
-        {
+            .find(|(_, alert)| !alert.is_firing);
+        let rest = episode.end..self.scenario.duration;
+        let may_be_put_right = resolution.is_some()
+            || self.expected.firing.may.overlaps(rest)
+            || self.deadline.due(due) + LATE_MAX > self.scenario.duration;
+        let (check, text) = match resolution {
             Some((time, _)) if *time <= due => return,
             Some((time, _)) if !self.expected.firing.may.overlaps(episode.end..*time) => (
                 "late-resolution",
@@ -336,7 +375,7 @@ impl<'a> Delivery<'a> {
         };
         report.add(
             check,
-            self.about,
+            self.about.harmless_if(may_be_put_right),
             episode.end,
             format!("it has ended, but {text}"),
         );
@@ -372,18 +411,24 @@ impl<'a> Delivery<'a> {
             let shown = self.deadline.shown_at(time);
             let recent =
                 time.saturating_sub(self.scenario.lateness_max())..time + self.scenario.interval;
+            let start = alert.starts_at.clamp(0, time.into()) as u32;
+            // Each check comes with whether this case of it does harm.
             let check = if !may.overlaps(shown.clone()) {
-                (!is_open).then_some("false-message")
+                // If its condition never held, it is also an `invented-message`.
+                (!is_open).then_some(("false-message", false))
+            } else if !alert.is_firing && self.has_lasted(start, &shown) {
+                Some(("false-resolution", self.has_long_windows()))
             } else if !alert.is_firing {
-                must.covers(shown).then_some("false-resolution")
+                must.covers(shown).then_some(("false-resolution", false))
             } else if !is_open && !may.overlaps(self.hearing.shown_at(time)) {
-                Some("stale-message")
-            } else if self.muted.must.covers(recent) {
-                Some("muted-message")
+                Some(("stale-message", false))
+            } else if self.muted.must.covers(recent.clone()) {
+                let before = start.saturating_sub(self.scenario.lateness_max());
+                Some(("muted-message", self.muted.must.covers(before..recent.end)))
             } else {
-                (!self.has_right_value(alert, &shown)).then_some("annotation")
+                (!self.has_right_value(alert, &shown)).then_some(("annotation", false))
             };
-            if let Some(check) = check {
+            if let Some((check, is_harm)) = check {
                 let status = if alert.is_firing {
                     "firing"
                 } else {
@@ -397,7 +442,7 @@ impl<'a> Delivery<'a> {
                 report.push(
                     verdict,
                     check,
-                    self.about,
+                    self.about.harmless_if(!is_harm),
                     time,
                     format!(
                         "{} is told that it is {status}, with {:?}",
@@ -407,6 +452,22 @@ impl<'a> Delivery<'a> {
             }
             is_open = alert.is_firing;
         }
+    }
+
+    /// Returns whether the episode that began at `start` has gone on throughout `shown`. Hindered calls may delay its
+    /// end, but must not cause one.
+    fn has_lasted(&self, start: u32, shown: &Range<u32>) -> bool {
+        // The slowest of the oracle's servers can begin this much later.
+        let margin = self.scenario.lateness_max() + self.scenario.interval;
+        let certain = shown.start.max(start + margin)..shown.end;
+        !certain.is_empty()
+            && self.expected.firing.may.covers(start + margin..shown.end)
+            && self.expected.open.covers(certain)
+    }
+
+    fn has_long_windows(&self) -> bool {
+        let window = self.expected.inputs.window;
+        window == 0 || window >= WINDOW_INTERVALS_MIN * self.scenario.interval
     }
 
     fn has_right_value(&self, alert: &NotifiedAlert, shown: &Range<u32>) -> bool {

@@ -51,10 +51,9 @@ pub(super) fn check(oracle: &Oracle<'_>, round: &Round, report: &mut Report<'_>)
         .into_iter()
         .filter(|reading| reading.error.is_none())
     {
-        let may_be_partial = scenario.may_be_partial(round, reading);
         let mut by_end = Vec::from_iter(ends.iter().map(|end| (*end, Store::default())));
         for scrapes in Scrapes::of_all_targets(scenario, reading) {
-            is_complete &= scrapes.check(round, questions[0].end, may_be_partial, report);
+            is_complete &= scrapes.check(round, reading, questions[0].end, report);
             for (end, store) in &mut by_end {
                 scrapes.add_to(store, scenario, *end);
             }
@@ -128,7 +127,9 @@ impl Comparison<'_> {
                     "asked at {asked} s for {expr}, node {node} has {actual:?} instead of {expected:?}, with the warnings {warnings:?}"
                 );
                 // A complete answer must follow from the node's samples, whatever has failed.
-                let about = About::other(expr, labels).asked_at(asked);
+                let about = About::other(expr, labels)
+                    .asked_at(asked)
+                    .harmless_if(check == "missing-series" && !warnings.is_empty());
                 if self.may_be_partial {
                     report.add(check, about, second(time), detail);
                 } else {

@@ -82,17 +82,18 @@ impl<'a> Scrapes<'a> {
     pub(super) fn check(
         &self,
         round: &Round,
+        answer: &Answer,
         end: i64,
-        may_be_partial: bool,
         report: &mut Report<'_>,
     ) -> bool {
         let scenario = report.scenario;
         let about = About::other("up", &self.labels).asked_at(round.time);
+        let may_be_partial = scenario.may_be_partial(round, answer);
         let asked = format!("asked at {} s, node {}", round.time, round.node);
         let removed = scenario.removal(self.job, self.target);
         let irregular = scenario
             .lost_scrapes(self.job, self.target)
-            .or(&removed.may);
+            .or(&removed.may.widen(self.job.scrape_duration, 0));
         let has_clock_error = scenario
             .faults
             .iter()
@@ -111,7 +112,7 @@ impl<'a> Scrapes<'a> {
                 if !may_be_partial {
                     report.add(
                         "missing-scrape",
-                        about,
+                        about.harmless_if(!answer.warnings.is_empty()),
                         second(previous),
                         format!("{asked} answers with a gap of {gap} ms in `up`"),
                     );

@@ -311,6 +311,10 @@ impl History<'_> {
         };
         let detail = format!("asked at {asked} s, node {node} {text}, {warning} a warning");
         let about = About::rule(self.oracle, labels).asked_at(asked);
+        let mut records = report.scenario.records.iter();
+        let is_recorded = records.any(|rule| rule.name == about.subject);
+        let is_declared = check == "missing-sample" && !self.answer.warnings.is_empty();
+        let about = about.harmless_if(is_recorded || is_declared);
         report.push(
             report.verdict_on_result(about, second(time)),
             check,

@@ -7,9 +7,19 @@ use crate::periods::Periods;
 /// The seconds that a cluster gets after overlapping failures, besides the rule's past and the time for a message.
 pub(super) const GRACE: u32 = 300;
 
+/// What a run is held to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Standard {
+    /// Nothing fails in it, or its scenario is strict. No difference is allowed.
+    Exact,
+    /// It is within the failure budget.
+    NoHarm,
+    /// It is beyond the failure budget.
+    Guarantees,
+}
+
 pub(super) struct Strictness {
-    /// Whether the strict checks apply to the whole run.
-    pub(super) is_exact: bool,
+    pub(super) standard: Standard,
     pub(super) disturbed: Periods,
     /// The messages about earlier events are due before the first fault.
     calm_until: u32,
@@ -22,8 +32,17 @@ impl Strictness {
         let disturbed = scenario.disturbed();
         let first = scenario.faults.iter().map(|fault| fault.at).min();
         let last = disturbed.spans().last().map_or(0, |span| span.end);
+        let standard = if scenario.is_strict {
+            Standard::Exact
+        } else if !scenario.is_within_budget() {
+            Standard::Guarantees
+        } else if disturbed.spans().is_empty() {
+            Standard::Exact
+        } else {
+            Standard::NoHarm
+        };
         Strictness {
-            is_exact: scenario.is_strict || scenario.is_within_budget(),
+            standard,
             disturbed,
             calm_until: first
                 .unwrap_or(0)
@@ -36,7 +55,7 @@ impl Strictness {
     /// fault and after the cluster has converged.
     pub(super) fn applies(&self, about: About<'_>, time: u32) -> bool {
         let past = about.inputs.map_or(0, |inputs| inputs.past);
-        self.is_exact
+        self.standard != Standard::Guarantees
             || about.asked.unwrap_or(time) < self.calm_until
             || time >= self.converged + past
     }

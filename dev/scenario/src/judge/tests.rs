@@ -26,6 +26,7 @@ const SCENARIO: &str = r#"
 "#;
 const RECEIVER_DOWN: &str =
     r#"{ at = 30, seconds = 55, kind = "receiver-down", receiver = "pager" }"#;
+const REBOOT: &str = r#"{ at = 500, seconds = 30, kind = "node", node = 3, fault = "reboot" }"#;
 const NODE_KILLED: &str = r#"{ at = 100, seconds = 100, kind = "node", node = 3, fault = "kill" }"#;
 
 /// The answer to the query, and the smallest of its five terms.
@@ -252,10 +253,169 @@ fn answer_without_the_samples_of_a_dead_server_must_warn() {
     });
 }
 
-/// Checks what is found in a correct record after `change`. `fault` is a TOML table, or empty.
+#[test]
+fn within_the_budget_a_late_or_repeated_message_is_only_counted() {
+    let sent = [(150, FIRING), (160, FIRING), (860, RESOLVED)];
+    let findings = judge_long_alert(REBOOT, "", |record| record.notifications = messages(&sent));
+    assert_eq!(harms(&findings), []);
+
+    let mut tally = Tally::default();
+    tally.add(&findings);
+    let expected = "3 best-effort differences in 1 episodes
+  duplicate-message      1, or 1000.0 in 1,000 episodes
+  late-message           1, or 1000.0 in 1,000 episodes
+  late-resolution        1, or 1000.0 in 1,000 episodes";
+    assert_eq!(tally.to_string(), expected);
+}
+
+#[test]
+fn without_a_failure_a_harmless_difference_fails() {
+    let sent = [(150, FIRING), (802, RESOLVED)];
+    let findings = judge_long_alert("", "", |record| record.notifications = messages(&sent));
+    assert_eq!(harms(&findings), [None]);
+}
+
+#[test]
+fn lost_false_and_unresolved_pages_are_harm() {
+    let check = |sent: &[(u32, bool)], harm| {
+        let findings = judge_long_alert(REBOOT, "", |record| record.notifications = messages(sent));
+        assert_eq!(harms(&findings), [Some(harm)], "{:#?}", findings.list);
+    };
+    check(&[(200, FIRING), (802, RESOLVED)], Harm::LostPage);
+    check(&[(32, FIRING), (802, RESOLVED)], Harm::FalsePage);
+    check(&[(42, FIRING)], Harm::WrongResolution);
+    let interrupted = [
+        (42, FIRING),
+        (300, RESOLVED),
+        (310, FIRING),
+        (802, RESOLVED),
+    ];
+    check(&interrupted, Harm::WrongResolution);
+}
+
+#[test]
+fn page_is_false_only_if_it_was_silenced_from_the_start() {
+    for (at, expected) in [(5, &[Some(Harm::FalsePage)][..]), (50, &[])] {
+        let silence =
+            format!(r#"{{ at = {at}, seconds = 900, kind = "silence", rule = "Backup" }}"#);
+        let findings = judge_long_alert(&format!("{silence}, {REBOOT}"), "", |record| {
+            record.notifications = messages(&[(100, FIRING), (802, RESOLVED)]);
+        });
+        assert_eq!(harms(&findings), expected);
+    }
+}
+
+#[test]
+fn alert_is_not_owed_if_a_silence_hides_its_start_and_it_ends_before_the_next_message() {
+    let silence = r#"fault = [{ at = 5, seconds = 33, kind = "silence", rule = "Backup" }]"#;
+    let text = SCENARIO
+        .replace("interval = 2\n", "interval = 15\n")
+        .replace("group_interval = 1", "group_interval = 300")
+        .replace("duration = 121", "duration = 601");
+    let scenario = Scenario::parse(&format!("{silence}\n{text}")).unwrap();
+    check_record(&scenario, &Record::default(), &[]);
+}
+
+#[test]
+fn false_resolution_is_harmless_only_if_a_window_is_short() {
+    let sent = [
+        (42, FIRING),
+        (300, RESOLVED),
+        (310, FIRING),
+        (810, RESOLVED),
+    ];
+    for (window, expected) in [(6, &[][..]), (8, &[Some(Harm::WrongResolution)])] {
+        let expr = format!("max_over_time(backup[{window}s]) > 0");
+        let findings = judge_long_alert(REBOOT, &expr, |record| {
+            record.notifications = messages(&sent);
+        });
+        assert_eq!(harms(&findings), expected);
+    }
+}
+
+#[test]
+fn hanging_calls_excuse_neither_a_false_resolution_nor_a_lost_page() {
+    let check = |at: u32, sent: &[(u32, bool)], harm| {
+        let fault = format!(
+            r#"{{ at = {at}, seconds = 250, kind = "node", node = 3, fault = "hanging-calls" }}"#
+        );
+        let findings = judge_long_alert(&fault, "sum by (job) (backup) > 0", |record| {
+            record.notifications = messages(sent);
+            for notification in &mut record.notifications {
+                notification.alerts[0].labels.remove("instance");
+            }
+        });
+        assert_eq!(harms(&findings), [Some(harm)], "{:#?}", findings.list);
+    };
+    let interrupted = [
+        (42, FIRING),
+        (300, RESOLVED),
+        (310, FIRING),
+        (802, RESOLVED),
+    ];
+    check(200, &interrupted, Harm::WrongResolution);
+    check(30, &[(285, FIRING), (802, RESOLVED)], Harm::LostPage);
+}
+
+#[test]
+fn scrape_that_a_reboot_cuts_short_is_lost_data() {
+    for (fault, expected) in [("reboot", &[Some(Harm::LostData)][..]), ("crash", &[])] {
+        let findings = judge_long_alert(&REBOOT.replace("reboot", fault), "", |record| {
+            record.add_poll("/app/2", 3, 499);
+            for index in SCRAPES {
+                for points in answer(record, index).series.values_mut() {
+                    points.retain(|time, _| !(494_000..506_000).contains(time));
+                }
+            }
+        });
+        let harms = harms(&findings);
+        let lost = harms.iter().filter(|harm| **harm == Some(Harm::LostData));
+        assert_eq!(Vec::from_iter(lost.copied()), expected);
+    }
+}
+
+#[test]
+fn rule_sees_a_slow_scrape_only_when_it_ends() {
+    let start = |seconds: u32| {
+        let text = SCENARIO.replace("interval = 2", "interval = 10").replace(
+            "targets = 5",
+            &format!("targets = 5\nscrape_duration = {seconds}"),
+        );
+        let scenario = Scenario::parse(&text).unwrap();
+        let oracle = Oracle::new(&scenario, &Record::default());
+        oracle.alerts[&alert()].firing.may.spans()[0].start
+    };
+    assert!(start(0) < 42 && start(8) >= 48);
+}
+
+/// Judges a correct record after `change`. Its alert fires from 40 to 800 s, and has `expr` unless that is empty.
+fn judge_long_alert(faults: &str, expr: &str, change: impl FnOnce(&mut Record)) -> Findings {
+    let text = SCENARIO
+        .replace("duration = 121", "duration = 1001")
+        .replace("seconds = 40", "seconds = 760");
+    let mut scenario = Scenario::parse(&format!("fault = [{faults}]\n{text}")).unwrap();
+    if !expr.is_empty() {
+        scenario.alerts[0].expr = expr.into();
+    }
+    let mut record = correct_record(&scenario);
+    record.notifications = messages(&[(42, FIRING), (802, RESOLVED)]);
+    for points in answer(&mut record, ALERTS).series.values_mut() {
+        points.extend((40_500..800_000).step_by(2000).map(|time| (time, 1.0)));
+    }
+    change(&mut record);
+    findings(&scenario, &record)
+}
+
+fn harms(findings: &Findings) -> Vec<Option<Harm>> {
+    let harms = findings.list.iter().map(|finding| finding.harm);
+    BTreeSet::from_iter(harms).into_iter().collect()
+}
+
+/// Checks what is found in a correct record after `change`, whether it does harm or not. `fault` is a TOML table, or empty.
 #[track_caller]
 fn check(fault: &str, expected: &[&str], change: impl FnOnce(&mut Record)) {
-    let scenario = Scenario::parse(&format!("fault = [{fault}]\n{SCENARIO}")).unwrap();
+    let mut scenario = Scenario::parse(&format!("fault = [{fault}]\n{SCENARIO}")).unwrap();
+    scenario.is_strict = scenario.is_within_budget();
     let mut record = correct_record(&scenario);
     change(&mut record);
     check_record(&scenario, &record, expected);

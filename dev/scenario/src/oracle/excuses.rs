@@ -42,10 +42,18 @@ impl Scenario {
             let is_sudden =
                 fault.kind.stops_daemon() && fault.kind.node_fault() != Some(NodeFault::Reboot);
             if is_sudden || fault.kind.is_partition() {
-                lost.insert(fault.at.saturating_sub(UNSAVED)..fault.at);
+                lost.insert(fault.at.saturating_sub(job.scrape_duration + UNSAVED)..fault.at);
             }
         }
         lost
+    }
+
+    /// Returns when the removal of a target can cut a scrape short, as it does in Prometheus.
+    pub(crate) fn interrupting_removal(&self, job: &Job, target: usize) -> Periods {
+        match job.scrape_duration {
+            0 => Periods::none(self.duration),
+            _ => self.removal(job, target).may,
+        }
     }
 
     /// Returns when a change of the settings is in force on all running nodes, and on any of them.
@@ -136,8 +144,8 @@ impl Scenario {
         needed
     }
 
-    /// Returns when no node can have all samples that a rule needs. Its state is then unknown.
-    pub(super) fn unknown(&self, inputs: &Inputs<'_>, hindered: &Periods) -> Periods {
+    /// Returns when no node can have all samples that a rule needs, even if calls work.
+    pub(super) fn unreadable(&self, inputs: &Inputs<'_>) -> Periods {
         let mut unknown = self.when(|time| {
             !self
                 .all_nodes()
@@ -146,9 +154,6 @@ impl Scenario {
         if inputs.targets.len() > 1 {
             let disk_hangs = self.during(|kind| kind.node_fault() == Some(NodeFault::DiskHang));
             unknown = unknown.or(&disk_hangs);
-        }
-        if inputs.spans_nodes() {
-            unknown = unknown.or(hindered);
         }
         if inputs.past > 0 && !inputs.features.contains("local") {
             unknown = unknown.or(&self.lost_past(inputs.window));

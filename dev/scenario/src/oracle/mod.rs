@@ -47,8 +47,14 @@ pub(crate) struct Expected<'a> {
     pub(crate) active: Bounds,
     /// When it fires on a server that loses nothing.
     pub(crate) episodes: Periods,
-    /// When no node can know its state.
+    /// When no node can read all samples that it needs, even if calls work.
+    pub(crate) unreadable: Periods,
+    /// When no node can know its state: it is `unreadable`, or spans nodes and is `hindered`.
     pub(crate) unknown: Periods,
+    /// When it must fire, unless hindered calls have kept it from starting.
+    pub(crate) open: Periods,
+    /// When its condition holds on all servers.
+    pub(crate) condition: Periods,
     /// When it needs a node whose calls are hindered.
     pub(crate) hindered: Periods,
     /// When it fires on all servers, whether or not a node can know that.
@@ -198,7 +204,7 @@ impl Server {
             end: milliseconds(scenario.duration),
             range: Some((milliseconds(self.phase), milliseconds(scenario.interval))),
         };
-        self.store.answer(&question).unwrap_or_default()
+        self.store.answer_live(&question).unwrap_or_default()
     }
 
     /// Returns when an alert is active, and when it fires. `next` is one evaluation.
@@ -245,6 +251,8 @@ fn scrapes<'a>(
         let second = time.max(0) as u32;
         if removed.contains(second) {
             scrapes.insert(time * 1000, Scrape::Removed);
+        } else if scraping != Scraping::Complete && removed.contains(second + job.scrape_duration) {
+            // The removal cuts this scrape short.
         } else if is_lossy && job.name != NODE_JOB && cut_off.contains(second) {
             scrapes.insert(time * 1000, Scrape::Failed);
         } else if time < 0 || !lost.as_ref().is_some_and(|lost| lost.contains(second)) {
@@ -278,13 +286,21 @@ fn expectations<'a>(
     for labels in all_labels {
         let inputs = Inputs::of(scenario, rule, &labels);
         let hindered = scenario.hindered(&inputs, record);
+        let unreadable = scenario.unreadable(&inputs);
+        let unknown = match inputs.spans_nodes() {
+            true => unreadable.or(&hindered.widen(0, FAILOVER)),
+            false => unreadable.clone(),
+        };
         let undecided = Bounds {
             must: Periods::when(scenario.duration, |_| true),
             may: Periods::none(scenario.duration),
         };
         let mut expected = Expected {
             rule: rule.clone(),
-            unknown: scenario.unknown(&inputs, &hindered),
+            unreadable,
+            unknown,
+            open: undecided.must.clone(),
+            condition: undecided.must.clone(),
             hindered,
             certain: undecided.must.clone(),
             inputs,
@@ -342,21 +358,26 @@ impl Expected<'_> {
                 });
         }
 
-        let (_, firing) = server.follow(scenario, |state, time| match removed.may.contains(time) {
-            true => State::Inactive,
-            false => strict.next(state, time, holds(time)),
-        });
-        self.certain = self.certain.and(&firing).without(&removed.may);
+        // Returns when the alert is active and fires, if it begins afresh after each `pause`.
+        let outside = |life: Life, pause: &Periods| {
+            let pause = pause.or(&removed.may);
+            let (active, firing) =
+                server.follow(scenario, |state, time| match pause.contains(time) {
+                    true => State::Inactive,
+                    false => life.next(state, time, holds(time)),
+                });
+            (active.without(&pause), firing.without(&pause))
+        };
+        let never = Periods::none(scenario.duration);
+        self.condition = self.condition.and(&outside(Life::default(), &never).1);
+        self.certain = self.certain.and(&outside(strict, &never).1);
+        let unreadable = self.unreadable.widen(0, interval);
+        self.open = self.open.and(&outside(strict, &unreadable).1);
 
         let unknown = self.unknown.widen(0, interval);
-        let not_required = unknown.or(&removed.may);
-        let (active, firing) =
-            server.follow(scenario, |state, time| match not_required.contains(time) {
-                true => State::Inactive,
-                false => strict.next(state, time, holds(time)),
-            });
-        self.active.must = self.active.must.and(&active).without(&not_required);
-        self.firing.must = self.firing.must.and(&firing).without(&not_required);
+        let (active, firing) = outside(strict, &unknown);
+        self.active.must = self.active.must.and(&active);
+        self.firing.must = self.firing.must.and(&firing);
 
         let (active, firing) =
             server.follow(scenario, |state, time| match removed.must.contains(time) {

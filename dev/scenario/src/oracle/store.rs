@@ -15,16 +15,32 @@ use std::collections::BTreeMap;
 pub(crate) type Matrix = BTreeMap<Labels, Points>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Store(BTreeMap<LabelSet, Vec<Sample>>);
+pub(crate) struct Store(BTreeMap<LabelSet, Stored>);
 
-impl Storage for Store {
+#[derive(Debug, Default)]
+struct Stored {
+    samples: Vec<Sample>,
+    /// How long after its time each sample is stored. A sample has the time at which its scrape began.
+    delay: i64,
+}
+
+/// The samples that a store has at `time`.
+struct Past<'a> {
+    store: &'a Store,
+    time: i64,
+}
+
+impl Storage for Past<'_> {
     fn select(&self, read: &Read, visit: &mut Visitor<'_>) -> Result<(), Error> {
-        let mut selected = self
-            .0
-            .iter()
-            .filter(|(labels, _)| read.selector.matches_labels(labels));
-        selected.try_for_each(|(labels, samples)| {
-            visit(StoredSeries::new(labels.clone(), samples.clone()))
+        let all = self.store.0.iter();
+        let mut selected = all.filter(|(labels, _)| read.selector.matches_labels(labels));
+        selected.try_for_each(|(labels, Stored { samples, delay })| {
+            let end = samples.partition_point(|sample| sample.time <= self.time - delay);
+            let start = samples[..end].partition_point(|sample| sample.time < read.start);
+            visit(StoredSeries::new(
+                labels.clone(),
+                samples[start..end].into(),
+            ))
         })
     }
 }
@@ -82,7 +98,8 @@ impl Store {
                 ("job", &job.name),
                 ("instance", &instance),
             ]);
-            self.add_series(&labels.collect(), points, &times);
+            let delay = super::milliseconds(job.scrape_duration);
+            self.add_series(&labels.collect(), points, &times, delay);
         }
     }
 
@@ -93,30 +110,58 @@ impl Store {
             let labels = labels
                 .iter()
                 .map(|(name, text)| (name.as_str(), text.as_str()));
-            self.add_series(&labels.collect(), &points, times);
+            self.add_series(&labels.collect(), &points, times, 0);
         }
     }
 
-    fn add_series(&mut self, labels: &LabelSet, points: &Points, times: &[i64]) {
-        let samples = self.0.entry(labels.clone()).or_default();
+    fn add_series(&mut self, labels: &LabelSet, points: &Points, times: &[i64], delay: i64) {
+        let stored = self.0.entry(labels.clone()).or_default();
+        stored.delay = delay;
         let mut exists = false;
         for &time in times {
             let value = points.get(&time).copied();
             if let Some(value) = value.or(exists.then_some(STALE)) {
-                samples.push(Sample { time, value });
+                stored.samples.push(Sample { time, value });
             }
             exists = value.is_some();
         }
     }
 
+    /// Answers `question` after all scrapes have ended.
     pub(crate) fn answer(&self, question: &Question) -> Result<Matrix, Error> {
         let grid = match question.range {
             Some((start, step)) => Grid::range(start, question.end, step)?,
             None => Grid::instant(question.end)?,
         };
-        let answer = Query::parse(&question.expr)?.evaluate(grid, self, &FixedBudget::default())?;
-
         let mut matrix = Matrix::new();
+        self.evaluate(&Query::parse(&question.expr)?, grid, i64::MAX, &mut matrix)?;
+        Ok(matrix)
+    }
+
+    /// Answers each step of `question` at its own time, as a rule does. It lacks the scrapes that are then under way.
+    pub(crate) fn answer_live(&self, question: &Question) -> Result<Matrix, Error> {
+        let has_delay = self.0.values().any(|stored| stored.delay > 0);
+        let Some((start, step)) = question.range.filter(|_| has_delay) else {
+            return self.answer(question);
+        };
+        let query = Query::parse(&question.expr)?;
+        let mut matrix = Matrix::new();
+        for time in (start..=question.end).step_by(step as usize) {
+            self.evaluate(&query, Grid::instant(time)?, time, &mut matrix)?;
+        }
+        Ok(matrix)
+    }
+
+    /// Adds the result of `query` to `matrix`, from the samples that are stored by `time`.
+    fn evaluate(
+        &self,
+        query: &Query,
+        grid: Grid,
+        time: i64,
+        matrix: &mut Matrix,
+    ) -> Result<(), Error> {
+        let past = Past { store: self, time };
+        let answer = query.evaluate(grid, &past, &FixedBudget::default())?;
         for series in answer.value.into_series() {
             let labels = series
                 .labels
@@ -126,8 +171,8 @@ impl Store {
                 .samples
                 .iter()
                 .map(|sample| (sample.time, sample.value));
-            matrix.insert(labels.collect(), points.collect());
+            matrix.entry(labels.collect()).or_default().extend(points);
         }
-        Ok(matrix)
+        Ok(())
     }
 }

@@ -26,7 +26,7 @@ Examples:
   peermon-simulate generate --seeds 7 >scenario.toml"
 )]
 enum Command {
-    /// Run scenarios, and fail on a difference that is not in dev/differences/known.toml
+    /// Run scenarios, fail on harm, and count the differences that are best effort
     Run(suite::Args),
     /// Shrink a scenario to what one difference needs, and print it with a timeline
     Explain(explain::Args),

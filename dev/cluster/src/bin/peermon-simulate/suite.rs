@@ -5,8 +5,8 @@ use crate::explain;
 use anyhow::{Result, bail, ensure};
 use parking_lot::Mutex;
 use peermon_differences::List;
-use peermon_scenario::judge::{self, Coverage, Finding, SUITE};
-use std::collections::BTreeMap;
+use peermon_scenario::judge::{self, Coverage, Finding, Harm, SUITE, Tally};
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 use std::time::Instant;
 
@@ -35,6 +35,10 @@ struct Summary {
     coverage: Coverage,
     /// That of the scenarios within the failure budget. In the others, brief episodes may be lost.
     within_budget: Coverage,
+    /// The differences of the scenarios within the failure budget that do no harm.
+    best_effort: Tally,
+    /// The number of cases that failed with each harm.
+    harms: BTreeMap<Harm, usize>,
     /// The number of cases that showed each known difference.
     known: BTreeMap<String, usize>,
     /// The indices of the failed cases, with their first new difference.
@@ -65,6 +69,8 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let Summary {
         coverage,
         within_budget,
+        best_effort,
+        harms,
         known,
         failed,
     } = summary.into_inner();
@@ -73,9 +79,13 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         cases.len() - failed.len(),
         failed.len()
     );
+    for (harm, count) in harms {
+        println!("  {harm}: in {count}");
+    }
     for (id, count) in known {
         println!("  known difference {id}: in {count}");
     }
+    println!("Within the failure budget: {best_effort}");
     let first = failed
         .iter()
         .find_map(|(index, finding)| Some((&cases[*index], finding.clone()?)));
@@ -134,6 +144,10 @@ fn check(
     }
     if case.scenario.is_within_budget() {
         summary.within_budget += findings.coverage;
+        summary.best_effort.add(&findings);
+    }
+    for harm in BTreeSet::from_iter(findings.list.iter().filter_map(|finding| finding.harm)) {
+        *summary.harms.entry(harm).or_default() += 1;
     }
     summary.coverage += findings.coverage;
     match list.judge(SUITE, &case.name, &differences) {
