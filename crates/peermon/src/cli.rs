@@ -4,11 +4,8 @@
 // of the command.
 
 use crate::Failure;
-use crate::clock::{End, parse_end, parse_time};
-use crate::duration::parse_seconds;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::error::ErrorKind;
-use peermon_model::Timestamp;
 use peermon_model::input::{self, InputError, LabelNames};
 use peermon_model::units::parse_duration;
 use serde::de::DeserializeOwned;
@@ -16,6 +13,8 @@ use std::ffi::{OsStr, OsString};
 use std::fmt::Display;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+
+pub(crate) use peermon_terminal::period::{PeriodArgs, StartArgs};
 
 /// Global options for connecting to the daemon.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -72,42 +71,6 @@ pub(crate) struct NodesArg {
     /// Node name, node set or group [default: all]
     #[arg(id = "nodes", long = "nodes", short = 'w', value_name = "SET")]
     pub(crate) set: Option<String>,
-}
-
-// The start of a past period.
-#[derive(clap::Args, Clone, Copy, Debug, Default)]
-#[group(id = "start", multiple = false)]
-pub(crate) struct StartArgs {
-    /// Length of the period, such as 10m or 2d
-    #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
-    pub(crate) last: Option<f64>,
-    /// Start of the period: 03:00, 'yesterday 22:00', '2026-01-31 03:00' or 2h (ago)
-    #[arg(long, visible_alias = "from", value_name = "TIME", value_parser = parse_time)]
-    pub(crate) since: Option<Timestamp>,
-}
-
-// A past period.
-#[derive(clap::Args, Clone, Copy, Debug, Default)]
-pub(crate) struct PeriodArgs {
-    #[command(flatten)]
-    pub(crate) start: StartArgs,
-    /// End of the period [default: now]
-    #[arg(long, visible_alias = "to", value_name = "TIME", value_parser = parse_end)]
-    until: Option<End>,
-}
-
-impl PeriodArgs {
-    /// Returns the end of the period, or `None` if it lasts until now.
-    pub(crate) fn end(self) -> Option<Timestamp> {
-        self.until?.resolve(self.start.since)
-    }
-}
-
-impl StartArgs {
-    /// Returns `--last`, or `default` seconds if the start was not given in either way.
-    pub(crate) fn last_or(self, default: f64) -> Option<f64> {
-        self.last.or(self.since.is_none().then_some(default))
-    }
 }
 
 // The end of a stream.

@@ -5,15 +5,12 @@
 
 mod claiming;
 mod cli;
-mod clock;
 mod commands;
 mod connect;
 #[cfg(feature = "dns")]
 mod dns_server;
-mod duration;
 mod each_node;
 mod edits;
-mod failure;
 mod features;
 #[cfg(all(test, feature = "updates", feature = "wasm"))]
 mod frozen;
@@ -22,7 +19,6 @@ mod group;
 mod hosts;
 mod invocation;
 mod listeners;
-mod output;
 mod process;
 mod secret;
 mod selection;
@@ -37,7 +33,7 @@ mod testing;
 #[cfg(panic = "abort")]
 compile_error!("the daemon restarts a part that panics, so build it with panic = \"unwind\"");
 
-use failure::Failure;
+use peermon_terminal::{Failure, clock, duration, output};
 use std::process::ExitCode;
 
 #[global_allocator]

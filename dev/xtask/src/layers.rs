@@ -34,6 +34,10 @@ enum Layer {
     Feature,
     Agent,
     Frontend,
+    /// The output and the flags that commands share.
+    Terminal,
+    /// Commands that are large enough for a crate.
+    Command,
     Binary,
     Dev,
 }
@@ -61,6 +65,8 @@ const DIRECTORIES: &[(&str, Layer)] = &[
     ("crates/features", Layer::Feature),
     ("crates/agent", Layer::Agent),
     ("crates/frontends", Layer::Frontend),
+    ("crates/cli/terminal", Layer::Terminal),
+    ("crates/cli", Layer::Command),
     ("crates/peermon", Layer::Binary),
     ("clients/path", Layer::Binary),
     ("dev", Layer::Dev),

@@ -31,7 +31,6 @@ mod health;
 pub(crate) mod help;
 mod history;
 mod hostfile;
-mod import;
 mod invite;
 mod job;
 mod join;
@@ -52,7 +51,6 @@ mod recipes;
 #[cfg(test)]
 mod reference;
 mod report;
-mod rule_files;
 mod run;
 mod service;
 mod settings;
@@ -68,7 +66,6 @@ mod update;
 mod wait;
 mod watch;
 mod why;
-mod wording;
 mod workloads;
 mod zones;
 
@@ -122,7 +119,7 @@ pub(crate) enum Command {
     #[cfg(feature = "wasm")]
     Module(module::Args),
     Source(Box<source::Args>),
-    Import(Box<import::Args>),
+    Import(Box<peermon_import::Args>),
     Query(query::Args),
     History(history::Args),
     Dashboard(dashboard::Args),
@@ -191,7 +188,7 @@ impl Command {
             #[cfg(feature = "wasm")]
             Command::Module(args) => module::run(args, connection, output),
             Command::Source(args) => source::run(*args, connection, output),
-            Command::Import(args) => import::run(&args, connection, output),
+            Command::Import(args) => peermon_import::run(&args, &connect(connection)?, output),
             Command::Ssh(args) => ssh::run(&args, &connect(connection)?, output),
             Command::Run(args) => run::run(&args, &connect(connection)?, output),
             Command::Hostfile(args) => hostfile::run(&args, &connect(connection)?, output),

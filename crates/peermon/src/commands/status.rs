@@ -1,6 +1,5 @@
 //! `peermon status`. Its other views are in `show`, `devices`, `health`, `doctor` and `bundle`.
 
-use super::wording::describe_sizing;
 use super::{bundle, devices, doctor, health, show};
 use crate::Failure;
 use crate::cli::SubjectArg;
@@ -14,6 +13,7 @@ use peermon_api::{
 };
 use peermon_history::api::StoredCopiesQuery;
 use peermon_history::sizing::SizingQuery;
+use peermon_import::wording::describe_sizing;
 use std::path::PathBuf;
 
 /// Show a node's state, health, alerts and problems

@@ -1,10 +1,10 @@
 use super::shared::one_line;
 use crate::Failure;
-use crate::commands::rule_files::{Diagnostic, Format, Source, misspelling};
-use crate::commands::wording::count;
 use crate::output::Output;
 use owo_colors::Style;
 use peermon_alert::prometheus::{FileRule, Problem, TestFailure, TestFile};
+use peermon_import::rule_files::{Diagnostic, Format, Source, misspelling};
+use peermon_import::wording::count;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 

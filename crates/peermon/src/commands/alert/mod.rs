@@ -54,7 +54,7 @@ enum Command {
     Route(route::Args),
     /// Another name for `peermon import`
     #[command(hide = true)]
-    Apply(Box<super::import::Args>),
+    Apply(Box<peermon_import::Args>),
     Check(check::Args),
 }
 
@@ -70,7 +70,7 @@ pub(crate) fn run(
         Command::History(args) => history::run(args, &client()?, output),
         Command::Why(args) => why::run(args, &client()?, output),
         Command::Rule(args) => rule::run(args, &client()?, output),
-        Command::Apply(args) => super::import::run(&args, connection, output),
+        Command::Apply(args) => peermon_import::run(&args, &client()?, output),
         Command::Check(args) => check::run(&args, output),
         Command::Silence(args) => silence::run(args, &client()?, output),
         Command::Route(args) => route::run(&args, &client()?, output),

@@ -252,7 +252,7 @@ fn add(args: AddArgs, client: &dyn Connection, output: &mut Output<'_>) -> Resul
     request.dry_run = false;
     let change = client.call(&request)?;
     let key = format!("{}{name}", peermon_api::statement::RECEIVER_PREFIX);
-    for audience in crate::commands::settings::describe_audiences(client, |other| other == key)? {
+    for audience in peermon_import::audiences::describe_audiences(client, |other| other == key)? {
         output.hint(&audience)?;
     }
     print_change(

@@ -1,11 +1,11 @@
 //! Formatting that the alert commands share.
 
 use crate::Failure;
-use crate::commands::wording::print_notes;
 use crate::output::{Cell, Output};
 use owo_colors::Style;
 use peermon_alerts::api::AlertChange;
 use peermon_api::AlertSeverity;
+use peermon_import::wording::print_notes;
 use peermon_model::{Matchers, ParseMatcherError};
 
 pub(super) fn severity_cell(severity: AlertSeverity) -> Cell {

@@ -2,10 +2,10 @@ use super::shared::text_cell;
 use crate::Failure;
 use crate::cli::{NodesArg, StartArgs};
 use crate::clock::format_time;
-use crate::commands::wording::print_notes;
 use crate::output::{Cell, Column, Output, Table, seconds};
 use peermon_alerts::api::{PreviewAlertRule, Seconds};
 use peermon_api::{Connection, ConnectionExt};
+use peermon_import::wording::print_notes;
 use peermon_model::units;
 use std::time::Duration;
 

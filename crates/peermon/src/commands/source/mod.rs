@@ -64,7 +64,7 @@ Examples:
     },
     /// Another name for `peermon import`
     #[command(hide = true)]
-    Apply(Box<super::import::Args>),
+    Apply(Box<peermon_import::Args>),
     /// List the sources of all nodes with their state and last error
     #[command(after_help = "Examples:\n  peermon source list --json")]
     List,
@@ -156,7 +156,9 @@ pub(crate) fn run(
                 output.hint(&sanitise(&format!("warning: {warning}")))?;
             }
             let key = format!("{}{}", peermon_api::statement::SOURCE_PREFIX, view.name);
-            for audience in super::settings::describe_audiences(&client, |other| other == key)? {
+            for audience in
+                peermon_import::audiences::describe_audiences(&client, |other| other == key)?
+            {
                 output.hint(&audience)?;
             }
             if args.json {
@@ -165,7 +167,7 @@ pub(crate) fn run(
             output.line(&format!("Added source {}.", view.name))?;
             output.hint("`peermon source list` shows where it runs and whether it works.")
         }
-        Action::Apply(file) => super::import::run(&file, connection, output),
+        Action::Apply(file) => peermon_import::run(&file, &connect(connection)?, output),
         Action::Remove { name } => {
             connect(connection)?.call(&RemoveSource { name: name.clone() })?;
             let text = format!("Removed source {name}.");
