@@ -10,7 +10,7 @@
 use crate::names::Names;
 use crate::{Node, SignedRecord};
 use peermon_model::{
-    Extension, Instant, MemberState, Members, NodeEntry, NodeId, Record, Snapshot, Vitals,
+    Extension, Instant, MemberState, Members, NodeEntry, NodeId, Record, Snapshot, Vitals, ZoneName,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +24,8 @@ const BOOT_GRACE: Duration = Duration::from_mins(1);
 const GOSSIP_GRACE: Duration = Duration::from_secs(15);
 /// The time between saves, which bounds disk writes while many nodes join.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
+/// The time between checks whether the downtime of a member has doubled. It is counted in minutes.
+const DOWNTIME_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 /// Twice the largest supported cluster. Beyond it, those that have been gone longest are dropped.
 const MEMBERS_MAX: usize = 4_096;
 
@@ -39,14 +41,32 @@ pub struct Roster {
     names: Names,
     /// The last record of each member.
     members: BTreeMap<NodeId, Member>,
-    /// The generation of the last snapshot that `members` was updated from, and its time.
-    observed: Option<(u64, Instant)>,
+    /// The members in `members` that gossip no longer lists.
+    unlisted: Vec<NodeId>,
+    /// The snapshot that `members` was last updated from, or `None` if it must be updated.
+    observed: Option<Outline>,
+    /// The time of the last snapshot.
+    applied: Instant,
+    /// The members that others had replaced in the last snapshot.
+    replaced: BTreeSet<NodeId>,
     /// What was added to the last snapshot.
     absent: Arc<[NodeEntry]>,
     started: Instant,
     next_save: Instant,
     /// The [`Roster::digest`] of what was last saved, or `None` if that failed.
     saved: Option<u64>,
+    /// When the digest may next differ from `saved`, or `None` if only a change of the members can cause that.
+    digest_due: Option<Instant>,
+}
+
+/// Everything in a snapshot that the roster's members depend on. Their vitals are not part of it.
+#[derive(PartialEq, Eq, Debug)]
+struct Outline {
+    generation: u64,
+    /// The position and state of each node that is gone.
+    gone: Vec<(usize, MemberState)>,
+    /// The other zones, if gossip only summarises them.
+    summarised: Option<Vec<ZoneName>>,
 }
 
 #[derive(Debug)]
@@ -55,7 +75,7 @@ struct Member {
     /// Whether the node was down or had left at `seen_at`, and for how long.
     gone_for: Option<Duration>,
     seen_at: Instant,
-    /// Whether gossip listed it in the last snapshot that was observed.
+    /// Whether gossip listed it in the last snapshot.
     is_listed: bool,
     /// Whether the settings have had it. If they no longer do, it has been removed.
     is_recorded: bool,
@@ -98,13 +118,17 @@ impl Roster {
             unseen: BTreeMap::new(),
             names: Names::default(),
             members,
+            unlisted: Vec::new(),
             observed: None,
+            applied: now,
+            replaced: BTreeSet::new(),
             absent: Arc::default(),
             started: now,
             next_save: now,
             saved: None,
+            digest_due: None,
         };
-        roster.saved = Some(roster.digest());
+        roster.saved = Some(roster.digest(now));
         roster
     }
 
@@ -115,6 +139,7 @@ impl Roster {
         }
         self.settings = Arc::clone(settings);
         self.observed = None;
+        self.digest_due = Some(Instant::ZERO);
         self.members.retain(|id, member| {
             let was_recorded = member.is_recorded;
             member.is_recorded = settings.recorded.contains_key(id);
@@ -126,11 +151,14 @@ impl Roster {
     /// Gives gossip time to find the members again, after the node was replaced.
     pub fn handle_restart(&mut self, now: Instant) {
         self.started = now;
+        self.observed = None;
     }
 
     /// Drops all members, because the node has moved to another cluster.
     pub fn clear(&mut self) {
         self.members.clear();
+        self.observed = None;
+        self.digest_due = Some(Instant::ZERO);
     }
 
     /// Learns from a snapshot that `node` has just refreshed, and adds the members that it lacks.
@@ -138,14 +166,13 @@ impl Roster {
     /// They are added as down, left or off, and are [awaited](NodeEntry::awaited) for a minute
     /// after the start. A remembered member is never hidden, whether it died or was stopped.
     pub fn apply(&mut self, node: &Node, snapshot: &mut Snapshot) {
-        let now = snapshot.taken;
-        let is_current = self.observed.is_some_and(|(generation, time)| {
-            generation == snapshot.generation && now - time < Duration::from_secs(1)
-        });
-        if !is_current {
-            self.observed = Some((snapshot.generation, now));
+        let outline = Some(Outline::of(node, snapshot));
+        let mut unlisted = self.unlisted.iter().filter_map(|id| self.members.get(id));
+        if self.observed != outline || unlisted.any(|m| node.engine().is_blocked(m.record())) {
+            self.observed = outline;
             self.observe(node, snapshot);
         }
+        self.applied = snapshot.taken;
 
         let added = self.add_missing(node, snapshot);
         let replaced = self.names.apply(&self.settings, snapshot);
@@ -157,7 +184,7 @@ impl Roster {
                 && self.settings.recorded.contains_key(id)
                 && !is_replaced(&self.settings, *id)
         });
-        self.members.retain(|id, _| !replaced.contains(id));
+        self.drop_replaced(&replaced);
         if !added.is_disjoint(&replaced) {
             snapshot.nodes.retain(|entry| {
                 !(added.contains(&entry.record.id) && replaced.contains(&entry.record.id))
@@ -185,10 +212,13 @@ impl Roster {
 
     /// Returns the encoded roster if it should be stored now.
     pub fn poll_save(&mut self, now: Instant) -> Option<Vec<u8>> {
-        if now < self.next_save {
+        if now < self.next_save.max(self.digest_due?) {
             return None;
         }
-        let digest = self.digest();
+        // The downtime of a member is part of the digest, and grows without a change.
+        let has_downtime = self.members.values().any(|m| m.gone_for.is_some());
+        self.digest_due = has_downtime.then_some(now + DOWNTIME_CHECK_INTERVAL);
+        let digest = self.digest(now);
         if self.saved.replace(digest) == Some(digest) {
             return None;
         }
@@ -199,6 +229,7 @@ impl Roster {
     /// Makes [`Roster::poll_save`] return the roster again.
     pub fn handle_save_failure(&mut self) {
         self.saved = None;
+        self.digest_due = Some(Instant::ZERO);
     }
 
     /// Encodes the roster for [`Roster::decode`].
@@ -212,8 +243,11 @@ impl Roster {
 
     fn observe(&mut self, node: &Node, snapshot: &Snapshot) {
         let now = snapshot.taken;
+        self.digest_due = Some(now);
         for member in self.members.values_mut() {
-            member.is_listed = false;
+            if std::mem::take(&mut member.is_listed) && member.gone_for.is_none() {
+                member.seen_at = self.applied;
+            }
         }
         for entry in &snapshot.nodes {
             let id = entry.record.id;
@@ -241,11 +275,27 @@ impl Roster {
         self.members.retain(|id, _| !is_replaced(settings, *id));
         self.members.remove(&node.id());
         self.limit(now);
+        let unlisted = self.members.iter().filter(|(_, member)| !member.is_listed);
+        self.unlisted = unlisted.map(|(id, _)| *id).collect();
+
         let others = snapshot
             .zones
             .iter()
             .filter(|zone| !has_all_zones && !zone.is_local);
         self.find_unseen(node, &others.map(|zone| zone.name.as_str()).collect(), now);
+    }
+
+    fn drop_replaced(&mut self, replaced: &BTreeSet<NodeId>) {
+        for id in replaced {
+            if self.members.remove(id).is_some() {
+                self.digest_due = Some(Instant::ZERO);
+            }
+        }
+        // A node that no longer counts as replaced is a member again.
+        if !self.replaced.is_subset(replaced) {
+            self.observed = None;
+        }
+        self.replaced.clone_from(replaced);
     }
 
     /// Finds the members that only the settings have. Those of a `summarised` zone are in its totals,
@@ -276,12 +326,10 @@ impl Roster {
     fn add_missing(&self, node: &Node, snapshot: &mut Snapshot) -> BTreeSet<NodeId> {
         let now = snapshot.taken;
         let mut missing = Vec::new();
-        for member in self.members.values().filter(|member| !member.is_listed) {
-            if !node.engine().is_blocked(member.record()) {
-                let record = self.current_record(member);
-                let awaited = self.is_awaited(&record, now);
-                missing.push(absent(record, member.downtime(now), awaited));
-            }
+        for member in self.unlisted.iter().filter_map(|id| self.members.get(id)) {
+            let record = self.current_record(member);
+            let awaited = self.is_awaited(&record, now);
+            missing.push(absent(record, member.downtime(now), awaited));
         }
         let is_alone = snapshot.nodes.iter().all(|e| e.record.id == node.id());
         for (record, since) in self.unseen.values() {
@@ -342,7 +390,7 @@ impl Roster {
     }
 
     /// Hashes what is worth a write to the disk. Records also change for passing reasons.
-    fn digest(&self) -> u64 {
+    fn digest(&self, now: Instant) -> u64 {
         let mut hasher = DefaultHasher::new();
         for member in self.members.values() {
             let record = member.record();
@@ -350,7 +398,7 @@ impl Roster {
             // Each doubling of the downtime is saved, so that an old failure does not look new after a crash.
             let downtime = member
                 .gone_for
-                .map(|time| (time.as_secs() / 60).checked_ilog2());
+                .map(|_| (member.downtime(now).as_secs() / 60).checked_ilog2());
             (record.left, downtime, member.is_recorded).hash(&mut hasher);
             record.extensions.get(&Extension::DRAINED).hash(&mut hasher);
             has_holdings(record).hash(&mut hasher);
@@ -359,6 +407,19 @@ impl Roster {
             }
         }
         hasher.finish()
+    }
+}
+
+impl Outline {
+    fn of(node: &Node, snapshot: &Snapshot) -> Outline {
+        let states = snapshot.nodes.iter().map(|entry| entry.state).enumerate();
+        let others = snapshot.zones.iter().filter(|zone| !zone.is_local);
+        let summarised = || others.map(|zone| zone.name.clone()).collect();
+        Outline {
+            generation: snapshot.generation,
+            gone: states.filter(|(_, state)| state.is_gone()).collect(),
+            summarised: node.engine().is_partial().then(summarised),
+        }
     }
 }
 
@@ -587,6 +648,60 @@ mod tests {
         introduce(&mut local, &node(2, "b"));
         let (up, down) = totals(&local);
         assert_eq!(up + down, 2, "a member that returns counts once");
+    }
+
+    #[test]
+    fn unchanged_members_are_neither_observed_nor_hashed_again() {
+        let mut local = node(1, "a");
+        introduce(&mut local, &node(2, "b"));
+        let mut roster = Roster::new(START);
+        list(&mut roster, &local, 0);
+        assert!(roster.poll_save(START).is_some());
+
+        list(&mut roster, &local, 60);
+        assert!(roster.members.values().all(|m| m.seen_at == START));
+        assert_eq!(roster.digest_due, None);
+
+        introduce(&mut local, &node(3, "c"));
+        list(&mut roster, &local, 61);
+        assert!(roster.poll_save(START + Duration::from_secs(61)).is_some());
+    }
+
+    #[test]
+    fn downtime_of_a_dropped_member_counts_from_its_last_snapshot() {
+        let mut local = node(1, "a");
+        let peer = node(2, "b");
+        introduce(&mut local, &peer);
+        let mut roster = Roster::new(START);
+        list(&mut roster, &local, 0);
+        list(&mut roster, &local, 500);
+
+        list(&mut roster, &node(1, "a"), 503);
+        assert_eq!(roster.absent()[0].in_state, Duration::from_secs(3));
+    }
+
+    #[test]
+    fn death_and_each_doubling_of_the_downtime_are_saved() {
+        let mut local = node(1, "a");
+        introduce(&mut local, &node(2, "b"));
+        let mut roster = Roster::new(START);
+        list(&mut roster, &local, 0);
+        assert!(roster.poll_save(START).is_some());
+
+        let saves = (1..=10).filter(|minute| {
+            let now = START + Duration::from_mins(*minute);
+            let mut snapshot = local.snapshot(now);
+            let peer = snapshot
+                .nodes
+                .iter_mut()
+                .find(|e| e.record.id != local.id());
+            let peer = peer.expect("it was introduced");
+            peer.state = MemberState::Down;
+            peer.in_state = Duration::from_mins(minute - 1);
+            roster.apply(&local, &mut snapshot);
+            roster.poll_save(now).is_some()
+        });
+        assert_eq!(Vec::from_iter(saves), [1, 2, 3, 5, 9]);
     }
 
     #[test]
