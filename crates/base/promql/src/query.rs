@@ -4,6 +4,7 @@ pub(crate) mod plan;
 
 use crate::ast::{Aggregator, At, Expr, Operator};
 use crate::eval::Evaluator;
+use crate::functions::{Body, Special};
 use crate::monotonic;
 use crate::parse::{parse, syntax_with_hint, whole_selector};
 use crate::{Answer, Budget, Error, Grid, Plan, Read, Storage, ValueType, reads};
@@ -215,6 +216,18 @@ impl Query {
                 Aggregator::Topk | Aggregator::Bottomk | Aggregator::CountValues
             ),
             Expr::Call(function, _) => matches!(function.name, "absent" | "absent_over_time"),
+            _ => false,
+        })
+    }
+
+    /// Returns whether the query calls a function such as `time`, `timestamp` or `hour`. Its result can then change
+    /// although the values of all series stay the same.
+    pub fn reads_clock(&self) -> bool {
+        self.expr.any(&|expr| match expr {
+            Expr::Call(function, _) => matches!(
+                function.body,
+                Body::Date(_) | Body::Special(Special::Time | Special::Timestamp)
+            ),
             _ => false,
         })
     }

@@ -126,6 +126,7 @@ pub fn over_membership(
                 .collect(),
             host_targets: Default::default(),
             elapsed: Duration::ZERO,
+            has_read_time: false.into(),
         };
         let budget = FixedBudget::new(BYTES_MAX, SAMPLES_MAX);
         if !replay.evaluate(rule, &table, time, &storage, &budget)? {

@@ -5,6 +5,7 @@ use peermon_model::{
     HostTargets, LabelSet, MemberState, Metric, NodeEntry, Selector, SeriesKey, Unit,
 };
 use peermon_promql::{Detail, Error, Read, Sample, Storage, StoredSeries, Visitor};
+use std::cell::Cell;
 use std::time::Duration;
 
 /// The number of steps into which [`up_window`] divides a window such as `up[5m]`. The cluster table stores no past
@@ -69,6 +70,8 @@ pub(crate) struct MemberSeries<'a> {
     /// The time that has elapsed since `nodes` were copied from the cluster table. It is added to the ages in `nodes`,
     /// to make them current.
     pub(crate) elapsed: Duration,
+    /// Set once a series has been read whose samples change with time alone, as an age does.
+    pub(crate) has_read_time: Cell<bool>,
 }
 
 impl Storage for MemberSeries<'_> {
@@ -103,6 +106,9 @@ impl Storage for MemberSeries<'_> {
                 let state_label = state.map(|state| (STATE_LABEL, state.name()));
                 let labels: LabelSet = node_labels.iter().chain(own).chain(state_label).collect();
                 if read.selector.matches_labels(&labels) {
+                    if !follows_state(&read.selector) || read.detail != Detail::Latest {
+                        self.has_read_time.set(true);
+                    }
                     let mut series = StoredSeries::new(labels, self.samples(read, node, *state));
                     series.unit = metric.map_or(Unit::None, |metric| metric.unit);
                     visit(series)?;

@@ -73,6 +73,17 @@ pub(crate) struct SharedFailures<'a> {
     pub(crate) alerting: BTreeSet<&'a str>,
 }
 
+impl SharedFailures<'_> {
+    /// Returns whether there are no series, because no running node fails a probe and none has an alert.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.alerting.is_empty()
+            && running(self.snapshot)
+                .flat_map(failed_probes)
+                .next()
+                .is_none()
+    }
+}
+
 impl Storage for SharedFailures<'_> {
     fn select(&self, read: &Read, visit: &mut Visitor<'_>) -> Result<(), Error> {
         let mut probes = self.alerting.clone();

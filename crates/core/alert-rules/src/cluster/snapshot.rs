@@ -1,9 +1,11 @@
 //! A node's clock readings and cluster table at one step of alerting.
 
 use super::members::is_lost;
+use fnv::FnvHasher;
 use peermon_api::hardware::FaultView;
 use peermon_model::{Instant, MemberState, NodeEntry, NodeId, Snapshot, Timestamp, Usage, duty};
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
 /// The time that a node needs to hear from any peer, after it has started or resumed.
@@ -40,6 +42,19 @@ impl<'a> NodeSnapshot<'a> {
             .nodes
             .iter()
             .filter(|node| !node.record.listen_only && !node.awaited)
+    }
+
+    /// Returns a value that changes with the record or state of any member, but not with their vitals. Returns `None`
+    /// if the table has no generation, so that a change of a record would go unnoticed.
+    pub(crate) fn members_digest(&self) -> Option<u64> {
+        let mut hasher = FnvHasher::default();
+        (self.table.generation, self.table.nodes.len()).hash(&mut hasher);
+        for (index, node) in self.table.nodes.iter().enumerate() {
+            if node.state != MemberState::Alive || node.awaited {
+                (index, node.state as u8, node.awaited).hash(&mut hasher);
+            }
+        }
+        (self.table.generation != 0).then(|| hasher.finish())
     }
 
     /// Returns whether this node is in safe mode, in which the daemon runs without history and sources because it has

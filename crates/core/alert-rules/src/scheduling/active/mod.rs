@@ -265,6 +265,9 @@ struct Schedule {
     last: Option<Timestamp>,
     /// The value of [`Round::tick`] at the last evaluation.
     tick: Option<Timestamp>,
+    /// For a rule over the cluster table that matches nothing: the [`NodeSnapshot::members_digest`] with which that
+    /// remains so, however much time passes.
+    quiet_while: Option<u64>,
     /// Whether an evaluation is waiting for the result of [`RuleOutput::Expand`].
     is_expanding: bool,
     /// The result of [`RuleOutput::Expand`], which the next evaluation uses.
@@ -415,6 +418,7 @@ impl ActiveRule {
     }
 
     pub(crate) fn set_node(&mut self, name: &str, labels: &LabelSet, targets: &HostTargets) {
+        self.schedule.quiet_while = None;
         if let Some(live) = &mut self.live {
             let none = LabelSet::new();
             let labels = if self.rule.ignores_daemons() {

@@ -17,6 +17,7 @@ use crate::tracking::expansion::Expansion;
 use peermon_model::names::{INSTANCE, NO_INSTANCE, STORED_HISTORY};
 use peermon_model::{Instant, Timestamp};
 use peermon_promql::Error;
+use std::cell::Cell;
 use std::time::Duration;
 
 /// How long a rule's results count as incomplete after its buffer has dropped a series for lack of memory. If the
@@ -62,6 +63,12 @@ impl ActiveRule {
         let Some(due) = self.due(round) else {
             return;
         };
+        if self.is_still_quiet(round) {
+            self.schedule.has_new_data = false;
+            self.schedule.due = round.snapshot.now + IDLE_INTERVAL_MIN;
+            return;
+        }
+        self.schedule.quiet_while = None;
         let rule = eval.rule;
         self.schedule.timers_due = round.snapshot.now + TIMER_INTERVAL;
 
@@ -118,6 +125,13 @@ impl ActiveRule {
             return Some(Due::Timers);
         }
         None
+    }
+
+    /// Returns whether an evaluation over the cluster table would again match nothing, because no member has changed.
+    fn is_still_quiet(&self, round: &Round<'_>) -> bool {
+        self.schedule.quiet_while.is_some()
+            && self.tracker.is_empty()
+            && self.schedule.quiet_while == round.snapshot.members_digest()
     }
 
     /// Returns whether the rule is evaluated at multiples of its interval, as in Prometheus.
@@ -335,12 +349,30 @@ impl ActiveRule {
             .is_some_and(|(_, time)| now - time < OVERFLOW_LINGER)
     }
 
+    /// Evaluates the rule over the cluster table, and notes if it need not be evaluated again until a member changes.
     fn observe_members(
-        &self,
+        &mut self,
         round: &Round<'_>,
         time: Timestamp,
         budget: &RuleBudget,
     ) -> Result<Observation, Error> {
+        let (observation, has_read_time) = self.read_table(round, time, budget)?;
+        let rule = &self.rule;
+        let follows_time =
+            has_read_time || !rule.window().is_zero() || rule.when().query.reads_clock();
+        if observation.when.matches.is_empty() && !follows_time && !rule.is_recording() {
+            self.schedule.quiet_while = round.snapshot.members_digest();
+        }
+        Ok(observation)
+    }
+
+    /// Returns the rule's results, and whether it has read a series that can change with time alone.
+    fn read_table(
+        &self,
+        round: &Round<'_>,
+        time: Timestamp,
+        budget: &RuleBudget,
+    ) -> Result<(Observation, bool), Error> {
         let snapshot = round.snapshot;
         let is_active = self.tracker.is_active();
         if self.rule.is_about_probes() {
@@ -350,7 +382,8 @@ impl ActiveRule {
                 .filter_map(|(labels, _)| labels.get(PROBE_LABEL))
                 .collect();
             let storage = SharedFailures { snapshot, alerting };
-            return Observation::of(&self.rule, time, [&storage; 2], budget, is_active);
+            let observation = Observation::of(&self.rule, time, [&storage; 2], budget, is_active)?;
+            return Ok((observation, !storage.is_empty()));
         }
 
         let by_name = snapshot.members_by_name();
@@ -363,6 +396,7 @@ impl ActiveRule {
             nodes,
             host_targets: round.site.host_targets.clone(),
             elapsed: snapshot.now - snapshot.table.taken,
+            has_read_time: Cell::new(false),
         };
 
         let mut observation = Observation::of(&self.rule, time, [&storage; 2], budget, is_active)?;
@@ -372,7 +406,7 @@ impl ActiveRule {
                 .matches
                 .retain(|element| element.labels.get(INSTANCE).is_some_and(is_lost));
         }
-        Ok(observation)
+        Ok((observation, storage.has_read_time.get()))
     }
 }
 

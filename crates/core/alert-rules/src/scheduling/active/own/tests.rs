@@ -1,11 +1,12 @@
 use super::Due;
+use crate::cluster::snapshot::NodeSnapshot;
 use crate::evaluation::context::MemberIndex;
 use crate::evaluation::observation::{Element, Observation};
-use crate::scheduling::active::{ActiveRule, Duty, Round, Schedule};
+use crate::scheduling::active::{ActiveRule, Duty, Effects, Round, Schedule};
 use crate::testing::{ago, compile, snapshot_at, two_nodes};
 use peermon_model::memory::Ledger;
 use peermon_model::names::INSTANCE;
-use peermon_model::{Instant, LabelSet, Unit};
+use peermon_model::{Instant, LabelSet, MemberState, Snapshot, Unit};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,18 +64,7 @@ const TIMERS: Case = Case {
 fn check(name: &str, case: &Case, expected: Option<Due>) {
     let table = two_nodes();
     let snapshot = snapshot_at(&table, ago(NOW));
-    let round = Round {
-        snapshot: &snapshot,
-        members: MemberIndex::default(),
-        site: Arc::default(),
-        placement: Arc::default(),
-        uptime: Duration::from_hours(1),
-        isolated_from: BTreeSet::new(),
-        duty: Duty::Owner,
-        may_take_over: true,
-        trusts_past: false,
-        incomplete_records: Vec::new(),
-    };
+    let round = round(&snapshot);
 
     let rule = compile(case.rule);
     let mut active = ActiveRule::new(rule.clone(), false, &Ledger::default());
@@ -105,6 +95,21 @@ fn check(name: &str, case: &Case, expected: Option<Due>) {
     };
 
     assert_eq!(active.due(&round), expected, "{name}");
+}
+
+fn round<'a>(snapshot: &'a NodeSnapshot<'a>) -> Round<'a> {
+    Round {
+        snapshot,
+        members: MemberIndex::default(),
+        site: Arc::default(),
+        placement: Arc::default(),
+        uptime: Duration::from_hours(1),
+        isolated_from: BTreeSet::new(),
+        duty: Duty::Owner,
+        may_take_over: true,
+        trusts_past: false,
+        incomplete_records: Vec::new(),
+    }
 }
 
 fn deadline(is_reached: bool) -> Instant {
@@ -255,4 +260,57 @@ fn timers_advance_only_while_the_last_result_is_valid() {
         },
         None,
     );
+}
+
+/// Evaluates a rule over the cluster table, and returns whether it is evaluated again a minute after `change`.
+fn is_evaluated_after(when: &str, change: fn(&mut Snapshot)) -> bool {
+    let rule = compile(&format!("when = '{when}'"));
+    let rule = rule.table_part().unwrap_or(rule);
+    let mut active = ActiveRule::new(rule.clone(), false, &Ledger::default());
+    let mut table = Snapshot {
+        generation: 1,
+        ..two_nodes()
+    };
+    for seconds in [0, 60] {
+        let snapshot = NodeSnapshot {
+            now: Instant::ZERO + Duration::from_secs(seconds),
+            ..snapshot_at(&table, ago(60 - seconds))
+        };
+        let round = round(&snapshot);
+        active.evaluate_if_due(&round, &round.eval_context(&rule), &mut Effects::default());
+        assert_eq!(active.error, None, "{when}");
+        change(&mut table);
+    }
+    active.schedule.last == Some(ago(0))
+}
+
+const DOWN: &str = r#"peermon_member_state{state="down"} == 1"#;
+
+#[test]
+fn quiet_rule_about_members_waits_for_a_change() {
+    assert!(!is_evaluated_after(DOWN, |_| {}));
+    assert!(!is_evaluated_after(
+        "peermon_probe_failing_nodes > 0",
+        |_| {}
+    ));
+    let absent = r#"peermon_member_state_age_seconds{ephemeral="true"} > 7d"#;
+    assert!(!is_evaluated_after(absent, |_| {}));
+
+    assert!(is_evaluated_after(DOWN, |table| table.generation += 1));
+    assert!(is_evaluated_after(DOWN, |table| table.nodes[1].awaited = true));
+    assert!(is_evaluated_after(DOWN, |table| table.nodes[1].state = MemberState::Down));
+}
+
+#[test]
+fn rule_about_members_is_repeated_if_it_matches_or_follows_time() {
+    for when in [
+        r#"peermon_member_state{state="alive"} == 1"#,
+        "peermon_member_state_age_seconds > 7d",
+        "peermon_member_age_seconds > 10",
+        "peermon_member_state and on () hour() == 25",
+        "peermon_member_state > time()",
+        r#"avg_over_time(up{job="node"}[5m]) < 0.5"#,
+    ] {
+        assert!(is_evaluated_after(when, |_| {}), "{when}");
+    }
 }
