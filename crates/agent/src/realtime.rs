@@ -1,4 +1,4 @@
-//! Real-time priority and memory locking, which keep the daemon responsive on an overloaded host.
+//! Scheduling and memory locking, which keep the daemon responsive on an overloaded host.
 
 use rustix::process::{Resource, getpid, getpriority_process, getrlimit, setpriority_process};
 
@@ -6,6 +6,8 @@ use rustix::process::{Resource, getpid, getpriority_process, getrlimit, setprior
 const PRIORITY: i32 = 1;
 /// What a worker adds to the daemon's nice value. Six busy workers then weigh as much as one other thread.
 const WORKER_NICENESS: i32 = 8;
+/// The scheduler slice that the daemon asks for, in nanoseconds. It is the shortest that Linux allows.
+const SLICE_NANOS: u64 = 100_000;
 /// Bit of `CAP_IPC_LOCK` in a capability mask.
 const CAP_IPC_LOCK: u64 = 1 << 14;
 
@@ -34,6 +36,42 @@ pub(crate) fn raise_thread_priority(inherit: bool) -> std::io::Result<()> {
         Ok(())
     } else {
         Err(std::io::Error::last_os_error())
+    }
+}
+
+/// Asks for a short scheduler slice for the calling thread, and for the threads and processes that it starts.
+///
+/// A thread with a shorter slice runs sooner after it wakes, but gets no larger share of the CPU. So this needs no
+/// privileges. It has no effect before Linux 6.12, or if the thread has another policy than the default one.
+///
+/// # Errors
+///
+/// Fails if a sandbox forbids the system calls.
+#[expect(unsafe_code, reason = "rustix has no sched_setattr")]
+pub(crate) fn shorten_slice() -> std::io::Result<()> {
+    let mut attributes = scheduling_attributes()?;
+    if attributes.sched_policy != libc::SCHED_OTHER as u32 {
+        return Ok(());
+    }
+    attributes.sched_runtime = SLICE_NANOS;
+    // SAFETY: `attributes` outlives the call, and has its own size in `size`. PID 0 means the calling thread.
+    match unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw mut attributes, 0) } {
+        0 => Ok(()),
+        _ => Err(std::io::Error::last_os_error()),
+    }
+}
+
+/// Returns the policy, nice value and slice of the calling thread.
+#[expect(unsafe_code, reason = "rustix has no sched_getattr")]
+fn scheduling_attributes() -> std::io::Result<libc::sched_attr> {
+    // SAFETY: The struct has only integers, so zeros are valid. The kernel writes at most `size` bytes to it.
+    unsafe {
+        let mut attributes: libc::sched_attr = std::mem::zeroed();
+        let size = size_of::<libc::sched_attr>();
+        match libc::syscall(libc::SYS_sched_getattr, 0, &raw mut attributes, size, 0) {
+            0 => Ok(attributes),
+            _ => Err(std::io::Error::last_os_error()),
+        }
     }
 }
 
@@ -75,6 +113,26 @@ fn has_cap_ipc_lock(status: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn short_slice_is_inherited_and_keeps_the_nice_value() {
+        let read = || scheduling_attributes().expect("a thread may read its attributes");
+        let test = move || {
+            lower_thread_priority();
+            let before = read();
+            shorten_slice().expect("it needs no privileges");
+            let after = std::thread::spawn(read).join().expect("no panic");
+
+            assert_eq!(after.sched_nice, before.sched_nice);
+            // Kernels before 6.12 report no slice.
+            let has_slices = before.sched_runtime > 0;
+            assert_eq!(
+                after.sched_runtime,
+                if has_slices { SLICE_NANOS } else { 0 }
+            );
+        };
+        std::thread::spawn(test).join().expect("the checks hold");
+    }
 
     #[test]
     fn parses_effective_capabilities() {

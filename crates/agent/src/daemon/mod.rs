@@ -33,6 +33,9 @@ impl Daemon {
     pub fn start(config: Config) -> Result<Self, StartError> {
         if config.owns_process {
             crate::panics::install_hook();
+            if let Err(error) = crate::realtime::shorten_slice() {
+                tracing::debug!(%error, "cannot shorten the scheduler slice");
+            }
             peermon_collector::keep_user_names_in(&config.node.state_dir);
         }
         let faults = peermon_faults::Faults::default();
