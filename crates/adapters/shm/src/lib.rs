@@ -17,10 +17,12 @@
 mod layout;
 mod reader;
 mod row;
+mod rows;
 mod writer;
 
 pub use reader::{Error, Reader};
 pub use row::Row;
+pub use rows::Rows;
 pub use writer::Writer;
 
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
 use crate::layout::ROW_WORDS;
-use peermon_model::{MemberState, NodeEntry, NodeId, vitals};
+use peermon_model::{MemberState, NodeEntry, NodeId, Vitals, vitals};
 use std::time::Duration;
 
 // Offsets in words. The NUL-padded name comes first.
@@ -25,13 +25,16 @@ const STATES: [MemberState; 6] = [
     MemberState::Off,
 ];
 
+/// A row as it is stored in the file.
+pub(crate) type Words = [[u8; 8]; ROW_WORDS];
+
 /// A consistent copy of one node's record.
 #[derive(Clone, Debug)]
-pub struct Row(pub(crate) [[u8; 8]; ROW_WORDS]);
+pub struct Row(pub(crate) Words);
 
 impl Row {
-    /// Encodes a node whose vitals have the given age.
-    pub fn new(node: &NodeEntry, age: Option<Duration>) -> Row {
+    /// Encodes a node without its age and vitals, which [`Row::update`] adds.
+    pub(crate) fn new(node: &NodeEntry) -> Row {
         let record = &node.record;
         let name = record.name.as_str().as_bytes();
         let state = STATES
@@ -45,16 +48,34 @@ impl Row {
             .as_flattened_mut()
             .copy_from_slice(&record.id.0);
         row.0[STATE] = (state as u64).to_ne_bytes();
-        row.set(AGE, age.map(|age| age.as_secs_f64()));
         row.set(CPU_THREADS, record.facts.number("cpu.threads"));
         row.set(MEM_TOTAL, record.facts.number("mem.total"));
-
         for vital in vitals::VITALS {
-            let code = node.vitals.code(vital.slot);
-            let value = vital.quantiser.decode(code, record.scale(&vital.quantiser));
-            row.set(VITALS + vital.slot.index(), value);
+            row.set(VITALS + vital.slot.index(), None);
         }
         row
+    }
+
+    /// Sets the age in an encoded row, and those vitals of `node` that differ from the `encoded` ones.
+    pub(crate) fn update(
+        words: &mut Words,
+        node: &NodeEntry,
+        encoded: &Vitals,
+        age: Option<Duration>,
+    ) {
+        words[AGE] = encode(age.map(|age| age.as_secs_f64()));
+        if node.vitals == *encoded {
+            return;
+        }
+        for vital in vitals::VITALS {
+            let code = node.vitals.code(vital.slot);
+            if code != encoded.code(vital.slot) {
+                let value = vital
+                    .quantiser
+                    .decode(code, node.record.scale(&vital.quantiser));
+                words[VITALS + vital.slot.index()] = encode(value);
+            }
+        }
     }
 
     /// Returns the node's name.
@@ -103,6 +124,10 @@ impl Row {
     }
 
     fn set(&mut self, offset: usize, value: Option<f64>) {
-        self.0[offset] = value.unwrap_or(f64::NAN).to_ne_bytes();
+        self.0[offset] = encode(value);
     }
+}
+
+fn encode(value: Option<f64>) -> [u8; 8] {
+    value.unwrap_or(f64::NAN).to_ne_bytes()
 }

@@ -1,4 +1,4 @@
-use crate::{Error, Reader, Row, Writer, layout};
+use crate::{Error, Reader, Row, Rows, Writer, layout};
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::PathBuf;
@@ -8,25 +8,29 @@ use tempfile::TempDir;
 const HEADER: &str = include_str!("../../../../clients/c/peermon.h");
 
 /// Returns the rows `n0` to `n49`, with `value` in every numeric field.
-fn rows(value: f64) -> Vec<Row> {
+fn rows(value: f64) -> Rows {
     let row = |index| {
         let mut words = [value.to_ne_bytes(); layout::ROW_WORDS];
         words.as_flattened_mut()[..64].copy_from_slice(format!("n{index:\0<63}").as_bytes());
         Row(words)
     };
-    (0..50).map(row).collect()
+    let mut sorted = Vec::from_iter((0..50).map(row));
+    sorted.sort_by_key(|row| row.name().to_owned());
+    let mut rows = Rows::default();
+    rows.words = sorted.into_iter().map(|row| row.0).collect();
+    rows
 }
 
 fn create() -> (TempDir, PathBuf, Writer) {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("table");
-    let writer = Writer::create(&path, &directory.path().metadata().unwrap(), rows(0.0)).unwrap();
+    let writer = Writer::create(&path, &directory.path().metadata().unwrap(), &rows(0.0)).unwrap();
     (directory, path, writer)
 }
 
 fn publish_until(writer: &mut Writer, mut finished: impl FnMut() -> bool) {
     for value in (1..).take_while(|_| !finished()) {
-        writer.publish(rows(f64::from(value))).unwrap();
+        writer.publish(&rows(f64::from(value))).unwrap();
     }
 }
 
@@ -34,7 +38,7 @@ fn publish_until(writer: &mut Writer, mut finished: impl FnMut() -> bool) {
 fn finds_exact_names_only() {
     let (_directory, path, _writer) = create();
     let reader = Reader::open(path).unwrap();
-    for row in rows(0.0) {
+    for row in rows(0.0).words.into_iter().map(Row) {
         assert_eq!(reader.find(row.name()).unwrap().unwrap().name(), row.name());
     }
     for name in ["", "n", "n100", "z", &"n".repeat(65)] {
@@ -79,7 +83,7 @@ fn concurrent_writes_cause_no_torn_reads_in_c() {
         .status();
     assert!(compiled.unwrap().success());
 
-    writer.publish(rows(0.0)).unwrap();
+    writer.publish(&rows(0.0)).unwrap();
     let mut child = Command::new(program).arg(path).spawn().unwrap();
     publish_until(&mut writer, || child.try_wait().unwrap().is_some());
     assert!(child.wait().unwrap().success());
@@ -111,7 +115,7 @@ fn readers_detect_silence_restart_and_stop() {
         .unwrap();
     assert!(matches!(reader.nodes(), Err(Error::Expired)));
 
-    let restarted = Writer::create(&path, &path.metadata().unwrap(), rows(1.0)).unwrap();
+    let restarted = Writer::create(&path, &path.metadata().unwrap(), &rows(1.0)).unwrap();
     assert!(matches!(reader.nodes(), Err(Error::Closed)));
     let reader = Reader::open(&path).unwrap();
     assert_eq!(reader.nodes().unwrap()[0].mem_total(), Some(1.0));

@@ -1,5 +1,5 @@
 use crate::layout::{self, FILE_WORDS, HEADER_CLOSED, HEADER_MAGIC, HEADER_SEQUENCE, ROWS_MAX};
-use crate::row::Row;
+use crate::rows::Rows;
 use rustix::fs::{Mode, OFlags};
 use std::fs::{self, File, Metadata, Permissions};
 use std::io;
@@ -23,7 +23,7 @@ impl Writer {
     /// # Errors
     ///
     /// Fails if the file cannot be created or written.
-    pub fn create(path: &Path, socket: &Metadata, rows: Vec<Row>) -> io::Result<Writer> {
+    pub fn create(path: &Path, socket: &Metadata, rows: &Rows) -> io::Result<Writer> {
         let temporary = path.with_added_extension("new");
         fs::remove_file(&temporary).ok();
         let file = File::options()
@@ -67,23 +67,24 @@ impl Writer {
     /// # Errors
     ///
     /// Fails, and keeps the previous table, if there are too many rows or the write fails.
-    pub fn publish(&mut self, mut rows: Vec<Row>) -> io::Result<()> {
-        if rows.len() > ROWS_MAX {
+    pub fn publish(&mut self, rows: &Rows) -> io::Result<()> {
+        if rows.words.len() > ROWS_MAX {
             return Err(io::Error::other(format!(
                 "the table has more than {ROWS_MAX} nodes"
             )));
         }
-        rows.sort_by_cached_key(|row| (row.name().to_owned(), row.state()));
 
-        let mut copy = vec![[0; 8]; layout::COPY_ROWS];
-        copy[layout::COPY_TIME] = layout::monotonic_nanos().to_ne_bytes();
-        copy[layout::COPY_COUNT] = (rows.len() as u64).to_ne_bytes();
-        copy.extend(rows.iter().flat_map(|row| row.0));
+        let mut head = [[0; 8]; layout::COPY_ROWS];
+        head[layout::COPY_TIME] = layout::monotonic_nanos().to_ne_bytes();
+        head[layout::COPY_COUNT] = (rows.words.len() as u64).to_ne_bytes();
 
         let next = self.sequence + 1;
+        let offset = layout::copy_offset(next) as u64 * 8;
+        let body = rows.words.as_flattened().as_flattened();
         fence(Ordering::SeqCst);
+        self.file.write_all_at(head.as_flattened(), offset)?;
         self.file
-            .write_all_at(copy.as_flattened(), layout::copy_offset(next) as u64 * 8)?;
+            .write_all_at(body, offset + size_of_val(&head) as u64)?;
         fence(Ordering::SeqCst);
         write_word(&self.file, HEADER_SEQUENCE, next)?;
         self.sequence = next;

@@ -4,7 +4,7 @@ use peermon_model::Snapshot;
 use peermon_options::options;
 use peermon_options::syntax::{Boolean, Syntax};
 use peermon_runtime::Context;
-use peermon_shm::{Row, Writer, table_path};
+use peermon_shm::{Rows, Writer, table_path};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
@@ -69,9 +69,11 @@ async fn run(cx: Context, socket: PathBuf) {
 
 fn write_tables(cx: &Context, socket: &Path, writer: &SharedWriter, stopped: &mpsc::Receiver<()>) {
     let mut delay = Duration::ZERO;
+    let mut rows = Rows::default();
     while stopped.recv_timeout(delay) == Err(mpsc::RecvTimeoutError::Timeout) {
         let mut writer = writer.lock().unwrap_or_else(PoisonError::into_inner);
-        let problem = publish(cx, socket, &mut writer).err();
+        rows.update(&cx.host.table(), cx.host.now());
+        let problem = publish(&rows, socket, &mut writer).err();
         let describe = |error| format!("cannot write {:?}: {error}", table_path(socket));
         cx.set_problem(KEY, problem.map(describe));
         delay = time_to_next_table(&cx.host.table(), cx.host.now());
@@ -88,17 +90,7 @@ impl Drop for Running {
     }
 }
 
-fn publish(cx: &Context, socket: &Path, writer: &mut Option<Writer>) -> io::Result<()> {
-    let table = cx.host.table();
-    let now = cx.host.now();
-    let listed = table
-        .nodes
-        .iter()
-        .filter(|node| !node.hidden && !node.record.listen_only);
-    let rows = listed
-        .map(|node| Row::new(node, table.age(node, now)))
-        .collect();
-
+fn publish(rows: &Rows, socket: &Path, writer: &mut Option<Writer>) -> io::Result<()> {
     let metadata = socket.metadata()?;
     if let Some(writer) = writer {
         writer.copy_permissions(&metadata)?;
