@@ -118,6 +118,15 @@ fn tie_breaks_and_claims_spread_bursts() {
 }
 
 #[test]
+fn original_policy_beats_random_but_sends_simultaneous_jobs_to_the_same_machines() {
+    let [original, random] = [Policy::Original, Policy::Random].map(stream);
+    assert_slower(None, &original, &random, 1.5);
+
+    let [claims, original] = [CLAIMS, Policy::Original].map(|policy| bursts(0.0, policy));
+    assert_slower(Some(Kind::Parallel), &claims, &original, 1.5);
+}
+
+#[test]
 fn runs_are_deterministic() {
     let run = |seed, policy| {
         Scenario {

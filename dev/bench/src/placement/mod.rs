@@ -39,6 +39,7 @@ const fn claiming(needs: bool, bids: bool) -> Policy {
 
 const POLICIES: &[NamedPolicy] = &[
     ("random", Policy::Random),
+    ("original PeerMon", Policy::Original),
     ("by CPU", Policy::by(RankBy::Cpu)),
     ("by memory", Policy::by(RankBy::Mem)),
     ("by both", Policy::by(RankBy::Both)),
@@ -255,7 +256,7 @@ mod tests {
                     seconds: 60.0,
                     ..experiment.scenario(50, 1)
                 };
-                let policies = [POLICIES[0], POLICIES[3], POLICIES[4], POLICIES[8]];
+                let policies = [POLICIES[0], POLICIES[4], POLICIES[5], POLICIES[9]];
                 Results {
                     nodes: 50,
                     experiment,

@@ -1,9 +1,9 @@
 //! Simulates jobs on a shared cluster to compare placement policies.
 //!
 //! Machines have 4 to 64 cores, 8 to 512 GB of memory and a random background load. A [`Policy`]
-//! places jobs on them. Except for the random policy and the oracle, it runs [`peermon_placement`]
-//! on a [`Snapshot`](peermon_model::Snapshot) whose rows are quantised, filtered and delayed as in
-//! a real cluster.
+//! places jobs on them. [`Policy::Ranked`] runs [`peermon_placement`] on a
+//! [`Snapshot`](peermon_model::Snapshot) whose rows are quantised, filtered and delayed as in a real
+//! cluster.
 //!
 //! Runs are deterministic, and a given seed produces the same machines, background load and jobs
 //! for every policy. Networks, disks, caches and user behaviour are not modelled, and jobs do not
@@ -11,6 +11,7 @@
 
 mod job;
 mod machine;
+mod original;
 mod outcome;
 mod policy;
 mod publisher;
@@ -23,6 +24,7 @@ use crate::Rng;
 use crate::queue::Queue;
 use job::Job;
 use machine::{LOAD_SECONDS, Machine, Resource};
+use original::Reports;
 use peermon_model::Instant;
 use peermon_node::Bidder;
 use policy::{Claim, View};
@@ -118,6 +120,7 @@ struct Simulation<'a> {
     policy: Policy,
     machines: Vec<Machine>,
     publishers: Vec<Publisher>,
+    reports: Vec<Reports>,
     jobs: Vec<Job>,
     /// Per job, the number of processes still running.
     running: Vec<usize>,
@@ -180,6 +183,7 @@ impl<'a> Simulation<'a> {
             policy,
             machines,
             publishers,
+            reports: vec![Reports::default(); scenario.nodes],
             bidders: vec![Bidder::default(); jobs.len()],
             jobs,
             running,
@@ -246,6 +250,7 @@ impl<'a> Simulation<'a> {
             Step::Publish(i) => {
                 let measured = self.machines[i].measure(now);
                 self.publishers[i].publish(now, &measured);
+                self.reports[i].push(now, &measured);
                 self.queue
                     .push(instant(now + PERIOD.as_secs_f64()), Step::Publish(i));
             }
@@ -261,6 +266,7 @@ impl<'a> Simulation<'a> {
             now,
             machines: &self.machines,
             publishers: &self.publishers,
+            reports: &self.reports,
             claims: &self.claims,
             row_delay: self.scenario.row_delay,
             claim_delay: self.scenario.claim_delay,

@@ -2,6 +2,7 @@
 
 use super::job::Job;
 use super::machine::Machine;
+use super::original::{self, Reports};
 use super::publisher::{Publisher, id, snapshot_at};
 use crate::Rng;
 use peermon_model::{ClaimEntry, Instant, Resources, Snapshot};
@@ -50,6 +51,8 @@ impl Decay {
 pub enum Policy {
     /// Selects uniformly at random.
     Random,
+    /// Ranks by old load averages and free memory, as the original PeerMon does.
+    Original,
     /// Uses the daemon's ranking on the submitting machine's snapshot.
     Ranked {
         /// The resource to rank by.
@@ -103,6 +106,7 @@ pub(crate) struct View<'a> {
     pub(crate) now: f64,
     pub(crate) machines: &'a [Machine],
     pub(crate) publishers: &'a [Publisher],
+    pub(crate) reports: &'a [Reports],
     pub(crate) claims: &'a [Claim],
     /// Maximum propagation delay of a row, in seconds.
     pub(crate) row_delay: f64,
@@ -116,6 +120,7 @@ impl Policy {
         let width = job.width();
         match self {
             Policy::Random => fill_randomly(Vec::new(), n, width, job.seed),
+            Policy::Original => original::choose(view.now, view.machines, view.reports, job),
             Policy::Oracle => {
                 let mut costs: Vec<_> = view
                     .machines
